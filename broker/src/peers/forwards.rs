@@ -1,11 +1,11 @@
 //! Publishes on their way to a remote leader: who waits for the outcome of which.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::peer::{Forward, ForwardResult, PeerFrame};
+use rustc_hash::FxHashMap;
 
 use super::outbox::{Outbox, Pushed};
 use crate::publish::before;
@@ -20,7 +20,7 @@ pub(super) struct Forwards(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     last: u64,
-    open: HashMap<u64, (Arc<dyn PublishOrigin>, u64)>,
+    open: FxHashMap<u64, (Arc<dyn PublishOrigin>, u64)>,
     closed: bool,
 }
 
@@ -91,7 +91,7 @@ impl Forwards {
 
 /// Outcomes by origin, so that each is called once.
 #[derive(Default)]
-struct Told(HashMap<usize, (Arc<dyn PublishOrigin>, Outcomes)>);
+struct Told(FxHashMap<usize, (Arc<dyn PublishOrigin>, Outcomes)>);
 
 impl Told {
     fn add(

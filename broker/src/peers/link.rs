@@ -43,8 +43,12 @@ pub fn silence(session_timeout: Duration) -> Duration {
 /// Reads that wait for the shards. When they are full the socket is not read, and promises wait with the rest.
 const INBOX_READS_MAX: usize = 64;
 
-/// Room made for one read, in bytes.
+/// Size of a read buffer, in bytes.
 const READ_BYTES: usize = 256 * 1024;
+
+/// A new one is taken when less than this is left of the last. Batches keep the buffer that they arrived in for as long as they are cached:
+/// with a new one for each read, every small batch would hold a whole buffer, and be counted for its own bytes.
+const READ_BYTES_MIN: usize = READ_BYTES / 8;
 
 /// How long a goodbye may take.
 const GOODBYE_WAIT: Duration = Duration::from_millis(200);
@@ -296,7 +300,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             {
                 return End::Closed;
             }
-            self.arrived.reserve(READ_BYTES);
+            if self.arrived.capacity() - self.arrived.len() < READ_BYTES_MIN {
+                self.arrived.reserve(READ_BYTES);
+            }
             let silence = self.shared.config.silence;
             match tokio::time::timeout(silence, self.stream.read_buf(&mut self.arrived)).await {
                 Ok(Ok(0)) => return End::Reset,

@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, QueueId, StoreId};
 use bellwether_protocol::peer::PeerFrame;
+use rustc_hash::FxHashMap;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
@@ -102,7 +103,7 @@ pub(crate) struct Shared {
     tracker: TaskTracker,
     shutdown: CancellationToken,
     /// One for each side of each peer at most.
-    links: RwLock<HashMap<(BrokerId, Side), Arc<Link>>>,
+    links: RwLock<FxHashMap<(BrokerId, Side), Arc<Link>>>,
     /// Whom the dialers dial. One for each broker that was ever live.
     targets: Mutex<HashMap<BrokerId, watch::Sender<Option<Target>>>>,
     suspects: Mutex<HashMap<BrokerId, Suspect>>,

@@ -209,3 +209,26 @@ async fn a_snapshot_that_is_refused_or_breaks_off_says_so() {
     });
     assert!(why.await.contains("led elsewhere"));
 }
+
+/// Each read took a new buffer, which its batch kept for as long as it was cached: a follower of a slow queue held many times what it counted.
+#[tokio::test]
+async fn small_batches_that_arrive_one_by_one_share_a_buffer() {
+    let (mut follower, leader, _) = follower_and_leader().await;
+    let mut kept = Vec::new();
+    for base in 0..20 {
+        let run = run_of(queue(1), &[batch_of(queue(1), base, 100)]);
+        let sent = leader.peers.to_follower(life(2, 1), PeerFrame::Append(vec![run]));
+        assert_eq!(sent, SendOutcome::Sent);
+        let batches = |frame| match frame {
+            PeerFrame::Append(mut runs) => Some(runs.remove(0).batches),
+            _ => None,
+        };
+        kept.push(follower.hears_frame(batches).await);
+    }
+    let is_apart =
+        |pair: &&[Bytes]| pair[0].as_ptr().addr().abs_diff(pair[1].as_ptr().addr()) > 64 * 1024;
+    assert!(
+        kept.windows(2).filter(is_apart).count() <= 1,
+        "the first may have come with the hello"
+    );
+}
