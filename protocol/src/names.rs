@@ -40,7 +40,9 @@ fn check(what: &'static str, name: &str, may_be_empty: bool) -> Result<(), Inval
     if name.len() > NAME_BYTES_MAX {
         return Err(InvalidName::TooLong { what, bytes: name.len() });
     }
-    if name.chars().any(char::is_control) {
+    // Names are checked with each frame and each record. Without a way out in the middle, many bytes are looked at at once.
+    let is_printable_ascii = name.bytes().fold(true, |all, byte| all & matches!(byte, b' '..=b'~'));
+    if !is_printable_ascii && name.chars().any(char::is_control) {
         return Err(InvalidName::ControlCharacter { what, name: name.to_owned() });
     }
     Ok(())

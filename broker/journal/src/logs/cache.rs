@@ -9,6 +9,9 @@ use rustc_hash::FxHashMap;
 /// What a cached batch costs besides its bytes.
 const BATCH_COST: u64 = 128;
 
+/// Batches at the end of a log that are looked at before all are searched.
+const RECENT_BATCHES: usize = 8;
+
 pub struct Cache {
     bytes_max: u64,
     bytes: u64,
@@ -80,8 +83,17 @@ impl Cache {
     pub fn from(&self, queue: QueueId, from: Offset) -> impl Iterator<Item = &Batch> {
         let tail =
             self.tails.get(&queue).filter(|tail| tail.front().is_some_and(|b| b.base() <= from));
-        tail.into_iter()
-            .flat_map(move |tail| tail.range(tail.partition_point(|b| b.end() <= from)..))
+        tail.into_iter().flat_map(move |tail| tail.range(batches_below(tail, from)..))
+    }
+}
+
+/// How many batches end at or below `offset`. Mostly that is all but the last few, and a search from the middle would go through memory that
+/// nobody has looked at for long.
+fn batches_below(tail: &VecDeque<Batch>, offset: Offset) -> usize {
+    let is_below = |batch: &Batch| batch.end() <= offset;
+    match tail.iter().rev().take(RECENT_BATCHES).position(is_below) {
+        Some(above) => tail.len() - above,
+        None => tail.partition_point(is_below),
     }
 }
 
