@@ -39,7 +39,7 @@ pub enum HeaderValue {
 
 /// Headers that no broker would take.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("headers are not allowed: {0}")]
+#[error("these headers are not allowed: {0}")]
 pub struct InvalidHeaders(#[from] FrameError);
 
 impl Headers {

@@ -417,7 +417,7 @@ fn same_options(
     }
     let words = format!(
         "exchange {name} exists with other options: {}; declare it with the same options, or delete it first",
-        differences.join(", ")
+        differences.join("; ")
     );
     Err(ErrorBody::not_done(ErrorCode::OptionsDiffer, words))
 }

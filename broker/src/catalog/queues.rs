@@ -211,7 +211,7 @@ impl Existing {
             let words = format!(
                 "queue {} exists with other options: {}; declare it with the same options, or delete it first",
                 self.definition.name,
-                differences.join(", ")
+                differences.join("; ")
             );
             return Err(ErrorBody::not_done(ErrorCode::OptionsDiffer, words));
         }

@@ -89,10 +89,15 @@ impl LocalQueue {
                 let counts = self.machine.counts();
                 let unsettled = counts.ready + counts.delivered + counts.dead_letters_waiting;
                 if if_unused && !leader.consumers.is_empty() {
-                    let words = format!("queue {name} has {} consumers", leader.consumers.len());
+                    let words = format!(
+                        "queue {name} has consumers ({}) and is not deleted; close them, or delete it without if_unused",
+                        leader.consumers.len()
+                    );
                     Err(ErrorBody::not_done(ErrorCode::InUse, words))
                 } else if if_empty && unsettled > 0 {
-                    let words = format!("queue {name} holds {unsettled} messages");
+                    let words = format!(
+                        "queue {name} holds messages ({unsettled}) and is not deleted; consume them, or delete it without if_empty"
+                    );
                     Err(ErrorBody::not_done(ErrorCode::InUse, words))
                 } else {
                     Ok(Deletable { version, epoch, declared: Some(self.declared) })

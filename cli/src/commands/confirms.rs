@@ -21,6 +21,10 @@ pub struct Outcomes {
     pub confirmed: u64,
     pub not_done: u64,
     pub unknown: u64,
+    /// How many queues took the last that was confirmed, where its broker says so.
+    pub queues: Option<u32>,
+    /// Confirmed, and dropped for want of a binding.
+    pub unrouted: u64,
     /// The first that failed.
     pub first_failure: Option<PublishError>,
     /// From sending to the confirm, in microseconds.
@@ -45,7 +49,7 @@ impl Confirms {
             let mut outcomes = Outcomes::none();
             let mut number = 0;
             while let Some((receipt, sent)) = coming.recv().await {
-                let outcome = receipt.await;
+                let outcome = receipt.queues().await.map(|queues| outcomes.went_to(queues));
                 told(number, outcome.is_ok());
                 outcomes.count(outcome, sent);
                 number += 1;
@@ -76,11 +80,18 @@ impl Outcomes {
             confirmed: 0,
             not_done: 0,
             unknown: 0,
+            queues: None,
+            unrouted: 0,
             first_failure: None,
             latency: histogram(),
             longest_gap: Duration::ZERO,
             last_confirm: None,
         }
+    }
+
+    fn went_to(&mut self, queues: Option<u32>) {
+        self.queues = queues;
+        self.unrouted += u64::from(queues == Some(0));
     }
 
     fn count(&mut self, outcome: Result<(), PublishError>, sent: Instant) {

@@ -17,7 +17,7 @@ use super::{ClientArgs, waiting};
 use crate::outcome::Failure;
 use crate::progress;
 use crate::signals::Signals;
-use crate::values::Span;
+use crate::values::{ByteSize, Span};
 
 /// Messages written and acknowledged together.
 const BATCH_MAX: usize = 500;
@@ -51,6 +51,9 @@ pub struct ConsumeArgs {
     /// At most so many messages taken and not acknowledged
     #[arg(long, value_name = "N", default_value_t = 500, conflicts_with = "exclusive", value_parser = clap::value_parser!(u32).range(1..))]
     prefetch: u32,
+    /// Take no more while those have so many bytes together, such as 4MiB
+    #[arg(long, value_name = "SIZE", conflicts_with = "exclusive")]
+    prefetch_bytes: Option<ByteSize>,
     /// Leave the messages to consumers of a higher priority while they have room
     #[arg(
         long,
@@ -80,6 +83,10 @@ pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
     let consumer = async {
         let Some(queue) = &args.queue else { return own_queue(&client).await };
         let consumer = client.consumer(queue.as_str()).prefetch(wanted).priority(args.priority);
+        let consumer = match args.prefetch_bytes {
+            Some(size) => consumer.prefetch_bytes(size.0),
+            None => consumer,
+        };
         let consumer = match args.ack_timeout {
             Some(time) => consumer.ack_timeout(time.0),
             None => consumer,

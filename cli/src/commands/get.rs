@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_client::QueueName;
+use bellwether_client::{Client, QueueName};
 use clap::Args;
 
 use super::consume::write_bodies;
+use super::table::counted;
 use super::{ClientArgs, waiting};
 use crate::outcome::Failure;
 use crate::signals::Signals;
@@ -35,6 +36,9 @@ pub struct GetArgs {
     /// Give them back when all are written
     #[arg(long)]
     requeue: bool,
+    /// Reject them: they go to the queue's dead-letter exchange, or are gone where it has none
+    #[arg(long, conflicts_with_all = ["ack", "requeue"])]
+    reject: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -64,6 +68,7 @@ pub async fn run(args: GetArgs) -> Result<(), Failure> {
                 match args.requeue {
                     // Given back at once they would come again.
                     true => to_return.extend(batch),
+                    false if args.reject => puller.reject_all(batch).await?,
                     false => puller.ack_all(batch).await?,
                 }
             }
@@ -78,7 +83,21 @@ pub async fn run(args: GetArgs) -> Result<(), Failure> {
     got?;
     returned?;
     if taken == 0 {
-        eprintln!("nothing waits in queue {}", args.queue);
+        eprintln!("{}", signals.unless(async { Ok(why_none(&client, &args.queue).await) }).await?);
     }
     Ok(())
+}
+
+/// That nothing was handed out does not say that nothing is there.
+async fn why_none(client: &Client, queue: &QueueName) -> String {
+    match client.describe(queue).await.map(|described| described.counts.ready) {
+        Ok(0) => format!("nothing waits in queue {queue}"),
+        Ok(ready) => format!(
+            "nothing was handed out, though {} in queue {queue}: for its single active consumer, for a retry delay, or since just now. `bellwether queue browse` shows what is there",
+            counted(ready, "message waits", "messages wait")
+        ),
+        Err(error) => format!(
+            "nothing was handed out by queue {queue}; what waits there is not known: {error}"
+        ),
+    }
 }

@@ -17,16 +17,16 @@ pub struct LimitArgs {
     message_ttl: Option<Span>,
     /// How often a message may come back, because a consumer returns it or leaves with it: once more, and it is removed. All that a consumer holds
     /// comes back when it leaves: keep prefetches small. 0: any number of times [default: 20 with a dead-letter exchange, else any number of times]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = whole::<u32>)]
     delivery_limit: Option<u32>,
     /// How many messages may wait for a consumer [default: any number]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = whole::<u64>)]
     max_length: Option<u64>,
     /// How many bytes these may have together, such as 500MiB [default: any number]
     #[arg(long, value_name = "SIZE")]
     max_bytes: Option<ByteSize>,
     /// What happens when there is more: the oldest are removed, or what is new is refused
-    #[arg(long, value_enum, default_value_t = OnOverflow::DropHead)]
+    #[arg(long, value_enum, default_value_t = OnOverflow::DropHead, requires_if("dead-letter", "dead_letter_exchange"))]
     overflow: OnOverflow,
     /// Hand messages out by their priorities, up to this one: 1 to 9 [default: in the order in which they came]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(PRIORITY_MAX)))]
@@ -103,6 +103,13 @@ impl RetryArgs {
     }
 }
 
+fn whole<N: std::str::FromStr>(text: &str) -> Result<N, String> {
+    let bits = 8 * size_of::<N>();
+    text.parse().map_err(|_| {
+        format!("a whole number is wanted, not negative and below 2^{bits}, such as 20")
+    })
+}
+
 fn factor(text: &str) -> Result<f64, String> {
     let factor = text.parse().ok().filter(|factor| (1.0..=100.0).contains(factor));
     factor.ok_or_else(|| "a number from 1 to 100 is wanted, such as 1.5".to_owned())
@@ -121,12 +128,14 @@ enum OnOverflow {
     DropHead,
     /// New messages are refused: their producers wait until there is room, or give up
     RejectPublish,
+    /// The oldest become dead letters: drop-head, with a --dead-letter-exchange
+    DeadLetter,
 }
 
 impl From<OnOverflow> for Overflow {
     fn from(overflow: OnOverflow) -> Overflow {
         match overflow {
-            OnOverflow::DropHead => Overflow::DropHead,
+            OnOverflow::DropHead | OnOverflow::DeadLetter => Overflow::DropHead,
             OnOverflow::RejectPublish => Overflow::RejectPublish,
         }
     }

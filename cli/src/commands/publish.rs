@@ -332,6 +332,8 @@ fn report(outcomes: &Outcomes, took: Duration, json: bool) -> Result<(), Failure
             "confirmed": outcomes.confirmed,
             "not_done": outcomes.not_done,
             "unknown": outcomes.unknown,
+            "queues": outcomes.queues,
+            "unrouted": outcomes.unrouted,
             "seconds": rounded(took.as_secs_f64()),
             "messages_per_second": rounded(per_second),
             "confirm_ms": percentiles_json(&outcomes.latency),
@@ -346,6 +348,14 @@ fn report(outcomes: &Outcomes, took: Duration, json: bool) -> Result<(), Failure
     ))?;
     if outcomes.confirmed > 0 {
         print_line(&format!("confirmed after {}", percentiles_text(&outcomes.latency)))?;
+    }
+    if outcomes.unrouted > 0 {
+        let dropped = counted(outcomes.unrouted, "message was", "messages were");
+        eprintln!(
+            "warning: {dropped} dropped, as no binding leads to a queue; --mandatory refuses such messages"
+        );
+    } else if let Some(queues @ 2..) = outcomes.queues {
+        print_line(&format!("taken by {queues} queues"))?;
     }
     Ok(())
 }

@@ -232,7 +232,7 @@ impl Settled {
             None if self.stale > 0 => Err(SettleError::Stale {
                 stale: self.stale,
                 message:
-                    "delivered before a failover or on a lost connection, or settled already; \
+                    "delivered before a failover or on a lost connection, taken back after its time-out, or settled already; \
                           it comes again if it is unsettled"
                         .to_owned(),
             }),

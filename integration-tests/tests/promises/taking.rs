@@ -227,3 +227,27 @@ async fn who_is_stopped_while_messages_are_moved_says_what_became_of_them() {
     let are_there = |seen: &QueueView| seen.counts.ready == MESSAGES;
     story.cluster.until("jobs", "given the messages", are_there).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_say_where_messages_went_and_why_none_come() {
+    let story = Story::begins().await;
+    let types = async |line: &str| story.types(&line.split(' ').collect::<Vec<_>>()).await;
+    types("exchange declare dead --kind fanout").await.done();
+    let dropped = types("publish --exchange dead m").await;
+    assert!(dropped.errors.contains("1 message was dropped"), "{}", dropped.errors);
+
+    let declare = "queue declare jobs --max-length 9 --overflow dead-letter --retry-delay 1h";
+    assert!(types(declare).await.refused(2).contains("--dead-letter-exchange"));
+    story.queue("graveyard").await;
+    types(&format!("{declare} --dead-letter-exchange= --dead-letter-routing-key graveyard"))
+        .await
+        .done();
+    assert_eq!(types("publish --queue jobs bad later --json").await.json()["queues"], 1);
+    assert_eq!(types("get jobs --wait 30s --reject").await.done(), "bad\n");
+    assert_eq!(types("consume graveyard --count 1 --prefetch-bytes 1KiB").await.done(), "bad\n");
+
+    // It said that nothing waits.
+    assert_eq!(types("get jobs --wait 30s --requeue").await.done(), "later\n");
+    let none = types("get jobs").await;
+    assert!(none.errors.contains("though 1 message waits"), "{}", none.errors);
+}
