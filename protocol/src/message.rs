@@ -106,6 +106,19 @@ impl MessageBlock {
         block.finish()
     }
 
+    /// The messages of these blocks, one behind the other, in bytes of their own.
+    #[must_use]
+    pub fn concat<'a>(blocks: impl Iterator<Item = &'a MessageBlock> + Clone) -> MessageBlock {
+        let mut bytes = Vec::with_capacity(blocks.clone().map(MessageBlock::len).sum());
+        let (mut count, mut plain) = (0, true);
+        for block in blocks {
+            bytes.extend_from_slice(&block.bytes);
+            count += block.count;
+            plain &= block.plain;
+        }
+        MessageBlock { count, bytes: bytes.into(), plain }
+    }
+
     /// Gathers messages into a block.
     #[must_use]
     pub fn builder() -> MessageBlockBuilder {

@@ -161,7 +161,8 @@ impl Post {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerMark {
     pub name: ProducerName,
-    /// Number of the first message; the others follow one by one.
+    /// Counted on from here, the last message has its number, which is all that a queue remembers. The others have theirs, too, unless the
+    /// producer sent messages elsewhere between them: then theirs are lower, and still above all before this record.
     pub first: Seq,
 }
 

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use super::expiry::{marks, older_than, without_limits};
 use super::guard::Guard;
 use super::input::{ConsumerKey, ConsumerSettle, QueuePublish};
+use super::joining::{Behind, join};
 use super::leader::{Settling, Waiter, Waiting};
 use super::queue::{LocalQueue, answer};
 use super::tools::Tools;
@@ -27,7 +28,8 @@ const RUN_OVER_PART: u64 = 4;
 const LEFT_PART: u64 = 4;
 
 impl LocalQueue {
-    pub fn publish(&mut self, tools: &mut Tools, publish: QueuePublish) {
+    /// Takes a publish, and with it those `behind` it that can go into the same record.
+    pub fn publish(&mut self, tools: &mut Tools, mut publish: QueuePublish, behind: &mut Behind) {
         if self.is_cut_off(tools) {
             let error = self.cut_off(tools);
             return tools.outcome(&publish.origin, publish.token, Err(error));
@@ -65,6 +67,7 @@ impl LocalQueue {
             Admission::Append { skip: 0 } => self.check_room(publish.producer.as_ref()),
             _ => Ok(()),
         };
+        let mut joined = Vec::new();
         let end = match room.map_or_else(Admission::Refused, |()| admission) {
             Admission::Refused(error) => {
                 return tools.outcome(&publish.origin, publish.token, Err(error));
@@ -79,13 +82,28 @@ impl LocalQueue {
                 tools.environment.metrics.duplicate_messages.add(u64::from(count));
                 tools.logs.end(self.id)
             }
+            // Where there is room for only so much, each has to ask for it.
+            Admission::Append { skip: 0 } if !self.has_maximum() => {
+                joined = join(&mut publish, behind);
+                self.enqueue(tools, &publish, 0)
+            }
             Admission::Append { skip } => {
                 tools.environment.metrics.duplicate_messages.add(u64::from(skip));
                 self.enqueue(tools, &publish, skip)
             }
         };
         let waiter = Waiter::Publish { origin: publish.origin, token: publish.token };
-        self.wait_for(tools, end, waiter);
+        for waiter in std::iter::once(waiter).chain(joined) {
+            self.wait_for(tools, end, waiter);
+        }
+    }
+
+    /// Takes those that were held, in their order.
+    pub(super) fn publish_all(&mut self, tools: &mut Tools, publishes: Vec<QueuePublish>) {
+        let mut publishes = publishes.into_iter().peekable();
+        while let Some(publish) = publishes.next() {
+            self.publish(tools, publish, &mut publishes);
+        }
     }
 
     /// Until it is clear who takes it.

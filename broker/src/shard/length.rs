@@ -20,6 +20,12 @@ pub(super) fn most(limits: QueueLimits) -> Most {
 }
 
 impl LocalQueue {
+    /// Whether it may have only so many messages, or bytes.
+    pub(super) fn has_maximum(&self) -> bool {
+        let limits = &self.definition.limits;
+        limits.max_length.is_some() || limits.max_bytes.is_some()
+    }
+
     /// Refuses messages that the queue does not have yet, when it has as much as it may have. What it has in part it takes whole: "not done" would not be
     /// true of that part.
     pub(super) fn check_room(&mut self, producer: Option<&ProducerName>) -> Result<(), ErrorBody> {
@@ -36,8 +42,7 @@ impl LocalQueue {
     /// Takes the oldest out where there are more than may be. Not before the consumers of the leader before this one had time to say what they hold: that
     /// looks as if it were ready until then, and is the oldest there is.
     pub(super) fn drop_oldest(&mut self, tools: &mut Tools) {
-        let limits = self.definition.limits;
-        if limits.max_length.is_none() && limits.max_bytes.is_none() {
+        if !self.has_maximum() {
             return;
         }
         let Some(leader) = &self.leader else { return };

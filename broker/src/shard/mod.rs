@@ -27,6 +27,7 @@ mod follow;
 mod gate;
 mod guard;
 pub mod input;
+mod joining;
 mod leader;
 mod lease;
 mod length;
@@ -131,7 +132,7 @@ impl Shards {
     #[must_use]
     pub fn index_of(&self, queue: QueueId) -> usize {
         // Queue ids are random: their low bits spread them evenly.
-        (queue.0.as_u128() % self.handles.len() as u128) as usize
+        queue.0.as_u128() as usize % self.handles.len()
     }
 
     /// All of them.

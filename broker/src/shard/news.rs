@@ -25,11 +25,12 @@ impl Shard {
     pub(super) fn take(&mut self, input: ShardInput) {
         match input {
             ShardInput::Publish(publishes) => {
-                for publish in publishes {
+                let mut publishes = publishes.into_iter().peekable();
+                while let Some(publish) = publishes.next() {
                     match self.queues.get_mut(&publish.queue) {
                         Some(queue) => {
                             self.tools.touch(publish.queue);
-                            queue.publish(&mut self.tools, publish)
+                            queue.publish(&mut self.tools, publish, &mut publishes)
                         }
                         None => self.publish_without_copy(publish),
                     }

@@ -122,9 +122,7 @@ impl LocalQueue {
         let held = std::mem::take(&mut leader.held_publishes);
         let manner = self.manner();
         self.machine.lead(epoch, manner);
-        for publish in held {
-            self.publish(tools, publish);
-        }
+        self.publish_all(tools, held);
         self.take_held_attaches(tools);
     }
 
@@ -151,9 +149,8 @@ impl LocalQueue {
     /// The leadership stays here after all; or it goes for good, and who waits with a publish is told to go elsewhere.
     pub fn take_held(&mut self, tools: &mut Tools) {
         let Some(leader) = &mut self.leader else { return };
-        for publish in std::mem::take(&mut leader.held_publishes) {
-            self.publish(tools, publish);
-        }
+        let held = std::mem::take(&mut leader.held_publishes);
+        self.publish_all(tools, held);
         let Some(leader) = self.leader.as_mut().filter(|leader| !leader.deleting) else { return };
         if self.replica.leads().is_none() {
             return;

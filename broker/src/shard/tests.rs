@@ -9,6 +9,7 @@ mod exclusive;
 mod expiring;
 mod filling;
 mod hostile;
+mod joined;
 mod lengths;
 mod replaced;
 mod rerouted;

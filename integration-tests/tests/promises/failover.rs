@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use bellwether_client::Message;
+
 use super::story::{Story, body, felt};
 
 const A_FAILOVER: Duration = Duration::from_secs(5);
@@ -122,4 +124,33 @@ async fn what_was_settled_does_not_come_back_with_the_next_leader() {
     assert_eq!(story.take("orders", 120).await, (0..120).collect::<Vec<_>>());
     story.cluster.kill_leader_of("orders").await.unwrap();
     assert_eq!(story.drain("orders").await, (120..200).collect::<Vec<_>>());
+}
+
+/// Each queue sees numbers with gaps, and joins what comes together into one record. What is sent again comes in other company.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_producer_that_writes_to_queues_in_turn_has_each_message_once_and_in_order_whoever_dies()
+{
+    const QUEUES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+    const BETWEEN_KILLS: u64 = 1_800;
+    let mut story = Story::begins().await;
+    for queue in QUEUES {
+        story.queue(queue).await;
+    }
+    let producer = story.driver.client().producer().to_queue("a").start().await.unwrap();
+    let mut messages = (0..).zip(QUEUES.iter().cycle());
+    for broker in 1..=3 {
+        for (number, queue) in messages.by_ref().take(BETWEEN_KILLS as usize) {
+            let message = Message::new(body(number)).with_key(*queue).unwrap();
+            drop(producer.send(message).await.unwrap());
+        }
+        // With a window of them under way.
+        story.cluster.broker(broker).kill().unwrap();
+        producer.flush().await.unwrap();
+        story.cluster.start_brokers().await.unwrap();
+        story.cluster.whole(&QUEUES).await.unwrap();
+    }
+    for (first, queue) in (0..).zip(QUEUES) {
+        let sent: Vec<u64> = (first..3 * BETWEEN_KILLS).step_by(QUEUES.len()).collect();
+        assert_eq!(story.take(queue, u64::MAX).await, sent, "queue {queue}");
+    }
 }

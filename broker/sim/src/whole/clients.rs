@@ -148,7 +148,12 @@ impl Whole {
     pub(super) fn request(&mut self, client: ClientId, request: Request) {
         let input = match request {
             Request::Publish(publish) => {
-                ShardInput::Publish(vec![self.publish_of(client, publish)])
+                let publish = self.publish_of(client, publish);
+                // As a connection does with what it reads at once: these may become one record.
+                if let Some(ShardInput::Publish(before)) = self.mailbox.back_mut() {
+                    return before.push(publish);
+                }
+                ShardInput::Publish(vec![publish])
             }
             Request::Attach { consumer, prefetch, epoch, claim } => {
                 self.attach_of(client, consumer, prefetch, epoch, claim)

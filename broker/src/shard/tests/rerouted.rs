@@ -10,7 +10,7 @@ use super::*;
 
 /// What leaders said, by token.
 #[derive(Default)]
-struct Heard(Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
+pub(super) struct Heard(pub Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
 
 impl PublishOrigin for Heard {
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {

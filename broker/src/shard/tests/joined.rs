@@ -1,0 +1,129 @@
+//! Publishes that come together become one record, and each is answered as it would have been alone.
+
+use bellwether_journal::Read;
+use bellwether_log::Record;
+use bellwether_protocol::client::Overflow;
+use bellwether_protocol::ids::{Offset, Seq};
+use bellwether_protocol::message::{MessageBlock, Properties};
+use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
+
+use super::super::input::QueuePublish;
+use super::rerouted::Heard;
+use super::*;
+
+/// One message, which says its number.
+fn message(number: u8) -> QueuePublish {
+    QueuePublish {
+        queue: QUEUE,
+        token: number.into(),
+        origin: Arc::new(Heard::default()),
+        producer: Some(ProducerName::new("shop").unwrap()),
+        previous: Seq(0),
+        chained: false,
+        first: Seq(number.into()),
+        resent: false,
+        unsure: false,
+        had_since: Instant::now(),
+        exchange: ExchangeName::default(),
+        routing_key: RoutingKey::new("orders").unwrap(),
+        messages: MessageBlock::from_messages([(None, vec![number].into())]),
+    }
+}
+
+async fn leader(limits: QueueLimits) -> World {
+    let mut world = World::with(|journal| journal.segment_bytes = 1 << 20);
+    world.limits = limits;
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    world
+}
+
+impl World {
+    /// These come at once; says which were refused, when all are answered.
+    async fn refuses<const N: usize>(&mut self, all: [QueuePublish; N]) -> Vec<(u64, ErrorCode)> {
+        let heard = Arc::new(Heard::default());
+        let all = all.map(|publish| QueuePublish { origin: heard.clone(), ..publish });
+        self.shard.take(ShardInput::Publish(all.into()));
+        self.shard.end_turn();
+        let is_confirmed = heard.0.lock().unwrap().iter().any(|(_, said)| said.is_ok());
+        assert!(!is_confirmed, "nothing is durable yet");
+        self.until(|_| heard.0.lock().unwrap().len() == N).await;
+        let heard = std::mem::take(&mut *heard.0.lock().unwrap());
+        heard.into_iter().filter_map(|(token, said)| Some((token, said.err()?.code))).collect()
+    }
+
+    /// The messages in the log, record by record.
+    fn numbers_by_record(&self) -> Vec<Vec<u8>> {
+        let Read::Ready(batches) = self.shard.tools.logs.read(QUEUE, Offset(0), usize::MAX) else {
+            panic!("the log is not in memory");
+        };
+        let numbers = batches.iter().filter_map(|batch| match batch.record().unwrap() {
+            Record::Enqueue(enqueue) => {
+                Some(enqueue.messages.iter().map(|it| it.body[0]).collect())
+            }
+            _ => None,
+        });
+        numbers.collect()
+    }
+}
+
+/// Counted on from 10, the record would end with 12, and the retries of 20 and 30 be stored again (promise G7).
+#[tokio::test]
+async fn numbers_with_gaps_become_one_record_and_a_retry_of_each_is_recognised() {
+    let mut world = leader(QueueLimits::default()).await;
+    assert_eq!(world.refuses([10, 20, 30].map(message)).await, []);
+    let other = QueuePublish { producer: None, ..message(2) };
+    assert_eq!(
+        world.refuses([other, message(20), message(30), message(31), message(40)]).await,
+        []
+    );
+    assert_eq!(world.numbers_by_record(), [vec![10, 20, 30], vec![2], vec![31, 40]]);
+}
+
+#[tokio::test]
+async fn a_retry_that_comes_right_behind_its_original_is_stored_once() {
+    let mut world = leader(QueueLimits::default()).await;
+    assert_eq!(world.refuses([10, 20, 20, 10, 30].map(message)).await, []);
+    assert_eq!(world.numbers_by_record(), [vec![10, 20], vec![30]]);
+}
+
+/// Number 20 was refused on its way. Were 30 taken, its retry would be confirmed and nowhere (promise G1).
+#[tokio::test]
+async fn what_overtakes_a_message_does_not_slip_in_with_the_one_before_that() {
+    let mut world = leader(QueueLimits::default()).await;
+    let overtakes = QueuePublish { chained: true, previous: Seq(20), ..message(30) };
+    assert_eq!(world.refuses([message(10), overtakes]).await, [(30, ErrorCode::OutOfSequence)]);
+    assert_eq!(world.numbers_by_record(), [[10]]);
+}
+
+#[tokio::test]
+async fn what_one_record_cannot_say_has_a_record_of_its_own() {
+    let mut expiring = MessageBlock::builder();
+    expiring.push_asking(None, &[20], Properties { ttl_ms: Some(3_600_000), priority: 0 });
+    let long = MessageBlock::from_messages([(None, vec![20; 64 * 1024].into())]);
+    for other in [
+        QueuePublish { producer: Some(ProducerName::new("bank").unwrap()), ..message(20) },
+        QueuePublish { exchange: ExchangeName::new("events").unwrap(), ..message(20) },
+        QueuePublish { routing_key: RoutingKey::new("refunds").unwrap(), ..message(20) },
+        QueuePublish { messages: expiring.finish(), ..message(20) },
+        QueuePublish { messages: long, ..message(20) },
+    ] {
+        let mut world = leader(QueueLimits::default()).await;
+        assert_eq!(world.refuses([message(1), message(10), other, message(30)]).await, []);
+        assert_eq!(world.numbers_by_record(), [[1], [10], [20], [30]]);
+    }
+}
+
+#[tokio::test]
+async fn what_would_be_refused_alone_is_refused_in_company() {
+    let mut world = leader(QueueLimits::default()).await;
+    let elsewhere = QueuePublish { queue: QueueId(Uuid::from_u128(8)), ..message(20) };
+    let endless = QueuePublish { first: Seq(u64::MAX), ..message(40) };
+    let refused = world.refuses([message(10), elsewhere, message(30), endless]).await;
+    assert_eq!(refused, [(20, ErrorCode::NotLeader), (40, ErrorCode::InvalidOption)]);
+
+    let overflow = Overflow::RejectPublish;
+    let mut world =
+        leader(QueueLimits { max_length: Some(2), overflow, ..Default::default() }).await;
+    assert_eq!(world.refuses([10, 20, 30].map(message)).await, [(30, ErrorCode::QueueFull)]);
+}
