@@ -1,6 +1,7 @@
 //! The reading side of a connection: takes frames, publishes, settles, and starts requests. It never waits for anything
 //! but the socket, except for room in a shard's mailbox when that shard is to hear of settles.
 
+mod lingering;
 mod publishing;
 mod settling;
 
@@ -89,6 +90,8 @@ pub(super) struct Session<S> {
     pub outbox: Arc<Outbox>,
     pub inbox: Arc<Inbox>,
     pub publisher: Publisher,
+    /// From when the last frame that was confirmed had come.
+    confirm_took: Duration,
     dispatcher: Dispatcher,
     dispatches: Vec<Dispatch>,
     stalled: Stalled,
@@ -185,6 +188,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             outbox: Arc::clone(&outbox),
             inbox,
             publisher: Publisher::new(service.publish_limits()),
+            confirm_took: Duration::ZERO,
             dispatcher,
             dispatches: Vec::new(),
             stalled: Stalled::default(),
@@ -216,6 +220,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 
     async fn run(mut self, shutdown: CancellationToken) {
         let end = self.read(&shutdown).await;
+        // What was taken before the end goes its way.
+        self.dispatch();
         if matches!(end, End::LoggedOut(_)) {
             // Nothing is delivered to it any more; but what it asked for while it might is answered: else who deletes their
             // own user, or changes its password, would never hear that it is done.
@@ -313,6 +319,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 
     /// The socket gave bytes, or its end.
     async fn hear(&mut self, read: io::Result<usize>) -> Result<(), End> {
+        let open = self.publisher.frames_open();
+        self.take_read(read).await?;
+        self.linger(self.publisher.frames_open().saturating_sub(open)).await
+    }
+
+    async fn take_read(&mut self, read: io::Result<usize>) -> Result<(), End> {
         if !matches!(read, Ok(1..)) {
             return Err(End::Left);
         }
@@ -415,7 +427,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             ClientFrame::Publish(publish) => self.publish(publish),
             ClientFrame::Settle(settle) => self.settle(settle),
             ClientFrame::Request { id, request } => {
-                // A detach must not overtake the settles before it.
+                // A detach must not overtake the settles before it, nor a purge the publishes.
+                self.dispatch();
                 self.send_settles().await;
                 self.request(id, request).await;
             }

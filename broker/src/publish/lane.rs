@@ -10,7 +10,6 @@
 //! the lane broke has all that the queue lacks. Of one that was under way already a part may have been refused; so nothing more of it is taken,
 //! and what a leader did not take of it is not sent again.
 
-use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
@@ -20,6 +19,7 @@ use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 
+use super::broken::Broken;
 use super::gates::{Lead, Leaders, Leadership};
 use super::{
     FORMER_LEADER_GRACE, RETRY_FOR, RETRY_PAUSE_MAX, RETRY_PAUSE_MIN, UNREACHED_FOR, before,
@@ -96,7 +96,7 @@ impl Part {
     }
 
     /// Answers `error`, or that nobody knows when an earlier attempt may have been stored.
-    fn fail(self, error: ErrorBody) -> Answer {
+    pub fn fail(self, error: ErrorBody) -> Answer {
         let maybe = self.maybe_stored || self.attempt.is_some();
         let error = if maybe && error.outcome == Outcome::NotDone {
             ErrorBody::unknown(
@@ -118,64 +118,6 @@ pub(super) struct Answer {
     /// Entries that have to be answered first: a client that heard of the consequence before the cause could go on
     /// behind what it does not know to have failed.
     pub behind: Vec<u64>,
-}
-
-/// Failed entries that a broken lane remembers, those with the lowest numbers: whoever publishes on beyond its credit makes one with each frame. What is
-/// refused because of them is answered behind them; a client goes back to the lowest number anyway.
-const CAUSES_MAX: usize = 16;
-
-/// Since a batch failed for good.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Broken {
-    /// The lowest number that failed.
-    failed: Seq,
-    /// The client's pass at that time.
-    pass: u64,
-    /// What failed, and which entries those were.
-    causes: Vec<(Seq, u64)>,
-}
-
-impl Broken {
-    pub fn at(failed: Seq, pass: u64, cause: u64) -> Broken {
-        Broken { failed, pass, causes: vec![(failed, cause)] }
-    }
-
-    /// Whether a batch of this pass is of no use: see the module.
-    pub fn spoils(&self, pass: u64) -> bool {
-        pass <= self.pass
-    }
-
-    pub fn refuse(&self) -> ErrorBody {
-        ErrorBody::not_done(
-            ErrorCode::OutOfSequence,
-            format!(
-                "an earlier batch of this producer, beginning at number {}, was not stored; send again from the lowest number that is not confirmed",
-                self.failed
-            ),
-        )
-    }
-
-    fn refuse_part(&self, part: Part) -> Answer {
-        let error = self.refuse();
-        // Only behind lower numbers, so that no two wait for each other.
-        let lower = self.causes.iter().filter(|(failed, _)| *failed < part.first);
-        let behind = lower.map(|(_, entry)| *entry).collect();
-        Answer { behind, ..part.fail(error) }
-    }
-
-    /// Both at once. One of an earlier pass is over.
-    pub fn and(mut self, other: Broken) -> Broken {
-        match self.pass.cmp(&other.pass) {
-            Ordering::Less => return other,
-            Ordering::Greater => return self,
-            Ordering::Equal => {}
-        }
-        self.failed = self.failed.min(other.failed);
-        self.causes.extend(other.causes);
-        self.causes.sort_unstable();
-        self.causes.truncate(CAUSES_MAX);
-        self
-    }
 }
 
 /// See the module.
@@ -608,19 +550,5 @@ fn is_worth_another_leader(error: &ErrorBody, chained: bool) -> bool {
         // The batch before it was refused, or went to another leader: both are sent again in order.
         ErrorCode::OutOfSequence | ErrorCode::ProducerForgotten => chained,
         _ => false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A producer that goes on publishing beyond its credit breaks the lane with each frame: what was remembered of them grew for as long as it did.
-    #[test]
-    fn of_what_broke_a_lane_the_lowest_numbers_are_remembered_and_no_more() {
-        let broken = (1..=1_000_u64).rev().map(|n| Broken::at(Seq(n), 0, n));
-        let broken = broken.reduce(Broken::and).unwrap();
-        assert_eq!(broken.causes.len(), CAUSES_MAX);
-        assert_eq!((broken.failed, broken.causes[0]), (Seq(1), (Seq(1), 1)));
     }
 }

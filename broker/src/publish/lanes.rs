@@ -8,8 +8,9 @@ use bellwether_protocol::ids::{ProducerHandle, QueueId};
 use bellwether_protocol::names::ProducerName;
 
 use super::LANES_MAX;
+use super::broken::Broken;
 use super::gates::Leaders;
-use super::lane::{Answer, Broken, Dispatch, Lane, Part};
+use super::lane::{Answer, Dispatch, Lane, Part};
 
 /// Bits of a token that count attempts; those above name the lane.
 const TOKEN_COUNTER_BITS: u32 = 40;

@@ -1,6 +1,6 @@
 //! One connection's producers: takes their frames, fans each out to its queues, and answers once every queue has.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{BrokerFrame, Publish, Withheld};
@@ -8,10 +8,12 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ProducerHandle, Seq, SeqRange};
 use bellwether_protocol::names::ProducerName;
 use bellwether_routing::Targets;
+use rustc_hash::FxHashMap;
 
+use super::broken::Broken;
 use super::credit::{Credit, Grant};
 use super::gates::Leaders;
-use super::lane::{Answer, Broken, Dispatch, Part};
+use super::lane::{Answer, Dispatch, Part};
 use super::lanes::Lanes;
 use super::{PublishLimits, confirms};
 use crate::traces::Parent;
@@ -104,14 +106,14 @@ pub enum Grants {
 #[derive(Debug)]
 pub struct Publisher {
     limits: PublishLimits,
-    producers: HashMap<ProducerHandle, Producer>,
-    entries: HashMap<u64, Entry>,
+    producers: BTreeMap<ProducerHandle, Producer>,
+    entries: FxHashMap<u64, Entry>,
     bytes_open: u64,
     next_entry: u64,
     lanes: Lanes,
     answers: Vec<Answer>,
     /// Answers that have to wait for others, by the entry of one of these.
-    deferred: HashMap<u64, Vec<Answer>>,
+    deferred: FxHashMap<u64, Vec<Answer>>,
     frames: Vec<BrokerFrame>,
     tally: Tally,
     traced: Vec<Traced>,
@@ -125,13 +127,13 @@ impl Publisher {
     pub fn new(limits: PublishLimits) -> Publisher {
         Publisher {
             limits,
-            producers: HashMap::new(),
-            entries: HashMap::new(),
+            producers: BTreeMap::new(),
+            entries: FxHashMap::default(),
             bytes_open: 0,
             next_entry: 0,
             lanes: Lanes::default(),
             answers: Vec::new(),
-            deferred: HashMap::new(),
+            deferred: FxHashMap::default(),
             frames: Vec::new(),
             tally: Tally::default(),
             traced: Vec::new(),
@@ -203,6 +205,12 @@ impl Publisher {
     #[must_use]
     pub fn attached(&self) -> usize {
         self.producers.values().filter(|producer| !producer.leaving).count()
+    }
+
+    /// Frames taken and not answered.
+    #[must_use]
+    pub fn frames_open(&self) -> usize {
+        self.entries.len()
     }
 
     /// Bytes taken and not answered.

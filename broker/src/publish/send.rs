@@ -38,19 +38,17 @@ impl Dispatcher {
         Dispatcher { me, shards, peers, origin, batches, down: Vec::new() }
     }
 
-    /// Sends all of `dispatches`, and tells `publisher` of those that did not go. Answers how many messages were forwarded.
+    /// Sends all of `dispatches`, and tells `publisher` of those that did not go.
     pub fn send(
         &mut self,
         now: Instant,
         dispatches: &mut Vec<Dispatch>,
         publisher: &mut Publisher,
         stalled: &mut Stalled,
-    ) -> u64 {
-        let mut forwarded = 0;
+    ) {
         self.down.clear();
         for dispatch in dispatches.drain(..) {
             let to = dispatch.to.life;
-            let messages = u64::from(dispatch.messages.count());
             let publish = self.publish(dispatch);
             if to.broker == self.me {
                 self.batches[self.shards.shard_of(publish.queue)].push(publish);
@@ -59,12 +57,9 @@ impl Dispatcher {
             } else if let Err(publish) = self.peers.forward(to, publish) {
                 self.down.push(to);
                 publisher.undelivered(now, publish.token, true);
-            } else {
-                forwarded += messages;
             }
         }
         self.send_batches(now, publisher, stalled);
-        forwarded
     }
 
     fn send_batches(&mut self, now: Instant, publisher: &mut Publisher, stalled: &mut Stalled) {

@@ -124,20 +124,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
     }
 
-    /// Hands on what the publisher has, in both directions.
-    pub(super) fn pump(&mut self) {
+    /// Counts what was read and is not handed on yet; answers whether there is memory for more.
+    pub(super) fn may_read_on(&mut self) -> bool {
+        self.count_bytes();
+        self.slow_down();
+        self.intake.reads()
+    }
+
+    /// Hands to the leaders what there is for them.
+    pub(super) fn dispatch(&mut self) {
         let now = Instant::now();
-        let metrics = &self.service.metrics;
         self.publisher.dispatch(now, &self.service.catalog, &mut self.dispatches);
         if !self.dispatches.is_empty() || !self.stalled.shards.is_empty() {
-            let forwarded = self.dispatcher.send(
-                now,
-                &mut self.dispatches,
-                &mut self.publisher,
-                &mut self.stalled,
-            );
-            metrics.forwarded_messages.add(forwarded);
+            self.dispatcher.send(now, &mut self.dispatches, &mut self.publisher, &mut self.stalled);
         }
+    }
+
+    /// Hands on what the publisher has, in both directions.
+    pub(super) fn pump(&mut self) {
+        self.dispatch();
         self.count_bytes();
         self.slow_down();
         let grants = self.grants();
@@ -159,6 +164,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         metrics.unknown_messages.add(tally.unknown_messages);
         metrics.unroutable_messages.add(tally.unroutable_messages);
         if let Some(after) = tally.confirmed_after {
+            self.confirm_took = after;
             metrics.confirm_seconds.observe_many(after, tally.confirmed_messages);
         }
         if let Some(traces) = &self.service.traces {

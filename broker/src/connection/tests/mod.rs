@@ -224,18 +224,7 @@ impl World {
     }
 
     async fn publish(&mut self, first: u64, key: &str) {
-        let publish = Publish {
-            producer: PRODUCER,
-            first: Seq(first),
-            resent: false,
-            exchange: ExchangeName::default(),
-            routing_key: RoutingKey::new(key).unwrap(),
-            messages: block(1),
-            mandatory: false,
-            route: None,
-            waited_ms: 0,
-        };
-        self.send(ClientFrame::Publish(publish)).await;
+        self.send(one_message(first, key)).await;
     }
 
     async fn shard_takes_publishes(&self) -> Vec<QueuePublish> {
@@ -307,6 +296,21 @@ fn attach_consumer(name: &str) -> Request {
         claim: None,
         priority: 0,
     }
+}
+
+fn one_message(first: u64, key: &str) -> ClientFrame {
+    let publish = Publish {
+        producer: PRODUCER,
+        first: Seq(first),
+        resent: false,
+        exchange: ExchangeName::default(),
+        routing_key: RoutingKey::new(key).unwrap(),
+        messages: block(1),
+        mandatory: false,
+        route: None,
+        waited_ms: 0,
+    };
+    ClientFrame::Publish(publish)
 }
 
 fn block(messages: usize) -> MessageBlock {

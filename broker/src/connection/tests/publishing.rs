@@ -144,3 +144,17 @@ async fn publishes_follow_the_leader_to_another_broker() {
         forwarded.iter().map(|(to, publish)| (to.broker.0, publish.first.0, publish.resent));
     assert_eq!(forwarded.collect::<Vec<_>>(), [(2, 1, true), (2, 2, true)]);
 }
+
+/// Handed on read by read, those of a producer with many queues would each be a record of its own.
+#[tokio::test]
+async fn many_small_publishes_that_have_arrived_go_to_the_shard_together_also_before_a_goodbye() {
+    let mut world = World::new().await;
+    world.attach_producer().await;
+    let mut bytes = BytesMut::new();
+    for first in 1..=2_000 {
+        one_message(first, "orders").encode(&mut bytes);
+    }
+    ClientFrame::Goodbye.encode(&mut bytes);
+    world.client.get_mut().write_all(&bytes).await.unwrap();
+    assert_eq!(world.shard_takes_publishes().await.len(), 2_000);
+}
