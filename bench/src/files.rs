@@ -15,7 +15,7 @@ use crate::workload::{REPLICAS, Workload};
 /// Allocated of each file before the clock runs; then it is written again from its beginning.
 const FILE_BYTES: u64 = 512 * 1024 * 1024;
 
-/// Written between two syncs of a file.
+/// Written between two syncs of a file, or a window of messages where that is less.
 const SYNC_BYTES: u64 = 1024 * 1024;
 
 /// Writes messages of the workload's size for so long.
@@ -25,7 +25,7 @@ pub fn write(workload: Workload, time: Duration) -> Result<Figures> {
     let files: Vec<File> = files.collect::<Result<_>>()?;
     let begun = Instant::now();
     let written = std::thread::scope(|scope| {
-        let start = |file| scope.spawn(move || fill(file, workload.payload, begun + time));
+        let start = |file| scope.spawn(move || fill(file, workload, begun + time));
         let writers: Vec<_> = files.iter().map(start).collect();
         let ended = writers
             .into_iter()
@@ -63,7 +63,9 @@ fn allocated(path: &Path) -> Result<File> {
 }
 
 /// How many messages are in the file by then, and how long its syncs took.
-fn fill(file: &File, payload: usize, until: Instant) -> Result<(u64, Histogram<u64>)> {
+fn fill(file: &File, workload: Workload, until: Instant) -> Result<(u64, Histogram<u64>)> {
+    let Workload { payload, window, .. } = workload;
+    let sync_bytes = SYNC_BYTES.min((payload * window) as u64);
     let message = vec![7; payload];
     let (mut messages, mut at, mut unsynced) = (0, 0, 0);
     let mut syncs = Histogram::new(3)?;
@@ -72,7 +74,7 @@ fn fill(file: &File, payload: usize, until: Instant) -> Result<(u64, Histogram<u
         messages += 1;
         at += payload as u64;
         unsynced += payload as u64;
-        if unsynced >= SYNC_BYTES {
+        if unsynced >= sync_bytes {
             let begun = Instant::now();
             file.sync_data()?;
             syncs.record(begun.elapsed().as_micros() as u64)?;

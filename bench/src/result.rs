@@ -24,6 +24,8 @@ pub struct Rules {
     pub payload_bytes: usize,
     pub producers: usize,
     pub queues: usize,
+    /// Messages in a row to one queue.
+    pub in_a_row: u64,
     /// One for each queue.
     pub consumers: usize,
     /// One for each producer and each consumer.
@@ -107,6 +109,7 @@ impl Run {
             payload_bytes: workload.payload,
             producers: workload.producers,
             queues: workload.queues,
+            in_a_row: workload.in_a_row,
             consumers: workload.queues,
             connections: workload.producers + workload.queues,
             replicas: REPLICAS,

@@ -17,6 +17,8 @@ pub struct Workload {
     pub payload: usize,
     pub producers: usize,
     pub queues: usize,
+    /// Messages in a row that a producer sends to a queue before it is the turn of the next.
+    pub in_a_row: u64,
     /// Most unconfirmed messages of a producer.
     pub window: usize,
     /// Most unacknowledged messages of a consumer.
@@ -46,6 +48,7 @@ const ONE_KIB: Workload = Workload {
     payload: KIB,
     producers: 1,
     queues: 1,
+    in_a_row: 1,
     window: 1000,
     prefetch: 2000,
     course: Course::TopSpeed,
@@ -53,7 +56,7 @@ const ONE_KIB: Workload = Workload {
 };
 
 /// All of them, in the order in which they run.
-pub const WORKLOADS: [Workload; 12] = [
+pub const WORKLOADS: [Workload; 14] = [
     ONE_KIB,
     Workload {
         name: "100b",
@@ -109,6 +112,25 @@ pub const WORKLOADS: [Workload; 12] = [
         is_ours: true,
         ..ONE_KIB
     },
+    // Beside the two before, these tell what many queues cost from what messages cost that travel alone.
+    Workload {
+        name: "64-queues-rows",
+        what: "1 KiB, 64 queues, the same with 32 in a row to each",
+        queues: 64,
+        in_a_row: 32,
+        producers: 4,
+        is_ours: true,
+        ..ONE_KIB
+    },
+    Workload {
+        name: "1024-queues-rows",
+        what: "1 KiB, 1,024 queues, the same with 32 in a row to each",
+        queues: 1024,
+        in_a_row: 32,
+        producers: 4,
+        is_ours: true,
+        ..ONE_KIB
+    },
     Workload { name: "single", what: "1 KiB, one message at a time", window: 1, ..ONE_KIB },
     Workload {
         name: "half-speed",
@@ -147,17 +169,19 @@ impl Workload {
 
     /// The queue that the producer of this number sends its `message` to, and the number of the message among those that it sends there.
     pub fn place(&self, producer: usize, message: u64) -> (usize, u64) {
-        let queues = self.queues as u64;
-        (((producer as u64 + message) % queues) as usize, message / queues)
+        let (queues, row) = (self.queues as u64, message / self.in_a_row);
+        let number = row / queues * self.in_a_row + message % self.in_a_row;
+        (((producer as u64 + row) % queues) as usize, number)
     }
 
     /// How many of its first `sent` messages the producer has sent to this queue.
     pub fn share(&self, producer: usize, sent: u64, queue: usize) -> u64 {
         let queues = self.queues as u64;
-        let (all, rest) = (sent / queues, sent % queues);
+        let round = queues * self.in_a_row;
+        let (all, rest) = (sent / round * self.in_a_row, sent % round);
         // Those of the last, unfinished turn go to the queues from `producer` on.
         let turn = (queue as u64 + queues - producer as u64 % queues) % queues;
-        all + u64::from(turn < rest)
+        all + rest.saturating_sub(turn * self.in_a_row).min(self.in_a_row)
     }
 }
 
@@ -173,8 +197,10 @@ mod tests {
 
     #[test]
     fn what_a_queue_is_to_get_is_what_is_sent_there() {
-        for (queues, sent) in [(1, 7), (10, 0), (10, 3), (10, 27), (50, 1234)] {
-            let workload = Workload { queues, ..ONE_KIB };
+        for (queues, in_a_row, sent) in
+            [(1, 1, 7), (10, 1, 0), (10, 1, 3), (10, 1, 27), (50, 1, 1234), (10, 32, 1234)]
+        {
+            let workload = Workload { queues, in_a_row, ..ONE_KIB };
             for producer in [0, 1, 3, 57] {
                 let mut counts = vec![0; queues];
                 for message in 0..sent {

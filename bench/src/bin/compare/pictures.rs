@@ -47,7 +47,9 @@ pub fn draw(runs: &[Run], folder: &Path) -> Result<Vec<PathBuf>> {
     put(
         "queues.svg",
         medians(runs, |run| {
-            let is_so = run.rules.payload_bytes == 1024 && run.rules.window == 1000;
+            let is_so = run.rules.payload_bytes == 1024
+                && run.rules.window == 1000
+                && run.rules.in_a_row == 1;
             (is_so && run.figures()?.in_per_second.is_none()).then_some(run.rules.queues as f64)
         }),
         Words {

@@ -101,13 +101,15 @@ async fn started<C: Cluster>(system: System, programs: &Path) -> Result<C> {
     Ok(cluster)
 }
 
-/// What the disk gives where payloads are large enough to ask it.
+/// What the disk gives where payloads are large enough to ask it, and how long it takes for a single message.
 fn plain_files(
     workloads: &[Workload],
     time: Duration,
     take: &mut impl FnMut(Run) -> Result<()>,
 ) -> Result<()> {
-    for workload in workloads.iter().filter(|workload| workload.payload >= 16 * 1024) {
+    for workload in
+        workloads.iter().filter(|workload| workload.payload >= 16 * 1024 || workload.window == 1)
+    {
         let outcome = match files::write(*workload, time) {
             Ok(figures) => Outcome::Figures(figures),
             Err(error) => Outcome::Failed(format!("{error:#}")),
