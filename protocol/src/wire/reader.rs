@@ -136,8 +136,6 @@ impl Reader {
 
     /// Reads the front of a value. What an array, a map, a string or binary announces is there: a
     /// count never exceeds what the remaining bytes can hold.
-    // Each caller wants one kind: inlined, the others cost it nothing.
-    #[inline(always)]
     pub(crate) fn head(&mut self) -> Result<Head, FrameError> {
         let head = match Marker::from_u8(self.u8()?) {
             Marker::FixPos(value) => Head::UInt(u64::from(value)),
