@@ -52,6 +52,7 @@ impl ShardTask {
                 () = self.shutdown.cancelled() => return,
                 () = tokio::task::yield_now(), if self.shard.goes_on() => {}
             }
+            gather_behind_settles(&mut self.mailbox, &mut inputs).await;
             let others = std::iter::from_fn(|| self.answers.try_recv().ok());
             let answers = answer.into_iter().chain(others);
             self.shard.turn(Instant::now(), woken, answers, inputs.drain(..));
@@ -66,5 +67,52 @@ impl ShardTask {
                 false => {}
             }
         }
+    }
+}
+
+/// Where a turn would be for settles alone, lets the connections hand in what has reached their sockets, and takes that too. No time is waited for.
+// A commit sends a delivery and a confirm at once, so the settle and the next message come back together. With a turn for each, the
+// followers would be woken twice, and the message wait for that.
+async fn gather_behind_settles(
+    mailbox: &mut mpsc::Receiver<ShardInput>,
+    inputs: &mut Vec<ShardInput>,
+) {
+    let is_settle = |input: &ShardInput| matches!(input, ShardInput::Settle(_));
+    if inputs.is_empty() || !inputs.iter().all(is_settle) {
+        return;
+    }
+    tokio::task::yield_now().await;
+    let room = TURN_INPUTS_MAX - inputs.len();
+    inputs.extend(std::iter::from_fn(|| mailbox.try_recv().ok()).take(room));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many inputs a turn has that began with `first` while a connection was about to hand in so many, and how many are left for the next.
+    async fn turn_of(first: ShardInput, coming: usize) -> (usize, usize) {
+        let (sender, mut mailbox) = mpsc::channel(coming);
+        let connection = tokio::spawn(async move {
+            for place in sender.reserve_many(coming).await.unwrap() {
+                place.send(ShardInput::Publish(Vec::new()));
+            }
+        });
+        let mut inputs = vec![first];
+        gather_behind_settles(&mut mailbox, &mut inputs).await;
+        connection.await.unwrap();
+        (inputs.len(), mailbox.len())
+    }
+
+    #[tokio::test]
+    async fn a_settle_shares_its_turn_with_what_is_right_behind_it_as_far_as_there_is_room() {
+        let settle = || ShardInput::Settle(Vec::new());
+        assert_eq!(turn_of(settle(), 1).await, (2, 0));
+        assert_eq!(turn_of(settle(), TURN_INPUTS_MAX).await, (TURN_INPUTS_MAX, 1));
+    }
+
+    #[tokio::test]
+    async fn a_message_lets_nobody_go_first() {
+        assert_eq!(turn_of(ShardInput::Publish(Vec::new()), 1).await, (1, 1));
     }
 }
