@@ -17,7 +17,7 @@ command -v perf >/dev/null || { echo "There is no perf: install it first (on Deb
 command -v inferno-flamegraph >/dev/null || cargo install inferno --locked
 
 folder="$(mktemp --directory)"
-"$here/compare.sh" --systems bellwether --workloads "$workload" --rounds 1 --seconds 20 --results "$folder" >/dev/null &
+"$here/compare.sh" --systems bellwether --workloads "$workload" --rounds 1 --warm-up 8 --seconds 25 --results "$folder" >/dev/null &
 comparison=$!
 trap 'kill "$comparison" 2>/dev/null || true; wait; rm -rf "$folder"' EXIT
 
@@ -32,14 +32,22 @@ until brokers >/dev/null; do
     sleep 0.2
 done
 # Behind the warm-up and the declarations.
-sleep 14
+sleep 22
 perf record --quiet --no-buildid-cache -e cpu-clock -F 499 --call-graph dwarf,16384 -p "$(brokers)" -o "$folder/perf.data" -- sleep 5
 wait "$comparison"
 
-# Without the frames of the runtime that every stack begins with, and without a script: a picture that any page can show.
+# Leaves out the frames of the runtime that every stack begins with, and the modules before the name of a type.
+short_names='
+    s/ ([0-9]+)$/\t\1/
+    s/;<?(std::(sys::thread|sys::backtrace|thread)|core::(ops|future)|tokio::runtime::(task|context|blocking|scheduler)|tokio_util::task|start_thread|[_GI]*clone3|\[unknown\])[^;\t]*//g
+    s/([a-z0-9_]+::)+<impl ([^>;]+)>/\2/g
+    s/([a-z0-9_]+::)+([A-Z])/\2/g
+    s/::_?\{\{closure\}\}|bellwether_//g
+    s/\t/ /'
+# A picture that any page can show: it runs no script.
 mkdir -p "$(dirname "$picture")"
 perf script --no-inline -i "$folder/perf.data" | inferno-collapse-perf --quiet \
-    | sed -E 's/;(std::(sys|thread)|core::ops|tokio::runtime::(task|context|blocking)|start_thread|_*clone3|\[unknown\])[^; ]*//g; s/bellwether_//g' \
+    | sed -E "$short_names" \
     | inferno-flamegraph --title "Three brokers, workload $workload" --width 1400 --minwidth 0.4 --deterministic --no-javascript \
     | sed 's/ onload="init(evt)"//' >"$picture"
 echo "$picture"
