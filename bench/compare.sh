@@ -15,14 +15,14 @@ target="${CARGO_TARGET_DIR:-$here/../target}"
 
 command -v cargo >/dev/null || { echo "There is no cargo: install Rust from https://rustup.rs first." >&2; exit 1; }
 
-# In memory a sync takes no time: figures from there say nothing.
+# In memory a sync takes no time: figures from there say nothing, but what the disk costs.
 temporary="${TMPDIR:-/tmp}"
-case "$(stat --file-system --format %T "$temporary")" in
-    tmpfs | ramfs)
-        echo "$temporary is in memory, and all data would lie there: set TMPDIR to a folder on a disk." >&2
-        exit 1
-        ;;
-esac
+if [[ " $* " == *" --in-memory "* ]]; then
+    temporary=/dev/shm
+elif [[ "$(stat --file-system --format %T "$temporary")" =~ ^(tmpfs|ramfs)$ ]]; then
+    echo "$temporary is in memory, and all data would lie there: set TMPDIR to a folder on a disk." >&2
+    exit 1
+fi
 
 # Two thousand connections, and the files of three servers.
 ulimit -Sn 20000 2>/dev/null || ulimit -Sn "$(ulimit -Hn)"

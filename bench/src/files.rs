@@ -12,20 +12,23 @@ use rustix::fs::{FallocateFlags, fallocate};
 use crate::result::{Figures, Latency};
 use crate::workload::{REPLICAS, Workload};
 
-/// Allocated of each file before the clock runs; then it is written again from its beginning.
+/// Of each file. It is written once before the clock runs, as servers are warmed up, and then again and again from its beginning.
 const FILE_BYTES: u64 = 512 * 1024 * 1024;
 
-/// Written between two syncs of a file, or a window of messages where that is less.
-const SYNC_BYTES: u64 = 1024 * 1024;
+/// Written by one call between two syncs of a file, or a window of messages where that is less.
+const SYNC_BYTES: usize = 1024 * 1024;
 
 /// Writes messages of the workload's size for so long.
 pub fn write(workload: Workload, time: Duration) -> Result<Figures> {
+    let together = (SYNC_BYTES / workload.payload).clamp(1, workload.window);
+    let group = &vec![7; together * workload.payload];
     let folder = tempfile::Builder::new().prefix("bellwether-bench-files-").tempdir()?;
-    let files = (0..REPLICAS).map(|number| allocated(&folder.path().join(number.to_string())));
+    let files =
+        (0..REPLICAS).map(|number| allocated(&folder.path().join(number.to_string()), group));
     let files: Vec<File> = files.collect::<Result<_>>()?;
     let begun = Instant::now();
     let written = std::thread::scope(|scope| {
-        let start = |file| scope.spawn(move || fill(file, workload, begun + time));
+        let start = |file| scope.spawn(move || fill(file, group, begun + time));
         let writers: Vec<_> = files.iter().map(start).collect();
         let ended = writers
             .into_iter()
@@ -34,11 +37,12 @@ pub fn write(workload: Workload, time: Duration) -> Result<Figures> {
     })?;
     let took = begun.elapsed().as_secs_f64();
     let mut syncs = Histogram::new(3)?;
-    for (_, latency) in &written {
+    for latency in &written {
         syncs.add(latency)?;
     }
     // A message counts once it is in all of them.
-    let messages = written.iter().map(|(messages, _)| *messages).min().context("three files")?;
+    let messages =
+        written.iter().map(|syncs| syncs.len() * together as u64).min().context("three files")?;
     Ok(Figures {
         messages,
         duplicates: 0,
@@ -55,35 +59,30 @@ pub fn write(workload: Workload, time: Duration) -> Result<Figures> {
     })
 }
 
-fn allocated(path: &Path) -> Result<File> {
+/// Where in a file groups like this one lie.
+fn places(group: &[u8]) -> impl Iterator<Item = u64> + Clone {
+    (0..=FILE_BYTES - group.len() as u64).step_by(group.len())
+}
+
+/// A file that is full of such groups.
+fn allocated(path: &Path, group: &[u8]) -> Result<File> {
     let file = OpenOptions::new().write(true).create_new(true).open(path)?;
     fallocate(&file, FallocateFlags::empty(), 0, FILE_BYTES).context("allocating a file")?;
+    for at in places(group) {
+        file.write_all_at(group, at)?;
+    }
     file.sync_all()?;
     Ok(file)
 }
 
-/// How many messages are in the file by then, and how long its syncs took.
-fn fill(file: &File, workload: Workload, until: Instant) -> Result<(u64, Histogram<u64>)> {
-    let Workload { payload, window, .. } = workload;
-    let sync_bytes = SYNC_BYTES.min((payload * window) as u64);
-    let message = vec![7; payload];
-    let (mut messages, mut at, mut unsynced) = (0, 0, 0);
+/// Writes and syncs one group after another; answers how long each sync took.
+fn fill(file: &File, group: &[u8], until: Instant) -> Result<Histogram<u64>> {
     let mut syncs = Histogram::new(3)?;
-    while Instant::now() < until {
-        file.write_all_at(&message, at)?;
-        messages += 1;
-        at += payload as u64;
-        unsynced += payload as u64;
-        if unsynced >= sync_bytes {
-            let begun = Instant::now();
-            file.sync_data()?;
-            syncs.record(begun.elapsed().as_micros() as u64)?;
-            unsynced = 0;
-        }
-        if at + payload as u64 > FILE_BYTES {
-            at = 0;
-        }
+    for at in places(group).cycle().take_while(|_| Instant::now() < until) {
+        file.write_all_at(group, at)?;
+        let begun = Instant::now();
+        file.sync_data()?;
+        syncs.record(begun.elapsed().as_micros() as u64)?;
     }
-    file.sync_data()?;
-    Ok((messages, syncs))
+    Ok(syncs)
 }

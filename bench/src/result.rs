@@ -1,5 +1,7 @@
 //! What is written of a run: one line of JSON that says what was done and what came of it.
 
+use std::time::Duration;
+
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +39,8 @@ pub struct Rules {
     pub prefetch: u32,
     /// Every message is acknowledged, so many together at most.
     pub acknowledged_together: usize,
+    /// How long servers were used before their first run.
+    pub warm_up_seconds: u64,
     /// What a confirm says.
     pub confirmed_when: String,
 }
@@ -103,7 +107,13 @@ impl Latency {
 }
 
 impl Run {
-    pub fn new(workload: Workload, system: System, version: String, outcome: Outcome) -> Run {
+    pub fn new(
+        workload: Workload,
+        warm_up: Duration,
+        system: System,
+        version: String,
+        outcome: Outcome,
+    ) -> Run {
         let rules = Rules {
             what: workload.what.to_owned(),
             payload_bytes: workload.payload,
@@ -116,6 +126,7 @@ impl Run {
             window: workload.window,
             prefetch: workload.prefetch,
             acknowledged_together: ACKS_MAX,
+            warm_up_seconds: warm_up.as_secs(),
             confirmed_when: system.confirms().to_owned(),
         };
         Run { workload: workload.name.to_owned(), system, version, rules, outcome }

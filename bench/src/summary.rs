@@ -139,6 +139,8 @@ pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::result::Latency;
 
@@ -159,7 +161,7 @@ mod tests {
             cores_busy: 1.0,
         };
         let workload = Workload::named(workload).unwrap();
-        Run::new(workload, system, "1".to_owned(), Outcome::Figures(figures))
+        Run::new(workload, Duration::ZERO, system, "1".to_owned(), Outcome::Figures(figures))
     }
 
     #[test]

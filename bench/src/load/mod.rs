@@ -36,6 +36,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// How much of a load there is.
 #[derive(Clone, Copy, Debug)]
 pub struct Amount {
+    /// How long a cluster that was just started is used before anything is measured.
+    pub warm_up: Duration,
     /// How long producers send.
     pub time: Duration,
     /// How many messages are in before the first comes out, where a workload fills and then drains. Whoever has not taken them after

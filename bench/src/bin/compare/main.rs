@@ -24,8 +24,12 @@ use bellwether_integration_tests::binary;
 use clap::Parser;
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::filter::{EnvFilter, LevelFilter};
 
 use records::Records;
+
+/// Stands in every result of `--in-memory`, so that none is taken for a real one.
+const IN_MEMORY: &str = " (BUT HERE THE DATA WERE IN MEMORY: nothing reached a disk)";
 
 /// Measures Bellwether, RabbitMQ and NATS JetStream with the same loads, one system after the other, compares the medians, and says which
 /// goals are met.
@@ -53,6 +57,13 @@ struct Options {
     /// How long producers send in each run
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
+    /// Seconds for which servers that were just started are used before anything is measured: files and memory that are written for the first
+    /// time are slower than they will ever be again. 1 shows a cold start
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    warm_up: u64,
+    /// An experiment, not a comparison: keeps all data in /dev/shm, where a sync does nothing. What gets faster by it was bound by the disk
+    #[arg(long, conflicts_with_all = ["add", "trials"])]
+    in_memory: bool,
     /// How many messages `backlog` puts in before it takes them out, if a system takes them within a minute
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     messages: u64,
@@ -86,7 +97,11 @@ impl Options {
     }
 
     fn amount(&self) -> Amount {
-        Amount { time: Duration::from_secs(self.seconds), backlog: self.messages }
+        Amount {
+            warm_up: Duration::from_secs(self.warm_up),
+            time: Duration::from_secs(self.seconds),
+            backlog: self.messages,
+        }
     }
 }
 
@@ -99,9 +114,10 @@ fn workloads() -> String {
 
 #[tokio::main]
 async fn main() -> Result<ExitCode> {
-    // What clients log, if it is asked for.
+    // What clients log, if it is asked for: else they would report as an error that their servers are stopped.
+    let logged = EnvFilter::builder().with_default_directive(LevelFilter::OFF.into());
     tracing_subscriber::fmt()
-        .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
+        .with_env_filter(logged.from_env_lossy())
         .with_writer(std::io::stderr)
         .init();
     let options = Options::parse();
@@ -135,7 +151,10 @@ async fn compare(options: &Options) -> Result<bool> {
     for round in 1..=options.rounds {
         for system in &options.systems {
             eprintln!("Round {round} of {}: {}", options.rounds, system.name());
-            let mut take = |run: Run| {
+            let mut take = |mut run: Run| {
+                if options.in_memory {
+                    run.version += IN_MEMORY;
+                }
                 eprintln!("  {:17} {}", run.workload, show::told(&run));
                 clean &= run.figures().is_some();
                 runs.add(run)

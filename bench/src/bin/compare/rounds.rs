@@ -2,21 +2,17 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bellwether_bench::files;
 use bellwether_bench::load::{self, Amount};
 use bellwether_bench::result::{Outcome, Run};
 use bellwether_bench::system::{Cluster, System};
-use bellwether_bench::workload::{WORKLOADS, Workload};
+use bellwether_bench::workload::{Course, WORKLOADS, Workload};
 
 use super::bellwether::Bellwether;
 use super::nats::Nats;
 use super::rabbitmq::RabbitMq;
-
-/// How long a cluster that was just started is used before anything is measured.
-const WARM_UP: Duration = Duration::from_secs(1);
 
 /// Installs what the system needs, if it is not there.
 pub fn bring(system: System, programs: &Path) -> Result<()> {
@@ -52,7 +48,7 @@ pub async fn turn(
         System::NatsSyncing | System::Nats => {
             servers::<Nats>(system, workloads, amount, programs, take).await
         }
-        System::Files => plain_files(workloads, amount.time, take),
+        System::Files => plain_files(workloads, amount, take),
     }
 }
 
@@ -67,13 +63,19 @@ async fn servers<C: Cluster>(
     for (at, workload) in workloads.iter().enumerate() {
         let cluster = match &running {
             Some(cluster) => cluster,
-            None => match started(system, programs).await {
+            None => match started(system, programs, amount).await {
                 Ok(cluster) => running.insert(cluster),
                 // Nor will it for the next workload: the others have their turn, and this one its next round.
                 Err(error) => {
                     let failed = Outcome::Failed(format!("{error:#}"));
                     return workloads[at..].iter().try_for_each(|workload| {
-                        take(Run::new(*workload, system, String::new(), failed.clone()))
+                        take(Run::new(
+                            *workload,
+                            amount.warm_up,
+                            system,
+                            String::new(),
+                            failed.clone(),
+                        ))
                     });
                 }
             },
@@ -87,16 +89,16 @@ async fn servers<C: Cluster>(
                 Outcome::Failed(format!("{error:#}"))
             }
         };
-        take(Run::new(*workload, system, version, outcome))?;
+        take(Run::new(*workload, amount.warm_up, system, version, outcome))?;
     }
     Ok(())
 }
 
-/// A cluster that has done a little already.
-async fn started<C: Cluster>(system: System, programs: &Path) -> Result<C> {
+/// A cluster that is warmed up.
+async fn started<C: Cluster>(system: System, programs: &Path, amount: Amount) -> Result<C> {
     let cluster = C::start(system, programs).await;
     let cluster = cluster.with_context(|| format!("starting {}", system.name()))?;
-    let warmed = load::run(&cluster, WORKLOADS[0], Amount { time: WARM_UP, backlog: 0 }).await;
+    let warmed = load::run(&cluster, WORKLOADS[0], Amount { time: amount.warm_up, ..amount }).await;
     warmed.with_context(|| format!("warming {} up", system.name()))?;
     Ok(cluster)
 }
@@ -104,17 +106,18 @@ async fn started<C: Cluster>(system: System, programs: &Path) -> Result<C> {
 /// What the disk gives where payloads are large enough to ask it, and how long it takes for a single message.
 fn plain_files(
     workloads: &[Workload],
-    time: Duration,
+    amount: Amount,
     take: &mut impl FnMut(Run) -> Result<()>,
 ) -> Result<()> {
-    for workload in
-        workloads.iter().filter(|workload| workload.payload >= 16 * 1024 || workload.window == 1)
-    {
-        let outcome = match files::write(*workload, time) {
+    let asks_the_disk = |workload: &&Workload| {
+        workload.payload >= 1024 && workload.queues == 1 && workload.course == Course::TopSpeed
+    };
+    for workload in workloads.iter().filter(asks_the_disk) {
+        let outcome = match files::write(*workload, amount.time) {
             Ok(figures) => Outcome::Figures(figures),
             Err(error) => Outcome::Failed(format!("{error:#}")),
         };
-        take(Run::new(*workload, System::Files, String::new(), outcome))?;
+        take(Run::new(*workload, amount.warm_up, System::Files, String::new(), outcome))?;
     }
     Ok(())
 }
