@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::result::{Figures, Latency};
-use crate::workload::{REPLICAS, Workload};
+use crate::workload::{Course, REPLICAS, Workload};
 
 /// Of each file. It is written once before the clock runs, as servers are warmed up, and then again and again from its beginning.
 const FILE_BYTES: u64 = 512 * 1024 * 1024;
@@ -26,9 +26,25 @@ pub fn write(workload: Workload, time: Duration) -> Result<Figures> {
     let files =
         (0..REPLICAS).map(|number| allocated(&folder.path().join(number.to_string()), group));
     let files: Vec<File> = files.collect::<Result<_>>()?;
+    let top = measure(&files, group, together, time, None)?;
+    if workload.course != Course::HalfSpeed {
+        return Ok(top);
+    }
+    measure(&files, group, together, time, Some(top.messages_per_second / 2.0))
+}
+
+/// Writes `group`, which is so many messages `together`, to all files again and again: so many messages `per_second`, or as fast as it goes.
+fn measure(
+    files: &[File],
+    group: &[u8],
+    together: usize,
+    time: Duration,
+    per_second: Option<f64>,
+) -> Result<Figures> {
+    let every = per_second.map(|rate| Duration::from_secs_f64(together as f64 / rate));
     let begun = Instant::now();
     let written = std::thread::scope(|scope| {
-        let start = |file| scope.spawn(move || fill(file, group, begun + time));
+        let start = |file| scope.spawn(move || fill(file, group, every, begun + time));
         let writers: Vec<_> = files.iter().map(start).collect();
         let ended = writers
             .into_iter()
@@ -48,7 +64,7 @@ pub fn write(workload: Workload, time: Duration) -> Result<Figures> {
         duplicates: 0,
         seconds: took,
         messages_per_second: messages as f64 / took,
-        asked_per_second: None,
+        asked_per_second: per_second,
         in_per_second: None,
         out_per_second: None,
         confirm_ms: Latency::of(&syncs),
@@ -75,14 +91,24 @@ fn allocated(path: &Path, group: &[u8]) -> Result<File> {
     Ok(file)
 }
 
-/// Writes and syncs one group after another; answers how long each sync took.
-fn fill(file: &File, group: &[u8], until: Instant) -> Result<Histogram<u64>> {
+/// Writes and syncs one group after another, or one in `every` so long. Answers how long each took from when it was due.
+fn fill(
+    file: &File,
+    group: &[u8],
+    every: Option<Duration>,
+    until: Instant,
+) -> Result<Histogram<u64>> {
     let mut syncs = Histogram::new(3)?;
-    for at in places(group).cycle().take_while(|_| Instant::now() < until) {
+    let mut due = Instant::now();
+    for at in places(group).cycle() {
+        if due >= until {
+            break;
+        }
+        std::thread::sleep(due.saturating_duration_since(Instant::now()));
         file.write_all_at(group, at)?;
-        let begun = Instant::now();
         file.sync_data()?;
-        syncs.record(begun.elapsed().as_micros() as u64)?;
+        syncs.record(due.elapsed().as_micros() as u64)?;
+        due = every.map_or_else(Instant::now, |every| due + every);
     }
     Ok(syncs)
 }

@@ -110,7 +110,7 @@ fn plain_files(
     take: &mut impl FnMut(Run) -> Result<()>,
 ) -> Result<()> {
     let asks_the_disk = |workload: &&Workload| {
-        workload.payload >= 1024 && workload.queues == 1 && workload.course == Course::TopSpeed
+        workload.payload >= 1024 && workload.queues == 1 && workload.course != Course::FillThenDrain
     };
     for workload in workloads.iter().filter(asks_the_disk) {
         let outcome = match files::write(*workload, amount.time) {
