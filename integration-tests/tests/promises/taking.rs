@@ -183,7 +183,7 @@ async fn an_operator_moves_what_is_chosen_and_hears_why_the_rest_stays() {
     story.driver.client().declare_with("small", options).await.unwrap();
     story.cluster.whole(&["small"]).await.unwrap();
     let full = story.types(&["queue", "move", "graveyard", "small"]).await.refused(1);
-    assert!(full.contains("queue small is full (5 messages wait in it)"), "{full}");
+    assert!(full.contains("queue small is full (with 5 messages)"), "{full}");
     let counts = story.driver.describe("graveyard").await.unwrap().counts;
     assert_eq!((counts.ready, counts.settled, counts.dead_letters_waiting), (15, 15, 0));
 

@@ -203,7 +203,7 @@ fn room_in(queue: &Described) -> Result<u64, Failure> {
         return Ok(messages);
     }
     Err(Failure::NotDone(format!(
-        "queue {} is full ({} wait in it) and refuses more: what was not moved is where it was. Consume from it, then go on",
+        "queue {} is full (with {}) and refuses more: what was not moved is where it was. Consume from it, then go on",
         queue.queue.name,
         counted(counts.ready, "message", "messages")
     )))
