@@ -20,6 +20,8 @@ struct Words {
     title: &'static str,
     across: &'static str,
     up: &'static str,
+    /// The corner that no line goes through.
+    legend: SeriesLabelPosition,
 }
 
 /// Draws what there are figures for into `folder`, and says which files it made.
@@ -29,7 +31,7 @@ pub fn draw(runs: &[Run], folder: &Path) -> Result<Vec<PathBuf>> {
         // A line needs two points.
         if lines.values().any(|points| points.len() > 1) {
             let file = folder.join(name);
-            picture(&file, &lines, &words, across)?;
+            picture(&file, &lines, words, across)?;
             drawn.push(file);
         }
         anyhow::Ok(())
@@ -41,6 +43,7 @@ pub fn draw(runs: &[Run], folder: &Path) -> Result<Vec<PathBuf>> {
             title: "One producer, one consumer: speed against payload",
             across: "bytes of a message",
             up: "messages a second",
+            legend: SeriesLabelPosition::UpperRight,
         },
         |bytes| format!("{bytes:.0}"),
     )?;
@@ -56,6 +59,7 @@ pub fn draw(runs: &[Run], folder: &Path) -> Result<Vec<PathBuf>> {
             title: "1 KiB: speed against the number of queues (one: 1 producer; more: 4)",
             across: "queues",
             up: "messages a second",
+            legend: SeriesLabelPosition::UpperRight,
         },
         |queues| format!("{queues:.0}"),
     )?;
@@ -66,6 +70,7 @@ pub fn draw(runs: &[Run], folder: &Path) -> Result<Vec<PathBuf>> {
             title: "1 KiB at half of the top speed of each: time to a confirm",
             across: "slowest share of the messages",
             up: "milliseconds",
+            legend: SeriesLabelPosition::LowerRight,
         },
         |slower| format!("1 in {slower:.0}"),
     )?;
@@ -109,7 +114,7 @@ fn latencies(runs: &[Run]) -> Lines {
 }
 
 /// Both axes are logarithmic: the systems are far apart.
-fn picture(file: &Path, lines: &Lines, words: &Words, across: fn(&f64) -> String) -> Result<()> {
+fn picture(file: &Path, lines: &Lines, words: Words, across: fn(&f64) -> String) -> Result<()> {
     let area = SVGBackend::new(file, SIZE).into_drawing_area();
     area.fill(&WHITE)?;
     let mut chart = ChartBuilder::on(&area)
@@ -141,6 +146,7 @@ fn picture(file: &Path, lines: &Lines, words: &Words, across: fn(&f64) -> String
     }
     chart
         .configure_series_labels()
+        .position(words.legend)
         .background_style(WHITE.mix(0.85))
         .border_style(BLACK.mix(0.3))
         .label_font(("sans-serif", 13))
