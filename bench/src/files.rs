@@ -104,6 +104,10 @@ fn fill(
         if due >= until {
             break;
         }
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "a fixed rate: the time is what it waits for"
+        )]
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
         file.write_all_at(group, at)?;
         file.sync_data()?;
