@@ -43,7 +43,7 @@ pub enum Event {
     /// This log is too far behind to be streamed to.
     SnapshotNeeded { from: BrokerLife, epoch: Epoch },
     /// A snapshot replaced this log: it now ends at `at`, and all below is durable.
-    SnapshotInstalled { epoch: Epoch, at: Offset, epochs: Vec<(Epoch, Offset)> },
+    SnapshotInstalled { at: Offset, epochs: Vec<(Epoch, Offset)> },
     /// The fetch of a snapshot failed: subscribe again.
     SnapshotFailed { epoch: Epoch },
     /// The leader's high watermark.

@@ -60,6 +60,16 @@ impl Replica {
         }
     }
 
+    /// The epoch whose leader's snapshot is waited for. No other may take the log's place: a copy that has agreed with its leader since
+    /// is counted on for what it reported (promise G1).
+    #[must_use]
+    pub fn fetches(&self) -> Option<Epoch> {
+        match &self.role {
+            Role::Following(f) if f.phase == Phase::Fetching => Some(f.epoch),
+            _ => None,
+        }
+    }
+
     /// Whether batches from `base` to `end`, streamed by `from` in `epoch`, may be appended.
     pub fn admit(&mut self, now: Instant, from: BrokerLife, epoch: Epoch, base: Offset) -> Admit {
         let end = self.log.end;
@@ -303,7 +313,6 @@ impl Replica {
     pub(crate) fn snapshot_installed(
         &mut self,
         now: Instant,
-        epoch: Epoch,
         at: Offset,
         epochs: Vec<(Epoch, Offset)>,
         effects: &mut Vec<Effect>,
@@ -323,12 +332,8 @@ impl Replica {
             self.log.high_watermark = at;
             effects.push(Effect::HighWatermark { end: at });
         }
-        if let Role::Following(f) = &self.role
-            && f.epoch == epoch
-            && f.phase == Phase::Fetching
-        {
-            self.subscribe(now, effects);
-        }
+        // Whatever was asked meanwhile, of this leader or the next, was about the log that is gone (promise G10).
+        self.subscribe(now, effects);
     }
 
     pub(crate) fn snapshot_failed(&mut self, now: Instant, epoch: Epoch) {

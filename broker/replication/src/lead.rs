@@ -142,6 +142,12 @@ impl Leading {
             .chain(pending.filter(|member| !self.committed.contains(member)))
     }
 
+    /// Whether it is in the ISR however the undecided change ends.
+    pub fn stays_in_sync(&self, member: Member) -> bool {
+        self.committed.contains(&member)
+            && self.pending.as_ref().is_none_or(|pending| pending.proposal.isr.contains(&member))
+    }
+
     pub fn progress(&self, member: Member) -> Option<&Progress> {
         self.others.iter().find(|other| other.member == member)
     }

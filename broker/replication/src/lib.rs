@@ -272,8 +272,8 @@ impl Replica {
                 self.rebuffed(now, from, epoch, seen, effects)
             }
             Event::SnapshotNeeded { from, epoch } => self.snapshot_needed(from, epoch, effects),
-            Event::SnapshotInstalled { epoch, at, epochs } => {
-                self.snapshot_installed(now, epoch, at, epochs, effects);
+            Event::SnapshotInstalled { at, epochs } => {
+                self.snapshot_installed(now, at, epochs, effects);
             }
             Event::SnapshotFailed { epoch } => self.snapshot_failed(now, epoch),
             Event::Committed { from, epoch, high_watermark } => {

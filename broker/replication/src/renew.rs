@@ -62,7 +62,7 @@ impl Replica {
             other.subscribed
                 && other.durable.is_some()
                 && !other.is_gone(now, &self.timing, self.log.end)
-                && leading.committed.contains(&other.member)
+                && leading.stays_in_sync(other.member)
         };
         self.connected && leading.others.iter().any(is_heir)
     }

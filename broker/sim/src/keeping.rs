@@ -46,9 +46,9 @@ impl Process {
     }
 
     pub(crate) fn snapshot(&mut self, disk: &mut Disk, epoch: Epoch, image: Option<Box<Image>>) {
-        let follows = self.replica.follows().map(|(_, followed)| followed) == Some(epoch);
+        let wanted = self.replica.fetches() == Some(epoch);
         let below = self.replica.log().high_watermark;
-        match image.filter(|image| follows && image.end >= below) {
+        match image.filter(|image| wanted && image.end >= below) {
             // It takes the log's place when it is durable; until then the log is what it was.
             Some(image) => {
                 self.installing = true;
@@ -60,17 +60,11 @@ impl Process {
 
     fn snapshot_installed(&mut self, disk: &mut Disk, image: Image) {
         self.installing = false;
-        let followed = self.replica.follows();
-        let epoch = followed.map(|(_, epoch)| epoch).unwrap_or_default();
         let checkpoint = image.checkpoint.as_ref().expect("a snapshot has a state");
         self.machine = Queue::restore(&checkpoint.state).expect("this build wrote it");
         let (at, epochs) = (image.end, image.epochs.starts().to_vec());
         self.log = image;
-        self.step(disk, Event::SnapshotInstalled { epoch, at, epochs });
-        // What the leader said meanwhile was not heard: ask again.
-        if let Some((from, epoch)) = followed {
-            self.step(disk, Event::NotLeading { from, epoch, seen: epoch });
-        }
+        self.step(disk, Event::SnapshotInstalled { at, epochs });
     }
 
     fn checkpoint(&self) -> Checkpoint {

@@ -56,4 +56,8 @@ fn what_was_mended_stays_mended() {
     // 281: the cleaner had taken messages that were settled after a queue's last checkpoint. A leader that restarted with that
     // checkpoint could give no snapshot, and the copy that asked for one was the one without which nothing could be committed again.
     must_hold(281, Liveness);
+    // A copy subscribed in a new life while a snapshot waited for its disk, did not hear the answer, and never asked again.
+    must_hold(78_001_490, Liveness);
+    // A leader gave its damaged log up for that of a follower which it had just asked to be taken out of the in-sync set.
+    must_hold(79_200_182, Liveness);
 }

@@ -73,7 +73,6 @@ impl LocalQueue {
         }
         self.kept_damaged = None;
         self.abandon_snapshot(tools);
-        self.fetching = None;
         tools.logs.quarantine(self.id, what.to_owned());
         self.damage = Some(what.to_owned());
         let store = tools.environment.nature.new_store();

@@ -8,7 +8,7 @@ bellwether_log::guards! {
     PartReportRefused: "a follower that reports a part of a batch durable counts for nothing",
     PartSubscriptionRefused: "a log that ends inside of a batch of the leader's is not streamed to",
     // Snapshots, and logs that are replaced.
-    OldSnapshotDropped: "a part of a snapshot that was given up, or is of another epoch, is dropped",
+    OldSnapshotDropped: "a part of a snapshot that was given up, or is not waited for any more, is dropped",
     SnapshotRefused: "a snapshot that broke off, ends below what is committed here, or contradicts itself, takes no log's place",
     NothingWhileInstalling: "nothing is appended, cut or fetched while a snapshot takes the log's place",
     GoneNeedsSnapshot: "a follower whose next records are gone is told to fetch a snapshot",

@@ -398,7 +398,6 @@ impl Shard {
             leader: None,
             incoming: None,
             fetch: 0,
-            fetching: None,
             damage: None,
             kept_damaged: None,
             tally: Tally::default(),

@@ -48,8 +48,6 @@ pub(crate) struct LocalQueue {
     pub incoming: Option<super::snapshot::Incoming>,
     /// Number of the last fetch of a snapshot: parts of earlier ones are dropped.
     pub fetch: u64,
-    /// The epoch it was asked for in.
-    pub fetching: Option<Epoch>,
     /// What is wrong with the log here, until it was fetched anew.
     pub damage: Option<String>,
     /// The log is damaged and used all the same, as far as it goes: no other in-sync copy is there.

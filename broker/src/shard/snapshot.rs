@@ -71,7 +71,6 @@ impl LocalQueue {
         self.abandon_snapshot(tools);
         // Parts of an earlier fetch may still be under way: they must not get into this one.
         self.fetch = tools.next_fetch();
-        self.fetching = Some(epoch);
         tools.environment.peers.fetch_snapshot(leader, self.id, epoch, self.fetch);
     }
 
@@ -89,14 +88,13 @@ impl LocalQueue {
     }
 
     pub(super) fn snapshot_part(&mut self, tools: &mut Tools, fetch: u64, part: SnapshotPart) {
-        let Some(epoch) = self.fetching.filter(|_| fetch == self.fetch && !self.is_installing())
-        else {
+        if fetch != self.fetch || self.is_installing() {
             return tools.guards.held(Guard::OldSnapshotDropped);
-        };
-        if self.replica.follows().map(|(_, followed)| followed) != Some(epoch) {
+        }
+        let Some(epoch) = self.replica.fetches() else {
             tools.guards.held(Guard::OldSnapshotDropped);
             return self.abandon_snapshot(tools);
-        }
+        };
         let taken = match part {
             SnapshotPart::Head { at, high_watermark, epochs, state } => {
                 self.stage_head(tools, epoch, at, high_watermark, epochs, state)
@@ -109,7 +107,6 @@ impl LocalQueue {
             tools.guards.held(Guard::SnapshotRefused);
             tracing::warn!(queue = %self.definition.name, %why, "a snapshot could not be fetched; it is tried again");
             self.abandon_snapshot(tools);
-            self.fetching = None;
             self.step(tools, Event::SnapshotFailed { epoch });
         }
     }
@@ -188,12 +185,8 @@ impl LocalQueue {
         self.damage = None;
         self.kept_damaged = None;
         self.applying_from_disk = false;
-        let Incoming { epoch, at, epochs, .. } = incoming;
-        self.step(tools, Event::SnapshotInstalled { epoch, at, epochs });
-        // What a leader of another epoch said meanwhile was not heard: it is asked again.
-        if let Some((from, followed)) = self.replica.follows().filter(|(_, f)| *f != epoch) {
-            self.step(tools, Event::NotLeading { from, epoch: followed, seen: followed });
-        }
+        let Incoming { at, epochs, .. } = incoming;
+        self.step(tools, Event::SnapshotInstalled { at, epochs });
     }
 }
 

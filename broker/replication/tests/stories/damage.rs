@@ -30,7 +30,7 @@ fn a_follower_whose_log_is_damaged_begins_anew_as_another_member() {
     two.later(Duration::from_millis(500));
     assert!(two.effects().contains(&fetch) && two.subscription().is_none(), "again, and only that");
     let epochs = vec![(Epoch(1), Offset(0))];
-    two.happens(Event::SnapshotInstalled { epoch: Epoch(1), at: Offset(1), epochs });
+    two.happens(Event::SnapshotInstalled { at: Offset(1), epochs });
     let subscription = two.subscription().expect("the tail comes as a stream");
     assert_eq!((subscription.member.store.0.as_u128(), subscription.log_end), (22, Offset(1)));
 }
@@ -154,6 +154,23 @@ fn a_leader_that_nobody_follows_is_the_last_until_somebody_in_sync_does() {
     assert!(!one.is_last());
 }
 
+/// It caught up a moment after the leader had asked for a set without it. The leader gave its log up, the change was written, and in sync was
+/// nobody who could lead (promise G10).
+#[test]
+fn a_follower_that_is_about_to_leave_the_in_sync_set_is_not_given_way_to() {
+    let mut one = Given::leader_of_three();
+    one.appends(5);
+    one.durable_here();
+    one.durable_at(2, 6);
+    one.later(Duration::from_secs(10));
+    let shrinks = one.cas().expect("3 lags");
+    assert_eq!(shrinks.1.isr, [member(1), member(2)]);
+    assert!(!one.is_last(), "2 stays");
+    one.happens(Event::AcceptedDown { peer: life(2) });
+    one.durable_at(3, 6);
+    assert!(one.is_last(), "3 may be out already");
+}
+
 /// A follower that is behind, but in sync, has everything that was confirmed: it is one to give way to. One that is not in sync would
 /// have to be streamed what is damaged.
 #[test]
@@ -246,7 +263,7 @@ fn an_answer_to_an_older_subscription_says_nothing_of_this_log() {
     two.happens(log_is_lost(22));
     two.reads(state(2, Some(3), &[1, 2, 3]), 1);
     let epochs = vec![(Epoch(1), Offset(0)), (Epoch(2), Offset(1))];
-    two.happens(Event::SnapshotInstalled { epoch: Epoch(2), at: Offset(90), epochs });
+    two.happens(Event::SnapshotInstalled { at: Offset(90), epochs });
     two.happens(Event::EpochEnd {
         from: life(3),
         epoch: Epoch(2),

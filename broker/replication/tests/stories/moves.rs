@@ -273,7 +273,7 @@ fn one_that_has_begun_anew_resigns_when_its_old_member_is_named_as_leader() {
     two.happens(Event::LogLost { store, why: "a record is damaged".to_owned() });
     two.reads(state(1, Some(1), &[1, 2, 3]), 0);
     let epochs = vec![(Epoch(1), Offset(0))];
-    two.happens(Event::SnapshotInstalled { epoch: Epoch(1), at: Offset(1), epochs });
+    two.happens(Event::SnapshotInstalled { at: Offset(1), epochs });
     two.take_effects();
     two.reads(state(2, Some(2), &[1, 2, 3]), 1);
     assert_eq!(two.leads(), None);

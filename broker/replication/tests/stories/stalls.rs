@@ -253,7 +253,6 @@ fn what_is_said_of_the_disk_is_heard_while_the_copy_is_stopped() {
         assert_eq!(two.stopped(), None, "it begins anew");
         two.reads(state(3, Some(1), &[1, 2, 3]), 2);
         two.happens(Event::SnapshotInstalled {
-            epoch: Epoch(3),
             at: Offset(4),
             epochs: vec![(Epoch(1), Offset(0)), (Epoch(3), Offset(2))],
         });

@@ -4,6 +4,7 @@ use bellwether_coordinator::records::{Past, Taint};
 use bellwether_journal::EvacuationNeed;
 use bellwether_log::Record;
 use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::peer::AppendRun;
 use bellwether_queue::Queue;
 
 use super::hostile::{EPOCH, batch, epoch_start, messages};
@@ -55,6 +56,49 @@ async fn a_copy_agrees_with_nobody_while_a_snapshot_takes_its_logs_place() {
     assert_eq!(*world.told.0.lock().unwrap(), [], "it reports nothing");
     world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
     assert_eq!(world.end(), Offset(1));
+}
+
+/// The answer was not heard, and it waited for one as long as that leader led: the queue had a copy fewer (promise G10).
+#[tokio::test]
+async fn a_copy_that_subscribed_while_a_snapshot_took_its_logs_place_subscribes_again() {
+    let mut world = World::follows();
+    assert!(world.fetches(of_an_empty_queue()));
+    let before = world.subscription().number;
+    world.shard.take(ShardInput::Life(None));
+    world.shard.take(ShardInput::Life(Some(BrokerLife { incarnation: Incarnation(2), ..life(1) })));
+    world.reads(QueueState { epoch: EPOCH, ..state(Some(2), &[2]) }, 1);
+    assert!(world.subscription().number > before, "it has asked in its new life");
+    world.hears(Side::Dialed, PeerFrame::SnapshotNeeded { queue: QUEUE, epoch: EPOCH });
+    world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
+    assert_eq!(world.subscription().log_end, Offset(1));
+}
+
+/// A damaged copy asks each new leader for a snapshot. If the one before is installed after all, it follows from there, and is counted on
+/// for what it reports: the late snapshot would take that away again (promise G1).
+#[tokio::test]
+async fn a_snapshot_that_comes_when_the_copy_follows_again_takes_no_place() {
+    let mut world = World::follows();
+    world.shard.on(QUEUE, |queue, tools| queue.log_is_unusable(tools, "a turned bit"));
+    world.reads(QueueState { epoch: EPOCH, ..state(Some(2), &[2]) }, 1);
+    assert!(world.fetches(of_an_empty_queue()));
+    let epoch = Epoch(EPOCH.0 + 1);
+    world.reads(QueueState { epoch, ..state(Some(2), &[2]) }, 2);
+    world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
+
+    let (peer, side, store) = (life(2), Side::Dialed, StoreId(Uuid::nil()));
+    world.shard.take(ShardInput::Peer(PeerNews::Up { peer, store, side, promises: None }));
+    let (number, last_epoch, end) = (world.subscription().number, Some(EPOCH), Offset(1));
+    world.hears(side, PeerFrame::EpochEnd { queue: QUEUE, epoch, last_epoch, end, number });
+    for streamed in [batch(epoch, 1, &epoch_start()), batch(epoch, 2, &messages(4))] {
+        let batches = streamed.bytes().clone();
+        let run = AppendRun { queue: QUEUE, epoch, high_watermark: end, batches };
+        world.hears(side, PeerFrame::Append(vec![run]));
+    }
+    world.until(|world| world.shard.queues[&QUEUE].replica.log().durable == Offset(6)).await;
+
+    world.fetches(of_an_empty_queue());
+    world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
+    assert_eq!(world.end(), Offset(6), "it has what it reported");
 }
 
 /// They are of another state. With parts of the next one they would make up a log that there never was (promise G1).

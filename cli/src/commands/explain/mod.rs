@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use self::facts::{Facts, Said, gather};
 use self::words::{Explanation, explain, time};
 use super::stuck;
-use super::table::{grouped, listed, print_json, print_line, print_table, table};
+use super::table::{counted, grouped, listed, print_json, print_line, print_table, table};
 use crate::outcome::Failure;
 
 /// Carries the command out.
@@ -57,8 +57,8 @@ async fn dead_letters(client: &Client, facts: &Facts) -> Option<String> {
     let waiting = described.ok()?.ok()?.counts.dead_letters_waiting;
     (waiting > 0).then(|| {
         format!(
-            "{} dead letters wait in it for the queues that exchange {exchange:?} leads to. If they stay: see that there is that exchange, that a queue is bound to it by their keys, and that this queue takes messages",
-            grouped(waiting)
+            "{} in it for the queues that exchange {exchange:?} leads to. If they stay: see that there is that exchange, that a queue is bound to it by their keys, and that this queue takes messages",
+            counted(waiting, "dead letter waits", "dead letters wait")
         )
     })
 }
