@@ -24,7 +24,9 @@ pub struct Witness {
     leaders: BTreeMap<Epoch, BrokerLife>,
     /// Every batch that any replica took for committed, by base.
     committed: BTreeMap<Offset, Batch>,
-    /// All of them applied, in order.
+    /// What was committed and given up with a forced leader. A later one may have it, and bring it back.
+    forsaken: BTreeMap<(Offset, Epoch), Batch>,
+    /// All that is committed, applied in order.
     reference: Queue,
     /// Where each message is, of those committed.
     messages: BTreeMap<MessageId, Offset>,
@@ -108,7 +110,8 @@ impl Witness {
         let brought = self.brought.get(&base) == Some(batch);
         let superseded =
             |(epoch, from): &(Epoch, Offset)| !brought && batch.epoch() < *epoch && base >= *from;
-        if self.given_up.as_ref().is_some_and(superseded) {
+        let forsaken = self.forsaken.get(&(base, batch.epoch())) == Some(batch);
+        if forsaken || self.given_up.as_ref().is_some_and(superseded) {
             // One that comes back, and has not heard of it yet.
             return;
         }
@@ -150,18 +153,24 @@ impl Witness {
 
     /// A leader was forced on the queue whose log is that of the queue from now on: what it lacks of the committed is given up.
     pub fn forced(&mut self, epoch: Epoch, log: &Image) {
-        let is_here = |(base, batch): &(&Offset, &Batch)| {
-            **base < log.start || log.batches.get(*base) == Some(*batch)
+        let is_here = |batch: &Batch| {
+            if batch.base() >= log.start {
+                return log.batches.get(&batch.base()) == Some(batch);
+            }
+            let ends = log.epochs.end_of(batch.epoch(), log.end);
+            ends.is_some_and(|(epoch, end)| epoch == batch.epoch() && batch.end() <= end)
         };
-        let kept = self.committed.iter().take_while(is_here).last();
-        let from = kept.map_or(Offset(0), |(_, batch)| batch.end());
+        let shared = self.committed.values().take_while(|batch| is_here(batch)).last();
+        let parts_at = shared.map_or(Offset(0), Batch::end);
+        let committed = std::mem::take(&mut self.committed).into_values();
+        self.forsaken.extend(committed.map(|batch| ((batch.base(), batch.epoch()), batch)));
+        let kept: Vec<Batch> = self.forsaken.values().filter(|b| is_here(b)).cloned().collect();
+        self.forsaken.retain(|_, batch| !is_here(batch));
+        let from = kept.last().map_or(Offset(0), Batch::end);
         self.given_up = Some((epoch, from));
         self.brought =
             log.batches.range(from..).map(|(base, batch)| (*base, batch.clone())).collect();
         self.forced += 1;
-        let kept: Vec<Batch> =
-            self.committed.range(..from).map(|(_, batch)| batch.clone()).collect();
-        self.committed.clear();
         self.reference = Queue::new();
         self.messages.clear();
         self.unsettled.clear();
@@ -177,8 +186,8 @@ impl Witness {
         let messages = &self.messages;
         self.confirmed.retain(|id| messages.contains_key(id));
         self.lost += (before - self.confirmed.len()) as u64;
-        self.delivered.retain(|offset| *offset < from);
-        self.told_committed = self.told_committed.min(from);
+        self.delivered.retain(|offset| *offset < parts_at);
+        self.told_committed = self.told_committed.min(parts_at);
         self.last_first.clear();
     }
 

@@ -61,3 +61,12 @@ fn what_was_mended_stays_mended() {
     // A leader gave its damaged log up for that of a follower which it had just asked to be taken out of the in-sync set.
     must_hold(79_200_182, Liveness);
 }
+
+/// Seeds in which the brokers were right, and the witness could not follow.
+#[test]
+fn the_witness_follows_rare_histories() {
+    // A second forced leader brings back what was given up with the first.
+    must_hold(79_500_376, Liveness);
+    // A batch becomes durable, is confirmed, and its damaged log given up, all in one turn.
+    must_hold(82_020_514, Liveness);
+}

@@ -2,6 +2,7 @@
 
 use bellwether_broker::shard::input::ShardInput;
 use bellwether_journal::Condition;
+use bellwether_log::Batch;
 use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_replication::{DiskNews, DiskWatch};
 use std::time::Instant;
@@ -38,10 +39,19 @@ impl Looks {
 }
 
 impl Whole {
+    /// What the next turn may apply of a log that it may also give up: afterwards that cannot be read.
+    pub(super) fn unapplied_of_damaged(&self, disk: &Disk) -> Vec<Batch> {
+        let logs = self.shard.logs();
+        if !disk.is_damaged() || logs.condition(QUEUE) != Some(&Condition::Ok) {
+            return Vec::new();
+        }
+        read(logs, self.told.applied.max(logs.start(QUEUE)), logs.end(QUEUE))
+    }
+
     /// What a turn did, beside what it asked for: in the order in which the witness can follow.
     pub(super) fn facts(
         &mut self,
-        disk: &Disk,
+        at_risk: Vec<Batch>,
         led: Option<Epoch>,
         confirmed: bool,
     ) -> Vec<Output> {
@@ -59,9 +69,7 @@ impl Whole {
             let batches = match logs.condition(QUEUE) {
                 Some(Condition::Ok) => read(logs, from, applied),
                 // Given up in the turn in which the last of it was committed: nothing is read of it any more.
-                _ => {
-                    disk.synced().batches.range(from..applied).map(|(_, one)| one.clone()).collect()
-                }
+                _ => at_risk.into_iter().filter(|batch| batch.end() <= applied).collect(),
             };
             facts.extend(batches.into_iter().map(|batch| Fact::Applied { batch }));
         }

@@ -321,10 +321,11 @@ impl Whole {
             Woken::ByTime => VecDeque::new(),
             Woken::Something => std::mem::take(&mut self.mailbox),
         };
+        let at_risk = self.unapplied_of_damaged(disk);
         self.shard.turn(self.now, woken, answers, inputs);
         self.note_durable(disk);
         let confirmed = std::mem::take(&mut self.asked.lock().confirmed);
-        let facts = self.facts(disk, led, confirmed);
+        let facts = self.facts(at_risk, led, confirmed);
         let mut asked = self.asked.lock();
         let during = std::mem::replace(&mut asked.out, before);
         asked.out.extend(facts);
