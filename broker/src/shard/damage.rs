@@ -63,7 +63,7 @@ impl LocalQueue {
         self.give_log_up(tools, what, why);
     }
 
-    fn is_replaced_anyway(&self) -> bool {
+    pub(super) fn is_replaced_anyway(&self) -> bool {
         self.is_installing() || self.replica.awaits_snapshot()
     }
 

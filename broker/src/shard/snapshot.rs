@@ -168,6 +168,9 @@ impl LocalQueue {
             let missing = incoming.missing;
             return Err(format!("{missing} unsettled messages that its state names are not in it"));
         }
+        if self.forced.is_some() {
+            return Err("an operator has ordered this copy to lead with its own log".to_owned());
+        }
         incoming.complete = true;
         tools.logs.commit_snapshot(self.id);
         Ok(())

@@ -133,6 +133,10 @@ impl Shard {
             let what = "another order is under way".to_owned();
             return answer(reply, Err(NotForced::Changed { what }));
         }
+        if queue.is_installing() {
+            let what = "a snapshot is taking the place of that copy's log".to_owned();
+            return answer(reply, Err(NotForced::Changed { what }));
+        }
         tracing::warn!(queue = %queue.definition.name, queue.id = %id, given_up = ?order.given_up, lost = order.lost, more = order.more, "an operator orders the copy on this broker to lead without the in-sync set");
         queue.step(&mut self.tools, Event::State { state, version, synced: true });
         if let Some(life) = gone {

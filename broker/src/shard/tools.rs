@@ -184,7 +184,12 @@ impl Tools {
         self.rereads.push(queue);
     }
 
-    pub fn to_leader(&self, to: BrokerLife, frame: PeerFrame) {
+    /// Behind the reports that were gathered for it: one that came after a subscription would be taken for the word of a copy that has
+    /// agreed anew, and a leader would give its damaged log up for one that is damaged, too (promise G1).
+    pub fn to_leader(&mut self, to: BrokerLife, frame: PeerFrame) {
+        if let Some(ends) = self.durable.remove(&to) {
+            self.to_leader(to, PeerFrame::Durable(ends));
+        }
         // A connection that is down says so by itself: the machine hears of it and acts.
         if !self.environment.peers.to_leader(to, frame) {
             tracing::trace!(peer = %to, "no connection to the leader");

@@ -191,9 +191,9 @@ impl Shard {
             if kept > before.map(|(at, _)| at) {
                 self.tools.guards.held(Guard::CheckpointBeforeCleaning);
             }
-            // What is not known to be settled is kept.
+            // What is not known to be settled is kept. Where a snapshot is installed, the journal may have the new log already.
             if queue.replica.stopped().is_none()
-                && !queue.replica.awaits_snapshot()
+                && !queue.is_replaced_anyway()
                 && kept == Some(queue.machine.applied())
             {
                 let unsettled = queue.machine.unsettled_in(need.offsets);

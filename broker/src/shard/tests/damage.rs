@@ -45,6 +45,18 @@ async fn the_last_copy_goes_on_being_served_though_it_is_damaged() {
     assert_eq!(metrics.damaged_copies_kept.get(), 0);
 }
 
+/// A sync returned in the turn in which the damage was found. Its report came behind the new subscription, so that the leader took the copy
+/// for sound: each could give its log up for the other's (promise G1).
+#[tokio::test]
+async fn no_report_follows_the_subscription_of_a_damaged_copy() {
+    let mut world = World::follows();
+    world.told.0.lock().unwrap().clear();
+    world.shard.tools.report_durable(life(2), QUEUE, hostile::EPOCH, world.end());
+    world.finds_damage();
+    let told = world.told.0.lock().unwrap();
+    assert!(matches!(told[..], [PeerFrame::Durable(_), PeerFrame::Subscribe(_)]), "{told:?}");
+}
+
 /// The machine of the leader may be lost for good, and nobody know that yet: then there is nowhere to fetch it from (promise G10).
 #[tokio::test]
 async fn a_copy_that_follows_is_given_up_when_its_leader_answers_after_it_was_found_damaged() {

@@ -6,10 +6,12 @@ use bellwether_log::Record;
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::peer::AppendRun;
 use bellwether_queue::Queue;
+use bellwether_replication::{Force, NotForced};
 
 use super::hostile::{EPOCH, batch, epoch_start, messages};
 use super::*;
 use crate::seams::SnapshotPart;
+use crate::shard::input::ForceOrder;
 
 /// The beginning of a snapshot of a queue with these records.
 fn head_of(records: &[Record]) -> SnapshotPart {
@@ -140,6 +142,45 @@ async fn nothing_is_let_go_while_a_snapshot_comes() {
     assert!(!let_go(&mut world));
     world.fetches(vec![SnapshotPart::Failed("its connection broke".to_owned())]);
     assert!(let_go(&mut world));
+}
+
+/// The journal may have put the new log in place between asking and being answered: what the answer does not name would go (promise G1).
+#[tokio::test]
+async fn the_cleaner_is_told_nothing_of_a_log_that_is_being_replaced() {
+    let mut world = World::follows();
+    world.streamed(&[batch(EPOCH, 0, &epoch_start())], 1);
+    let needs = [EvacuationNeed { queue: QUEUE, offsets: OffsetRange::new(Offset(0), Offset(1)) }];
+    assert_eq!(world.shard.still_needed(&needs).len(), 1);
+    assert!(world.fetches(of_an_empty_queue()));
+    assert!(world.shard.still_needed(&needs).is_empty());
+}
+
+impl World {
+    /// Broker 2 is gone, and the empty copy here is to lead without the in-sync set, once broker 3 has said that it is of no use.
+    fn is_ordered_to_lead(&mut self) -> oneshot::Receiver<Result<Box<QueueState>, NotForced>> {
+        let (state, version) = (QueueState { epoch: EPOCH, ..state(Some(2), &[2, 3]) }, Version(1));
+        let (last_epoch, log_end) = (Epoch(0), Offset(0));
+        let (given_up, ask) = (state.isr.clone(), vec![life(3)]);
+        let order = Force { version, last_epoch, log_end, given_up, ask, lost: 0, more: true };
+        let (reply, answer) = oneshot::channel();
+        let gone = Some(life(2));
+        self.shard.force(ForceOrder { queue: QUEUE, state, version, gone, order, reply });
+        answer
+    }
+}
+
+/// It would begin its epoch in a log that the journal is replacing, and lead with another than the operator was shown (promise G12).
+#[tokio::test]
+async fn an_order_to_lead_and_a_snapshot_never_both_take_effect() {
+    let mut world = World::follows();
+    assert!(world.fetches(of_an_empty_queue()));
+    let refused = world.is_ordered_to_lead().try_recv().expect("it is answered").unwrap_err();
+    assert!(refused.to_string().contains("a snapshot is taking the place"), "{refused}");
+
+    let mut world = World::follows();
+    world.fetches(vec![head_of(&[epoch_start()])]);
+    assert!(world.is_ordered_to_lead().try_recv().is_err(), "it waits for broker 3");
+    assert!(!world.fetches(vec![SnapshotPart::End]));
 }
 
 /// Kept for itself it would follow nobody, and the queue have a copy fewer for good (promise G10).
