@@ -48,9 +48,10 @@ impl Replica {
             return self.parted(now, effects);
         }
         let leads = state.leader.is_some_and(|leader| leader.broker == me.broker);
-        let counts = state.replicas.contains(&me.broker) || state.isr.contains(&me) || leads;
-        // Until then it is one of those that could be asked for what is lost elsewhere.
         let in_sync = |broker: &BrokerId| state.isr.iter().any(|member| member.broker == *broker);
+        // Also as the member that it was before a damage: without a log, the broker would begin as that one, with nothing.
+        let counts = state.replicas.contains(&me.broker) || in_sync(&me.broker) || leads;
+        // Until then it is one of those that could be asked for what is lost elsewhere.
         let whole = state.replicas.iter().all(in_sync);
         let follows = matches!(self.role, Role::Following(_));
         if !counts && !whole && follows {

@@ -9,6 +9,9 @@ use crate::ports::{Fact, Input, Output};
 use crate::process::STORE_FAILED;
 use crate::world::World;
 
+/// In one of so many histories some reads take long enough for a log to be cut meanwhile, or for a leadership to come back.
+const SLOW_READS_EVERY: u64 = 3;
+
 impl World {
     /// Something reaches a process, if there is one; one that is stopped hears it when it goes on.
     pub(crate) fn give(&mut self, node: usize, input: Input) {
@@ -61,7 +64,7 @@ impl World {
             // Mostly it has nothing else to do.
             Output::Turn if self.random.chance(70) => self.give(node, Input::Turn),
             Output::Turn => self.later(node, 100, Input::Turn),
-            Output::Read { number } => self.later(node, 300, Input::Read { number }),
+            Output::Read { number } => self.read_begins(node, number),
             Output::ReadAgainLater { number } => {
                 let wait = READ_AGAIN.as_micros() as u64;
                 self.later(node, wait, Input::Read { number });
@@ -114,6 +117,15 @@ impl World {
     pub(crate) fn later(&mut self, node: usize, usual_us: u64, input: Input) {
         let delay = self.random.delay(usual_us);
         let generation = self.nodes[node].generation;
+        self.schedule.after(delay, Happening::Input { node, generation, input });
+    }
+
+    fn read_begins(&mut self, node: usize, number: u64) {
+        let (generation, input) = (self.nodes[node].generation, Input::Read { number });
+        let slow =
+            self.seed.is_multiple_of(SLOW_READS_EVERY) && !self.quiet && self.random.chance(10);
+        let delay =
+            if slow { self.random.between(50_000, 3_000_000) } else { self.random.delay(300) };
         self.schedule.after(delay, Happening::Input { node, generation, input });
     }
 }

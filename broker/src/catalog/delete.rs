@@ -119,8 +119,8 @@ impl Catalog {
         };
         self.shared.tombstones.deletes(queue, false);
         // Only one that was refused leaves something to lead. A leader that went on without a state would confirm into nothing (promise G1).
-        let deleted = decided.is_ok();
-        self.shared.shards.send(shard, ShardInput::DeleteDecided { queue, deleted }).await;
+        let (deleted, epoch) = (decided.is_ok(), deletable.epoch);
+        self.shared.shards.send(shard, ShardInput::DeleteDecided { queue, epoch, deleted }).await;
         if decided == Ok(Deletion::Done) {
             info!(queue = %tombstone.name, queue.id = %queue, "queue deleted");
             let name = paths::name(&tombstone.virtual_host, &tombstone.name);

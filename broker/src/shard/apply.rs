@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bellwether_journal::Read;
 use bellwether_log::{Batch, Record, Removal};
-use bellwether_protocol::ids::{Epoch, Offset};
+use bellwether_protocol::ids::Epoch;
 use bellwether_queue::Effect;
 use bellwether_replication::Event;
 
@@ -21,7 +21,7 @@ const APPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 impl LocalQueue {
     /// Applies everything below the high watermark that can be read without waiting.
     pub(super) fn apply_committed(&mut self, tools: &mut Tools) {
-        while !self.applying_from_disk
+        while self.applying_from_disk.is_none()
             && self.replica.stopped().is_none()
             && self.machine.applied() < self.replica.log().high_watermark
         {
@@ -30,8 +30,8 @@ impl LocalQueue {
                 Read::Ready(batches) if batches.is_empty() => return,
                 Read::Ready(batches) => self.apply(tools, &batches),
                 Read::OnDisk(request) => {
-                    self.applying_from_disk = true;
-                    tools.read_on_disk(self.id, ReadPurpose::Apply { from }, request);
+                    let ticket = *self.applying_from_disk.insert(tools.next_ticket());
+                    tools.read_on_disk(self.id, ReadPurpose::Apply { ticket }, request);
                 }
                 Read::Gone => {
                     let why = format!("committed records from {from} on are missing from the log");
@@ -42,12 +42,8 @@ impl LocalQueue {
         self.answer_committed(tools);
     }
 
-    pub(super) fn apply_read(&mut self, tools: &mut Tools, from: Offset, batches: &[Batch]) {
-        self.applying_from_disk = false;
-        if from == self.machine.applied() {
-            self.apply(tools, batches);
-        }
-        tools.touch(self.id);
+    pub(super) fn apply_read(&mut self, tools: &mut Tools, batches: &[Batch]) {
+        self.apply(tools, batches);
         self.serve_after_replay(tools);
     }
 

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bellwether_replication::Event;
 
-use super::errands::ReadPurpose;
 use super::guard::Guard;
 use super::queue::LocalQueue;
 use super::tools::Tools;
@@ -109,29 +108,5 @@ impl LocalQueue {
     /// Bytes read at once: of a damaged log one batch at a time, so that what is whole beside the damage is not held with it.
     pub(super) fn read_bytes_max(&self, usual: usize) -> usize {
         if self.kept_damaged.is_some() { 1 } else { usual }
-    }
-
-    /// What was damaged may be read again: it may be settled or purged by now.
-    pub(super) fn read_again(&mut self, tools: &mut Tools, purpose: ReadPurpose) {
-        tools.guards.held(Guard::DamagedTriedAgain);
-        match purpose {
-            ReadPurpose::Apply { .. } => self.applying_from_disk = false,
-            ReadPurpose::Stream { to, .. } => {
-                let leader = self.leader.as_mut();
-                if let Some(stream) = leader.and_then(|leader| leader.streams.get_mut(&to)) {
-                    stream.reads_again();
-                }
-            }
-            ReadPurpose::Deliver { consumer: key } => {
-                let leader = self.leader.as_mut();
-                if let Some(consumer) = leader.and_then(|leader| leader.consumers.get_mut(&key)) {
-                    consumer.reads_again();
-                    self.hand_over(tools, key);
-                }
-            }
-            ReadPurpose::Post => self.post_read_on_disk(tools, &[]),
-            ReadPurpose::Browse | ReadPurpose::Verify => {}
-        }
-        tools.touch(self.id);
     }
 }

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::Epoch;
 use tokio::sync::oneshot;
 
 use super::guard::Guard;
@@ -133,8 +134,10 @@ impl LocalQueue {
         }
     }
 
-    pub fn delete_decided(&mut self, tools: &mut Tools, deleted: bool) {
+    pub fn delete_decided(&mut self, tools: &mut Tools, epoch: Epoch, deleted: bool) {
+        // A later leadership may have stopped for another delete.
         if let Some(leader) = &mut self.leader
+            && leader.epoch == epoch
             && !deleted
         {
             leader.deleting = false;

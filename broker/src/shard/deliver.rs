@@ -42,7 +42,8 @@ pub(crate) struct Consumer {
     pub leaving: bool,
     /// Dispatched, not handed over: in order. While the first is being read the others wait.
     pending: std::collections::VecDeque<Delivery>,
-    reading: bool,
+    /// The ticket of the read that it waits for.
+    pub(super) reading: Option<u64>,
     /// The highest settle that is committed.
     pub settled: u64,
     pub tell_settled: bool,
@@ -60,7 +61,7 @@ impl Consumer {
             held_back: false,
             leaving: false,
             pending: std::collections::VecDeque::new(),
-            reading: false,
+            reading: None,
             settled: 0,
             tell_settled: false,
             prefetch_bytes,
@@ -92,14 +93,14 @@ impl Consumer {
 
     /// Whether something that it was given is still on the way to it.
     pub fn is_served(&self) -> bool {
-        !self.pending.is_empty() || self.reading
+        !self.pending.is_empty() || self.reading.is_some()
     }
 
     /// Whether it may be given more. Bytes are checked before each run, so that one run at most goes beyond the limit.
     fn has_room(&self) -> bool {
         !self.held_back
             && self.pending.is_empty()
-            && !self.reading
+            && self.reading.is_none()
             && (self.prefetch_bytes == 0 || self.held_bytes < self.prefetch_bytes)
     }
 }
@@ -176,11 +177,6 @@ impl Consumer {
         tools.guards.held(Guard::UndeliveredRefused);
         let words = "not all of these messages were delivered to this consumer yet: settle, and ask for more time for, what has come";
         Err(ErrorBody::not_done(ErrorCode::Stale, words))
-    }
-
-    /// A read that met damage is over; the next one may be tried.
-    pub(super) fn reads_again(&mut self) {
-        self.reading = false;
     }
 }
 
@@ -267,7 +263,7 @@ impl LocalQueue {
             let Some(leader) = &mut self.leader else { return };
             let Some(consumer) = leader.consumers.get_mut(&key) else { return };
             // A run may be longer than what the outbox holds: the rest of it waits here, where it takes no memory.
-            if consumer.pending.is_empty() || consumer.reading || consumer.held_back {
+            if consumer.pending.is_empty() || consumer.reading.is_some() || consumer.held_back {
                 return;
             }
             // They may have waited here for long.
@@ -281,10 +277,10 @@ impl LocalQueue {
             match tools.logs.read_live(self.id, ranges, most) {
                 Read::Ready(batches) => self.hand_over_batches(tools, key, &batches),
                 Read::OnDisk(request) => {
-                    consumer.reading = true;
+                    let ticket = *consumer.reading.insert(tools.next_ticket());
                     return tools.read_on_disk(
                         self.id,
-                        ReadPurpose::Deliver { consumer: key },
+                        ReadPurpose::Deliver { consumer: key, ticket },
                         request,
                     );
                 }
@@ -297,14 +293,8 @@ impl LocalQueue {
     }
 
     pub(super) fn deliver_read(&mut self, tools: &mut Tools, key: ConsumerKey, batches: &[Batch]) {
-        if let Some(consumer) =
-            self.leader.as_mut().and_then(|leader| leader.consumers.get_mut(&key))
-        {
-            consumer.reading = false;
-        }
         self.hand_over_batches(tools, key, batches);
         self.hand_over(tools, key);
-        tools.touch(self.id);
     }
 
     /// Gives as much of what is next as `batches` hold, and less while clients leave too much unread: a batch may be large, and as

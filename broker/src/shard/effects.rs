@@ -90,7 +90,7 @@ impl LocalQueue {
                 tools.environment.metrics.queues_stopped.subtract(1);
                 tracing::warn!(queue = %self.definition.name, queue.id = %queue, store = %self.replica.member().store, "the queue's replica on this broker begins anew as another copy: it fetches everything from the leader, as soon as there is one");
                 self.machine = bellwether_queue::Queue::new();
-                self.applying_from_disk = false;
+                self.applying_from_disk = None;
             }
         }
     }
@@ -103,6 +103,8 @@ impl LocalQueue {
 
     fn truncate(&mut self, tools: &mut Tools, to: Offset) {
         let cut = tools.logs.truncate(self.id, to);
+        // A read goes beyond what was committed when it began.
+        self.applying_from_disk = None;
         tools.environment.metrics.truncations.increment();
         say!(tools.bursts.cut, tools.now, queue = %self.definition.name, to = %to, "cut the log to agree with the leader's");
         if cut != to {

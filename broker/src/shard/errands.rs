@@ -9,7 +9,7 @@ use bellwether_coordinator::records::QueueState;
 use bellwether_journal::{ReadError, ReadRequest};
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_replication::CasOutcome;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -21,17 +21,17 @@ use crate::metrics::Metrics;
 use crate::peers::Pacer;
 use crate::seams::StateKeeper;
 
-/// Why something was read from the disk.
+/// Why something was read from the disk. A `ticket` tells one read from all others of its shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadPurpose {
     /// To apply committed records.
-    Apply { from: Offset },
+    Apply { ticket: u64 },
     /// To stream to a follower; `anew`: which has nothing of it yet, and must not take the disks and the network from those who work.
-    Stream { to: BrokerLife, from: Offset, anew: bool },
+    Stream { to: BrokerLife, ticket: u64, anew: bool },
     /// To deliver to a consumer.
-    Deliver { consumer: ConsumerKey },
+    Deliver { consumer: ConsumerKey, ticket: u64 },
     /// To post dead letters.
-    Post,
+    Post { ticket: u64 },
     /// To be shown. Who asked is answered elsewhere: the shard hears only when it fails.
     Browse,
     /// To see whether it is damaged: the shard hears only when it is.

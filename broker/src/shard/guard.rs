@@ -20,6 +20,7 @@ bellwether_log::guards! {
     SupersededGivenUp: "a log that a forced leader lacks is kept aside and fetched anew",
     DamageOfReplacedIgnored: "damage in a log that is being replaced changes nothing",
     // The journal.
+    LateReadDropped: "what was read for a log, a stream or a consumer that is no more is dropped",
     CheckpointBeforeCleaning: "what is settled is let go only behind a checkpoint that knows of it",
     UnknownKeptByCleaner: "what no checkpoint knows to be settled is kept",
     RegisterWrittenAgain: "a state that the disk has lost is written again",

@@ -64,8 +64,8 @@ pub enum ShardInput {
     PrepareEnd { queue: QueueId, reply: oneshot::Sender<Result<Deletable, ErrorBody>> },
     /// Of which of these is nothing held here that could come back? Asked when their tombstones were told.
     DurablyGone { queues: Vec<QueueId>, reply: oneshot::Sender<Vec<QueueId>> },
-    /// How the delete went: `true` when nothing is left to lead, `false` when it was refused.
-    DeleteDecided { queue: QueueId, deleted: bool },
+    /// How the delete went: `true` when nothing is left to lead, `false` when it was refused. `epoch` is that of its [`Deletable`].
+    DeleteDecided { queue: QueueId, epoch: Epoch, deleted: bool },
     /// Messages, without taking them, if it is led here.
     Browse { queue: QueueId, look: Look, reply: BrowseReply },
     /// A queue's counts, if it is led here.

@@ -37,8 +37,8 @@ const TOLD_AFTER: u32 = 7;
 /// What a leader knows of its queue's letters.
 #[derive(Debug, Default)]
 pub(crate) struct Posting {
-    /// They are being read from the disk.
-    reading: bool,
+    /// The ticket of the read that it waits for.
+    pub(super) reading: Option<u64>,
     /// What was read of those that are in the post: a part may be in memory, and the rest on the disk.
     read: Vec<Batch>,
     /// The first number of those that were handed over.
@@ -56,7 +56,7 @@ pub(crate) struct Posting {
 impl Posting {
     /// Whether letters are being read from the disk.
     pub fn is_reading(&self) -> bool {
-        self.reading
+        self.reading.is_some()
     }
 
     fn put_off(&mut self, now: Instant) {
@@ -74,7 +74,7 @@ impl LocalQueue {
         }
         self.look_for_ways(tools);
         let Some(leader) = &mut self.leader else { return };
-        if leader.posting.reading || leader.posting.again_at.is_some_and(|at| tools.now < at) {
+        if leader.posting.is_reading() || leader.posting.again_at.is_some_and(|at| tools.now < at) {
             return;
         }
         leader.posting.again_at = None;
@@ -94,8 +94,8 @@ impl LocalQueue {
         match tools.logs.read_live(self.id, &ranges, most) {
             Read::Ready(batches) => self.post_read(tools, &batches),
             Read::OnDisk(request) => {
-                leader.posting.reading = true;
-                tools.read_on_disk(self.id, ReadPurpose::Post, request);
+                let ticket = *leader.posting.reading.insert(tools.next_ticket());
+                tools.read_on_disk(self.id, ReadPurpose::Post { ticket }, request);
             }
             Read::Gone => {
                 let why =
@@ -133,13 +133,9 @@ impl LocalQueue {
 
     /// These were read from the disk.
     pub(super) fn post_read_on_disk(&mut self, tools: &mut Tools, batches: &[Batch]) {
-        if let Some(leader) = &mut self.leader {
-            leader.posting.reading = false;
-        }
         if self.may_post(tools) {
             self.post_read(tools, batches);
         }
-        tools.touch(self.id);
     }
 
     /// Sends what is in the post, or puts letters into it, as far as these batches hold them.

@@ -35,6 +35,7 @@ mod letters;
 mod moving;
 mod news;
 mod queue;
+mod reads;
 mod sample;
 mod sight;
 mod snapshot;

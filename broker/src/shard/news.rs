@@ -105,8 +105,8 @@ impl Shard {
                 }
                 None => answer(reply, Err(unknown_here())),
             },
-            ShardInput::DeleteDecided { queue, deleted } => {
-                self.on(queue, |queue, tools| queue.delete_decided(tools, deleted));
+            ShardInput::DeleteDecided { queue, epoch, deleted } => {
+                self.on(queue, |queue, tools| queue.delete_decided(tools, epoch, deleted));
             }
             ShardInput::DurablyGone { queues, reply } => answer(reply, self.durably_gone(&queues)),
             ShardInput::Describe { queue, reply } => {
@@ -394,7 +394,7 @@ impl Shard {
             declared: Version(-1),
             replica,
             machine,
-            applying_from_disk: false,
+            applying_from_disk: None,
             leader: None,
             incoming: None,
             fetch: 0,

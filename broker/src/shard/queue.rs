@@ -40,8 +40,8 @@ pub(crate) struct LocalQueue {
     pub declared: Version,
     pub replica: Replica,
     pub machine: Queue,
-    /// A read of committed records is under way: applying waits for it.
-    pub applying_from_disk: bool,
+    /// The ticket of the read that applying waits for.
+    pub applying_from_disk: Option<u64>,
     /// While this broker leads.
     pub leader: Option<Box<Leader>>,
     /// A snapshot that is being fetched.

@@ -70,7 +70,7 @@ impl LocalQueue {
         tracing::debug!(queue = %self.definition.name, leader = %leader, "fetching a snapshot");
         self.abandon_snapshot(tools);
         // Parts of an earlier fetch may still be under way: they must not get into this one.
-        self.fetch = tools.next_fetch();
+        self.fetch = tools.next_ticket();
         tools.environment.peers.fetch_snapshot(leader, self.id, epoch, self.fetch);
     }
 
@@ -187,7 +187,7 @@ impl LocalQueue {
         self.machine = incoming.machine;
         self.damage = None;
         self.kept_damaged = None;
-        self.applying_from_disk = false;
+        self.applying_from_disk = None;
         let Incoming { at, epochs, .. } = incoming;
         self.step(tools, Event::SnapshotInstalled { at, epochs });
     }

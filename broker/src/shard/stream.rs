@@ -24,16 +24,10 @@ pub(crate) struct Stream {
     anew_until: Offset,
     /// Its outbox is full: go on when it says that there is room.
     full: bool,
-    reading: bool,
+    /// The ticket of the read that it waits for.
+    pub(super) reading: Option<u64>,
     /// Told by the last frame.
     told: Offset,
-}
-
-impl Stream {
-    /// A read that met damage is over; the next one may be tried.
-    pub(super) fn reads_again(&mut self) {
-        self.reading = false;
-    }
 }
 
 impl LocalQueue {
@@ -54,7 +48,7 @@ impl LocalQueue {
             next: from,
             anew_until,
             full: false,
-            reading: false,
+            reading: None,
             told: Offset(0),
         };
         leader.streams.insert(to, stream);
@@ -95,7 +89,7 @@ impl LocalQueue {
             let Some(leader) = &mut self.leader else { return };
             let epoch = leader.epoch;
             let Some(stream) = leader.streams.get_mut(&to) else { return };
-            if stream.full || stream.reading || stream.next >= end {
+            if stream.full || stream.reading.is_some() || stream.next >= end {
                 return;
             }
             match tools.logs.read(self.id, stream.next, most) {
@@ -105,9 +99,9 @@ impl LocalQueue {
                     }
                 }
                 Read::OnDisk(request) => {
-                    stream.reading = true;
+                    let ticket = *stream.reading.insert(tools.next_ticket());
                     let anew = stream.next < stream.anew_until;
-                    let purpose = ReadPurpose::Stream { to, from: stream.next, anew };
+                    let purpose = ReadPurpose::Stream { to, ticket, anew };
                     return tools.read_on_disk(self.id, purpose, request);
                 }
                 Read::Gone => {
@@ -121,7 +115,12 @@ impl LocalQueue {
     }
 
     /// Whether there may be more to send.
-    fn send_batches(&mut self, tools: &mut Tools, to: BrokerLife, batches: &[Batch]) -> bool {
+    pub(super) fn send_batches(
+        &mut self,
+        tools: &mut Tools,
+        to: BrokerLife,
+        batches: &[Batch],
+    ) -> bool {
         let high_watermark = self.replica.log().high_watermark;
         let Some(leader) = &mut self.leader else { return false };
         let epoch = leader.epoch;
@@ -148,22 +147,6 @@ impl LocalQueue {
             }
         }
         stream.next > before
-    }
-
-    pub(super) fn stream_read(
-        &mut self,
-        tools: &mut Tools,
-        to: BrokerLife,
-        from: Offset,
-        batches: &[Batch],
-    ) {
-        let Some(leader) = &mut self.leader else { return };
-        let Some(stream) = leader.streams.get_mut(&to) else { return };
-        stream.reading = false;
-        if stream.next == from {
-            self.send_batches(tools, to, batches);
-        }
-        tools.touch(self.id);
     }
 
     fn tell_committed(&mut self, tools: &mut Tools, to: BrokerLife) {

@@ -10,6 +10,7 @@ mod expiring;
 mod filling;
 mod hostile;
 mod joined;
+mod late;
 mod lengths;
 mod replaced;
 mod rerouted;
@@ -363,7 +364,7 @@ async fn a_queue_that_is_being_deleted_notes_nothing_down() {
     assert_eq!(prepared.try_recv().unwrap().unwrap().version, Version(0));
     world.shard.note_committed();
     assert_eq!(world.shard.queues[&QUEUE].noted_at, None);
-    world.shard.take(ShardInput::DeleteDecided { queue: QUEUE, deleted: false });
+    world.shard.take(ShardInput::DeleteDecided { queue: QUEUE, epoch: Epoch(1), deleted: false });
     world.shard.note_committed();
     assert!(world.shard.queues[&QUEUE].noted_at.is_some(), "copy 2 is missing");
 }
@@ -446,7 +447,7 @@ async fn a_leader_confirms_nothing_while_its_queue_is_being_deleted() {
     let end = world.end();
     world.until(|world| committed(world) == end).await;
     assert_eq!(producer.told(), []);
-    world.shard.take(ShardInput::DeleteDecided { queue: QUEUE, deleted: false });
+    world.shard.take(ShardInput::DeleteDecided { queue: QUEUE, epoch: Epoch(1), deleted: false });
     world.shard.end_turn();
     assert_eq!(producer.told(), [(1, None)], "it was not deleted after all");
 }

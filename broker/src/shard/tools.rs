@@ -75,8 +75,8 @@ pub(crate) struct Tools {
     touched: QueueSet,
     /// Queues whose copy here is given up.
     parted: Vec<QueueId>,
-    /// Number of the last fetch of a snapshot, of whichever queue: a copy that begins anew must not take what an earlier one asked for.
-    fetches: u64,
+    /// Number of the last read from the disk or fetch of a snapshot, of whichever queue: a copy that begins anew must not take what an earlier one asked for.
+    tickets: u64,
     /// By address, in the order of their first.
     outcomes: IndexMap<usize, (Arc<dyn PublishOrigin>, Vec<Outcome>)>,
     durable: BTreeMap<BrokerLife, Vec<(QueueId, Epoch, Offset)>>,
@@ -109,7 +109,7 @@ impl Tools {
             goes_on: false,
             touched: QueueSet::default(),
             parted: Vec::new(),
-            fetches: 0,
+            tickets: 0,
             outcomes: IndexMap::new(),
             durable: BTreeMap::new(),
             committed: BTreeMap::new(),
@@ -128,9 +128,9 @@ impl Tools {
         self.touched.insert(queue);
     }
 
-    pub fn next_fetch(&mut self) -> u64 {
-        self.fetches += 1;
-        self.fetches
+    pub fn next_ticket(&mut self) -> u64 {
+        self.tickets += 1;
+        self.tickets
     }
 
     /// The copy of this queue is given up: it goes at the end of the turn.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bellwether_journal::{
     DiskLevel, Evacuation, EvacuationNeed, Progress, QueueLive, ReadError, Suspicion,
 };
-use bellwether_log::Batch;
 use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_replication::Event;
 use bytes::Bytes;
@@ -220,10 +219,10 @@ impl Shard {
                 queue.step(tools, Event::Cas { version, state, outcome });
             }),
             Answer::Read { queue, purpose, result: Ok(batches), held: _held } => {
-                self.read_done(queue, purpose, &batches)
+                self.on(queue, |queue, tools| queue.read_done(tools, &purpose, &batches));
             }
             Answer::ReadAgain { queue, purpose } => {
-                self.on(queue, |queue, tools| queue.read_again(tools, purpose));
+                self.on(queue, |queue, tools| queue.read_again(tools, &purpose));
             }
             Answer::Read { queue, purpose, result: Err(error), held: _ } => {
                 self.on(queue, |queue, tools| match &error {
@@ -240,15 +239,5 @@ impl Shard {
                 });
             }
         }
-    }
-
-    fn read_done(&mut self, queue: QueueId, purpose: ReadPurpose, batches: &[Batch]) {
-        self.on(queue, |queue, tools| match purpose {
-            ReadPurpose::Apply { from } => queue.apply_read(tools, from, batches),
-            ReadPurpose::Stream { to, from, .. } => queue.stream_read(tools, to, from, batches),
-            ReadPurpose::Deliver { consumer } => queue.deliver_read(tools, consumer, batches),
-            ReadPurpose::Post => queue.post_read_on_disk(tools, batches),
-            ReadPurpose::Browse | ReadPurpose::Verify => {}
-        });
     }
 }

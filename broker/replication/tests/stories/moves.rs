@@ -197,6 +197,18 @@ fn a_copy_outside_the_replica_set_gives_its_log_up_only_when_that_is_written_dow
     assert!(three.effects().contains(&Effect::Parted));
 }
 
+/// A broker that has no log, and finds the store of its folder in sync, takes the queue for new: it would stand with nothing (promise G1).
+#[test]
+fn a_copy_that_has_begun_anew_does_not_part_while_its_old_member_is_in_sync() {
+    let mut three = Given::follower_of_three(3);
+    let store = StoreId(Uuid::from_u128(33));
+    three.happens(Event::LogLost { store, why: "a record is damaged".to_owned() });
+    three.reads(on(&[1, 2, 4], state(1, Some(1), &[1, 2, 4, 3])), 1);
+    assert_eq!(three.cas(), None);
+    three.reads(on(&[1, 2, 4], state(1, Some(1), &[1, 2, 4])), 2);
+    assert_eq!(three.cas().expect("now it asks for leave").1.given_up[0].store, store);
+}
+
 /// It may be the last that holds what the in-sync ones are about to lose.
 #[test]
 fn a_copy_outside_the_replica_set_keeps_its_log_until_all_of_the_set_are_in_sync() {

@@ -14,7 +14,7 @@ async fn a_deleted_queue_leaves_a_tombstone_and_its_name_is_free_for_another() {
     deleted.unwrap();
     assert!(world.deleted(id).await);
     let told = world.shard.next(|input| match input {
-        ShardInput::DeleteDecided { queue, deleted } => Some((queue, deleted)),
+        ShardInput::DeleteDecided { queue, deleted, .. } => Some((queue, deleted)),
         _ => None,
     });
     assert_eq!(told.await, (id, true));

@@ -100,13 +100,13 @@ async fn what_cannot_be_read_of_the_last_copy_is_tried_again() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    let from = world.applied();
-    world.shard.queues.get_mut(&QUEUE).unwrap().applying_from_disk = true;
+    let ticket = world.shard.tools.next_ticket();
+    world.shard.queues.get_mut(&QUEUE).unwrap().applying_from_disk = Some(ticket);
     let what = "a bit has turned".to_owned();
     let result = Err(ReadError::Damaged { segment: 0, position: 0, what });
-    let (purpose, held) = (ReadPurpose::Apply { from }, ReadInMemory::default());
+    let (purpose, held) = (ReadPurpose::Apply { ticket }, ReadInMemory::default());
     world.shard.answered(Answer::Read { queue: QUEUE, purpose, result, held });
     let again = tokio::time::timeout(PATIENCE, world.answers.recv()).await;
     world.shard.answered(again.expect("it is tried again").unwrap());
-    assert!(!world.shard.queues[&QUEUE].applying_from_disk);
+    assert_eq!(world.shard.queues[&QUEUE].applying_from_disk, None);
 }

@@ -1,0 +1,120 @@
+//! Answers that take so long that what they are about is no more.
+
+use bellwether_log::{Batch, Record};
+use bellwether_protocol::ids::Offset;
+use bellwether_protocol::peer::{AppendRun, Subscription};
+
+use super::super::input::Promises;
+use super::hostile::{EPOCH, batch, epoch_start, messages};
+use super::*;
+
+impl World {
+    async fn has_synced(&mut self) {
+        self.until(|world| world.shard.tools.logs.durable(QUEUE) == world.end()).await;
+    }
+
+    /// The answer to a read, which the shard has not heard yet.
+    async fn has_read(&mut self) -> Answer {
+        tokio::time::timeout(PATIENCE, self.answers.recv()).await.expect("it reads").unwrap()
+    }
+
+    fn hears_late(&mut self, answer: Answer) {
+        self.shard.answered(answer);
+        self.shard.end_turn();
+    }
+
+    /// Broker 2 leads the next epoch with only the first record of the log here, and commits one message.
+    fn is_cut_by_the_leader_after(&mut self, last: Epoch) {
+        let epoch = Epoch(last.0 + 1);
+        self.reads(QueueState { epoch, ..state(Some(2), &[1, 2]) }, 1);
+        // Once to cut, once to agree.
+        for _ in 0..2 {
+            let (number, last_epoch, end) = (self.subscription().number, Some(last), Offset(1));
+            let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch, last_epoch, end, number };
+            self.hears(Side::Dialed, answer);
+        }
+        for streamed in [batch(epoch, 1, &epoch_start()), batch(epoch, 2, &messages(1))] {
+            let (batches, high_watermark) = (streamed.bytes().clone(), streamed.end());
+            let run = AppendRun { queue: QUEUE, epoch, high_watermark, batches };
+            self.hears(Side::Dialed, PeerFrame::Append(vec![run]));
+        }
+    }
+
+    /// Broker 2 subscribes with an empty log.
+    fn is_followed_from_the_start(&mut self, epoch: Epoch) {
+        let promises = Some(Arc::new(Promises::none()));
+        let (peer, side, member) = (life(2), Side::Accepted, member(2));
+        let store = member.store;
+        self.shard.take(ShardInput::Peer(PeerNews::Up { peer, store, side, promises }));
+        let (last_epoch, log_end) = (None, Offset(0));
+        let asked = Subscription { queue: QUEUE, epoch, member, last_epoch, log_end, number: 1 };
+        self.hears(side, PeerFrame::Subscribe(vec![asked]));
+    }
+
+    /// The epoch of each batch that was streamed.
+    fn epochs_streamed(&self) -> Vec<u64> {
+        let told = self.told.0.lock().unwrap().clone();
+        let runs = told.into_iter().flat_map(|frame| match frame {
+            PeerFrame::Append(runs) => runs,
+            _ => Vec::new(),
+        });
+        runs.map(|mut run| Batch::decode(&mut run.batches).unwrap().epoch().0).collect()
+    }
+}
+
+/// A read goes to the end of the log. What was cut meanwhile was applied in the place of a confirmed message (promise G1).
+#[tokio::test]
+async fn what_was_read_before_a_cut_is_not_applied() {
+    let mut world = World::follows_with(|config| config.cache_bytes = 0);
+    let purge = Record::Purge { below: Offset(1), held: Vec::new() };
+    let log = [batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &purge), batch(EPOCH, 2, &purge)];
+    world.streamed(&log, 0);
+    world.has_synced().await;
+    world.streamed(&[], 1);
+    let late = world.has_read().await;
+    world.is_cut_by_the_leader_after(EPOCH);
+    world.hears_late(late);
+    while world.applied() < Offset(3) {
+        let read = world.has_read().await;
+        world.hears_late(read);
+    }
+    assert_eq!(world.shard.queues[&QUEUE].machine.counts().ready, 1);
+}
+
+/// The follower would hold records that were cut, in the place of a confirmed message, and be taken into the in-sync set (promise G1).
+#[tokio::test]
+async fn what_was_read_in_an_earlier_leadership_is_not_streamed() {
+    let mut world = World::with(|config| config.cache_bytes = 0);
+    world.reads(state(Some(1), &[1, 2]), 0);
+    world.shard.on(QUEUE, |queue, tools| _ = queue.append(tools, &messages(2)));
+    world.shard.end_turn();
+    world.has_synced().await;
+    world.is_followed_from_the_start(Epoch(1));
+    let late = world.has_read().await;
+    world.is_cut_by_the_leader_after(Epoch(1));
+    world.reads(QueueState { epoch: Epoch(3), ..state(Some(1), &[1, 2]) }, 2);
+    world.has_synced().await;
+    world.is_followed_from_the_start(Epoch(3));
+    world.hears_late(late);
+    while world.epochs_streamed().last() != Some(&3) {
+        let read = world.has_read().await;
+        world.hears_late(read);
+    }
+    assert_eq!(world.epochs_streamed(), [1, 2, 2, 3]);
+}
+
+/// The leader would go on confirming, into a queue that the second delete has found empty (promise G1).
+#[tokio::test]
+async fn a_delete_of_an_earlier_leadership_that_is_refused_lets_no_later_one_go_on() {
+    let mut world = World::new();
+    for (epoch, version) in [(Epoch(1), 0), (Epoch(2), 1)] {
+        world.reads(QueueState { epoch, ..state(Some(1), &[1]) }, version);
+        world.serves().await;
+        let (reply, mut prepared) = oneshot::channel();
+        let (if_unused, if_empty) = (false, true);
+        world.shard.take(ShardInput::PrepareDelete { queue: QUEUE, if_unused, if_empty, reply });
+        assert_eq!(prepared.try_recv().unwrap().unwrap().epoch, epoch);
+    }
+    world.shard.take(ShardInput::DeleteDecided { queue: QUEUE, epoch: Epoch(1), deleted: false });
+    assert!(world.shard.queues[&QUEUE].is_to_be_deleted());
+}
