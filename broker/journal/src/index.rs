@@ -98,8 +98,13 @@ impl Index {
         self.runs.push_back(Run { segment: place.segment, base, slots: vec![slot(0)] });
     }
 
-    /// Adds a batch that was moved.
+    /// Adds a batch that was moved. It takes the place of parts of it that a crash left behind, which would hide what follows them.
     pub fn put_moved(&mut self, base: Offset, place: Place) {
+        let end = Located { base, place }.end();
+        let within = self.moved.range(base..end).map(|(&base, &place)| Located { base, place });
+        for part in within.filter(|part| part.end() <= end).collect::<Vec<_>>() {
+            self.moved.remove(&part.base);
+        }
         self.moved.insert(base, place);
     }
 
@@ -249,6 +254,17 @@ mod tests {
         index.push(Offset(10), place(1, 5));
         index.push(Offset(15), place(2, 5));
         index
+    }
+
+    /// The cleaner had copied a part of a batch when the power went, and copied all of it later. The next start finds both (promise G1).
+    #[test]
+    fn a_part_that_was_left_behind_hides_nothing_of_the_whole() {
+        let mut index = Index::default();
+        index.put_moved(Offset(3), place(2, 2));
+        index.put_moved(Offset(10), place(2, 1));
+        index.put_moved(Offset(0), place(3, 10));
+        let base = |offset| index.find(Offset(offset)).map(|found| found.base.0);
+        assert_eq!([9, 10].map(base), [Some(0), Some(10)]);
     }
 
     #[test]

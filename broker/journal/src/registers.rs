@@ -52,7 +52,8 @@ impl Registers {
             held.top = register;
         }
         if register.drops() {
-            held.checkpoint = None;
+            // A copy of it may be written behind the checkpoint of a log that has begun since.
+            held.checkpoint = held.checkpoint.filter(|known| known.header.version > version);
         }
         let newest = held.checkpoint.is_none_or(|known| version >= known.header.version);
         if register.header.kind == EntryKind::Checkpoint && newest && !held.top.drops() {
@@ -88,5 +89,42 @@ impl Registers {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::ids::Offset;
+
+    use super::*;
+
+    fn register(kind: EntryKind, generation: u64, version: u64, segment: u32) -> RegisterRef {
+        let (queue, generation) = (QueueId(uuid::Uuid::nil()), Stamp(generation));
+        let header = EntryHeader {
+            kind,
+            record_kind: 0,
+            length: 0,
+            crc: 0,
+            count: 0,
+            queue,
+            generation,
+            base: Offset(0),
+            version,
+        };
+        RegisterRef { header, segment: SegmentSeq(segment), position: 0 }
+    }
+
+    /// It was freed with its segment, and the next start found the log without a beginning (promise G1).
+    #[test]
+    fn the_checkpoint_of_a_new_log_counts_though_the_drop_of_the_old_one_is_copied_behind_it() {
+        let mut registers = Registers::default();
+        let dropped = |segment| register(EntryKind::Shape, 0, 2, segment);
+        registers.wrote(dropped(1));
+        registers.wrote(register(EntryKind::Shape, 3, 4, 2));
+        registers.wrote(register(EntryKind::Checkpoint, 3, 5, 2));
+        registers.wrote(dropped(2));
+        registers.wrote(register(EntryKind::Shape, 3, 7, 3));
+        let needed = registers.needed_in(SegmentSeq(2));
+        assert_eq!(needed.iter().map(|one| one.header.version).collect::<Vec<_>>(), [5]);
     }
 }
