@@ -90,6 +90,8 @@ impl Replica {
                 // Its broker has another data directory now: that store is gone.
                 self.guards.held(Guard::OtherStoreIsAnotherMember);
                 other.dead = true;
+                // A copy that begins anew does so in the same life: what is heard of that is about the new member.
+                other.life = None;
                 other.subscribed = false;
             }
         }

@@ -60,6 +60,9 @@ fn what_was_mended_stays_mended() {
     must_hold(78_001_490, Liveness);
     // A leader gave its damaged log up for that of a follower which it had just asked to be taken out of the in-sync set.
     must_hold(79_200_182, Liveness);
+    // Slow reads that came back after the log was cut.
+    must_hold(80_300_166, Liveness);
+    must_hold(80_340_243, Safety);
 }
 
 /// Seeds in which the brokers were right, and the witness could not follow.

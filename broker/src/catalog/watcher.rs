@@ -41,8 +41,8 @@ pub(super) struct Watcher {
     pending_set: HashSet<Path>,
     /// Anything may have changed.
     full: bool,
-    /// Somebody wants everything that is committed by now.
-    catch_up: bool,
+    /// Told when everything is entered that was committed when they asked.
+    catching_up: Vec<oneshot::Sender<()>>,
     over: bool,
     /// Told when all that is pending is entered.
     waiting: Vec<oneshot::Sender<()>>,
@@ -58,7 +58,7 @@ impl Watcher {
             pending: Vec::new(),
             pending_set: HashSet::new(),
             full: true,
-            catch_up: false,
+            catching_up: Vec::new(),
             over: false,
             waiting: Vec::new(),
         }
@@ -77,6 +77,7 @@ impl Watcher {
                 }
             }
             self.waiting.clear();
+            self.catching_up.clear();
             self.shared.tell_changed();
             if lives.changed().await.is_err() {
                 return;
@@ -96,6 +97,10 @@ impl Watcher {
         loop {
             let mut retry = None;
             match self.catch_up(session, &mut events).await {
+                // Noted while it read: no event will come for that.
+                Ok(()) if self.full || !self.catching_up.is_empty() => {
+                    retry = Some(tokio::time::Instant::now())
+                }
                 Ok(()) => {}
                 Err(ReadError::SessionOver) => return,
                 Err(error) => {
@@ -159,10 +164,7 @@ impl Watcher {
                 paths.into_iter().for_each(|path| self.expect(path));
                 self.waiting.push(reply);
             }
-            Command::CatchUp(reply) => {
-                self.catch_up = true;
-                self.waiting.push(reply);
-            }
+            Command::CatchUp(reply) => self.catching_up.push(reply),
         }
     }
 
@@ -178,19 +180,20 @@ impl Watcher {
         session: &Arc<dyn Coordinator>,
         events: &mut Events,
     ) -> Result<(), ReadError> {
-        if self.full {
-            self.read_all(session, events).await?;
-            self.full = false;
-        }
-        if self.catch_up {
+        // Who asks from here on needs a later sync.
+        let asked = self.catching_up.len();
+        if asked > 0 {
             session.sync().await?;
             // The events of what was committed before came before the answer, but may be on their way from another task.
             tokio::task::yield_now().await;
             self.note_waiting(events);
-            self.catch_up = false;
+        }
+        // Taken before: changes may be dropped again while everything is read.
+        if std::mem::take(&mut self.full) {
+            self.read_all(session, events).await?;
         }
         self.read_urgent(session, events).await?;
-        for reply in self.waiting.drain(..) {
+        for reply in self.waiting.drain(..).chain(self.catching_up.drain(..asked)) {
             // Who asked may have given up.
             let _gone = reply.send(());
         }
@@ -496,5 +499,26 @@ async fn sleep_until(at: Option<tokio::time::Instant>) {
     match at {
         Some(at) => tokio::time::sleep_until(at).await,
         None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::doubles::Surroundings;
+    use super::*;
+
+    /// What was read first may have changed again. A follower that missed a resignation so would never stand (promise G10).
+    #[tokio::test]
+    async fn what_is_asked_for_while_everything_is_read_is_seen_to_afterwards() {
+        let world = Surroundings::new().await;
+        let ((asks, commands), (tells, mut events)) = (mpsc::channel(1), mpsc::channel(1));
+        let mut watcher = Watcher::new(Arc::clone(&world.catalog.shared), commands);
+        let (reply, mut caught_up) = oneshot::channel();
+        assert!(asks.try_send(Command::CatchUp(reply)).is_ok());
+        tells.try_send(SessionEvent::Overrun).unwrap();
+        watcher.catch_up(&world.session, &mut events).await.unwrap();
+        assert!(watcher.full && caught_up.try_recv().is_err());
+        watcher.catch_up(&world.session, &mut events).await.unwrap();
+        assert!(!watcher.full && caught_up.try_recv().is_ok());
     }
 }

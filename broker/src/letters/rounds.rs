@@ -27,6 +27,9 @@ const GONE_FOR: Duration = Duration::from_secs(10);
 /// How long it is remembered that a queue is gone.
 const GONE_KEPT: Duration = Duration::from_secs(3600);
 
+/// How often it is seen whether a queue that says nothing has had its letters for too long.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
 /// More than is ever in a post: the shard bounds that.
 const UNBOUNDED: PublishLimits = PublishLimits {
     producers_max: usize::MAX,
@@ -74,6 +77,8 @@ pub struct Rounds {
     /// Queues that letters are to go to and that seem to be gone, and since when.
     gone: HashMap<QueueId, Instant>,
     frames: Vec<BrokerFrame>,
+    /// While letters are not answered.
+    look_at: Option<Instant>,
 }
 
 impl Rounds {
@@ -84,6 +89,7 @@ impl Rounds {
             last_handle: 0,
             gone: HashMap::new(),
             frames: Vec::new(),
+            look_at: None,
         }
     }
 
@@ -94,7 +100,7 @@ impl Rounds {
     /// When [`Rounds::send_again`] has something to do, or the publisher.
     pub fn wake_at(&self) -> Option<Instant> {
         let again = self.rounds.values().filter_map(|round| round.again_at);
-        again.chain(self.publisher.wake_at()).min()
+        again.chain(self.publisher.wake_at()).chain(self.look_at).min()
     }
 
     /// Letters of a queue. Whatever else of it is under way was posted by an earlier leadership: these are the same, or come behind them.
@@ -138,6 +144,9 @@ impl Rounds {
 
     /// Sends what has waited long enough since it was refused.
     pub fn send_again(&mut self, now: Instant, recipients: &dyn Recipients) {
+        if self.look_at.take_if(|at| *at <= now).is_some() {
+            self.publisher.tick();
+        }
         let is_due = |round: &Round| round.again_at.is_some_and(|at| at <= now);
         let due = self.rounds.iter().filter(|(_, round)| is_due(round)).map(|(handle, _)| *handle);
         for handle in due.collect::<Vec<_>>() {
@@ -256,6 +265,8 @@ impl Rounds {
             // The first says why; those behind it were refused because of that.
             round.failed = round.failed.take().or(error);
         }
+        let waits = self.publisher.frames_open() > 0;
+        self.look_at = waits.then(|| self.look_at.unwrap_or(now + LOOK_EVERY));
         let is_answered = |round: &Round| round.open == 0 && round.again_at.is_none();
         let answered = self.rounds.iter().filter(|(_, round)| is_answered(round));
         for handle in answered.map(|(handle, _)| *handle).collect::<Vec<_>>() {

@@ -330,3 +330,15 @@ fn what_is_moved_goes_as_it_is_and_by_the_address_by_which_it_came_where_it_goes
     assert!(world.stored.iter().all(|(_, producer, ..)| producer == name.as_str()));
     assert_eq!(world.over, [delivered(&[])]);
 }
+
+/// Nothing looked at the time, and with enough of them there was no place for the letters of any other queue (promise G10).
+#[test]
+fn letters_that_are_never_answered_give_their_place_up_though_nothing_else_happens() {
+    let mut world = World::new(&[GRAVEYARD]);
+    world.rounds.take(world.now, &world.known, letters(&[&["a"]], &[GRAVEYARD])).unwrap();
+    world.rounds.publisher.dispatch(world.now, &world.known, &mut Vec::new());
+    world.goes_on();
+    world.passes(Duration::from_secs(60));
+    assert!(matches!(world.over[..], [(JOBS, Carried { fate: Fate::Refused(_), .. })]));
+    assert_eq!(world.rounds.wake_at(), None);
+}

@@ -432,10 +432,11 @@ async fn hand_on(link: Arc<Link>, shared: Arc<Shared>, mut arrived: mpsc::Receiv
             }
         }
     }
-    shared.forget(&link);
     for shard in 0..shards.shards() {
         shards.send(shard, ShardInput::Peer(PeerNews::Down { peer, side, connection })).await;
     }
+    // Only now: the next link waits for one that is remembered, and no shard may hear of this end behind its beginning.
+    shared.forget(&link);
     shared.metrics.peer_connections.subtract(1);
     link.over.cancel();
 }

@@ -507,10 +507,12 @@ impl Lane {
     fn queue_is_gone(&mut self, words: &str, answers: &mut Vec<Answer>) {
         self.unsent = 0;
         self.scattered = false;
-        // An exclusive queue may have been out of reach, and no more: then who hears that nobody knows may send that again.
+        // An exclusive queue may have been out of reach, and no more: then what is sent again, by who heard that nobody knows or heard
+        // nothing, must not find later numbers there, and be taken for a duplicate.
         self.unreached_since = None;
-        let is_unknown = |part: &&Part| part.maybe_stored || part.attempt.is_some();
-        if let Some(part) = self.parts.iter().find(is_unknown).filter(|_| self.is_named()) {
+        let may_return = exclusive::is(self.queue);
+        let is_open = |part: &&Part| may_return || part.maybe_stored || part.attempt.is_some();
+        if let Some(part) = self.parts.iter().find(is_open).filter(|_| self.is_named()) {
             self.breaks(Broken::at(part.first, self.pass, part.entry));
         }
         for part in self.parts.drain(..) {

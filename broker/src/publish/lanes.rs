@@ -122,6 +122,10 @@ impl Lanes {
         let at = place(token);
         if let Some(lane) = self.lanes.get_mut(at).and_then(Option::as_mut) {
             lane.undelivered(token, now, pause);
+            // Nothing else may happen before its pause is over.
+            if !std::mem::replace(&mut lane.held, true) {
+                self.held.push(at);
+            }
             self.list(at);
         }
     }

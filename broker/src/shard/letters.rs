@@ -241,8 +241,11 @@ impl LocalQueue {
     fn tell_of_lost_letters(&mut self, tools: &mut Tools, sender: &Sender, version: u64) {
         let aside = self.machine.aside();
         let Some(leader) = &mut self.leader else { return };
-        leader.posting.aside_of = version;
-        leader.posting.look_at.get_or_insert(tools.now + look_again_after(aside));
+        // The oldest counts: those that were set aside before may have a way by now.
+        if leader.posting.look_at.is_none() {
+            leader.posting.aside_of = version;
+            leader.posting.look_at = Some(tools.now + look_again_after(aside));
+        }
         if tools.unposted.happened(tools.now).is_some() {
             tracing::warn!(queue = %sender.name, exchange = %sender.exchange, messages = aside, "no queue takes dead letters of this queue: they are kept until its dead-letter exchange is there and leads to one");
         }

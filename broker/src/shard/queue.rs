@@ -91,6 +91,9 @@ impl LocalQueue {
         let batch = Batch::encode(self.id, epoch, base, record);
         let end = batch.end();
         tools.logs.append(batch);
+        if let (Record::Die { .. }, Some(leader)) = (record, &mut self.leader) {
+            leader.unused.deaths_end = end;
+        }
         self.step(tools, Event::Appended { end });
         end
     }
@@ -141,6 +144,9 @@ impl LocalQueue {
         let was = std::mem::replace(&mut self.definition, definition);
         let manner = self.manner();
         self.machine.heed(manner);
+        if was.dead_letters != self.definition.dead_letters {
+            self.machine.look_again();
+        }
         was
     }
 

@@ -7,6 +7,7 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::client::Lifetime;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::Offset;
 use tokio::sync::oneshot;
 
 use super::delete::AskedDelete;
@@ -34,13 +35,22 @@ pub(crate) struct Unused {
     had_consumer: bool,
     /// Not before it is tried (again) to delete it.
     not_before: Instant,
+    /// Behind the last record by which messages die.
+    pub deaths_end: Offset,
 }
 
 impl Unused {
     /// A leader begins, and knows nothing of what was before; but of a queue that is new, that there was nobody.
     pub fn begins(now: Instant, is_new: bool) -> Unused {
         let returning_by = if is_new { now } else { now + COMES_WITHIN };
-        Unused { since: now, returning_by, coming_by: now, had_consumer: false, not_before: now }
+        Unused {
+            since: now,
+            returning_by,
+            coming_by: now,
+            had_consumer: false,
+            not_before: now,
+            deaths_end: Offset(0),
+        }
     }
 
     /// It was declared again.
@@ -91,8 +101,14 @@ impl LocalQueue {
         let leader = self.leader.as_ref().filter(|leader| {
             leader.serves && leader.consumers.is_empty() && leader.held_attaches.is_empty()
         })?;
-        let goes_on = self.is_to_be_deleted() || self.machine.has_dead();
+        let goes_on = self.is_to_be_deleted() || self.has_dead_or_dying();
         (!goes_on).then(|| leader.unused.ends_at(lifetime, used)).flatten()
+    }
+
+    /// What the last consumer rejected as it left is not committed yet.
+    fn has_dead_or_dying(&self) -> bool {
+        let deaths_end = self.leader.as_ref().map(|leader| leader.unused.deaths_end);
+        self.machine.has_dead() || Some(self.machine.applied()) < deaths_end
     }
 
     /// No consumer can come to a leader that is cut off: the time that they have does not begin before that is over.
@@ -131,7 +147,7 @@ impl LocalQueue {
         let (lifetime, used) = (self.definition.lifetime, self.definition.used);
         let unused = self.leader.as_ref().map(|leader| Unused { not_before: now, ..leader.unused });
         let at = unused.and_then(|unused| unused.ends_at(lifetime, used));
-        if at.is_some_and(|at| at <= now) && !self.machine.has_dead() {
+        if at.is_some_and(|at| at <= now) && !self.has_dead_or_dying() {
             return Ok(());
         }
         let words = format!("queue {} is in use again", self.definition.name);

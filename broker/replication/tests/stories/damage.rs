@@ -275,3 +275,20 @@ fn an_answer_to_an_older_subscription_says_nothing_of_this_log() {
     two.epoch_ends(3, 2, Some(2), 95);
     assert!(two.stopped().is_none() && two.follows().is_some());
 }
+
+/// Both members were of one life, and the old one was told of the end of its connection: the new one seemed to follow for ever (promise G10).
+#[test]
+fn the_end_of_a_connection_is_that_of_the_member_that_has_begun_anew() {
+    let mut one = Given::leader_with_isr(&[1, 2]);
+    let mut two = Given::follower(2, &[1, 2]);
+    two.happens(log_is_lost(22));
+    two.reads(state(1, Some(1), &[1, 2]), 0);
+    two.happens(Event::SnapshotInstalled { at: Offset(1), epochs: vec![(Epoch(1), Offset(0))] });
+    let subscription = two.subscription().expect("it follows as another member");
+    one.happens(Event::Subscribe { from: life(2), subscription });
+    one.durable_at(2, 1);
+    let swaps = one.cas().expect("the new member for the old one");
+    one.happens(Event::AcceptedDown { peer: life(2) });
+    one.answers(&swaps, CasOutcome::Done { version: version(1) });
+    assert!(one.is_last());
+}

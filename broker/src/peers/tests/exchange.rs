@@ -232,3 +232,19 @@ async fn small_batches_that_arrive_one_by_one_share_a_buffer() {
         "the first may have come with the hello"
     );
 }
+
+/// The next link did not wait, and a shard heard of the end of the old one last: it forgot the promises of the new one, and delivered nothing
+/// for as long as that lasted (promise G10).
+#[tokio::test]
+async fn a_link_keeps_its_place_until_every_shard_has_heard_of_its_end() {
+    let mut leader = Broker::with(1, 2 * HEARD_MAX, CLUSTER, 1024 * 1024).await;
+    let follower = Broker::start(2).await;
+    follower.dials(1, leader.address);
+    leader.hears_up(Side::Accepted).await;
+    let shared = leader.peers.shared.clone();
+    let link = || shared.link_of(BrokerId(2), Side::Accepted);
+    let old = link().expect("it is up");
+    old.cancel.cancel();
+    leader.hears_down(Side::Accepted).await;
+    assert_eq!(link().map(|link| link.connection), Some(old.connection));
+}

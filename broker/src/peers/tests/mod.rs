@@ -32,6 +32,8 @@ use crate::shard::input::{Lease, Promises, PublishOrigin};
 const PROMISE: Duration = Duration::from_millis(300);
 /// Nothing here takes this long unless it is broken.
 const PATIENCE: Duration = Duration::from_secs(20);
+/// What the shards of a broker hear before they have to be listened to.
+const HEARD_MAX: usize = 10_000;
 
 fn queue(number: u128) -> QueueId {
     QueueId(Uuid::from_u128(number))
@@ -121,7 +123,7 @@ impl Broker {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (me, mine) = watch::channel(Some(Me { life: life(broker, 1), ready: true }));
-        let (sender, heard) = mpsc::channel(10_000);
+        let (sender, heard) = mpsc::channel(HEARD_MAX);
         let leases = Arc::new(Leases::default());
         let shutdown = CancellationToken::new();
         let config = PeersConfig {

@@ -98,6 +98,21 @@ fn an_exclusive_queue_is_gone_when_there_is_no_way_to_its_broker_for_a_while() {
     }
     world.dispatch();
     assert_eq!(world.failed(), [(1, ErrorCode::NoSuchQueue, Outcome::NotDone)]);
+    // Its client may not hear that, and send it again: behind a later one it would be confirmed as a duplicate (promise G11).
+    world.publish(2, 1, &[replies]);
+    assert_eq!(world.dispatch(), []);
+    assert_eq!(world.failed(), [(2, ErrorCode::OutOfSequence, Outcome::NotDone)]);
+}
+
+/// Dead letters have no connection that looks every second: they waited until something else happened (promise G10).
+#[test]
+fn what_found_no_way_asks_to_be_woken() {
+    let mut world = World::named();
+    world.publish(1, 1, &[ORDERS]);
+    world.dispatch();
+    let token = world.sent.last().unwrap().token;
+    world.publisher.undelivered(world.now, token, true);
+    assert!(world.publisher.wake_at().is_some_and(|at| at <= world.now + RETRY_PAUSE_MAX));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bellwether_coordinator::records::{MODEL, MODEL_OF_LIMITS};
+use bellwether_protocol::client::Settlement;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::Seq;
 use bellwether_protocol::names::ExchangeName;
@@ -10,10 +11,12 @@ use bellwether_protocol::names::ExchangeName;
 use super::*;
 use crate::letters::{Carried, Dead, Fate, Letters, Sender, Way};
 
-/// A post office that keeps what it is given. There are ways as soon as something is bound.
+/// A post office that keeps what it is given. There are ways as soon as something is bound, and always from the exchange `found`.
 #[derive(Default)]
 pub struct Kept {
     bound: AtomicU64,
+    /// The letter at this offset has no way whatever is bound.
+    stray: AtomicU64,
     letters: Mutex<Vec<Letters>>,
     /// Refuses so many.
     refuses: AtomicU64,
@@ -24,9 +27,10 @@ impl Mail for Kept {
         self.bound.load(Ordering::Relaxed)
     }
 
-    fn ways(&self, _sender: &Sender, dead: &Dead) -> Vec<(u32, Way)> {
+    fn ways(&self, sender: &Sender, dead: &Dead) -> Vec<(u32, Way)> {
         let way = match self.version() {
-            0 => Way::Nowhere,
+            0 if sender.exchange.as_str() != "found" => Way::Nowhere,
+            _ if dead.first.0 == self.stray.load(Ordering::Relaxed) => Way::Nowhere,
             _ => Way::To(vec![QueueId(Uuid::from_u128(0xdead))]),
         };
         vec![(dead.messages.count(), way)]
@@ -57,7 +61,7 @@ impl World {
         world
     }
 
-    async fn with_dead_letters(mut self) -> World {
+    pub(super) async fn with_dead_letters(mut self) -> World {
         self.dead_letters.exchange = Some(ExchangeName::new("lost").unwrap());
         self.reads(state(Some(1), &[1]), 0);
         self.serves().await;
@@ -201,4 +205,35 @@ async fn nothing_dies_while_a_live_broker_could_not_read_of_it() {
     assert_eq!((world.dead(), world.shard.tools.logs.end(QUEUE)), ((0, 0), end));
     world.shard.take(brokers(MODEL));
     world.in_time(|world| world.dead() == (3, 0)).await;
+}
+
+/// That one was set aside under the new bindings, and the earlier ones were taken to be so, too (promise G10).
+#[tokio::test]
+async fn letters_that_have_a_way_by_now_go_though_a_later_one_has_none() {
+    let mut world = World::with_dead(2).await;
+    let aside = |world: &World| world.shard.queues[&QUEUE].machine.aside();
+    world.in_time(|world| aside(world) == 2).await;
+    let third = world.end().0;
+    world.takes(&[None]).await.unwrap();
+    // Whatever time that took: the next look is a second away.
+    let looked = Instant::now() + Duration::from_secs(600);
+    world.shard.turn(looked, Woken::ByTime, [], []);
+    world.mail.stray.store(third, Ordering::Relaxed);
+    world.mail.bound.store(1, Ordering::Relaxed);
+    let _consumer = world.attaches_holding(1, None);
+    world.settles(1, Settlement::Reject, (third, third + 1));
+    world.detaches();
+    world.until(|world| aside(world) == 3).await;
+    world.shard.turn(looked + Duration::from_secs(2), Woken::ByTime, [], []);
+    world.in_time(|world| world.posted() == 1).await;
+}
+
+/// The shard may hear of a policy after it has looked at the bindings that came with it.
+#[tokio::test]
+async fn letters_that_no_queue_takes_go_when_their_queue_gets_another_exchange() {
+    let mut world = World::with_dead(2).await;
+    world.in_time(|world| world.shard.queues[&QUEUE].machine.aside() == 2).await;
+    world.dead_letters.exchange = Some(ExchangeName::new("found").unwrap());
+    world.reads(state(Some(1), &[1]), 0);
+    world.in_time(|world| world.posted() == 1).await;
 }

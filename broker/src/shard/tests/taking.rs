@@ -138,7 +138,7 @@ impl World {
         answered.try_recv().unwrap().map_err(|error| error.code)
     }
 
-    fn settles(&mut self, number: u64, settlement: Settlement, messages: (u64, u64)) {
+    pub(super) fn settles(&mut self, number: u64, settlement: Settlement, messages: (u64, u64)) {
         self.shard.take(ShardInput::Settle(vec![settle(number, settlement, messages)]));
         self.shard.end_turn();
     }

@@ -1,5 +1,7 @@
 //! Queues that go by themselves.
 
+use bellwether_protocol::client::Settlement;
+
 use super::super::input::Deletable;
 use super::*;
 
@@ -18,7 +20,7 @@ impl World {
         std::mem::take(&mut *self.keeper.unused.lock().unwrap()).len()
     }
 
-    fn detaches(&mut self) {
+    pub(super) fn detaches(&mut self) {
         self.shard.take(ShardInput::Detach { queue: QUEUE, consumer: ConsumerKey(1) });
         self.shard.end_turn();
     }
@@ -170,4 +172,19 @@ async fn a_shard_is_idle_until_shortly_before_one_of_its_queues_has_to_act() {
     let soon = begun + HOUR - Duration::from_secs(5);
     assert!(is_idle(soon, short));
     assert!(!is_idle(soon, long));
+}
+
+/// The queue went before the reject was committed, and the letter with it.
+#[tokio::test]
+async fn what_the_last_consumer_rejects_as_it_leaves_keeps_the_queue() {
+    let mut world = World::new();
+    world.lifetime.auto_delete = true;
+    let mut world = world.with_dead_letters().await;
+    world.takes(&[None]).await.unwrap();
+    let _consumer = world.attaches_holding(1, None);
+    world.settles(1, Settlement::Reject, (1, 2));
+    world.detaches();
+    assert_eq!(world.may_end().err(), Some(ErrorCode::InUse));
+    world.until(|world| world.shard.queues[&QUEUE].machine.has_dead()).await;
+    assert_eq!(world.ended(), 0);
 }
