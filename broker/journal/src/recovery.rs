@@ -21,6 +21,7 @@ use crate::format::{BLOCK, FORMAT, Nonce, SegmentHeader, SegmentSeq, Stamp, fram
 use crate::log::Log;
 use crate::registers::Registers;
 use crate::segment::{Segment, number_in, segment_name, side_name};
+use crate::store::or_condemn;
 use crate::{Condition, RecoveredLog};
 
 /// What was found.
@@ -139,7 +140,7 @@ pub fn recover(
         kept.insert(one.segment.seq, scan.found);
         used.push(one);
     }
-    doing(|| "sync of the folder".to_owned(), disk.sync_names())?;
+    doing(|| "sync of the folder".to_owned(), or_condemn(disk, disk.sync_names()))?;
     tally.choose().map_err(RecoveryError::Newer)?;
     for one in &used {
         let seq = one.segment.seq;
@@ -246,7 +247,7 @@ fn read_segment(
     }
     let scan = whole_scan(one, 0)?;
     if let Some(nonce) = one.nonce() {
-        seal(one, nonce, scan.end)?;
+        seal(disk, one, nonce, scan.end)?;
     }
     Ok((scan, false))
 }
@@ -288,15 +289,15 @@ fn whole_file(file: &Arc<dyn DiskFile>) -> io::Result<(Bytes, Vec<Range<u64>>)> 
 
 /// Cuts the newest segment behind its last whole group and writes there that everything before is synced, which is
 /// made true at once. A torn group can then never come back, and damage done later is never taken for one.
-fn seal(one: &mut Opened, nonce: Nonce, end: u64) -> Result<(), RecoveryError> {
+fn seal(disk: &dyn Disk, one: &mut Opened, nonce: Nonce, end: u64) -> Result<(), RecoveryError> {
     let name = segment_name(one.segment.seq);
     let file = &one.segment.file;
     doing(|| format!("cutting {name}"), file.cut(end))?;
-    doing(|| format!("syncing {name}"), file.sync())?;
+    doing(|| format!("syncing {name}"), or_condemn(disk, file.sync()))?;
     let (head, tail) = frame_group(nonce, end, end, &[], 0);
     let mark = [IoSlice::new(&head), IoSlice::new(&tail)];
     doing(|| format!("sealing {name}"), file.write_at(&mark, end))?;
-    doing(|| format!("syncing {name}"), file.sync())?;
+    doing(|| format!("syncing {name}"), or_condemn(disk, file.sync()))?;
     one.length = end + BLOCK;
     Ok(())
 }

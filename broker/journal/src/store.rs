@@ -271,7 +271,18 @@ impl StoreFolder {
 }
 
 /// Notes that a sync failed, as well as that disk still can, so that no later life of the broker trusts the folder.
-pub(crate) fn condemn(disk: &dyn Disk, what: &str) -> io::Result<()> {
+pub(crate) fn condemn(disk: &dyn Disk, failure: &str) {
+    if let Err(error) = write_failed(disk, failure) {
+        tracing::error!(%error, "the folder could not be marked as not to be trusted");
+    }
+}
+
+/// The outcome of a sync. One that failed would succeed at the next start, with nothing written (promise G1).
+pub(crate) fn or_condemn(disk: &dyn Disk, synced: io::Result<()>) -> io::Result<()> {
+    synced.inspect_err(|error| condemn(disk, &error.to_string()))
+}
+
+fn write_failed(disk: &dyn Disk, what: &str) -> io::Result<()> {
     let file = disk.create(FAILED_NAME)?;
     file.write_at(&[IoSlice::new(what.as_bytes())], 0)?;
     file.sync()?;
@@ -317,5 +328,5 @@ fn write(disk: &dyn Disk, document: &Document) -> io::Result<()> {
     file.write_at(&[IoSlice::new(&bytes)], 0)?;
     file.sync()?;
     disk.rename(NEW_NAME, NAME)?;
-    disk.sync_names()
+    or_condemn(disk, disk.sync_names())
 }

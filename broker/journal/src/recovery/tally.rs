@@ -57,12 +57,19 @@ impl Tally {
     /// Notes the registers and the damage of a segment.
     pub fn registers(&mut self, segment: &Arc<Segment>, scan: &Scan) {
         self.segments.insert(segment.seq, Arc::clone(segment));
-        for Found { header, position } in &scan.found {
+        let whole = scan.found.iter().map(|found| (found.header, found.position, true));
+        // Their stamps are used, too: given out again, what is damaged would count for more than what mends it.
+        let damaged =
+            scan.damage.iter().filter_map(|one| Some((one.header?, one.position as u32, false)));
+        for (header, position, is_whole) in whole.chain(damaged) {
             self.highest = self.highest.max(header.generation.0);
             if header.is_register() {
                 self.highest = self.highest.max(header.version);
-                let (header, position) = (*header, *position);
-                self.registers.push(RegisterRef { header, segment: segment.seq, position });
+                let register = RegisterRef { header, segment: segment.seq, position };
+                // That a log was dropped its line in the directory says, whatever became of the payload (promise G8).
+                if is_whole || register.drops() {
+                    self.registers.push(register);
+                }
             }
         }
         self.damage.extend(scan.damage.iter().map(|damage| (segment.seq, damage.clone())));
@@ -92,6 +99,7 @@ impl Tally {
                 Building::new(lineage, epochs, checkpoint)
             }
             Err(RegisterError::Newer(newer)) => return Err(newer),
+            Err(RegisterError::Malformed(_)) if top.drops() => return Ok(None),
             Err(RegisterError::Malformed(what)) => {
                 return Ok(Some(self.build_damaged(registers, what)));
             }
@@ -249,6 +257,10 @@ impl Tally {
                 }
                 Some(_) => {}
                 None => {
+                    // Who has registers and no log was dropped. Nobody could fetch it anew, and the damage would be kept for ever.
+                    for register in &self.registers {
+                        self.orphans.remove(&register.header.queue);
+                    }
                     let store = self.store;
                     for (queue, generation) in self.orphans.drain() {
                         let building = || Building::unknown(generation, store);

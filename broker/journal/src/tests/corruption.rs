@@ -358,3 +358,82 @@ fn damage_in_a_sealed_segment_shows_when_it_is_read() {
     };
     assert!(matches!(request.run(), Err(ReadError::Damaged { .. })));
 }
+
+/// The same, then something is done to the log of queue 2, and queue 1 gets one more message.
+fn written_and(done: impl FnOnce(&mut Story)) -> Story {
+    let mut story = written().again();
+    done(&mut story);
+    story.publish(queue(1), 1, "behind it");
+    story.settle_down(queue(1));
+    story.stop();
+    story
+}
+
+/// Turns a bit in the payload of the shape that [`written_and`] wrote.
+fn damage_last_shape(disk: &CrashDisk) {
+    let (name, _) = find(disk, "behind it");
+    let content = disk.content(&name);
+    let is_shape = |block: &[u8]| block.starts_with(b"BWgr") && block[64] == 3;
+    let group = content.chunks(512).rposition(is_shape).expect("a shape is on the disk") * 512;
+    let entries = u64::from(crate::format::u32_at(&content, group + 44));
+    disk.flip(&name, (group as u64 + 64 + entries * 56 + 6) * 8);
+}
+
+/// Nobody could fetch it anew: the damaged segment was kept, and condemned every log at every start (promises G8, G10).
+#[test]
+fn damage_that_may_be_anybodys_brings_no_dropped_log_back() {
+    let disk = written_and(|story| story.logs.remove(queue(2))).disk.restarted();
+    let (name, at) = find(&disk, "body 1 of 1");
+    disk.remove(&name.replace("segment", "index")).unwrap();
+    let header = at / 512 * 512;
+    disk.flip(&name, header * 8 + 77);
+    disk.flip(&name, (header + 512 - 30) * 8);
+    let story = Story::on(disk, config());
+    assert!(matches!(condition(&story.recovered, 1), Condition::Corrupt(_)));
+    assert!(!story.logs.contains(queue(2)));
+}
+
+/// Promise G8.
+#[test]
+fn a_start_that_finds_a_drop_damaged_brings_no_log_back() {
+    for is_indexed in [false, true] {
+        let mut story = written_and(|story| story.logs.remove(queue(2)));
+        if is_indexed {
+            story = story.again();
+            story.stop();
+        }
+        let disk = story.disk.restarted();
+        damage_last_shape(&disk);
+        let story = Story::on(disk, config());
+        assert!(!story.logs.contains(queue(2)), "indexed: {is_indexed}");
+        assert!(!story.again().logs.contains(queue(2)));
+    }
+}
+
+/// The drop got a lower version than the damaged shape had (promise G8).
+#[test]
+fn a_log_that_is_dropped_after_its_shape_was_damaged_stays_dropped() {
+    let disk = written_and(|story| _ = story.logs.truncate(queue(2), Offset(2))).disk.restarted();
+    damage_last_shape(&disk);
+    let (name, at) = find(&disk, "behind it");
+    disk.flip(&name, at * 8);
+    let mut story = Story::on(disk, config());
+    story.logs.remove(queue(2));
+    story.logs.flush();
+    assert!(!story.again().logs.contains(queue(2)));
+}
+
+/// The next start would find in the kernel's memory what never reached the disk, and report it durable (promise G1).
+#[test]
+fn a_sync_that_fails_during_a_start_condemns_the_folder() {
+    for others in 0..2 {
+        let disk = written().disk.restarted();
+        disk.fail_sync_behind(others);
+        assert!(Story::try_on(disk.clone(), config()).is_err());
+        let opened = Journal::open_on(Arc::new(disk.restarted()), config(), BROKER);
+        assert!(
+            matches!(opened.err(), Some(crate::OpenError::SyncFailed { .. })),
+            "behind {others}"
+        );
+    }
+}

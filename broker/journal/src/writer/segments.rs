@@ -20,7 +20,7 @@ use crate::recovery::scan::Found;
 use crate::recovery::side;
 use crate::scrub::Sight;
 use crate::segment::{Segment, number_in, segment_name, side_name, spare_name};
-use crate::store;
+use crate::store::condemn;
 
 /// Spare files wanted: the next segment, and one in reserve, so that settles, checkpoints and deletes find room when
 /// publishes have filled the disk.
@@ -434,12 +434,6 @@ fn make_spare(disk: &dyn Disk, next: &mut u32, bytes: u64) -> io::Result<Spare> 
             }
             Err(error)
         }
-    }
-}
-
-fn condemn(disk: &dyn Disk, failure: &str) {
-    if let Err(error) = store::condemn(disk, failure) {
-        error!(%error, "the folder could not be marked as not to be trusted");
     }
 }
 
