@@ -211,6 +211,32 @@ async fn what_the_next_leader_has_given_to_another_is_stale_and_unknown_if_an_ac
     soon("the ack", acked).await.unwrap();
 }
 
+/// It was called done and never sent: the leader kept the message for this consumer as long as that was attached.
+#[tokio::test]
+async fn what_is_returned_while_it_is_being_claimed_is_returned_to_the_next_leader() {
+    let mut given = failover().await;
+    // The claim is on its way, or the leader answers as if it had been.
+    drop(given.held);
+    given.session.attach_claimant(2, 7, &[(100, 101)], &[(101, 103)]).await;
+    let settle = given.session.settle().await;
+    assert_eq!((settle.settlement, settle.ranges), (Settlement::Return, ranges(&[(100, 101)])));
+}
+
+/// Both held the same offset: a message was acknowledged that nobody had worked on.
+#[tokio::test]
+async fn deliveries_of_another_consumer_settle_nothing() {
+    let ([here], [there]) = (brokers().await, brokers().await);
+    let (mut one, mut other) = (given(&here, 1).await, given(&there, 1).await);
+    let (own, foreign) = (next(&mut one.consumer).await, next(&mut other.consumer).await);
+    for settled in [one.consumer.ack_up_to(&foreign), one.consumer.ack_all([foreign])] {
+        let error = soon("the refusal", settled).await.unwrap_err();
+        assert!(matches!(error, SettleError::Stale { stale: 1, .. }), "{error:?}");
+    }
+    assert_eq!(other.session.settle().await.settlement, Settlement::Return);
+    drop(own.reject());
+    assert_eq!(one.session.settle().await.settlement, Settlement::Reject);
+}
+
 /// The connection was lost and the leader was not: it may be about to commit the settle.
 #[tokio::test]
 async fn what_the_same_leader_neither_gives_back_nor_has_settled_is_unknown() {

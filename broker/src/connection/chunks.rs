@@ -35,6 +35,12 @@ impl Chunk {
 }
 
 impl Pending {
+    /// One without messages, for what must not overtake this.
+    pub fn empty_behind(&self) -> Pending {
+        let (outlet, lease) = (Arc::clone(&self.outlet), self.lease.clone());
+        Pending { outlet, lease, bytes: 0, messages: 0, redelivered: 0 }
+    }
+
     pub fn will_never_be_written(&self) -> bool {
         self.outlet.is_closed() || self.lease.is_over()
     }
@@ -50,6 +56,10 @@ pub(super) struct Aside {
 }
 
 impl Aside {
+    pub fn chunks(&self) -> impl DoubleEndedIterator<Item = &Chunk> {
+        self.chunks.iter()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }

@@ -11,6 +11,7 @@ use std::time::Instant;
 use bellwether_protocol::Frame;
 use bellwether_protocol::client::{BrokerFrame, Deliver};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::ConsumerHandle;
 use bytes::BytesMut;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
@@ -167,9 +168,25 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
 
     fn encode(&mut self, item: Item) {
         match item {
+            Item::Frame(frame @ BrokerFrame::TakenBack { consumer, .. }) => {
+                self.encode_behind_deliveries(consumer, &frame)
+            }
             Item::Frame(frame) => frame.encode(&mut self.encoded),
             Item::Delivery(delivery) => self.encode_delivery(delivery),
         }
+    }
+
+    /// It waits where deliveries to this consumer wait. Taken back before it has come, a message would stay with a consumer that does not
+    /// hold it (promise G6).
+    fn encode_behind_deliveries(&mut self, consumer: ConsumerHandle, frame: &BrokerFrame) {
+        self.cut();
+        let unwritten = self.chunks.iter().rev().chain(self.aside.chunks().rev());
+        let last = unwritten
+            .filter_map(|chunk| chunk.delivery.as_ref())
+            .find(|pending| pending.outlet.handle == consumer && !pending.will_never_be_written());
+        let behind = last.map(Pending::empty_behind);
+        frame.encode(&mut self.encoded);
+        self.cut_as(behind);
     }
 
     /// A chunk of its own, so that it can still be dropped.
@@ -189,19 +206,20 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         let consumer = pending.outlet.handle;
         BrokerFrame::Deliver(Deliver { consumer, epoch: delivery.epoch, runs: delivery.runs })
             .encode(&mut self.encoded);
-        let bytes = self.encoded.split().freeze();
-        self.chunk_bytes += bytes.len();
-        self.encoded_most = self.encoded_most.max(bytes.len());
-        self.chunks.push_back(Chunk::new(bytes, Some(pending)));
+        self.cut_as(Some(pending));
     }
 
     /// What was encoded so far becomes a chunk.
     fn cut(&mut self) {
+        self.cut_as(None);
+    }
+
+    fn cut_as(&mut self, delivery: Option<Pending>) {
         if !self.encoded.is_empty() {
             let bytes = self.encoded.split().freeze();
             self.chunk_bytes += bytes.len();
             self.encoded_most = self.encoded_most.max(bytes.len());
-            self.chunks.push_back(Chunk::new(bytes, None));
+            self.chunks.push_back(Chunk::new(bytes, delivery));
         }
     }
 

@@ -162,6 +162,11 @@ impl Delivery {
         }
     }
 
+    /// Offsets say nothing to another consumer: it may hold the same ones, of another queue.
+    pub(super) fn is_of(&self, inbox: &Arc<Inbox>) -> bool {
+        Arc::ptr_eq(&self.origin.inbox, inbox)
+    }
+
     pub(super) fn place(&self) -> (Serial, Offset) {
         (self.origin.serial, self.offset)
     }

@@ -55,10 +55,7 @@ impl Holds {
     pub(crate) fn taken_back(&mut self, gone: &[OffsetRange]) {
         let earlier = self.earlier.iter_mut().map(|(_, ranges)| ranges);
         for ranges in earlier.chain([&mut self.present]) {
-            let lost: Vec<_> = gone.iter().flat_map(|range| ranges.within(*range)).collect();
-            for offset in lost.iter().flat_map(|range| range.first.0..range.end.0) {
-                ranges.remove(Offset(offset));
-            }
+            ranges.take_out(gone.iter().copied());
         }
         self.earlier.retain(|(_, ranges)| ranges.len() > 0);
         self.attachment_over();

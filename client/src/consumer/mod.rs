@@ -199,14 +199,15 @@ impl Consumer {
     /// Acknowledges this delivery and every earlier one of this consumer that is not settled yet.
     pub fn ack_up_to(&self, delivery: &Delivery) -> Settled {
         let (serial, offset) = delivery.place();
-        match self.inbox.settle_up_to(serial, Settlement::Ack, offset) {
+        let settle = || self.inbox.settle_up_to(serial, Settlement::Ack, offset);
+        match delivery.is_of(&self.inbox).then(settle).flatten() {
             Some(tickets) => Settled::of_many(Arc::clone(&self.inbox), tickets, 0),
             None => Settled::new(Arc::clone(&self.inbox), None, 1),
         }
     }
 
     /// Acknowledges these deliveries at once. When some of them are stale, the others are acknowledged all the same,
-    /// and the answer says how many were.
+    /// and the answer says how many were. Those of another consumer count as stale, and go back to their queue.
     pub fn ack_all(&self, deliveries: impl IntoIterator<Item = Delivery>) -> Settled {
         self.settle_all(&Settlement::Ack.into(), deliveries)
     }
@@ -244,14 +245,22 @@ impl Consumer {
         deliveries: impl IntoIterator<Item = &Delivery>,
         time: Duration,
     ) -> Result<(), SettleError> {
-        let places = deliveries.into_iter().map(Delivery::place).collect();
+        let (own, others): (Vec<_>, Vec<_>) =
+            deliveries.into_iter().partition(|one| one.is_of(&self.inbox));
+        if !others.is_empty() {
+            let message = "they were delivered to another consumer: ask that one".to_owned();
+            return Err(SettleError::Stale { stale: others.len() as u64, message });
+        }
+        let places = own.into_iter().map(Delivery::place).collect();
         self.inbox.extend(places, time).await
     }
 
     fn settle_all(&self, fate: &Fate, deliveries: impl IntoIterator<Item = Delivery>) -> Settled {
-        let places: Vec<_> = deliveries.into_iter().map(Delivery::into_place).collect();
-        let (tickets, stale) = self.inbox.settle_all(fate, places.into_iter());
-        Settled::of_many(Arc::clone(&self.inbox), tickets, stale)
+        let place = |one: Delivery| one.is_of(&self.inbox).then(|| one.into_place());
+        let places: Vec<_> = deliveries.into_iter().map(place).collect();
+        let others = places.iter().filter(|place| place.is_none()).count() as u64;
+        let (tickets, stale) = self.inbox.settle_all(fate, places.into_iter().flatten());
+        Settled::of_many(Arc::clone(&self.inbox), tickets, stale + others)
     }
 
     /// Ends the consumer: waits until every settle so far is confirmed or has failed, at most for the client's deadline.

@@ -44,6 +44,15 @@ impl Ranges {
         })
     }
 
+    /// Takes these out; answers those that were there.
+    pub(crate) fn take_out(&mut self, these: impl Iterator<Item = OffsetRange>) -> Ranges {
+        let taken: Ranges = these.flat_map(|range| self.within(range)).collect();
+        for offset in taken.iter().flat_map(|range| range.first.0..range.end.0) {
+            self.remove(Offset(offset));
+        }
+        taken
+    }
+
     pub(crate) fn clear(&mut self) {
         self.0.clear();
     }

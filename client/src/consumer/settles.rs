@@ -90,6 +90,8 @@ pub(crate) struct Verdict {
     pub(crate) held: Ranges,
     /// These are settled.
     pub(crate) settled: Ranges,
+    /// Of those that it holds, these were returned while the claim was under way.
+    pub(crate) returned: Ranges,
 }
 
 #[derive(Debug)]
@@ -233,10 +235,16 @@ impl Settles {
         let mut frames: Vec<Gathering> = sent.chain(unsent).collect();
         frames.sort_by_key(|frame| frame.ticket);
         let mut rest = Vec::new();
+        let mut returned: Ranges = verdict.returned.iter().collect();
         for frame in frames {
             match frame.fate.settlement {
-                // Who does not claim a message has returned it.
-                Settlement::Return => self.resolve(frame.ticket, wake),
+                // Who does not claim a message has returned it; who has claimed it has to say so.
+                Settlement::Return => match returned.take_out(frame.ranges.iter()) {
+                    ranges if ranges.len() > 0 => {
+                        self.full.push_back(Gathering { ranges, ..frame })
+                    }
+                    _ => self.resolve(frame.ticket, wake),
+                },
                 Settlement::Ack | Settlement::Reject | Settlement::Move => {
                     rest.extend(self.decide(verdict, frame, wake));
                 }
@@ -266,6 +274,8 @@ impl Settles {
             .flat_map(|range| verdict.settled.within(range))
             .map(OffsetRange::count)
             .sum();
+        // What somebody else has settled has not gone where a move that was never sent would have put it.
+        let settled = if fate.settlement == Settlement::Move && !sent { 0 } else { settled };
         let lost = ranges.count().saturating_sub(held.count() + settled);
         if lost > 0 {
             // The leader that it was sent to may have settled it all the same: this one need not have been asked about all of it, or
@@ -424,7 +434,7 @@ mod tests {
                 .map(|(first, end)| OffsetRange::new(Offset(*first), Offset(*end)))
                 .collect()
         };
-        Verdict { held: ranges(held), settled: ranges(settled) }
+        Verdict { held: ranges(held), settled: ranges(settled), returned: Ranges::default() }
     }
 
     #[test]
@@ -551,6 +561,16 @@ mod tests {
         assert_eq!(outcome(&mut settles, sent), Poll::Ready(Ok(())));
         assert_eq!(outcome(&mut settles, unsent), Poll::Ready(Ok(())));
         assert!(settles.is_empty() && settles.next_order().is_none());
+    }
+
+    #[test]
+    fn a_move_that_was_never_sent_is_not_done_by_the_settle_of_another() {
+        let mut settles = Settles::default();
+        let ticket = settles.add(Settlement::Move, one(Offset(0)));
+        settles.receipt(ticket);
+        settles.decided(&verdict(&[], &[(0, 1)]), &mut Vec::new());
+        let outcome = outcome(&mut settles, ticket);
+        assert!(matches!(outcome, Poll::Ready(Err(SettleError::Stale { .. }))), "{outcome:?}");
     }
 
     #[test]

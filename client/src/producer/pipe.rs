@@ -6,7 +6,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{ClientFrame, Publish, Withheld};
-use bellwether_protocol::error::{BrokerAddress, ErrorBody, Outcome};
+use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::frame::Frame;
 use bellwether_protocol::ids::{BrokerId, ProducerHandle, Seq, SeqRange};
 use bytes::BytesMut;
@@ -50,7 +50,7 @@ struct State {
     queued: bool,
     /// What stood in the way last; for people.
     obstacle: String,
-    /// How often something was confirmed: what tells an obstacle that is gone from one that only outlived the messages behind it.
+    /// How often something was confirmed, or found its queue gone: what tells an obstacle that is gone from one that only outlived the messages behind it.
     confirms: u64,
     /// Why no more messages are taken.
     closed: Option<String>,
@@ -318,6 +318,9 @@ impl Pipe {
                 state.window.resolve(run, &fate, &mut wake);
             }
         }
+        // Who answers many must not pause ever longer for those that are gone.
+        state.confirms +=
+            u64::from(error.code == ErrorCode::NoSuchQueue && matches!(remedy, Remedy::Tell));
         match remedy {
             Remedy::Tell => {}
             // Later messages may be under way. Were this one sent again behind them, a queue would take it for a copy
@@ -365,7 +368,7 @@ impl Pipe {
         (!state.window.is_empty()).then(|| state.obstacle.clone())
     }
 
-    /// How often something was confirmed.
+    /// How often something was confirmed, or found its queue gone.
     pub(super) fn confirms(&self) -> u64 {
         self.state.lock().confirms
     }

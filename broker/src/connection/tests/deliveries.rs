@@ -206,3 +206,24 @@ async fn settles_of_unknown_and_of_closed_consumers_are_refused() {
         other => panic!("{other:?}"),
     }
 }
+
+/// The client had nothing to give up yet, and then took for its own what another consumer held (promise G6).
+#[tokio::test]
+async fn a_message_is_not_taken_back_before_it_has_come() {
+    let mut world = World::new().await;
+    let consumer = world.attach_consumer().await;
+    let shaky = lease();
+    shaky.withdraw();
+    consumer.sink.deliver(Epoch(1), shaky.clone(), vec![run(0, block(2))]);
+    // Before the delivery is set aside, and after.
+    for offset in 0..2 {
+        consumer.sink.taken_back(vec![OffsetRange::new(Offset(offset), Offset(offset + 1))]);
+        consumer.sink.settled(offset + 1);
+        assert!(matches!(world.answer().await, BrokerFrame::Settled { .. }));
+    }
+    grant(&shaky);
+    assert_eq!(world.delivered().await, Offset(0));
+    for _ in 0..2 {
+        assert!(matches!(world.answer().await, BrokerFrame::TakenBack { .. }));
+    }
+}

@@ -87,8 +87,13 @@ impl Inbox {
             self.lose(state, &why);
             return Attached::Done;
         }
-        let verdict =
-            Verdict { held: held.into_iter().collect(), settled: settled.into_iter().collect() };
+        let mut returned: Ranges = held.iter().copied().collect();
+        returned.take_out(state.held.earlier().chain(state.settles.pending()));
+        let verdict = Verdict {
+            held: held.into_iter().collect(),
+            settled: settled.into_iter().collect(),
+            returned,
+        };
         let mut wake = Vec::new();
         state.held.keep(&verdict.held);
         state.settles.decided(&verdict, &mut wake);
