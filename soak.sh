@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Looks for new failures for as long as told: simulated histories for a tenth of the time, crashes of the journal, then chaos against real
+# Looks for new failures for as long as told: simulated histories for a third of the time, crashes of the journal, then chaos against real
 # processes, each run with a new seed, which is printed. Ends at the first violation, with the evidence kept.
 #
 #   ./soak.sh 60                     an hour
@@ -21,7 +21,7 @@ new_seed() { od -An -N4 -tu4 /dev/urandom | tr -d ' '; }
 seed=$(new_seed)
 echo "==> Simulated histories from seed $seed on"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --seed "$seed" --seconds $((minutes * 4))
-cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --seed "$seed" --seconds $((minutes * 2))
+cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --seed "$seed" --seconds $((minutes * 16))
 
 from=$((seed % 1000000))
 echo "==> Crashes of the journal with the seeds $from to $((from + 200))"
