@@ -19,10 +19,10 @@ impl LocalQueue {
                 tools.cas(queue, version, state);
             }
             Effect::Subscribe { leader, subscription } => {
-                tools.to_leader(leader, PeerFrame::Subscribe(vec![subscription]));
+                tools.tell_leader(leader, PeerFrame::Subscribe(vec![subscription]));
             }
             Effect::Unsubscribe { leader, epoch } => {
-                tools.to_leader(leader, PeerFrame::Unsubscribe(vec![(queue, epoch)]));
+                tools.tell_leader(leader, PeerFrame::Unsubscribe(vec![(queue, epoch)]));
                 // Until that was in the outbox the connection went on promising, however long ago this turn began.
                 self.replica.promised_until(tools.environment.nature.now());
             }

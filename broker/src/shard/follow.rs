@@ -170,7 +170,7 @@ impl Shard {
         }
         let answer = PeerFrame::Positions(positions, without);
         match side {
-            Side::Dialed => self.tools.to_leader(peer, answer),
+            Side::Dialed => self.tools.tell_leader(peer, answer),
             Side::Accepted => {
                 self.tools.to_follower(peer, answer);
             }

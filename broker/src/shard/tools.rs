@@ -186,9 +186,9 @@ impl Tools {
 
     /// Behind the reports that were gathered for it: one that came after a subscription would be taken for the word of a copy that has
     /// agreed anew, and a leader would give its damaged log up for one that is damaged, too (promise G1).
-    pub fn to_leader(&mut self, to: BrokerLife, frame: PeerFrame) {
+    pub fn tell_leader(&mut self, to: BrokerLife, frame: PeerFrame) {
         if let Some(ends) = self.durable.remove(&to) {
-            self.to_leader(to, PeerFrame::Durable(ends));
+            self.tell_leader(to, PeerFrame::Durable(ends));
         }
         // A connection that is down says so by itself: the machine hears of it and acts.
         if !self.environment.peers.to_leader(to, frame) {
@@ -244,7 +244,7 @@ impl Tools {
             origin.outcomes(outcomes);
         }
         for (leader, ends) in std::mem::take(&mut self.durable) {
-            self.to_leader(leader, PeerFrame::Durable(ends));
+            self.tell_leader(leader, PeerFrame::Durable(ends));
         }
         for (follower, ends) in std::mem::take(&mut self.committed) {
             // Coalesced with what waits there already; nothing is lost when the connection is down.
