@@ -47,6 +47,10 @@ async fn every_queue_gets_what_its_bindings_take_once_while_leaders_die() {
     let producer = producer.start().await.unwrap();
     let mut receipts = Vec::new();
     for number in 0..300 {
+        if number == 3 {
+            // Of a key whose route was never told nobody knows whether it goes the same way again: that would be `Rerouted`.
+            producer.flush().await.unwrap();
+        }
         if number == 100 {
             story.cluster.kill_leader_of("all").await.unwrap();
         }
