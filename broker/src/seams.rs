@@ -9,6 +9,7 @@ use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange, QueueId, 
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_replication::CasOutcome;
 use bytes::Bytes;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use uuid::Uuid;
 
 /// What a turn takes from the world besides what it is told.
@@ -60,7 +61,27 @@ pub trait PeerLinks: Send + Sync {
     fn to_broker(&self, to: bellwether_protocol::ids::BrokerId, frame: PeerFrame) -> bool;
     /// Fetches a snapshot over a connection of its own; its parts come to the queue's shard as
     /// [`crate::shard::input::PeerNews::Snapshot`].
-    fn fetch_snapshot(&self, from: BrokerLife, queue: QueueId, epoch: Epoch, fetch: u64);
+    fn fetch_snapshot(
+        &self,
+        from: BrokerLife,
+        queue: QueueId,
+        epoch: Epoch,
+        fetch: u64,
+    ) -> Fetching;
+}
+
+/// A snapshot is wanted for as long as this is kept: few are fetched at a time, and one that nobody waits for would hold the others up. Parts that are
+/// under way may still come after it. The default ends nothing.
+#[derive(Debug, Default)]
+#[must_use = "dropping it ends the fetch"]
+pub struct Fetching {
+    _ends: Option<DropGuard>,
+}
+
+impl From<CancellationToken> for Fetching {
+    fn from(unwanted: CancellationToken) -> Fetching {
+        Fetching { _ends: Some(unwanted.drop_guard()) }
+    }
 }
 
 /// The keeper of the queues' states in the coordinator.

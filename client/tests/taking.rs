@@ -142,7 +142,8 @@ async fn what_a_consumer_took_too_long_for_is_stale_and_comes_again_as_another_d
     let error = soon("the late ack", first.ack()).await.unwrap_err();
     assert!(matches!(error, SettleError::Stale { stale: 1, .. }), "{error:?}");
     let acks = stream.ack_all([again, second]);
-    assert_eq!(session.settle().await.ranges, [range(100, 102)]);
+    let settle = session.settle().await;
+    assert_eq!((settle.ranges, settle.take_backs), (vec![range(100, 102)], Some(1)));
     session.settled(consumer, 1).await;
     soon("the others", acks).await.unwrap();
 }

@@ -174,6 +174,7 @@ fn client_frame() -> impl Strategy<Value = ClientFrame> {
                     settlement,
                     ranges,
                     to: None,
+                    take_backs: None,
                 })
             }
         ),

@@ -58,11 +58,7 @@ pub(super) async fn fetch(
     fetch: u64,
 ) {
     let Ok(_turn) = shared.fetches.acquire().await else { return };
-    let fetched = tokio::select! {
-        fetched = fetch_one(&shared, from, queue, epoch, fetch) => fetched,
-        () = shared.shutdown.cancelled() => return,
-    };
-    let part = match fetched {
+    let part = match fetch_one(&shared, from, queue, epoch, fetch).await {
         Ok(()) => {
             shared.metrics.snapshots_received.increment();
             SnapshotPart::End

@@ -32,7 +32,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::metrics::Metrics;
 use crate::publish::{PeerGate, ShardGate};
-use crate::seams::{PeerLinks, SendOutcome};
+use crate::seams::{Fetching, PeerLinks, SendOutcome};
 use crate::seldom::SharedSeldom;
 use crate::session::Life;
 use crate::shard::input::{Leases, LiveBrokers, PeerNews, QueuePublish, ShardInput, Side};
@@ -287,8 +287,17 @@ impl PeerLinks for Peers {
         link.is_some_and(|link| link.outbox.push(frame) == Pushed::Taken)
     }
 
-    fn fetch_snapshot(&self, from: BrokerLife, queue: QueueId, epoch: Epoch, fetch: u64) {
-        self.shared.tracker.spawn(fetch::fetch(self.shared.clone(), from, queue, epoch, fetch));
+    fn fetch_snapshot(
+        &self,
+        from: BrokerLife,
+        queue: QueueId,
+        epoch: Epoch,
+        fetch: u64,
+    ) -> Fetching {
+        let unwanted = self.shared.shutdown.child_token();
+        let fetching = fetch::fetch(self.shared.clone(), from, queue, epoch, fetch);
+        self.shared.tracker.spawn(unwanted.clone().run_until_cancelled_owned(fetching));
+        unwanted.into()
     }
 }
 

@@ -324,6 +324,12 @@ impl LocalQueue {
             tools.guards.held(Guard::SettleHeldDuringMove);
             return leader.hold_settle(tools.now, settle, &self.definition.name);
         }
+        if let Some(heard) = settle.take_backs
+            && let Some(consumer) = leader.consumers.get(&settle.consumer)
+            && let Err(error) = consumer.taken_back.check(heard, &settle.ranges)
+        {
+            return consumer.sink.settle_failed(settle.number, error);
+        }
         if let Some(settle) = self.wait_for_post(tools, settle) {
             self.settle_now(tools, &settle);
         }

@@ -16,6 +16,7 @@ use super::expiry::without;
 use super::guard::Guard;
 use super::input::{ConsumerKey, ConsumerSink};
 use super::queue::LocalQueue;
+use super::taken_back::TakenBack;
 use super::taking::{Pulls, ms_since};
 use super::tools::Tools;
 use crate::memory::Pool;
@@ -52,6 +53,7 @@ pub(crate) struct Consumer {
     held_bytes: u64,
     /// It gets nothing but what it pulls.
     pub pulls: Option<Pulls>,
+    pub taken_back: TakenBack,
 }
 
 impl Consumer {
@@ -68,6 +70,7 @@ impl Consumer {
             held_messages: 0,
             held_bytes: 0,
             pulls: None,
+            taken_back: TakenBack::default(),
         }
     }
 

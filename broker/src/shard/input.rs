@@ -253,6 +253,8 @@ pub struct ConsumerSettle {
     pub ranges: Vec<OffsetRange>,
     /// Where they go, when they are moved.
     pub to: Option<QueueId>,
+    /// How often its client had heard that messages were taken back, if it counts that.
+    pub take_backs: Option<u64>,
 }
 
 /// Which end of a peer connection this broker is.

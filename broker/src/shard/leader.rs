@@ -243,6 +243,7 @@ mod tests {
             settlement: Settlement::Ack,
             ranges: vec![OffsetRange::new(Offset(number), Offset(number + 1))],
             to: None,
+            take_backs: None,
         }
     }
 

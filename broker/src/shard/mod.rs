@@ -41,6 +41,7 @@ mod sight;
 mod snapshot;
 mod status;
 mod stream;
+mod taken_back;
 mod taking;
 mod task;
 mod tools;

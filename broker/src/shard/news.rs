@@ -398,6 +398,7 @@ impl Shard {
             leader: None,
             incoming: None,
             fetch: 0,
+            fetching: None,
             damage: None,
             kept_damaged: None,
             tally: Tally::default(),

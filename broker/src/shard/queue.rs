@@ -48,6 +48,7 @@ pub(crate) struct LocalQueue {
     pub incoming: Option<super::snapshot::Incoming>,
     /// Number of the last fetch of a snapshot: parts of earlier ones are dropped.
     pub fetch: u64,
+    pub fetching: Option<crate::seams::Fetching>,
     /// What is wrong with the log here, until it was fetched anew.
     pub damage: Option<String>,
     /// The log is damaged and used all the same, as far as it goes: no other in-sync copy is there.

@@ -71,7 +71,8 @@ impl LocalQueue {
         self.abandon_snapshot(tools);
         // Parts of an earlier fetch may still be under way: they must not get into this one.
         self.fetch = tools.next_ticket();
-        tools.environment.peers.fetch_snapshot(leader, self.id, epoch, self.fetch);
+        self.fetching =
+            Some(tools.environment.peers.fetch_snapshot(leader, self.id, epoch, self.fetch));
     }
 
     /// Whether a snapshot is on its way to the disk, to take the log's place: it can no longer be stopped, and
@@ -93,6 +94,7 @@ impl LocalQueue {
         }
         let Some(epoch) = self.replica.fetches() else {
             tools.guards.held(Guard::OldSnapshotDropped);
+            self.fetching = None;
             return self.abandon_snapshot(tools);
         };
         let taken = match part {

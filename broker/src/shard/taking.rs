@@ -193,6 +193,7 @@ impl LocalQueue {
             leader.traced.settle(&ranges, tools.now);
             if let Some(consumer) = leader.consumers.get_mut(&key) {
                 consumer.released(messages);
+                consumer.taken_back.add(&ranges);
                 consumer.sink.taken_back(ranges.clone());
             }
             self.regulate(key);

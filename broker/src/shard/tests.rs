@@ -52,7 +52,7 @@ use crate::admin::Health;
 use crate::letters::Mail;
 use crate::metrics::Metrics;
 use crate::peers::Pacer;
-use crate::seams::{Nature, PeerLinks, RealNature, SendOutcome, StateKeeper};
+use crate::seams::{Fetching, Nature, PeerLinks, RealNature, SendOutcome, StateKeeper};
 
 /// Nothing here takes that long; a test that waits longer has failed.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -94,7 +94,15 @@ impl PeerLinks for Told {
         true
     }
 
-    fn fetch_snapshot(&self, _from: BrokerLife, _queue: QueueId, _epoch: Epoch, _fetch: u64) {}
+    fn fetch_snapshot(
+        &self,
+        _from: BrokerLife,
+        _queue: QueueId,
+        _epoch: Epoch,
+        _fetch: u64,
+    ) -> Fetching {
+        Fetching::default()
+    }
 }
 
 /// A coordinator that hears everything and answers nothing.

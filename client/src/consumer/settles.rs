@@ -32,6 +32,8 @@ pub(crate) struct Order {
     pub(crate) number: u64,
     pub(crate) fate: Fate,
     pub(crate) ranges: Vec<OffsetRange>,
+    /// Take-backs of this attachment that came before it was gathered.
+    pub(crate) take_backs: u64,
 }
 
 #[derive(Debug, Default)]
@@ -40,6 +42,8 @@ pub(crate) struct Settles {
     issued: u64,
     /// Tickets handed out before this attachment: its own numbers begin at one.
     before: u64,
+    /// How often the broker of this attachment has taken messages back.
+    take_backs: u64,
     /// At most one for each fate; ascending by ticket.
     gathering: Vec<Gathering>,
     /// Closed: full, or to be sent again; ascending by ticket. Bounded by the prefetch.
@@ -57,6 +61,7 @@ struct Gathering {
     ranges: Ranges,
     /// It was sent to a leader that is gone: that one may have settled it.
     sent: bool,
+    take_backs: u64,
 }
 
 #[derive(Debug, Default)]
@@ -127,8 +132,26 @@ impl Settles {
         let ticket = Ticket(self.issued);
         self.open.push_back(Open::default());
         let ranges = Ranges::default();
-        self.gathering.push(Gathering { ticket, fate, ranges, sent: false });
+        self.gathering.push(Gathering {
+            ticket,
+            fate,
+            ranges,
+            sent: false,
+            take_backs: self.take_backs,
+        });
         self.gathering.len() - 1
+    }
+
+    /// The broker has taken messages back. What is settled from now on may be their next delivery, and shares no frame with the one before.
+    pub(crate) fn taken_back(&mut self) {
+        self.full.extend(self.gathering.drain(..));
+        self.take_backs += 1;
+    }
+
+    /// The next attachment counts its take-backs anew.
+    pub(crate) fn attachment_over(&mut self) {
+        self.take_backs = 0;
+        self.full.iter_mut().chain(&mut self.gathering).for_each(|frame| frame.take_backs = 0);
     }
 
     /// Somebody will ask what became of this ticket.
@@ -157,7 +180,12 @@ impl Settles {
         if let Some(open) = self.open_mut(frame.ticket) {
             open.progress = Progress::Sent(frame.fate.clone(), ranges.clone());
         }
-        Some(Order { number: frame.ticket.0 - self.before, fate: frame.fate, ranges })
+        Some(Order {
+            number: frame.ticket.0 - self.before,
+            fate: frame.fate,
+            ranges,
+            take_backs: frame.take_backs,
+        })
     }
 
     /// All frames of this attachment up to this number are committed, but for those that failed.
@@ -224,7 +252,7 @@ impl Settles {
             match std::mem::take(&mut open.progress) {
                 Progress::Sent(fate, ranges) => {
                     let ranges = ranges.into_iter().collect();
-                    Some(Gathering { ticket, fate, ranges, sent: true })
+                    Some(Gathering { ticket, fate, ranges, sent: true, take_backs: 0 })
                 }
                 progress => {
                     open.progress = progress;
@@ -267,7 +295,7 @@ impl Settles {
         frame: Gathering,
         wake: &mut Vec<Waker>,
     ) -> Option<(Fate, Ranges)> {
-        let Gathering { ticket, fate, ranges, sent } = frame;
+        let Gathering { ticket, fate, ranges, sent, take_backs } = frame;
         let held: Ranges = ranges.iter().flat_map(|range| verdict.held.within(range)).collect();
         let settled: u64 = ranges
             .iter()
@@ -288,7 +316,7 @@ impl Settles {
             return (held.len() > 0).then_some((fate, held));
         }
         if held.len() > 0 {
-            self.full.push_back(Gathering { ticket, fate, ranges: held, sent });
+            self.full.push_back(Gathering { ticket, fate, ranges: held, sent, take_backs });
         } else {
             self.resolve(ticket, wake);
         }
@@ -376,219 +404,4 @@ pub(crate) fn one(offset: Offset) -> OffsetRange {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::task::Waker;
-
-    use super::*;
-
-    fn ack(settles: &mut Settles, offset: u64) -> Ticket {
-        let ticket = settles.add(Settlement::Ack, one(Offset(offset)));
-        settles.receipt(ticket);
-        ticket
-    }
-
-    fn outcome(settles: &mut Settles, ticket: Ticket) -> Poll<Result<(), SettleError>> {
-        settles.poll(ticket, Waker::noop())
-    }
-
-    #[test]
-    fn acks_between_two_writes_go_out_as_one_range() {
-        let mut settles = Settles::default();
-        for offset in [3, 1, 2, 7] {
-            ack(&mut settles, offset);
-        }
-        let order = settles.next_order().unwrap();
-        assert_eq!(order.number, 1);
-        assert_eq!(
-            order.ranges,
-            [OffsetRange::new(Offset(1), Offset(4)), OffsetRange::new(Offset(7), Offset(8))]
-        );
-        assert_eq!(settles.next_order(), None);
-    }
-
-    #[test]
-    fn a_cumulative_confirm_spares_what_failed_before() {
-        let mut settles = Settles::default();
-        let mut wake = Vec::new();
-        let tickets: Vec<Ticket> = (0..3)
-            .map(|offset| {
-                let ticket = ack(&mut settles, offset);
-                settles.next_order().unwrap();
-                ticket
-            })
-            .collect();
-        let stale = SettleError::Stale { stale: 1, message: "older epoch".to_owned() };
-        settles.failed(2, stale.clone(), &mut wake);
-        assert_eq!(outcome(&mut settles, tickets[1]), Poll::Ready(Err(stale)));
-        settles.settled(3, &mut wake);
-        assert_eq!(outcome(&mut settles, tickets[0]), Poll::Ready(Ok(())));
-        assert_eq!(outcome(&mut settles, tickets[2]), Poll::Ready(Ok(())));
-        settles.receipt_dropped(tickets[1]);
-        assert!(settles.is_empty() && settles.failures.is_empty());
-    }
-
-    fn verdict(held: &[(u64, u64)], settled: &[(u64, u64)]) -> Verdict {
-        let ranges = |ranges: &[(u64, u64)]| {
-            ranges
-                .iter()
-                .map(|(first, end)| OffsetRange::new(Offset(*first), Offset(*end)))
-                .collect()
-        };
-        Verdict { held: ranges(held), settled: ranges(settled), returned: Ranges::default() }
-    }
-
-    #[test]
-    fn what_nobody_will_be_asked_about_is_unknown_if_it_was_sent_and_stale_if_not() {
-        let mut settles = Settles::default();
-        let mut wake = Vec::new();
-        let sent = ack(&mut settles, 0);
-        settles.next_order().unwrap();
-        let unsent = ack(&mut settles, 1);
-        settles.lost("the connection was lost", &mut wake);
-        assert!(matches!(
-            outcome(&mut settles, sent),
-            Poll::Ready(Err(SettleError::Unsettled { .. }))
-        ));
-        assert!(matches!(
-            outcome(&mut settles, unsent),
-            Poll::Ready(Err(SettleError::Stale { stale: 1, .. }))
-        ));
-        assert!(settles.is_empty());
-    }
-
-    #[test]
-    fn what_the_next_leader_lets_it_keep_is_sent_again_in_the_same_order() {
-        let mut settles = Settles::default();
-        let mut wake = Vec::new();
-        let done = ack(&mut settles, 0);
-        settles.next_order().unwrap();
-        let again = ack(&mut settles, 1);
-        settles.next_order().unwrap();
-        let unsent = ack(&mut settles, 2);
-        assert_eq!(settles.pending().map(|range| range.first.0).collect::<Vec<_>>(), [0, 1, 2]);
-        settles.decided(&verdict(&[(1, 3)], &[(0, 1)]), &mut wake);
-        assert_eq!(outcome(&mut settles, done), Poll::Ready(Ok(())));
-        for (number, offset) in [(1, 1), (2, 2)] {
-            let order = settles.next_order().unwrap();
-            assert_eq!((order.number, order.ranges[0].first.0), (number, offset));
-        }
-        settles.settled(2, &mut wake);
-        assert_eq!(outcome(&mut settles, again), Poll::Ready(Ok(())));
-        assert_eq!(outcome(&mut settles, unsent), Poll::Ready(Ok(())));
-    }
-
-    #[test]
-    fn of_a_frame_of_which_a_part_is_lost_the_rest_is_settled_and_the_answer_says_so() {
-        let mut settles = Settles::default();
-        let mut wake = Vec::new();
-        let ticket = ack(&mut settles, 0);
-        ack(&mut settles, 1);
-        settles.next_order().unwrap();
-        let later = ack(&mut settles, 9);
-        settles.decided(&verdict(&[(0, 1), (9, 10)], &[]), &mut wake);
-        let lost = outcome(&mut settles, ticket);
-        assert!(matches!(lost, Poll::Ready(Err(SettleError::Unsettled { .. }))), "{lost:?}");
-        let orders = [settles.next_order().unwrap(), settles.next_order().unwrap()];
-        assert_eq!(orders.each_ref().map(|order| order.ranges[0].first.0), [9, 0]);
-        assert!(orders[0].number < orders[1].number);
-        settles.settled(orders[1].number, &mut wake);
-        assert_eq!(outcome(&mut settles, later), Poll::Ready(Ok(())));
-        assert!(settles.is_empty());
-    }
-
-    /// L1 appended the ack of 0 and was lost before its answer. Its successor says nothing of it: it may have been elected by force
-    /// with that very record in its log, or have been asked about less. "Not done" could be wrong (promise G11); of what was never
-    /// sent it is right.
-    #[test]
-    fn what_was_sent_and_is_neither_held_nor_settled_is_unknown_and_what_was_not_sent_is_stale() {
-        let mut settles = Settles::default();
-        let mut wake = Vec::new();
-        let sent = ack(&mut settles, 0);
-        settles.next_order().unwrap();
-        let unsent = ack(&mut settles, 1);
-        settles.decided(&verdict(&[(5, 6)], &[]), &mut wake);
-        let lost = outcome(&mut settles, sent);
-        assert!(matches!(lost, Poll::Ready(Err(SettleError::Unsettled { .. }))), "{lost:?}");
-        let lost = outcome(&mut settles, unsent);
-        assert!(matches!(lost, Poll::Ready(Err(SettleError::Stale { stale: 1, .. }))), "{lost:?}");
-    }
-
-    /// The second leader lets it be settled again and is lost before that is sent: the first may still have done it.
-    #[test]
-    fn what_was_sent_to_any_leader_stays_unknown() {
-        let mut settles = Settles::default();
-        let mut wake = Vec::new();
-        let ticket = ack(&mut settles, 0);
-        settles.next_order().unwrap();
-        settles.decided(&verdict(&[(0, 1)], &[]), &mut wake);
-        settles.decided(&verdict(&[], &[]), &mut wake);
-        let lost = outcome(&mut settles, ticket);
-        assert!(matches!(lost, Poll::Ready(Err(SettleError::Unsettled { .. }))), "{lost:?}");
-    }
-
-    /// Leader and consumer: a settle found no room while a move was undecided, the move was given up, and a later settle was
-    /// confirmed. The first one is not done.
-    #[test]
-    fn a_later_confirm_says_nothing_of_a_settle_that_is_in_doubt() {
-        let mut settles = Settles::default();
-        let mut wake = Vec::new();
-        let doubtful = ack(&mut settles, 0);
-        settles.next_order().unwrap();
-        let later = ack(&mut settles, 1);
-        settles.next_order().unwrap();
-        settles.doubted(1);
-        settles.settled(2, &mut wake);
-        assert!(outcome(&mut settles, doubtful).is_pending());
-        assert_eq!(outcome(&mut settles, later), Poll::Ready(Ok(())));
-        assert_eq!(settles.pending().collect::<Vec<_>>(), [one(Offset(0))]);
-        settles.decided(&verdict(&[(0, 1)], &[]), &mut wake);
-        let order = settles.next_order().unwrap();
-        settles.settled(order.number, &mut wake);
-        assert_eq!(outcome(&mut settles, doubtful), Poll::Ready(Ok(())));
-    }
-
-    /// Claimed, it could be taken from who has got it meanwhile.
-    #[test]
-    fn what_was_returned_is_not_claimed_and_needs_no_other_leader() {
-        let mut settles = Settles::default();
-        let sent = settles.add(Settlement::Return, one(Offset(0)));
-        settles.receipt(sent);
-        settles.next_order().unwrap();
-        let unsent = settles.add(Settlement::Return, one(Offset(1)));
-        settles.receipt(unsent);
-        assert_eq!(settles.pending().count(), 0);
-        settles.decided(&verdict(&[], &[]), &mut Vec::new());
-        assert_eq!(outcome(&mut settles, sent), Poll::Ready(Ok(())));
-        assert_eq!(outcome(&mut settles, unsent), Poll::Ready(Ok(())));
-        assert!(settles.is_empty() && settles.next_order().is_none());
-    }
-
-    #[test]
-    fn a_move_that_was_never_sent_is_not_done_by_the_settle_of_another() {
-        let mut settles = Settles::default();
-        let ticket = settles.add(Settlement::Move, one(Offset(0)));
-        settles.receipt(ticket);
-        settles.decided(&verdict(&[], &[(0, 1)]), &mut Vec::new());
-        let outcome = outcome(&mut settles, ticket);
-        assert!(matches!(outcome, Poll::Ready(Err(SettleError::Stale { .. }))), "{outcome:?}");
-    }
-
-    #[test]
-    fn a_confirm_of_what_was_never_sent_is_not_believed() {
-        let mut settles = Settles::default();
-        let ticket = ack(&mut settles, 0);
-        settles.settled(u64::MAX, &mut Vec::new());
-        assert!(outcome(&mut settles, ticket).is_pending());
-    }
-
-    #[test]
-    fn dropped_receipts_leave_nothing_behind() {
-        let mut settles = Settles::default();
-        let ticket = ack(&mut settles, 0);
-        settles.receipt_dropped(ticket);
-        settles.next_order().unwrap();
-        let stale = SettleError::Stale { stale: 1, message: String::new() };
-        settles.failed(1, stale, &mut Vec::new());
-        assert!(settles.is_empty() && settles.failures.is_empty());
-    }
-}
+mod tests;

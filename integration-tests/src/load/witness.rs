@@ -350,6 +350,7 @@ impl Witness {
                 settlement,
                 ranges: ranges(offsets),
                 to: None,
+                take_backs: None,
             };
             line.wire.send(ClientFrame::Settle(settle)).await?;
         }

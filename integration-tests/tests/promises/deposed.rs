@@ -49,6 +49,7 @@ async fn a_deposed_leader_delivers_nothing_and_confirms_no_settle_when_it_goes_o
         settlement: Settlement::Ack,
         ranges: held,
         to: None,
+        take_backs: None,
     };
     wire.send(ClientFrame::Settle(settle)).await.unwrap();
     story.cluster.broker(leader).resume().unwrap();

@@ -185,7 +185,7 @@ async fn holds_ten(wire: &mut Wire) -> Settle {
     let attach = Request::AttachProducer { producer: PRODUCER, name, next: Seq(1), routes: false };
     wire.ask(attach).await.unwrap();
     let settlement = Settlement::Ack;
-    Settle { consumer: CONSUMER, number: 1, epoch, settlement, ranges, to: None }
+    Settle { consumer: CONSUMER, number: 1, epoch, settlement, ranges, to: None, take_backs: None }
 }
 
 fn the_fiftieth() -> Publish {

@@ -241,6 +241,9 @@ pub struct Settle {
     pub ranges: Vec<OffsetRange>,
     /// Where they go, when they are moved.
     pub to: Option<QueueName>,
+    /// How many `TakenBack` of this attachment the client had read when the application settled: what a later one names is another delivery, and is not
+    /// settled. None: it does not count them.
+    pub take_backs: Option<u64>,
 }
 
 /// Messages for a consumer.

@@ -112,7 +112,7 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
                     OffsetRange::new(Offset(10), Offset(20)),
                     OffsetRange::new(Offset(21), Offset(22)),
                 ],
-                to: None,
+                to: None, take_backs: None,
             }),
         ),
         (
@@ -123,9 +123,10 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
                 epoch: Epoch(4),
                 settlement: Settlement::Move,
                 ranges: vec![OffsetRange::new(Offset(20), Offset(21))],
-                to: Some(name("jobs")),
+                to: Some(name("jobs")), take_backs: None,
             }),
         ),
+        ("SettleAfterTakenBack", ClientFrame::Settle(Settle { consumer: ConsumerHandle(1), number: 5, epoch: Epoch(4), settlement: Settlement::Ack, ranges: vec![OffsetRange::new(Offset(10), Offset(20))], to: None, take_backs: Some(1) })),
         ("Heartbeat", ClientFrame::Heartbeat),
         ("Goodbye", ClientFrame::Goodbye),
     ];

@@ -167,8 +167,16 @@ impl Whole {
                 locked(&known.sink.waiting).settling.insert(number);
                 let consumer = ConsumerKey(consumer);
                 let queue = QUEUE;
-                let settle =
-                    ConsumerSettle { queue, consumer, number, epoch, settlement, ranges, to: None };
+                let settle = ConsumerSettle {
+                    queue,
+                    consumer,
+                    number,
+                    epoch,
+                    settlement,
+                    ranges,
+                    to: None,
+                    take_backs: None,
+                };
                 ShardInput::Settle(vec![settle])
             }
             // Nobody waits for the count.

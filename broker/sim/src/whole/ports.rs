@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use bellwether_broker::seams::{Nature, PeerLinks, SendOutcome};
+use bellwether_broker::seams::{Fetching, Nature, PeerLinks, SendOutcome};
 use bellwether_broker::shard::browse::{BrowseReply, Browsing};
 use bellwether_broker::shard::{Errands, ReadPurpose};
 use bellwether_coordinator::coordinator::Version;
@@ -138,8 +138,16 @@ impl PeerLinks for SimPeers {
         up.is_some()
     }
 
-    fn fetch_snapshot(&self, from: BrokerLife, _queue: QueueId, epoch: Epoch, fetch: u64) {
+    fn fetch_snapshot(
+        &self,
+        from: BrokerLife,
+        _queue: QueueId,
+        epoch: Epoch,
+        fetch: u64,
+    ) -> Fetching {
         self.0.tell(Output::FetchSnapshot { leader: from, epoch, fetch });
+        // It goes on though it is not wanted: as if all of it were under way already.
+        Fetching::default()
     }
 }
 

@@ -12,7 +12,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     pub(super) fn settle(&mut self, settle: Settle) {
         let terms = self.consumers.get(&settle.consumer).map(|outlet| outlet.terms);
         let to = self.moved_to(&settle, terms.unwrap_or_default());
-        let Settle { consumer, number, epoch, settlement, ranges, to: _ } = settle;
+        let Settle { consumer, number, epoch, settlement, ranges, to: _, take_backs } = settle;
         let outlet = self.consumers.get(&consumer).filter(|outlet| !outlet.is_closed());
         let refused = match outlet.and_then(|outlet| Some((outlet, outlet.queue()?))) {
             Some((outlet, _)) if !outlet.takes_number(number) => {
@@ -28,6 +28,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     settlement,
                     ranges,
                     to: to.ok().flatten(),
+                    take_backs,
                 };
                 self.settles[self.service.shards.shard_of(queue)].push(settle);
                 return;

@@ -19,6 +19,7 @@ async fn deliveries_reach_the_client_and_settles_the_shard() {
         settlement: Settlement::Ack,
         ranges,
         to: None,
+        take_backs: None,
     };
     world.send(ClientFrame::Settle(settle)).await;
     let settles = world.around.shard.next(|input| match input {
@@ -186,6 +187,7 @@ async fn settles_of_unknown_and_of_closed_consumers_are_refused() {
             settlement: Settlement::Ack,
             ranges,
             to: None,
+            take_backs: None,
         })
     };
     world.send(settle(1)).await;

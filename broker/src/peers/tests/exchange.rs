@@ -145,7 +145,7 @@ async fn a_snapshot_comes_over_a_connection_of_its_own() {
     let batches =
         [batch_of(queue(1), 0, 600_000), batch_of(queue(1), 4, 10), batch_of(queue(1), 9, 10)];
     let state = Bytes::from(vec![3; 700_000]);
-    follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
+    let _wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
 
     let reply = leader.hears(|_, input| match input {
         ShardInput::SnapshotAsked { queue: asked, epoch: Epoch(1), reply } if asked == queue(1) => {
@@ -196,7 +196,7 @@ async fn a_snapshot_comes_over_a_connection_of_its_own() {
 #[tokio::test]
 async fn a_snapshot_that_is_refused_or_breaks_off_says_so() {
     let (mut follower, mut leader, _) = follower_and_leader().await;
-    follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
+    let _wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
     let reply = leader.hears(|_, input| match input {
         ShardInput::SnapshotAsked { reply, .. } => Some(reply),
         _ => None,
@@ -208,6 +208,23 @@ async fn a_snapshot_that_is_refused_or_breaks_off_says_so() {
         _ => None,
     });
     assert!(why.await.contains("led elsewhere"));
+}
+
+/// After a few changes of leaders all turns were taken by snapshots that were thrown away part by part (promise G10).
+#[tokio::test]
+async fn a_snapshot_that_is_not_wanted_any_more_gives_its_turn_up() {
+    let (follower, mut leader, _) = follower_and_leader().await;
+    let wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
+    let asked = leader.hears(|_, input| match input {
+        ShardInput::SnapshotAsked { reply, .. } => Some(reply),
+        _ => None,
+    });
+    let _unanswered = asked.await;
+    let turns = &follower.peers.shared.fetches;
+    let all = turns.available_permits() as u32 + 1;
+    drop(wanted);
+    tokio::time::pause();
+    assert!(tokio::time::timeout(Duration::from_secs(1), turns.acquire_many(all)).await.is_ok());
 }
 
 /// Each read took a new buffer, which its batch kept for as long as it was cached: a follower of a slow queue held many times what it counted.

@@ -110,6 +110,7 @@ impl Own {
             epoch: Epoch(1),
             settlement,
             to: None,
+            take_backs: None,
             ranges: vec![OffsetRange::new(Offset(first), Offset(end))],
         };
         self.world.shard.take(ShardInput::Settle(vec![settle]));

@@ -181,7 +181,16 @@ async fn a_leader_that_hands_over_takes_neither_publishes_nor_settles() {
     assert_eq!(producer.told(), [(2, Some((ErrorCode::NotLeader, Outcome::NotDone)))]);
     let (queue, consumer, epoch) = (QUEUE, ConsumerKey(1), Epoch(1));
     let (number, settlement) = (1, Settlement::Ack);
-    let settle = ConsumerSettle { queue, consumer, number, epoch, settlement, ranges, to: None };
+    let settle = ConsumerSettle {
+        queue,
+        consumer,
+        number,
+        epoch,
+        settlement,
+        ranges,
+        to: None,
+        take_backs: None,
+    };
     world.shard.take(ShardInput::Settle(vec![settle]));
     world.shard.end_turn();
     assert_eq!(world.end(), end, "nothing was appended");

@@ -153,6 +153,7 @@ fn settle(number: u64, settlement: Settlement, (first, end): (u64, u64)) -> Cons
         settlement,
         ranges: vec![OffsetRange::new(Offset(first), Offset(end))],
         to: (settlement == Settlement::Move).then_some(GRAVEYARD),
+        take_backs: None,
     }
 }
 
@@ -222,6 +223,24 @@ async fn what_a_consumer_does_not_settle_in_time_goes_back_and_it_is_told() {
     assert!(consumer.knows(&Heard::Failed(2, ErrorCode::Stale)), "{:?}", consumer.told());
     let returned = |world: &World| world.shard.queues[&QUEUE].machine.counts().delivered;
     world.until(|world| returned(world) == 1).await;
+}
+
+/// It gave the second delivery back, which went to another consumer while this one worked on it (promise G6).
+#[tokio::test]
+async fn a_settle_that_crosses_a_take_back_does_not_settle_the_next_delivery() {
+    let mut world = World::with_messages(1).await;
+    let consumer =
+        world.attaches_with(ConsumerTerms { ack_timeout_ms: 600_000, ..ConsumerTerms::default() });
+    consumer.told();
+    world.shard.turn(Instant::now() + Duration::from_secs(1_000), Woken::ByTime, [], []);
+    world.in_time(|_| consumer.knows(&Heard::Given(1, 2))).await;
+    assert_eq!(consumer.told(), [Heard::TakenBack(1, 2), Heard::Given(1, 2)]);
+    let of_first = ConsumerSettle { take_backs: Some(0), ..settle(1, Settlement::Return, (1, 2)) };
+    let of_second = ConsumerSettle { take_backs: Some(1), ..settle(2, Settlement::Ack, (1, 2)) };
+    world.shard.take(ShardInput::Settle(vec![of_first, of_second]));
+    world.shard.end_turn();
+    assert_eq!(consumer.told(), [Heard::Failed(1, ErrorCode::Stale)]);
+    world.until(|_| consumer.knows(&Heard::Settled(2))).await;
 }
 
 /// Its client does not read: the rest waits for room in its outbox. Settled, or given to another consumer, before that is there, the messages were gone from the log when it was

@@ -158,6 +158,7 @@ impl Source for Inbox {
                 settlement: order.fate.settlement,
                 ranges: order.ranges,
                 to: order.fate.to,
+                take_backs: Some(order.take_backs),
             })
             .encode(out);
         }
