@@ -27,8 +27,6 @@ pub struct Tally {
     damage: Vec<(SegmentSeq, Damage)>,
     highest: u64,
     logs: HashMap<QueueId, Building>,
-    /// Queues with batches and no log: dropped ones, unless what is damaged said otherwise.
-    orphans: HashMap<QueueId, Stamp>,
 }
 
 /// A log being put together.
@@ -50,7 +48,6 @@ impl Tally {
             damage: Vec::new(),
             highest: 0,
             logs: HashMap::new(),
-            orphans: HashMap::new(),
         }
     }
 
@@ -149,10 +146,7 @@ impl Tally {
             if header.is_register() {
                 continue;
             }
-            let Some(building) = self.logs.get_mut(&header.queue) else {
-                self.orphans.insert(header.queue, header.generation);
-                continue;
-            };
+            let Some(building) = self.logs.get_mut(&header.queue) else { continue };
             if !building.log.lineage.admits(header.generation, header.base, header.end()) {
                 continue;
             }
@@ -243,30 +237,18 @@ impl Tally {
 
     /// Logs of which nothing is left but damage must not look as if they had never been there: an empty log
     /// would take part in elections as if it held everything.
+    ///
+    /// Where nobody can tell whose the damage is, the folder's new store id sees to that. Batches without a register name no log then: most are of
+    /// dropped ones, which nobody could fetch anew (promise G8).
     fn name_missing(&mut self, damage: &[(SegmentSeq, Damage)]) {
-        for (_, Damage { header, .. }) in damage {
-            match header {
-                Some(header) if header.is_register() && !self.logs.contains_key(&header.queue) => {
-                    let known =
-                        self.registers.iter().filter(|one| one.header.queue == header.queue);
-                    let newest = known.map(|one| one.header.version).max();
-                    if newest.is_none_or(|newest| header.version > newest) {
-                        let building = Building::unknown(header.generation, self.store);
-                        self.logs.insert(header.queue, building);
-                    }
-                }
-                Some(_) => {}
-                None => {
-                    // Who has registers and no log was dropped. Nobody could fetch it anew, and the damage would be kept for ever.
-                    for register in &self.registers {
-                        self.orphans.remove(&register.header.queue);
-                    }
-                    let store = self.store;
-                    for (queue, generation) in self.orphans.drain() {
-                        let building = || Building::unknown(generation, store);
-                        self.logs.entry(queue).or_insert_with(building);
-                    }
-                }
+        for header in damage.iter().filter_map(|(_, damage)| damage.header) {
+            if !header.is_register() || self.logs.contains_key(&header.queue) {
+                continue;
+            }
+            let known = self.registers.iter().filter(|one| one.header.queue == header.queue);
+            let newest = known.map(|one| one.header.version).max();
+            if newest.is_none_or(|newest| header.version > newest) {
+                self.logs.insert(header.queue, Building::unknown(header.generation, self.store));
             }
         }
     }

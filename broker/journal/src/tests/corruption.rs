@@ -393,6 +393,31 @@ fn damage_that_may_be_anybodys_brings_no_dropped_log_back() {
     assert!(!story.logs.contains(queue(2)));
 }
 
+/// The same where the cleaner has freed every register of it, and a batch lies on beside what another log needs.
+#[test]
+fn damage_that_may_be_anybodys_brings_no_log_back_whose_drop_is_forgotten() {
+    let mut story = Story::begin();
+    story.logs.create(queue(2));
+    story.publish(queue(2), 1, "beside its shape");
+    story.settle_down(queue(2));
+    let mut story = story.again();
+    story.logs.create(queue(1));
+    for (number, body) in [(2, "left over"), (1, "struck"), (1, "behind it")] {
+        story.publish(queue(number), 1, body);
+        story.settle_down(queue(number));
+    }
+    story.stop();
+    let disk = story.disk.restarted();
+    disk.remove(&find(&disk, "beside its shape").0).unwrap();
+    let (name, at) = find(&disk, "struck");
+    let header = at / 512 * 512;
+    disk.flip(&name, header * 8 + 77);
+    disk.flip(&name, (header + 512 - 30) * 8);
+    let story = Story::on(disk, config());
+    assert!(matches!(condition(&story.recovered, 1), Condition::Corrupt(_)));
+    assert!(!story.logs.contains(queue(2)));
+}
+
 /// Promise G8.
 #[test]
 fn a_start_that_finds_a_drop_damaged_brings_no_log_back() {
