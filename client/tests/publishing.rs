@@ -382,18 +382,16 @@ async fn at_the_deadline_a_sent_message_is_unknown_and_an_unsent_one_is_not_done
 
 #[tokio::test]
 async fn a_message_refused_for_now_until_the_deadline_is_not_done() {
-    let [broker] = brokers().await;
-    let mut given = given_with(&broker, Duration::from_millis(400)).await;
-    // One whose time ends while it is on its way once more may be stored: then the next one is looked at.
-    let mut number = 0;
+    // One whose time ends while it is on its way once more may be stored: then the story begins anew.
     let error = loop {
-        number += 1;
+        let [broker] = brokers().await;
+        let mut given = given_with(&broker, Duration::from_millis(400)).await;
         let receipt = given.producer.send("1").await.unwrap();
         let refusing = async {
             loop {
                 given.session.publish().await;
                 let error = ErrorBody::not_done(ErrorCode::DiskFull, "the disk is nearly full");
-                given.session.fail_publish(given.handle, number, number, error).await;
+                given.session.fail_publish(given.handle, 1, 1, error).await;
             }
         };
         let error = tokio::select! {

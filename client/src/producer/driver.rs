@@ -55,9 +55,9 @@ impl Driver {
     async fn keep_attached(&mut self, mut link: Arc<Link>) {
         let mut hops = Backoff::default();
         loop {
-            let confirms = self.pipe.confirms();
+            let headway = self.pipe.headway();
             let work = self.tend(&link).await;
-            if self.pipe.confirms() > confirms {
+            if self.pipe.headway() > headway {
                 hops.reset();
             }
             self.leave();
@@ -77,15 +77,15 @@ impl Driver {
     /// Stays with an attachment until it is over.
     async fn tend(&self, link: &Link) -> Work {
         let mut backoff = Backoff::default();
-        let mut confirms = self.pipe.confirms();
+        let mut headway = self.pipe.headway();
         loop {
             match self.pipe.work() {
                 Work::None => {}
                 Work::Resend => {
-                    // Only a confirm says that the trouble is over. Messages that expire one by one would have all that is behind
+                    // Only headway says that the trouble is over. Messages that expire one by one would have all that is behind
                     // them sent a hundred times a second, for as long as the queue takes nothing.
-                    if self.pipe.confirms() > confirms {
-                        confirms = self.pipe.confirms();
+                    if self.pipe.headway() > headway {
+                        headway = self.pipe.headway();
                         backoff.reset();
                     }
                     tokio::select! {

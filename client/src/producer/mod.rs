@@ -1,6 +1,7 @@
 //! Publishing: a producer numbers messages, sends them in batches, and tells what became of each.
 
 mod driver;
+mod fate;
 mod pipe;
 mod receipt;
 mod remedy;

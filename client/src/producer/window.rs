@@ -13,6 +13,7 @@ use bellwether_protocol::ids::{Seq, SeqRange};
 use bellwether_protocol::message::{MessageBlock, MessageBlockBuilder, Properties};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
+use super::fate::{Fate, failure, note_failure};
 use super::told::Told;
 use crate::error::{FlushError, PublishError};
 
@@ -76,25 +77,6 @@ impl Piece {
         let held = now().saturating_duration_since(self.opened);
         u64::try_from(held.saturating_sub(EXPIRING_GATHER_FOR).as_millis()).unwrap_or(u64::MAX)
     }
-}
-
-/// What messages came to.
-#[derive(Clone, Debug)]
-pub(crate) enum Fate {
-    Confirmed,
-    /// Refused for good. Of one that was sent before, an earlier copy may be stored all the same.
-    Refused(PublishError),
-    /// The deadline passed.
-    Expired {
-        waited: Duration,
-        last: String,
-    },
-    /// Nobody needs it any more: it may be stored or not, and neither is a failure.
-    Recalled,
-    /// Given up with the producer.
-    Abandoned {
-        why: String,
-    },
 }
 
 #[derive(Debug)]
@@ -618,32 +600,6 @@ fn fitting(block: &MessageBlock, from: u32, count: u32, credit: Credit) -> Optio
     match enough {
         0 => fits(1, credit.frame_bytes),
         enough => fits(enough, bytes),
-    }
-}
-
-/// What a fate says about one message, given whether a copy of it may be stored.
-fn failure(fate: &Fate, may_be_stored: bool) -> Option<PublishError> {
-    Some(match (fate, may_be_stored) {
-        (Fate::Confirmed | Fate::Recalled, _) => return None,
-        (Fate::Refused(error), false) => error.clone(),
-        (Fate::Refused(error), true) => PublishError::Unconfirmed {
-            message: format!("it was sent before, without an answer; when sent again: {error}"),
-        },
-        (Fate::Expired { waited, last }, false) => {
-            PublishError::Unavailable { waited: *waited, last: last.clone() }
-        }
-        (Fate::Expired { waited, last }, true) => PublishError::Unconfirmed {
-            message: format!("no confirm came within {waited:.1?}; {last}"),
-        },
-        (Fate::Abandoned { why }, false) => PublishError::Closed { reason: why.clone() },
-        (Fate::Abandoned { why }, true) => PublishError::Unconfirmed { message: why.clone() },
-    })
-}
-
-fn note_failure(failed: &mut Option<FlushError>, error: &PublishError) {
-    match failed {
-        Some(failed) => failed.failed += 1,
-        None => *failed = Some(FlushError { failed: 1, first: error.clone() }),
     }
 }
 

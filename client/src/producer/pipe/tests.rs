@@ -1,10 +1,14 @@
 //! Small stories of a pipe that has no connection.
 
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::ids::Seq;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use super::super::receipt::Receipt;
-use super::super::window::WindowLimits;
+use super::super::window::{Address, WindowLimits};
 use super::*;
+use crate::message::Message;
 
 /// Messages that expired were taken for progress: the pauses began anew with each, and a queue below min-isr was asked for the
 /// same thousand messages thirty times a second until everything had expired.
@@ -24,7 +28,7 @@ fn messages_that_expire_are_no_confirm_and_what_stood_in_their_way_is_still_told
 
     let patience = Duration::from_secs(1);
     pipe.expire(Instant::now() + patience, patience);
-    assert_eq!((pipe.lowest(), pipe.confirms()), (Seq(2), 0));
+    assert_eq!((pipe.lowest(), pipe.headway()), (Seq(2), 0));
     assert_eq!(pipe.obstacle(), None);
 }
 

@@ -1,0 +1,121 @@
+//! What the application does: it sends, waits for room or for the end, and closes.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bellwether_protocol::ids::Seq;
+
+use super::Pipe;
+use crate::error::{FlushError, PublishError};
+use crate::message::Message;
+use crate::producer::window::{Address, Window};
+
+impl Pipe {
+    /// Takes a message when there is room for it; gives it its number.
+    pub(in crate::producer) fn try_send(
+        self: &Arc<Self>,
+        address: &Address,
+        message: &Message,
+    ) -> Option<Result<Seq, PublishError>> {
+        let (seq, link) = {
+            let mut state = self.state.lock();
+            if let Some(reason) = &state.closed {
+                return Some(Err(PublishError::Closed { reason: reason.clone() }));
+            }
+            if !state.window.has_room(message.size()) {
+                return None;
+            }
+            let headers = message.headers.as_deref();
+            let (body, asks) = (&message.body, message.asks);
+            let seq = state.window.push(address, headers, body, asks, Instant::now);
+            (seq, state.line_up())
+        };
+        self.stand_in_line(link);
+        Some(Ok(seq))
+    }
+
+    /// Resolves when something has changed since this was called, so that it is worth another try.
+    pub(in crate::producer) async fn progress(&self, done: impl Fn(&Window) -> bool) {
+        let progress = self.progress.notified();
+        tokio::pin!(progress);
+        // Enabled before the look: a confirm in between is not missed.
+        progress.as_mut().enable();
+        let _counted = {
+            let mut state = self.state.lock();
+            if state.closed.is_some() || done(&state.window) {
+                return;
+            }
+            state.waiting += 1;
+            Waiting { pipe: self }
+        };
+        progress.await;
+    }
+
+    /// Waits for room for a message of this size.
+    pub(in crate::producer) async fn room(&self, bytes: usize) {
+        self.progress(|window| window.has_room(bytes)).await;
+    }
+
+    /// This message is not sent any more, nor sent again.
+    pub(in crate::producer) fn recall(&self, seq: Seq) {
+        let mut wake = Vec::new();
+        let mut state = self.state.lock();
+        state.window.recall(seq, &mut wake);
+        self.resolved(state, wake);
+    }
+
+    /// Waits until everything that was sent before this call is resolved.
+    pub(crate) async fn flushed(&self) -> Result<(), FlushError> {
+        let target = self.state.lock().window.next();
+        loop {
+            {
+                let mut state = self.state.lock();
+                if state.window.lowest() >= target {
+                    return state.window.take_failed().map_or(Ok(()), Err);
+                }
+            }
+            self.flush_progress(target).await;
+        }
+    }
+
+    async fn flush_progress(&self, target: u64) {
+        let progress = self.progress.notified();
+        tokio::pin!(progress);
+        progress.as_mut().enable();
+        let _counted = {
+            let mut state = self.state.lock();
+            if state.window.lowest() >= target {
+                return;
+            }
+            state.waiting += 1;
+            Waiting { pipe: self }
+        };
+        progress.await;
+    }
+
+    /// No more messages are taken; what is in the window is still sent.
+    pub(crate) fn close(&self, reason: &str) {
+        self.state.lock().closed.get_or_insert_with(|| reason.to_owned());
+        self.news.notify_one();
+        self.progress.notify_waiters();
+    }
+
+    pub(in crate::producer) fn is_closed(&self) -> bool {
+        self.state.lock().closed.is_some()
+    }
+
+    pub(in crate::producer) fn with_window<T>(&self, then: impl FnOnce(&mut Window) -> T) -> T {
+        then(&mut self.state.lock().window)
+    }
+}
+
+/// Counts a waiter for as long as it waits, also when it is dropped in the middle.
+struct Waiting<'a> {
+    pipe: &'a Pipe,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.pipe.state.lock().waiting -= 1;
+    }
+}
