@@ -54,6 +54,19 @@ impl Queue {
         Ok(Claimed { held: merged(held), settled })
     }
 
+    /// Those of the `settled` of a claim that are not on their way to another queue, from where they may come back: what a consumer that moves nothing is told (promise G3).
+    #[must_use]
+    pub fn without_moved(&self, settled: Vec<OffsetRange>) -> Vec<OffsetRange> {
+        let mut gone = OffsetSet::default();
+        for run in settled {
+            gone.insert(run);
+        }
+        for run in self.state.dead.moved() {
+            gone.remove(run);
+        }
+        gone.iter().take(CLAIM_RUNS_MAX).collect()
+    }
+
     /// Refuses ranges that do not ascend, or name more messages than are ever looked for; says how many they name.
     fn check_named(&mut self, ranges: &[OffsetRange]) -> Result<u64, ErrorBody> {
         expect_ascending(ranges)?;

@@ -60,7 +60,10 @@ impl LocalQueue {
                     let bytes = bytes_of(tools, self.id, &claimed.held, attach.prefetch_bytes);
                     consumer.holds(messages, bytes);
                     attached.held = claimed.held;
-                    attached.settled = claimed.settled;
+                    attached.settled = match attach.terms.moves {
+                        true => claimed.settled,
+                        false => self.machine.without_moved(claimed.settled),
+                    };
                 }
                 Err(error) => {
                     // It holds nothing yet: there is nothing to return.

@@ -10,7 +10,7 @@ use bellwether_log::{Mark, Record};
 use bellwether_protocol::client::QueueLimits;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::OffsetRange;
-use bellwether_protocol::message::MessageBlock;
+use bellwether_protocol::message::{ASKING_MESSAGES_MAX, MessageBlock};
 use bellwether_queue::DEADLINES_MAX;
 
 use super::queue::LocalQueue;
@@ -29,6 +29,15 @@ impl LocalQueue {
     ) -> Result<(), ErrorBody> {
         messages.check_properties()?;
         let limits = self.definition.limits;
+        // The size of each is written beside it: a million of these would not fit into a record.
+        if limits.max_bytes.is_some() && messages.count() > ASKING_MESSAGES_MAX {
+            let words = format!(
+                "queue {} has a maximum of bytes, and takes {ASKING_MESSAGES_MAX} messages in one frame at most, not {}; send them in several",
+                self.definition.name,
+                messages.count()
+            );
+            return Err(ErrorBody::not_done(ErrorCode::InvalidOption, words));
+        }
         let (model, what) = match (limits.max_priority, limits.max_bytes) {
             (Some(_), _) => (MODEL_OF_PRIORITIES, "priorities"),
             (None, Some(_)) => (MODEL_OF_LENGTHS, "a maximum of bytes"),

@@ -2,7 +2,7 @@
 
 use bellwether_protocol::client::Overflow;
 use bellwether_protocol::ids::Seq;
-use bellwether_protocol::message::MessageBlock;
+use bellwether_protocol::message::{ASKING_MESSAGES_MAX, MessageBlock};
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 
 use super::super::input::QueuePublish;
@@ -69,6 +69,15 @@ async fn the_oldest_messages_go_where_there_are_too_many_bytes() {
     world.in_time(|world| counts(world).dropped == 3).await;
     assert_eq!((counts(&world).ready, counts(&world).bytes), (2, 8));
     assert_eq!(world.shard.tools.environment.metrics.dropped_messages.get(), 3);
+}
+
+/// With credit for a million messages, one frame of them and their sizes were more than a record holds: that stopped one leader after the other.
+#[tokio::test]
+async fn a_frame_with_more_sizes_than_can_be_written_down_is_refused() {
+    let limits = QueueLimits { max_bytes: Some(10), ..QueueLimits::default() };
+    let mut world = World::limited_to(limits).await;
+    let refused = world.sends(1, ASKING_MESSAGES_MAX as usize + 1).await.unwrap_err();
+    assert_eq!((refused.code, refused.outcome), (ErrorCode::InvalidOption, Outcome::NotDone));
 }
 
 /// A policy was set. Before, a limit held from the next leader on.

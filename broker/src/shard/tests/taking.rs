@@ -1,6 +1,6 @@
 //! Consumers that pull, have so much time, or move messages, from a queue that is led here.
 
-use bellwether_protocol::client::{ConsumerTerms, Extend, Settlement};
+use bellwether_protocol::client::{Claim, ConsumerTerms, Extend, Settlement};
 use bellwether_protocol::ids::{ConsumerHandle, Offset, OffsetRange};
 use bellwether_protocol::message::MessageBlock;
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use crate::memory::{Pool, PoolLimits};
 /// What a consumer was told, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Heard {
+    ClaimSettled(u64, u64),
     Given(u64, u64),
     Pulled(u64),
     TakenBack(u64, u64),
@@ -44,7 +45,11 @@ impl Ear {
 }
 
 impl ConsumerSink for Ear {
-    fn attached(&self, _attached: ConsumerAttached) {}
+    fn attached(&self, attached: ConsumerAttached) {
+        for range in attached.settled {
+            self.hears(Heard::ClaimSettled(range.first.0, range.end.0));
+        }
+    }
     fn deliver(&self, _epoch: Epoch, _lease: Lease, runs: Vec<DeliveredRun>) -> bool {
         for run in runs {
             let end = run.first.0 + u64::from(run.messages.count());
@@ -95,22 +100,32 @@ impl World {
 
     fn attaches_as(&mut self, ear: Ear, terms: ConsumerTerms) -> Arc<Ear> {
         let sink = Arc::new(ear);
+        self.attaches_claiming(ConsumerKey(1), sink.clone(), terms, None);
+        sink
+    }
+
+    fn attaches_claiming(
+        &mut self,
+        consumer: ConsumerKey,
+        sink: Arc<Ear>,
+        terms: ConsumerTerms,
+        claim: Option<Claim>,
+    ) {
         let (reply, mut answered) = oneshot::channel();
         self.at(1_000);
         self.shard.take(ShardInput::Attach(AttachConsumer {
             queue: QUEUE,
-            consumer: ConsumerKey(1),
+            consumer,
             prefetch: 100,
             prefetch_bytes: 0,
-            claim: None,
+            claim: claim.map(Box::new),
             priority: 0,
             terms,
-            sink: sink.clone(),
+            sink,
             reply,
         }));
         self.shard.end_turn();
-        assert!(answered.try_recv().unwrap().is_ok());
-        sink
+        answered.try_recv().unwrap().unwrap();
     }
 
     /// It is so many milliseconds later than when the test began, more or less.
@@ -296,6 +311,24 @@ async fn moved_messages_are_posted_and_what_was_settled_behind_them_waits_for_it
     world.in_time(|world| counts(world).settled == 4).await;
     let metrics = &world.shard.tools.environment.metrics;
     assert_eq!((metrics.settled_messages.get(), metrics.dead_lettered_messages.get()), (4, 0));
+}
+
+/// Its ack was lost, and somebody else moved the message. It heard that the ack was done; then the other queue was deleted, and the message came again (promise G3).
+#[tokio::test]
+async fn what_is_on_its_way_to_another_queue_is_settled_only_to_who_moves() {
+    let mut world = World::with_messages(2).await;
+    let mover = world.attaches_with(ConsumerTerms { moves: true, ..ConsumerTerms::default() });
+    world.settles(1, Settlement::Ack, (1, 2));
+    world.settles(2, Settlement::Move, (2, 3));
+    world.in_time(|_| mover.knows(&Heard::Settled(2))).await;
+    for (key, moves, settled_below) in [(2, false, 2), (3, true, 3)] {
+        let ranges = vec![OffsetRange::new(Offset(1), Offset(3))];
+        let claim = Claim { queue: QUEUE, epoch: Epoch(1), ranges };
+        let terms = ConsumerTerms { moves, ..ConsumerTerms::default() };
+        let consumer = Arc::new(Ear::default());
+        world.attaches_claiming(ConsumerKey(key), consumer.clone(), terms, Some(claim));
+        assert_eq!(consumer.told(), [Heard::ClaimSettled(1, settled_below)], "moves: {moves}");
+    }
 }
 
 /// One message goes to a queue that is full; what was settled behind it waits, and its time ran out meanwhile: work that was done in time came again.
