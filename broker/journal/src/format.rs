@@ -28,6 +28,13 @@ pub struct Stamp(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentSeq(pub u32);
 
+impl SegmentSeq {
+    /// Where the stamps of a store begin that was renewed at this segment: above all that the segments before it can hold, readable or not.
+    pub fn first_stamp(self) -> Stamp {
+        Stamp(u64::from(self.0) << 32)
+    }
+}
+
 /// Random per use of a segment file, so that what a recycled file held before is told from what belongs there.
 pub type Nonce = [u8; 16];
 

@@ -20,6 +20,7 @@ mod shared;
 mod store;
 #[cfg(test)]
 mod tests;
+mod turned;
 mod writer;
 
 use std::io;
@@ -116,6 +117,7 @@ impl Journal {
             folder.renew(&recovered.stores, recovered.next_seq)?;
             tracing::error!(store = %folder.id(), "synced data is damaged so that nobody can tell whose it was: the folder goes on as another store, as if the disk were a new one, and is filled from the other replicas");
         }
+        recovered.next_stamp = recovered.next_stamp.max(folder.begun().first_stamp());
         let reports = std::mem::take(&mut recovered.reports);
         let metrics = Arc::default();
         Ok((Journal { config, disk, folder: Arc::new(folder), metrics, recovered }, reports))

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bellwether_protocol::ids::{QueueId, StoreId};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use self::scan::{Found, Known, Scan};
 use self::tally::Tally;
@@ -22,6 +22,7 @@ use crate::log::Log;
 use crate::registers::Registers;
 use crate::segment::{Segment, number_in, segment_name, side_name};
 use crate::store::or_condemn;
+use crate::turned::turn_back;
 use crate::{Condition, RecoveredLog};
 
 /// What was found.
@@ -115,7 +116,7 @@ pub fn recover(
     let named: BTreeSet<StoreId> =
         opened.iter().filter_map(|one| Some(one.header()?.store)).collect();
     let next_seq = opened.last().map_or(0, |last| last.segment.seq.0 + 1).max(begun.0);
-    let mut tally = Tally::new(store);
+    let mut tally = Tally::new(store, begun);
     // First the registers of all segments: they say which batches count.
     let mut kept: HashMap<SegmentSeq, Vec<Found>> = HashMap::new();
     let newest = opened.last().map(|last| last.segment.seq);
@@ -217,7 +218,12 @@ fn open_segment(
     let mut block = vec![0; BLOCK.min(length) as usize];
     let read = read_around(&mut block, 0, |into, position| file.read_at(into, position));
     doing(|| format!("reading {name}"), read)?;
-    let header = SegmentHeader::decode(&block).filter(|header| header.seq == seq);
+    let checked = |block: &[u8]| SegmentHeader::decode(block).filter(|header| header.seq == seq);
+    let header = checked(&block).or_else(|| {
+        let header = turn_back(&block, checked)?;
+        error!(segment = seq.0, "synced data on this broker's disk is damaged: a bit has turned in the header of a segment. Its checksum tells which, and nothing is lost; look at the disk");
+        Some(header)
+    });
     match header {
         Some(header) if header.format > FORMAT => {
             let (found, known) = (header.format, FORMAT);
@@ -254,7 +260,14 @@ fn read_segment(
 
 fn read_side(disk: &dyn Disk, one: &Opened) -> Option<Vec<Found>> {
     let file = disk.open(&side_name(one.segment.seq)).ok()?;
-    side::read(&file, &one.nonce()?, one.length)
+    let found = side::read(&file, &one.nonce()?, one.length);
+    if found.is_none() {
+        warn!(
+            segment = one.segment.seq.0,
+            "the directory of a segment is damaged, or was torn by a crash; the segment itself is read"
+        );
+    }
+    found
 }
 
 /// Whether the side file could be written.

@@ -26,6 +26,8 @@ impl RegisterRef {
 pub struct Registers {
     queues: HashMap<QueueId, Held>,
     segments: HashMap<SegmentSeq, Vec<QueueId>>,
+    /// Whose registers the start found damaged, and where.
+    unreadable: Vec<(QueueId, SegmentSeq)>,
 }
 
 /// The registers of one queue.
@@ -61,6 +63,11 @@ impl Registers {
         }
     }
 
+    /// A damaged register is on the disk. It says nothing but that there was such a log.
+    pub fn unreadable(&mut self, queue: QueueId, segment: SegmentSeq) {
+        self.unreadable.push((queue, segment));
+    }
+
     /// The registers in a segment that still count: they must be moved before it is freed.
     pub fn needed_in(&self, segment: SegmentSeq) -> Vec<RegisterRef> {
         let mut queues = self.segments.get(&segment).cloned().unwrap_or_default();
@@ -69,7 +76,9 @@ impl Registers {
         let mut needed = Vec::new();
         for held in queues.iter().filter_map(|queue| self.queues.get(queue)) {
             // That a log was dropped must be known as long as something older of it could be taken for it.
-            let forgettable = held.top.drops() && held.count == 1;
+            let forgettable = held.top.drops()
+                && held.count == 1
+                && !self.unreadable.iter().any(|(queue, _)| *queue == held.top.header.queue);
             if held.top.segment == segment && !forgettable {
                 needed.push(held.top);
             }
@@ -81,6 +90,7 @@ impl Registers {
 
     /// The segment is gone.
     pub fn freed(&mut self, segment: SegmentSeq) {
+        self.unreadable.retain(|(_, at)| *at != segment);
         for queue in self.segments.remove(&segment).unwrap_or_default() {
             if let Some(held) = self.queues.get_mut(&queue) {
                 held.count -= 1;
@@ -112,6 +122,18 @@ mod tests {
             version,
         };
         RegisterRef { header, segment: SegmentSeq(segment), position: 0 }
+    }
+
+    /// The next start found the damaged one alone, and the log of a deleted queue was there again (promise G8).
+    #[test]
+    fn a_drop_is_kept_for_as_long_as_a_damaged_register_of_its_log_is() {
+        let mut registers = Registers::default();
+        let dropped = register(EntryKind::Shape, 0, 2, 2);
+        registers.unreadable(dropped.header.queue, SegmentSeq(1));
+        registers.wrote(dropped);
+        assert_eq!(registers.needed_in(SegmentSeq(2)).len(), 1);
+        registers.freed(SegmentSeq(1));
+        assert!(registers.needed_in(SegmentSeq(2)).is_empty());
     }
 
     /// It was freed with its segment, and the next start found the log without a beginning (promise G1).

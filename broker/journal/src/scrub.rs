@@ -23,6 +23,7 @@ use crate::format::SegmentSeq;
 use crate::recovery::side;
 use crate::segment::{Segment, side_name};
 use crate::shared::{Shared, Work};
+use crate::store::MendError;
 
 /// A pass begins no sooner than this after the one before began: a small store is not read all the time.
 const PASS_EVERY: Duration = Duration::from_secs(15);
@@ -243,7 +244,8 @@ impl Scrub {
                 self.shared.metrics.damage_found.fetch_add(1, Relaxed);
                 error!("the data folder's identity is damaged: {what}. It was written again");
             }
-            Err(error) => {
+            Err(MendError::SyncFailed(error)) => self.shared.send(Work::SyncFailed(error)),
+            Err(MendError::Unmended(error)) => {
                 error!(%error, "the data folder's identity is damaged, or cannot be read: the next start would fail")
             }
         }

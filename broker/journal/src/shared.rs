@@ -49,6 +49,8 @@ pub enum Work {
     Released { segment: SegmentSeq },
     /// The scrub found these synced bytes of the segment damaged.
     Damaged { segment: SegmentSeq, harms: Vec<Range<u64>> },
+    /// A sync of the folder has failed under the scrub.
+    SyncFailed(std::io::Error),
 }
 
 impl Work {
@@ -56,7 +58,10 @@ impl Work {
     fn can_wait(&self) -> bool {
         match self {
             Work::Entries { entries, .. } => entries.iter().all(|entry| entry.header.is_settle()),
-            Work::Plan { .. } | Work::Released { .. } | Work::Damaged { .. } => false,
+            Work::Plan { .. }
+            | Work::Released { .. }
+            | Work::Damaged { .. }
+            | Work::SyncFailed(_) => false,
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::disk::{Disk, Lock, LockError, is_lost};
 use crate::format::{FORMAT, SegmentSeq};
 use crate::recovery::{NewerFormat, RecoveryError};
 use crate::segment::number_in;
+use crate::turned::turn_back;
 
 const NAME: &str = "store.json";
 const NEW_NAME: &str = "store.json.new";
@@ -70,6 +71,15 @@ impl OpenError {
             },
         }
     }
+}
+
+/// Why the folder's identity is not known to be sound.
+#[derive(Debug)]
+pub(crate) enum MendError {
+    /// It could not be read or written; nothing else is touched.
+    Unmended(io::Error),
+    /// Of the folder: the name of a segment may be lost with it.
+    SyncFailed(io::Error),
 }
 
 /// `store.json`.
@@ -156,7 +166,15 @@ impl StoreFolder {
         }
         let document = if names.iter().any(|name| name == NAME) {
             let bytes = read_all(&*disk, NAME).map_err(|error| OpenError::io(&dir, NAME, error))?;
-            parse(&dir, &bytes)?
+            match before_a_bit_turned(&dir, &bytes) {
+                Some(document) => {
+                    tracing::error!(
+                        "the data folder's identity is damaged: a bit has turned in {NAME}. Its checksum tells which, and nothing is lost; look at the disk"
+                    );
+                    document
+                }
+                None => parse(&dir, &bytes)?.document,
+            }
         } else if names.iter().any(|name| number_in(name, "segment").is_some()) {
             let what = format!("there are segments, but no {NAME} that says whose they are");
             return Err(OpenError::Damaged { dir, what });
@@ -249,19 +267,23 @@ impl StoreFolder {
 
     /// Makes sure that the document on the disk says what was read of it when the folder was opened; writes it again when it does not,
     /// and says what was wrong. Blocks.
-    pub(crate) fn mend(&self) -> io::Result<Option<String>> {
+    pub(crate) fn mend(&self) -> Result<Option<String>, MendError> {
         let document = self.document.lock().unwrap_or_else(PoisonError::into_inner);
         let what = match read_all(&*self.disk, NAME) {
+            Ok(bytes) if before_a_bit_turned(&self.dir, &bytes).is_some() => {
+                format!("a bit has turned in {NAME}")
+            }
             Ok(bytes) => match parse(&self.dir, &bytes) {
-                Ok(found) if found == *document => return Ok(None),
+                Ok(found) if found.document == *document => return Ok(None),
                 Ok(_) => format!("{NAME} is not what was written"),
                 Err(error) => error.to_string(),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => format!("{NAME} is gone"),
             Err(error) if is_lost(&error) => format!("{NAME} cannot be read: {error}"),
-            Err(error) => return Err(error),
+            Err(error) => return Err(MendError::Unmended(error)),
         };
-        write(&*self.disk, &document)?;
+        replace(&*self.disk, &document).map_err(MendError::Unmended)?;
+        self.disk.sync_names().map_err(MendError::SyncFailed)?;
         Ok(Some(what))
     }
 
@@ -296,7 +318,16 @@ fn read_all(disk: &dyn Disk, name: &str) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn parse(dir: &Path, bytes: &[u8]) -> Result<Document, OpenError> {
+/// What these bytes said, if they are one bit away from a right checksum.
+fn before_a_bit_turned(dir: &Path, bytes: &[u8]) -> Option<Document> {
+    let checked = |bytes: &[u8]| parse(dir, bytes).ok().filter(|stored| stored.crc32c.is_some());
+    match checked(bytes) {
+        Some(_) => None,
+        None => turn_back(bytes, checked).map(|stored| stored.document),
+    }
+}
+
+fn parse(dir: &Path, bytes: &[u8]) -> Result<Stored, OpenError> {
     let damaged = |error: serde_json::Error| OpenError::Damaged {
         dir: dir.to_owned(),
         what: format!("{NAME}: {error}"),
@@ -316,17 +347,22 @@ fn parse(dir: &Path, bytes: &[u8]) -> Result<Document, OpenError> {
         let what = format!("{NAME} is damaged: its checksum is wrong");
         return Err(OpenError::Damaged { dir: dir.to_owned(), what });
     }
-    Ok(document)
+    Ok(Stored { document, crc32c })
 }
 
-/// Replaces the document, all or nothing.
+/// Replaces the document, durably.
 fn write(disk: &dyn Disk, document: &Document) -> io::Result<()> {
+    replace(disk, document)?;
+    or_condemn(disk, disk.sync_names())
+}
+
+/// All or nothing; the folder is still to be synced.
+fn replace(disk: &dyn Disk, document: &Document) -> io::Result<()> {
     let stored = Stored { crc32c: Some(document.checksum()), document: document.clone() };
     let mut bytes = serde_json::to_vec_pretty(&stored)?;
     bytes.push(b'\n');
     let file = disk.create(NEW_NAME)?;
     file.write_at(&[IoSlice::new(&bytes)], 0)?;
     file.sync()?;
-    disk.rename(NEW_NAME, NAME)?;
-    or_condemn(disk, disk.sync_names())
+    disk.rename(NEW_NAME, NAME)
 }

@@ -166,6 +166,7 @@ impl Writer {
                 self.queue.push_back(Queued::Plan { shard, segment, items });
             }
             Work::Damaged { segment, harms } => self.suspect(segment, harms)?,
+            Work::SyncFailed(error) => self.segments.note(Err(error))?,
             Work::Released { segment } => {
                 if self.cleaner.released(segment) {
                     self.registers.freed(segment);
@@ -324,7 +325,10 @@ impl Writer {
             }
             let costs = work.iter().map(|work| match work {
                 Work::Entries { entries, .. } => entries.iter().map(Entry::cost).sum(),
-                Work::Plan { .. } | Work::Released { .. } | Work::Damaged { .. } => 0,
+                Work::Plan { .. }
+                | Work::Released { .. }
+                | Work::Damaged { .. }
+                | Work::SyncFailed(_) => 0,
             });
             refused = costs.sum();
         }

@@ -72,4 +72,6 @@ fn the_witness_follows_rare_histories() {
     must_hold(79_500_376, Liveness);
     // A batch becomes durable, is confirmed, and its damaged log given up, all in one turn.
     must_hold(82_020_514, Liveness);
+    // A process starts on a damaged disk that holds no log.
+    must_hold(91_020_574, Liveness);
 }

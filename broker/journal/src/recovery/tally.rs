@@ -22,6 +22,7 @@ use crate::{Checkpoint, Condition, RecoveredLog};
 
 pub struct Tally {
     store: StoreId,
+    begun: SegmentSeq,
     segments: HashMap<SegmentSeq, Arc<Segment>>,
     registers: Vec<RegisterRef>,
     damage: Vec<(SegmentSeq, Damage)>,
@@ -39,10 +40,11 @@ struct Building {
 }
 
 impl Tally {
-    /// Of a folder with this store id.
-    pub fn new(store: StoreId) -> Tally {
+    /// Of a folder with this store id, which it has had since the segment `begun`.
+    pub fn new(store: StoreId, begun: SegmentSeq) -> Tally {
         Tally {
             store,
+            begun,
             segments: HashMap::new(),
             registers: Vec::new(),
             damage: Vec::new(),
@@ -198,6 +200,11 @@ impl Tally {
         for register in self.registers {
             registers.wrote(register);
         }
+        for (segment, damage) in &self.damage {
+            if let Some(header) = damage.header.filter(|header| header.is_register()) {
+                registers.unreadable(header.queue, *segment);
+            }
+        }
         let mut logs = FxHashMap::default();
         let mut reports = Vec::new();
         for (queue, building) in self.logs {
@@ -221,6 +228,12 @@ impl Tally {
                 // It may have been anything: a batch, a cut, a moved message of any queue. To trust one of them
                 // could be to serve a log that lacks what was confirmed.
                 for building in self.logs.values_mut() {
+                    // But for one that was declared or fetched since the store was renewed: it has nothing in the segments of before.
+                    if *segment < self.begun
+                        && building.log.lineage.root() >= self.begun.first_stamp()
+                    {
+                        continue;
+                    }
                     building
                         .damage
                         .get_or_insert_with(|| format!("{what}; it may have been this log's"));

@@ -47,6 +47,13 @@ fn find(disk: &CrashDisk, text: &str) -> (String, u64) {
     panic!("{text:?} is not on the disk");
 }
 
+/// Nobody can tell any more what the group of one block around this byte held.
+fn strike_both_heads(disk: &CrashDisk, name: &str, at: u64) {
+    let group = at / 512 * 512;
+    disk.flip(name, group * 8 + 77);
+    disk.flip(name, (group + 512 - 30) * 8);
+}
+
 #[test]
 fn a_turned_bit_in_a_batch_condemns_its_log_and_no_other() {
     for round in 0..3 {
@@ -147,9 +154,7 @@ fn one_damaged_end_of_a_group_does_not_hide_what_it_held() {
 fn when_it_cannot_be_told_whose_data_was_lost_every_log_is_condemned() {
     let disk = written().disk.restarted();
     let (name, at) = find(&disk, "body 1 of 2");
-    let header = at / 512 * 512;
-    disk.flip(&name, header * 8 + 77);
-    disk.flip(&name, (header + 512 - 30) * 8);
+    strike_both_heads(&disk, &name, at);
     let mut story = Story::on(disk, config());
     for number in [1, 2] {
         assert!(matches!(condition(&story.recovered, number), Condition::Corrupt(_)));
@@ -181,9 +186,7 @@ fn a_log_of_which_nothing_is_left_is_not_taken_for_one_that_was_always_empty() {
 
     let disk = story.disk.restarted();
     let (name, at) = find(&disk, "the only one");
-    let group = at / 512 * 512;
-    disk.flip(&name, group * 8 + 77);
-    disk.flip(&name, (group + 512 - 30) * 8);
+    strike_both_heads(&disk, &name, at);
     let story = Story::on(disk.clone(), config());
     assert!(story.recovered.iter().all(|log| log.queue != queue(1)), "nothing is known of it");
     assert!(matches!(condition(&story.recovered, 2), Condition::Corrupt(_)));
@@ -228,9 +231,7 @@ fn store_of(disk: &CrashDisk) -> StoreId {
 fn a_renewed_store_keeps_its_segments_and_is_not_renewed_for_the_same_damage() {
     let disk = written().disk.restarted();
     let (name, at) = find(&disk, "body 1 of 2");
-    let header = at / 512 * 512;
-    disk.flip(&name, header * 8 + 77);
-    disk.flip(&name, (header + 512 - 30) * 8);
+    strike_both_heads(&disk, &name, at);
     let first = store_of(&disk);
     // The damaged segment is still there, and of the former store.
     for _ in 0..3 {
@@ -268,12 +269,65 @@ fn finds(story: &mut Story, scrub: &RefCell<Scrub>, places: u64) {
     assert_eq!(found(), places);
 }
 
+/// It cost every log of the store, the last copies of queues among them (promise G1).
+#[test]
+fn a_turned_bit_in_the_header_of_a_segment_costs_nothing() {
+    let (whole, name) = (written(), "segment-00000000");
+    let store = store_of(&whole.disk.restarted());
+    for bit in 0..56 * 8 {
+        let disk = whole.disk.restarted();
+        disk.flip(name, bit);
+        let (journal, logs) = Journal::open_on(Arc::new(disk), config(), BROKER).unwrap();
+        assert_eq!(journal.folder().id(), store, "bit {bit}");
+        let found: Vec<_> = logs.iter().map(|log| (&log.condition, log.end)).collect();
+        assert_eq!(found, [(&Condition::Ok, Offset(3)); 2], "bit {bit}");
+    }
+    let disk = whole.disk.restarted();
+    disk.flip(name, 20 * 8);
+    let mut story = Story::on(disk, JournalConfig { scrub_bytes_per_second: 1, ..config() });
+    let scrub = RefCell::new(story.scrub());
+    finds(&mut story, &scrub, 1);
+}
+
+/// One queue had no other copy, so the damaged segment was kept: each start condemned all that had been confirmed since (promise G1).
+#[test]
+fn damage_that_may_be_anybodys_is_not_that_of_a_log_which_began_later() {
+    let disk = written().disk.restarted();
+    let (name, at) = find(&disk, "body 1 of 2");
+    strike_both_heads(&disk, &name, at);
+    let mut story = Story::on(disk, config());
+    fetch_anew(&mut story, 1);
+    story.logs.create(queue(3));
+    for body in ["declared since", "behind it"] {
+        story.publish(queue(3), 1, body);
+        story.settle_down(queue(3));
+    }
+    story.stop();
+    let sound = |story: Story| {
+        [1, 2, 3].map(|number| condition(&story.recovered, number) == &Condition::Ok)
+    };
+    assert_eq!(sound(Story::on(story.disk.restarted(), config())), [true, false, true]);
+
+    let disk = story.disk.restarted();
+    let (name, at) = find(&disk, "behind it");
+    strike_both_heads(&disk, &name, at);
+    assert_eq!(
+        sound(Story::on(disk.restarted(), config())),
+        [false; 3],
+        "later damage may be theirs"
+    );
+    assert_eq!(sound(Story::on(disk, config()).again()), [false; 3]);
+}
+
 /// Whose it was cannot be read of a segment without a header: it counted as the present store's at every start, and each was another.
 #[test]
 fn a_store_is_renewed_once_for_a_header_that_is_damaged() {
     let disk = written().disk.restarted();
+    let before = store_of(&disk.restarted());
     disk.flip("segment-00000000", 20 * 8);
+    disk.flip("segment-00000000", 21 * 8);
     let first = store_of(&disk);
+    assert_ne!(first, before);
     for _ in 0..3 {
         assert_eq!(store_of(&disk), first);
     }
@@ -385,9 +439,7 @@ fn damage_that_may_be_anybodys_brings_no_dropped_log_back() {
     let disk = written_and(|story| story.logs.remove(queue(2))).disk.restarted();
     let (name, at) = find(&disk, "body 1 of 1");
     disk.remove(&name.replace("segment", "index")).unwrap();
-    let header = at / 512 * 512;
-    disk.flip(&name, header * 8 + 77);
-    disk.flip(&name, (header + 512 - 30) * 8);
+    strike_both_heads(&disk, &name, at);
     let story = Story::on(disk, config());
     assert!(matches!(condition(&story.recovered, 1), Condition::Corrupt(_)));
     assert!(!story.logs.contains(queue(2)));
@@ -410,9 +462,7 @@ fn damage_that_may_be_anybodys_brings_no_log_back_whose_drop_is_forgotten() {
     let disk = story.disk.restarted();
     disk.remove(&find(&disk, "beside its shape").0).unwrap();
     let (name, at) = find(&disk, "struck");
-    let header = at / 512 * 512;
-    disk.flip(&name, header * 8 + 77);
-    disk.flip(&name, (header + 512 - 30) * 8);
+    strike_both_heads(&disk, &name, at);
     let story = Story::on(disk, config());
     assert!(matches!(condition(&story.recovered, 1), Condition::Corrupt(_)));
     assert!(!story.logs.contains(queue(2)));

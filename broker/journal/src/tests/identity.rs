@@ -116,30 +116,38 @@ fn segments_without_an_identity_are_not_taken_for_an_empty_folder() {
 
 /// A digit that is another one would send the broker to look for another cluster, or have it started under another number.
 #[test]
-fn whichever_bit_turns_in_a_folders_identity_it_is_read_as_written_or_refused_with_what_to_do() {
+fn whichever_bit_turns_in_a_folders_identity_it_is_read_as_written() {
     let disk = CrashDisk::default();
     let folder = open(&disk, BROKER).unwrap().folder();
     folder.claim(ClusterId(Uuid::from_u128(0xabcd))).unwrap();
     let (store, cluster) = (folder.id(), folder.cluster());
     drop(folder);
     let bits = disk.content("store.json").len() as u64 * 8;
-    let mut refused = 0;
     for bit in 0..bits {
         let turned = disk.image(0);
         turned.flip("store.json", bit);
-        match open(&turned, BROKER) {
-            Ok(journal) => {
-                let folder = journal.folder();
-                assert_eq!((folder.id(), folder.cluster()), (store, cluster), "bit {bit}");
-            }
-            Err(error) => {
-                refused += 1;
-                let words = error.to_string();
-                assert!(words.contains("start with an empty one"), "bit {bit}: {words}");
-            }
-        }
+        let folder = open(&turned, BROKER).unwrap().folder();
+        assert_eq!((folder.id(), folder.cluster()), (store, cluster), "bit {bit}");
+        folder.mend().unwrap();
+        // A hexadecimal digit says the same in either case.
+        assert_eq!(
+            turned.content("store.json").to_ascii_lowercase(),
+            disk.content("store.json"),
+            "bit {bit}"
+        );
     }
-    assert!(refused > bits / 2, "{refused} of {bits}");
+}
+
+#[test]
+fn an_identity_with_more_damage_is_refused_with_what_to_do() {
+    let disk = CrashDisk::default();
+    drop(open(&disk, BROKER).unwrap());
+    let digit = disk.content("store.json").windows(11).position(|text| text == br#""broker": 1"#);
+    let digit = digit.unwrap() as u64 + 10;
+    disk.flip("store.json", digit * 8 + 1);
+    disk.flip("store.json", digit * 8 + 2);
+    let Err(error) = open(&disk, BROKER) else { panic!("it was opened") };
+    assert!(error.to_string().contains("start with an empty one"), "{error}");
 }
 
 #[test]

@@ -255,6 +255,17 @@ fn a_name_of_the_folder_that_cannot_be_read_is_written_again() {
     });
 }
 
+/// The broker went on confirming into a folder that its next start refused (promise G1).
+#[test]
+fn a_sync_of_the_folder_that_fails_under_the_scrub_ends_the_journal() {
+    let mut watched = Watched::begin();
+    watched.disk().flip("store.json", 12 * 8);
+    watched.disk().fail_sync_behind(1);
+    assert!(watched.scrub.pass(&mut |_| true));
+    watched.story.until("the journal fails", |_, one| matches!(one, Progress::Failed { .. }));
+    assert!(!watched.is_gone("failed"));
+}
+
 /// What the shard knows takes the place of what the disk has lost.
 #[test]
 fn a_damaged_checkpoint_is_written_again() {

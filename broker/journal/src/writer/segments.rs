@@ -195,7 +195,7 @@ impl Segments {
     }
 
     /// Remembers that a sync failed: nothing on this disk can be trusted then.
-    fn note(&mut self, synced: io::Result<()>) -> io::Result<()> {
+    pub fn note(&mut self, synced: io::Result<()>) -> io::Result<()> {
         self.sync_failed |= synced.is_err();
         synced
     }

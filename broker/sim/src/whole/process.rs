@@ -114,7 +114,7 @@ impl Whole {
         }
         let has_log = shard.logs().contains(QUEUE);
         let store_was = disk.coming_store().filter(|_| disk.has_log());
-        let damaged = disk.is_damaged().then(|| shard.logs().store(QUEUE)).filter(|_| has_log);
+        let damaged = (has_log && disk.is_damaged()).then(|| shard.logs().store(QUEUE));
         let mut whole = Whole {
             life: None,
             shard,
