@@ -9,7 +9,7 @@ use bellwether_coordinator::records::{
     MODEL_OF_EXCHANGES, NameRecord, QueueDefinition, QueueState, UnknownFields,
 };
 use bellwether_protocol::client::{QueueOptions, Response};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use tokio::time::Instant;
@@ -52,8 +52,23 @@ impl Catalog {
         check_options(&options)?;
         let options = QueueOptions { limits: limits::checked(&options)?, ..options };
         lifetime::check(options.lifetime)?;
+        let mut in_doubt = false;
+        match self.make_or_find(host, name, options, &mut in_doubt).await {
+            Err(error) if in_doubt => Err(ErrorBody { outcome: Outcome::Unknown, ..error }),
+            answer => answer,
+        }
+    }
+
+    /// `in_doubt` is set when an attempt may have made the queue, whatever comes of the later ones (promise G11).
+    async fn make_or_find(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+        options: QueueOptions,
+        in_doubt: &mut bool,
+    ) -> Result<Response, ErrorBody> {
         let deadline = Instant::now() + REQUEST_FOR;
-        let id = QueueId(Uuid::new_v4());
+        let mut id = QueueId(Uuid::new_v4());
         let mut room = None;
         for _ in 0..RACES_MAX {
             if let Some(existing) = self.existing_queue(host, name, deadline).await? {
@@ -96,7 +111,12 @@ impl Catalog {
                 let path = name_path.clone();
                 async move { Ok(read_name(&*session, &path).await? == Some(id)) }
             };
-            match self.decide(writes, deadline, is_mine).await? {
+            let Some(decision) = self.decide_once(writes, deadline, is_mine).await? else {
+                // It may have been made and deleted since: its tombstone would take the messages of a second queue with that id (promises G1, G8).
+                (id, *in_doubt) = (QueueId(Uuid::new_v4()), true);
+                continue;
+            };
+            match decision {
                 Decision::Done => {
                     info!(queue = %name, queue.id = %id, virtual_host = %host, replicas = ?plan.state.replicas, "queue declared");
                     self.enter(vec![paths::queue(id), paths::queue_state(id), name_path], deadline)

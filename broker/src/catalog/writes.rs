@@ -64,44 +64,96 @@ impl Catalog {
         F: Future<Output = Result<bool, ReadError>>,
     {
         loop {
-            let Some(session) = self.shared.connected() else {
-                if !sent {
-                    return Err(unavailable());
-                }
-                if !self.shared.in_touch() {
-                    // Whoever is in touch can look, or do it again, long before this broker can.
-                    return Err(timed_out());
-                }
-                self.pause(deadline).await?;
-                continue;
-            };
             // Sent again, the same write still applies once at most: every step names what it expects.
-            let answer = tokio::time::timeout_at(deadline, session.write(writes.clone())).await;
-            let decision = match answer {
-                Ok(Ok(_)) => return Ok(Decision::Done),
-                Ok(Err(WriteError::Refused { index, conflict })) => {
-                    Some(Decision::Refused { index, conflict })
-                }
-                Ok(Err(WriteError::Invalid(why))) => {
-                    return Err(ErrorBody::not_done(ErrorCode::InvalidOption, why));
-                }
-                Ok(Err(WriteError::Undecided(_) | WriteError::SessionOver)) => None,
-                Err(_elapsed) => return Err(timed_out()),
+            let decision = match (self.send(sent, writes.clone(), deadline).await?, sent) {
+                (Some(Decision::Done), _) => return Ok(Decision::Done),
+                (Some(refused), false) => return Ok(refused),
+                (decision, _) => decision,
             };
-            if let (Some(decision), false) = (decision, sent) {
-                return Ok(decision);
-            }
             // An earlier attempt may have been applied: what it would have left behind decides.
             sent = true;
+            match (self.was_applied(deadline, &done).await?, decision) {
+                (true, _) => return Ok(Decision::Done),
+                (false, Some(refused)) => return Ok(refused),
+                (false, None) => self.pause(deadline).await?,
+            }
+        }
+    }
+
+    /// As [`Catalog::decide`], for a write that must not be sent twice. None: nothing of it is to be seen, and it may have been applied and undone.
+    pub(super) async fn decide_once<D, F>(
+        &self,
+        writes: Vec<Write>,
+        deadline: Instant,
+        done: D,
+    ) -> Result<Option<Decision>, ErrorBody>
+    where
+        D: Fn(Arc<dyn Coordinator>) -> F,
+        F: Future<Output = Result<bool, ReadError>>,
+    {
+        match self.send(false, writes, deadline).await? {
+            Some(decision) => Ok(Some(decision)),
+            None => Ok(self.was_applied(deadline, &done).await?.then_some(Decision::Done)),
+        }
+    }
+
+    /// One attempt. None: it was not answered.
+    async fn send(
+        &self,
+        sent: bool,
+        writes: Vec<Write>,
+        deadline: Instant,
+    ) -> Result<Option<Decision>, ErrorBody> {
+        let session = match sent {
+            true => self.connected_again(deadline).await?,
+            false => self.shared.connected().ok_or_else(unavailable)?,
+        };
+        let answer = tokio::time::timeout_at(deadline, session.write(writes)).await;
+        match answer.map_err(|_elapsed| timed_out())? {
+            Ok(_) => Ok(Some(Decision::Done)),
+            Err(WriteError::Refused { index, conflict }) => {
+                Ok(Some(Decision::Refused { index, conflict }))
+            }
+            Err(WriteError::Invalid(why)) if sent => {
+                Err(ErrorBody::unknown(ErrorCode::InvalidOption, why))
+            }
+            Err(WriteError::Invalid(why)) => {
+                Err(ErrorBody::not_done(ErrorCode::InvalidOption, why))
+            }
+            Err(WriteError::Undecided(_) | WriteError::SessionOver) => Ok(None),
+        }
+    }
+
+    /// What `done` says behind a sync.
+    async fn was_applied<D, F>(&self, deadline: Instant, done: &D) -> Result<bool, ErrorBody>
+    where
+        D: Fn(Arc<dyn Coordinator>) -> F,
+        F: Future<Output = Result<bool, ReadError>>,
+    {
+        loop {
+            let session = self.connected_again(deadline).await?;
             let applied = async {
                 session.sync().await?;
-                done(Arc::clone(&session)).await
+                done(session).await
             };
-            match (tokio::time::timeout_at(deadline, applied).await, decision) {
-                (Ok(Ok(true)), _) => return Ok(Decision::Done),
-                (Ok(Ok(false)), Some(decision)) => return Ok(decision),
-                (Ok(Ok(false) | Err(_)), _) => self.pause(deadline).await?,
-                (Err(_elapsed), _) => return Err(timed_out()),
+            match tokio::time::timeout_at(deadline, applied)
+                .await
+                .map_err(|_elapsed| timed_out())?
+            {
+                Ok(applied) => return Ok(applied),
+                Err(_unread) => self.pause(deadline).await?,
+            }
+        }
+    }
+
+    /// The session, for what was sent and is undecided.
+    async fn connected_again(&self, deadline: Instant) -> Result<Arc<dyn Coordinator>, ErrorBody> {
+        loop {
+            match self.shared.connected() {
+                Some(session) => return Ok(session),
+                None if self.shared.in_touch() => self.pause(deadline).await?,
+                // Whoever is in touch can look, or do it again, long before this broker can.
+                None => return Err(timed_out()),
             }
         }
     }

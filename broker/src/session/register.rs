@@ -182,10 +182,11 @@ pub(super) async fn register(
     loop {
         let id = paths::broker_id(life.broker);
         let conditions = async {
+            let cluster = cluster_check(coordinator, registrant.cluster).await?;
             let store = store_write(coordinator, &record, &mut former).await?;
-            Ok((store, format_check(coordinator).await?))
+            Ok((store, cluster))
         };
-        let (store, format) = match conditions.await {
+        let (store, cluster) = match conditions.await {
             Ok(conditions) => conditions,
             Err(RegisterError::Refused(why)) => {
                 not_yet(&why, "the broker could not register yet");
@@ -194,7 +195,7 @@ pub(super) async fn register(
             }
             Err(error) => return Err(error),
         };
-        let mut writes = vec![
+        let writes = vec![
             Write::Create { path: id.clone(), bytes: record.to_bytes(), ephemeral: true },
             Write::Create {
                 path: paths::live_broker(life),
@@ -202,8 +203,8 @@ pub(super) async fn register(
                 ephemeral: true,
             },
             store,
+            cluster,
         ];
-        writes.extend(format);
         match coordinator.write(writes).await {
             Ok(_) => return Ok(()),
             Err(WriteError::SessionOver) => return Err(RegisterError::SessionOver),
@@ -212,7 +213,7 @@ pub(super) async fn register(
             // stores were written down, and there is no folder for them.
             Err(error @ WriteError::Refused { index: 2, .. }) => {
                 not_yet(&error, "the broker could not write down its store yet");
-                settled(coordinator.make_parents(&paths::all_stores()).await)?;
+                join_cluster(coordinator, Some(registrant.cluster), None).await?;
                 tokio::time::sleep(RETRY).await;
                 continue;
             }
@@ -256,13 +257,23 @@ pub(super) async fn register(
     }
 }
 
-/// Sees to it that the tree is understood at the moment of the registration: a broker that was cut off for long comes back into one that others
-/// may have gone on with. None: the ensemble was restored empty.
-async fn format_check(coordinator: &Arc<dyn Coordinator>) -> Result<Option<Write>, RegisterError> {
+/// Sees to it that the tree is this cluster's, and understood, at the moment of the registration: a broker that was cut off for long comes back into one
+/// that others may have gone on with, or that was restored empty.
+async fn cluster_check(
+    coordinator: &Arc<dyn Coordinator>,
+    folder: ClusterId,
+) -> Result<Write, RegisterError> {
     let path = paths::cluster();
-    let Some(document) = coordinator.read(&path).await? else { return Ok(None) };
-    understood(&document)?;
-    Ok(Some(Write::Check { path, version: document.version }))
+    let document = loop {
+        match coordinator.read(&path).await? {
+            Some(document) => break document,
+            None => try_join(coordinator, Some(folder), None).await?,
+        };
+    };
+    match understood(&document)?.cluster {
+        found if found == folder => Ok(Write::Check { path, version: document.version }),
+        found => Err(RegisterError::OtherCluster { folder, coordinator: found }),
+    }
 }
 
 /// Writes down which data folder the broker has, together with its being live: a copy can only come to a folder that is written
@@ -353,6 +364,22 @@ mod tests {
         let refused = join_cluster(&coordinator, Some(OTHER), Some(WANTED)).await.unwrap_err();
         assert!(refused.to_string().contains("its data folder"), "{refused}");
         assert_eq!(join_cluster(&coordinator, None, Some(WANTED)).await.unwrap(), WANTED);
+    }
+
+    /// The ensemble was wiped under running brokers. They never registered again; or in the cluster that a new broker had founded there (promise G12).
+    #[tokio::test(start_paused = true)]
+    async fn a_later_life_registers_in_an_empty_tree_and_not_in_another_clusters() {
+        let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
+        let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
+        let registers = async |broker, cluster| {
+            let life = crate::catalog::doubles::life(broker);
+            let registrant = Registrant { record: crate::catalog::doubles::record(life), cluster };
+            let registering = register(&coordinator, &registrant, life);
+            tokio::time::timeout(Duration::from_secs(60), registering).await.unwrap()
+        };
+        registers(1, WANTED).await.unwrap();
+        let refused = registers(2, OTHER).await.unwrap_err();
+        assert!(matches!(refused, RegisterError::OtherCluster { coordinator: WANTED, .. }));
     }
 
     /// It asked again and again without a pause or a word, and never registered.

@@ -45,6 +45,27 @@ async fn a_deleted_queue_is_not_found_in_place_of_the_one_that_is_declared() {
     assert_ne!(two.declare("orders").await, id);
 }
 
+/// The same documents were made again. The queue confirmed messages, until its tombstone was read once more and took them (promises G1, G8).
+#[tokio::test(start_paused = true)]
+async fn a_declare_whose_answer_is_lost_does_not_make_a_deleted_queue_again() {
+    let world = Surroundings::new().await;
+    let name = paths::name(&host(), &queue("orders"));
+    let queues =
+        (0..=u8::MAX).map(|byte| paths::queue(QueueId(uuid::Uuid::from_bytes([byte; 16]))));
+    world.catalog.make_folders(&queues.chain([name.clone()]).collect::<Vec<_>>()).await.unwrap();
+    let late = AnswersLate { inner: world.session.clone(), after: Duration::from_secs(2) };
+    world.lives.send_modify(|life| life.as_mut().unwrap().coordinator = Arc::new(late));
+    world.faults().lose_replies(1);
+    let mut declaring = std::pin::pin!(world.declare("orders"));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut declaring).await.is_err());
+
+    let deleted = world.catalog.queue_named(&host(), &queue("orders")).expect("it was made");
+    let documents = [name, paths::queue_state(deleted), paths::queue(deleted)];
+    let deletes = documents.map(|path| Write::Delete { path, version: None });
+    world.session.write(deletes.into()).await.unwrap();
+    assert_ne!(declaring.await, deleted);
+}
+
 #[tokio::test]
 async fn a_delete_whose_answer_is_lost_is_found_to_be_done() {
     let world = Surroundings::new().await;
