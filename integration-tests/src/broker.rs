@@ -156,6 +156,11 @@ impl Broker {
         Ok(())
     }
 
+    /// Writes it into its log when the process should be there, and has ended.
+    pub fn note_if_ended(&mut self) -> Result<()> {
+        self.process.as_mut().map_or(Ok(()), Process::note_if_ended)
+    }
+
     /// Whether the process is there, paused or not.
     #[must_use]
     pub fn is_running(&self) -> bool {

@@ -10,6 +10,8 @@ use bellwether_client::TlsOptions;
 use tempfile::TempDir;
 
 use crate::broker::{Broker, BrokerOptions};
+use crate::checker::Violation;
+use crate::crashes;
 use crate::disk::Disk;
 use crate::driver::{Driver, QueueView, Reach};
 use crate::eventually::eventually;
@@ -236,6 +238,12 @@ impl Cluster {
             broker.kill()?;
         }
         Ok(())
+    }
+
+    /// Panics, and ends that nobody had asked for, of all brokers that it ever had.
+    pub fn crashes(&mut self) -> Result<Vec<Violation>> {
+        self.brokers.iter_mut().try_for_each(Broker::note_if_ended)?;
+        crashes::logged(&self.folder)
     }
 
     /// Who leads, once someone does.

@@ -367,6 +367,11 @@ impl Parcel {
         self.delivery.redelivered()
     }
 
+    #[must_use]
+    pub fn returns(&self) -> u32 {
+        self.delivery.returns()
+    }
+
     /// Answers the request that it is.
     pub async fn reply(&self, body: Bytes) -> Result<(), Failure> {
         self.delivery

@@ -27,6 +27,11 @@ impl Flow {
         self.events += 1;
     }
 
+    /// Events are counted from none again. Gaps stay as they are, also the one that is open.
+    pub fn count_anew(&mut self) {
+        self.events = 0;
+    }
+
     /// The longest gap up to `now`.
     #[must_use]
     pub fn longest(&self, now: Instant) -> Duration {
@@ -88,5 +93,15 @@ mod tests {
             Some((Duration::from_millis(5), Duration::from_millis(9)))
         );
         assert_eq!(median_and_worst(Vec::new()), None);
+    }
+
+    #[test]
+    fn a_gap_goes_on_when_events_are_counted_anew() {
+        let start = Instant::now();
+        let mut flow = Flow::watch(start);
+        flow.event(start + Duration::from_secs(1));
+        flow.count_anew();
+        assert_eq!(flow.events(), 0);
+        assert_eq!(flow.longest(start + Duration::from_secs(5)), Duration::from_secs(4));
     }
 }

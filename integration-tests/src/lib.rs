@@ -7,6 +7,7 @@ pub mod checker;
 pub mod cluster;
 pub mod collector;
 pub mod control_group;
+pub mod crashes;
 pub mod damage;
 pub mod disk;
 pub mod driver;

@@ -17,6 +17,9 @@ use crate::eventually::eventually;
 /// How much of a log is shown when something fails, in bytes.
 const TAIL_BYTES: u64 = 12_000;
 
+/// Stands in the log of a child that was found dead.
+pub const ENDED_UNASKED: &str = "ended though nobody had asked it to";
+
 /// A running child. Dropping it kills it.
 #[derive(Debug)]
 pub struct Process {
@@ -57,10 +60,20 @@ impl Process {
         self.child.id()
     }
 
-    /// SIGKILL, and waits until it is gone.
+    /// SIGKILL, and waits until it is gone. If it was gone before, its log says so.
     pub fn kill(&mut self) -> Result<()> {
+        self.note_if_ended()?;
         self.child.kill()?;
         self.child.wait()?;
+        Ok(())
+    }
+
+    /// It should be running: if it is not, that is written into its log.
+    pub fn note_if_ended(&mut self) -> Result<()> {
+        if let Some(status) = self.ended()? {
+            let mut log = OpenOptions::new().append(true).open(&self.log)?;
+            writeln!(log, "---- {} {ENDED_UNASKED}: {status}", self.name)?;
+        }
         Ok(())
     }
 

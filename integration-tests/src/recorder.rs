@@ -168,7 +168,7 @@ impl Recorder {
         state.write(self.begun, format_args!("published {message} {outcome:?} {why}"));
     }
 
-    /// A delivery arrived.
+    /// A delivery arrived, with its mark and its count of returns.
     pub fn delivered(
         &self,
         queue: QueueIndex,
@@ -176,7 +176,7 @@ impl Recorder {
         message: Result<MessageId, String>,
         offset: u64,
         epoch: u64,
-        redelivered: bool,
+        (redelivered, returns): (bool, u32),
     ) {
         let mut state = self.state();
         let at = self.begun.elapsed();
@@ -190,15 +190,28 @@ impl Recorder {
             match &message {
                 Ok(message) => history.line(
                     at,
-                    format_args!("deliver {name} {message} @{offset} e{epoch} {mark} {to}"),
+                    format_args!(
+                        "deliver {name} {message} @{offset} e{epoch} {mark} r{returns} {to}"
+                    ),
                 ),
                 Err(what) => history.line(
                     at,
-                    format_args!("deliver {name} @{offset} e{epoch} {mark} {to}: {what}"),
+                    format_args!(
+                        "deliver {name} @{offset} e{epoch} {mark} r{returns} {to}: {what}"
+                    ),
                 ),
             }
         }
-        state.checker.delivered(&Delivered { queue, to, message, offset, epoch, redelivered, at });
+        state.checker.delivered(&Delivered {
+            queue,
+            to,
+            message,
+            offset,
+            epoch,
+            redelivered,
+            returns,
+            at,
+        });
     }
 
     /// What became of an ack or a reject.
@@ -279,7 +292,14 @@ impl Recorder {
         }
     }
 
-    /// Whether every producer and every queue has had an event since [`Recorder::watch`].
+    /// The fault is over: what has flowed so far does not show that anything flows again (promise G10). Gaps go on counting.
+    pub fn healed(&self) {
+        let mut state = self.state();
+        let State { confirms, deliveries, .. } = &mut *state;
+        confirms.iter_mut().chain(deliveries).flatten().for_each(Flow::count_anew);
+    }
+
+    /// Whether every producer and every queue has had an event since [`Recorder::watch`], and since [`Recorder::healed`].
     #[must_use]
     pub fn all_flow(&self) -> bool {
         let state = self.state();
@@ -309,13 +329,20 @@ impl Recorder {
         let mut state = self.state();
         let checker = std::mem::replace(&mut state.checker, Checker::new(STALE_FOR));
         let verdict = checker.finish(counts);
-        for evidence in &verdict.evidence {
-            state.write(self.begun, format_args!("---- violation: {evidence}"));
-        }
-        if let Some(history) = &mut state.history {
-            history.file.flush()?;
-        }
+        state.write_verdict(self.begun, &verdict)?;
         Ok(verdict)
+    }
+
+    /// What was found in a history that ends before it is drained.
+    #[must_use]
+    pub fn break_off(&self) -> Verdict {
+        let mut state = self.state();
+        let verdict = state.checker.so_far();
+        // A full disk may be why it ends.
+        if let Err(error) = state.write_verdict(self.begun, &verdict) {
+            tracing::warn!(%error, "the end of the history was not written");
+        }
+        verdict
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -325,6 +352,13 @@ impl Recorder {
 }
 
 impl State {
+    fn write_verdict(&mut self, begun: Instant, verdict: &Verdict) -> std::io::Result<()> {
+        for evidence in &verdict.evidence {
+            self.write(begun, format_args!("---- violation: {evidence}"));
+        }
+        self.history.as_mut().map_or(Ok(()), |history| history.file.flush())
+    }
+
     fn write(&mut self, begun: Instant, what: std::fmt::Arguments<'_>) {
         if let Some(history) = &mut self.history {
             history.line(begun.elapsed(), what);
@@ -344,5 +378,29 @@ impl History {
             tracing::warn!(%error, "the history is no longer written");
             self.written = u64::MAX;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A message gets through just before the fault strikes. That says nothing of the time after it.
+    #[test]
+    fn only_what_flows_after_the_heal_flows_again() {
+        let recorder = Recorder::new(None).unwrap();
+        let queue = recorder.queue("orders", Consumers::One);
+        let (producer, to) = (recorder.producer(&[queue]), recorder.consumer(queue, 1));
+        let flows = |offset| {
+            let message = recorder.publish(producer);
+            recorder.confirmed(message, Duration::ZERO);
+            recorder.delivered(queue, to, Ok(message), offset, 1, (false, 0));
+        };
+        recorder.watch();
+        flows(1);
+        recorder.healed();
+        assert!(!recorder.all_flow());
+        flows(2);
+        assert!(recorder.all_flow());
     }
 }

@@ -26,6 +26,7 @@ impl Checker {
         if self.is_wandered(queue) {
             return self.delivered_on_its_way(message, delivered);
         }
+        self.compare_marks(message, delivered);
         let place = self.stream(queue, message).map(|stream| stream.place(message.number));
         match place.unwrap_or(Place::NotDelivered) {
             Place::NotDelivered => self.delivered_first(message, delivered),

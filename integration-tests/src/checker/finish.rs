@@ -57,6 +57,12 @@ impl Checker {
         for &(queue, counts) in counts {
             self.compare_counts(queue, counts);
         }
+        self.so_far()
+    }
+
+    /// What is certain without a drain: nothing is called lost that may still be in its queue.
+    #[must_use]
+    pub fn so_far(&self) -> Verdict {
         Verdict {
             published: self.producers.iter().map(|producer| producer.published).sum(),
             confirmed: self.confirmed(),
@@ -67,7 +73,7 @@ impl Checker {
             settled: self.queues.iter().map(|queue| queue.settled()).sum(),
             settles_failed: self.settles_failed,
             evidence: self.violations.iter().map(ToString::to_string).collect(),
-            violations: self.totals,
+            violations: self.totals.clone(),
         }
     }
 

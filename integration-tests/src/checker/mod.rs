@@ -9,6 +9,7 @@ mod finish;
 mod force;
 mod goes;
 mod holds;
+mod repeats;
 mod stream;
 mod trails;
 mod violation;
@@ -25,6 +26,7 @@ use goes::Use;
 pub use goes::{Goes, Parting};
 use holds::Holds;
 pub use holds::{Answer, Attachment, Moment, Settling, Terms};
+use repeats::Repeats;
 use stream::{Place, Stream};
 use trails::Trails;
 pub use violation::{MessageId, Violation};
@@ -84,6 +86,8 @@ pub struct Delivered {
     pub offset: u64,
     pub epoch: u64,
     pub redelivered: bool,
+    /// How often it was returned before, as the leader says.
+    pub returns: u32,
     /// Since the history began.
     pub at: Duration,
 }
@@ -120,6 +124,7 @@ struct QueueHistory {
     last_first_delivery: Option<u64>,
     /// Settled a moment ago, oldest first: a deposed leader may have had them under way.
     recently_settled: VecDeque<RecentlySettled>,
+    repeats: Repeats,
     holds: Holds,
     /// Of a deleted queue: how many were settled.
     settled_before: u64,
@@ -164,6 +169,7 @@ impl Checker {
             offsets: Bits::default(),
             last_first_delivery: None,
             recently_settled: VecDeque::new(),
+            repeats: Repeats::default(),
             holds: Holds::default(),
             settled_before: 0,
             gives_up: GivesUp::default(),
@@ -182,6 +188,7 @@ impl Checker {
         history.streams = BTreeMap::new();
         history.offsets = Bits::default();
         history.recently_settled = VecDeque::new();
+        history.repeats = Repeats::default();
         history.holds = Holds::default();
     }
 
@@ -229,6 +236,7 @@ impl Checker {
     }
 
     /// What the broker said became of a settle of these messages that ends them: an ack, or a reject in a queue without dead letters.
+    /// `epoch` must not be below the one in which it was confirmed.
     pub fn settled(
         &mut self,
         queue: QueueIndex,
@@ -248,6 +256,8 @@ impl Checker {
         for &message in messages {
             if outcome == Outcome::Done && self.is_wandered(queue) {
                 self.ends(message, queue, at);
+            } else if outcome == Outcome::Done {
+                self.compare_epochs(message, queue, epoch);
             }
             let history = &mut self.queues[queue.0];
             let Some(stream) = history.streams.get_mut(&ProducerIndex(message.producer)) else {

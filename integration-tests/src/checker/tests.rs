@@ -14,8 +14,12 @@ struct History {
 
 impl History {
     fn new() -> History {
+        History::among(Consumers::One)
+    }
+
+    fn among(consumers: Consumers) -> History {
         let mut checker = Checker::new(STALE_FOR);
-        let queue = checker.queue("orders", Consumers::One);
+        let queue = checker.queue("orders", consumers);
         let producer = checker.producer(&[queue]);
         History { checker, queue, producer, now: Duration::ZERO }
     }
@@ -33,10 +37,26 @@ impl History {
         MessageId { producer: self.producer.0, number }
     }
 
-    fn deliver_as(mut self, number: u64, offset: u64, epoch: u64, redelivered: bool) -> Self {
+    /// With a count of returns that is higher each time.
+    fn deliver_as(self, number: u64, offset: u64, epoch: u64, redelivered: bool) -> Self {
+        let returns = self.checker.deliveries() as u32;
+        self.deliver_with(number, offset, (epoch, redelivered, returns))
+    }
+
+    fn deliver_with(mut self, number: u64, offset: u64, marks: (u64, bool, u32)) -> Self {
+        let (epoch, redelivered, returns) = marks;
         let message = Ok(self.message(number));
         let (queue, to, at) = (self.queue, Recipient::Client(1), self.now);
-        self.checker.delivered(&Delivered { queue, to, message, offset, epoch, redelivered, at });
+        self.checker.delivered(&Delivered {
+            queue,
+            to,
+            message,
+            offset,
+            epoch,
+            redelivered,
+            returns,
+            at,
+        });
         self
     }
 
@@ -147,6 +167,7 @@ fn a_body_that_was_changed_is_invented() {
         offset: 4,
         epoch: 1,
         redelivered: false,
+        returns: 0,
         at: Duration::ZERO,
     });
     let verdict = history.verdict();
@@ -248,6 +269,54 @@ fn a_second_delivery_carries_the_mark() {
     only(&history.verdict(), "not_marked_redelivered", 1);
 }
 
+/// Several consumers tell of deliveries of one message, each with epoch, mark and count; then its settle is confirmed.
+fn shared(deliveries: &[(u64, bool, u32)], settled_in_epoch: u64) -> Verdict {
+    let mut history = History::among(Consumers::Several).publish(1, Outcome::Done);
+    for marks in deliveries {
+        history = history.deliver_with(1, 1, *marks);
+    }
+    history.settle_as(1, settled_in_epoch, Outcome::Done).verdict()
+}
+
+/// A deposed leader confirms a settle that its successor lacks, and the successor's delivery is heard of first.
+#[test]
+fn a_message_that_a_later_leader_had_delivered_when_its_settle_was_confirmed_is_resurrected() {
+    let deliveries = [(1, false, 0), (2, true, 0)];
+    only(&shared(&deliveries, 1), "resurrected", 1);
+    assert!(shared(&deliveries, 2).is_clean());
+    assert!(shared(&deliveries, 3).is_clean(), "it was claimed");
+}
+
+#[test]
+fn a_second_delivery_carries_the_mark_whoever_gets_it() {
+    only(&shared(&[(1, false, 0), (1, false, 1)], 1), "not_marked_redelivered", 1);
+    only(&shared(&[(1, false, 0), (2, false, 0)], 2), "not_marked_redelivered", 1);
+    only(&shared(&[(3, false, 0), (2, true, 0)], 3), "not_marked_redelivered", 1);
+}
+
+/// It lay with a slow consumer, was taken back, and a quick one got it.
+#[test]
+fn the_first_delivery_may_be_told_after_the_second() {
+    assert!(shared(&[(1, true, 1), (1, false, 0)], 1).is_clean());
+    assert!(shared(&[(2, true, 0), (1, false, 0)], 2).is_clean());
+}
+
+#[test]
+fn what_comes_again_in_one_epoch_was_returned_once_more() {
+    only(&shared(&[(1, false, 0), (1, true, 0)], 1), "return_not_counted", 1);
+    only(&shared(&[(1, true, 1), (1, true, 1)], 1), "return_not_counted", 1);
+    assert!(shared(&[(1, true, 1), (2, true, 1)], 2).is_clean(), "it was lost with its leader");
+}
+
+#[test]
+fn deliveries_of_which_no_settle_is_confirmed_are_not_remembered_for_ever() {
+    let mut history = History::new();
+    for number in 1..=2 * repeats::MESSAGES_MAX as u64 {
+        history = history.publish(1, Outcome::Done).deliver(number, number);
+    }
+    assert_eq!(history.checker.queues[0].repeats.held(), repeats::MESSAGES_MAX);
+}
+
 #[test]
 fn counts_that_do_not_add_up_are_found() {
     let drained =
@@ -291,6 +360,7 @@ fn a_message_of_a_deleted_queue_that_shows_up_in_the_next_of_its_name_came_back(
             offset: 7,
             epoch: 1,
             redelivered: false,
+            returns: 0,
             at: Duration::ZERO,
         });
         let verdict = history.verdict();

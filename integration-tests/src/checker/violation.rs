@@ -46,6 +46,8 @@ pub enum Violation {
     DeliveredOutOfOrder { queue: String, message: MessageId, offset: u64, after: u64 },
     /// Delivered again without the mark (G5).
     NotMarkedRedelivered { queue: String, message: MessageId, offset: u64 },
+    /// Delivered twice in one epoch with the same count of returns (G5).
+    ReturnNotCounted { queue: String, message: MessageId, epoch: u64, returns: u32 },
     /// In one epoch two consumers had it at once (G6).
     HeldTwice { queue: String, message: MessageId, offset: u64, epoch: u64, by: [Attachment; 2] },
     /// A consumer was attached all the time, and what it held and had not settled was not its any more (G6).
@@ -72,6 +74,8 @@ pub enum Violation {
     Unsaid { what: String },
     /// A sync was tried again after it had failed (G1): its second answer says nothing of what the first one lost.
     SyncRetried { what: String },
+    /// A broker panicked, or ended though nobody had asked it to.
+    Crashed { what: String },
     /// A deposed leader went on: found by a test that watches one on the wire (G2, G3).
     DeposedLeaderWentOn { what: String },
 }
@@ -91,6 +95,7 @@ impl Violation {
             Violation::Reordered { .. } => "reordered",
             Violation::DeliveredOutOfOrder { .. } => "delivered_out_of_order",
             Violation::NotMarkedRedelivered { .. } => "not_marked_redelivered",
+            Violation::ReturnNotCounted { .. } => "return_not_counted",
             Violation::HeldTwice { .. } => "held_twice",
             Violation::TakenAway { .. } => "taken_away",
             Violation::PrefetchExceeded { .. } => "prefetch_exceeded",
@@ -104,6 +109,7 @@ impl Violation {
             Violation::Stuck { .. } => "stuck",
             Violation::Unsaid { .. } => "unsaid",
             Violation::SyncRetried { .. } => "sync_retried",
+            Violation::Crashed { .. } => "crashed",
             Violation::DeposedLeaderWentOn { .. } => "deposed_leader_went_on",
         }
     }
@@ -170,6 +176,12 @@ impl fmt::Display for Violation {
                     "{queue}: {message} at offset {offset} was delivered a second time without the mark"
                 )
             }
+            Violation::ReturnNotCounted { queue, message, epoch, returns } => {
+                write!(
+                    f,
+                    "{queue}: {message} was delivered twice in epoch {epoch}, both times with {returns} returns"
+                )
+            }
             Violation::HeldTwice { queue, message, offset, epoch, by: [first, second] } => {
                 write!(
                     f,
@@ -209,6 +221,7 @@ impl fmt::Display for Violation {
             | Violation::Stuck { queue, what } => write!(f, "{queue}: {what}"),
             Violation::Unsaid { what }
             | Violation::SyncRetried { what }
+            | Violation::Crashed { what }
             | Violation::DeposedLeaderWentOn { what } => f.write_str(what),
         }
     }

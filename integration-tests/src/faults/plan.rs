@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
 use super::{Fault, FaultKind, Strike, Target};
@@ -16,6 +16,8 @@ const TRIES: usize = 30;
 pub struct Plan {
     random: StdRng,
     kinds: Vec<FaultKind>,
+    /// Kinds that are still to come before any comes again.
+    deck: Vec<FaultKind>,
     brokers: usize,
     servers: usize,
 }
@@ -28,7 +30,13 @@ impl Plan {
     #[must_use]
     pub fn new(seed: u64, kinds: &[FaultKind], brokers: usize, servers: usize) -> Plan {
         assert!(!kinds.is_empty() && brokers > 0 && servers > 0, "nothing to draw faults from");
-        Plan { random: StdRng::seed_from_u64(seed), kinds: kinds.to_vec(), brokers, servers }
+        Plan {
+            random: StdRng::seed_from_u64(seed),
+            kinds: kinds.to_vec(),
+            deck: Vec::new(),
+            brokers,
+            servers,
+        }
     }
 
     /// The kinds that two at once are drawn from: those asked for, or all, if only they were asked for.
@@ -110,7 +118,11 @@ impl Iterator for Plan {
     type Item = Fault;
 
     fn next(&mut self) -> Option<Fault> {
-        let kind = *self.kinds.choose(&mut self.random)?;
+        if self.deck.is_empty() {
+            self.deck.clone_from(&self.kinds);
+            self.deck.shuffle(&mut self.random);
+        }
+        let kind = self.deck.pop()?;
         // Often before the last fault has quite healed, sometimes in peace.
         let after = if self.random.random_bool(0.3) { 0..=400 } else { 1_000..=4_000 };
         let after = Duration::from_millis(self.random.random_range(after));
@@ -168,6 +180,20 @@ mod tests {
                 .flat_map(Fault::strikes)
                 .all(|strike| { kinds.contains(&strike.kind) && strike.victim < 3 })
         );
+    }
+
+    /// A run has time for few more faults than there are kinds: left to chance, a third of the kinds would not come.
+    #[test]
+    fn every_kind_comes_before_any_comes_again() {
+        let kinds: Vec<_> =
+            FaultKind::ALL.into_iter().filter(|kind| *kind != FaultKind::Combo).collect();
+        let drawn: Vec<_> = Plan::new(1, &kinds, 3, 3)
+            .take(3 * kinds.len())
+            .map(|fault| fault.first.kind)
+            .collect();
+        for round in drawn.chunks(kinds.len()) {
+            assert!(kinds.iter().all(|kind| round.contains(kind)), "{round:?}");
+        }
     }
 
     fn two_at_once() -> Vec<(Strike, Strike)> {

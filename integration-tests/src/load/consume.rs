@@ -200,9 +200,9 @@ impl Consumer {
     async fn deal_with(&mut self, parcel: Parcel) -> Result<()> {
         let (offset, epoch) = (parcel.offset(), parcel.epoch());
         let message = stamp::read(parcel.body());
-        let redelivered = parcel.redelivered();
+        let marks = (parcel.redelivered(), parcel.returns());
         let told = message.clone();
-        self.recorder.delivered(self.queue, self.me, told, offset, epoch, redelivered);
+        self.recorder.delivered(self.queue, self.me, told, offset, epoch, marks);
         let Ok(message) = message else {
             // The checker has it; out of the way with it.
             drop(parcel.reject());

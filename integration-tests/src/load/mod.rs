@@ -150,7 +150,13 @@ impl Load {
     }
 
     /// Ends the producers, waits until every queue is drained, and judges.
-    pub async fn finish(mut self) -> Result<Verdict> {
+    pub async fn finish(self) -> Result<Verdict> {
+        let recorder = Arc::clone(&self.recorder);
+        recorder.finish(&self.drain().await?)
+    }
+
+    /// The same without the judgement: says what the leaders count, for [`Recorder::finish`].
+    pub async fn drain(mut self) -> Result<Vec<(QueueIndex, Counts)>> {
         self.recorder.note("errands end");
         self.stop_errands.cancel();
         // While there are producers: what a policy does shows by what they publish.
@@ -171,7 +177,7 @@ impl Load {
         for life in &mut lives {
             life.stops_consuming().await.context("a consumer failed")?;
         }
-        self.recorder.finish(&counts)
+        Ok(counts)
     }
 
     /// Those that are there are drained and judged with the other queues.

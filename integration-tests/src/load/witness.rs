@@ -298,8 +298,8 @@ impl Witness {
         for run in deliver.runs {
             for (offset, body) in (run.first.0..).zip(run.messages.iter().map(|one| one.body)) {
                 let (message, to) = (stamp::read(&body), Recipient::Exact(line.at));
-                let (epoch, again) = (deliver.epoch.0, run.redelivered);
-                self.recorder.delivered(self.queue, to, message.clone(), offset, epoch, again);
+                let (epoch, marks) = (deliver.epoch.0, (run.redelivered, run.returns));
+                self.recorder.delivered(self.queue, to, message.clone(), offset, epoch, marks);
                 // What cannot be read is a violation, and stays where it is.
                 self.hand.extend(message.ok().map(|message| (offset, message)));
                 taken += 1;

@@ -19,7 +19,7 @@ use rand::{Rng, SeedableRng};
 use tokio_util::sync::CancellationToken;
 
 use crate::command::{self, Told};
-use crate::ending::Ending;
+use crate::ending::{Ending, broken_off};
 use crate::leaders::Leaders;
 use crate::options::Options;
 use crate::own::make;
@@ -55,14 +55,20 @@ pub async fn run(
     let load = scene.beside(load, (options.rate, options.size), reach.is_plain()).await?;
     let leaders = Leaders::watch(reach, scene.queue_names(), Arc::clone(&recorder));
     let begun = Instant::now();
-    flows(&recorder).await.context("before any fault")?;
-    let addresses = &options.attach.attach;
-    let faults = Attached { driver: &driver, addresses, recorder: &recorder, interrupted }
-        .inject(&hooks, options, seed)
-        .await?;
+    let judged = async {
+        flows(&recorder).await.context("before any fault")?;
+        let addresses = &options.attach.attach;
+        let faults = Attached { driver: &driver, addresses, recorder: &recorder, interrupted }
+            .inject(&hooks, options, seed)
+            .await?;
 
-    println!("{:6.1} s  draining", begun.elapsed().as_secs_f64());
-    let verdict = load.finish().await?;
+        println!("{:6.1} s  draining", begun.elapsed().as_secs_f64());
+        anyhow::Ok((faults, load.finish().await?))
+    };
+    let (faults, verdict) = match judged.await {
+        Ok(judged) => judged,
+        Err(error) => return broken_off(error, &recorder, &folder),
+    };
     let clean = verdict.is_clean();
     if clean {
         scene.delete(&driver).await.context("deleting the queues of this run")?;
@@ -131,6 +137,7 @@ impl Attached<'_> {
             let begun = faults.begin(self.recorder, &self.words(hook));
             self.recorder.watch();
             self.carry_out(hook, lasts, &mut random).await?;
+            self.recorder.healed();
             if let Err(error) = flows(self.recorder).await {
                 let what = format!("after {}: {error:#}", self.words(hook));
                 self.recorder.broken(Violation::Stuck { queue: "all".to_owned(), what });

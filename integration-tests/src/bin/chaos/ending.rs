@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bellwether_integration_tests::checker::Verdict;
+use bellwether_integration_tests::crashes;
+use bellwether_integration_tests::recorder::Recorder;
 use bellwether_integration_tests::timeline::Timeline;
 
 use crate::leaders::Reign;
@@ -33,9 +35,7 @@ impl Ending {
     /// Tells it; the page goes to `page`, if that is wanted.
     pub fn tell(&self, page: Option<&Path>) -> Result<()> {
         print!("{}", self.faults.table);
-        for evidence in self.verdict.evidence.iter().take(PRINTED_MAX) {
-            println!("VIOLATED {evidence}");
-        }
+        print_violations(&self.verdict);
         if let Some(folder) = &self.kept {
             println!("kept: {}", folder.display());
         }
@@ -65,5 +65,53 @@ impl Ending {
             table: &self.faults.table,
             verdict: &self.verdict,
         }
+    }
+}
+
+/// A run could not go on. If promises were broken until then, it tells which and is not clean; else it has failed with that error.
+pub fn broken_off(error: anyhow::Error, recorder: &Recorder, folder: &Path) -> Result<bool> {
+    recorder.note(&format!("the run broke off: {error:#}"));
+    match crashes::logged(folder) {
+        Ok(crashes) => crashes.into_iter().for_each(|crash| recorder.broken(crash)),
+        Err(error) => eprintln!("the logs of the brokers could not be read: {error:#}"),
+    }
+    let verdict = recorder.break_off();
+    if verdict.is_clean() {
+        return Err(error);
+    }
+    eprintln!("the run broke off: {error:#}");
+    print_violations(&verdict);
+    println!("kept: {}", folder.display());
+    Ok(false)
+}
+
+fn print_violations(verdict: &Verdict) {
+    for evidence in verdict.evidence.iter().take(PRINTED_MAX) {
+        println!("VIOLATED {evidence}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::anyhow;
+    use bellwether_integration_tests::checker::Consumers;
+
+    use super::*;
+
+    /// A message waits in its queue, another one comes garbled, and then a broker does not start.
+    #[test]
+    fn a_run_that_breaks_off_tells_what_was_violated_and_calls_nothing_lost() {
+        let folder = tempfile::tempdir().unwrap();
+        let history = folder.path().join("history.txt");
+        let recorder = Recorder::new(Some(&history)).unwrap();
+        let breaks_off = || broken_off(anyhow!("no start"), &recorder, folder.path());
+        let queue = recorder.queue("orders", Consumers::One);
+        recorder.confirmed(recorder.publish(recorder.producer(&[queue])), Duration::ZERO);
+        assert!(breaks_off().is_err(), "nothing is violated so far");
+        let to = recorder.consumer(queue, 1);
+        recorder.delivered(queue, to, Err("noise".to_owned()), 4, 1, (false, 0));
+        assert!(!breaks_off().unwrap());
+        let written = std::fs::read_to_string(history).unwrap();
+        assert!(written.contains("violation: orders: offset 4 holds noise"), "{written}");
     }
 }

@@ -14,11 +14,11 @@ use bellwether_integration_tests::preload::Syncs;
 use bellwether_integration_tests::recorder::Recorder;
 
 use crate::command::Commands;
-use crate::ending::Ending;
+use crate::ending::{Ending, broken_off};
 use crate::inject::Injector;
 use crate::leaders::Leaders;
 use crate::options::Options;
-use crate::progress::Faults;
+use crate::progress::{Faults, tell_misses};
 use crate::scene::Scene;
 
 /// A broker that has made so many syncs has started, and writes what its clients sent.
@@ -34,8 +34,27 @@ pub async fn run(options: &Options, seed: u64, folder: &Path) -> Result<bool> {
     println!("evidence in {}", folder.display());
 
     let recorder = Arc::new(Recorder::new(Some(&folder.join("history.txt")))?);
+    let ending = match carry_out(options, seed, &folder, Arc::clone(&recorder)).await {
+        Ok(ending) => ending,
+        Err(error) => return broken_off(error, &recorder, &folder),
+    };
+    ending.tell(options.report.as_deref())?;
+    if ending.kept.is_none() {
+        std::fs::remove_dir_all(&folder)?;
+        options.disks.as_deref().map_or(Ok(()), clear)?;
+    }
+    Ok(ending.verdict.is_clean())
+}
+
+/// From the start of the cluster to the verdict.
+async fn carry_out(
+    options: &Options,
+    seed: u64,
+    folder: &Path,
+    recorder: Arc<Recorder>,
+) -> Result<Ending> {
     let scene = Scene { prefix: "chaos".to_owned(), seed, replicas: REPLICAS };
-    let cluster = start_cluster(options, &folder).await?;
+    let cluster = start_cluster(options, folder).await?;
     scene.declare(&cluster.driver().await?).await?;
     let reach = cluster.reach();
     let producers = scene.producers(options.rate, options.size);
@@ -44,22 +63,28 @@ pub async fn run(options: &Options, seed: u64, folder: &Path) -> Result<bool> {
     let leaders = Leaders::watch(reach, scene.queue_names(), Arc::clone(&recorder));
     let begun = Instant::now();
     let mut injector = Injector::new(cluster, Arc::clone(&recorder), &scene).await?;
-    let faults = inject_faults(&mut injector, options, seed, &recorder).await?;
+    let judged = async {
+        let faults = inject_faults(&mut injector, options, seed, &recorder).await?;
 
-    println!("{:6.1} s  healing and draining", begun.elapsed().as_secs_f64());
-    injector.heal().await?;
-    let verdict = load.finish().await?;
-    let kept = !verdict.is_clean() || options.keep;
-    if kept {
-        injector.keep_logs(&folder)?;
+        println!("{:6.1} s  healing and draining", begun.elapsed().as_secs_f64());
+        injector.heal().await?;
+        let counts = load.drain().await?;
+        injector.report_crashes()?;
+        anyhow::Ok((faults, recorder.finish(&counts)?))
+    };
+    let judged = judged.await;
+    let kept = options.keep || !judged.as_ref().is_ok_and(|(_, verdict)| verdict.is_clean());
+    if kept && let Err(error) = injector.keep_logs(folder) {
+        eprintln!("the logs of the ensemble are not kept: {error:#}");
     }
+    let (faults, verdict) = judged?;
     drop(injector);
-    let ending = Ending {
+    Ok(Ending {
         facts: format!(
             "seed {seed}, {} brokers, {} replicas, faults: {}",
             options.brokers,
             REPLICAS,
-            kinds.names().replace(',', ", ")
+            options.kinds().names().replace(',', ", ")
         ),
         seed,
         took: begun.elapsed(),
@@ -68,14 +93,8 @@ pub async fn run(options: &Options, seed: u64, folder: &Path) -> Result<bool> {
         timeline: recorder.timeline(),
         faults,
         verdict,
-        kept: kept.then_some(folder.clone()),
-    };
-    ending.tell(options.report.as_deref())?;
-    if !kept {
-        std::fs::remove_dir_all(&folder)?;
-        options.disks.as_deref().map_or(Ok(()), clear)?;
-    }
-    Ok(ending.verdict.is_clean())
+        kept: kept.then(|| folder.to_owned()),
+    })
 }
 
 /// Removes the brokers' data from disks that were given for them.
@@ -169,7 +188,8 @@ async fn inject_faults(
             }
             let begun = faults.begin(recorder, &fault.to_string());
             let gaps = injector.inject(&fault).await?;
-            faults.end(recorder, begun, fault.name(), gaps);
+            let name = tell_misses(fault.name(), &injector.take_misses());
+            faults.end(recorder, begun, name, gaps);
         } else {
             tokio::time::sleep(until).await;
         }

@@ -50,3 +50,24 @@ impl Faults {
         self.table.add(name, gaps);
     }
 }
+
+/// Says why a fault came to nothing, if it did, and under which name it is counted.
+pub fn tell_misses(name: String, misses: &[String]) -> String {
+    for why in misses {
+        println!("{:10}missed: {why}", "");
+    }
+    if misses.is_empty() { name } else { format!("{name} (missed)") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A broker had nothing to damage: the table must not say that it has come through damage.
+    #[test]
+    fn a_fault_that_came_to_nothing_is_counted_apart() {
+        let name = |misses: &[String]| tell_misses("corrupt".to_owned(), misses);
+        assert_eq!(name(&[]), "corrupt");
+        assert_eq!(name(&["nothing to damage".to_owned()]), "corrupt (missed)");
+    }
+}

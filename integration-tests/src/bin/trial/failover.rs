@@ -89,7 +89,9 @@ pub async fn run(
         );
         all.push(gaps);
     }
-    let verdict = load.finish().await?;
+    let counts = load.drain().await?;
+    cluster.crashes()?.into_iter().for_each(|crash| recorder.broken(crash));
+    let verdict = recorder.finish(&counts)?;
     let millis = |gap: fn(&Gaps) -> Duration| {
         let (median, worst) = median_and_worst(all.iter().map(gap).collect()).unwrap_or_default();
         (median.as_millis() as u64, worst.as_millis() as u64)
@@ -139,6 +141,7 @@ async fn blow(
         Case::FreezeLeader => freeze(cluster, leader, back).await?,
         Case::FreezeFollower => freeze(cluster, follower, back).await?,
     }
+    recorder.healed();
     eventually("messages to flow again", FLOWING_WITHIN, async || {
         anyhow::ensure!(recorder.all_flow(), "nothing flows");
         Ok(())

@@ -118,6 +118,7 @@ async fn restart(
     cluster.broker(broker).end(ENDS_WITHIN).await?;
     cluster.broker(broker).start()?;
     cluster.broker(broker).ready().await?;
+    recorder.healed();
     tokio::time::sleep(watch).await;
     eventually("messages to flow", FLOWING_WITHIN, async || {
         anyhow::ensure!(recorder.all_flow(), "nothing flows");

@@ -50,7 +50,9 @@ impl Told {
             message: Ok(self.message(offset)),
             offset,
             epoch: EPOCH,
-            redelivered: false,
+            redelivered: true,
+            // Higher each time.
+            returns: self.checker.deliveries() as u32,
             at: self.now,
         });
     }

@@ -31,7 +31,16 @@ impl Told {
         let (queue, offset) = from;
         let (message, at, epoch) = (Ok(self.message), self.now, 1);
         let to = Recipient::Client(1);
-        self.checker.delivered(&Delivered { queue, to, message, offset, epoch, redelivered, at });
+        self.checker.delivered(&Delivered {
+            queue,
+            to,
+            message,
+            offset,
+            epoch,
+            redelivered,
+            returns: 0,
+            at,
+        });
         self
     }
 

@@ -57,7 +57,7 @@ impl Injector {
                 let (logged, reported) = (log.len(), damage::reports(&log));
                 self.damaged = Some(Damaged { broker: id, logged, reported, hit });
             }
-            None => self.recorder.note(&format!("broker {id} has nothing to damage yet")),
+            None => self.missed(format!("broker {id} has nothing to damage yet")),
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl Injector {
                 self.recorder.note(&format!("a bit of broker {id} is turned in {turned}"));
                 self.damaged_live = Some(LiveDamage { broker: id, reported, turned });
             }
-            None => self.recorder.note(&format!("broker {id} had nothing synced to turn a bit of")),
+            None => self.missed(format!("broker {id} had nothing synced to turn a bit of")),
         }
         Ok(())
     }
@@ -128,14 +128,14 @@ impl Injector {
         };
         let broker = self.cluster.broker(id);
         let seen = eventually("a turned bit to be found", FOUND_WITHIN, async || {
-            if !turned.lies_there() {
-                return Ok("gone with its segment");
+            match damage::ensure_reported(&broker.logged()?, reported) {
+                Err(_) if !turned.lies_there() => Ok(false),
+                said => said.map(|()| true),
             }
-            damage::ensure_reported(&broker.logged()?, reported)?;
-            Ok("found")
         });
         match seen.await {
-            Ok(what) => self.recorder.note(&format!("the bit of broker {id} is {what}")),
+            Ok(true) => self.recorder.note(&format!("the bit of broker {id} is found")),
+            Ok(false) => self.missed(format!("the bit of broker {id} is gone with its segment")),
             Err(error) => {
                 let what = format!("a bit of broker {id} was turned in {turned}, and {error:#}");
                 self.recorder.broken(Violation::Unsaid { what });

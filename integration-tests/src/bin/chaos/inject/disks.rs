@@ -72,7 +72,9 @@ impl Injector {
         }
         broker.kill()?;
         broker.start()?;
-        if !syncs.failed.is_empty() {
+        if syncs.failed.is_empty() {
+            self.missed(format!("broker {id} made no sync that could have failed"));
+        } else {
             self.is_not_trusted(id).await?;
         }
         Ok(())

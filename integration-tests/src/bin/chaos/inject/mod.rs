@@ -37,6 +37,8 @@ pub struct Injector {
     damaged: Option<Damaged>,
     /// The same of one that was running.
     damaged_live: Option<LiveDamage>,
+    /// Why faults came to nothing, since that was last asked.
+    misses: Vec<String>,
 }
 
 impl Injector {
@@ -47,7 +49,15 @@ impl Injector {
             staying.push(driver.client().describe(queue).await?.queue.id.0.into_bytes());
         }
         let (damaged, damaged_live) = (None, None);
-        let injector = Injector { cluster, recorder, queues, staying, damaged, damaged_live };
+        let injector = Injector {
+            cluster,
+            recorder,
+            queues,
+            staying,
+            damaged,
+            damaged_live,
+            misses: Vec::new(),
+        };
         eventually("everything to flow", FLOWING_WITHIN, async || injector.flowing()).await?;
         Ok(injector)
     }
@@ -76,6 +86,7 @@ impl Injector {
 
     /// Waits until everything flows after that, and says how long it stood still.
     async fn flow_again(&self, what: &str) -> Result<Gaps> {
+        self.recorder.healed();
         let flowing =
             eventually("everything to flow", FLOWING_WITHIN, async || self.flowing()).await;
         if let Err(error) = flowing {
@@ -88,6 +99,17 @@ impl Injector {
     pub async fn heal(&mut self) -> Result<()> {
         self.cluster.start_brokers().await?;
         self.whole().await
+    }
+
+    /// Why the last fault, or a part of it, came to nothing.
+    pub fn take_misses(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.misses)
+    }
+
+    /// Reports the brokers that have panicked, or ended by themselves.
+    pub fn report_crashes(&mut self) -> Result<()> {
+        self.cluster.crashes()?.into_iter().for_each(|crash| self.recorder.broken(crash));
+        Ok(())
     }
 
     /// Puts the logs of the ensemble beside those of the brokers.
@@ -103,6 +125,11 @@ impl Injector {
             }
         }
         Ok(())
+    }
+
+    fn missed(&mut self, why: String) {
+        self.recorder.note(&why);
+        self.misses.push(why);
     }
 
     fn stuck(&self, queue: &str, what: &str) {

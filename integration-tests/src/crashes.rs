@@ -1,0 +1,75 @@
+//! Brokers that panicked, or ended though nobody had asked them to. The others go on without them, so that only their logs tell.
+
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+
+use anyhow::Result;
+
+use crate::checker::Violation;
+use crate::process::ENDED_UNASKED;
+
+const PANICKED: &str = "panicked at";
+/// Crashes that are told of one log: a task that panics may do so for each connection.
+const TOLD_MAX: usize = 10;
+
+/// What the logs in a cluster's folder tell, those of retired brokers too.
+pub fn logged(folder: &Path) -> Result<Vec<Violation>> {
+    let mut crashes = Vec::new();
+    for entry in std::fs::read_dir(folder)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.starts_with("broker-") && name.ends_with(".log") {
+            crashes.extend(in_log(&name, &entry.path())?);
+        }
+    }
+    Ok(crashes)
+}
+
+fn in_log(name: &str, log: &Path) -> Result<Vec<Violation>> {
+    let mut crashes = Vec::new();
+    for (number, line) in (1u64..).zip(BufReader::new(File::open(log)?).split(b'\n')) {
+        let line = line?;
+        // A process may be killed in the middle of a character.
+        let line = String::from_utf8_lossy(&line);
+        if crashes.len() < TOLD_MAX && (line.contains(PANICKED) || line.contains(ENDED_UNASKED)) {
+            crashes.push(Violation::Crashed { what: format!("{name}:{number}: {line}") });
+        }
+    }
+    Ok(crashes)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::process::Process;
+
+    /// One task of a broker panics. The broker goes on, and is retired later: its log is all that is left of it.
+    #[test]
+    fn a_panic_is_found_in_the_log_of_any_broker_that_there_was() {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(folder.path().join("broker-1.log"), "ready\n").unwrap();
+        std::fs::write(folder.path().join("broker-7.log"), b"\xe2\n'a' panicked at b.rs\n")
+            .unwrap();
+        let what = "broker-7.log:2: 'a' panicked at b.rs".to_owned();
+        assert_eq!(logged(folder.path()).unwrap(), [Violation::Crashed { what }]);
+    }
+
+    /// A broker dies, and the next fault is to kill it and to start it again.
+    #[tokio::test]
+    async fn a_kill_does_not_hide_that_a_broker_had_ended_by_itself() {
+        let folder = tempfile::tempdir().unwrap();
+        let log = folder.path().join("broker-1.log");
+        let start =
+            |line| Process::start("it", Command::new("sh").args(["-c", line]), &log).unwrap();
+        start("exec sleep 60").kill().unwrap();
+        assert_eq!(logged(folder.path()).unwrap(), []);
+        let mut dying = start("exit 3");
+        dying.end(Duration::from_secs(30)).await.unwrap();
+        dying.kill().unwrap();
+        assert_eq!(logged(folder.path()).unwrap().len(), 1);
+    }
+}
