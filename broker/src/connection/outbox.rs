@@ -304,3 +304,23 @@ impl Waiting {
         self.items.push_back(Item::Frame(frame));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The number of one would confirm settles of the other that are not committed (promise G3).
+    #[test]
+    fn answers_to_settles_are_joined_only_for_one_consumer() {
+        let outbox = Outbox::new(1024, Arc::default());
+        for (consumer, up_to) in [(1, 1), (1, 2), (2, 9), (1, 3)] {
+            outbox.push_settled(ConsumerHandle(consumer), up_to);
+        }
+        let told = |item: &Item| match item {
+            Item::Frame(BrokerFrame::Settled { consumer, up_to }) => Some((consumer.0, *up_to)),
+            _ => None,
+        };
+        let told: Vec<_> = outbox.waiting().items.iter().filter_map(told).collect();
+        assert_eq!(told, [(1, 2), (2, 9), (1, 3)]);
+    }
+}
