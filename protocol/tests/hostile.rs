@@ -219,6 +219,7 @@ fn fields_of_a_later_version_are_skipped() {
                 | "PublishWithTtl"
                 | "PublishMandatory"
                 | "Settle"
+                | "SettleByMoving"
         )
     };
     for (name, frame) in samples::client_frames().into_iter().filter(|(name, _)| whole(name)) {
