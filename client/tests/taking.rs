@@ -148,6 +148,29 @@ async fn what_a_consumer_took_too_long_for_is_stale_and_comes_again_as_another_d
     soon("the others", acks).await.unwrap();
 }
 
+/// The late ack went to the next leader, which knows of no take-back: it settled the delivery that was being worked on (promise G6).
+#[tokio::test]
+async fn a_late_settle_is_not_sent_to_the_next_leader_when_its_message_has_come_again() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker).await;
+    let builder = client.consumer("orders").prefetch(1).ack_timeout(Duration::from_secs(30));
+    let starting = tokio::spawn(builder.start());
+    let (consumer, _) = attach(&mut session, 1).await;
+    session.deliver(consumer, 1, 100, &["a"]).await;
+    let mut stream = soon("a consumer", starting).await.unwrap().unwrap();
+    let late = soon("a", stream.next()).await.unwrap().unwrap().ack();
+    session.settle().await;
+    session.send(BrokerFrame::TakenBack { consumer, ranges: vec![range(100, 101)] }).await;
+    session.deliver(consumer, 1, 100, &["a"]).await;
+    let again = soon("a again", stream.next()).await.unwrap().unwrap();
+    drop(session);
+    let mut session = broker.accept().await;
+    assert_eq!(attach(&mut session, 2).await.1, [range(100, 101)]);
+    assert_eq!(soon("the late ack", late).await.unwrap_err().outcome(), Outcome::Unknown);
+    drop(again.reject());
+    assert_eq!(session.settle().await.settlement, Settlement::Reject);
+}
+
 #[tokio::test]
 async fn more_time_is_asked_for_of_all_at_once_and_refused_for_what_went_back() {
     let [broker] = brokers().await;
