@@ -84,7 +84,7 @@ pub struct Rounds {
 impl Rounds {
     pub fn new() -> Rounds {
         Rounds {
-            publisher: Publisher::new(UNBOUNDED),
+            publisher: Publisher::to_fixed_queues(UNBOUNDED),
             rounds: BTreeMap::new(),
             last_handle: 0,
             gone: HashMap::new(),

@@ -49,6 +49,8 @@ pub struct Dispatch {
 #[derive(Debug)]
 pub(super) struct Part {
     pub entry: u64,
+    /// Its routing key is the name of its queue, and a retry goes to whichever has that name then.
+    pub by_name: bool,
     pass: u64,
     pub first: Seq,
     pub resent: bool,
@@ -76,6 +78,7 @@ impl Part {
     pub fn new(entry: u64, pass: u64, frame: &Publish, unsure: bool, taken_at: Instant) -> Part {
         Part {
             entry,
+            by_name: false,
             pass,
             first: frame.first,
             resent: frame.resent,
@@ -148,6 +151,8 @@ pub(super) struct Lane {
     /// Without a name: whether the leader has taken something, so that more may follow before the answer.
     open: bool,
     pub broken: Option<Broken>,
+    /// Something has come by the name of its queue.
+    pub has_name: bool,
     /// Stands in the publisher's list of lanes to look at.
     pub listed: bool,
     /// Stands in the publisher's list of lanes that wait.
@@ -171,6 +176,7 @@ impl Lane {
             refusals: 0,
             open: false,
             broken,
+            has_name: false,
             listed: false,
             held: false,
         }
@@ -187,6 +193,12 @@ impl Lane {
     /// Whether it was sent before the lane broke, and so must not be sent (again).
     fn is_spoilt(&self, part: &Part) -> bool {
         self.broken.as_ref().is_some_and(|broken| broken.spoils(part.pass))
+    }
+
+    /// What its client is going to send again, if the queue is gone: all that has failed, or is not answered yet.
+    pub fn left_undone(&self) -> Option<Broken> {
+        let open = self.parts.front().map(|part| Broken::at(part.first, self.pass, part.entry));
+        open.into_iter().chain(self.broken.clone()).reduce(Broken::and)
     }
 
     /// Takes a part, or refuses it because the lane is broken.
@@ -454,7 +466,8 @@ impl Lane {
         self.refuse_unsent(answers);
     }
 
-    fn breaks(&mut self, broken: Broken) {
+    /// Its order is broken here, wherever it may be broken already.
+    pub fn breaks(&mut self, broken: Broken) {
         self.broken = Some(match self.broken.take() {
             Some(before) => before.and(broken),
             None => broken,
@@ -507,13 +520,11 @@ impl Lane {
     fn queue_is_gone(&mut self, words: &str, answers: &mut Vec<Answer>) {
         self.unsent = 0;
         self.scattered = false;
-        // An exclusive queue may have been out of reach, and no more: then what is sent again, by who heard that nobody knows or heard
-        // nothing, must not find later numbers there, and be taken for a duplicate.
         self.unreached_since = None;
-        let may_return = exclusive::is(self.queue);
-        let is_open = |part: &&Part| may_return || part.maybe_stored || part.attempt.is_some();
-        if let Some(part) = self.parts.iter().find(is_open).filter(|_| self.is_named()) {
-            self.breaks(Broken::at(part.first, self.pass, part.entry));
+        // Another queue may get its name, and an exclusive one may have been out of reach and no more: then what is sent again, by who heard
+        // that nobody knows or heard nothing, must not find later numbers there, and be taken for a duplicate.
+        if self.is_named() {
+            self.broken = self.left_undone();
         }
         for part in self.parts.drain(..) {
             let error = ErrorBody::not_done(ErrorCode::NoSuchQueue, words);

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{ProducerHandle, QueueId};
-use bellwether_protocol::names::ProducerName;
+use bellwether_protocol::names::{ProducerName, RoutingKey};
 
 use super::LANES_MAX;
 use super::broken::Broken;
@@ -20,6 +20,8 @@ const TOKEN_COUNTER_BITS: u32 = 40;
 pub(super) struct Lanes {
     lanes: Vec<Option<Lane>>,
     of: HashMap<(ProducerHandle, QueueId), usize>,
+    /// The lane that the name of a queue has led a producer to last. No more than there are lanes.
+    by_name: HashMap<(ProducerHandle, RoutingKey), usize>,
     free: Vec<usize>,
     attempts: u64,
     /// Lanes that may have something to send.
@@ -50,9 +52,26 @@ impl Lanes {
             let lane = Lane::new(pair.1, name.clone(), broken.clone());
             self.add(pair, lane)
         });
-        let answer = self.lanes[at].as_mut().expect("lanes in the map exist").push(part);
+        if part.by_name && !std::mem::replace(&mut self.lane(at).has_name, true) {
+            self.take_name_over(pair.0, &part.routing_key, at);
+        }
+        let answer = self.lane(at).push(part);
         self.list(at);
         answer
+    }
+
+    /// A queue was deleted, and another declared under its name. What the former has left undone is sent again by that name: had this one
+    /// stored higher numbers by then, it would confirm the lower ones for duplicates (promise G1).
+    fn take_name_over(&mut self, handle: ProducerHandle, name: &RoutingKey, at: usize) {
+        if let Some(former) = self.by_name.insert((handle, name.clone()), at)
+            && let Some(undone) = self.lane(former).left_undone()
+        {
+            self.lane(at).breaks(undone);
+        }
+    }
+
+    fn lane(&mut self, at: usize) -> &mut Lane {
+        self.lanes[at].as_mut().expect("lanes in the maps exist")
     }
 
     fn add(&mut self, pair: (ProducerHandle, QueueId), lane: Lane) -> usize {
@@ -85,6 +104,7 @@ impl Lanes {
             free.push(*at);
             false
         });
+        self.by_name.retain(|_, at| self.lanes[*at].is_some());
         self.busy = self.of.len();
         broken
     }
@@ -99,6 +119,7 @@ impl Lanes {
             }
             *owner != handle
         });
+        self.by_name.retain(|(owner, _), _| *owner != handle);
     }
 
     /// What a leader says of an attempt.
@@ -211,7 +232,7 @@ mod tests {
     use bellwether_protocol::client::Publish;
     use bellwether_protocol::ids::Seq;
     use bellwether_protocol::message::MessageBlock;
-    use bellwether_protocol::names::{ExchangeName, RoutingKey};
+    use bellwether_protocol::names::ExchangeName;
     use bytes::Bytes;
     use uuid::Uuid;
 

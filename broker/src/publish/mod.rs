@@ -9,6 +9,7 @@ mod credit;
 mod gates;
 mod lane;
 mod lanes;
+mod producer;
 mod publisher;
 mod routes;
 mod send;

@@ -15,45 +15,9 @@ use super::credit::{Credit, Grant};
 use super::gates::Leaders;
 use super::lane::{Answer, Dispatch, Part};
 use super::lanes::Lanes;
+use super::producer::{Producer, range};
 use super::{PublishLimits, confirms};
 use crate::traces::Parent;
-
-/// A producer attached on this connection.
-#[derive(Debug)]
-struct Producer {
-    name: Option<ProducerName>,
-    credit: Credit,
-    /// Frames that are not answered yet.
-    open: usize,
-    /// The highest number of the last frame, and how often its client has gone back behind that.
-    last: Seq,
-    pass: u64,
-    /// A frame was refused before it reached any lane.
-    broken: Option<Broken>,
-    confirmed: Vec<SeqRange>,
-    /// Goes as soon as nothing is open.
-    leaving: bool,
-    /// It was told that it gets no more credit for now.
-    told_withheld: bool,
-    /// It is told where its messages are routed to, and says that of those that it sends again.
-    routes: bool,
-}
-
-impl Producer {
-    /// Numbers ascend until the client goes back, to the lowest that is not confirmed: then a pass begins.
-    fn hears(&mut self, frame: &Publish) {
-        self.pass += u64::from(frame.first <= self.last);
-        self.last = range(frame).last;
-    }
-
-    /// Its order is broken here, wherever it may be broken already.
-    fn breaks(&mut self, broken: Broken) {
-        self.broken = Some(match self.broken.take() {
-            Some(before) => before.and(broken),
-            None => broken,
-        });
-    }
-}
 
 /// A frame that is not answered yet.
 #[derive(Debug)]
@@ -106,6 +70,8 @@ pub enum Grants {
 #[derive(Debug)]
 pub struct Publisher {
     limits: PublishLimits,
+    /// See [`Publisher::to_fixed_queues`].
+    queues_are_fixed: bool,
     producers: BTreeMap<ProducerHandle, Producer>,
     entries: FxHashMap<u64, Entry>,
     bytes_open: u64,
@@ -127,6 +93,7 @@ impl Publisher {
     pub fn new(limits: PublishLimits) -> Publisher {
         Publisher {
             limits,
+            queues_are_fixed: false,
             producers: BTreeMap::new(),
             entries: FxHashMap::default(),
             bytes_open: 0,
@@ -140,6 +107,12 @@ impl Publisher {
             #[cfg(test)]
             looked_at: 0,
         }
+    }
+
+    /// Of messages that go to the same queues each time they are sent, whatever their address says: dead letters.
+    #[must_use]
+    pub fn to_fixed_queues(limits: PublishLimits) -> Publisher {
+        Publisher { queues_are_fixed: true, ..Publisher::new(limits) }
     }
 
     /// Starts a producer; its first credit is among the next frames.
@@ -173,18 +146,8 @@ impl Publisher {
             );
             return Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, words));
         }
-        let producer = Producer {
-            name,
-            credit: Credit::new(self.limits.credit_messages, self.limits.credit_bytes),
-            open: 0,
-            last: Seq(0),
-            pass: 0,
-            broken: None,
-            confirmed: Vec::new(),
-            leaving: false,
-            told_withheld: false,
-            routes,
-        };
+        let credit = Credit::new(self.limits.credit_messages, self.limits.credit_bytes);
+        let producer = Producer::new(name, credit, routes);
         self.producers.insert(handle, producer);
         Ok(())
     }
@@ -277,7 +240,7 @@ impl Publisher {
         self.tally.published_messages += count;
         self.tally.published_bytes += bytes;
         let granted = producer.credit.publish(count, bytes);
-        Some(check(producer, frame, granted, self.limits.message_bytes_max))
+        Some(producer.check(frame, granted, self.limits.message_bytes_max))
     }
 
     fn take(
@@ -360,6 +323,7 @@ impl Publisher {
     fn fan_out(&mut self, now: Instant, id: u64, frame: Publish, to: &Targets, unsure: bool) {
         self.entries.get_mut(&id).expect("the caller made it").waiting = to.queues.len();
         let producer = frame.producer;
+        let by_name = !self.queues_are_fixed && frame.exchange.is_default() && to.queues.len() == 1;
         for queue in &to.queues {
             let pair = (producer, *queue);
             if self.lanes.are_too_many_for(&pair) {
@@ -367,7 +331,8 @@ impl Publisher {
             }
             let Producer { name, pass, broken, .. } =
                 self.producers.get(&producer).expect("it has an open frame");
-            let part = Part::new(id, *pass, &frame, unsure, now);
+            let mut part = Part::new(id, *pass, &frame, unsure, now);
+            part.by_name = by_name && name.is_some();
             let answer = self.lanes.push(pair, name, broken, part);
             self.answers.extend(answer);
         }
@@ -553,36 +518,6 @@ impl Publisher {
     pub fn tally(&mut self) -> Tally {
         std::mem::take(&mut self.tally)
     }
-}
-
-/// What can be wrong with a frame before it is known where it goes.
-fn check(
-    producer: &mut Producer,
-    frame: &Publish,
-    granted: bool,
-    message_bytes_max: usize,
-) -> Result<(), ErrorBody> {
-    let count = u64::from(frame.messages.count());
-    if count == 0 || frame.first.0 == 0 || frame.first.0.checked_add(count).is_none() {
-        let words = "a publish takes at least one message, numbered from one and below 2^64";
-        return Err(ErrorBody::not_done(ErrorCode::InvalidOption, words));
-    }
-    producer.hears(frame);
-    if !granted {
-        let words = "more was published than was granted; wait for PublishCredit";
-        return Err(ErrorBody::not_done(ErrorCode::CreditExceeded, words));
-    }
-    if let Some(broken) = producer.broken.as_ref().filter(|broken| broken.spoils(producer.pass)) {
-        return Err(broken.refuse());
-    }
-    frame.messages.check_sizes(message_bytes_max)?;
-    frame.messages.check_properties()
-}
-
-fn range(frame: &Publish) -> SeqRange {
-    let count = u64::from(frame.messages.count());
-    let last = frame.first.0.saturating_add(count.saturating_sub(1));
-    SeqRange { first: frame.first, last: Seq(last) }
 }
 
 fn unroutable(frame: &Publish) -> ErrorBody {

@@ -2,6 +2,7 @@
 
 mod history;
 mod no_leader;
+mod redeclared;
 mod routed;
 
 use std::collections::HashMap;
@@ -22,6 +23,8 @@ use crate::exclusive;
 
 const P: ProducerHandle = ProducerHandle(7);
 const ORDERS: QueueId = QueueId(uuid::Uuid::from_u128(1));
+/// Declared under the name of `ORDERS`, when that was deleted.
+const ORDERS_ANEW: QueueId = QueueId(uuid::Uuid::from_u128(u128::MAX >> 64));
 const AUDIT: QueueId = QueueId(uuid::Uuid::from_u128(2));
 
 struct Led {
@@ -105,6 +108,10 @@ impl World {
     }
 
     fn publish_routed(&mut self, first: u64, count: usize, route: Result<Targets, ErrorBody>) {
+        let name = match route.as_ref().map(|to| &to.queues[..]) {
+            Ok([queue]) if *queue != ORDERS_ANEW && *queue != ORDERS => queue.to_string(),
+            Ok(_) | Err(_) => "orders".to_owned(),
+        };
         let messages =
             MessageBlock::from_messages((0..count).map(|_| (None, Bytes::from_static(b"body"))));
         let frame = Publish {
@@ -112,7 +119,7 @@ impl World {
             first: Seq(first),
             resent: false,
             exchange: ExchangeName::default(),
-            routing_key: RoutingKey::new("orders").unwrap(),
+            routing_key: RoutingKey::new(&name).unwrap(),
             messages,
             mandatory: false,
             route: None,

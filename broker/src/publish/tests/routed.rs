@@ -193,5 +193,8 @@ fn what_is_sent_again_by_other_bindings_than_before_is_marked_for_the_queue() {
     let to_queue = Publish { exchange: ExchangeName::default(), ..again(None) };
     world.publisher.publish(world.now, to_queue, Ok(&by(0, &[ORDERS])));
     world.dispatch();
-    assert!(!world.sent[0].unsure, "by its name a message always goes to the same queue");
+    assert!(
+        !world.sent[0].unsure,
+        "by its name a message goes to the same queue, or to its successor"
+    );
 }
