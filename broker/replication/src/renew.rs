@@ -42,13 +42,13 @@ impl Replica {
     /// G1, G10). A leader knows of in-sync members that have said what they hold; everybody else of the leader, from the moment on at which
     /// it has answered: it may be gone for good, and nobody know that yet.
     #[must_use]
-    pub fn is_last(&self, now: Instant) -> bool {
+    pub fn is_last(&self) -> bool {
         if self.awaits_snapshot() {
             return false;
         }
         match &self.role {
             Role::Stopped { .. } => false,
-            Role::Leading(_) => !self.has_heir(now),
+            Role::Leading(_) => !self.has_heir(),
             Role::Following(following) => {
                 !following.has_agreed() || self.has_departed(following.leader)
             }
@@ -56,12 +56,13 @@ impl Replica {
         }
     }
 
-    fn has_heir(&self, now: Instant) -> bool {
+    /// However long it lags: what it lacks may be just what cannot be read here, and it would never catch up (promise G10).
+    fn has_heir(&self) -> bool {
         let Role::Leading(leading) = &self.role else { return false };
         let is_heir = |other: &Progress| {
             other.subscribed
                 && other.durable.is_some()
-                && !other.is_gone(now, &self.timing, self.log.end)
+                && !other.dead
                 && leading.stays_in_sync(other.member)
         };
         self.connected && leading.others.iter().any(is_heir)

@@ -191,6 +191,22 @@ fn a_follower_that_lags_is_given_way_to_if_it_is_in_sync_and_else_not() {
     assert!(one.is_last(), "3 is not");
 }
 
+/// The bit had turned in a batch that the other in-sync member lacked. That one could not catch up without it, and the leader waited for one that
+/// had caught up: nothing was confirmed any more (promise G10).
+#[test]
+fn a_member_that_comes_back_and_lacks_the_damaged_batch_is_given_way_to() {
+    let mut one = Given::leader_with_isr(&[1, 2]);
+    one.happens(Event::AcceptedDown { peer: life(2) });
+    one.appends(5);
+    one.durable_here();
+    one.later(Duration::from_secs(10));
+    one.happens(Event::LogDamaged);
+    assert!(one.is_last());
+    one.follower_joins(2, Some(1), 1);
+    one.durable_at(2, 1);
+    assert!(!one.is_last(), "2 has all that was confirmed");
+}
+
 #[test]
 fn a_copy_that_is_the_whole_in_sync_set_is_the_last_wherever_it_is_found_damaged() {
     let mut two = Given::follower_of_three(2);
