@@ -267,7 +267,7 @@ metrics! {
     Gauge journal_segments_damaged "bellwether_journal_segments_damaged" "Segment files that are damaged and not emptied yet: they are kept while a copy here is damaged.";
     Counter scrub_bytes "bellwether_scrub_bytes_total" "Bytes of segments read to see whether they are what was written.";
     Counter scrub_passes "bellwether_scrub_passes_total" "Times that all of the data folder was looked at.";
-    Counter damage_found "bellwether_damage_found_total" "Places in synced data that the scrub found damaged. Look at the disk.";
+    Counter damage_found "bellwether_damage_found_total" "Places in synced data that the scrub, or the start, found damaged. Look at the disk.";
     Counter damaged_copies "bellwether_damaged_copies_total" "Copies of queues found damaged in what is still needed, by the scrub, a read or a restart: given up and fetched anew.";
     Gauge damaged_copies_kept "bellwether_damaged_copies_kept" "Copies here that are damaged and used all the same, as far as they can be read, because no other in-sync copy is known to be there.";
     Gauge disk_stalled "bellwether_disk_stalled" "1 while no write or sync of the journal returns, and until it has been fine for a while.";

@@ -119,7 +119,8 @@ impl Journal {
         }
         recovered.next_stamp = recovered.next_stamp.max(folder.begun().first_stamp());
         let reports = std::mem::take(&mut recovered.reports);
-        let metrics = Arc::default();
+        let metrics = Arc::<JournalMetrics>::default();
+        metrics.damage_found.store(recovered.damage_found, Relaxed);
         Ok((Journal { config, disk, folder: Arc::new(folder), metrics, recovered }, reports))
     }
 

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use tracing::{error, info, warn};
 
-use self::scan::{Found, Known, Scan};
+use self::scan::{Damage, Found, Known, Scan};
 use self::tally::Tally;
 use crate::disk::{Disk, DiskFile, read_around};
 use crate::format::{BLOCK, FORMAT, Nonce, SegmentHeader, SegmentSeq, Stamp, frame_group};
@@ -42,6 +42,8 @@ pub struct Recovered {
     /// Synced data is damaged so that nobody can tell whose it was, since the store has its id. Every log that is known is condemned; but
     /// there may have been others, of which nothing is left.
     pub lost_track: bool,
+    /// Places in synced data that were found damaged, whether a log needs them or not.
+    pub damage_found: u64,
 }
 
 /// A segment that is not written to any more.
@@ -121,11 +123,12 @@ pub fn recover(
     let mut kept: HashMap<SegmentSeq, Vec<Found>> = HashMap::new();
     let newest = opened.last().map(|last| last.segment.seq);
     let mut used = Vec::new();
-    let mut lost_track = false;
+    let (mut lost_track, mut damage_found) = (false, 0);
     for mut one in opened {
         let is_newest = Some(one.segment.seq) == newest;
         let (scan, listed) = read_segment(disk, &mut one, is_newest)?;
         tally.registers(&one.segment, &scan);
+        damage_found += report_damage(one.segment.seq, &scan);
         // What was written under a former id is not vouched for any more.
         let counts =
             one.segment.seq >= begun && one.header().is_none_or(|header| header.store == store);
@@ -176,7 +179,22 @@ pub fn recover(
         next_seq,
         stores,
         lost_track,
+        damage_found,
     })
+}
+
+/// Says it, and in how many places. What no log needs is emptied before the scrub comes by: nobody else would tell that the disk is bad.
+fn report_damage(seq: SegmentSeq, scan: &Scan) -> u64 {
+    let places = scan.damage.len() as u64;
+    if let Some(Damage { position, what, .. }) = scan.damage.first() {
+        error!(
+            segment = seq.0,
+            position,
+            places,
+            "synced data on this broker's disk is damaged: {what}. What is still needed of it is fetched anew; look at the disk"
+        );
+    }
+    places
 }
 
 /// A segment that nothing was written to, as every restart leaves one.
@@ -264,7 +282,7 @@ fn read_side(disk: &dyn Disk, one: &Opened) -> Option<Vec<Found>> {
     if found.is_none() {
         warn!(
             segment = one.segment.seq.0,
-            "the directory of a segment is damaged, or was torn by a crash; the segment itself is read"
+            "the directory of a segment is not whole, as after a loss of power; the segment itself is read"
         );
     }
     found

@@ -68,6 +68,26 @@ fn a_turned_bit_in_a_batch_condemns_its_log_and_no_other() {
     }
 }
 
+/// No log was condemned, and the segment was emptied before the scrub came by: nothing said that the disk is bad (promise G12).
+#[test]
+fn damage_that_a_start_finds_is_counted_though_no_log_needs_what_it_struck() {
+    let mut story = Story::begin();
+    story.logs.create(queue(1));
+    story.publish(queue(1), 1, "of a deleted queue");
+    story.settle_down(queue(1));
+    story.logs.remove(queue(1));
+    story.logs.create(queue(2));
+    story.publish(queue(2), 1, "behind the drop");
+    story.settle_down(queue(2));
+    story.stop();
+    let disk = story.disk.restarted();
+    let (name, at) = find(&disk, "of a deleted queue");
+    disk.flip(&name, at * 8);
+    let (journal, recovered) = Journal::open_on(Arc::new(disk), config(), BROKER).unwrap();
+    assert!(recovered.iter().all(|log| log.condition == Condition::Ok));
+    assert_eq!(journal.metrics().damage_found.load(Relaxed), 1);
+}
+
 /// A broker was killed right behind a sync, with everybody told of it. Damage to the newest message was taken for a write that the crash had torn, and the log was
 /// cut without a word.
 #[test]
@@ -241,9 +261,10 @@ fn a_renewed_store_keeps_its_segments_and_is_not_renewed_for_the_same_damage() {
     let mut story = Story::on(disk, JournalConfig { scrub_bytes_per_second: 1, ..config() });
     // Nor is anything else that the former store wrote damaged for the scrub, which leaves it to that store when it mends it.
     let scrub = RefCell::new(story.scrub());
-    finds(&mut story, &scrub, 1);
-    story.disk.flip(&name, 300 * 8);
+    // The start has counted the group, too.
     finds(&mut story, &scrub, 2);
+    story.disk.flip(&name, 300 * 8);
+    finds(&mut story, &scrub, 3);
     story.eventually("the header is written again", |disk| disk.content(&name)[..512] == headed);
     story.stop();
     assert_eq!(store_of(&story.disk), first);
