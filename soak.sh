@@ -21,6 +21,7 @@ new_seed() { od -An -N4 -tu4 /dev/urandom | tr -d ' '; }
 seed=$(new_seed)
 echo "==> Simulated histories from seed $seed on"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --seed "$seed" --seconds $((minutes * 4))
+cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --deletions --seed "$seed" --seconds "$minutes"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --seed "$seed" --seconds $((minutes * 16))
 
 from=$((seed % 1000000))

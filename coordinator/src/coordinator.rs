@@ -48,6 +48,15 @@ pub enum Write {
     Check { path: Path, version: Version },
 }
 
+impl Write {
+    /// Steps that go through only while there is no such document. ZooKeeper has no check for that: it is made, and deleted again.
+    #[must_use]
+    pub fn absent(path: Path) -> [Write; 2] {
+        let create = Write::Create { path: path.clone(), bytes: Bytes::new(), ephemeral: false };
+        [create, Write::Delete { path, version: None }]
+    }
+}
+
 /// Why a step refused an atomic write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Conflict {

@@ -1,4 +1,4 @@
-//! Histories of deletions from fixed seeds: brokers that are away, disks that are swapped, put back and lost. New seeds are for `sim-soak`.
+//! Histories of deletions from fixed seeds: brokers that are away, disks that are swapped, put back and lost. New seeds are for `sim-soak --deletions`.
 
 use bellwether_sim::burials::{Burials, bury, bury_and_hold};
 
@@ -19,4 +19,12 @@ fn what_was_deleted_never_comes_back_from_a_disk_that_may_come_back() {
 #[test]
 fn the_same_seed_is_the_same_history() {
     assert_eq!(bury(3), bury(3));
+}
+
+/// A broker of which no folder was written down came with one while a delete was under way, and another disk of it struck it off.
+#[test]
+fn what_was_mended_stays_mended() {
+    for seed in [462, 485, 1_046] {
+        bury_and_hold(seed);
+    }
 }

@@ -237,7 +237,7 @@ impl Catalog {
             let members = state.isr.iter().chain(&state.given_up).map(|member| member.broker);
             let holders: BTreeSet<BrokerId> =
                 members.chain(state.replicas.iter().copied()).collect();
-            folders.extend(holders.iter().filter_map(|broker| known.unchanged(*broker)));
+            folders.extend(holders.iter().flat_map(|broker| known.unchanged(*broker)));
             known.stores.counted.extend(holders);
         }
         Ok(BeforeDelete {

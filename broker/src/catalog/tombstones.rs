@@ -66,10 +66,13 @@ fn unreadable(error: RecordError) -> ReadError {
 }
 
 impl KnownStores {
-    /// A write that goes through only while the broker has the folder that was read.
-    pub fn unchanged(&self, broker: BrokerId) -> Option<Write> {
-        let (_, version) = self.written.get(&broker)?;
-        Some(Write::Check { path: paths::store(broker), version: *version })
+    /// Steps that go through only while the broker has the folder that was read, or still none.
+    pub fn unchanged(&self, broker: BrokerId) -> Vec<Write> {
+        let path = paths::store(broker);
+        match self.written.get(&broker) {
+            Some((_, version)) => vec![Write::Check { path, version: *version }],
+            None => Write::absent(path).into(),
+        }
     }
 }
 

@@ -67,6 +67,10 @@ pub async fn a_write_of_many_steps_is_carried_out_whole_or_not_at_all(world: Wor
     );
     assert_eq!(text(&session, "/c").await, Some(("set".to_owned(), 1)));
     assert_eq!(session.write(vec![]).await, Ok(vec![]));
+    let absent = |text| Write::absent(path(text)).to_vec();
+    session.write(absent("/d")).await.unwrap();
+    assert_eq!(read(&session, "/d").await, None);
+    assert_eq!(session.write(absent("/c")).await, Err(refused(0, Conflict::Exists)));
 }
 
 pub async fn reads_come_back_in_the_order_in_which_they_were_asked(world: World) {

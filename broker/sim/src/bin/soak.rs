@@ -24,6 +24,9 @@ struct Arguments {
     /// Whole brokers: the shards that ship, with their journals. Slower, and nearer to the truth.
     #[arg(long)]
     whole: bool,
+    /// Histories of deletions instead: tombstones among disks that are swapped, put back and lost.
+    #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover"])]
+    deletions: bool,
     /// Faults to the end (safety), or faults that end and everything settled within a bound (liveness). Default: by turns.
     #[arg(long)]
     mode: Option<Kind>,
@@ -48,6 +51,14 @@ enum Kind {
 }
 
 impl Arguments {
+    /// From this one on, for as long or as many as told.
+    fn seeds(&self, first: u64) -> impl Iterator<Item = u64> {
+        let (begun, most) = (Instant::now(), Duration::from_secs(self.seconds));
+        let seeds = first..first.saturating_add(self.histories.unwrap_or(u64::MAX));
+        println!("simulating from seed {first} on");
+        seeds.take_while(move |_| begun.elapsed() < most)
+    }
+
     fn mode(&self, seed: u64) -> Mode {
         match self.mode {
             Some(Kind::Safety) => Mode::Safety,
@@ -155,6 +166,10 @@ fn main() -> ExitCode {
     let first = arguments
         .seed
         .unwrap_or_else(|| clock().map_or(1, |since| since.as_nanos() as u64 & 0xffff_ffff));
+    if arguments.deletions {
+        delete(arguments.seeds(first));
+        return ExitCode::SUCCESS;
+    }
     let (live_through, story): (Live, Tell) = match arguments.whole {
         true => (bellwether_sim::whole::live_through, bellwether_sim::whole::story),
         false => (bellwether_sim::live_through, bellwether_sim::story),
@@ -167,10 +182,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let (begun, mut sums) = (Instant::now(), Sums::default());
-    let most = Duration::from_secs(arguments.seconds);
-    println!("simulating from seed {first} on");
-    while begun.elapsed() < most && arguments.histories.is_none_or(|most| sums.lived < most) {
-        let seed = first + sums.lived;
+    for seed in arguments.seeds(first) {
         let mode = arguments.mode(seed);
         let whole = if arguments.whole { " --whole" } else { "" };
         let again = Again(format!("sim-soak{whole} --seed {seed} --mode {mode} --histories 1"));
@@ -190,4 +202,15 @@ fn main() -> ExitCode {
         println!("Seeds that come by all of that: {:?}", sums.cover());
     }
     ExitCode::SUCCESS
+}
+
+/// Panics with the story of the first history that breaks a promise.
+fn delete(seeds: impl Iterator<Item = u64>) {
+    let (mut lived, mut deleted) = (0_u64, 0);
+    for seed in seeds {
+        let _again = Again(format!("sim-soak --deletions --seed {seed} --histories 1"));
+        deleted += bellwether_sim::burials::bury_and_hold(seed).deleted;
+        lived += 1;
+    }
+    println!("{lived} histories, {deleted} queues deleted: every promise held");
 }

@@ -1,6 +1,7 @@
 //! What the ensemble holds of queues, of the folders of brokers, and of what was deleted; each document with its version.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use bellwether_coordinator::records::{StoreRecord, TombstoneRecord, UnknownFields};
 use bellwether_coordinator::tombstone::{Fate, Stores, registered};
@@ -35,7 +36,7 @@ pub enum Sent {
     Delete {
         queue: QueueId,
         version: u64,
-        folders: Vec<(BrokerId, u64)>,
+        folders: Vec<(BrokerId, Option<u64>)>,
         tombstone: TombstoneRecord,
     },
     Store {
@@ -47,6 +48,43 @@ pub enum Sent {
         broker: BrokerId,
         version: u64,
     },
+}
+
+/// Stores as `broker/disk`; `broker/any` is whichever it has.
+fn listed(record: &TombstoneRecord) -> String {
+    let told = record.stores.iter().flatten().map(|listed| match listed.store {
+        Some(store) => format!("{}/{}", listed.broker, store.0.as_u128()),
+        None => format!("{}/any", listed.broker),
+    });
+    told.collect::<Vec<_>>().join(" ")
+}
+
+impl fmt::Display for Sent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Sent::Tombstone { queue, fate, .. } => {
+                write!(f, "the tombstone of queue {} ", queue.0.as_u128())?;
+                match fate {
+                    Fate::Stays => write!(f, "stays"),
+                    Fate::Changes(record) => write!(f, "waits for {}", listed(record)),
+                    Fate::Goes => write!(f, "goes"),
+                }
+            }
+            Sent::Delete { queue, tombstone, .. } => {
+                write!(
+                    f,
+                    "a delete of queue {}, waiting for {}",
+                    queue.0.as_u128(),
+                    listed(tombstone)
+                )
+            }
+            Sent::Store { broker, record, .. } => {
+                let former: Vec<_> = record.former.iter().map(|store| store.0.as_u128()).collect();
+                write!(f, "the former disks of broker {broker} are {former:?}")
+            }
+            Sent::Forget { broker, .. } => write!(f, "the disks of broker {broker} are forgotten"),
+        }
+    }
 }
 
 impl Ensemble {
@@ -109,8 +147,8 @@ impl Ensemble {
                 true
             }
             Sent::Delete { queue, version, folders, tombstone } => {
-                let same = |(broker, at): &(BrokerId, u64)| {
-                    self.stores.get(broker).is_some_and(|(_, now)| now == at)
+                let same = |(broker, at): &(BrokerId, Option<u64>)| {
+                    self.stores.get(broker).map(|(_, now)| *now) == *at
                 };
                 if self.queues.get(&queue).map(|(_, at)| *at) != Some(version)
                     || !folders.iter().all(same)

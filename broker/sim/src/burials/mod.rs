@@ -88,7 +88,7 @@ pub fn bury(seed: u64) -> Burials {
 pub fn bury_and_hold(seed: u64) -> Burials {
     let world = live(seed);
     if let Some(violation) = &world.burials.violation {
-        let from = world.story.len().saturating_sub(80);
+        let from = world.story.len().saturating_sub(300);
         let story = world.story[from..].join("\n");
         panic!(
             "{story}\nseed {seed}: promise {} was broken: {}",

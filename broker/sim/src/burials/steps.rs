@@ -99,11 +99,12 @@ impl World {
         let Some((replicas, version)) = self.ensemble.queues.get(&queue).cloned() else { return };
         let tombstone = self.ensemble.tombstone_of(queue);
         let version_of = |broker: &BrokerId| {
-            self.ensemble.stores.get(broker).map(|(_, version)| (*broker, *version))
+            (*broker, self.ensemble.stores.get(broker).map(|(_, version)| *version))
         };
-        let folders = replicas.iter().filter_map(version_of).collect();
-        self.tell(format!("delete of queue {} is sent: {:?}", queue.0.as_u128(), tombstone.stores));
-        self.sent.push(Sent::Delete { queue, version, folders, tombstone });
+        let folders = replicas.iter().map(version_of).collect();
+        let delete = Sent::Delete { queue, version, folders, tombstone };
+        self.tell(format!("sent: {delete}"));
+        self.sent.push(delete);
     }
 
     fn some_write_arrives(&mut self) {
@@ -116,7 +117,7 @@ impl World {
     }
 
     pub fn arrives(&mut self, sent: Sent) {
-        let told = format!("arrives: {sent:?}");
+        let told = format!("arrives: {sent}");
         let deleted = match &sent {
             Sent::Delete { queue, .. } => Some(*queue),
             Sent::Tombstone { .. } | Sent::Store { .. } | Sent::Forget { .. } => None,

@@ -402,15 +402,27 @@ async fn a_disk_that_comes_while_a_queue_is_being_deleted_is_named_by_its_tombst
     one.session.write(vec![set]).await.unwrap();
     one.catalog.look_closer(PATIENCE).await;
     let known = KnownStores::read(&one.catalog.shared, &one.session).await.unwrap();
-    let before = known.unchanged(BrokerId(2)).unwrap();
+    let before = known.unchanged(BrokerId(2));
     comes_with_a_new_disk(&one).await.close().await.unwrap();
-    let refused = one.session.write(vec![before]).await.unwrap_err();
+    let refused = one.session.write(before).await.unwrap_err();
     assert!(matches!(refused, WriteError::Refused { .. }), "what was read is not so any more");
     let _shards = empty_shards(&one);
     delete(&one, "orders").await;
     until_left(&one.session, id, &[2, 2]).await;
     let waits: Vec<_> = waits_for(&one.session, id).await.unwrap();
     assert_eq!((waits[0].store, waits[1].store), (Some(NEW_DISK), store(2)));
+}
+
+/// Promise G8. Of broker 2 no folder was written down, so that the tombstone waited for whichever it has. It came with one disk and began a copy,
+/// the delete arrived, and another disk of it struck it off.
+#[tokio::test]
+async fn a_delete_notices_a_broker_that_comes_with_its_first_disk() {
+    let one = Surroundings::new().await;
+    let known = KnownStores::read(&one.catalog.shared, &one.session).await.unwrap();
+    one.session.write(known.unchanged(BrokerId(2))).await.unwrap();
+    was_there_once(&one, 2).await;
+    let refused = one.session.write(known.unchanged(BrokerId(2))).await.unwrap_err();
+    assert!(matches!(refused, WriteError::Refused { .. }), "what was read is not so any more");
 }
 
 /// And when it is not put back, it is not waited for, for ever: neither by what was deleted nor by what is deleted from then on.
