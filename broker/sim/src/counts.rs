@@ -158,7 +158,8 @@ impl Counts {
 
     /// The names of all guards that held, and of all faults and mishaps that there were.
     pub fn reached(&self) -> impl Iterator<Item = String> + '_ {
-        let guards = self.guards().filter(|(.., times)| *times > 0).map(|(name, ..)| name);
+        let guards = self.guards().chain(self.guards_of_shards());
+        let guards = guards.filter(|(.., times)| *times > 0).map(|(name, ..)| name);
         let faults = self.faults.keys().map(|fault| format!("{fault:?}"));
         let mishaps = self.mishaps.iter().filter(|(_, times)| **times > 0);
         guards.chain(faults).chain(mishaps.map(|(mishap, _)| format!("{mishap:?}")))
@@ -179,6 +180,14 @@ impl Counts {
             .map(|guard| (format!("shell {guard:?}"), guard.rule(), self.shell.times(*guard)));
         replication.chain(queue).chain(shell)
     }
+
+    /// The same of the shell that ships, which only whole brokers have.
+    pub fn guards_of_shards(&self) -> impl Iterator<Item = (String, &'static str, u64)> + '_ {
+        shard::Guard::ALL.iter().map(|guard| {
+            let times = self.shards.get(guard).copied().unwrap_or_default();
+            (format!("shard {guard:?}"), guard.rule(), times)
+        })
+    }
 }
 
 fn add<G: Copy + Ord>(sums: &mut BTreeMap<G, u64>, all: &[G], times: impl Fn(G) -> u64) {
@@ -198,20 +207,15 @@ fn add_all<K: Clone + Ord>(sums: &mut BTreeMap<K, u64>, more: &BTreeMap<K, u64>)
 
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if !self.shards.is_empty() {
-            writeln!(f, "Guards of the shards of whole brokers, and how often each held:")?;
-            for guard in shard::Guard::ALL {
-                let times = self.shards.get(guard).copied().unwrap_or_default();
-                let mark = if times == 0 { "NEVER" } else { "" };
-                let name = format!("{guard:?}");
-                writeln!(f, "{times:>12}  {name:<44} {} {mark}", guard.rule())?;
-            }
-        }
+        let of_shards = self.guards_of_shards().filter(|_| !self.shards.is_empty());
         writeln!(f, "Guards, and how often each held:")?;
-        for (name, rule, times) in self.guards() {
+        for (name, rule, times) in self.guards().chain(of_shards) {
             let elsewhere =
                 crate::guards::elsewhere(&name).map_or(String::new(), |ring| format!(" ({ring})"));
             let mark = match (times, elsewhere.is_empty()) {
+                (0, true) if !self.shards.is_empty() && !name.starts_with("shard ") => {
+                    "with plain brokers"
+                }
                 (0, true) => "NEVER",
                 (0, false) => "elsewhere",
                 _ => "",

@@ -92,6 +92,16 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("queue OldestDropped", "queues may have any number there: ring 3, queue/tests/lengths.rs"),
     ("queue LetterWithoutWay", "there are no exchanges: ring 3, queue/tests/dead.rs"),
     ("shell DeliveryBeforeOldLeaseEnds", "second line: no consumer is attached before"),
+    ("shard UnsoundBatchStops", "no simulated broker lies: ring 3, src/shard/tests"),
+    ("shard PartCommittedStops", "no simulated broker lies: ring 3, src/shard/tests"),
+    ("shard PartReportRefused", "no simulated broker lies: ring 3, src/shard/tests"),
+    ("shard PartSubscriptionRefused", "no simulated broker lies: ring 3, src/shard/tests"),
+    ("shard DamageOfReplacedIgnored", "seldom: ring 3, src/shard/tests"),
+    ("shard RegisterWrittenAgain", "there is no scrub: ring 3, src/shard/tests"),
+    ("shard PublishWithoutMemoryRefused", "memory has no limit there: ring 3, src/shard/tests"),
+    ("shard ClaimOfForcedAwayIgnored", "seldom: ring 3, src/shard/tests"),
+    ("shard UndeliveredRefused", "consumers settle what they have got: ring 3, src/shard/tests"),
+    ("shard MovedNotDeleted", "no messages are moved there: ring 3, src/shard/tests"),
 ];
 
 /// What reaches a guard that the simulator does not.

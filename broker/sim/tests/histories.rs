@@ -74,7 +74,9 @@ fn each_guard_is_reached() {
 /// What the table says of a guard that no history comes by is about a guard that there is.
 #[test]
 fn every_guard_that_is_said_to_be_reached_elsewhere_is_one() {
-    let names: Vec<String> = Counts::default().guards().map(|(name, ..)| name).collect();
+    let counts = Counts::default();
+    let all = counts.guards().chain(counts.guards_of_shards());
+    let names: Vec<String> = all.map(|(name, ..)| name).collect();
     assert!(guards::elsewheres().all(|name| names.iter().any(|known| known == name)));
 }
 

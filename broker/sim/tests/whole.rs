@@ -1,8 +1,9 @@
 //! Hostile histories of whole brokers from fixed seeds: the shards and journals that ship. New seeds are for `sim-soak --whole`.
 
-use bellwether_sim::Outcome;
+use bellwether_sim::counts::Counts;
 use bellwether_sim::mode::Mode::{self, Liveness, Safety};
 use bellwether_sim::whole::{live_through, must_hold, story};
+use bellwether_sim::{Outcome, guards};
 
 /// Four tests share the seeds, so that they run side by side.
 const HISTORIES: u64 = 16;
@@ -37,6 +38,22 @@ fn every_promise_holds_with_whole_brokers_3() {
 #[test]
 fn every_promise_holds_with_whole_brokers_4() {
     every_promise_holds(4);
+}
+
+/// Their histories come by every guard of the shards that the simulator can bring about: `sim-soak --whole --cover` names such.
+const COVER: [u64; 21] =
+    [2061, 1985, 625, 598, 461, 288, 203, 164, 70, 68, 62, 60, 40, 37, 35, 32, 14, 9, 4, 3, 2];
+
+#[test]
+fn each_guard_of_the_shards_is_reached() {
+    let mut counts = Counts::default();
+    for seed in COVER {
+        counts.add(&must_hold(seed, Mode::of(seed)).counts);
+    }
+    for (name, rule, times) in counts.guards_of_shards() {
+        let expected = guards::elsewhere(&name).is_none();
+        assert!(times > 0 || !expected, "{name}: no history came by the rule that {rule}");
+    }
 }
 
 #[test]
