@@ -5,7 +5,7 @@ use crate::rules::Bounds;
 const COARSE: Bounds = Bounds { coarse: true, ..Bounds::named("") };
 
 /// All of them: some minutes on two cores.
-pub const ALL: [Bounds; 9] = [
+pub const ALL: [Bounds; 10] = [
     Bounds { name: "elections", messages: 3, epochs: 3, crashes: 2, ..COARSE },
     Bounds {
         name: "small steps",
@@ -47,6 +47,16 @@ pub const ALL: [Bounds; 9] = [
         name: "leases",
         messages: 1,
         epochs: 3,
+        settles: 1,
+        deliveries: true,
+        moves: 1,
+        ..COARSE
+    },
+    Bounds {
+        name: "leases and crashes",
+        messages: 1,
+        epochs: 2,
+        crashes: 2,
         settles: 1,
         deliveries: true,
         moves: 1,

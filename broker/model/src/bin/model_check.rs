@@ -4,10 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bellwether_model::checked::{Found, search, search_without};
-use bellwether_model::mutants::{self, Mutant};
+use bellwether_model::mutants;
 use bellwether_model::rules::Bounds;
 use bellwether_model::searches::ALL;
-use clap::Parser;
+use clap::error::ErrorKind;
+use clap::{CommandFactory, Parser};
 
 /// Searches every state of the model of Bellwether's replication protocol within printed bounds, and says of each promise whether it holds.
 #[derive(Parser)]
@@ -25,8 +26,42 @@ struct Arguments {
     #[arg(long)]
     mutants: bool,
     /// In place of a search's own bounds: name=value, separated by commas
-    #[arg(long, value_delimiter = ',')]
-    set: Vec<String>,
+    #[arg(long, value_delimiter = ',', value_parser = change)]
+    set: Vec<(Setter, u8)>,
+}
+
+type Setter = fn(&mut Bounds, u8);
+
+/// The bounds that `--set` knows. What is there or not is 1 or 0.
+const SETTERS: [(&str, Setter); 14] = [
+    ("min_isr", |bounds, value| bounds.min_isr = value),
+    ("messages", |bounds, value| bounds.messages = value),
+    ("epochs", |bounds, value| bounds.epochs = value),
+    ("isr_changes", |bounds, value| bounds.isr_changes = value),
+    ("crashes", |bounds, value| bounds.crashes = value),
+    ("wipes", |bounds, value| bounds.wipes = value),
+    ("expiries", |bounds, value| bounds.expiries = value),
+    ("late_answers", |bounds, value| bounds.late_answers = value),
+    ("deliveries", |bounds, value| bounds.deliveries = value > 0),
+    ("settles", |bounds, value| bounds.settles = value),
+    ("moves", |bounds, value| bounds.moves = value),
+    ("deletes", |bounds, value| bounds.deletes = value > 0),
+    ("coarse", |bounds, value| bounds.coarse = value > 0),
+    ("calm", |bounds, value| bounds.calm = value > 0),
+];
+
+impl Arguments {
+    /// Those of `all` that are asked for. A run that looks at nothing must not say that nothing is violated.
+    fn chosen<'a, T>(&self, all: &'a [T], name: fn(&T) -> &str) -> Vec<&'a T> {
+        let only = self.only.as_deref().unwrap_or_default();
+        let chosen: Vec<&T> = all.iter().filter(|one| name(one).contains(only)).collect();
+        if chosen.is_empty() {
+            let names = all.iter().map(name).collect::<Vec<_>>().join(", ");
+            let words = format!("no name has {only:?} in it; there are: {names}");
+            Arguments::command().error(ErrorKind::InvalidValue, words).exit();
+        }
+        chosen
+    }
 }
 
 fn main() -> ExitCode {
@@ -36,11 +71,9 @@ fn main() -> ExitCode {
     }
     let mut sound = true;
     let (mut states, mut seconds) = (0, 0.0);
-    for bounds in ALL
-        .iter()
-        .filter(|bounds| arguments.only.as_ref().is_none_or(|only| bounds.name.contains(only)))
-    {
-        let bounds = changed(*bounds, &arguments.set);
+    for bounds in arguments.chosen(&ALL, |bounds| bounds.name) {
+        let mut bounds = *bounds;
+        arguments.set.iter().for_each(|(set, value)| set(&mut bounds, *value));
         println!("{}\n  bounds: {}", bounds.name, bounds);
         let found = search(bounds, arguments.threads, Duration::from_secs(arguments.seconds));
         print(&found);
@@ -57,9 +90,7 @@ fn main() -> ExitCode {
 
 fn mutants(arguments: &Arguments) -> ExitCode {
     let mut alive = 0;
-    let wanted =
-        |mutant: &&Mutant| arguments.only.as_ref().is_none_or(|only| mutant.name.contains(only));
-    for mutant in mutants::ALL.iter().filter(wanted) {
+    for mutant in arguments.chosen(&mutants::ALL, |mutant| mutant.name) {
         let found = search_without(
             mutant.rules,
             mutant.bounds,
@@ -93,27 +124,12 @@ fn print(found: &Found) {
     }
 }
 
-fn changed(mut bounds: Bounds, set: &[String]) -> Bounds {
-    for change in set {
-        let (name, value) = change.split_once('=').unwrap_or((change, "1"));
-        let value: u8 = value.parse().unwrap_or(0);
-        match name {
-            "min_isr" => bounds.min_isr = value,
-            "messages" => bounds.messages = value,
-            "epochs" => bounds.epochs = value,
-            "isr_changes" => bounds.isr_changes = value,
-            "crashes" => bounds.crashes = value,
-            "wipes" => bounds.wipes = value,
-            "expiries" => bounds.expiries = value,
-            "late_answers" => bounds.late_answers = value,
-            "deliveries" => bounds.deliveries = value > 0,
-            "settles" => bounds.settles = value,
-            "moves" => bounds.moves = value,
-            "deletes" => bounds.deletes = value > 0,
-            "coarse" => bounds.coarse = value > 0,
-            "calm" => bounds.calm = value > 0,
-            other => eprintln!("there is no bound {other:?}"),
-        }
-    }
-    bounds
+fn change(text: &str) -> Result<(Setter, u8), String> {
+    let (name, value) = text.split_once('=').unwrap_or((text, "1"));
+    let Some((_, set)) = SETTERS.iter().find(|(known, _)| *known == name) else {
+        let names = SETTERS.map(|(name, _)| name).join(", ");
+        return Err(format!("there is no bound {name:?}; there are: {names}"));
+    };
+    let value = value.parse().map_err(|_| format!("{name} takes a number from 0 to 255"))?;
+    Ok((*set, value))
 }
