@@ -1,18 +1,19 @@
 //! Disks that go bad while nobody looks: under a broker that is down, in any part of its data folder (`still.rs`), or under one that runs, in what its
-//! journal had synced.
+//! journal had synced: in a batch, or `anywhere.rs`.
 
+mod anywhere;
 mod segment;
 mod still;
 
 use std::io::ErrorKind;
-use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
+pub use anywhere::{Among, turn_among};
 use segment::{NONCE_AT, array, kind};
-pub use still::{Cost, Hit, Part, turn};
+pub use still::{Hit, Part, turn};
 
 /// A bit that was turned in a segment of a broker that runs.
 #[derive(Debug)]
@@ -21,10 +22,24 @@ pub struct Turned {
     nonce: [u8; 16],
     at: usize,
     byte: u8,
-    batch: Range<usize>,
 }
 
 impl Turned {
+    /// Turns a bit of the byte `at` in the segment of which `bytes` were read. None: it was freed since.
+    fn turn(path: PathBuf, bytes: &[u8], at: usize, draw: u64) -> Result<Option<Turned>> {
+        let byte = bytes[at] ^ (1 << (draw % 8));
+        match std::fs::OpenOptions::new().write(true).open(&path) {
+            Ok(file) => file.write_all_at(&[byte], at as u64)?,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error.into()),
+        }
+        let mut nonce = array(bytes, NONCE_AT);
+        if let Some(in_nonce) = at.checked_sub(NONCE_AT).and_then(|at| nonce.get_mut(at)) {
+            *in_nonce = byte;
+        }
+        Ok(Some(Turned { path, nonce, at, byte }))
+    }
+
     /// Whether it still lies there. Of a segment that was freed, or is in use again, nobody reads it.
     pub fn lies_there(&self) -> bool {
         let Ok(file) = std::fs::File::open(&self.path) else { return false };
@@ -39,8 +54,7 @@ impl Turned {
 impl std::fmt::Display for Turned {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let name = self.path.file_name().unwrap_or_default().to_string_lossy();
-        let (begin, length) = (self.batch.start, self.batch.len());
-        write!(f, "{name} at {}, in a batch of {length} bytes from {begin} on", self.at)
+        write!(f, "{name} at {}", self.at)
     }
 }
 
@@ -73,17 +87,10 @@ pub fn turn_any_bit(data: &Path, draw: u64) -> Result<Option<Turned>> {
     let (_, path, bytes, batches) = segments.swap_remove(draw as usize % segments.len());
     let batch = batches[(draw >> 8) as usize % batches.len()].clone();
     let at = batch.start + (draw >> 24) as usize % batch.len();
-    let byte = bytes[at] ^ (1 << (draw % 8));
-    match std::fs::OpenOptions::new().write(true).open(&path) {
-        Ok(file) => file.write_all_at(&[byte], at as u64)?,
-        // Freed since it was read.
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error.into()),
-    }
-    Ok(Some(Turned { path, nonce: array(&bytes, NONCE_AT), at, byte, batch }))
+    Turned::turn(path, &bytes, at, draw)
 }
 
-/// How often a broker's log says that something is damaged.
+/// How often a broker's log says that something is damaged. Of what a crash has torn it says that in other words.
 pub fn reports(log: &str) -> usize {
     log.matches("is damaged").count()
 }
@@ -109,7 +116,7 @@ mod tests {
         for draw in [0, 1, 1 << 8, ((1 << 8) + 1) | (1 << 48)] {
             let turned = turn_any_bit(folder.path(), draw).unwrap().unwrap();
             assert!(turned.lies_there());
-            hit.push((turned.path.clone(), turned.batch.start));
+            hit.push((turned.path.clone(), turned.at / segment::BLOCK));
         }
         hit.sort_unstable();
         hit.dedup();

@@ -80,6 +80,14 @@ pub struct Failure {
     pub why: String,
 }
 
+impl std::fmt::Display for Failure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.why)
+    }
+}
+
+impl std::error::Error for Failure {}
+
 /// A queue as its leader describes it.
 #[derive(Clone, Debug)]
 pub struct QueueView {

@@ -76,8 +76,6 @@ pub enum Violation {
     SyncRetried { what: String },
     /// A broker panicked, or ended though nobody had asked it to.
     Crashed { what: String },
-    /// A deposed leader went on: found by a test that watches one on the wire (G2, G3).
-    DeposedLeaderWentOn { what: String },
 }
 
 impl Violation {
@@ -110,7 +108,6 @@ impl Violation {
             Violation::Unsaid { .. } => "unsaid",
             Violation::SyncRetried { .. } => "sync_retried",
             Violation::Crashed { .. } => "crashed",
-            Violation::DeposedLeaderWentOn { .. } => "deposed_leader_went_on",
         }
     }
 }
@@ -221,8 +218,7 @@ impl fmt::Display for Violation {
             | Violation::Stuck { queue, what } => write!(f, "{queue}: {what}"),
             Violation::Unsaid { what }
             | Violation::SyncRetried { what }
-            | Violation::Crashed { what }
-            | Violation::DeposedLeaderWentOn { what } => f.write_str(what),
+            | Violation::Crashed { what } => f.write_str(what),
         }
     }
 }

@@ -30,17 +30,6 @@ pub enum Part {
     Spare,
 }
 
-/// What damage may come to at the next start. Whatever it is, no confirmed message is lost by it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cost {
-    /// The broker says that something is damaged, and fetches it anew.
-    Copies,
-    /// Nothing is missing: it may be said or not.
-    Nothing,
-    /// The broker may not start; then it says what to do.
-    Start,
-}
-
 impl Part {
     pub const ALL: [Part; 8] = [
         Part::NewestBatch,
@@ -63,13 +52,15 @@ impl Part {
         }
     }
 
+    /// Whether the next start has to report it. Start it must in any case.
     #[must_use]
-    pub fn cost(self) -> Cost {
+    pub fn is_reported(self) -> bool {
         match self {
-            Part::NewestBatch | Part::Batch | Part::BothEnds | Part::Header => Cost::Copies,
-            // An older one may be there that says the same, or the queue is deleted.
-            Part::Register | Part::OneEnd | Part::Spare => Cost::Nothing,
-            Part::Identity => Cost::Start,
+            Part::NewestBatch | Part::Batch | Part::Register | Part::BothEnds | Part::Header => {
+                true
+            }
+            // Only the scrub reads the other end, if the segment lasts; a spare file is overwritten; an id is the same in capitals.
+            Part::OneEnd | Part::Spare | Part::Identity => false,
         }
     }
 }
@@ -80,6 +71,16 @@ pub struct Hit {
     pub part: Part,
     file: PathBuf,
     at: Vec<usize>,
+    /// The first of those bytes, as it is now.
+    byte: u8,
+}
+
+impl Hit {
+    /// Whether it was not written again since.
+    #[must_use]
+    pub fn lies_there(&self) -> bool {
+        std::fs::read(&self.file).is_ok_and(|bytes| bytes.get(self.at[0]) == Some(&self.byte))
+    }
 }
 
 impl fmt::Display for Hit {
@@ -102,7 +103,8 @@ pub fn turn(data: &Path, part: Part, queues: &[[u8; 16]], draw: u64) -> Result<O
     for &at in &at {
         opened.write_all_at(&[bytes[at] ^ (1 << (draw % 8))], at as u64)?;
     }
-    Ok(Some(Hit { part, file, at }))
+    let byte = bytes[at[0]] ^ (1 << (draw % 8));
+    Ok(Some(Hit { part, file, at, byte }))
 }
 
 /// In which file, and the stretches in each of which a bit is to be turned.

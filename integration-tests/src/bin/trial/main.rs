@@ -2,6 +2,7 @@
 //! load. Each trial ends with one line of JSON.
 
 mod backlog;
+mod bit_flips;
 mod expiry;
 mod failover;
 mod goal;
@@ -45,6 +46,8 @@ enum Trial {
     FreezeLeader(failover::Options),
     /// Freezes a follower (SIGSTOP) under load, again and again
     FreezeFollower(failover::Options),
+    /// Turns bits in what followers and leaders have synced, and sees each reported and mended
+    BitFlips(bit_flips::Options),
     /// Stops (SIGTERM) and starts one broker after the other under load
     RollingRestart(rolling::Options),
     /// Kills the whole ensemble for a while under load
@@ -87,7 +90,11 @@ fn main() -> Result<ExitCode> {
 
 /// `false` when a promise was broken.
 async fn run(Options { folder, trial }: Options) -> Result<bool> {
-    let cluster = Cluster::start_with(Setup { folder: folder.clone(), ..Setup::default() }).await?;
+    let mut setup = Setup { folder: folder.clone(), ..Setup::default() };
+    if let Trial::BitFlips(_) = trial {
+        setup.options.arguments.extend(bit_flips::BROKER_FLAGS.map(str::to_owned));
+    }
+    let cluster = Cluster::start_with(setup).await?;
     let recorder = Arc::new(Recorder::new(
         folder.as_ref().map(|folder| folder.join("history.txt")).as_deref(),
     )?);
@@ -104,6 +111,7 @@ async fn run(Options { folder, trial }: Options) -> Result<bool> {
         Trial::FreezeFollower(options) => {
             failover::run(cluster, recorder, failover::Case::FreezeFollower, &options).await
         }
+        Trial::BitFlips(options) => bit_flips::run(cluster, &options).await,
         Trial::RollingRestart(options) => rolling::run(cluster, recorder, &options).await,
         Trial::EnsembleDown(options) => outage::run(cluster, recorder, &options).await,
         Trial::ManyQueues(options) => many::run(cluster, &options, folder.as_deref()).await,

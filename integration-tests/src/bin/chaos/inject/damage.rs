@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bellwether_integration_tests::checker::Violation;
-use bellwether_integration_tests::damage::{self, Cost, Hit, Part, Turned};
+use bellwether_integration_tests::damage::{self, Hit, Part, Turned};
 use bellwether_integration_tests::eventually::eventually;
 
 use super::Injector;
@@ -18,8 +18,6 @@ const FETCHED_WITHIN: Duration = Duration::from_secs(60);
 const KEPT_DAMAGED: &str = "bellwether_damaged_copies_kept";
 /// Segments that are kept because a copy is damaged.
 const SEGMENTS_DAMAGED: &str = "bellwether_journal_segments_damaged";
-/// What a broker says that does not start with its folder.
-const WHAT_TO_DO: &str = "start with an empty one";
 
 /// What was done to a broker that was down.
 pub(super) struct Damaged {
@@ -46,14 +44,17 @@ impl Injector {
         let log = broker.logged()?;
         // Where there is no such part yet, a batch.
         let mut hit = None;
+        // One bit of an identity is turned back; with two the broker is right not to start.
+        self.identities.retain(Hit::lies_there);
         for part in [Part::drawn(draw), Part::Batch] {
-            if hit.is_none() {
+            if hit.is_none() && (part != Part::Identity || self.identities.is_empty()) {
                 hit = damage::turn(broker.data(), part, &self.staying, draw.rotate_left(32))?;
             }
         }
         match hit {
             Some(hit) => {
                 self.recorder.note(&format!("broker {id} is damaged: {hit}"));
+                self.identities.extend((hit.part == Part::Identity).then(|| hit.clone()));
                 let (logged, reported) = (log.len(), damage::reports(&log));
                 self.damaged = Some(Damaged { broker: id, logged, reported, hit });
             }
@@ -62,7 +63,7 @@ impl Injector {
         Ok(())
     }
 
-    /// It has started; or it has said why it does not and what to do, which is done then.
+    /// It has to start. If it does not, that is a violation, and the run goes on with an empty folder.
     pub(super) async fn damaged_starts(&mut self) -> Result<()> {
         let Some(Damaged { broker: id, logged, hit, .. }) = &self.damaged else { return Ok(()) };
         let broker = self.cluster.broker(*id);
@@ -74,15 +75,11 @@ impl Injector {
             return Err(error);
         }
         let log = broker.logged()?;
-        let said = log.get(*logged..).unwrap_or_default().to_owned();
-        let last = said.lines().last().unwrap_or_default().to_owned();
-        self.recorder.note(&format!("broker {id} does not start: {last}"));
+        let last = log.get(*logged..).and_then(|said| said.lines().last()).unwrap_or_default();
+        let what = format!("broker {id} does not start after {hit}: {last}");
+        self.recorder.broken(Violation::Crashed { what });
         broker.wipe()?;
         broker.start()?;
-        if hit.part.cost() != Cost::Start || !said.contains(WHAT_TO_DO) {
-            let what = format!("broker {id} does not start after {hit}, and says only: {last}");
-            self.recorder.broken(Violation::Unsaid { what });
-        }
         // Nothing of it is left to be reported.
         self.damaged = None;
         Ok(())
@@ -93,7 +90,7 @@ impl Injector {
         let Some(Damaged { broker: id, reported, hit, .. }) = self.damaged.take() else {
             return Ok(());
         };
-        if hit.part.cost() != Cost::Copies {
+        if !hit.part.is_reported() {
             return Ok(());
         }
         let broker = self.cluster.broker(id);

@@ -15,6 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bellwether_integration_tests::checker::Violation;
 use bellwether_integration_tests::cluster::Cluster;
+use bellwether_integration_tests::damage::Hit;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::faults::Fault;
 use bellwether_integration_tests::recorder::{Gaps, Recorder};
@@ -37,6 +38,8 @@ pub struct Injector {
     damaged: Option<Damaged>,
     /// The same of one that was running.
     damaged_live: Option<LiveDamage>,
+    /// Bits that were turned in `store.json`, and may lie there still.
+    identities: Vec<Hit>,
     /// Why faults came to nothing, since that was last asked.
     misses: Vec<String>,
 }
@@ -56,6 +59,7 @@ impl Injector {
             staying,
             damaged,
             damaged_live,
+            identities: Vec::new(),
             misses: Vec::new(),
         };
         eventually("everything to flow", FLOWING_WITHIN, async || injector.flowing()).await?;
