@@ -89,15 +89,13 @@ impl Inbox {
         }
         let mut returned: Ranges = held.iter().copied().collect();
         returned.take_out(state.held.earlier().chain(state.settles.pending()));
-        let mut verdict = Verdict {
+        let verdict = Verdict {
             held: held.into_iter().collect(),
             settled: settled.into_iter().collect(),
             returned,
         };
         let mut wake = Vec::new();
         state.held.keep(&verdict.held);
-        // What the application has in hand is a later delivery than the one that it has settled: that was taken back meanwhile.
-        verdict.held.take_out(state.held.earlier());
         state.settles.decided(&verdict, &mut wake);
         state.known = Some((queue, epoch));
         if let Some(here) = &mut state.attachment {

@@ -182,7 +182,7 @@ impl State {
 
     fn forget_attachment(&mut self, why: &str, wake: &mut Vec<Waker>) -> Option<Attachment> {
         self.held.attachment_over();
-        self.settles.attachment_over();
+        self.settles.attachment_over(wake);
         self.arrived.clear();
         self.waiting = 0;
         if self.ended {

@@ -163,7 +163,7 @@ impl Inbox {
         }
         tracing::debug!(?ranges, "took too long: they went back to the queue");
         state.held.taken_back(ranges);
-        state.settles.taken_back();
+        state.settles.taken_back(ranges);
         let arrived = std::mem::take(&mut state.arrived);
         state.arrived = arrived.into_iter().flat_map(|run| run.without(ranges)).collect();
         state.waiting = state.arrived.iter().map(|run| run.messages.len() as u64).sum();

@@ -20,6 +20,8 @@ const RANGES_MAX: usize = 4096;
 const LOST_ON_ITS_WAY: &str = "the leader was lost before it answered, and its successor does not say that the settle is done; the message may come again";
 /// The same of one that was not sent.
 const TAKEN_AWAY: &str = "the leader was lost, and another consumer has the message or will get it";
+/// A settle crossed a take-back, and was not answered.
+const CAME_LATE: &str = "a message went back to its queue as it was being settled, and the leader was lost before it answered; what is not settled comes again";
 
 /// Names a frame of settles, over the life of a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -69,6 +71,8 @@ struct Open {
     progress: Progress,
     /// The leader did not settle it, or is gone before it knew: the next one decides.
     doubtful: bool,
+    /// One of its messages was taken back behind it: it is of an earlier delivery than the one that may be out now.
+    late: bool,
     receipts: u32,
     wakers: Vec<Waker>,
 }
@@ -143,15 +147,42 @@ impl Settles {
     }
 
     /// The broker has taken messages back. What is settled from now on may be their next delivery, and shares no frame with the one before.
-    pub(crate) fn taken_back(&mut self) {
+    pub(crate) fn taken_back(&mut self, ranges: &[OffsetRange]) {
         self.full.extend(self.gathering.drain(..));
         self.take_backs += 1;
+        let taken: Ranges = ranges.iter().copied().collect();
+        let is_taken = |range: OffsetRange| taken.within(range).next().is_some();
+        for open in &mut self.open {
+            if let Progress::Sent(_, ranges) = &open.progress {
+                open.late |= ranges.iter().copied().any(is_taken);
+            }
+        }
+        let lowest = self.lowest();
+        for frame in self.full.iter().filter(|frame| frame.ranges.iter().any(is_taken)) {
+            let index = frame.ticket.0.checked_sub(lowest.0);
+            if let Some(open) = index.and_then(|index| self.open.get_mut(index as usize)) {
+                open.late = true;
+            }
+        }
     }
 
-    /// The next attachment counts its take-backs anew.
-    pub(crate) fn attachment_over(&mut self) {
+    /// The next attachment counts its take-backs anew, and could not tell a late settle from one of the next delivery (promise G6): those end here.
+    pub(crate) fn attachment_over(&mut self, wake: &mut Vec<Waker>) {
         self.take_backs = 0;
         self.full.iter_mut().chain(&mut self.gathering).for_each(|frame| frame.take_backs = 0);
+        let open = (self.lowest().0..).map(Ticket).zip(&self.open);
+        let late: Vec<Ticket> =
+            open.filter(|(_, open)| open.late).map(|(ticket, _)| ticket).collect();
+        for ticket in late {
+            let at = self.full.iter().position(|frame| frame.ticket == ticket);
+            let message = CAME_LATE.to_owned();
+            let error = match at.and_then(|at| self.full.remove(at)).filter(|frame| !frame.sent) {
+                Some(unsent) => SettleError::Stale { stale: unsent.ranges.count(), message },
+                None => SettleError::Unsettled { message },
+            };
+            self.fail(ticket, error, wake);
+        }
+        self.trim();
     }
 
     /// Somebody will ask what became of this ticket.

@@ -216,11 +216,32 @@ fn a_settle_counts_the_take_backs_that_came_before_it_on_its_attachment() {
         std::iter::from_fn(|| settles.next_order()).map(|order| order.take_backs).collect()
     };
     ack(&mut settles, 1);
-    settles.taken_back();
+    settles.taken_back(&[one(Offset(1))]);
     ack(&mut settles, 1);
     assert_eq!(counts(&mut settles), [0, 1]);
     ack(&mut settles, 2);
-    settles.attachment_over();
+    settles.attachment_over(&mut Vec::new());
     settles.add(Settlement::Reject, one(Offset(3)));
     assert_eq!(counts(&mut settles), [0, 0]);
+}
+
+/// Both went to the next leader, and the ack of the first delivery won: the message was no dead letter.
+#[test]
+fn of_two_deliveries_only_the_settle_of_the_later_one_goes_to_the_next_leader() {
+    for was_sent in [false, true] {
+        let mut settles = Settles::default();
+        let late = ack(&mut settles, 1);
+        if was_sent {
+            settles.next_order().unwrap();
+        }
+        settles.taken_back(&[one(Offset(1))]);
+        settles.add(Settlement::Reject, one(Offset(1)));
+        settles.attachment_over(&mut Vec::new());
+        let Poll::Ready(Err(error)) = outcome(&mut settles, late) else { panic!("it has failed") };
+        assert_eq!(matches!(error, SettleError::Unsettled { .. }), was_sent);
+        settles.decided(&verdict(&[(1, 2)], &[]), &mut Vec::new());
+        let order = settles.next_order().unwrap();
+        assert_eq!((order.number, order.fate.settlement), (1, Settlement::Reject));
+        assert_eq!(settles.next_order(), None);
+    }
 }
