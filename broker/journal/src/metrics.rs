@@ -42,7 +42,7 @@ pub struct JournalMetrics {
     pub scrub_bytes: AtomicU64,
     /// Times that the scrub has looked at everything.
     pub scrub_passes: AtomicU64,
-    /// Places at which synced data was found damaged by the scrub.
+    /// Places at which synced data was found damaged, by the scrub or by the start: some by both.
     pub damage_found: AtomicU64,
     /// Free bytes of the file system as last seen.
     pub disk_free_bytes: AtomicU64,

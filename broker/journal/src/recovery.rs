@@ -93,6 +93,8 @@ fn doing<T>(what: impl FnOnce() -> String, result: io::Result<T>) -> Result<T, R
 struct Opened {
     segment: Arc<Segment>,
     length: u64,
+    /// A bit of its header was turned back.
+    turned: bool,
 }
 
 impl Opened {
@@ -128,7 +130,7 @@ pub fn recover(
         let is_newest = Some(one.segment.seq) == newest;
         let (scan, listed) = read_segment(disk, &mut one, is_newest)?;
         tally.registers(&one.segment, &scan);
-        damage_found += report_damage(one.segment.seq, &scan);
+        damage_found += report_damage(one.segment.seq, &scan) + u64::from(one.turned);
         // What was written under a former id is not vouched for any more.
         let counts =
             one.segment.seq >= begun && one.header().is_none_or(|header| header.store == store);
@@ -237,7 +239,8 @@ fn open_segment(
     let read = read_around(&mut block, 0, |into, position| file.read_at(into, position));
     doing(|| format!("reading {name}"), read)?;
     let checked = |block: &[u8]| SegmentHeader::decode(block).filter(|header| header.seq == seq);
-    let header = checked(&block).or_else(|| {
+    let as_it_is = checked(&block);
+    let header = as_it_is.or_else(|| {
         let header = turn_back(&block, checked)?;
         error!(segment = seq.0, "synced data on this broker's disk is damaged: a bit has turned in the header of a segment. Its checksum tells which, and nothing is lost; look at the disk");
         Some(header)
@@ -252,7 +255,8 @@ fn open_segment(
         }
         Some(_) | None => {}
     }
-    Ok(Opened { segment: Segment::new(seq, file, header), length })
+    let turned = as_it_is.is_none() && header.is_some();
+    Ok(Opened { segment: Segment::new(seq, file, header), length, turned })
 }
 
 /// What a segment holds: from its side file (then the second is true), or, for the newest and when there is none, from

@@ -306,8 +306,9 @@ fn a_turned_bit_in_the_header_of_a_segment_costs_nothing() {
     let disk = whole.disk.restarted();
     disk.flip(name, 20 * 8);
     let mut story = Story::on(disk, JournalConfig { scrub_bytes_per_second: 1, ..config() });
+    assert_eq!(story.metrics().damage_found.load(Relaxed), 1, "by the start");
     let scrub = RefCell::new(story.scrub());
-    finds(&mut story, &scrub, 1);
+    finds(&mut story, &scrub, 2);
 }
 
 /// One queue had no other copy, so the damaged segment was kept: each start condemned all that had been confirmed since (promise G1).
