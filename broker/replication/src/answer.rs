@@ -109,6 +109,7 @@ impl Replica {
             other.dead = false;
             other.subscribed = true;
             other.durable = None;
+            other.held_up_at = None;
             other.mark = (self.log.end, now);
         }
         effects.push(Effect::Stream { to: from, from: subscription.log_end });

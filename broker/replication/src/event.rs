@@ -73,6 +73,8 @@ pub enum Event {
     DiskStalls(bool),
     /// Syncs return again where the disk stalled, and not for long enough yet that it could be called fine. Said again and again.
     DiskReturns,
+    /// The journal can begin no further segment, so that appends wait or are about to; or it can again.
+    NoRoom(bool),
     /// The store failed: give the leadership up and take no part any more.
     StoreFailed { why: String },
     /// An invariant of this queue is broken: stop it, loudly.
@@ -80,6 +82,8 @@ pub enum Event {
     /// Synced data of the log here is damaged, and what can be read of it goes on being used until [`crate::Replica::is_last`] says that
     /// another copy is there.
     LogDamaged,
+    /// Everything below `at` was streamed to this follower, and what is to go next cannot be read.
+    StreamHeldUp { to: BrokerLife, at: Offset },
     /// The log here is damaged, or is not the queue's any more: give it up and take part again as the copy of this new store, with a
     /// snapshot to begin with. The shell keeps the damaged log until that is installed.
     LogLost { store: StoreId, why: String },
@@ -121,9 +125,11 @@ impl Event {
             | Event::Note(_)
             | Event::DiskStalls(_)
             | Event::DiskReturns
+            | Event::NoRoom(_)
             | Event::StoreFailed { .. }
             | Event::Broken { .. }
             | Event::LogDamaged
+            | Event::StreamHeldUp { .. }
             | Event::LogLost { .. }
             | Event::Paused
             | Event::Tick => None,

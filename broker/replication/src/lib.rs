@@ -292,10 +292,12 @@ impl Replica {
             Event::Move => self.move_on(now, effects),
             Event::DiskStalls(stalls) => self.disk_stalls(now, stalls, effects),
             Event::DiskReturns => self.disk_returns(now, effects),
+            Event::NoRoom(none) => self.no_room(now, none, effects),
             Event::StoreFailed { why } | Event::Broken { why } => {
                 self.stop_and_resign(now, why, effects);
             }
             Event::LogDamaged => self.keep_log(now, effects),
+            Event::StreamHeldUp { to, at } => self.stream_is_held_up(to, at),
             Event::LogLost { store, why } => self.lose_log(now, store, why, effects),
             Event::Force(order) => self.force(now, order, effects),
             Event::Note(committed) => self.note(committed, effects),
@@ -314,6 +316,7 @@ impl Replica {
             || self.reread_after.is_some()
             || self.forcing.is_some()
             || self.disk.waits_for_others()
+            || self.leads_without_room().is_some()
             || self.is_named_and_resigns()
         {
             return true;
@@ -527,6 +530,7 @@ impl Replica {
             Role::Idle | Role::Stopped { .. } => {}
         }
         self.force_when_due(now, effects);
+        self.give_way_for_room(now, effects);
         self.resign(now, effects);
         self.consider_standing(now, effects);
     }

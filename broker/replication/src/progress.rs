@@ -27,6 +27,8 @@ pub(crate) struct Progress {
     pub subscribed: bool,
     /// What it reported durable under this epoch.
     pub durable: Option<Offset>,
+    /// Where its stream was last held up by damage in the leader's log.
+    pub held_up_at: Option<Offset>,
     /// When it last held everything there was.
     pub caught_up_at: Instant,
     /// The end of the log at some time: holding that means having been caught up then.
@@ -43,6 +45,7 @@ impl Progress {
             dead: false,
             subscribed: false,
             durable: None,
+            held_up_at: None,
             caught_up_at: now,
             mark: (end, now),
             in_sync_since: None,

@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{Member, StoreId};
+use bellwether_protocol::ids::{BrokerLife, Member, Offset, StoreId};
 
 use crate::progress::Progress;
 use crate::{Effect, Guard, LogFacts, Replica, Role};
@@ -42,13 +42,13 @@ impl Replica {
     /// G1, G10). A leader knows of in-sync members that have said what they hold; everybody else of the leader, from the moment on at which
     /// it has answered: it may be gone for good, and nobody know that yet.
     #[must_use]
-    pub fn is_last(&self) -> bool {
+    pub fn is_last(&self, now: Instant) -> bool {
         if self.awaits_snapshot() {
             return false;
         }
         match &self.role {
             Role::Stopped { .. } => false,
-            Role::Leading(_) => !self.has_heir(),
+            Role::Leading(_) => !self.has_heir(now),
             Role::Following(following) => {
                 !following.has_agreed() || self.has_departed(following.leader)
             }
@@ -56,16 +56,24 @@ impl Replica {
         }
     }
 
-    /// However long it lags: what it lacks may be just what cannot be read here, and it would never catch up (promise G10).
-    fn has_heir(&self) -> bool {
+    /// One that lags may be frozen, or its disk dead. But not if it has all that can be streamed to it: that one would never catch up (promise G10).
+    fn has_heir(&self, now: Instant) -> bool {
         let Role::Leading(leading) = &self.role else { return false };
         let is_heir = |other: &Progress| {
             other.subscribed
                 && other.durable.is_some()
-                && !other.dead
+                && (!other.is_gone(now, &self.timing, self.log.end)
+                    || !other.dead && other.durable == other.held_up_at)
                 && leading.stays_in_sync(other.member)
         };
         self.connected && leading.others.iter().any(is_heir)
+    }
+
+    pub(crate) fn stream_is_held_up(&mut self, to: BrokerLife, at: Offset) {
+        let Role::Leading(leading) = &mut self.role else { return };
+        if let Some(other) = leading.others.iter_mut().find(|other| other.life == Some(to)) {
+            other.held_up_at = Some(at);
+        }
     }
 
     /// The log is damaged, and can be used as far as it can be read. Who follows asks the leader once more, and from then on does not say

@@ -1,10 +1,11 @@
 //! A disk that stalls: the leader resigns while it still can say so, and neither stands nor leads until syncs have been fine
 //! for a while. What it appended and could not sync has an unknown fate, as at any loss of a leadership (promise G11):
-//! no confirm was given for it, for its own disk had no part in it yet.
+//! no confirm was given for it, for its own disk had no part in it yet. It is much the same with a disk that has no room at all.
 
 use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
+use bellwether_protocol::ids::Member;
 
 use crate::{Effect, Guard, Replica, Role};
 
@@ -12,6 +13,8 @@ use crate::{Effect, Guard, Replica, Role};
 const STALLS: &str = "its disk stalls: no write or sync returns";
 /// The same of one that was elected or named, and never led.
 const DECLINES: &str = "its disk stalls: it was to lead, and declined";
+/// The same of one whose appends wait for room.
+const NO_ROOM: &str = "its journal has no room, and what it appended waits";
 /// What a copy says of itself between the two.
 const RETURNS: &str = "its disk stalled, and has yet to be fine for a while";
 
@@ -26,22 +29,28 @@ pub(crate) struct Disk {
     stalls: bool,
     /// They return again, though not for long yet.
     returns: bool,
+    /// Since when the journal has no further segment: it leaves it to others to stand.
+    no_room: Option<Instant>,
     /// Since when nobody leads and this member, but for its disk, would stand; and the version of the state: nobody else stood.
     unled: Option<(Version, Instant)>,
 }
 
 impl Disk {
     pub fn told(&mut self, stalls: bool) {
-        *self = Disk { stalls, returns: false, unled: self.unled };
+        *self = Disk { stalls, returns: false, ..*self };
     }
 
     pub fn returned(&mut self) {
         self.returns = self.stalls;
     }
 
+    pub fn has_no_room(&mut self, now: Instant, none: bool) {
+        self.no_room = none.then(|| self.no_room.unwrap_or(now));
+    }
+
     /// Time alone may make it stand.
     pub fn waits_for_others(&self) -> bool {
-        self.returns && self.unled.is_some()
+        (self.returns || self.no_room.is_some()) && self.unled.is_some()
     }
 }
 
@@ -55,7 +64,7 @@ impl Replica {
         }
         if self.could_be_followed(now) {
             self.guards.held(Guard::StallsAndResigns);
-            self.give_up_leading(now, effects);
+            self.give_up_leading(now, STALLS, effects);
         } else if let Role::Leading(_) = self.role {
             self.guards.held(Guard::StallsAndStays);
         }
@@ -66,10 +75,36 @@ impl Replica {
         self.consider_standing(now, effects);
     }
 
+    pub(crate) fn no_room(&mut self, now: Instant, none: bool, effects: &mut Vec<Effect>) {
+        self.disk.has_no_room(now, none);
+        self.consider_standing(now, effects);
+    }
+
+    /// Since when there is no room, if it leads and something of its log waits.
+    pub(crate) fn leads_without_room(&self) -> Option<Instant> {
+        let waits = matches!(self.role, Role::Leading(_)) && self.log.durable < self.log.end;
+        self.disk.no_room.filter(|_| waits)
+    }
+
+    /// It can commit nothing, and so neither serve nor hand over; nobody may stand while it is named (promise G10). It resigns once a hand-over has
+    /// had its time, and only for a member that is better off.
+    pub(crate) fn give_way_for_room(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let is_due =
+            self.leads_without_room().is_some_and(|since| now >= since + self.timing.lag_limit);
+        if is_due && self.could_be_followed_by(now, |member| !self.unready.contains(&member.broker))
+        {
+            self.give_up_leading(now, NO_ROOM, effects);
+        }
+    }
+
     /// Whether another in-sync member is there to be elected: without one, resigning would only end what may go on when the
     /// sync returns after all (promise G10). One that is frozen, or whose own disk stalls, is not there, though its connection is.
     /// While the epoch start is not synced nobody is answered, and who asks counts.
     pub(crate) fn could_be_followed(&self, now: Instant) -> bool {
+        self.could_be_followed_by(now, |_| true)
+    }
+
+    fn could_be_followed_by(&self, now: Instant, is_fit: impl Fn(Member) -> bool) -> bool {
         let Role::Leading(leading) = &self.role else { return false };
         let follows = leading
             .others
@@ -78,7 +113,7 @@ impl Replica {
         let asking = self.early.iter().filter(|(_, asked)| asked.epoch == leading.epoch);
         let mut there =
             follows.map(|other| other.member).chain(asking.map(|(_, asked)| asked.member));
-        self.connected && there.any(|member| leading.committed.contains(&member))
+        self.connected && there.any(|member| leading.committed.contains(&member) && is_fit(member))
     }
 
     /// What keeps this copy from leading, for an operator who asks.
@@ -91,21 +126,22 @@ impl Replica {
     /// could be led would have no leader until every disk was fine for a while (promise G10). Standing is safe for any member.
     pub(crate) fn leaves_it_to_others(&mut self, now: Instant) -> bool {
         let version = self.seen.as_ref().map(|seen| seen.version);
-        let Some(version) = version.filter(|_| self.disk.stalls && self.may_stand()) else {
+        let ails = self.disk.stalls || self.disk.no_room.is_some();
+        let Some(version) = version.filter(|_| ails && self.may_stand()) else {
             self.disk.unled = None;
             return false;
         };
         let since =
             self.disk.unled.filter(|(at, _)| *at == version).map_or(now, |(_, since)| since);
         self.disk.unled = Some((version, since));
-        !self.disk.returns || now < since + OTHERS_FIRST
+        self.disk.stalls && !self.disk.returns || now < since + OTHERS_FIRST
     }
 
     // First it stops, then it says so: a leader that went on until its resignation was written could confirm, when the sync
     // returns in between, what a successor that is elected at once does not have (promise G2), or deliver beside it (G3).
-    fn give_up_leading(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn give_up_leading(&mut self, now: Instant, why: &str, effects: &mut Vec<Effect>) {
         self.leave_role(now, effects);
-        self.resigns = Some(STALLS.to_owned());
+        self.resigns = Some(why.to_owned());
         self.resign(now, effects);
     }
 

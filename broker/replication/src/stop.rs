@@ -42,6 +42,7 @@ impl Replica {
             // It may begin anew as another member: then it has to know.
             Event::DiskStalls(stalls) => self.disk.told(stalls),
             Event::DiskReturns => self.disk.returned(),
+            Event::NoRoom(none) => self.disk.has_no_room(now, none),
             // The store, or what is held to be true, is worse off than the log alone.
             Event::StoreFailed { .. } | Event::Broken { .. } => self.trust = Trust::Sound,
             Event::Force(_) => {

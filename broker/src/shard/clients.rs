@@ -8,7 +8,7 @@ use bellwether_log::{Enqueue, ProducerMark, Record, Removal, SettleKind};
 use bellwether_protocol::client::QueueClass;
 use bellwether_protocol::client::{QueueCounts, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
+use bellwether_protocol::ids::{BrokerId, Offset, OffsetRange, Seq};
 use bellwether_queue::{Admission, merged};
 use bellwether_replication::{Effect, Event};
 use tokio::sync::oneshot;
@@ -265,7 +265,29 @@ impl LocalQueue {
                 ),
             ));
         }
+        if let Some(full) = self.lacks_other_disks(tools) {
+            return Err(ErrorBody::not_done(
+                ErrorCode::DiskFull,
+                format!(
+                    "fewer than min_isr in-sync replicas of queue {name} have room: the disk of broker {full} is too full; settles and deletes go on. Consume or free space, then send again"
+                ),
+            ));
+        }
         Ok(())
+    }
+
+    /// A broker with a full disk that the in-sync set cannot do without. Publishes would use up what it keeps for settles; then nothing could be
+    /// committed any more, and so nothing be freed (promise G10). Those of class vital take that risk.
+    fn lacks_other_disks(&self, tools: &Tools) -> Option<BrokerId> {
+        let (state, _) =
+            self.replica.state().filter(|_| self.definition.class != QueueClass::Vital)?;
+        let full = tools.brokers.brokers.iter().filter(|record| record.disk_full);
+        let is_another_member = |broker: &BrokerId| {
+            *broker != self.replica.member().broker
+                && state.isr.iter().any(|member| member.broker == *broker)
+        };
+        let spared = state.isr.len().saturating_sub(usize::from(state.min_isr));
+        full.map(|record| record.life.broker).filter(is_another_member).nth(spared)
     }
 
     /// Whether the memory for what waits in all queues is used up, and this one has more than its share of it. The others go on; but the further

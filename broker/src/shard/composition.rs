@@ -38,6 +38,8 @@ pub struct Shard {
     pub(super) unready: Vec<BrokerId>,
     /// No sync returns, or syncs have not been fine for long enough since: copies that begin meanwhile have to know.
     pub(super) disk_stalls: bool,
+    /// The journal can begin no further segment.
+    pub(super) no_room: bool,
     pub(super) ticks: u64,
     /// When it was told the time last.
     ticked: Option<Instant>,
@@ -72,6 +74,7 @@ impl Shard {
             store_failed: None,
             unready: Vec::new(),
             disk_stalls: false,
+            no_room: false,
             ticks: 0,
             ticked: None,
             indexes_counted: None,

@@ -31,7 +31,7 @@ impl LocalQueue {
         }
         tools.environment.metrics.damaged_copies.increment();
         self.step(tools, Event::LogDamaged);
-        if self.replica.is_last() {
+        if self.replica.is_last(tools.now) {
             return self.keep(tools, what);
         }
         self.give_damaged_up(tools, what);
@@ -93,7 +93,7 @@ impl LocalQueue {
 
     /// Another in-sync copy may be there by now.
     pub(super) fn give_kept_up(&mut self, tools: &mut Tools) {
-        if self.kept_damaged.is_none() || self.replica.is_last() {
+        if self.kept_damaged.is_none() || self.replica.is_last(tools.now) {
             return;
         }
         // The word by which another copy is known to be there commits what waited for it.

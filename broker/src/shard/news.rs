@@ -418,6 +418,9 @@ impl Shard {
         if self.disk_stalls {
             self.on(id, |queue, tools| queue.step(tools, Event::DiskStalls(true)));
         }
+        if self.no_room {
+            self.on(id, |queue, tools| queue.step(tools, Event::NoRoom(true)));
+        }
         if let Some(why) = self.store_failed.clone() {
             self.on(id, |queue, tools| queue.step(tools, Event::StoreFailed { why }));
         }

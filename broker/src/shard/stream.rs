@@ -114,6 +114,16 @@ impl LocalQueue {
         }
     }
 
+    /// A read has met damage in a log that is kept. If it was for a follower, that one is not to blame for lagging.
+    pub(super) fn read_is_held_up(&mut self, tools: &mut Tools, purpose: &ReadPurpose) {
+        let ReadPurpose::Stream { to, ticket, .. } = *purpose else { return };
+        let stream = self.leader.as_ref().and_then(|leader| leader.streams.get(&to));
+        if let Some(stream) = stream.filter(|stream| stream.reading == Some(ticket)) {
+            self.step(tools, Event::StreamHeldUp { to, at: stream.next });
+            tools.touch(self.id);
+        }
+    }
+
     /// Whether there may be more to send.
     pub(super) fn send_batches(
         &mut self,

@@ -126,6 +126,10 @@ impl Shard {
                     let metrics = &self.tools.environment.metrics;
                     metrics.disk_full.set(u64::from(full));
                     metrics.journal_starved.set(u64::from(starved));
+                    let none = level >= DiskLevel::Full;
+                    if std::mem::replace(&mut self.no_room, none) != none {
+                        self.each(|queue, tools| queue.step(tools, Event::NoRoom(none)));
+                    }
                 }
                 Progress::Failed(why) => {
                     tracing::error!(%why, "the journal failed: this store takes no further part; restart the broker with a sound disk");
@@ -229,6 +233,7 @@ impl Shard {
                     ReadError::Damaged { .. } => {
                         queue.log_is_damaged(tools, &error.to_string());
                         if queue.kept_damaged.is_some() {
+                            queue.read_is_held_up(tools, &purpose);
                             tools.read_again_later(queue.id, purpose);
                         }
                     }

@@ -41,6 +41,14 @@ impl Story {
         panic!("of six queues broker {broker} leads none");
     }
 
+    async fn refuses_for_want_of_room(&self) {
+        let hasty = self.driver.client().producer().to_queue(QUEUE).fail_fast();
+        let hasty = hasty.start().await.unwrap();
+        let refused = hasty.send("no room").await.unwrap().await.unwrap_err();
+        let is_full = matches!(refused, PublishError::Refused { code: ErrorCode::DiskFull, .. });
+        assert!(is_full, "{refused:?}");
+    }
+
     async fn is_led_by(&self, queue: &str, broker: u32) {
         let so = |seen: &QueueView| seen.leader == Some(broker);
         self.cluster.until(queue, "led where there is room", so).await.unwrap();
@@ -63,32 +71,26 @@ async fn a_leader_whose_disk_is_full_hands_over_to_one_with_room_and_never_to_a_
 
     story.fills(leader).await;
     story.is_led_by(QUEUE, with_room).await;
-    load.goes_on(1_000).await;
     let elections = story.driver.client().elections(Some(QUEUE), 100).await.unwrap();
     let last = &elections[0];
     let (from, to) = (last.from.map(|life| life.broker.0), last.to.broker.0);
     assert_eq!((from, to, last.trigger.as_str()), (Some(leader), with_room, "moved"));
     assert!(elections.iter().all(|election| election.to.broker.0 != full), "{elections:?}");
 
+    // One copy with room is too few: publishes would use up what the others keep for settles.
+    story.refuses_for_want_of_room().await;
+
     // Nobody has room any more: the queue stays where it is, and says what is wrong.
     story.fills(with_room).await;
-    let hasty = story.driver.client().producer().to_queue(QUEUE).fail_fast();
-    let hasty = hasty.start().await.unwrap();
-    let refused = hasty.send("no room").await.unwrap().await.unwrap_err();
-    let code = match &refused {
-        PublishError::Refused { code, .. } => Some(*code),
-        _ => None,
-    };
-    assert_eq!(code, Some(ErrorCode::DiskFull), "{refused:?}");
+    story.refuses_for_want_of_room().await;
     assert_eq!(story.cluster.leader_of(QUEUE).await.unwrap(), with_room);
 
-    // Room again where the leadership belongs.
+    // Room again where the leadership belongs, and for one more copy.
     story.cluster.broker(leader).disk_is_mended().unwrap();
     story.is_led_by(QUEUE, leader).await;
+    story.cluster.broker(with_room).disk_is_mended().unwrap();
     load.goes_on(1_000).await;
-    for broker in [full, with_room] {
-        story.cluster.broker(broker).disk_is_mended().unwrap();
-    }
+    story.cluster.broker(full).disk_is_mended().unwrap();
     story.cluster.whole(&[QUEUE, &beside]).await.unwrap();
     load.ends_well().await;
 }

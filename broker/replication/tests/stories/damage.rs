@@ -204,7 +204,11 @@ fn a_member_that_comes_back_and_lacks_the_damaged_batch_is_given_way_to() {
     assert!(one.is_last());
     one.follower_joins(2, Some(1), 1);
     one.durable_at(2, 1);
-    assert!(!one.is_last(), "2 has all that was confirmed");
+    assert!(one.is_last(), "2 lags: its disk may be dead");
+    one.happens(Event::StreamHeldUp { to: life(2), at: Offset(3) });
+    assert!(one.is_last(), "2 has not synced what it was sent");
+    one.durable_at(2, 3);
+    assert!(!one.is_last(), "2 has all that it can get, and all that was confirmed");
 }
 
 #[test]

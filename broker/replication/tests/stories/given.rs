@@ -295,7 +295,7 @@ impl Given {
 
     /// Whether no other in-sync copy is there to go on from.
     pub fn is_last(&self) -> bool {
-        self.replica.is_last()
+        self.replica.is_last(self.now)
     }
 
     /// What it answers when it is asked where its log ends.

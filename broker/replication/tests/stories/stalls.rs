@@ -331,3 +331,41 @@ fn a_stall_that_meets_a_hand_over_under_way_leaves_it_to_the_coordinator_which_i
     one.later(Duration::from_secs(1));
     assert_eq!((one.cas(), one.leads()), (None, None));
 }
+
+/// A member without any room was elected. Its epoch start never became durable, so that it neither served nor could hand over, beside two
+/// members that had everything (promise G10).
+#[test]
+fn a_leader_without_room_for_its_epoch_start_resigns_for_one_that_has_room() {
+    let mut one = Given::fresh_leader();
+    one.happens(Event::NoRoom(true));
+    one.unready(&[1, 2]);
+    one.follower_joins(2, None, 0);
+    one.later(Duration::from_secs(2));
+    assert_eq!(one.leads(), Some(Epoch(1)), "2 is no better off");
+    assert!(one.wants_ticks());
+    one.follower_joins(3, None, 0);
+    one.later(Duration::from_millis(100));
+    let resigns = one.cas().expect("3 has room").1;
+    assert_eq!((one.leads(), resigns.leader), (None, None));
+    assert!(why(&resigns).contains("no room"), "{resigns:?}");
+}
+
+#[test]
+fn a_leader_without_room_stays_while_nothing_of_its_log_waits() {
+    let mut one = Given::leader_of_three();
+    one.happens(Event::NoRoom(true));
+    one.later(Duration::from_secs(2));
+    assert_eq!((one.leads(), one.cas()), (Some(Epoch(1)), None));
+}
+
+#[test]
+fn a_member_without_room_stands_only_when_nobody_else_has() {
+    let mut two = Given::follower_of_three(2);
+    two.happens(Event::NoRoom(true));
+    two.reads(state(1, None, &[1, 2, 3]), 1);
+    two.later(Duration::from_secs(2));
+    assert_eq!(two.cas(), None);
+    assert!(two.wants_ticks());
+    two.later(Duration::from_secs(3));
+    assert_eq!(two.cas().expect("else nobody would lead").1.leader, Some(life(2)));
+}

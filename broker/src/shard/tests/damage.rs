@@ -94,6 +94,27 @@ async fn what_another_copy_has_is_confirmed_before_a_damaged_log_is_given_up_for
     assert_eq!(world.shard.queues[&QUEUE].replica.leads(), None);
 }
 
+/// The follower lacked just the batch that cannot be read, and so lagged for ever: the leader waited for it to catch up (promise G10).
+#[tokio::test]
+async fn a_leader_gives_way_to_a_follower_whose_stream_is_held_up_by_the_damage() {
+    let mut world = World::new();
+    world.reads(QueueState { min_isr: 2, ..state(Some(1), &[1, 2]) }, 0);
+    world.is_followed().await;
+    let ticket = world.shard.tools.next_ticket();
+    let leader = world.shard.queues.get_mut(&QUEUE).unwrap().leader.as_mut().unwrap();
+    leader.streams.get_mut(&life(2)).unwrap().reading = Some(ticket);
+    world.publishes_for(&Arc::new(Listening::default()), 1);
+    world.shard.tools.begin(Instant::now() + Duration::from_secs(10));
+    let what = "a bit has turned".to_owned();
+    let result = Err(ReadError::Damaged { segment: 0, position: 0, what });
+    let purpose = ReadPurpose::Stream { to: life(2), ticket, anew: false };
+    let held = ReadInMemory::default();
+    world.shard.answered(Answer::Read { queue: QUEUE, purpose, result, held });
+    assert!(world.shard.queues[&QUEUE].kept_damaged.is_some(), "2 lags");
+    world.shard.end_turn();
+    assert_eq!(world.shard.queues[&QUEUE].replica.leads(), None);
+}
+
 /// It may be settled by then, or mended by hand: else all that is behind it would wait for ever (promise G10).
 #[tokio::test]
 async fn what_cannot_be_read_of_the_last_copy_is_tried_again() {

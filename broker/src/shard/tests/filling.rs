@@ -67,6 +67,34 @@ async fn where_the_disk_is_nearly_full_publishes_are_refused_before_they_are_app
     assert_eq!(world.end(), end);
 }
 
+/// The leader had room, and went on taking publishes. Its follower wrote them into what it kept for settles; then nothing could be committed any
+/// more, and the queue could not be drained (promise G10).
+#[tokio::test]
+async fn publishes_are_refused_where_a_member_is_full_that_the_queue_cannot_do_without() {
+    for (min_isr, is_refused) in [(2, true), (1, false)] {
+        let mut world = World::new();
+        world.reads(QueueState { min_isr, ..state(Some(1), &[1, 2]) }, 0);
+        world.is_followed().await;
+        let mut brokers = [1, 2].map(|broker| crate::catalog::doubles::record(life(broker)));
+        brokers[1].disk_full = true;
+        world.shard.take(ShardInput::Brokers(Arc::new(LiveBrokers { brokers: brokers.into() })));
+        let (producer, end) = (Arc::new(Listening::default()), world.end());
+        world.publishes_for(&producer, 1);
+        let refusal = [(1, Some((ErrorCode::DiskFull, Outcome::NotDone)))];
+        assert_eq!((producer.told() == refusal, world.end() == end), (is_refused, is_refused));
+    }
+}
+
+/// Nobody told the queues: one without room stood as soon as any other.
+#[tokio::test]
+async fn a_copy_without_room_leaves_it_to_the_others_to_stand() {
+    let mut world = World::new();
+    world.shard.no_room = true;
+    world.reads(state(None, &[1, 2]), 0);
+    let told = world.told.0.lock().unwrap();
+    assert!(told.is_empty(), "it asks nobody where their logs end: {told:?}");
+}
+
 /// Takes what it is given and reads none of it: its outbox is full from the first run on.
 #[derive(Default)]
 struct Unread(Mutex<Vec<DeliveredRun>>);
