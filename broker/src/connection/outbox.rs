@@ -176,6 +176,9 @@ impl Outbox {
     /// Adds settles that are committed; one frame says it for all that came since the last.
     pub fn push_settled(&self, consumer: ConsumerHandle, up_to: u64) {
         let mut waiting = self.waiting();
+        if waiting.overflown {
+            return;
+        }
         // Only right behind the last one: a refusal in between has to be heard before a higher number.
         if let Some(Item::Frame(BrokerFrame::Settled { consumer: last, up_to: told })) =
             waiting.items.back_mut()
@@ -194,7 +197,7 @@ impl Outbox {
     /// Adds deliveries; `false`: no more until there is room.
     pub fn deliver(&self, delivery: Delivery) -> bool {
         let mut waiting = self.waiting();
-        if waiting.dead {
+        if waiting.dead || waiting.overflown {
             return false;
         }
         let bytes = delivery.bytes();
@@ -292,7 +295,9 @@ impl Outbox {
 
 impl Waiting {
     fn push(&mut self, frame: BrokerFrame, bytes_max: usize) {
-        if self.dead {
+        // Nothing goes behind a frame that was dropped: answers are cumulative, and a later one would confirm a settle whose refusal is
+        // missing (promises G3, G11).
+        if self.dead || self.overflown {
             return;
         }
         if self.frames >= OUTBOX_FRAMES_MAX || self.frame_bytes >= bytes_max {
@@ -307,7 +312,43 @@ impl Waiting {
 
 #[cfg(test)]
 mod tests {
+    use bellwether_protocol::error::ErrorCode;
+
     use super::*;
+
+    /// A refusal found no room. The client took the next answer for that of the refused settle, too (promise G3).
+    #[test]
+    fn nothing_follows_a_frame_that_found_no_room() {
+        let (outbox, consumer) = (Outbox::new(1024, Arc::default()), ConsumerHandle(1));
+        while !outbox.is_overflown() {
+            outbox.push(BrokerFrame::Settled { consumer, up_to: 4 });
+        }
+        outbox.push_settled(consumer, 6);
+        let last = outbox.take().items.pop_back();
+        assert!(matches!(last, Some(Item::Frame(BrokerFrame::Settled { up_to: 4, .. }))));
+        outbox.push(BrokerFrame::Settled { consumer, up_to: 7 });
+        let taken = outbox.take();
+        assert!(taken.items.is_empty() && taken.overflown);
+    }
+
+    /// Settle 1 is committed and 2 refused, and both answers still wait when 3 is committed. Told of 3 first, the client would take 2
+    /// for done, and its message would come again (promise G3).
+    #[test]
+    fn answers_to_settles_are_not_joined_across_a_refusal() {
+        let (outbox, consumer) = (Outbox::new(1024, Arc::default()), ConsumerHandle(1));
+        let error = ErrorBody::not_done(ErrorCode::Stale, "of an earlier epoch");
+        let refusal = BrokerFrame::SettleFailed { consumer, number: 2, error };
+        outbox.push_settled(consumer, 1);
+        outbox.push(refusal.clone());
+        outbox.push_settled(consumer, 3);
+        let frame = |item: Item| match item {
+            Item::Frame(frame) => Some(frame),
+            Item::Delivery(_) => None,
+        };
+        let told: Vec<_> = outbox.take().items.into_iter().filter_map(frame).collect();
+        let settled = |up_to| BrokerFrame::Settled { consumer, up_to };
+        assert_eq!(told, [settled(1), refusal, settled(3)]);
+    }
 
     /// The number of one would confirm settles of the other that are not committed (promise G3).
     #[test]
