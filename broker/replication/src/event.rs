@@ -73,7 +73,7 @@ pub enum Event {
     DiskStalls(bool),
     /// Syncs return again where the disk stalled, and not for long enough yet that it could be called fine. Said again and again.
     DiskReturns,
-    /// The journal can begin no further segment, so that appends wait or are about to; or it can again.
+    /// The disk has no room for a further segment, so that appends wait or are about to; or it has again.
     NoRoom(bool),
     /// The store failed: give the leadership up and take no part any more.
     StoreFailed { why: String },

@@ -86,34 +86,36 @@ impl Replica {
         self.disk.no_room.filter(|_| waits)
     }
 
-    /// It can commit nothing, and so neither serve nor hand over; nobody may stand while it is named (promise G10). It resigns once a hand-over has
-    /// had its time, and only for a member that is better off.
+    /// It can commit nothing, and so cannot hand over; nobody may stand while it is named (promise G10). It resigns once a hand-over has had its
+    /// time, and only for members with room: if it serves, for enough of them to go on without it.
     pub(crate) fn give_way_for_room(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        let is_due =
-            self.leads_without_room().is_some_and(|since| now >= since + self.timing.lag_limit);
-        if is_due && self.could_be_followed_by(now, |member| !self.unready.contains(&member.broker))
-        {
+        let Some(since) = self.leads_without_room() else { return };
+        let min_isr = self.seen.as_ref().map_or(1, |seen| seen.state.min_isr);
+        let needed = if self.serves().is_some() { usize::from(min_isr) } else { 1 };
+        let mut with_room = self.could_follow(now);
+        with_room.retain(|member| !self.unready.contains(&member.broker));
+        if now >= since + self.timing.lag_limit && with_room.len() >= needed {
             self.give_up_leading(now, NO_ROOM, effects);
         }
     }
 
     /// Whether another in-sync member is there to be elected: without one, resigning would only end what may go on when the
-    /// sync returns after all (promise G10). One that is frozen, or whose own disk stalls, is not there, though its connection is.
-    /// While the epoch start is not synced nobody is answered, and who asks counts.
+    /// sync returns after all (promise G10).
     pub(crate) fn could_be_followed(&self, now: Instant) -> bool {
-        self.could_be_followed_by(now, |_| true)
+        !self.could_follow(now).is_empty()
     }
 
-    fn could_be_followed_by(&self, now: Instant, is_fit: impl Fn(Member) -> bool) -> bool {
-        let Role::Leading(leading) = &self.role else { return false };
+    /// One that is frozen, or whose own disk stalls, is not there, though its connection is. While the epoch start is not synced nobody is answered,
+    /// and who asks counts.
+    fn could_follow(&self, now: Instant) -> Vec<Member> {
+        let Role::Leading(leading) = &self.role else { return Vec::new() };
         let follows = leading
             .others
             .iter()
             .filter(|other| other.subscribed && !other.is_gone(now, &self.timing, self.log.end));
         let asking = self.early.iter().filter(|(_, asked)| asked.epoch == leading.epoch);
-        let mut there =
-            follows.map(|other| other.member).chain(asking.map(|(_, asked)| asked.member));
-        self.connected && there.any(|member| leading.committed.contains(&member) && is_fit(member))
+        let there = follows.map(|other| other.member).chain(asking.map(|(_, asked)| asked.member));
+        there.filter(|member| self.connected && leading.committed.contains(member)).collect()
     }
 
     /// What keeps this copy from leading, for an operator who asks.

@@ -38,7 +38,7 @@ pub struct Shard {
     pub(super) unready: Vec<BrokerId>,
     /// No sync returns, or syncs have not been fine for long enough since: copies that begin meanwhile have to know.
     pub(super) disk_stalls: bool,
-    /// The journal can begin no further segment.
+    /// The disk has no room for a further segment of the journal.
     pub(super) no_room: bool,
     pub(super) ticks: u64,
     /// When it was told the time last.

@@ -126,7 +126,7 @@ impl Shard {
                     let metrics = &self.tools.environment.metrics;
                     metrics.disk_full.set(u64::from(full));
                     metrics.journal_starved.set(u64::from(starved));
-                    let none = level >= DiskLevel::Full;
+                    let none = level == DiskLevel::Full;
                     if std::mem::replace(&mut self.no_room, none) != none {
                         self.each(|queue, tools| queue.step(tools, Event::NoRoom(none)));
                     }

@@ -137,6 +137,21 @@ fn one_that_is_named_while_its_disk_stalls_declines_not_before_an_older_leader_d
     assert_eq!(two.leads(), None);
 }
 
+/// Its resignation may be written at any moment, and whoever follows one that resigned delivers at once: leading after all, it would
+/// deliver beside that one (promise G3).
+#[test]
+fn an_epoch_that_was_declined_is_not_led_when_the_disk_is_fine_again() {
+    let mut two = Given::follower_of_three(2);
+    two.happens(Event::DiskStalls(true));
+    two.reads(state(2, Some(2), &[1, 2, 3]), 1);
+    two.later(Duration::from_millis(500));
+    let declines = two.cas().expect("another one should lead");
+    two.answers(&declines, CasOutcome::Undecided);
+    two.happens(Event::DiskStalls(false));
+    two.reads(state(2, Some(2), &[1, 2, 3]), 1);
+    assert_eq!(two.leads(), None);
+}
+
 #[test]
 fn a_new_life_does_not_resign_what_the_former_one_gave_up() {
     let mut one = Given::leader_of_three();
@@ -356,6 +371,19 @@ fn a_leader_without_room_stays_while_nothing_of_its_log_waits() {
     one.happens(Event::NoRoom(true));
     one.later(Duration::from_secs(2));
     assert_eq!((one.leads(), one.cas()), (Some(Epoch(1)), None));
+}
+
+/// A successor that cannot do without it would serve nobody: this one still answers who asks, or deletes.
+#[test]
+fn a_leader_that_serves_without_room_resigns_only_for_enough_others() {
+    for (isr, resigns) in [(&[1, 2][..], false), (&[1, 2, 3][..], true)] {
+        let mut one = Given::leader_with_isr(isr);
+        one.happens(Event::NoRoom(true));
+        one.appends(5);
+        isr[1..].iter().for_each(|broker| one.durable_at(*broker, 6));
+        one.later(Duration::from_secs(2));
+        assert_eq!(one.leads().is_none(), resigns);
+    }
 }
 
 #[test]
