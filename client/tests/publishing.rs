@@ -5,8 +5,9 @@ mod support;
 use std::time::Duration;
 
 use bellwether_client::{Client, Message, Outcome, Producer, PublishError, Withheld};
-use bellwether_protocol::client::{ClientFrame, Request, Response};
+use bellwether_protocol::client::{BrokerFrame, ClientFrame, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{ProducerHandle, Seq, SeqRange};
 use support::{FakeBroker, Session, bodies, brokers, numbers, patient, soon};
 
 /// A client and a producer attached to the broker, with all the credit they want.
@@ -18,7 +19,7 @@ struct Given {
     client: Client,
     producer: Producer,
     session: Session,
-    handle: bellwether_protocol::ids::ProducerHandle,
+    handle: ProducerHandle,
     name: String,
 }
 
@@ -181,6 +182,27 @@ async fn after_a_refusal_that_may_pass_everything_is_sent_anew_and_in_order() {
         soon("a confirm", receipt).await.unwrap();
     }
     assert_eq!(given.producer.obstacle(), None);
+}
+
+/// Number 1 is refused by its queue. Another, which has later numbers of this producer, is then bound in its place: sent again without
+/// its stamp, 1 would be confirmed as a copy of what that queue never had (promise G1).
+#[tokio::test]
+async fn a_refused_message_is_sent_again_with_the_bindings_by_which_it_went() {
+    let [broker] = brokers().await;
+    let connecting = patient().connect([broker.socket().to_string()]);
+    let (client, mut session) = tokio::join!(connecting, broker.accept());
+    let client = client.unwrap();
+    let starting = client.producer().exchange("events").start();
+    let (producer, (handle, ..)) = tokio::join!(starting, session.attach_producer());
+    let producer = producer.unwrap();
+    drop(producer.send("1").await.unwrap());
+    assert_eq!(session.publish().await.route, None);
+    let range = SeqRange { first: Seq(1), last: Seq(1) };
+    session.send(BrokerFrame::Routed { producer: handle, range, queues: 1, stamp: 7 }).await;
+    let error = ErrorBody::not_done(ErrorCode::NotEnoughReplicas, "one replica is away");
+    session.fail_publish(handle, 1, 1, error).await;
+    let again = session.publish().await;
+    assert_eq!((again.first, again.resent, again.route), (Seq(1), false, Some(7)));
 }
 
 /// Its messages were given up while it paused, and what it sent next was none that had been refused. So the broker never saw it go back, and took nothing of it
@@ -466,6 +488,29 @@ async fn a_forgotten_name_is_replaced_and_nothing_doubtful_is_sent_under_the_new
     assert_eq!(numbers(&session.publishes(1).await), [(next.0, 1, false)]);
     session.confirm(handle, next.0, next.0).await;
     soon("a confirm", fresh).await.unwrap();
+}
+
+/// Two messages are stored and their confirms lost. The retry of the first is answered: the producer is forgotten. Under the new name
+/// nothing would know the second for a copy, and it would be stored twice (promise G7).
+#[tokio::test]
+async fn what_is_unanswered_when_the_name_is_forgotten_is_not_sent_under_the_new_one() {
+    let [first, second] = brokers().await;
+    let mut given = given(&first).await;
+    drop(given.producer.send("1").await.unwrap());
+    given.session.publishes(1).await;
+    let unanswered = given.producer.send("2").await.unwrap();
+    given.session.publishes(1).await;
+    drop((given.session, first));
+    let mut session = second.accept().await;
+    let (handle, ..) = session.attach_producer().await;
+    session.publishes(2).await;
+    let error = ErrorBody::not_done(ErrorCode::ProducerForgotten, "the producer was forgotten");
+    session.fail_publish(handle, 1, 1, error).await;
+    let (_, name, next) = session.attach_producer().await;
+    assert_ne!(name, given.name);
+    assert_eq!(next, Seq(3), "neither is sent again");
+    let error = soon("an outcome", unanswered).await.unwrap_err();
+    assert_eq!(error.outcome(), Outcome::Unknown);
 }
 
 #[tokio::test]

@@ -134,7 +134,9 @@ fn rewritten(
 
 #[cfg(test)]
 mod tests {
-    use bellwether_protocol::ids::QueueId;
+    use std::time::Instant;
+
+    use bellwether_protocol::ids::{Incarnation, QueueId};
     use bellwether_protocol::names::{QueueName, VirtualHost};
     use uuid::Uuid;
 
@@ -251,6 +253,21 @@ mod tests {
         // Not struck off, either: a copy may have begun on the new one before the queue was deleted.
         let expected = [(1, Some(store(1))), (2, Some(store(22))), (3, Some(store(3)))];
         assert_eq!(listed(fate), expected);
+    }
+
+    /// Between two looks of the controller the broker ran with its former disk, got a copy there, and restarted with the other. Were the
+    /// former given up at once, the tombstone would go, and that disk come back with the deleted queue (promise G8).
+    #[test]
+    fn the_wait_for_a_replaced_store_begins_anew_in_each_life_of_its_broker() {
+        let former = (BrokerId(1), store(1));
+        let in_life = |life: u64| LostStores::from([(former, Incarnation(life))]);
+        let (mut replaced, seen) = (ReplacedStores::default(), Instant::now());
+        replaced.note(&in_life(1), seen);
+        let restarted = seen + REPLACED_FOR;
+        replaced.note(&in_life(2), restarted);
+        assert!(!replaced.is_given_up(former, restarted));
+        replaced.note(&in_life(2), restarted + REPLACED_FOR);
+        assert!(replaced.is_given_up(former, restarted + REPLACED_FOR), "one life was that long");
     }
 
     #[test]

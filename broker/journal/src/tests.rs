@@ -9,5 +9,6 @@ mod identity;
 mod limits;
 mod real;
 mod scrubbing;
+mod setbacks;
 mod steps;
 mod story;

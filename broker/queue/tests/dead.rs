@@ -84,6 +84,24 @@ fn the_next_leader_sends_the_same_letters_under_the_same_numbers_to_the_same_que
     assert!(next.first.0 >= post.first.0 + post.count(), "no number is used twice");
 }
 
+/// One post has letters for two queues, and the next leader knows of it by a checkpoint. Sent all to the first, they would count as dead-lettered, and the second
+/// would never get its own (promise G9).
+#[test]
+fn each_letter_in_the_post_keeps_its_own_way_through_a_checkpoint() {
+    let mut queue = Given::queue_served(DYING).messages(2).consumer("a", 2);
+    queue.delivers();
+    queue.rejects("a", &[(1, 3)]);
+    let ways = [7, 8].map(|id| vec![QueueId(uuid::Uuid::from_u128(id))]).to_vec();
+    let letter = |run, way| Letter { run, why: Removal::Rejected, way };
+    let letters = vec![letter(range(1, 2), 0), letter(range(2, 3), 1)];
+    let record = queue.queue.post(queue.time_ms, ways, letters);
+    queue.append(record);
+    let post = queue.queue.in_post().cloned().unwrap();
+    let checkpoint = queue.queue.checkpoint();
+    queue.fails_over(&checkpoint);
+    assert_eq!(queue.queue.in_post(), Some(&post));
+}
+
 /// An operator has forced a copy to lead that had not heard of the last letters. Were the next ones to get the numbers of those, the queues that have those
 /// would take them for the same, confirm them, and they would be lost.
 #[test]
@@ -227,6 +245,18 @@ fn what_is_moved_is_kept_until_the_other_queue_has_it_and_counts_as_settled() {
     assert!(queue.queue.can_move());
 }
 
+/// The queue that they are on their way to has no leader for a while. Were their segment freed meanwhile, they could be neither sent nor
+/// put back, and would be in neither queue (promise G1).
+#[test]
+fn what_is_being_moved_is_among_what_the_cleaner_has_to_keep() {
+    let mut queue = Given::queue().messages(3).consumer("a", 3);
+    queue.delivers();
+    moves(&mut queue, "a", &[(1, 3)]);
+    assert_eq!(queue.queue.unsettled_in(range(0, 9)), [range(1, 4)]);
+    buries(&mut queue, &[]);
+    assert_eq!(queue.queue.unsettled_in(range(0, 9)), [range(3, 4)]);
+}
+
 /// Somebody deletes the queue that they are on their way to.
 #[test]
 fn what_was_to_be_moved_to_a_queue_that_is_gone_is_ready_again_in_its_place() {
@@ -245,6 +275,20 @@ fn what_was_to_be_moved_to_a_queue_that_is_gone_is_ready_again_in_its_place() {
     );
     let restored = Queue::restore(&queue.queue.checkpoint()).unwrap();
     assert_eq!(restored.counts().bytes, 100);
+}
+
+/// They were on their way at a failover, and the queue that they were to go to was deleted before the next leader had handed anything out. Taken for returned, and
+/// met again in their order, they would be held by two consumers at once (promise G6).
+#[test]
+fn what_was_moved_in_vain_across_a_failover_is_handed_out_once() {
+    let mut queue = Given::queue().messages(4).consumer("a", 2);
+    queue.delivers();
+    moves(&mut queue, "a", &[(1, 3)]);
+    let checkpoint = queue.queue.checkpoint();
+    queue.fails_over(&checkpoint);
+    buries(&mut queue, &[range(1, 3)]);
+    assert_eq!(queue.joins("b", 2).delivers(), [again("b", 1, 3, 1)]);
+    assert_eq!(queue.joins("c", 2).delivers(), [again("c", 3, 5, 0)]);
 }
 
 /// They were ready again when the purge was committed, and were not when it was asked for: it took what was out of its reach.

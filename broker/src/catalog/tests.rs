@@ -10,7 +10,7 @@ use bellwether_protocol::client::{
     Binding, Destination, Drain, ExchangeKind, ExchangeOptions, Moved, QueueOptions, Response,
 };
 use bellwether_protocol::error::{ErrorCode, Outcome};
-use bellwether_protocol::ids::{BrokerId, Epoch};
+use bellwether_protocol::ids::{BrokerId, Epoch, Incarnation};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use uuid::Uuid;
 
@@ -408,6 +408,25 @@ async fn a_new_life_reads_everything_anew_on_its_own_session() {
             catalog.queue_named(&host(), &queue("orders")).is_some()
         })
         .await;
+}
+
+/// A candidate's write is held up until its session has ended. The next life takes that election for dead, and reports to the old leader
+/// again: were the write granted after all, a deposed leader would confirm on its word (promise G2).
+#[tokio::test]
+async fn a_change_of_a_state_that_one_life_asked_for_is_not_sent_in_the_next() {
+    let world = Surroundings::new().await;
+    let id = world.declare("orders").await;
+    let version = world.shared_version(id);
+    let before = world.catalog.shared.tree().queue(id).expect("it is known").1.clone();
+    let elected = QueueState { epoch: Epoch(2), ..before };
+    let coordinator = world.embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
+    let next = BrokerLife { incarnation: Incarnation(world.me.incarnation.0 + 1), ..world.me };
+    let lives_anew = Life { life: next, coordinator, connected: true, in_touch: true };
+    world.lives.send_replace(Some(lives_anew));
+    let late = world.catalog.cas(world.me, id, version, elected.clone()).await;
+    assert_eq!(late, CasOutcome::NotSent);
+    let own = world.catalog.cas(next, id, version, elected).await;
+    assert!(matches!(own, CasOutcome::Done { .. }), "{own:?}");
 }
 
 /// "No such queue" is final to a client: it would give up, and the queue is there.

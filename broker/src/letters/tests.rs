@@ -342,3 +342,27 @@ fn letters_that_are_never_answered_give_their_place_up_though_nothing_else_happe
     assert!(matches!(world.over[..], [(JOBS, Carried { fate: Fate::Refused(_), .. })]));
     assert_eq!(world.rounds.wake_at(), None);
 }
+
+/// One post has a letter for each of two queues, and the second answers first. Were both buried then, and the first queue full, its letter
+/// would be nowhere (promise G1).
+#[test]
+fn letters_that_go_different_ways_are_delivered_only_when_each_is_confirmed() {
+    let mut world = World::new(&[GRAVEYARD, AUDIT]);
+    let mut both = letters(&[&["a"], &["b"]], &[GRAVEYARD]);
+    let letter = |at: u64, way: u32| {
+        let run = OffsetRange::new(Offset(at), Offset(at + 1));
+        Letter { run, why: Removal::Expired, way }
+    };
+    both.post.ways.push(vec![AUDIT]);
+    both.post.letters = vec![letter(1, 0), letter(2, 1)];
+    world.rounds.take(world.now, &world.known, both).unwrap();
+    let mut dispatches = Vec::new();
+    world.rounds.publisher.dispatch(world.now, &world.known, &mut dispatches);
+    for queue in [AUDIT, GRAVEYARD] {
+        assert_eq!(world.over, []);
+        let sent = dispatches.iter().find(|sent| sent.queue == queue).expect("it has a letter");
+        world.rounds.publisher.outcomes(world.now, [(sent.token, Ok(()))]);
+        world.goes_on();
+    }
+    assert_eq!(world.over, [delivered(&[])]);
+}

@@ -222,6 +222,19 @@ fn what_part_of_the_fanout_stored_is_not_called_not_done() {
     assert_eq!(world.failed(), [(1, ErrorCode::DiskFull, Outcome::Unknown)]);
 }
 
+/// One queue is full and refuses; the other has appended the message and does not answer in time. It may be delivered from there: "not done"
+/// could be wrong (promise G11).
+#[test]
+fn what_part_of_the_fanout_may_have_stored_is_unknown_though_another_refused_first() {
+    let mut world = World::named();
+    world.publish(1, 1, &[ORDERS, AUDIT]);
+    world.dispatch();
+    world.answer(ORDERS, 1, refused(ErrorCode::QueueFull));
+    world.passes(RETRY_FOR);
+    world.dispatch();
+    assert_eq!(world.failed(), [(1, ErrorCode::TimedOut, Outcome::Unknown)]);
+}
+
 #[test]
 fn batches_under_way_say_what_they_follow_and_confirmed_ones_are_not_named() {
     let mut world = World::named();

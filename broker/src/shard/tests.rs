@@ -4,6 +4,7 @@ mod babble;
 mod cleaning;
 mod cut_off;
 mod damage;
+mod deleting;
 mod dying;
 mod exclusive;
 mod expiring;

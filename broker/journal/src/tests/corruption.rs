@@ -14,7 +14,7 @@ use crate::format::GROUP_HEADER_BYTES;
 use crate::scrub::Scrub;
 use crate::{Condition, Journal, JournalConfig, ReadError, RecoveredLog};
 
-fn condition(recovered: &[RecoveredLog], number: u8) -> &Condition {
+pub(super) fn condition(recovered: &[RecoveredLog], number: u8) -> &Condition {
     let log = recovered.iter().find(|log| log.queue == queue(number));
     &log.expect("a damaged log is not taken for none").condition
 }
@@ -36,7 +36,7 @@ fn written() -> Story {
 }
 
 /// Where a text stands on the disk: file and byte.
-fn find(disk: &CrashDisk, text: &str) -> (String, u64) {
+pub(super) fn find(disk: &CrashDisk, text: &str) -> (String, u64) {
     for name in disk.names().unwrap() {
         let content = disk.content(&name);
         let at = content.windows(text.len()).position(|window| window == text.as_bytes());
@@ -127,7 +127,7 @@ fn a_damaged_log_stays_condemned_until_a_snapshot_replaces_it() {
     assert_ne!(story.recovered[0].store, store());
 }
 
-fn fetch_anew(story: &mut Story, number: u8) {
+pub(super) fn fetch_anew(story: &mut Story, number: u8) {
     let at = bellwether_protocol::ids::Offset(3);
     let state = bytes::Bytes::from_static(b"whole");
     story.logs.stage_snapshot(queue(number), store(), at, at, Default::default(), state);
@@ -436,7 +436,7 @@ fn damage_in_a_sealed_segment_shows_when_it_is_read() {
 }
 
 /// The same, then something is done to the log of queue 2, and queue 1 gets one more message.
-fn written_and(done: impl FnOnce(&mut Story)) -> Story {
+pub(super) fn written_and(done: impl FnOnce(&mut Story)) -> Story {
     let mut story = written().again();
     done(&mut story);
     story.publish(queue(1), 1, "behind it");
@@ -505,6 +505,22 @@ fn a_start_that_finds_a_drop_damaged_brings_no_log_back() {
         assert!(!story.logs.contains(queue(2)), "indexed: {is_indexed}");
         assert!(!story.again().logs.contains(queue(2)));
     }
+}
+
+/// A follower cut its log and appended what was confirmed; then a bit turned in the shape that tells of the cut. By the shape before it the
+/// log is whole: it would have the tail that was cut, lack the message, and might lead (promise G1).
+#[test]
+fn a_log_whose_cut_is_damaged_is_condemned() {
+    let written = written_and(|story| {
+        story.logs.truncate(queue(2), Offset(2));
+        story.publish(queue(2), 2, "confirmed");
+        story.settle_down(queue(2));
+    });
+    let disk = written.disk.restarted();
+    damage_last_shape(&disk);
+    let story = Story::on(disk, config());
+    assert!(matches!(condition(&story.recovered, 2), Condition::Corrupt(_)));
+    assert_eq!(condition(&story.recovered, 1), &Condition::Ok);
 }
 
 /// The drop got a lower version than the damaged shape had (promise G8).

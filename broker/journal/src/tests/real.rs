@@ -7,6 +7,7 @@ use bellwether_protocol::ids::{Offset, QueueId};
 use bytes::Bytes;
 
 use super::story::{BROKER, bodies_in, enqueue, finish, message, queue, range};
+use crate::disk::{Disk, RealDisk};
 use crate::{Journal, JournalConfig, JournalThread, Logs, Progress};
 
 struct Running {
@@ -94,4 +95,15 @@ fn the_largest_message_there_can_be_is_stored() {
     assert_eq!(bodies_in(&batches[0], range(0, 1))[0].len(), body.len());
     assert_eq!(running.logs(orders).end(orders), Offset(6));
     running.thread.stop();
+}
+
+/// A sync that asked nothing of the system would have messages confirmed that are in its memory alone (promise G1). No test can take the
+/// power away; but fdatasync refuses `/dev/null`, and that refusal has to come back.
+#[test]
+fn a_sync_reaches_the_system() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = RealDisk::new(dir.path()).unwrap();
+    disk.create("file").unwrap().sync().unwrap();
+    std::os::unix::fs::symlink("/dev/null", dir.path().join("null")).unwrap();
+    assert!(disk.open("null").unwrap().sync().is_err());
 }

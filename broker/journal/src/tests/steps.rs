@@ -1,12 +1,15 @@
 //! The journal's rounds one by one: between a write and the return of its sync anything may happen.
 
+use std::slice;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_protocol::ids::Offset;
 use bytes::Bytes;
 
-use super::story::{BROKER, Story, config, message, queue};
+use super::corruption::find;
+use super::story::{BROKER, Story, config, message, queue, range, store};
+use crate::disk::Disk;
 use crate::disk::crash::CrashDisk;
 use crate::{
     Condition, Evacuation, Journal, JournalConfig, JournalSteps, Logs, OpenError, Progress,
@@ -81,7 +84,7 @@ fn no_later_life_trusts_a_folder_of_which_any_sync_has_failed() {
                 logs.checkpoint(queue(1), at, at, Bytes::from_static(b"state"));
                 logs.evacuate(evacuation, &[QueueLive { queue: queue(1), unsettled: Vec::new() }]);
             }
-            logs.settled(queue(1), super::story::range(0, end.0));
+            logs.settled(queue(1), range(0, end.0));
         }
         let opened = Journal::open_on(Arc::new(disk.restarted()), config(), BROKER);
         assert!(matches!(opened.err(), Some(OpenError::SyncFailed { .. })), "behind {others}");
@@ -121,7 +124,7 @@ fn a_segment_is_freed_only_when_the_checkpoint_that_allows_it_is_durable() {
         // All of them are settled, as far as the shard knows.
         let end = logs.end(orders);
         asked = round(&mut logs, &mut steps);
-        logs.settled(orders, super::story::range(0, end.0));
+        logs.settled(orders, range(0, end.0));
         if asked.is_some() {
             break;
         }
@@ -150,4 +153,113 @@ fn a_segment_is_freed_only_when_the_checkpoint_that_allows_it_is_durable() {
         }
     }
     assert!(rounds_before > 0, "the checkpoint came with a later group");
+}
+
+/// The cleaner keeps nothing that is dead.
+fn eager() -> JournalConfig {
+    JournalConfig { dead_bytes_max: 0, ..config() }
+}
+
+/// A queue comes and goes with more than a segment takes, so that the one that was written to is sealed; then there are rounds enough to
+/// empty it. The shards need all that they have. What else they heard.
+fn turn_over(shards: &mut [Logs], steps: &mut JournalSteps) -> Vec<Progress> {
+    let (passing, body) = (queue(9), "x".repeat(40 * 1024));
+    shards[0].create(passing);
+    (0..2).for_each(|base| shards[0].append(message(passing, 1, base, &body)));
+    shards[0].remove(passing);
+    let mut heard = Vec::new();
+    for _ in 0..20 {
+        shards.iter_mut().for_each(Logs::flush);
+        steps.begin(Instant::now());
+        steps.end();
+        for logs in shards.iter_mut() {
+            for progress in logs.completed() {
+                match progress {
+                    Progress::Evacuate(evacuation) => logs.evacuate(evacuation, &[]),
+                    other => heard.push(other),
+                }
+            }
+        }
+    }
+    heard
+}
+
+fn is_freed(disk: &CrashDisk, name: &str) -> bool {
+    !disk.names().unwrap().iter().any(|one| one == name)
+}
+
+/// A long snapshot is being fetched, and the segment with its first message is freed. Installed without it, the copy would join the
+/// in-sync set and lack what was confirmed (promise G1).
+#[test]
+fn the_messages_of_a_snapshot_are_moved_also_before_it_is_committed() {
+    let disk = CrashDisk::default();
+    let (mut logs, mut steps) = begin_with(&disk, eager());
+    let (orders, at) = (queue(1), Offset(5));
+    logs.stage_snapshot(orders, store(), at, at, Default::default(), Bytes::from_static(b"state"));
+    logs.stage_live(message(orders, 1, 0, "staged"));
+    turn_over(slice::from_mut(&mut logs), &mut steps);
+    assert!(is_freed(&disk, "segment-00000000"));
+    logs.commit_snapshot(orders);
+    round(&mut logs, &mut steps);
+    assert_eq!(Story::on(disk.restarted(), config()).bodies(orders, range(0, 1)), ["staged"]);
+}
+
+/// Queues of two shards have waiting messages in one segment. Were it emptied by the word of the shard that answers first, those of the
+/// other would go with it (promise G1).
+#[test]
+fn a_segment_is_emptied_only_when_every_shard_has_said_what_it_needs() {
+    let disk = CrashDisk::default();
+    let (journal, _) = Journal::open_on(Arc::new(disk.clone()), eager(), BROKER).unwrap();
+    let (mut shards, mut steps) = journal.start_in_steps(2, |_| 0, |_| {}, Instant::now()).unwrap();
+    let queues = [queue(1), queue(2)];
+    for (logs, queue) in shards.iter_mut().zip(queues) {
+        logs.create(queue);
+        logs.append(message(queue, 1, 0, "waits"));
+        logs.flush();
+    }
+    turn_over(&mut shards, &mut steps);
+    assert!(is_freed(&disk, "segment-00000000"));
+    let story = Story::on(disk.restarted(), config());
+    for queue in queues {
+        assert_eq!(story.bodies(queue, range(0, 1)), ["waits"]);
+    }
+}
+
+/// A bit has turned in a waiting message, and the cleaner comes by before the scrub. Were the message passed over, the copy would stay in
+/// sync without it, and nobody would know (promise G1).
+#[test]
+fn what_the_cleaner_cannot_read_is_told_of_and_keeps_its_segment() {
+    let disk = CrashDisk::default();
+    let (mut logs, mut steps) = begin_with(&disk, eager());
+    let orders = queue(1);
+    logs.create(orders);
+    logs.append(message(orders, 1, 0, "waits"));
+    round(&mut logs, &mut steps);
+    let (name, at) = find(&disk, "waits");
+    disk.flip(&name, at * 8);
+    let heard = turn_over(slice::from_mut(&mut logs), &mut steps);
+    let tells = |one: &Progress| matches!(one, Progress::Corrupt { queue, .. } if *queue == orders);
+    assert!(heard.iter().any(tells), "{heard:?}");
+    assert!(!is_freed(&disk, &name));
+}
+
+/// The cleaner moved the tail of a deposed leader; the log was cut, and went on. Were the copies moved once more, it would be under the
+/// new generation: as part of the log, and to be delivered (promise G4).
+#[test]
+fn what_was_moved_and_then_cut_off_never_comes_back() {
+    let disk = CrashDisk::default();
+    let (mut logs, mut steps) = begin_with(&disk, eager());
+    let orders = queue(1);
+    let kept = [message(orders, 1, 0, "committed"), message(orders, 2, 1, "confirmed")];
+    logs.create(orders);
+    logs.append(kept[0].clone());
+    (1..3).for_each(|base| logs.append(message(orders, 1, base, "cut off")));
+    turn_over(slice::from_mut(&mut logs), &mut steps);
+    assert!(is_freed(&disk, "segment-00000000"));
+    let (copies, _) = find(&disk, "cut off");
+    logs.truncate(orders, Offset(1));
+    logs.append(kept[1].clone());
+    turn_over(slice::from_mut(&mut logs), &mut steps);
+    assert!(is_freed(&disk, &copies));
+    assert_eq!(Story::on(disk.restarted(), config()).read(orders, 0), kept);
 }

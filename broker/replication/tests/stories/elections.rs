@@ -112,6 +112,24 @@ fn what_is_written_down_changes_nothing_for_confirms() {
     assert_eq!(one.high_watermark(), Offset(2), "the note is not decided yet");
 }
 
+/// The leader has asked for broker 3 to join, and the answer is slow. Were the note to take the place of that request, broker 3 would
+/// count no more, and might be in sync without what is confirmed now (promise G1).
+#[test]
+fn nothing_is_written_down_while_a_change_of_the_set_is_undecided() {
+    let mut one = Given::leader_with_isr(&[1, 2]);
+    one.follower_joins(3, None, 0);
+    one.durable_at(3, 1);
+    let joins = one.cas().expect("broker 3 has everything");
+    one.answers(&joins, CasOutcome::Undecided);
+    let noted = Committed { end: Offset(1), enqueued: 0, settled: 0, at_ms: 7, term: None };
+    one.happens(Event::Note(noted));
+    assert_eq!(one.cas(), None);
+    one.appends(1);
+    one.durable_here();
+    one.durable_at(2, 2);
+    assert_eq!(one.high_watermark(), Offset(1), "broker 3 has not reported");
+}
+
 #[test]
 fn a_damaged_log_is_the_reason_that_is_given() {
     let mut one = Given::leader_of_three();
@@ -289,6 +307,19 @@ fn a_resigned_leader_is_followed_by_the_next_without_waiting_for_promises() {
     two.answers(&stand, CasOutcome::Done { version: version(2) });
     two.whole_at(Epoch(2), &[1, 3]);
     assert_eq!(two.deliver_from(), Some(two.now()));
+}
+
+/// Broker 1 is cut off from the coordinator alone: it does not know that its session is over, and goes on delivering by what broker 2
+/// has promised (promise G3).
+#[test]
+fn who_follows_a_leader_whose_session_is_over_waits_until_what_it_promised_has_passed() {
+    let mut two = Given::follower_of_three(2);
+    two.happens(Event::Gone { life: life(1) });
+    two.positions_agree(&[3]);
+    let stand = two.cas().expect("it stands");
+    two.answers(&stand, CasOutcome::Done { version: version(1) });
+    two.whole_at(Epoch(2), &[3]);
+    assert_eq!(two.deliver_from(), Some(two.now() + Duration::from_millis(300)));
 }
 
 /// A broker that handed its queues over and ended was waited for until the lag limit whenever its end was noticed before

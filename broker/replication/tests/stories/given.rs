@@ -195,6 +195,11 @@ impl Given {
         self.happens(Event::Committed { from, epoch, high_watermark });
     }
 
+    /// Its connection to the leader that it stopped answering went on promising until now.
+    pub fn promised_until_now(&mut self) {
+        self.replica.promised_until(self.now);
+    }
+
     /// What the clock on the wall shows.
     pub fn wall(&mut self, unix_ms: u64) {
         self.replica.tell_time(unix_ms);

@@ -145,6 +145,22 @@ fn a_new_leader_delivers_only_when_what_it_promised_has_passed() {
     assert_eq!(two.deliver_from(), Some(stood + Duration::from_millis(300)));
 }
 
+/// Broker 2 had decided to stand, and its shard was held up before it unsubscribed: its connection went on promising. Counted from the
+/// decision, its wait would end while the old leader still delivers by those promises (promise G3).
+#[test]
+fn a_new_leader_waits_from_the_last_promise_that_its_broker_made() {
+    let mut two = Given::follower_of_three(2);
+    two.happens(Event::Dead { life: life(1) });
+    two.positions_agree(&[3]);
+    let stand = two.cas().expect("it stands");
+    two.jump(Duration::from_millis(200));
+    two.promised_until_now();
+    let promised = two.now();
+    two.answers(&stand, CasOutcome::Done { version: version(1) });
+    two.whole_at(Epoch(2), &[3]);
+    assert_eq!(two.deliver_from(), Some(promised + Duration::from_millis(300)));
+}
+
 #[test]
 fn a_leader_serves_only_when_its_epoch_start_is_committed() {
     let mut one = Given::fresh_leader();
@@ -307,6 +323,24 @@ fn a_leader_that_drains_names_a_member_that_holds_everything() {
     assert_eq!(hand_over.1.epoch, Epoch(2));
     assert_eq!(brokers(&hand_over.1.isr), [1, 2, 3]);
     assert_eq!(one.lease_members(), None, "it delivers nothing from then on");
+}
+
+/// The leader had asked for broker 3 to join, and was told to drain before that was granted. With the word of broker 2 alone it would
+/// confirm what broker 3 lacks, which is in sync and may lead next (promise G1).
+#[test]
+fn a_leader_that_drains_waits_for_a_member_that_joined_meanwhile() {
+    let mut one = Given::leader_with_isr(&[1, 2]);
+    one.follower_joins(3, None, 0);
+    one.durable_at(3, 1);
+    let expand = one.cas().expect("it has everything");
+    one.appends(1);
+    one.durable_here();
+    one.happens(Event::HandOver);
+    one.answers(&expand, CasOutcome::Done { version: version(1) });
+    one.durable_at(2, 2);
+    assert_eq!(one.high_watermark(), Offset(1), "broker 3 has not reported");
+    one.durable_at(3, 2);
+    assert_eq!(one.high_watermark(), Offset(2));
 }
 
 #[test]

@@ -127,6 +127,54 @@ fn what_is_reported_while_a_shrink_is_undecided_confirms_nothing() {
     assert_eq!(one.high_watermark(), Offset(3));
 }
 
+/// Broker 2 was killed, and the request to take it out may be lost. Started again it is in sync, and may be elected without what was
+/// confirmed meanwhile (promise G1).
+#[test]
+fn a_member_that_has_died_is_waited_for_until_it_is_out_of_the_set() {
+    let mut one = Given::leader_of_three();
+    one.happens(Event::AcceptedDown { peer: life(2) });
+    one.happens(Event::Dead { life: life(2) });
+    let shrink = one.cas().expect("broker 2 is dead");
+    one.appends(1);
+    one.durable_here();
+    one.durable_at(3, 2);
+    assert_eq!(one.high_watermark(), Offset(1));
+    one.answers(&shrink, CasOutcome::Done { version: version(1) });
+    assert_eq!(one.high_watermark(), Offset(2));
+}
+
+/// Broker 2 lagged, and catches up while it is being swapped for broker 3. Were its word enough, broker 3 would come to be in sync without
+/// what is confirmed now (promise G1).
+#[test]
+fn who_is_being_swapped_in_is_waited_for_though_the_set_does_not_grow() {
+    let mut one = Given::leader_with_isr(&[1, 2]);
+    one.appends(1);
+    one.durable_here();
+    one.later(Duration::from_millis(1_500));
+    one.follower_joins(3, None, 0);
+    one.durable_at(3, 1);
+    assert_eq!(brokers(&one.cas().expect("broker 3 has all that is committed").1.isr), [1, 3]);
+    one.durable_at(2, 2);
+    assert_eq!(one.high_watermark(), Offset(1));
+    one.durable_at(3, 2);
+    assert_eq!(one.high_watermark(), Offset(2));
+}
+
+/// The leader has lost broker 2, and its request to go on alone may never arrive. Broker 2 may be elected instead, and confirm the settle
+/// of what would be delivered here again (promise G3).
+#[test]
+fn a_delivery_needs_the_promise_of_a_member_until_it_is_out_of_the_set() {
+    let mut one = Given::leader_with_isr(&[1, 2]);
+    one.reads(QueueState { min_isr: 1, ..state(1, Some(1), &[1, 2]) }, 1);
+    one.happens(Event::AcceptedDown { peer: life(2) });
+    one.later(Duration::from_millis(1_500));
+    let shrink = one.cas().expect("broker 2 is away");
+    one.answers(&shrink, CasOutcome::Undecided);
+    assert_eq!(one.lease_members(), None, "broker 2 may lead by now");
+    one.answers(&shrink, CasOutcome::Done { version: version(2) });
+    assert_eq!(one.lease_members(), Some(Vec::new()));
+}
+
 /// Brokers 1 and 2 are in sync, and 3 and 4 are to be.
 fn two_of_four() -> QueueState {
     QueueState { replicas: [1, 2, 3, 4].map(BrokerId).to_vec(), ..state(1, Some(1), &[1, 2]) }

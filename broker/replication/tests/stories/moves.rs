@@ -101,6 +101,21 @@ fn a_move_waits_until_all_is_committed_and_is_given_up_when_that_takes_too_long(
     assert_eq!(one.leads(), Some(Epoch(1)), "clients are not kept waiting for it");
 }
 
+/// While the move waited for commits, broker 2 took the leader for dead and was elected. Giving the move up and leading on, broker 1
+/// would write itself into the in-sync set of an epoch whose messages it lacks (promise G2).
+#[test]
+fn a_leader_that_is_deposed_while_a_move_waits_follows_its_successor() {
+    let mut one = Given::leader_of_three();
+    one.reads(on(&[3, 1, 2], three_in_sync()), 1);
+    one.later(Duration::from_secs(6));
+    one.appends(1);
+    one.happens(Event::Move);
+    assert_eq!((one.cas(), one.leads()), (None, None), "it waits for broker 2 and 3");
+    one.reads(on(&[3, 1, 2], state(2, Some(2), &[2, 3])), 2);
+    one.later(Duration::from_millis(1_100));
+    assert_eq!((one.leads(), one.follows()), (None, Some((life(2), Epoch(2)))));
+}
+
 #[test]
 fn a_broker_that_drains_while_a_queue_moves_keeps_nobody_waiting() {
     let mut one = Given::leader_of_three();
@@ -217,6 +232,22 @@ fn a_copy_outside_the_replica_set_keeps_its_log_until_all_of_the_set_are_in_sync
     assert_eq!(three.cas(), None, "broker 4 has nothing yet");
     three.reads(on(&[1, 2, 4], state(1, Some(1), &[1, 2, 4])), 2);
     assert!(three.cas().is_some());
+}
+
+/// It was raised from 1 to 2, and then both followers fell silent. Going by the old one, the leader would take both out and confirm with
+/// one disk (promise G1).
+#[test]
+fn a_min_isr_that_is_raised_counts_for_the_leader_that_there_is() {
+    let mut one = Given::leader_of_three();
+    one.reads(QueueState { min_isr: 1, ..three_in_sync() }, 1);
+    one.reads(QueueState { min_isr: 2, ..three_in_sync() }, 2);
+    one.appends(1);
+    one.durable_here();
+    one.later(Duration::from_millis(1_500));
+    let shrink = one.cas().expect("both lag");
+    assert_eq!(shrink.1.isr.len(), 2, "one of them has to stay");
+    one.answers(&shrink, CasOutcome::Done { version: version(3) });
+    assert_eq!(one.high_watermark(), Offset(1), "it is on one disk only");
 }
 
 /// Else the leader would take members out until there are fewer than that.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_protocol::ids::Offset;
+use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_replication::{Admit, Effect, Event};
 
 use crate::given::*;
@@ -53,6 +53,20 @@ fn where_the_logs_part_is_heard_once() {
     three.epoch_ends(1, 1, Some(1), 1);
     assert!(!three.effects().iter().any(|effect| matches!(effect, Effect::Truncate { .. })));
     assert_eq!(three.admits(life(1), 1, 5), Admit::From(Offset(5)));
+}
+
+/// Its sync is slow, and its connection was reset meanwhile. Were it to report all that it agrees on, the leader would confirm what a loss
+/// of power takes from this copy, which may lead next (promise G1).
+#[test]
+fn a_follower_that_agrees_anew_reports_only_what_it_has_synced() {
+    let reports = |end| Effect::ReportDurable { leader: life(1), epoch: Epoch(1), end };
+    let mut three = Given::follower_of_three(3);
+    three.streamed(1, 4);
+    three.happens(Event::Dialed { peer: life(1) });
+    three.epoch_ends(1, 1, Some(1), 5);
+    assert_eq!(three.effects().last(), Some(&reports(Offset(1))));
+    three.durable_here();
+    assert_eq!(three.effects().last(), Some(&reports(Offset(5))));
 }
 
 /// Else records of a deposed leader would count as committed: they would be applied, and never be cut (promise G4).

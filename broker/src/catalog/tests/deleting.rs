@@ -81,6 +81,33 @@ async fn a_delete_whose_answer_is_lost_is_found_to_be_done() {
     assert!(world.deleted(id).await);
 }
 
+/// The delete is applied, its answer does not come, and the next attempt cannot even read. A leader that took that for a refusal would go on,
+/// and confirm messages that the tombstone takes (promises G1, G8).
+#[tokio::test(start_paused = true)]
+async fn a_delete_in_doubt_is_not_taken_for_refused_while_the_coordinator_is_away() {
+    let world = Surroundings::new().await;
+    let id = world.declare("orders").await;
+    let (host, name) = (host(), queue("orders"));
+    world.catalog.make_folders(&[paths::deleted(id)]).await.unwrap();
+    let late = AnswersLate { inner: world.session.clone(), after: Duration::from_secs(60) };
+    world.lives.send_modify(|life| life.as_mut().unwrap().coordinator = Arc::new(late));
+    let delete = world.catalog.delete_queue(&host, &name, false, false);
+    let mut deleting = std::pin::pin!(futures::future::join(delete, allow_delete(&world, id)));
+    assert!(tokio::time::timeout(Duration::from_secs(1), &mut deleting).await.is_err());
+    world.lose_touch();
+    // The next attempt has failed at its read before this is heard.
+    let (deleted, ()) = deleting.await;
+    assert_eq!(deleted.unwrap_err().outcome, Outcome::Unknown);
+
+    world.lives.send_modify(|life| life.as_mut().unwrap().coordinator = world.session.clone());
+    world.set_connected(true);
+    let told = world.shard.next(|input| match input {
+        ShardInput::DeleteDecided { deleted, .. } => Some(deleted),
+        _ => None,
+    });
+    assert!(told.await, "its leader does not go on");
+}
+
 /// The leader that stopped for the delete is not the leader any more: its successor may have confirmed messages since.
 #[tokio::test]
 async fn a_delete_is_refused_when_the_state_has_moved_on() {

@@ -110,6 +110,24 @@ async fn the_rest_of_a_delivery_is_kept_back_when_the_lease_ends_in_the_middle_o
     assert!(rest.len() < 1024 * 1024, "{} bytes", rest.len());
 }
 
+/// The leader is cut off and hears of no successor, so its lease lapses and does not end. The successor lets somebody settle the message,
+/// and then the slow client reads on (promise G3).
+#[tokio::test(start_paused = true)]
+async fn the_rest_of_a_delivery_is_kept_back_when_the_lease_lapses_in_the_middle_of_it() {
+    let mut world = World::new().await;
+    let consumer = world.attach_consumer().await;
+    let lapses = lease();
+    // More than the pipe takes.
+    consumer.sink.deliver(Epoch(1), lapses.clone(), vec![run(0, big(1024 * 1024))]);
+    let mut first = [0];
+    world.client.get_mut().read_exact(&mut first).await.unwrap();
+    lapses.withdraw();
+    let mut rest = Vec::new();
+    let ended = timeout(PATIENCE, world.client.get_mut().read_to_end(&mut rest)).await;
+    assert!(rest.len() < 1024 * 1024, "{} bytes", rest.len());
+    ended.expect("the connection ends, for nothing else can be written").unwrap();
+}
+
 #[tokio::test]
 async fn a_consumer_that_does_not_read_is_held_back_until_there_is_room() {
     let limits = Limits { outbox_bytes_max: 100_000, ..Limits::default() };

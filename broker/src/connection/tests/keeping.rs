@@ -93,6 +93,21 @@ async fn what_the_socket_keeps_to_itself_is_not_sent_when_the_lease_is_over() {
     assert!(rest.len() < whole, "{} of {whole} bytes", rest.len());
 }
 
+/// The same, but the leader is cut off and hears of no successor: its lease lapses and does not end (promise G3).
+#[tokio::test(start_paused = true)]
+async fn what_the_socket_keeps_to_itself_is_not_sent_when_the_lease_has_lapsed() {
+    let mut world = world().await;
+    let consumer = world.attach_consumer().await;
+    let lapses = lease();
+    let whole = 256 * 1024 + KEPT_MAX / 2;
+    consumer.sink.deliver(Epoch(1), lapses.clone(), vec![run(0, big(whole))]);
+    let mut first = [0];
+    world.client.get_mut().read_exact(&mut first).await.unwrap();
+    lapses.withdraw();
+    let rest = rest(&mut world).await;
+    assert!(rest.len() < whole, "{} of {whole} bytes", rest.len());
+}
+
 #[tokio::test]
 async fn what_the_socket_keeps_to_itself_is_sent_while_the_lease_holds() {
     let mut world = world().await;

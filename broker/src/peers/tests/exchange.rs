@@ -139,6 +139,24 @@ async fn a_forwarded_publish_brings_its_outcome_home() {
     );
 }
 
+/// Number 5 went nowhere and number 6 to the queue. A binding is added, and 5 is sent again through a broker that does not lead the queue:
+/// a leader that did not hear of the doubt would confirm it as a duplicate, and it would be nowhere (promise G1).
+#[tokio::test]
+async fn a_forwarded_publish_says_whether_it_may_have_gone_by_other_bindings() {
+    let (follower, mut leader, _) = follower_and_leader().await;
+    let origin = Arc::new(Origin::default());
+    for (token, unsure) in [(6, false), (5, true)] {
+        let publish = QueuePublish { unsure, ..publish_of(&origin, token, 100) };
+        assert!(follower.peers.forward(life(1, 1), publish).is_ok());
+        let arrived = leader.hears(|_, input| match input {
+            ShardInput::Publish(publishes) => Some(publishes),
+            _ => None,
+        });
+        let arrived = arrived.await;
+        assert_eq!((arrived[0].first, arrived[0].unsure), (Seq(token), unsure));
+    }
+}
+
 #[tokio::test]
 async fn a_snapshot_comes_over_a_connection_of_its_own() {
     let (mut follower, mut leader, _) = follower_and_leader().await;

@@ -61,6 +61,21 @@ async fn no_report_goes_out_behind_the_end_of_its_subscription() {
     );
 }
 
+/// A follower reports, finds its copy damaged and subscribes anew, all before the link writes. Behind the subscription the report would
+/// be taken for the word of a sound copy, and a leader that is damaged too would give its log up for it (promise G1).
+#[tokio::test]
+async fn no_report_goes_out_behind_a_later_subscription() {
+    let outbox = outbox::Outbox::new(1);
+    outbox.push(PeerFrame::Durable(vec![
+        (queue(1), Epoch(2), Offset(5)),
+        (queue(2), Epoch(2), Offset(6)),
+    ]));
+    let anew = PeerFrame::Subscribe(vec![subscription(queue(1), Epoch(2))]);
+    outbox.push(anew.clone());
+    let next = outbox.next().await.unwrap().frames;
+    assert_eq!(next, [anew, PeerFrame::Durable(vec![(queue(2), Epoch(2), Offset(6))])]);
+}
+
 #[tokio::test]
 async fn a_full_outbox_says_so_and_tells_of_room() {
     let outbox = outbox::Outbox::new(400_000);

@@ -3,7 +3,7 @@
 use bellwether_log::{Record, Removal};
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
 use bellwether_protocol::message::MessageBlock;
-use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_protocol::peer::Subscription;
 use bytes::Bytes;
 
@@ -183,6 +183,44 @@ async fn a_leader_that_is_cut_off_sends_its_clients_away_and_calls_nothing_undon
     world.in_touch(true);
     world.publishes_for(&producer, 3);
     assert_eq!(producer.told(), [], "appended again");
+}
+
+/// Told that nobody knows, the producer sends it again, and the leader is back in touch before its follower has the batch. Nobody waits
+/// before the retry any more: confirmed at once, the message would have one copy (promise G1).
+#[tokio::test]
+async fn a_retry_is_not_confirmed_before_its_original_is_committed() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1, 2]), 0);
+    let connection = world.is_followed().await;
+    let producer = Arc::new(Listening::default());
+    let sends = |world: &mut World, token: u64| {
+        let publish = QueuePublish {
+            queue: QUEUE,
+            token,
+            origin: producer.clone(),
+            producer: Some(ProducerName::new("shop").unwrap()),
+            previous: Seq(0),
+            chained: false,
+            first: Seq(1),
+            resent: token > 1,
+            unsure: false,
+            had_since: Instant::now(),
+            exchange: ExchangeName::default(),
+            routing_key: RoutingKey::new("").unwrap(),
+            messages: MessageBlock::from_messages([(None, Bytes::from_static(b"body"))]),
+        };
+        world.shard.take(ShardInput::Publish(vec![publish]));
+        world.shard.end_turn();
+    };
+    sends(&mut world, 1);
+    world.goes_down(connection);
+    world.in_touch(false);
+    assert_eq!(producer.told(), [(1, Some((ErrorCode::Unconfirmed, Outcome::Unknown)))]);
+    world.in_touch(true);
+    let before = world.end();
+    sends(&mut world, 2);
+    assert_eq!(world.end(), before, "it is known for a retry");
+    assert_eq!(producer.told(), [], "broker 2 is in sync, and does not have it");
 }
 
 /// Its consumers are sent away through no fault of a message: a network that failed now and then used its deliveries up.

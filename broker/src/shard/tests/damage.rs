@@ -1,6 +1,7 @@
 //! A log that is found damaged while it is in use: for whom it is given up, and until when it is not.
 
-use bellwether_journal::ReadError;
+use bellwether_journal::{Condition, ReadError, RecoveredLog};
+use bellwether_protocol::ids::Offset;
 use bellwether_protocol::peer::Subscription;
 
 use super::super::errands::ReadInMemory;
@@ -13,6 +14,14 @@ impl World {
         let Subscription { epoch, last_epoch, log_end: end, number, .. } = self.subscription();
         let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch, last_epoch, end, number };
         self.hears(Side::Dialed, answer);
+    }
+
+    /// The start finds a log of this store, with nothing in it that can be read.
+    pub(super) fn starts_with_log(&mut self, store: StoreId, condition: Condition) {
+        self.shard.tools.logs.create_as(QUEUE, store);
+        let (checkpoint, start, end) = (None, Offset(0), Offset(0));
+        self.shard.recover(RecoveredLog { queue: QUEUE, store, checkpoint, start, end, condition });
+        self.shard.end_turn();
     }
 
     fn finds_damage(&mut self) {
@@ -130,4 +139,15 @@ async fn what_cannot_be_read_of_the_last_copy_is_tried_again() {
     let again = tokio::time::timeout(PATIENCE, world.answers.recv()).await;
     world.shard.answered(again.expect("it is tried again").unwrap());
     assert_eq!(world.shard.queues[&QUEUE].applying_from_disk, None);
+}
+
+/// Damage may hide the end of the log, with confirmed messages. As the in-sync member that it was, the copy could be elected without them
+/// (promise G1).
+#[tokio::test]
+async fn a_log_that_is_found_corrupt_at_the_start_is_fetched_anew_as_another_member() {
+    let mut world = World::new();
+    world.starts_with_log(member(1).store, Condition::Corrupt("a bit has turned".to_owned()));
+    let replica = &world.shard.queues[&QUEUE].replica;
+    assert!(replica.awaits_snapshot());
+    assert_ne!(replica.member(), member(1));
 }

@@ -1,7 +1,7 @@
 //! A log whose place a snapshot takes.
 
 use bellwether_coordinator::records::{Past, Taint};
-use bellwether_journal::EvacuationNeed;
+use bellwether_journal::{Condition, EvacuationNeed};
 use bellwether_log::Record;
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::peer::AppendRun;
@@ -200,4 +200,14 @@ async fn a_copy_with_what_a_forced_leader_lacks_is_fetched_anew_as_another_membe
     let replica = &world.shard.queues[&QUEUE].replica;
     assert!(replica.awaits_snapshot());
     assert_ne!(replica.member(), member(1));
+}
+
+/// The copy lost its log, began anew as another member, and restarts before it has caught up. The member that it was is still in the in-sync
+/// set: as that one it could be elected, and lack confirmed messages (promise G1).
+#[tokio::test]
+async fn a_copy_that_began_anew_is_not_the_member_that_it_was_after_a_restart() {
+    let mut world = World::new();
+    let store = StoreId(Uuid::from_u128(0xa2));
+    world.starts_with_log(store, Condition::Ok);
+    assert_eq!(world.shard.queues[&QUEUE].replica.member(), Member { store, ..member(1) });
 }

@@ -468,3 +468,31 @@ impl World {
         self.shard.end_turn();
     }
 }
+
+/// An ack and a reject of one turn are two records, and the follower has synced only the first. Were the leader to die now, its successor
+/// would deliver the rejected message again (promise G3).
+#[tokio::test]
+async fn a_reject_is_not_confirmed_when_only_the_ack_of_its_turn_is_committed() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1, 2]), 0);
+    let connection = world.is_followed().await;
+    let is_synced = |world: &World| world.shard.queues[&QUEUE].replica.log().durable == world.end();
+    world.publishes(2, 4);
+    world.until(is_synced).await;
+    world.has_everything(connection);
+    // Broker 2 promises nothing, so that nothing is delivered: the consumer claims them.
+    let ranges = vec![OffsetRange::new(Offset(1), Offset(3))];
+    let claim = Some(Claim { queue: QUEUE, epoch: Epoch(1), ranges });
+    let consumer = Arc::new(Ear::default());
+    world.attaches_claiming(ConsumerKey(1), consumer.clone(), ConsumerTerms::default(), claim);
+
+    let settles = vec![settle(1, Settlement::Ack, (1, 2)), settle(2, Settlement::Reject, (2, 3))];
+    world.shard.take(ShardInput::Settle(settles));
+    world.shard.end_turn();
+    world.until(is_synced).await;
+    world.hears_on(PeerFrame::Durable(vec![(QUEUE, Epoch(1), Offset(4))]), connection);
+    assert_eq!((world.applied(), world.end()), (Offset(4), Offset(5)));
+    assert!(!consumer.knows(&Heard::Settled(2)));
+    world.has_everything(connection);
+    assert!(consumer.knows(&Heard::Settled(2)));
+}

@@ -143,6 +143,20 @@ fn what_was_sent_to_any_leader_stays_unknown() {
     assert!(matches!(lost, Poll::Ready(Err(SettleError::Unsettled { .. }))), "{lost:?}");
 }
 
+/// The first leader appended the ack and was deposed. The second lets it be settled again, and the consumer ends before that is sent. The
+/// first may be forced to lead with its log: "not done" could be wrong (promise G11).
+#[test]
+fn what_waits_to_be_sent_again_is_unknown_when_the_consumer_ends() {
+    let mut settles = Settles::default();
+    let mut wake = Vec::new();
+    let ticket = ack(&mut settles, 0);
+    settles.next_order().unwrap();
+    settles.decided(&verdict(&[(0, 1)], &[]), &mut wake);
+    settles.lost("the connection was lost", &mut wake);
+    let lost = outcome(&mut settles, ticket);
+    assert!(matches!(lost, Poll::Ready(Err(SettleError::Unsettled { .. }))), "{lost:?}");
+}
+
 /// Leader and consumer: a settle found no room while a move was undecided, the move was given up, and a later settle was
 /// confirmed. The first one is not done.
 #[test]
