@@ -1,5 +1,6 @@
 //! Stories of a publisher: order through failovers, fan-out, credit.
 
+mod failures;
 mod history;
 mod no_leader;
 mod redeclared;

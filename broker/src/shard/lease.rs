@@ -241,6 +241,21 @@ mod tests {
         assert!(lease.holds(Instant::now()));
     }
 
+    /// The follower left, came back, and left again to stand for leader; the shard has got as far as its coming back. Granted now, the lease
+    /// would rest on promises that no longer cover the queue (promise G3).
+    #[test]
+    fn a_lease_is_withheld_until_the_shard_has_heard_every_unsubscribe_of_a_connection() {
+        let (leases, lease) = (Leases::default(), Lease::default());
+        leases.withdraw(QUEUE, PEER);
+        leases.withdraw(QUEUE, PEER);
+        leases.handled(QUEUE, PEER);
+        leases.grant(QUEUE, &lease, Vec::new());
+        assert!(!lease.holds(Instant::now()));
+        leases.handled(QUEUE, PEER);
+        leases.grant(QUEUE, &lease, Vec::new());
+        assert!(lease.holds(Instant::now()));
+    }
+
     #[test]
     fn an_unsubscribe_that_was_lost_with_its_connection_withholds_no_lease() {
         let (leases, lease) = (Leases::default(), Lease::default());

@@ -77,6 +77,22 @@ fn a_confirm_of_what_waits_for_credit_is_not_believed() {
     assert!(outcome(&mut window, 2).is_pending(), "it was never sent");
 }
 
+/// It is sent again before its first copy is answered. Of that one nobody knows; the second is refused. The first may be delivered: "not done"
+/// could be wrong (promise G11).
+#[test]
+fn a_copy_in_doubt_is_not_forgotten_for_the_refusal_of_one_that_was_under_way() {
+    let mut window = window(10);
+    push(&mut window, "twice");
+    window.next_piece(PLENTY).unwrap();
+    window.rewind();
+    window.next_piece(PLENTY).unwrap();
+    assert!(window.copies_failed(range(1, 1), true).is_empty());
+    assert_eq!(window.copies_failed(range(1, 1), false), [range(1, 1)]);
+    window.resolve(range(1, 1), &Fate::Refused(refusal()), &mut Vec::new());
+    let told = outcome(&mut window, 1);
+    assert!(matches!(told, Poll::Ready(Err(PublishError::Unconfirmed { .. }))), "{told:?}");
+}
+
 #[test]
 fn only_what_is_oldest_expires() {
     let mut window = window(10);

@@ -4,7 +4,9 @@ use bellwether_log::EpochHistory;
 use bellwether_protocol::ids::{Epoch, Offset};
 use bytes::Bytes;
 
+use super::corruption::find;
 use super::story::{Story, config, message, queue, range, store};
+use crate::disk::Disk;
 use crate::disk::crash::CrashDisk;
 use crate::{Checkpoint, Condition, Progress};
 
@@ -134,6 +136,40 @@ fn a_dropped_log_is_gone_and_may_be_made_again() {
     let story = story.again();
     assert!(!story.logs.contains(orders));
     assert!(story.logs.contains(other));
+}
+
+/// A copy is moved away with a tail that was never committed, and comes back in the same life of the broker. What memory still had of the
+/// old log would be delivered in the place of what was confirmed (promise G4).
+#[test]
+fn a_log_that_is_made_again_reads_nothing_of_the_old_one_from_memory() {
+    let mut story = Story::begin();
+    let orders = queue(1);
+    story.logs.create(orders);
+    story.publish(orders, 1, "old");
+    story.logs.remove(orders);
+    story.logs.create(orders);
+    story.publish(orders, 2, "new");
+    assert_eq!(story.bodies(orders, range(0, 1)), ["new"]);
+}
+
+/// A segment file is gone from the middle of a log, and nothing that is left is damaged. The log ends where it did: taken for whole, it
+/// would stay in sync without what was confirmed (promise G1).
+#[test]
+fn a_log_that_lacks_records_in_its_middle_is_condemned() {
+    let mut story = Story::begin();
+    let orders = queue(1);
+    story.logs.create(orders);
+    for body in ["the first", "the missing one", "the last"] {
+        story.publish(orders, 1, body);
+        story.settle_down(orders);
+        story = story.again();
+    }
+    story.stop();
+    let disk = story.disk.restarted();
+    disk.remove(&find(&disk, "the missing one").0).unwrap();
+    let story = Story::on(disk, config());
+    let what = "records from 1 are missing below its end 3".to_owned();
+    assert_eq!(story.recovered[0].condition, Condition::Corrupt(what));
 }
 
 /// Who says that it holds nothing of a deleted queue is not asked again: after a crash nothing may be there (promise G8).

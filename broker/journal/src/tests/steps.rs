@@ -4,11 +4,11 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bellwether_protocol::ids::Offset;
+use bellwether_protocol::ids::{Offset, QueueId};
 use bytes::Bytes;
 
 use super::corruption::find;
-use super::story::{BROKER, Story, config, message, queue, range, store};
+use super::story::{BROKER, Story, config, message, queue, range, settle, store};
 use crate::disk::Disk;
 use crate::disk::crash::CrashDisk;
 use crate::{
@@ -163,10 +163,7 @@ fn eager() -> JournalConfig {
 /// A queue comes and goes with more than a segment takes, so that the one that was written to is sealed; then there are rounds enough to
 /// empty it. The shards need all that they have. What else they heard.
 fn turn_over(shards: &mut [Logs], steps: &mut JournalSteps) -> Vec<Progress> {
-    let (passing, body) = (queue(9), "x".repeat(40 * 1024));
-    shards[0].create(passing);
-    (0..2).for_each(|base| shards[0].append(message(passing, 1, base, &body)));
-    shards[0].remove(passing);
+    come_and_go(&mut shards[0]);
     let mut heard = Vec::new();
     for _ in 0..20 {
         shards.iter_mut().for_each(Logs::flush);
@@ -182,6 +179,13 @@ fn turn_over(shards: &mut [Logs], steps: &mut JournalSteps) -> Vec<Progress> {
         }
     }
     heard
+}
+
+fn come_and_go(logs: &mut Logs) {
+    let (passing, body) = (queue(9), "x".repeat(40 * 1024));
+    logs.create(passing);
+    (0..2).for_each(|base| logs.append(message(passing, 1, base, &body)));
+    logs.remove(passing);
 }
 
 fn is_freed(disk: &CrashDisk, name: &str) -> bool {
@@ -262,4 +266,101 @@ fn what_was_moved_and_then_cut_off_never_comes_back() {
     turn_over(slice::from_mut(&mut logs), &mut steps);
     assert!(is_freed(&disk, &copies));
     assert_eq!(Story::on(disk.restarted(), config()).read(orders, 0), kept);
+}
+
+/// The tail of a deposed leader is cut while the cleaner is copying it. Taken into the index, the copies would be moved again under the
+/// new generation: as part of the log, and to be delivered (promise G4).
+#[test]
+fn what_is_cut_off_while_it_is_being_moved_never_comes_back() {
+    let disk = CrashDisk::default();
+    let (mut logs, mut steps) = begin_with(&disk, eager());
+    let orders = queue(1);
+    let kept = [message(orders, 1, 0, "committed"), message(orders, 2, 1, "confirmed")];
+    logs.create(orders);
+    logs.append(kept[0].clone());
+    (1..3).for_each(|base| logs.append(message(orders, 1, base, "cut off")));
+    come_and_go(&mut logs);
+    let evacuation = (0..20).find_map(|_| round(&mut logs, &mut steps)).expect("the cleaner asks");
+    logs.evacuate(evacuation, &[]);
+    logs.truncate(orders, Offset(1));
+    logs.append(kept[1].clone());
+    for _ in 0..2 {
+        turn_over(slice::from_mut(&mut logs), &mut steps);
+    }
+    assert_eq!(Story::on(disk.restarted(), config()).read(orders, 0), kept);
+}
+
+/// A follower cuts a batch whose sync is under way, and appends the next leader's at the same offset. Were the one taken for the other, a
+/// message would be confirmed that is not on this disk (promise G1).
+#[test]
+fn the_sync_of_a_batch_that_was_cut_off_says_nothing_of_the_one_in_its_place() {
+    let (mut logs, mut steps) = begin(&CrashDisk::default());
+    let orders = queue(1);
+    logs.create(orders);
+    logs.append(message(orders, 1, 0, "cut off"));
+    logs.flush();
+    assert!(steps.begin(Instant::now()));
+    logs.truncate(orders, Offset(0));
+    logs.append(message(orders, 2, 0, "in its place"));
+    steps.end();
+    let heard = logs.completed();
+    assert_eq!(logs.durable(orders), Offset(0), "{heard:?}");
+    round(&mut logs, &mut steps);
+    assert_eq!(logs.durable(orders), Offset(1));
+}
+
+/// The state of a queue has outgrown a segment, and its checkpoint is not written. If it counted all the same, the cleaner would let the
+/// settles below it go, and after a restart their messages would be delivered again (promise G3).
+#[test]
+fn a_checkpoint_that_is_too_large_to_be_written_lets_no_record_go() {
+    let disk = CrashDisk::default();
+    let (mut logs, mut steps) = begin_with(&disk, eager());
+    let orders = queue(1);
+    let kept = [message(orders, 1, 0, "done"), settle(orders, 1, 1, &[range(0, 1)])];
+    logs.create(orders);
+    kept.iter().for_each(|batch| logs.append(batch.clone()));
+    logs.checkpoint(orders, Offset(2), Offset(2), Bytes::from(vec![0_u8; 128 * 1024]));
+    turn_over(slice::from_mut(&mut logs), &mut steps);
+    assert!(is_freed(&disk, "segment-00000000"));
+    assert_eq!(Story::on(disk.restarted(), config()).read(orders, 0), kept);
+}
+
+/// A snapshot without messages is wholly fetched, and not on the disk yet.
+fn commit_snapshot(logs: &mut Logs, queue: QueueId, at: Offset) {
+    logs.stage_snapshot(queue, store(), at, at, Default::default(), Bytes::from_static(b"state"));
+    logs.commit_snapshot(queue);
+}
+
+/// While a snapshot is being synced the copy is moved away, comes back, and fetches another. Installed by that sync, it would be
+/// counted on for what is not on its disk (promise G1).
+#[test]
+fn the_sync_of_one_snapshot_does_not_install_the_next() {
+    let (mut logs, mut steps) = begin(&CrashDisk::default());
+    let (orders, later) = (queue(1), Offset(9));
+    logs.create(orders);
+    commit_snapshot(&mut logs, orders, Offset(5));
+    logs.flush();
+    assert!(steps.begin(Instant::now()));
+    logs.remove(orders);
+    logs.create(orders);
+    commit_snapshot(&mut logs, orders, later);
+    steps.end();
+    let heard = logs.completed();
+    assert!(logs.durable(orders) < later, "{heard:?}");
+    round(&mut logs, &mut steps);
+    assert_eq!(logs.durable(orders), later);
+}
+
+/// A queue is deleted while the snapshot that makes its log here is on its way to the disk. There is no log yet; without a drop behind
+/// the snapshot the next start would find one (promise G8).
+#[test]
+fn a_queue_that_is_dropped_before_its_snapshot_is_installed_stays_gone() {
+    let disk = CrashDisk::default();
+    let (mut logs, mut steps) = begin(&disk);
+    let orders = queue(1);
+    commit_snapshot(&mut logs, orders, Offset(5));
+    logs.remove(orders);
+    round(&mut logs, &mut steps);
+    assert_eq!(logs.durably_gone(&[orders]), [orders]);
+    assert!(!Story::on(disk.restarted(), config()).logs.contains(orders));
 }

@@ -374,3 +374,19 @@ fn a_leader_that_is_heard_from_is_not_taken_for_dead_any_more() {
     assert_eq!(two.cas(), None);
     assert_eq!(two.follows(), Some((life(1), Epoch(2))));
 }
+
+/// Broker 1 was handed the queue at a restart long ago, which the state remembers. Now it is cut off, and delivers by what broker 2 has
+/// promised: were that hand-over taken for one to broker 2, both would deliver (promise G3).
+#[test]
+fn a_hand_over_of_an_older_epoch_spares_no_winner_the_wait() {
+    let occasion = Occasion { trigger: Trigger::Drained, at_ms: 0, took_ms: 0 };
+    let handed = noted(&state(0, Some(3), &[1, 2, 3]), state(1, Some(1), &[1, 2, 3]), occasion);
+    let mut two = Given::follower_of_three(2);
+    two.reads(handed, 1);
+    two.happens(Event::Gone { life: life(1) });
+    two.positions_agree(&[3]);
+    let stand = two.cas().expect("it stands");
+    two.answers(&stand, CasOutcome::Done { version: version(2) });
+    two.whole_at(Epoch(2), &[3]);
+    assert_eq!(two.deliver_from(), Some(two.now() + Duration::from_millis(300)));
+}

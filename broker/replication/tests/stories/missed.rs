@@ -320,3 +320,45 @@ fn an_answer_that_comes_late_says_nothing_of_the_next_request() {
     one.answers(&second, CasOutcome::Done { version: version(3) });
     assert_eq!(one.high_watermark(), Offset(3));
 }
+
+/// The last report of broker 2 is heard when it is back with an empty disk. Taken for one of the new copy, that would come to be in sync, and
+/// might be elected, with nothing (promise G1).
+#[test]
+fn what_an_earlier_life_reported_does_not_count_for_the_disk_of_the_next() {
+    let mut one = Given::leader_with_isr(&[1, 2]);
+    let subscription = Subscription {
+        queue: queue(),
+        epoch: Epoch(1),
+        member: Member { store: StoreId(Uuid::from_u128(22)), ..member(2) },
+        last_epoch: None,
+        log_end: Offset(0),
+        number: 1,
+    };
+    one.happens(Event::Subscribe { from: another_life(2), subscription });
+    one.durable_at(2, 1);
+    assert_eq!(one.cas(), None, "the new copy has said nothing");
+}
+
+/// The leader hears that an earlier life of broker 2 is over when the next one follows already. Taken for dead, that one would never be heard
+/// again, and has no reason to ask anew: publishes would be refused for ever (promise G10).
+#[test]
+fn the_end_of_an_earlier_life_is_not_that_of_the_one_that_follows() {
+    let mut one = Given::leader_with_isr(&[1, 2]);
+    one.happens(Event::AcceptedDown { peer: life(2) });
+    let (from, epoch) = (another_life(2), Epoch(1));
+    let subscription = Subscription {
+        queue: queue(),
+        epoch,
+        member: member(2),
+        last_epoch: Some(epoch),
+        log_end: Offset(1),
+        number: 1,
+    };
+    one.happens(Event::Subscribe { from, subscription });
+    one.happens(Event::Gone { life: life(2) });
+    assert!(!one.starved());
+    one.appends(1);
+    one.durable_here();
+    one.happens(Event::Durable { from, epoch, end: Offset(2) });
+    assert_eq!(one.high_watermark(), Offset(2));
+}

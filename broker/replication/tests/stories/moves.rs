@@ -325,3 +325,16 @@ fn one_that_has_begun_anew_resigns_when_its_old_member_is_named_as_leader() {
     two.reads(QueueState { leader: None, ..state(2, None, &[1, 2, 3]) }, 2);
     assert_eq!(two.stopped(), None, "it takes part again");
 }
+
+/// Broker 3 gave a copy up, and in the same epoch was wanted again and caught up with another. Were the note about the first taken for one
+/// about the second, a member of the in-sync set would drop what was confirmed on its word (promise G1).
+#[test]
+fn a_copy_keeps_its_log_though_an_earlier_one_of_its_broker_has_given_up() {
+    let mut three = Given::follower_with_store(3, 33, &[1, 2]);
+    let mut again = three_in_sync();
+    again.isr[2].store = StoreId(Uuid::from_u128(33));
+    again.given_up = vec![member(3)];
+    three.reads(again, 1);
+    assert!(!three.effects().contains(&Effect::Parted));
+    assert_eq!(three.follows(), Some((life(1), Epoch(1))));
+}

@@ -283,3 +283,48 @@ async fn a_link_keeps_its_place_until_every_shard_has_heard_of_its_end() {
     leader.hears_down(Side::Accepted).await;
     assert_eq!(link().map(|link| link.connection), Some(old.connection));
 }
+
+/// Number 5 was refused, and 6 is right behind it: a leader that took 6 would confirm the retry of 5 without storing it (promise G1). And one
+/// that has forgotten the producer would store a retry again, unless it hears that it is one (promise G7).
+#[tokio::test]
+async fn a_forwarded_publish_says_what_it_must_not_overtake_and_whether_it_is_a_retry() {
+    let (follower, mut leader, _) = follower_and_leader().await;
+    let origin = Arc::new(Origin::default());
+    for (chained, resent) in [(true, false), (false, true)] {
+        let previous = Seq(5);
+        let publish = QueuePublish { previous, chained, resent, ..publish_of(&origin, 6, 100) };
+        assert!(follower.peers.forward(life(1, 1), publish).is_ok());
+        let arrived = leader.hears(|_, input| match input {
+            ShardInput::Publish(mut publishes) => publishes.pop(),
+            _ => None,
+        });
+        let arrived = arrived.await;
+        assert_eq!(
+            (arrived.previous, arrived.chained, arrived.resent),
+            (previous, chained, resent)
+        );
+    }
+}
+
+/// T is changed in a roll, and the follower has a tenth of the leader's. By the leader's own T it would still deliver when the follower has
+/// succeeded it and takes settles (promise G3).
+#[tokio::test]
+async fn a_promise_is_counted_on_no_longer_than_the_hello_of_its_peer_says() {
+    let mut leader = Broker::start(1).await;
+    let mut framed = Framed::new(TcpStream::connect(leader.address).await.unwrap());
+    let brief = PeerHello { promise_ms: 30, ..hello_of(2, 1, CLUSTER) };
+    hello::greet(&mut framed, &brief, None).await.unwrap();
+    let mut follower = Played { framed };
+    let number = loop {
+        if let PeerFrame::PromiseAsk { number } = follower.next().await {
+            break number;
+        }
+    };
+    let kept_until = Instant::now() + Duration::from_millis(30);
+    follower.framed.write(&PeerFrame::Promise { number }).await.unwrap();
+    // When this is heard, the promise before it has been.
+    follower.framed.write(&PeerFrame::PositionAsk(vec![queue(1)])).await.unwrap();
+    let (_, promises) = leader.hears_up(Side::Accepted).await;
+    leader.hears_frame(|frame| matches!(frame, PeerFrame::PositionAsk(_)).then_some(())).await;
+    assert!(!promises.expect("it was accepted").holds(kept_until));
+}

@@ -59,3 +59,20 @@ async fn a_queue_that_has_vanished_without_a_tombstone_stops_and_keeps_its_log()
     let why = world.shard.queues[&QUEUE].replica.stopped().expect("it has stopped");
     assert!(why.contains("neither its state nor a tombstone"), "{why}");
 }
+
+/// Both find the queue empty. The first comes to nothing, so the leader goes on and confirms a message: the second would delete that
+/// (promise G1).
+#[tokio::test]
+async fn a_leader_that_has_stopped_for_one_delete_refuses_a_second() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    let mut prepares = || {
+        let (reply, mut prepared) = oneshot::channel();
+        let (if_unused, if_empty) = (false, true);
+        world.shard.take(ShardInput::PrepareDelete { queue: QUEUE, if_unused, if_empty, reply });
+        prepared.try_recv().expect("it is answered").err().map(|error| error.code)
+    };
+    assert_eq!(prepares(), None);
+    assert_eq!(prepares(), Some(ErrorCode::InUse));
+}

@@ -73,3 +73,16 @@ async fn what_may_be_new_here_is_not_confirmed_for_the_sake_of_later_messages() 
     world.hears_of(6, 2, false).await.unwrap();
     assert_eq!(world.stored(), 2);
 }
+
+/// Number 2 is here, and comes again together with 3 and 4. Were those written down from 2 on, the queue would know its producer only up to 3,
+/// and store a retry of 4 again (promise G7).
+#[tokio::test]
+async fn what_is_new_of_a_retry_keeps_its_own_numbers() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    world.hears_of(1, 2, false).await.unwrap();
+    world.hears_of(2, 3, false).await.unwrap();
+    world.hears_of(4, 1, false).await.unwrap();
+    assert_eq!(world.stored(), 4);
+}

@@ -195,3 +195,52 @@ async fn a_leader_that_hands_over_takes_neither_publishes_nor_settles() {
     world.shard.end_turn();
     assert_eq!(world.end(), end, "nothing was appended");
 }
+
+/// A delivery waits in the outbox of a slow consumer when the leader is deposed. Written later, it might have been settled at the successor
+/// meanwhile (promise G3).
+#[tokio::test]
+async fn the_lease_of_a_leader_ends_with_its_deposition() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    let lease = world.shard.queues[&QUEUE].leader.as_ref().expect("it leads").lease.clone();
+    assert!(lease.holds(Instant::now()));
+    world.reads(QueueState { epoch: Epoch(2), ..state(Some(2), &[1, 2]) }, 1);
+    assert!(!lease.holds(Instant::now()));
+    assert!(lease.is_over(), "what waits under it is dropped");
+}
+
+/// A consumer that writes down which of its settles failed, and how.
+#[derive(Default)]
+struct Doubting(Mutex<Vec<(u64, ErrorCode, Outcome)>>);
+
+impl ConsumerSink for Doubting {
+    fn attached(&self, _attached: ConsumerAttached) {}
+    fn deliver(&self, _epoch: Epoch, _lease: Lease, _runs: Vec<DeliveredRun>) -> bool {
+        true
+    }
+    fn settled(&self, up_to: u64) {
+        panic!("settled up to {up_to}");
+    }
+    fn settle_failed(&self, number: u64, error: ErrorBody) {
+        self.0.lock().unwrap().push((number, error.code, error.outcome));
+    }
+    fn closed(&self, _error: ErrorBody) {}
+}
+
+/// The ack is in the log when the leader is deposed, and a successor may commit it. Told "not done", the consumer would count on a message
+/// that never comes again (promise G11).
+#[tokio::test]
+async fn a_deposed_leader_does_not_call_a_settle_undone_that_it_appended() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    world.publishes(1, 4);
+    world.until(|world| world.applied() == world.end()).await;
+    let consumer = Arc::new(Doubting::default());
+    world.attaches_sink(Instant::now() + Duration::from_secs(1), consumer.clone(), 1, None);
+    world.settles(1, Settlement::Ack, (1, 2));
+    assert_eq!((world.applied(), world.end()), (Offset(2), Offset(3)), "it is only appended");
+    world.reads(QueueState { epoch: Epoch(2), ..state(Some(2), &[1, 2]) }, 1);
+    assert_eq!(*consumer.0.lock().unwrap(), [(1, ErrorCode::Unsettled, Outcome::Unknown)]);
+}

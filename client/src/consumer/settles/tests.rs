@@ -259,3 +259,60 @@ fn of_two_deliveries_only_the_settle_of_the_later_one_goes_to_the_next_leader() 
         assert_eq!(settles.next_order(), None);
     }
 }
+
+/// One ack was confirmed by the first leader; the two that follow are frames 1 and 2 of the attachment to the second.
+fn two_acks_at_the_second_leader() -> (Settles, [Ticket; 2]) {
+    let mut settles = Settles::default();
+    ack(&mut settles, 0);
+    settles.next_order().unwrap();
+    settles.settled(1, &mut Vec::new());
+    settles.decided(&verdict(&[(1, 3)], &[]), &mut Vec::new());
+    let tickets = [1, 2].map(|number| {
+        let ticket = ack(&mut settles, number);
+        assert_eq!(settles.next_order().unwrap().number, number);
+        ticket
+    });
+    (settles, tickets)
+}
+
+/// The second leader refuses its first frame and confirms its second. Were the refusal taken for one of the first leader's frame of that
+/// number, the confirm would count for both, and a message whose ack was confirmed would come again (promise G3).
+#[test]
+fn a_refusal_of_the_next_leader_is_of_the_frame_that_has_its_number_there() {
+    let (mut settles, [refused, done]) = two_acks_at_the_second_leader();
+    let stale = SettleError::Stale { stale: 1, message: "taken back".to_owned() };
+    settles.failed(1, stale.clone(), &mut Vec::new());
+    settles.settled(2, &mut Vec::new());
+    assert_eq!(outcome(&mut settles, refused), Poll::Ready(Err(stale)));
+    assert_eq!(outcome(&mut settles, done), Poll::Ready(Ok(())));
+}
+
+/// The second leader leaves its first frame to a successor, stays after all, and confirms its second. The first is not done (promise G3).
+#[test]
+fn a_doubt_of_the_next_leader_is_of_the_frame_that_has_its_number_there() {
+    let (mut settles, [doubtful, done]) = two_acks_at_the_second_leader();
+    settles.doubted(1);
+    settles.settled(2, &mut Vec::new());
+    assert!(outcome(&mut settles, doubtful).is_pending());
+    assert_eq!(outcome(&mut settles, done), Poll::Ready(Ok(())));
+}
+
+/// Two acks share a frame, which is refused; the receipt of one is dropped, before or after. What is not among the failures counts as
+/// confirmed: the other must still find it there (promise G3).
+#[test]
+fn a_refusal_is_kept_for_the_last_receipt_of_its_frame() {
+    for dropped_before in [true, false] {
+        let mut settles = Settles::default();
+        let (dropped, kept) = (ack(&mut settles, 0), ack(&mut settles, 1));
+        settles.next_order().unwrap();
+        if dropped_before {
+            settles.receipt_dropped(dropped);
+        }
+        let stale = SettleError::Stale { stale: 2, message: "taken back".to_owned() };
+        settles.failed(1, stale.clone(), &mut Vec::new());
+        if !dropped_before {
+            settles.receipt_dropped(dropped);
+        }
+        assert_eq!(outcome(&mut settles, kept), Poll::Ready(Err(stale)));
+    }
+}
