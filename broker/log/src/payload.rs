@@ -360,6 +360,9 @@ impl Payload {
         self.needs(POST_FIXED_BYTES)?;
         let (first, time_ms) = (Seq(self.rest.get_u64()), self.rest.get_u64());
         let (ways_count, letters_count) = (self.rest.get_u32(), self.rest.get_u32());
+        if self.kind == RecordKind::Move && letters_count == 0 {
+            return Err(self.error("a move of no message"));
+        }
         let mut ways = Vec::with_capacity(self.room(ways_count, WAY_FIXED_BYTES));
         for _ in 0..ways_count {
             self.needs(WAY_FIXED_BYTES)?;

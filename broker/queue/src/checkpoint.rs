@@ -290,7 +290,7 @@ fn absolute(relative: &[(u64, u64, i64)]) -> Option<Vec<(OffsetRange, u64)>> {
     for (gap, count, later) in relative {
         let first = end.checked_add(*gap)?;
         (end, last) = (first.checked_add(*count)?, last.wrapping_add_signed(*later));
-        if *count == 0 || last == 0 {
+        if *count == 0 || last == 0 || end > POSITION_MAX {
             return None;
         }
         times.push((OffsetRange::new(Offset(first), Offset(end)), last));
@@ -331,7 +331,7 @@ fn sizes_of(gapped: &[(u64, u64, u32)], unsettled: &OffsetSet) -> Option<Sizes> 
     let (mut end, mut ranges) = (0_u64, Vec::with_capacity(gapped.len()));
     for (gap, count, bytes) in gapped {
         let first = end.checked_add(*gap)?;
-        end = first.checked_add(*count)?;
+        end = first.checked_add(*count).filter(|end| *end <= POSITION_MAX)?;
         ranges.push((OffsetRange::new(Offset(first), Offset(end)), *bytes));
     }
     Sizes::restore(ranges, unsettled)

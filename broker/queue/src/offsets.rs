@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX};
 use roaring::RoaringBitmap;
 
 /// Offsets, in ranges. An offset's upper half selects the bitmap, its lower half the bit.
@@ -151,7 +151,7 @@ impl OffsetSet {
         for (high, bytes) in parts {
             let bitmap = RoaringBitmap::deserialize_from(&bytes[..]).ok()?;
             bitmap.internal_validate().ok()?;
-            if bitmap.is_empty() {
+            if bitmap.is_empty() || u64::from(high) > POSITION_MAX >> 32 {
                 return None;
             }
             set.len += bitmap.len();

@@ -26,6 +26,8 @@ fn serves(mut queue: Queue) {
     let started = Record::EpochStart { leader, time_ms: queue.time_ms() };
     apply(&mut queue, &started);
     queue.lead(Epoch(1), Manner::default());
+    // Only a leader counts what is delayed.
+    let counts = queue.counts();
     queue.attach(1, 5, 0);
     let mut effects = Vec::new();
     queue.dispatch(&mut effects);
