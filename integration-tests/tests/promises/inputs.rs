@@ -157,7 +157,9 @@ async fn the_less_a_queue_matters_the_sooner_a_disk_that_fills_refuses_its_publi
     let refused = async |producer: &Producer| match producer.send_and_confirm(body(0)).await {
         Ok(_) => false,
         Err(error) => {
-            assert!(error.to_string().contains("too full for a queue of class"), "{error}");
+            // Brokers notice one after the other: the followers may be full before the leader is, or still.
+            let reasons = ["too full for a queue of class", "fewer than min_isr in-sync replicas"];
+            assert!(reasons.iter().any(|why| error.to_string().contains(why)), "{error}");
             true
         }
     };
