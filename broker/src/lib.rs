@@ -1,6 +1,7 @@
 //! The broker: the I/O layer around the pure state machines. [`run`] starts and stops every
 //! component.
 
+pub mod amqp;
 pub mod auth;
 pub mod cluster;
 pub mod config;

@@ -100,8 +100,12 @@ pub const FEATURE_LEVEL_POLICIES: u32 = 5;
 /// Adds moving messages between queues, pull consumers and ack timeouts.
 pub const FEATURE_LEVEL_MOVES: u32 = 6;
 
+/// Adds AMQP 0-9-1: relay connections, ephemeral queues, and the option values that only AMQP
+/// declarations accept.
+pub const FEATURE_LEVEL_AMQP: u32 = 7;
+
 /// The feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_MOVES;
+pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_AMQP;
 
 impl BrokerRecord {
     /// The address advertised to clients.
@@ -167,6 +171,22 @@ pub struct QueueDefinition {
     pub lifetime: Lifetime,
     /// The queue has had a consumer. Recorded only for auto-delete queues.
     pub used: bool,
+    /// Set if an AMQP client declared the queue.
+    pub amqp: Option<AmqpDeclaration>,
+    /// For an ephemeral queue, the incarnation whose connection owns it.
+    pub owner: Option<BrokerLife>,
+    pub unknown: UnknownFields,
+}
+
+/// What an AMQP client stated when it declared a queue or an exchange, beyond its options.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct AmqpDeclaration {
+    /// Compared on a redeclare. It does not change how anything is stored.
+    pub durable: bool,
+    /// The arguments as they were sent, including unknown ones.
+    #[serde(default, skip_serializing_if = "serde_json::Map::is_empty")]
+    pub arguments: serde_json::Map<String, serde_json::Value>,
+    #[serde(flatten)]
     pub unknown: UnknownFields,
 }
 
@@ -199,6 +219,8 @@ pub struct QueueState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExchangeRecord {
     pub options: ExchangeOptions,
+    /// Set if an AMQP client declared the exchange.
+    pub amqp: Option<AmqpDeclaration>,
     /// The exchange has been the source of a binding. An auto-delete exchange is not deleted before
     /// that.
     pub used: bool,
@@ -214,6 +236,7 @@ impl From<ExchangeOptions> for ExchangeRecord {
     fn from(options: ExchangeOptions) -> ExchangeRecord {
         ExchangeRecord {
             options,
+            amqp: None,
             used: false,
             bindings: Vec::new(),
             entry_fields: UnknownEntryFields::default(),

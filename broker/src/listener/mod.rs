@@ -8,3 +8,10 @@ pub(crate) mod drain;
 pub(crate) mod fd_limit;
 pub(crate) mod frame_budget;
 pub(crate) mod slow_client;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+
+/// A byte stream in both directions: a socket, with or without TLS, or an in-memory pipe.
+pub trait Duplex: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Duplex for S {}

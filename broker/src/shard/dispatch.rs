@@ -464,6 +464,8 @@ pub(crate) fn placeholder_definition(id: QueueId) -> QueueDefinition {
         dead_letters: DeadLetters::default(),
         lifetime: Lifetime::default(),
         used: false,
+        amqp: None,
+        owner: None,
         unknown: bellwether_coordinator::records::UnknownFields::new(),
     }
 }

@@ -9,6 +9,7 @@ mod lifetime;
 mod login;
 mod policies;
 mod quotas;
+mod relay;
 mod request;
 mod request_codec;
 mod response;
@@ -33,6 +34,7 @@ pub use lifetime::Lifetime;
 pub use login::{EXTERNAL, LoginData, LoginStart, PLAIN, Permissions, UserSummary, UserTag};
 pub use policies::{Policy, PolicyOptions};
 pub use quotas::{Number, NumberOf};
+pub use relay::{Flow, RelayAttach, RelayCounts, RelayRequest};
 pub use request::{Claim, Drain, Request};
 pub use response::{
     AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, DeadLetters, Moved, Overflow,

@@ -65,6 +65,8 @@ impl Catalog {
             dead_letters: options.dead_letters.clone(),
             lifetime: options.lifetime,
             used: false,
+            amqp: None,
+            owner: None,
             unknown: UnknownFields::new(),
         };
         let state = QueueState {

@@ -8,7 +8,8 @@ use uuid::Uuid;
 
 use super::limits::LimitsJson;
 use super::{document, host, queue_name};
-use crate::records::{NameRecord, QueueDefinition, UnknownFields};
+use crate::paths;
+use crate::records::{AmqpDeclaration, NameRecord, QueueDefinition, UnknownFields};
 
 #[derive(Serialize, Deserialize)]
 struct NameJson {
@@ -41,6 +42,10 @@ struct DefinitionJson {
     auto_delete: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     used: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    amqp: Option<AmqpDeclaration>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    owner: Option<String>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -116,6 +121,8 @@ impl From<&QueueDefinition> for DefinitionJson {
             expires_ms: record.lifetime.expires_ms,
             auto_delete: record.lifetime.auto_delete,
             used: record.used,
+            amqp: record.amqp.clone(),
+            owner: record.owner.map(|owner| owner.to_string()),
             unknown: record.unknown.clone(),
         }
     }
@@ -133,6 +140,10 @@ impl TryFrom<DefinitionJson> for QueueDefinition {
         // Without a dead-letter exchange, a delivery limit of 0 means no limit.
         let says_zero = dead_letters.exchange.is_some();
         let limits = QueueLimits::from(json.limits);
+        let owner = |text: String| {
+            paths::parse_incarnation(&text)
+                .ok_or_else(|| format!("owner {text:?} is not a broker incarnation"))
+        };
         Ok(Self {
             queue: QueueId(json.queue),
             virtual_host: host(&json.virtual_host)?,
@@ -148,6 +159,8 @@ impl TryFrom<DefinitionJson> for QueueDefinition {
             dead_letters,
             lifetime: Lifetime { expires_ms: json.expires_ms, auto_delete: json.auto_delete },
             used: json.used,
+            amqp: json.amqp,
+            owner: json.owner.map(owner).transpose()?,
             unknown: json.unknown,
         })
     }

@@ -171,6 +171,8 @@ fn every_record_comes_back_as_it_was() {
         },
         lifetime: Lifetime { expires_ms: Some(3_600_000), auto_delete: true },
         used: true,
+        amqp: None,
+        owner: None,
         unknown: unknown.clone(),
     };
     assert_eq!(QueueDefinition::parse(&definition.to_bytes()), Ok(definition.clone()));

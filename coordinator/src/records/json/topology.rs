@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::arguments::{arguments_from_json, arguments_to_json};
 use super::document;
-use crate::records::{Binding, BindingsRecord, ExchangeRecord, UnknownEntryFields, UnknownFields};
+use crate::records::{
+    AmqpDeclaration, Binding, BindingsRecord, ExchangeRecord, UnknownEntryFields, UnknownFields,
+};
 
 #[derive(Serialize, Deserialize)]
 struct ExchangeJson {
@@ -17,6 +19,8 @@ struct ExchangeJson {
     auto_delete: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     alternate: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    amqp: Option<AmqpDeclaration>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     used: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -53,6 +57,7 @@ impl From<&ExchangeRecord> for ExchangeJson {
             internal: *internal,
             auto_delete: *auto_delete,
             alternate: alternate.as_ref().map(ToString::to_string),
+            amqp: record.amqp.clone(),
             used: record.used,
             bindings: bindings_json(&record.bindings, &record.entry_fields),
             unknown: record.unknown.clone(),
@@ -73,7 +78,14 @@ impl TryFrom<ExchangeJson> for ExchangeRecord {
             alternate,
         };
         let (bindings, entry_fields) = bindings(json.bindings)?;
-        Ok(Self { options, used: json.used, bindings, entry_fields, unknown: json.unknown })
+        Ok(Self {
+            options,
+            amqp: json.amqp,
+            used: json.used,
+            bindings,
+            entry_fields,
+            unknown: json.unknown,
+        })
     }
 }
 

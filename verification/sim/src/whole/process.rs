@@ -400,6 +400,8 @@ fn definition_of(state: &QueueState) -> QueueDefinition {
         dead_letters: DeadLetters::default(),
         lifetime: Lifetime::default(),
         used: false,
+        amqp: None,
+        owner: None,
         unknown: UnknownFields::new(),
     }
 }

@@ -1,0 +1,1 @@
+//! Client connections over AMQP 0-9-1.

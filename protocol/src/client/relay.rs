@@ -1,0 +1,87 @@
+//! Relay requests. A broker sends them to a queue's leader on behalf of its AMQP clients, which
+//! cannot follow a redirect. They are accepted only on a relay connection of the peer port.
+
+use super::Claim;
+use crate::ids::{ConsumerHandle, QueueId};
+
+/// A request of a relay connection. Queues are named by id, so that a retry never reaches a newer
+/// queue of the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RelayRequest {
+    /// Attaches a consumer. Answered with `ConsumerAttached`.
+    Attach(RelayAttach),
+    /// Changes a consumer's flow control. Answered with `Done` once the leader has applied it,
+    /// after every delivery that it made before.
+    Regulate {
+        /// The consumer's handle.
+        consumer: ConsumerHandle,
+        /// The new limits.
+        flow: Flow,
+    },
+    /// Counts a queue's messages and consumers. Answered with `RelayCounts`.
+    Counts {
+        /// The queue.
+        queue: QueueId,
+        /// Counts as a use of the queue, which restarts its expiry.
+        touch: bool,
+        /// Answer only once everything that the leader accepted before is committed.
+        committed: bool,
+    },
+    /// Removes the ready messages. Answered with `Purged`.
+    Purge {
+        /// The queue.
+        queue: QueueId,
+    },
+    /// Deletes a queue. Answered with `Purged`, which holds the number of ready messages.
+    Delete {
+        /// The queue.
+        queue: QueueId,
+        /// Refuse if the queue has consumers.
+        if_unused: bool,
+        /// Refuse if the queue has messages.
+        if_empty: bool,
+    },
+    /// Loads every declaration that the coordinator has committed. Answered with `Done`.
+    CatchUp,
+}
+
+/// Attaches a consumer on behalf of an AMQP client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RelayAttach {
+    /// Chosen by the relaying broker.
+    pub consumer: ConsumerHandle,
+    /// The queue to consume from.
+    pub queue: QueueId,
+    /// Deliveries from an earlier attachment that the consumer wants to keep.
+    pub claim: Option<Claim>,
+    /// The consumer receives nothing while a higher-priority consumer has capacity.
+    pub priority: i16,
+    /// The consumer receives only what it pulls, and does not count as a consumer.
+    pub pulls: bool,
+    /// The consumer must be the queue's only one.
+    pub exclusive: bool,
+    /// The initial limits.
+    pub flow: Flow,
+}
+
+/// The flow control of a relayed consumer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Flow {
+    /// Maximum unsettled messages; at least 1.
+    pub prefetch: u32,
+    /// The leader sends nothing more once the message blocks that it has sent on this attachment
+    /// add up to this many bytes. One delivery may cross the limit.
+    pub bytes_total: u64,
+    /// The consumer receives nothing more and no longer counts as a consumer. It keeps the messages
+    /// that it was sent and may settle them. This cannot be undone.
+    pub cancelled: bool,
+}
+
+/// A queue's counts as AMQP reports them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RelayCounts {
+    /// Messages waiting for a consumer.
+    pub ready: u64,
+    /// Consumers, excluding relayed ones that pull or are cancelled.
+    pub consumers: u32,
+}
