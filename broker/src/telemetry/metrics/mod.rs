@@ -203,12 +203,17 @@ metrics! {
     Counter undeliverable_messages "bellwether_undeliverable_messages_total" "Messages removed from queues led by this broker because they exceeded the delivery limit.";
     Counter dropped_messages "bellwether_dropped_messages_total" "Messages removed from queues led by this broker because of a length limit.";
     Counter dead_lettered_messages "bellwether_dead_lettered_messages_total" "Dead letters from queues led by this broker that their destination queues have stored.";
+    Counter dead_letters_dropped "bellwether_dead_letters_dropped_total" "Dead letters from queues declared over AMQP that were dropped because no queue could be found for them.";
     Counter returned_messages "bellwether_returned_messages_total" "Messages requeued by consumers in queues led by this broker.";
     Counter lease_refusals "bellwether_lease_refusals_total" "Delivery writes withheld because the leader's lease had expired.";
     Gauge client_connections "bellwether_client_connections" "Open client connections.";
     Counter client_connections_opened "bellwether_client_connections_opened_total" "Client connections that completed the handshake.";
     Counter client_connections_refused "bellwether_client_connections_refused_total" "Client connections refused because a connection limit was reached.";
     Counter handshakes_failed "bellwether_handshakes_failed_total" "Client connections that failed the handshake.";
+    Gauge amqp_connections "bellwether_amqp_connections" "Open AMQP connections. They also count in bellwether_client_connections.";
+    Gauge amqp_channels "bellwether_amqp_channels" "Open AMQP channels.";
+    Counter amqp_connection_errors "bellwether_amqp_connection_errors_total" "AMQP connections that this broker closed with an error code, including during the handshake.";
+    Counter amqp_channel_errors "bellwether_amqp_channel_errors_total" "AMQP channels that this broker closed with an error code.";
     Counter accepts_failed "bellwether_accepts_failed_total" "Failed accept calls, usually because no file descriptor was free.";
     Gauge tls_client_certificate_expires "bellwether_tls_client_certificate_expires_timestamp_seconds" "Expiry of the client port's certificate as a Unix timestamp; 0 without TLS.";
     Gauge tls_peer_certificate_expires "bellwether_tls_peer_certificate_expires_timestamp_seconds" "Expiry of the peer port's certificate as a Unix timestamp; 0 without TLS.";
