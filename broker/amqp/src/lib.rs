@@ -1,2 +1,22 @@
 //! The AMQP 0-9-1 codec, and the mapping of its arguments and messages to Bellwether's. This crate
 //! does no I/O.
+//!
+//! Decoders treat their input as untrusted. They do not recurse, never allocate for a length that
+//! is only announced, and report an error as the [`Exception`] to send to the peer. Where the
+//! specification and RabbitMQ differ, the codec follows RabbitMQ.
+
+mod exception;
+mod frame;
+mod method;
+mod properties;
+mod table;
+mod wire;
+
+pub use exception::{Exception, ReplyCode};
+pub use frame::{
+    ContentHeader, FRAME_OVERHEAD, Frame, PROTOCOL_HEADER, decode_frame, encode_content,
+    encode_heartbeat,
+};
+pub use method::{Method, encode_deliver};
+pub use properties::BasicProperties;
+pub use table::{Field, TABLE_DEPTH_MAX, Table};
