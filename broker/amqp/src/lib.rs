@@ -5,6 +5,7 @@
 //! is only announced, and report an error as the [`Exception`] to send to the peer. Where the
 //! specification and RabbitMQ differ, the codec follows RabbitMQ.
 
+mod arguments;
 mod exception;
 mod frame;
 mod method;
@@ -12,6 +13,10 @@ mod properties;
 mod table;
 mod wire;
 
+pub use arguments::{
+    ARGUMENTS_JSON_BYTES_MAX, arguments_json, binding_arguments, consumer_priority,
+    exchange_options, queue_options,
+};
 pub use exception::{Exception, ReplyCode};
 pub use frame::{
     ContentHeader, FRAME_OVERHEAD, Frame, PROTOCOL_HEADER, decode_frame, encode_content,

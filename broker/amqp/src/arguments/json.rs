@@ -1,0 +1,57 @@
+//! Arguments as JSON, the form in which a declaration is stored and compared on a redeclare.
+
+use serde_json::{Map, Value};
+
+use super::precondition_failed;
+use crate::{Exception, Field, Table};
+
+/// The largest encoded size of stored arguments. Every broker caches every declaration.
+pub const ARGUMENTS_JSON_BYTES_MAX: usize = 16 * 1024;
+
+/// Converts arguments to JSON. Integers of all widths become the same number, so that a redeclare
+/// from another client library is equivalent. Invalid UTF-8 is replaced, and a float that is not
+/// finite becomes `null`.
+pub fn arguments_json(arguments: &Table) -> Result<Map<String, Value>, Exception> {
+    let object = object(arguments);
+    let size = serde_json::to_vec(&object).expect("a JSON object can be serialized").len();
+    if size > ARGUMENTS_JSON_BYTES_MAX {
+        return Err(precondition_failed(format!(
+            "the arguments take {size} bytes as JSON; at most {ARGUMENTS_JSON_BYTES_MAX} are allowed"
+        )));
+    }
+    Ok(object)
+}
+
+/// Of repeated names the first counts, as in [`Table::get`].
+fn object(table: &Table) -> Map<String, Value> {
+    let mut object = Map::new();
+    for (name, field) in &table.0 {
+        object.entry(name).or_insert_with(|| value(field));
+    }
+    object
+}
+
+/// Recurses once per level, and decoding limits the number of levels.
+fn value(field: &Field) -> Value {
+    match field {
+        Field::Bool(value) => (*value).into(),
+        Field::I8(_)
+        | Field::U8(_)
+        | Field::I16(_)
+        | Field::U16(_)
+        | Field::I32(_)
+        | Field::U32(_)
+        | Field::I64(_) => field.as_integer().into(),
+        Field::F32(value) => f64::from(*value).into(),
+        Field::F64(value) => (*value).into(),
+        // Clients read a decimal's value as signed.
+        Field::Decimal { scale, value } => {
+            (f64::from(value.cast_signed()) / 10f64.powi((*scale).into())).into()
+        }
+        Field::LongString(bytes) | Field::Bytes(bytes) => String::from_utf8_lossy(bytes).into(),
+        Field::Array(fields) => fields.iter().map(value).collect(),
+        Field::Timestamp(seconds) => (*seconds).into(),
+        Field::Table(table) => object(table).into(),
+        Field::Void => Value::Null,
+    }
+}

@@ -1,0 +1,84 @@
+//! Routing arguments: the options of an exchange and the conditions of a headers binding.
+
+use bellwether_protocol::arguments::{Arguments, InvalidArguments, X_MATCH};
+use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
+use bellwether_protocol::headers::{HeaderValue, Headers};
+use bellwether_protocol::names::ExchangeName;
+
+use super::{Lookup, precondition_failed};
+use crate::{Exception, Field, Table};
+
+/// The options of an `exchange.declare`.
+pub fn exchange_options(
+    kind: &str,
+    internal: bool,
+    auto_delete: bool,
+    arguments: &Table,
+) -> Result<ExchangeOptions, Exception> {
+    let Some(kind) = ExchangeKind::named(kind) else {
+        let problem = if kind.starts_with("x-") { "unsupported plug-in" } else { "unknown" };
+        return Err(precondition_failed(format!(
+            "{problem} exchange type '{kind}'; use direct, fanout, topic or headers"
+        )));
+    };
+    let arguments = Lookup { table: arguments, subject: &"exchange" };
+    // The default exchange has no bindings, so as an alternate it routes nothing.
+    let alternate = arguments.parsed::<ExchangeName>("alternate-exchange")?;
+    let alternate = alternate.filter(|name| !name.is_default());
+    Ok(ExchangeOptions { kind, internal, auto_delete, alternate })
+}
+
+/// The arguments of a binding to an exchange of `kind`. Only headers exchanges use them.
+///
+/// Returns `None` for a legal binding that can match no message: `x-match` is `any`, and there is
+/// no header to match.
+pub fn binding_arguments(
+    kind: ExchangeKind,
+    arguments: &Table,
+) -> Result<Option<Arguments>, Exception> {
+    match kind {
+        ExchangeKind::Headers => headers_binding(arguments),
+        ExchangeKind::Direct | ExchangeKind::Fanout | ExchangeKind::Topic => {
+            Ok(Some(Arguments::default()))
+        }
+    }
+}
+
+fn headers_binding(table: &Table) -> Result<Option<Arguments>, Exception> {
+    let arguments = Lookup { table, subject: &"binding" };
+    let mode = arguments.choice(X_MATCH, &["all", "any", "all-with-x", "any-with-x"])?;
+    let matches_x_headers = mode.is_some_and(|mode| mode.ends_with("-with-x"));
+    let mut headers = Headers::default();
+    for (name, field) in &table.0 {
+        match comparable(field) {
+            Some(value) => {
+                headers.0.entry(name.clone()).or_insert(value);
+            }
+            None if name.starts_with("x-") && !matches_x_headers => {}
+            None => {
+                let kind = field.type_name();
+                let reason = format!(
+                    "cannot match this {kind}; use UTF-8 text, a number, a boolean or void"
+                );
+                return Err(arguments.invalid(name, reason));
+            }
+        }
+    }
+    match Arguments::try_from(headers) {
+        Ok(arguments) => Ok(Some(arguments)),
+        Err(InvalidArguments::Nothing { .. }) => Ok(None),
+        Err(error) => Err(precondition_failed(format!("invalid binding arguments: {error}"))),
+    }
+}
+
+/// The native header that a message with this field has, if a binding can match it.
+fn comparable(field: &Field) -> Option<HeaderValue> {
+    match field {
+        Field::Void => Some(HeaderValue::Nil),
+        Field::Bool(value) => Some(HeaderValue::Bool(*value)),
+        Field::F32(value) => Some(HeaderValue::Float((*value).into())),
+        Field::F64(value) => Some(HeaderValue::Float(*value)),
+        Field::LongString(_) => field.as_str().map(|text| HeaderValue::Text(text.to_owned())),
+        _ => field.as_integer().map(HeaderValue::Int),
+    }
+}
