@@ -61,6 +61,9 @@ pub(crate) struct LeaderState {
     pub retries: Option<RetryDelays>,
     pub held: u64,
     pub pending: OffsetSet,
+    /// The pending messages that become ready when their requeue is committed. No message behind
+    /// them is dispatched until then (guarantee G5).
+    pub returning: Requeued,
     pub purging: u64,
     /// The dispatch cursor: every unsettled message at or after it is ready.
     pub cursor: Offset,
@@ -87,7 +90,7 @@ pub(crate) struct LeaderState {
 
 #[derive(Debug, Default)]
 pub(crate) struct Consumer {
-    prefetch: u64,
+    pub prefetch: u64,
     priority: i16,
     /// Its position in the order of attachment.
     attach_order: u64,
@@ -96,6 +99,8 @@ pub(crate) struct Consumer {
     paused: bool,
     /// The consumer gets only the messages it acquires, and is never the single active consumer.
     pub excluded: bool,
+    /// The consumer is never the single active consumer, and is served beside that one.
+    pub passive: bool,
     /// The remaining grant of a pull consumer. `None`: limited only by prefetch.
     granted: Option<u64>,
     /// Its position in the round robin, while it has capacity.
@@ -126,6 +131,7 @@ impl LeaderState {
             retries: options.retries,
             held: 0,
             pending: OffsetSet::default(),
+            returning: Requeued::default(),
             purging: 0,
             cursor: Offset(0),
             requeued: Requeued::default(),
@@ -180,6 +186,25 @@ impl LeaderState {
             && self.in_flight() < IN_FLIGHT_MAX
             && self.handing_over.is_empty()
             && !self.expiry.has_backlog()
+            && !self.would_overtake()
+    }
+
+    pub fn is_dispatch_deferred(&self, state: &State) -> bool {
+        let waits =
+            !self.handing_over.is_empty() || self.expiry.has_backlog() || self.would_overtake();
+        waits && !self.round_robin.is_empty() && self.ready(state) > 0
+    }
+
+    /// Whether the next ready message lies behind one whose requeue is uncommitted.
+    ///
+    /// A steady stream of requeues cannot stall the queue. A requeued message that has to wait is
+    /// dispatched together with the one it waited for, so they return together the next time.
+    fn would_overtake(&self) -> bool {
+        if self.returning.is_empty() {
+            return false;
+        }
+        // Messages from the cursor on lie behind all that were dispatched.
+        self.requeued.head().is_none_or(|next| Some(next) > self.returning.head())
     }
 
     pub fn attach(&mut self, key: u64, prefetch: u32, priority: i16) {
@@ -201,6 +226,11 @@ impl LeaderState {
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.excluded = true;
         }
+        self.deactivate(key);
+    }
+
+    /// Replaces the single active consumer if it is `key`, which must be excluded or passive.
+    pub fn deactivate(&mut self, key: u64) {
         if self.single == Some(Some(key)) {
             self.single = Some(None);
             self.activate_next();
@@ -233,7 +263,7 @@ impl LeaderState {
     pub fn activate_holder(&mut self, key: u64) {
         let holds =
             |key| self.consumers.get(&key).is_some_and(|one: &Consumer| !one.held.is_empty());
-        let is_aside = self.consumers.get(&key).is_none_or(|one| one.excluded);
+        let is_aside = self.consumers.get(&key).is_none_or(|one| one.excluded || one.passive);
         if self.single.is_some()
             && !is_aside
             && holds(key)
@@ -247,7 +277,7 @@ impl LeaderState {
     fn activate_next(&mut self) {
         let first =
             |one: &(&u64, &Consumer)| (std::cmp::Reverse(one.1.priority), one.1.attach_order);
-        let served = self.consumers.iter().filter(|(_, one)| !one.excluded);
+        let served = self.consumers.iter().filter(|(_, one)| !one.excluded && !one.passive);
         if let Some(&key) = served.min_by_key(first).map(|(key, _)| key) {
             self.activate(key);
         }
@@ -312,8 +342,8 @@ impl LeaderState {
         consumer.is_some_and(|consumer| ranges.iter().all(|range| consumer.held.contains(*range)))
     }
 
-    /// Returns acquired messages to their previous state, ready or delayed.
-    fn release(&mut self, taken: OffsetRange, state: &State) {
+    /// Returns acquired or recalled messages to their previous state, ready or delayed.
+    pub fn release(&mut self, taken: OffsetRange, state: &State) {
         for run in state.delays.parts(taken) {
             match state.delays.at(run.first).0 {
                 Some(until_ms) => self.delayed.add(run, until_ms),
@@ -461,7 +491,7 @@ impl LeaderState {
     /// Adds the consumer to the round robin if it can be served, and removes it otherwise.
     pub fn update_round_robin(&mut self, key: u64) {
         let Some(consumer) = self.consumers.get_mut(&key) else { return };
-        let is_served = self.single.is_none_or(|active| active == Some(key));
+        let is_served = consumer.passive || self.single.is_none_or(|active| active == Some(key));
         match (is_served && consumer.capacity() > 0, consumer.ticket) {
             (true, None) => consumer.ticket = Some(self.round_robin.join(consumer.priority, key)),
             (false, Some(ticket)) => {

@@ -44,8 +44,11 @@ impl LeaderState {
             Record::Transfer(_) | Record::CompleteTransfer { .. } => {
                 self.uncommitted_transfers += 1
             }
+            Record::Requeue { ranges } => {
+                ranges.iter().for_each(|range| self.returning.insert(*range, &state.priorities));
+            }
             // These became pending when the request arrived.
-            Record::Settle { .. } | Record::Requeue { .. } | Record::DelayedRequeue { .. } => {}
+            Record::Settle { .. } | Record::DelayedRequeue { .. } => {}
         }
     }
 
@@ -106,6 +109,7 @@ impl LeaderState {
             }
             Record::Requeue { ranges } => {
                 for range in ranges {
+                    self.returning.remove(*range);
                     self.commit_requeue(base, *range, None, state)?;
                 }
             }

@@ -55,6 +55,10 @@ impl LengthTracker {
         self.limit = limit;
     }
 
+    pub fn has_uncommitted(&self) -> bool {
+        self.uncommitted_messages > 0
+    }
+
     /// Records that these messages are no longer ready.
     pub fn mark_not_ready(&mut self, run: OffsetRange, state: &State) {
         self.not_ready_bytes += state.sizes.bytes_of(run);

@@ -26,6 +26,7 @@ mod offset_set;
 mod priorities;
 mod producers;
 mod range_map;
+mod regulation;
 mod requeue_counts;
 mod requeued;
 mod retry_delays;
@@ -463,6 +464,13 @@ impl Queue {
         self.serving.as_ref().is_some_and(|serving| serving.wants_dispatch(&self.state))
     }
 
+    /// Whether a consumer has capacity for ready messages, but a record must be committed or an
+    /// expiry backlog cleared before [`Queue::dispatch`] delivers them.
+    #[must_use]
+    pub fn is_dispatch_deferred(&self) -> bool {
+        self.serving.as_ref().is_some_and(|serving| serving.is_dispatch_deferred(&self.state))
+    }
+
     /// Dispatches up to [`DISPATCH_MESSAGES_MAX`] ready messages as [`Effect::Deliver`], by
     /// priority and then in offset order, round-robin among the consumers with capacity.
     pub fn dispatch(&mut self, effects: &mut Vec<Effect>) {
@@ -481,6 +489,31 @@ impl Queue {
     #[must_use]
     pub fn has_consumers(&self) -> bool {
         self.serving.as_ref().is_some_and(|serving| serving.consumers() > 0)
+    }
+
+    /// The number of messages that a consumer with capacity would get.
+    #[must_use]
+    pub fn ready(&self) -> u64 {
+        self.serving.as_ref().map_or(0, |serving| serving.ready(&self.state))
+    }
+
+    /// The number of messages that wait for a consumer or a retry. Unlike [`Queue::counts`], it
+    /// leaves out expired, dropped and purged messages before their removal is committed.
+    #[must_use]
+    pub fn waiting(&self) -> u64 {
+        self.serving.as_ref().map_or(0, |serving| serving.waiting(&self.state))
+    }
+
+    /// Whether an enqueue is appended but not committed.
+    #[must_use]
+    pub fn has_uncommitted_messages(&self) -> bool {
+        self.serving.as_ref().is_some_and(|serving| serving.length.has_uncommitted())
+    }
+
+    /// Whether a requeue without a retry delay is appended but not committed.
+    #[must_use]
+    pub fn has_uncommitted_requeues(&self) -> bool {
+        self.serving.as_ref().is_some_and(|serving| !serving.returning.is_empty())
     }
 
     /// Whether any committed message is neither settled nor removed.

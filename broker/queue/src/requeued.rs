@@ -1,9 +1,10 @@
 //! Ready messages below the leader's dispatch cursor: requeued messages, and all ready messages of
 //! a queue with priorities.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use bellwether_protocol::ids::OffsetRange;
+use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use crate::offset_set::{ALL_OFFSETS, OffsetSet};
 use crate::priorities::Priorities;
@@ -19,6 +20,16 @@ pub(crate) struct Requeued {
 }
 
 impl Requeued {
+    pub fn is_empty(&self) -> bool {
+        self.unprioritized.is_empty() && self.prioritized.is_empty()
+    }
+
+    /// The position of the next message to deliver. Lower positions are delivered first.
+    pub fn head(&self) -> Option<(Reverse<u8>, Offset)> {
+        let priority = self.prioritized.last_key_value().map_or(0, |(priority, _)| *priority);
+        self.first(1).map(|run| (Reverse(priority), run.first))
+    }
+
     pub fn insert(&mut self, run: OffsetRange, priorities: &Priorities) {
         self.unprioritized.insert(run);
         for (priority, part) in priorities.parts(run) {

@@ -14,9 +14,10 @@ use bellwether_queue::Queue;
 use bellwether_replication::{Event, Identity, LogState, Replica};
 
 use super::context::ShardContext;
-use super::input::{LiveBrokers, QueueUpdate, ShardInput};
+use super::input::{AttachConsumer, LiveBrokers, QueueUpdate, ShardInput};
 use super::leader::clock::LogClock;
 use super::leader::delete::DeleteRequest;
+use super::leader::relayed::Relayed;
 use super::queue::{LocalQueue, send_reply};
 use super::sample::{ElectionTrigger, QueueCounters};
 use super::turn::Shard;
@@ -37,13 +38,29 @@ impl Shard {
                     }
                 }
             }
-            ShardInput::Attach(attach) => match self.queues.get_mut(&attach.queue) {
-                Some(queue) => {
-                    self.context.touch(attach.queue);
-                    queue.attach(&mut self.context, attach)
+            ShardInput::Attach(attach) => self.attach(attach, None),
+            ShardInput::AttachRelayed { attach, exclusive, flow } => {
+                let relayed = Relayed::new(flow, attach.terms, exclusive);
+                self.attach(attach, Some(relayed));
+            }
+            ShardInput::Regulate { queue: id, consumer, flow, reply } => {
+                match self.queues.get_mut(&id) {
+                    Some(queue) => {
+                        queue.regulate(&mut self.context, consumer, flow, reply);
+                        self.context.touch(id);
+                    }
+                    None => send_reply(reply, self.regulate_without_replica(id, consumer, flow)),
                 }
-                None => self.attach_without_replica(attach),
-            },
+            }
+            ShardInput::Counts { queue: id, touch, committed, reply } => {
+                match self.queues.get_mut(&id) {
+                    Some(queue) => {
+                        queue.request_counts(&self.context, touch, committed, reply);
+                        self.context.touch(id);
+                    }
+                    None => send_reply(reply, self.counts_without_replica(id)),
+                }
+            }
             ShardInput::OpenExclusive { queue } => self.open_exclusive(queue),
             ShardInput::EndExclusive { queues } => {
                 queues.into_iter().for_each(|queue| self.end_exclusive(queue));
@@ -200,6 +217,16 @@ impl Shard {
                     self.queues.values().filter(|queue| queue.replica.is_handover_viable()).count(),
                 );
             }
+        }
+    }
+
+    fn attach(&mut self, attach: AttachConsumer, relayed: Option<Relayed>) {
+        match self.queues.get_mut(&attach.queue) {
+            Some(queue) => {
+                self.context.touch(attach.queue);
+                queue.attach(&mut self.context, attach, relayed)
+            }
+            None => self.attach_without_replica(attach, relayed),
         }
     }
 

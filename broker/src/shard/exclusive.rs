@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bellwether_log::{Batch, Enqueue, ProducerSequence, Record, SettleKind};
-use bellwether_protocol::client::{ConsumerAttached, Settlement};
+use bellwether_protocol::client::{ConsumerAttached, Flow, RelayCounts, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, OffsetRange, QueueId, Seq};
 use bellwether_queue::{Admission, Effect, LeaderOptions, Queue};
@@ -17,6 +17,7 @@ use super::input::{
     AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, Lease, QueuePublish,
 };
 use super::leader::batch_slicer::slice_batch;
+use super::leader::relayed::{ActiveConsumers, Relayed, not_relayed_error};
 use super::queue::send_reply;
 use super::turn::Shard;
 use crate::names::exclusive;
@@ -41,13 +42,38 @@ const PRODUCER_BYTES: u64 = 200;
 /// An exclusive queue has one leader and one epoch for its lifetime.
 const EPOCH: Epoch = Epoch(1);
 
+/// A consumer of an exclusive queue.
+struct Consumer {
+    sink: Arc<dyn ConsumerSink>,
+    outbox_full: bool,
+    relayed: Option<Relayed>,
+}
+
+impl Consumer {
+    fn is_window_closed(&self) -> bool {
+        self.relayed.is_some_and(|relayed| relayed.bytes_left() == 0)
+    }
+
+    /// Passes the consumer's limits to the state machine.
+    fn update_flow_control(&self, key: ConsumerKey, machine: &mut Queue) {
+        if let Some(relayed) = &self.relayed {
+            machine.set_prefetch(key.0, relayed.prefetch());
+        }
+        match self.outbox_full || self.is_window_closed() {
+            true => machine.pause(key.0),
+            false => machine.resume(key.0),
+        }
+    }
+}
+
 /// One exclusive queue.
 pub(super) struct ExclusiveQueue {
     id: QueueId,
     machine: Queue,
     /// The batches that hold the unsettled messages, in order.
     batches: VecDeque<Batch>,
-    consumers: BTreeMap<ConsumerKey, Arc<dyn ConsumerSink>>,
+    consumers: BTreeMap<ConsumerKey, Consumer>,
+    active: ActiveConsumers,
     lease: Lease,
     bytes: u64,
     /// Something was settled since the last full scan for settled batches.
@@ -65,6 +91,7 @@ impl ExclusiveQueue {
             machine,
             batches: VecDeque::new(),
             consumers: BTreeMap::new(),
+            active: ActiveConsumers::default(),
             lease: Lease::permanent(),
             bytes: 0,
             has_settled: false,
@@ -144,19 +171,39 @@ impl ExclusiveQueue {
         })
     }
 
-    fn attach(&mut self, attach: AttachConsumer) {
-        let AttachConsumer { consumer, prefetch, priority, sink, reply, .. } = attach;
+    fn attach(&mut self, attach: AttachConsumer, relayed: Option<Relayed>) {
+        let AttachConsumer { consumer, prefetch, priority, terms, sink, reply, .. } = attach;
+        if relayed.is_some() && terms.pulls {
+            let text = "messages cannot be pulled from an in-memory exclusive queue: consume them";
+            return send_reply(reply, Err(ErrorBody::not_done(ErrorCode::NotAllowed, text)));
+        }
+        if let Err(error) = self.active.admit(relayed.as_ref()) {
+            return send_reply(reply, Err(error));
+        }
+        self.active.add(consumer, relayed.as_ref());
         self.machine.attach(consumer.0, prefetch, priority);
         let (held, settled) = (Vec::new(), Vec::new());
         sink.attached(ConsumerAttached { epoch: EPOCH, queue: self.id, held, settled });
-        self.consumers.insert(consumer, sink);
+        let attached = Consumer { sink, outbox_full: false, relayed };
+        attached.update_flow_control(consumer, &mut self.machine);
+        self.consumers.insert(consumer, attached);
         send_reply(reply, self.deliver());
     }
 
-    fn detach(&mut self, key: ConsumerKey) -> Result<(), ErrorBody> {
-        if self.consumers.remove(&key).is_none() {
-            return Ok(());
+    fn regulate(&mut self, key: ConsumerKey, flow: Flow) -> Result<(), ErrorBody> {
+        let consumer = self.consumers.get_mut(&key).ok_or_else(not_relayed_error)?;
+        let relayed = consumer.relayed.as_mut().ok_or_else(not_relayed_error)?;
+        if flow.cancelled {
+            self.active.remove(key, Some(relayed));
         }
+        relayed.regulate(flow);
+        consumer.update_flow_control(key, &mut self.machine);
+        self.deliver()
+    }
+
+    fn detach(&mut self, key: ConsumerKey) -> Result<(), ErrorBody> {
+        let Some(consumer) = self.consumers.remove(&key) else { return Ok(()) };
+        self.active.remove(key, consumer.relayed.as_ref());
         let back = self.machine.detach(key.0, self.machine.time_ms());
         back.iter().try_for_each(|record| self.commit(record))?;
         self.deliver()
@@ -164,7 +211,7 @@ impl ExclusiveQueue {
 
     fn settle(&mut self, settle: &ConsumerSettle) {
         let settled = self.settle_ranges(settle);
-        let Some(sink) = self.consumers.get(&settle.consumer) else { return };
+        let Some(Consumer { sink, .. }) = self.consumers.get(&settle.consumer) else { return };
         match settled {
             Ok(()) => sink.settled(settle.number),
             Err(error) => sink.settle_failed(settle.number, error),
@@ -227,16 +274,33 @@ impl ExclusiveQueue {
                 let Effect::Deliver { consumer, run, redelivered, returns } = effect else {
                     continue;
                 };
-                let Some(sink) = self.consumers.get(&ConsumerKey(consumer)) else { continue };
-                let runs =
-                    self.batches_of(run).map(|batch| slice_batch(batch, run, redelivered, returns));
-                let runs = runs.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>();
-                let runs = runs.map_err(|why| ErrorBody::unknown(ErrorCode::Internal, why))?;
-                if !sink.deliver(EPOCH, self.lease.clone(), runs) {
-                    self.machine.pause(consumer);
-                }
+                self.send(ConsumerKey(consumer), run, redelivered, returns)?;
             }
         }
+        Ok(())
+    }
+
+    /// Sends a dispatched run, or takes it back if an earlier run has closed the byte window.
+    fn send(
+        &mut self,
+        key: ConsumerKey,
+        run: OffsetRange,
+        redelivered: bool,
+        returns: u32,
+    ) -> Result<(), ErrorBody> {
+        let runs = self.batches_of(run).map(|batch| slice_batch(batch, run, redelivered, returns));
+        let runs = runs.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>();
+        let runs = runs.map_err(|why| ErrorBody::unknown(ErrorCode::Internal, why))?;
+        let Some(consumer) = self.consumers.get_mut(&key) else { return Ok(()) };
+        if consumer.is_window_closed() {
+            self.machine.recall(key.0, &[run]);
+            return Ok(());
+        }
+        if let Some(relayed) = &mut consumer.relayed {
+            relayed.add_sent(runs.iter().map(|run| run.messages.len() as u64).sum());
+        }
+        consumer.outbox_full |= !consumer.sink.deliver(EPOCH, self.lease.clone(), runs);
+        consumer.update_flow_control(key, &mut self.machine);
         Ok(())
     }
 
@@ -247,7 +311,10 @@ impl ExclusiveQueue {
     }
 
     fn drained(&mut self, key: ConsumerKey) -> Result<(), ErrorBody> {
-        self.machine.resume(key.0);
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.outbox_full = false;
+            consumer.update_flow_control(key, &mut self.machine);
+        }
         self.deliver()
     }
 }
@@ -271,22 +338,38 @@ impl Shard {
     pub(super) fn publish_without_replica(&mut self, publish: QueuePublish) {
         let outcome = match self.exclusive.get_mut(&publish.queue) {
             Some(queue) => queue.publish(&self.context, &publish),
-            None if exclusive::is(publish.queue) => Err(deleted_error(publish.queue)),
-            None => Err(no_replica_error()),
+            None => Err(missing_error(publish.queue)),
         };
         self.context.outcome(&publish.origin, publish.token, outcome);
     }
 
     /// Handles an attach to a queue with no replica here, which succeeds only for an exclusive
     /// queue.
-    pub(super) fn attach_without_replica(&mut self, attach: AttachConsumer) {
+    pub(super) fn attach_without_replica(
+        &mut self,
+        attach: AttachConsumer,
+        relayed: Option<Relayed>,
+    ) {
         match self.exclusive.get_mut(&attach.queue) {
-            Some(queue) => queue.attach(attach),
-            None if exclusive::is(attach.queue) => {
-                send_reply(attach.reply, Err(deleted_error(attach.queue)));
-            }
-            None => send_reply(attach.reply, Err(no_replica_error())),
+            Some(queue) => queue.attach(attach, relayed),
+            None => send_reply(attach.reply, Err(missing_error(attach.queue))),
         }
+    }
+
+    /// Changes the flow control of an exclusive queue's consumer. Fails for any other queue.
+    pub(super) fn regulate_without_replica(
+        &mut self,
+        id: QueueId,
+        consumer: ConsumerKey,
+        flow: Flow,
+    ) -> Result<(), ErrorBody> {
+        self.exclusive.get_mut(&id).ok_or_else(|| missing_error(id))?.regulate(consumer, flow)
+    }
+
+    /// The counts of an exclusive queue. Fails for any other queue.
+    pub(super) fn counts_without_replica(&self, id: QueueId) -> Result<RelayCounts, ErrorBody> {
+        let queue = self.exclusive.get(&id).ok_or_else(|| missing_error(id))?;
+        Ok(RelayCounts { ready: queue.machine.waiting(), consumers: queue.active.count() })
     }
 
     pub(super) fn detach_exclusive(&mut self, queue: QueueId, consumer: ConsumerKey) {
@@ -313,7 +396,7 @@ impl Shard {
     ) {
         let Some(queue) = self.exclusive.get_mut(&id) else { return };
         if let Err(error) = act(queue) {
-            for sink in std::mem::take(&mut queue.consumers).into_values() {
+            for Consumer { sink, .. } in std::mem::take(&mut queue.consumers).into_values() {
                 sink.closed(error.clone());
             }
             self.end_exclusive(id);
@@ -321,7 +404,11 @@ impl Shard {
     }
 }
 
-fn deleted_error(queue: QueueId) -> ErrorBody {
+/// The error for a queue that this shard does not have.
+fn missing_error(queue: QueueId) -> ErrorBody {
+    if !exclusive::is(queue) {
+        return no_replica_error();
+    }
     let text = format!(
         "exclusive queue {} is gone: it ends with the connection that declared it",
         exclusive::name(queue)

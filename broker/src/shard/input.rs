@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
-    Claim, ConsumerAttached, ConsumerTerms, CopyStatus, DeliveredRun, QueueCounts, Settlement,
-    StoppedCopy,
+    Claim, ConsumerAttached, ConsumerTerms, CopyStatus, DeliveredRun, Flow, QueueCounts,
+    RelayCounts, Settlement, StoppedCopy,
 };
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{
@@ -34,6 +34,25 @@ pub enum ShardInput {
     Publish(Vec<QueuePublish>),
     /// Attaches a consumer.
     Attach(AttachConsumer),
+    /// Attaches a consumer on behalf of an AMQP client. `attach.prefetch` equals `flow.prefetch`.
+    /// Fails with `InUse` if the consumer or an attached one is exclusive and would not be alone.
+    AttachRelayed { attach: AttachConsumer, exclusive: bool, flow: Flow },
+    /// Changes a relayed consumer's flow control. The reply follows every earlier delivery.
+    Regulate {
+        queue: QueueId,
+        consumer: ConsumerKey,
+        flow: Flow,
+        reply: oneshot::Sender<Result<(), ErrorBody>>,
+    },
+    /// Replies with a queue's counts as AMQP reports them, after any earlier relayed pull. `touch`
+    /// restarts the queue's expiry. With `committed`, the reply waits until everything that the
+    /// leader accepted before is committed.
+    Counts {
+        queue: QueueId,
+        touch: bool,
+        committed: bool,
+        reply: oneshot::Sender<Result<RelayCounts, ErrorBody>>,
+    },
     /// Detaches a consumer and requeues its unsettled messages.
     Detach { queue: QueueId, consumer: ConsumerKey },
     /// Settles from consumers.

@@ -77,7 +77,10 @@ impl LocalQueue {
 
     /// Whether the queue has time-driven work.
     pub fn wants_ticks(&self) -> bool {
-        self.replica.wants_ticks() || self.waits_to_deliver() || self.has_held_delete()
+        self.replica.wants_ticks()
+            || self.waits_to_deliver()
+            || self.has_held_delete()
+            || self.has_barriers()
     }
 
     pub fn perform(&mut self, ctx: &mut ShardContext, effects: Vec<Effect>) {
@@ -190,7 +193,10 @@ impl LocalQueue {
             let error = self.not_leader(ctx);
             ctx.outcome(&publish.origin, publish.token, Err(error));
         }
-        for attach in leader.held_attaches.drain(..) {
+        if !leader.barriers.is_empty() {
+            leader.barriers.fail(&self.not_leader(ctx));
+        }
+        for (attach, _) in leader.held_attaches.drain(..) {
             send_reply(attach.reply, Err(self.not_leader(ctx)));
         }
         if let Some(delete) = leader.held_delete.take() {
@@ -300,6 +306,7 @@ impl LocalQueue {
         self.stream_to_followers(ctx);
         self.deliver(ctx);
         self.answer_pulls();
+        self.pass_barriers(ctx);
     }
 
     /// Recomputes the lease after a possible change in the replicas whose grants it needs.

@@ -109,13 +109,12 @@ impl LocalQueue {
 
     fn row(&self) -> QueueSample {
         let log = self.replica.log();
-        let consumers = self.leader.as_ref().map_or(0, |leader| leader.consumers.len());
         let (replicas, in_sync) = self
             .replica
             .state()
             .map_or((0, 0), |(state, _)| (state.replicas.len() as u64, state.isr.len() as u64));
         let mut counts = self.machine.counts();
-        counts.consumers = u32::try_from(consumers).unwrap_or(u32::MAX);
+        counts.consumers = self.consumers();
         counts.high_watermark = log.high_watermark;
         counts.log_end = log.end;
         QueueSample {

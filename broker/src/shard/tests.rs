@@ -28,7 +28,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bellwether_coordinator::coordinator::Version;
-use bellwether_coordinator::records::{QueueDefinition, QueueState, UnknownFields};
+use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition, QueueState, UnknownFields};
 use bellwether_journal::disk::RealDisk;
 use bellwether_journal::{Journal, JournalConfig, JournalThread};
 use bellwether_protocol::client::{
@@ -156,6 +156,7 @@ struct World {
     limits: QueueLimits,
     lifetime: Lifetime,
     used: bool,
+    amqp: Option<AmqpDeclaration>,
     declared: Version,
     keeper: Arc<Silent>,
     wake: Arc<Notify>,
@@ -235,6 +236,7 @@ impl World {
             limits,
             lifetime,
             used,
+            amqp: None,
             declared,
             keeper,
             wake,
@@ -261,6 +263,8 @@ impl World {
             dead_letters: self.dead_letters.clone(),
             lifetime: self.lifetime,
             used: self.used,
+            amqp: self.amqp.clone(),
+            owner: None,
             unknown: UnknownFields::new(),
         };
         let (definition, version) = (Arc::new(definition), Version(version));

@@ -21,6 +21,10 @@ use crate::shard::queue::LocalQueue;
 /// for a consumer after a declare. This is twice the client's default timeout for finding a leader.
 const RECONNECT_GRACE: Duration = Duration::from_secs(60);
 
+/// How long an auto-delete queue waits after a relayed consumer has left, in case only its relay
+/// connection broke. If the client itself left, its broker deletes the queue at once.
+const RELAY_GRACE: Duration = Duration::from_secs(10);
+
 /// The delay before retrying a delete that failed because the coordinator was unavailable or a
 /// state change was pending.
 const DELETE_RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -76,12 +80,18 @@ impl UsageTracker {
         self.since = now;
     }
 
+    /// Records that a relayed push consumer detached or was cancelled.
+    pub fn relayed_consumer_left(&mut self, now: Instant) {
+        self.since = now;
+        self.reconnect_deadline = self.reconnect_deadline.max(now + RELAY_GRACE);
+    }
+
     /// Records that consumers were redirected and may reconnect.
     pub fn consumers_redirected(&mut self, now: Instant) {
         (self.since, self.reconnect_deadline) = (now, now + RECONNECT_GRACE);
     }
 
-    /// Restarts the idle time after the expiry setting changed.
+    /// Restarts the idle time after a use of the queue, or a change of its expiry setting.
     pub fn restart(&mut self, now: Instant) {
         self.since = now;
     }
@@ -113,7 +123,7 @@ impl LocalQueue {
             return None;
         }
         let leader = self.leader.as_ref().filter(|leader| {
-            leader.serving && leader.consumers.is_empty() && leader.held_attaches.is_empty()
+            leader.serving && leader.active.count() == 0 && leader.held_attaches.is_empty()
         })?;
         let is_kept = self.is_delete_pending() || self.has_pending_dead_letters();
         (!is_kept).then(|| leader.usage.delete_at(lifetime, used)).flatten()
@@ -121,7 +131,7 @@ impl LocalQueue {
 
     /// Whether dead letters are waiting, including uncommitted ones that the last consumer rejected
     /// as it left.
-    fn has_pending_dead_letters(&self) -> bool {
+    pub(crate) fn has_pending_dead_letters(&self) -> bool {
         let deaths_end = self.leader.as_ref().map(|leader| leader.usage.deaths_end);
         self.machine.has_dead_letters() || Some(self.machine.applied()) < deaths_end
     }

@@ -6,16 +6,24 @@ use std::sync::Arc;
 use bellwether_journal::ReadResult;
 use bellwether_log::EpochHistory;
 use bellwether_protocol::client::{Claim, ConsumerAttached};
-use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
+use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId};
 
 use super::deliver::Consumer;
+use super::relayed::Relayed;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
 use crate::shard::input::AttachConsumer;
 use crate::shard::queue::{LocalQueue, send_reply};
 
 impl LocalQueue {
-    pub fn attach(&mut self, ctx: &mut ShardContext, attach: AttachConsumer) {
+    /// Attaches a consumer, or holds it until this leader may deliver. `relayed` is `None` for a
+    /// native consumer.
+    pub fn attach(
+        &mut self,
+        ctx: &mut ShardContext,
+        attach: AttachConsumer,
+        relayed: Option<Relayed>,
+    ) {
         if self.is_isolated(ctx) {
             return send_reply(attach.reply, Err(self.isolated_error(ctx)));
         }
@@ -30,22 +38,39 @@ impl LocalQueue {
         // delivering by then, or it could deliver a message settled here (guarantee G3).
         if !leader.serving || ctx.now < leader.deliver_from {
             ctx.guards.held(Guard::ConsumerAttachedLater);
-            if let Some(attach) = leader.hold_attach(attach) {
+            if let Some(attach) = leader.hold_attach(attach, relayed) {
                 send_reply(attach.reply, Err(error));
             }
             return;
         }
+        // An operator may move messages beside an exclusive consumer.
+        if !attach.terms.chooses()
+            && let Err(error) = leader.active.admit(relayed.as_ref())
+        {
+            return send_reply(attach.reply, Err(error));
+        }
+        let epoch = leader.epoch;
+        self.add_consumer(ctx, epoch, attach, relayed);
+    }
+
+    /// Registers an admitted consumer and grants its claim.
+    fn add_consumer(
+        &mut self,
+        ctx: &mut ShardContext,
+        epoch: Epoch,
+        attach: AttachConsumer,
+        relayed: Option<Relayed>,
+    ) {
         self.machine.attach(attach.consumer.0, attach.prefetch, attach.priority);
+        if let Some(relayed) = &relayed {
+            self.apply_relayed_limits(attach.consumer, relayed);
+        }
         if attach.terms.chooses() {
             self.machine.exclude_from_dispatch(attach.consumer.0);
         }
         let mut consumer = Consumer::new(Arc::clone(&attach.sink), attach.prefetch_bytes);
-        let mut attached = ConsumerAttached {
-            epoch: leader.epoch,
-            queue: self.id,
-            held: Vec::new(),
-            settled: Vec::new(),
-        };
+        let mut attached =
+            ConsumerAttached { epoch, queue: self.id, held: Vec::new(), settled: Vec::new() };
         // After an unclean leader election, the same offset may hold a different message.
         let forced = self.replica.last_forced_epoch();
         let is_same_log = |claim: &Claim| claim.queue == self.id && claim.epoch >= forced;
@@ -75,8 +100,11 @@ impl LocalQueue {
         }
         consumer.pulls =
             self.apply_consumer_terms(ctx.now, attach.consumer, attach.terms, &attached.held);
+        consumer.relayed = relayed;
         if let Some(leader) = &mut self.leader {
-            leader.usage.consumer_attached(ctx.now, attach.terms.stays());
+            let is_passive = relayed.is_some_and(|relayed| relayed.is_passive());
+            leader.usage.consumer_attached(ctx.now, attach.terms.stays() && !is_passive);
+            leader.active.add(attach.consumer, relayed.as_ref());
             leader.consumers.insert(attach.consumer, consumer);
         }
         attach.sink.attached(attached);
@@ -91,8 +119,8 @@ impl LocalQueue {
         if leader.held_attaches.is_empty() || !leader.serving || ctx.now < leader.deliver_from {
             return;
         }
-        for attach in std::mem::take(&mut leader.held_attaches) {
-            self.attach(ctx, attach);
+        for (attach, relayed) in std::mem::take(&mut leader.held_attaches) {
+            self.attach(ctx, attach, relayed);
         }
     }
 }
@@ -127,8 +155,6 @@ fn valid_claim_ranges(claim: &Claim, epochs: &EpochHistory) -> Vec<OffsetRange> 
 
 #[cfg(test)]
 mod tests {
-    use bellwether_protocol::ids::Epoch;
-
     use super::*;
 
     fn range(first: u64, end: u64) -> OffsetRange {

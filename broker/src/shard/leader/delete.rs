@@ -93,11 +93,14 @@ impl LocalQueue {
         match (&self.leader, self.state_version(), self.replica.leader_epoch()) {
             (Some(leader), Some(version), Some(epoch)) if leader.serving => {
                 let counts = self.machine.counts();
-                let unsettled = counts.ready + counts.delivered + counts.dead_letters_waiting;
-                if if_unused && !leader.consumers.is_empty() {
+                let unsettled = match self.definition.amqp {
+                    Some(_) => self.machine.waiting(),
+                    None => counts.ready + counts.delivered + counts.dead_letters_waiting,
+                };
+                if if_unused && leader.active.count() > 0 {
                     let text = format!(
                         "queue {name} has consumers ({}) and is not deleted; close them, or delete it without if_unused",
-                        leader.consumers.len()
+                        leader.active.count()
                     );
                     Err(ErrorBody::not_done(ErrorCode::InUse, text))
                 } else if if_empty && unsettled > 0 {

@@ -13,6 +13,7 @@ use bellwether_replication::Event;
 
 use super::batch_slicer::BatchSlicer;
 use super::pull::{Pulls, ms_since};
+use super::relayed::Relayed;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
 use crate::shard::features::expiry::subtract_ranges;
@@ -56,6 +57,7 @@ pub(crate) struct Consumer {
     /// Set for a pull consumer, which receives only what it requests.
     pub pulls: Option<Pulls>,
     pub revocations: Revocations,
+    pub relayed: Option<Relayed>,
 }
 
 impl Consumer {
@@ -73,6 +75,7 @@ impl Consumer {
             held_bytes: 0,
             pulls: None,
             revocations: Revocations::default(),
+            relayed: None,
         }
     }
 
@@ -101,10 +104,28 @@ impl Consumer {
         !self.pending.is_empty() || self.reading.is_some()
     }
 
+    /// Drops the assigned runs that have not been sent, and any disk read for them, and returns
+    /// them.
+    pub fn take_unsent(&mut self) -> Vec<OffsetRange> {
+        self.reading = None;
+        self.pending.drain(..).map(|delivery| delivery.range).collect()
+    }
+
+    /// Whether nothing can be sent until its outbox drains or its byte window grows.
+    pub fn is_blocked(&self) -> bool {
+        self.outbox_full || self.window_bytes() == 0
+    }
+
+    /// The unused part of a relayed consumer's byte window. Other consumers have no window.
+    fn window_bytes(&self) -> usize {
+        let left = self.relayed.as_ref().map_or(u64::MAX, Relayed::bytes_left);
+        usize::try_from(left).unwrap_or(usize::MAX)
+    }
+
     /// Whether it may be assigned more. Bytes are checked before each run, so at most one run
     /// exceeds the prefetch.
     fn has_capacity(&self) -> bool {
-        !self.outbox_full
+        !self.is_blocked()
             && self.pending.is_empty()
             && self.reading.is_none()
             && (self.prefetch_bytes == 0 || self.held_bytes < self.prefetch_bytes)
@@ -277,7 +298,7 @@ impl LocalQueue {
             let Some(consumer) = leader.consumers.get_mut(&key) else { return };
             // A run may exceed the outbox's capacity. The rest waits here as offsets, which take no
             // memory.
-            if consumer.pending.is_empty() || consumer.reading.is_some() || consumer.outbox_full {
+            if consumer.pending.is_empty() || consumer.reading.is_some() || consumer.is_blocked() {
                 return;
             }
             // Pending messages may have expired while they waited.
@@ -292,6 +313,7 @@ impl LocalQueue {
             } else {
                 limit
             };
+            let limit = limit.min(consumer.window_bytes());
             match ctx.logs.read_live(self.id, ranges, limit) {
                 ReadResult::Ready(batches) => self.send_from_batches(ctx, key, &batches),
                 ReadResult::OnDisk(request) => {
@@ -347,6 +369,9 @@ impl LocalQueue {
         consumer.held_bytes += bytes;
         if let Some(pulls) = &mut consumer.pulls {
             pulls.total += messages;
+        }
+        if let Some(relayed) = &mut consumer.relayed {
+            relayed.add_sent(bytes);
         }
         let now_ms = ms_since(since, ctx.now);
         for run in &runs {

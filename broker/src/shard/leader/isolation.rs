@@ -21,6 +21,7 @@ impl Leader {
         let is_waited_for = |waiting: &CommitWait| !waiting.waiter.is_abandoned();
         !self.held_publishes.is_empty()
             || !self.held_attaches.is_empty()
+            || !self.barriers.is_empty()
             || self.held_settles.iter().any(settles)
             || self.waiting.iter().any(is_waited_for)
             || self.consumers.values().any(|consumer| !consumer.detaching)
@@ -67,7 +68,8 @@ impl LocalQueue {
         for publish in std::mem::take(&mut leader.held_publishes) {
             ctx.outcome(&publish.origin, publish.token, Err(error.clone()));
         }
-        for attach in std::mem::take(&mut leader.held_attaches) {
+        leader.barriers.fail(&error);
+        for (attach, _) in std::mem::take(&mut leader.held_attaches) {
             send_reply(attach.reply, Err(error.clone()));
         }
         for held in std::mem::take(&mut leader.held_settles) {

@@ -1,6 +1,7 @@
 //! Leader-only state of a queue: waiting requests, attached consumers and replication streams.
 
 pub(super) mod attach;
+mod barrier;
 pub(crate) mod batch_slicer;
 pub mod browse;
 pub(super) mod clock;
@@ -11,6 +12,7 @@ pub(super) mod isolation;
 pub(super) mod lease;
 mod publish;
 pub(super) mod pull;
+pub(super) mod relayed;
 pub(super) mod requests;
 mod settle;
 pub(super) mod stream;
@@ -33,8 +35,10 @@ use super::features::message_move::PendingMoves;
 use super::input::{
     AttachConsumer, ConsumerKey, ConsumerSettle, Lease, PublishOrigin, QueuePublish,
 };
+use barrier::Barriers;
 use delete::HeldDelete;
 use deliver::Consumer;
+use relayed::{ActiveConsumers, Relayed};
 use stream::Stream;
 use trace::TracedMessages;
 
@@ -69,9 +73,12 @@ pub(crate) struct Leader {
     /// Requests whose records are appended but not committed, in log order.
     pub waiting: VecDeque<CommitWait>,
     pub held_publishes: Vec<QueuePublish>,
-    pub held_attaches: Vec<AttachConsumer>,
+    pub held_attaches: Vec<(AttachConsumer, Option<Relayed>)>,
     pub held_settles: Vec<HeldSettle>,
     pub consumers: BTreeMap<ConsumerKey, Consumer>,
+    /// The subset of `consumers` that counts as using the queue.
+    pub active: ActiveConsumers,
+    pub barriers: Barriers,
     /// Consumers with newly committed settles in this turn. Avoids a scan of all consumers.
     pub settles_to_confirm: Vec<ConsumerKey>,
     /// This turn's settles, which become one record per kind.
@@ -159,6 +166,8 @@ impl Leader {
             held_attaches: Vec::new(),
             held_settles: Vec::new(),
             consumers: BTreeMap::new(),
+            active: ActiveConsumers::default(),
+            barriers: Barriers::default(),
             settles_to_confirm: Vec::new(),
             settling: SettleBatch::default(),
             streams: BTreeMap::new(),
@@ -184,14 +193,18 @@ impl Leader {
         Some(publish)
     }
 
-    pub fn hold_attach(&mut self, attach: AttachConsumer) -> Option<AttachConsumer> {
+    pub fn hold_attach(
+        &mut self,
+        attach: AttachConsumer,
+        relayed: Option<Relayed>,
+    ) -> Option<AttachConsumer> {
         let ranges =
             |attach: &AttachConsumer| attach.claim.as_ref().map_or(0, |claim| claim.ranges.len());
-        let held: usize = self.held_attaches.iter().map(ranges).sum();
+        let held: usize = self.held_attaches.iter().map(|(held, _)| ranges(held)).sum();
         if self.held_attaches.len() < HELD_ATTACHES_MAX
             && held + ranges(&attach) <= HELD_CLAIM_RANGES_MAX
         {
-            self.held_attaches.push(attach);
+            self.held_attaches.push((attach, relayed));
             return None;
         }
         Some(attach)
@@ -321,11 +334,12 @@ mod tests {
     #[test]
     fn consumers_that_wait_for_a_leader_are_few_and_so_are_the_ranges_that_they_claim() {
         let mut leader = Leader::new(Epoch(1), Instant::now());
-        let few = (0..2 * HELD_ATTACHES_MAX).filter(|_| leader.hold_attach(attach(1)).is_none());
+        let few =
+            (0..2 * HELD_ATTACHES_MAX).filter(|_| leader.hold_attach(attach(1), None).is_none());
         assert_eq!(few.count(), HELD_ATTACHES_MAX);
 
         let mut leader = Leader::new(Epoch(1), Instant::now());
-        let large = (0..200).filter(|_| leader.hold_attach(attach(10_000)).is_none());
+        let large = (0..200).filter(|_| leader.hold_attach(attach(10_000), None).is_none());
         assert_eq!(large.count(), HELD_CLAIM_RANGES_MAX / 10_000);
     }
 }

@@ -68,7 +68,31 @@ impl LocalQueue {
         self.leader.as_ref().map_or(0, |leader| ms_since(leader.since, now))
     }
 
+    /// Handles a pull, which completes the consumer's previous one. A relayed pull that does not
+    /// wait for new messages first passes a commit barrier.
     pub(crate) fn pull(
+        &mut self,
+        ctx: &mut ShardContext,
+        key: ConsumerKey,
+        messages: u32,
+        waits: bool,
+    ) {
+        let Some(leader) = self.leader.as_deref_mut() else { return };
+        let Some(consumer) = leader.consumers.get(&key) else { return };
+        let Some(pulls) = consumer.pulls else { return };
+        if consumer.relayed.is_some() {
+            leader.usage.restart(ctx.now);
+            if leader.barriers.remove_pull(key) {
+                consumer.sink.pulled(pulls.total);
+            }
+            if !waits {
+                return leader.barriers.push_pull(ctx.now, key, messages);
+            }
+        }
+        self.start_pull(ctx, key, messages, waits);
+    }
+
+    pub(super) fn start_pull(
         &mut self,
         ctx: &mut ShardContext,
         key: ConsumerKey,
@@ -96,9 +120,11 @@ impl LocalQueue {
         if leader.pulling.is_empty() {
             return;
         }
-        // Without a lease, or during the claim window, messages may be available but not yet
-        // dispatched.
-        let may_come = self.machine.wants_dispatch() || self.machine.has_expiry_backlog();
+        // Without a lease, during the claim window or behind an uncommitted requeue, messages may
+        // be available but not yet dispatched.
+        let may_come = self.machine.wants_dispatch()
+            || self.machine.has_expiry_backlog()
+            || self.machine.is_dispatch_deferred();
         let mut over = Vec::new();
         leader.pulling.retain(|key| {
             let Some(consumer) = leader.consumers.get_mut(key) else { return false };
@@ -114,7 +140,7 @@ impl LocalQueue {
                 return false;
             }
             // If the outbox is full, more follows once it drains.
-            if left > 0 && (consumer.outbox_full || got == 0 && may_come) {
+            if left > 0 && (consumer.is_blocked() || got == 0 && may_come) {
                 return true;
             }
             consumer.pulls = Some(Pulls { total, open: None });

@@ -10,6 +10,7 @@ use bellwether_protocol::ids::Offset;
 use bellwether_replication::{Effect, Event};
 use tokio::sync::oneshot;
 
+use super::deliver::Consumer;
 use super::{CommitWait, Waiter};
 use crate::shard::context::ShardContext;
 use crate::shard::input::ConsumerKey;
@@ -49,15 +50,21 @@ impl LocalQueue {
 
     pub fn detach(&mut self, ctx: &mut ShardContext, consumer: ConsumerKey) {
         let Some(leader) = &mut self.leader else { return };
-        leader.held_attaches.retain(|attach| attach.consumer != consumer);
+        leader.held_attaches.retain(|(attach, _)| attach.consumer != consumer);
         leader.moves.remove_consumer(consumer);
+        leader.barriers.remove_pull(consumer);
         if leader.deleting || self.replica.leader_epoch().is_none() {
             return leader.hold_detach(consumer);
         }
-        if leader.consumers.remove(&consumer).is_none() {
-            return;
+        self.recall_unsent(consumer);
+        let Some(leader) = &mut self.leader else { return };
+        let Some(Consumer { relayed, .. }) = leader.consumers.remove(&consumer) else { return };
+        if leader.active.remove(consumer, relayed.as_ref()) {
+            match relayed {
+                Some(_) => leader.usage.relayed_consumer_left(ctx.now),
+                None => leader.usage.consumer_detached(ctx.now),
+            }
         }
-        leader.usage.consumer_detached(ctx.now);
         let now_ms = self.requeue_time_ms(ctx);
         for record in self.machine.detach(consumer.0, now_ms) {
             let record = self.finalize_requeue(ctx, record);
@@ -97,19 +104,24 @@ impl LocalQueue {
     }
 
     pub fn describe(&self, ctx: &ShardContext) -> Result<QueueCounts, ErrorBody> {
-        let Some(leader) = self.leader.as_ref().filter(|leader| leader.serving) else {
+        if !self.leader.as_ref().is_some_and(|leader| leader.serving) {
             return Err(self.not_leader(ctx));
-        };
+        }
         if self.is_isolated(ctx) {
             return Err(self.isolated_error(ctx));
         }
         let log = self.replica.log();
         Ok(QueueCounts {
-            consumers: u32::try_from(leader.consumers.len()).unwrap_or(u32::MAX),
+            consumers: self.consumers(),
             high_watermark: log.high_watermark,
             log_end: log.end,
             ..self.machine.counts()
         })
+    }
+
+    /// The number of consumers, without relayed ones that pull or are cancelled.
+    pub fn consumers(&self) -> u32 {
+        self.leader.as_ref().map_or(0, |leader| leader.active.count())
     }
 
     /// Whether the leadership belongs on another broker and can move there now.

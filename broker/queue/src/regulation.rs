@@ -1,0 +1,37 @@
+//! Changes to an attached consumer: a new prefetch, a passive role, and the recall of messages that
+//! were dispatched to it but not sent.
+
+use bellwether_protocol::ids::OffsetRange;
+
+use crate::Queue;
+
+impl Queue {
+    /// Changes a consumer's prefetch. It keeps what it holds, and gets more only once it is below
+    /// the new limit. With 0 it gets nothing.
+    pub fn set_prefetch(&mut self, key: u64, prefetch: u32) {
+        let Some(serving) = &mut self.serving else { return };
+        if let Some(consumer) = serving.consumers.get_mut(&key) {
+            consumer.prefetch = u64::from(prefetch);
+            serving.update_round_robin(key);
+        }
+    }
+
+    /// Exempts a consumer from single active consumer mode: it is never the active consumer, and
+    /// need not be to get messages. If it was active, the next consumer takes over at once.
+    pub fn make_passive(&mut self, key: u64) {
+        let Some(serving) = &mut self.serving else { return };
+        if let Some(consumer) = serving.consumers.get_mut(&key) {
+            consumer.passive = true;
+            serving.deactivate(key);
+        }
+    }
+
+    /// Takes back dispatched messages that the consumer has not received. They are ready again at
+    /// once, without a record, and are not marked as redelivered.
+    pub fn recall(&mut self, key: u64, ranges: &[OffsetRange]) {
+        let Some(serving) = &mut self.serving else { return };
+        for run in serving.revoke(key, ranges) {
+            serving.release(run, &self.state);
+        }
+    }
+}
