@@ -1,6 +1,7 @@
 //! Bellwether's client and peer wire protocols: names, identifiers, frames and error codes.
 #![warn(missing_docs)]
 
+pub mod amqp_properties;
 pub mod arguments;
 pub mod client;
 pub mod codec;

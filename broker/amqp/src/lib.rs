@@ -8,6 +8,7 @@
 mod arguments;
 mod exception;
 mod frame;
+pub mod message;
 mod method;
 mod properties;
 mod table;

@@ -1,0 +1,139 @@
+//! Import: turns the properties of a published AMQP message into a native message's headers,
+//! priority and TTL.
+
+use bellwether_protocol::amqp_properties::{ENVELOPE_OVERHEAD_MAX, Envelope, split_map};
+use bellwether_protocol::message::{HEADERS_BYTES_MAX, Properties, TTL_MS_MAX};
+use bellwether_protocol::names::RoutingKey;
+use bytes::{Bytes, BytesMut};
+
+use super::copies::copies;
+use super::{DIRECT_REPLY_TO, NO_PROPERTIES, checksum, ttl_of};
+use crate::{BasicProperties, Exception, Field, ReplyCode, Table};
+
+/// The values of [`Envelope::copy_bytes_max`] to try, until the copies fit beside the envelope.
+const COPY_BYTES_STEPS: [u16; 4] = [u16::MAX, 4096, 256, 0];
+
+/// Header bytes that copies leave free, so that dead-lettering can add `x-death`.
+const X_DEATH_RESERVE_BYTES: usize = 4096;
+
+/// A published message's properties in native form.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Imported {
+    /// The encoded native headers.
+    pub headers: Option<Bytes>,
+    pub properties: Properties,
+    /// The `user-id` property, which the caller compares with the login.
+    pub user_id: Option<Bytes>,
+    /// The routing keys in the `CC` and `BCC` headers. They may repeat.
+    pub extra_keys: Vec<RoutingKey>,
+    /// The `reply-to` property was [`DIRECT_REPLY_TO`].
+    pub direct_reply: bool,
+}
+
+/// Converts property flags and values, and removes the `BCC` header.
+///
+/// `direct_reply_address` replaces a `reply-to` of [`DIRECT_REPLY_TO`]. Without an address the
+/// property is kept, and the caller refuses the publish.
+///
+/// # Errors
+/// If the properties are malformed or too large, or if `expiration`, `CC` or `BCC` is invalid.
+pub fn import(
+    properties: &Bytes,
+    direct_reply_address: Option<&str>,
+) -> Result<Imported, Exception> {
+    if properties[..] == NO_PROPERTIES {
+        return Ok(Imported::default());
+    }
+    let mut decoded = BasicProperties::decode(properties)?;
+    let native = native_properties(&decoded)?;
+    let (mut extra_keys, mut edited) = (Vec::new(), false);
+    if let Some(table) = &mut decoded.headers {
+        collect_keys(table, "CC", &mut extra_keys)?;
+        collect_keys(table, "BCC", &mut extra_keys)?;
+        edited = table.remove("BCC").is_some();
+    }
+    let direct_reply = decoded.reply_to.as_deref() == Some(DIRECT_REPLY_TO.as_bytes());
+    if let Some(address) = direct_reply_address.filter(|_| direct_reply) {
+        decoded.reply_to = Some(Bytes::copy_from_slice(address.as_bytes()));
+        edited = true;
+    }
+    let headers = if edited {
+        let mut encoded = BytesMut::with_capacity(properties.len());
+        decoded.encode(&mut encoded);
+        native_headers(&encoded, &decoded, native)?
+    } else {
+        native_headers(properties, &decoded, native)?
+    };
+    Ok(Imported {
+        headers: Some(headers),
+        properties: native,
+        user_id: decoded.user_id,
+        extra_keys,
+        direct_reply,
+    })
+}
+
+fn native_properties(decoded: &BasicProperties) -> Result<Properties, Exception> {
+    let ttl = |expiration: &Bytes| {
+        ttl_of(expiration).ok_or_else(|| {
+            let found = expiration.escape_ascii();
+            refusal(format!("invalid expiration '{found}': use 0 to {TTL_MS_MAX} milliseconds"))
+        })
+    };
+    let ttl_ms = decoded.expiration.as_ref().map(ttl).transpose()?;
+    Ok(Properties { ttl_ms, priority: decoded.priority.unwrap_or(0) })
+}
+
+/// Appends the routing keys in the header `name`. Elements that are not routing keys are ignored.
+fn collect_keys(table: &Table, name: &str, keys: &mut Vec<RoutingKey>) -> Result<(), Exception> {
+    match table.get(name) {
+        None => {}
+        Some(Field::Array(fields)) => {
+            keys.extend(fields.iter().filter_map(|field| RoutingKey::new(field.as_str()?).ok()));
+        }
+        Some(other) => {
+            let kind = other.type_name();
+            return Err(refusal(format!(
+                "invalid message: header '{name}' has type {kind}; use an array of routing keys"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Encodes the envelope and as many copies as fit.
+fn native_headers(
+    encoded: &[u8],
+    decoded: &BasicProperties,
+    native: Properties,
+) -> Result<Bytes, Exception> {
+    let seal = |copy_bytes_max, count, entries: &[u8]| {
+        let checksum = checksum(entries, native);
+        Envelope { copy_bytes_max, checksum, properties: encoded }.prepend(count, entries)
+    };
+    let used = ENVELOPE_OVERHEAD_MAX + encoded.len();
+    for copy_bytes_max in COPY_BYTES_STEPS.into_iter().filter(|_| used < HEADERS_BYTES_MAX) {
+        let copies = copies(decoded, copy_bytes_max);
+        if copies.0.is_empty() {
+            return Ok(seal(copy_bytes_max, 0, &[]));
+        }
+        // Names and depth are within the limits, so encoding fails only if the copies are too
+        // large.
+        let Ok(copies) = copies.encode() else { continue };
+        let reserve = if copy_bytes_max > 256 { X_DEATH_RESERVE_BYTES } else { 0 };
+        if used + copies.len() + reserve <= HEADERS_BYTES_MAX
+            && let Some((count, entries)) = split_map(&copies)
+        {
+            return Ok(seal(copy_bytes_max, count, entries));
+        }
+    }
+    Err(refusal(format!(
+        "message properties and headers of {} bytes do not fit in the limit of \
+         {HEADERS_BYTES_MAX} bytes; move large values to the body",
+        encoded.len()
+    )))
+}
+
+fn refusal(text: String) -> Exception {
+    Exception::new(ReplyCode::PreconditionFailed, text)
+}
