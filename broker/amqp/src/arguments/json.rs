@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::precondition_failed;
+use super::{decimal, precondition_failed};
 use crate::{Exception, Field, Table};
 
 /// The largest encoded size of stored arguments. Every broker caches every declaration.
@@ -16,7 +16,7 @@ pub fn arguments_json(arguments: &Table) -> Result<Map<String, Value>, Exception
     let size = serde_json::to_vec(&object).expect("a JSON object can be serialized").len();
     if size > ARGUMENTS_JSON_BYTES_MAX {
         return Err(precondition_failed(format!(
-            "the arguments take {size} bytes as JSON; at most {ARGUMENTS_JSON_BYTES_MAX} are allowed"
+            "arguments take {size} bytes as JSON; at most {ARGUMENTS_JSON_BYTES_MAX} are allowed"
         )));
     }
     Ok(object)
@@ -44,10 +44,7 @@ fn value(field: &Field) -> Value {
         | Field::I64(_) => field.as_integer().into(),
         Field::F32(value) => f64::from(*value).into(),
         Field::F64(value) => (*value).into(),
-        // Clients read a decimal's value as signed.
-        Field::Decimal { scale, value } => {
-            (f64::from(value.cast_signed()) / 10f64.powi((*scale).into())).into()
-        }
+        Field::Decimal { scale, value } => decimal(*scale, *value).into(),
         Field::LongString(bytes) | Field::Bytes(bytes) => String::from_utf8_lossy(bytes).into(),
         Field::Array(fields) => fields.iter().map(value).collect(),
         Field::Timestamp(seconds) => (*seconds).into(),

@@ -96,6 +96,12 @@ impl<'a> Lookup<'a> {
     }
 }
 
+/// A decimal as a float. Clients read `value` as signed. The result is stored and compared, so the
+/// divisor is a product: `powi` may round differently on another platform.
+fn decimal(scale: u8, value: u32) -> f64 {
+    f64::from(value.cast_signed()) / std::iter::repeat_n(10.0, scale.into()).product::<f64>()
+}
+
 fn precondition_failed(text: String) -> Exception {
     Exception::new(ReplyCode::PreconditionFailed, text)
 }

@@ -5,7 +5,7 @@ use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::names::ExchangeName;
 
-use super::{Lookup, precondition_failed};
+use super::{Lookup, decimal, precondition_failed};
 use crate::{Exception, Field, Table};
 
 /// The options of an `exchange.declare`.
@@ -79,6 +79,8 @@ fn comparable(field: &Field) -> Option<HeaderValue> {
         Field::F32(value) => Some(HeaderValue::Float((*value).into())),
         Field::F64(value) => Some(HeaderValue::Float(*value)),
         Field::LongString(_) => field.as_str().map(|text| HeaderValue::Text(text.to_owned())),
+        Field::Decimal { scale, value } => Some(HeaderValue::Float(decimal(*scale, *value))),
+        Field::Timestamp(seconds) => Some(HeaderValue::UInt(*seconds)),
         _ => field.as_integer().map(HeaderValue::Int),
     }
 }

@@ -1,16 +1,20 @@
 //! Arguments of queues, exchanges, bindings and consumers.
 
+use bellwether_amqp::message::import;
 use bellwether_amqp::{
-    ARGUMENTS_JSON_BYTES_MAX, Exception, Field, ReplyCode, Table, arguments_json,
+    ARGUMENTS_JSON_BYTES_MAX, BasicProperties, Exception, Field, ReplyCode, Table, arguments_json,
     binding_arguments, consumer_priority, exchange_options, queue_options,
 };
 use bellwether_protocol::arguments::Arguments;
 use bellwether_protocol::client::{
     DeadLetters, ExchangeKind, ExchangeOptions, Lifetime, Overflow, QueueLimits, QueueOptions,
 };
+use bellwether_protocol::headers::Headers;
 use bellwether_protocol::message::TTL_MS_MAX;
 use bellwether_protocol::names::VirtualHost;
 use serde_json::json;
+
+use crate::written;
 
 fn table(entries: &[(&str, Field)]) -> Table {
     entries.iter().cloned().collect()
@@ -177,6 +181,29 @@ fn headers_binding_keeps_its_conditions() {
     let expected = "format=pdf offset=-3 ratio=1.5 signed x-match=any";
     assert_eq!(arguments.unwrap().unwrap().to_string(), expected);
     assert_eq!(binding(&[("n", Field::U8(3))]), binding(&[("n", Field::I64(3))]));
+}
+
+#[test]
+fn headers_binding_matches_a_message_with_the_same_field() {
+    let headers_of = |field: &Field| {
+        let headers = Some(table(&[("k", field.clone())]));
+        let encoded = written(|out| BasicProperties { headers, ..Default::default() }.encode(out));
+        Headers::decode(&import(&encoded, None).unwrap().headers.unwrap()).unwrap()
+    };
+    for field in [
+        Field::Bool(true),
+        Field::I16(-3),
+        Field::U32(3),
+        Field::F32(0.1),
+        Field::F64(0.1),
+        Field::Decimal { scale: 30, value: u32::MAX },
+        Field::Timestamp(1_700_000_000),
+        Field::text("pdf"),
+    ] {
+        let arguments = binding(&[("k", field.clone())]).unwrap().unwrap();
+        assert!(arguments.match_headers(&headers_of(&field)), "{field:?}");
+        assert!(!arguments.match_headers(&headers_of(&Field::text("other"))), "{field:?}");
+    }
 }
 
 #[test]
