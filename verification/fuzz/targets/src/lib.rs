@@ -2,6 +2,7 @@
 //! promise does not hold. `verification/fuzz/fuzz_targets` calls them with what libFuzzer draws, `tests/replay.rs` with the files of `verification/fuzz/corpus` and
 //! `verification/fuzz/regressions`.
 
+mod amqp;
 mod backups;
 mod batches;
 mod checkpoints;
@@ -14,6 +15,7 @@ mod records;
 mod segments;
 mod settings;
 
+pub use amqp::amqp;
 pub use backups::backups;
 pub use batches::batches;
 pub use checkpoints::checkpoints;
@@ -34,7 +36,8 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 13] = [
+    Target { name: "amqp", run: amqp },
     Target { name: "backups", run: backups },
     Target { name: "batches", run: batches },
     Target { name: "broker_frames", run: broker_frames },

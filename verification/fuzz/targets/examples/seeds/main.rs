@@ -1,6 +1,8 @@
 //! Writes the seeds of the corpus anew: golden frames, documents as an operator sees them, files as they are shipped, and stories that a
 //! fixed seed tells. `cargo run -p bellwether-fuzz-targets --example seeds`. What the fuzzers found worth keeping is left alone.
 
+mod amqp;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -17,13 +19,15 @@ use uuid::Uuid;
 fn main() -> std::io::Result<()> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let corpus = Corpus(here.join("../corpus"));
-    frames(&corpus, &fs::read_to_string(here.join("../../protocol/tests/golden.txt"))?)?;
+    let read = |path: &str| fs::read_to_string(here.join("../../..").join(path));
+    amqp::seeds(&corpus, &read("broker/amqp/tests/golden.txt")?)?;
+    frames(&corpus, &read("protocol/tests/golden.txt")?)?;
     batches(&corpus)?;
     checkpoints(&corpus)?;
     documents(&corpus)?;
     logins(&corpus)?;
     backups(&corpus)?;
-    settings(&corpus, &fs::read_to_string(here.join("../../deploy/bellwether.toml"))?)?;
+    settings(&corpus, &read("deploy/bellwether.toml")?)?;
     stories(&corpus)
 }
 
