@@ -79,7 +79,10 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             format!("{} for {:?}: {:?}", policy.name, policy.pattern, policy.options),
         ),
         Request::DeletePolicy { policy } => event("delete policy", policy.to_string()),
-        Request::DeclareExclusive
+        // The relaying broker knows the user, so it audits relayed deletions and purges.
+        Request::Relay(_)
+        | Request::DeclareExclusive
+        | Request::DeclareEphemeral { .. }
         | Request::ListPolicies
         | Request::DeclareExchange { .. }
         | Request::DeclareQueue { .. }

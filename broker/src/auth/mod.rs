@@ -17,7 +17,7 @@ use bellwether_protocol::names::UserName;
 use bellwether_tls::CertificateIdentity;
 use tokio::sync::Semaphore;
 
-pub use access::{Access, Rights};
+pub use access::{Access, ResourceKind, Rights};
 pub(crate) use audit::{AuditLimiter, audit_event_for, log_user_changes};
 pub use users::{User, Users};
 

@@ -130,6 +130,7 @@ fn response_size(response: &Response) -> usize {
         Response::Done
         | Response::Purged { .. }
         | Response::Pulled { .. }
+        | Response::RelayCounts(_)
         | Response::ProducerAttached { .. } => 0,
     }
 }

@@ -504,6 +504,8 @@ pub(super) async fn execute(
         | Request::DetachProducer { .. }
         | Request::AttachConsumer { .. }
         | Request::DeclareExclusive
+        | Request::DeclareEphemeral { .. }
+        | Request::Relay(_)
         | Request::AttachConsumerWith(_)
         | Request::Pull { .. }
         | Request::Extend(_)

@@ -1,4 +1,4 @@
-//! The peer listener: accepts replication streams from followers and snapshot fetches.
+//! The peer listener: accepts replication streams from followers, snapshot fetches and relays.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::handshake::{Framed, HELLO_TIMEOUT, HelloError, accept_handshake, hell
 use super::link::{Link, LinkEnd};
 use super::transport;
 use super::transport::{PeerTlsError, Stream};
-use super::{LocalBroker, Shared, snapshot_serve};
+use super::{LocalBroker, Shared, relay, snapshot_serve};
 use crate::shard::input::Side;
 use crate::telemetry::log_rate_limit::LogRateLimiter;
 
@@ -151,5 +151,6 @@ async fn serve(
             }
         }
         Purpose::Snapshot => snapshot_serve::serve(shared, framed, theirs.life).await,
+        Purpose::Relay => relay::serve(shared, framed, theirs.life),
     }
 }

@@ -1,7 +1,7 @@
 //! Peer connections: one stream per ordered pair of brokers, multiplexing all their queues, plus
-//! one connection per snapshot. The dialer follows and forwards publishes, and the acceptor leads.
-//! Received frames go to the shards, and outgoing frames use two priority lanes. This module also
-//! detects that a peer's process has died.
+//! one connection per snapshot and per relay. The dialer follows and forwards publishes, and the
+//! acceptor leads. Received frames go to the shards, and outgoing frames use two priority lanes.
+//! This module also detects that a peer's process has died.
 
 mod accept;
 mod demux;
@@ -13,6 +13,7 @@ mod lease;
 mod link;
 mod outbox;
 mod pending_handshakes;
+mod relay;
 mod snapshot_fetch;
 mod snapshot_serve;
 #[cfg(test)]
@@ -20,7 +21,7 @@ mod tests;
 mod transport;
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, QueueId, StoreId};
@@ -45,6 +46,8 @@ pub use link::idle_timeout;
 use link::{Link, LinkEnd};
 use outbox::PushResult;
 use pending_handshakes::PendingHandshakes;
+use relay::RelayHandler;
+pub use relay::RelayStream;
 use transport::Stream;
 
 /// Concurrent snapshot fetches by this broker. Further ones wait.
@@ -113,6 +116,8 @@ pub(crate) struct Shared {
     pending_handshakes: PendingHandshakes,
     /// Rate-limits the log of rejected connections, which anyone can trigger.
     rejection_log: SharedLogRateLimiter,
+    /// Serves accepted relay connections. Set once at startup.
+    relay_handler: OnceLock<RelayHandler>,
 }
 
 impl Peers {
@@ -166,6 +171,7 @@ impl Peers {
             fetches: Semaphore::new(FETCHES_MAX),
             pending_handshakes: PendingHandshakes::default(),
             rejection_log: SharedLogRateLimiter::default(),
+            relay_handler: OnceLock::new(),
         });
         shared.tracker.spawn(accept::accept(shared.clone(), listener));
         Arc::new(Peers { shared })
@@ -174,6 +180,13 @@ impl Peers {
     /// Changes the snapshot rate limit. See [`PeersConfig::snapshot_bytes_per_second`].
     pub fn set_snapshot_rate(&self, bytes_per_second: u64) {
         self.shared.pacer.set(bytes_per_second);
+    }
+
+    /// Whether any peer link is up. A link closes itself after the idle timeout, so a silent peer
+    /// stops counting then.
+    #[must_use]
+    pub fn has_links(&self) -> bool {
+        !self.shared.links.read().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     /// The rate limiter for data sent to new replicas.

@@ -10,6 +10,7 @@ mod login;
 mod policies;
 mod quotas;
 mod relay;
+mod relay_codec;
 mod request;
 mod request_codec;
 mod response;

@@ -2,7 +2,7 @@
 
 use super::{
     AttachConsumerWith, Binding, Browse, Destination, ExchangeOptions, Extend, Permissions, Policy,
-    QueueOptions, Recover, UserTag,
+    QueueOptions, Recover, RelayRequest, UserTag,
 };
 use crate::ids::{
     BrokerId, ConsumerHandle, Epoch, Offset, OffsetRange, ProducerHandle, QueueId, Seq,
@@ -232,6 +232,15 @@ pub enum Request {
     /// Creates a broker-named exclusive queue. It belongs to this connection, is held in the
     /// broker's memory, and is lost with either.
     DeclareExclusive,
+    /// Creates an ephemeral queue: a one-replica queue on the receiving broker that belongs to this
+    /// connection and is deleted when the connection ends. Also succeeds if the connection already
+    /// owns the queue with the same options. Older brokers reject this request.
+    DeclareEphemeral {
+        /// The queue's name. `None` lets the broker choose one.
+        queue: Option<QueueName>,
+        /// The queue's options. The replica counts are ignored.
+        options: QueueOptions,
+    },
     /// Creates or replaces a policy. Administrators only.
     SetPolicy(Policy),
     /// Deletes a policy. Also succeeds if it does not exist. Administrators only.
@@ -278,6 +287,8 @@ pub enum Request {
         /// The consumer's handle.
         consumer: ConsumerHandle,
     },
+    /// A request from another broker. Accepted only on a relay connection.
+    Relay(RelayRequest),
 }
 
 /// Deliveries from an earlier attachment that are unsettled, or whose settle is unconfirmed.

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 
+use super::relay_codec::{put_relay_request, take_relay_request};
 use super::wire::{check_ranges, unknown};
 use super::{
     AttachConsumerWith, Binding, Claim, DeadLetters, Drain, ExchangeKind, Extend, Overflow,
@@ -72,6 +73,7 @@ mod request_kind {
     pub(super) const PULL: u8 = 85;
     pub(super) const EXTEND: u8 = 86;
     pub(super) const TAKE: u8 = 87;
+    pub(super) const DECLARE_EPHEMERAL: u8 = 88;
 }
 
 impl Wire for Request {
@@ -177,6 +179,10 @@ impl Wire for Request {
             Request::Drain { broker, drain } => put_variant(out, kind::DRAIN, &[broker, drain]),
             Request::Retire { broker } => put_variant(out, kind::RETIRE, &[broker]),
             Request::DeclareExclusive => put_variant(out, kind::DECLARE_EXCLUSIVE, &[]),
+            Request::DeclareEphemeral { queue, options } => {
+                put_variant(out, kind::DECLARE_EPHEMERAL, &[queue, options]);
+            }
+            Request::Relay(request) => put_relay_request(out, request),
             Request::SetPolicy(policy) => put_struct_variant(out, kind::SET_POLICY, policy),
             Request::DeletePolicy { policy } => put_variant(out, kind::DELETE_POLICY, &[policy]),
             Request::ListPolicies => put_variant(out, kind::LIST_POLICIES, &[]),
@@ -204,6 +210,7 @@ impl Wire for Request {
             kind @ 18..=22 => take_diagnostic_request(&mut items, kind)?,
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
+            kind @ 90..=95 => Request::Relay(take_relay_request(&mut items, kind)?),
             kind => take_other_request(&mut items, kind)?,
         };
         items.end()?;
@@ -346,6 +353,10 @@ fn take_other_request(items: &mut Items<'_>, kind: u8) -> Result<Request, FrameE
             epoch: items.next("ClearTaint.epoch")?,
         },
         kind::DECLARE_EXCLUSIVE => Request::DeclareExclusive,
+        kind::DECLARE_EPHEMERAL => Request::DeclareEphemeral {
+            queue: items.next("DeclareEphemeral.queue")?,
+            options: items.next("DeclareEphemeral.options")?,
+        },
         kind::SET_POLICY => Request::SetPolicy(items.fields()?),
         kind::DELETE_POLICY => Request::DeletePolicy { policy: items.next("DeletePolicy.policy")? },
         kind::LIST_POLICIES => Request::ListPolicies,
@@ -396,7 +407,7 @@ fn take_consumer_request(items: &mut Items<'_>, kind: u8) -> Result<Request, Fra
     })
 }
 
-fn check_claim(claim: Option<Claim>) -> Result<Option<Claim>, FrameError> {
+pub(super) fn check_claim(claim: Option<Claim>) -> Result<Option<Claim>, FrameError> {
     if let Some(claim) = &claim {
         check_ranges(&claim.ranges).map_err(|error| error.at("Claim.ranges"))?;
     }

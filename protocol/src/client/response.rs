@@ -2,7 +2,8 @@
 
 use super::{
     Attention, Binding, Browsed, Drain, ElectionReport, ExchangeKind, ExchangeSummary, Lifetime,
-    Number, Policy, QueueBinding, QueueCondition, ReplicaStatus, Troubled, UserSummary,
+    Number, Policy, QueueBinding, QueueCondition, RelayCounts, ReplicaStatus, Troubled,
+    UserSummary,
 };
 use crate::error::BrokerAddress;
 use crate::ids::{BrokerId, ClusterId, Epoch, Offset, OffsetRange, QueueId};
@@ -106,6 +107,8 @@ pub enum Response {
     },
     /// The consumer is attached; deliveries follow.
     ConsumerAttached(ConsumerAttached),
+    /// A queue's counts, for a relay connection.
+    RelayCounts(RelayCounts),
 }
 
 /// The result of attaching a consumer.

@@ -77,6 +77,7 @@ mod response_kind {
     pub(super) const DEFINITIONS: u8 = 31;
     pub(super) const PULLED: u8 = 85;
     pub(super) const TAKEN: u8 = 87;
+    pub(super) const RELAY_COUNTS: u8 = 92;
 }
 
 impl Wire for Response {
@@ -124,6 +125,7 @@ impl Wire for Response {
             Response::Stuck(stuck) => put_struct_variant(out, kind::STUCK, stuck),
             Response::Exclusive { queue } => put_variant(out, kind::EXCLUSIVE, &[queue]),
             Response::Policies(policies) => put_variant(out, kind::POLICIES, &[policies]),
+            Response::RelayCounts(counts) => put_struct_variant(out, kind::RELAY_COUNTS, counts),
             Response::Pulled { total } => put_variant(out, kind::PULLED, &[total]),
             Response::Taken { epoch, held } => put_variant(out, kind::TAKEN, &[epoch, held]),
             Response::ConsumerAttached(attached) => {
@@ -179,6 +181,7 @@ impl Wire for Response {
                 epoch: items.next("Taken.epoch")?,
                 held: items.next("Taken.held")?,
             },
+            kind::RELAY_COUNTS => Response::RelayCounts(items.fields()?),
             kind::PULLED => Response::Pulled { total: items.next("Pulled.total")? },
             kind::CONSUMER_ATTACHED => Response::ConsumerAttached(items.fields()?),
             kind => return Err(unknown("response", kind)),

@@ -1,6 +1,6 @@
 //! The peer protocol: frames between brokers. Each ordered pair of brokers uses one connection for
 //! all queues. The *dialer* follows queues that the *acceptor* leads and forwards publishes to
-//! them. Snapshots use a separate connection.
+//! them. Snapshots and relays use separate connections.
 
 mod wire;
 
@@ -24,6 +24,8 @@ pub enum Purpose {
     Stream,
     /// One snapshot of one queue.
     Snapshot,
+    /// The client protocol, spoken by a broker on behalf of its AMQP clients.
+    Relay,
 }
 
 /// The first frame in each direction, which identifies the sender.

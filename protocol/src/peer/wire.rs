@@ -216,7 +216,7 @@ fn check_forward(forward: Forward) -> Result<Forward, FrameError> {
     Ok(forward)
 }
 
-wire_enum!(Purpose "purpose" { Stream = 1, Snapshot = 2 });
+wire_enum!(Purpose "purpose" { Stream = 1, Snapshot = 2, Relay = 3 });
 
 /// `Committed` is encoded as nil.
 impl Wire for ForwardResult {

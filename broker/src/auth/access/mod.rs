@@ -46,6 +46,22 @@ impl Operation {
     }
 }
 
+/// The kind of object that a permission applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResourceKind {
+    Queue,
+    Exchange,
+}
+
+impl ResourceKind {
+    fn named(self, name: &str) -> Resource<'_> {
+        match self {
+            ResourceKind::Queue => Resource::Queue(name),
+            ResourceKind::Exchange => Resource::Exchange(name),
+        }
+    }
+}
+
 /// The target of an operation.
 #[derive(Clone, Copy, Debug)]
 enum Resource<'a> {
@@ -107,21 +123,9 @@ impl Rights {
             Request::DeleteExchange { exchange, .. } => {
                 self.check_permission(Configure, Resource::Exchange(exchange.as_str()))
             }
-            Request::DeclareQueue { queue, options } => {
-                self.check_permission(Configure, Resource::Queue(queue.as_str()))?;
-                // Dead-lettering needs the same permissions as consuming from the queue and
-                // publishing to the target.
-                let DeadLetters { exchange, routing_key } = &options.dead_letters;
-                let Some(exchange) = exchange else { return Ok(()) };
-                self.may_read(queue)?;
-                match routing_key {
-                    _ if !exchange.is_default() => {
-                        self.check_permission(Write, Resource::Exchange(exchange.as_str()))
-                    }
-                    Some(key) => self.check_permission(Write, Resource::Queue(key.as_str())),
-                    // The declaration is rejected later for its missing routing key.
-                    None => Ok(()),
-                }
+            Request::DeclareQueue { queue, options }
+            | Request::DeclareEphemeral { queue: Some(queue), options } => {
+                self.may_declare_queue(queue, &options.dead_letters)
             }
             Request::DeleteQueue { queue, .. } => {
                 self.check_permission(Configure, Resource::Queue(queue.as_str()))
@@ -196,8 +200,12 @@ impl Rights {
                 self.require_tag(&[UserTag::Administrator], "view or change users")
             }
             // Listings are filtered by visibility, producers are checked when they publish, and the
-            // other requests concern something that the connection already attached or owns.
+            // other requests concern something that the connection already attached or owns. A
+            // server-named queue is checked once it has a name, and only relay connections accept
+            // relay requests.
             Request::DeclareExclusive
+            | Request::DeclareEphemeral { queue: None, .. }
+            | Request::Relay(_)
             | Request::ListExchanges
             | Request::DescribeExchanges
             | Request::ListQueues { .. }
@@ -218,6 +226,56 @@ impl Rights {
     /// [`ErrorCode::AccessRefused`], naming the missing permission.
     pub fn may_read(&self, queue: &QueueName) -> Result<(), ErrorBody> {
         self.check_permission(Operation::Read, Resource::Queue(queue.as_str()))
+    }
+
+    /// Checks that the user may declare a queue with this dead-letter routing.
+    ///
+    /// # Errors
+    /// [`ErrorCode::AccessRefused`], naming the missing permission.
+    pub fn may_declare_queue(
+        &self,
+        queue: &QueueName,
+        dead_letters: &DeadLetters,
+    ) -> Result<(), ErrorBody> {
+        self.may_configure(ResourceKind::Queue, queue.as_str())?;
+        // Dead-lettering needs the same permissions as consuming from the queue and publishing to
+        // the target.
+        let DeadLetters { exchange, routing_key } = dead_letters;
+        let Some(exchange) = exchange else { return Ok(()) };
+        self.may_read(queue)?;
+        match routing_key {
+            _ if !exchange.is_default() => {
+                self.may_write(ResourceKind::Exchange, exchange.as_str())
+            }
+            Some(key) => self.may_write(ResourceKind::Queue, key.as_str()),
+            // Each message's own routing key then names the target, which can be any queue. As in
+            // RabbitMQ, this needs write permission on the name `amq.default`.
+            None => self.may_write(ResourceKind::Exchange, "amq.default"),
+        }
+    }
+
+    /// Checks the configure permission on a queue or exchange.
+    ///
+    /// # Errors
+    /// [`ErrorCode::AccessRefused`], naming the missing permission.
+    pub fn may_configure(&self, kind: ResourceKind, name: &str) -> Result<(), ErrorBody> {
+        self.check_permission(Operation::Configure, kind.named(name))
+    }
+
+    /// Checks the write permission on a queue or exchange.
+    ///
+    /// # Errors
+    /// [`ErrorCode::AccessRefused`], naming the missing permission.
+    pub fn may_write(&self, kind: ResourceKind, name: &str) -> Result<(), ErrorBody> {
+        self.check_permission(Operation::Write, kind.named(name))
+    }
+
+    /// Checks the read permission on a queue or exchange.
+    ///
+    /// # Errors
+    /// [`ErrorCode::AccessRefused`], naming the missing permission.
+    pub fn may_read_named(&self, kind: ResourceKind, name: &str) -> Result<(), ErrorBody> {
+        self.check_permission(Operation::Read, kind.named(name))
     }
 
     /// Whether the queue or exchange `name` is visible: the user has some permission on it, or has

@@ -62,6 +62,7 @@ fn needs(request: &Request) -> Needs {
     match request {
         Request::DeclareExchange { .. } | Request::DeleteExchange { .. } => Patterns(["e", "", ""]),
         Request::DeclareQueue { .. } | Request::DeleteQueue { .. } => Patterns(["q", "", ""]),
+        Request::DeclareEphemeral { queue: Some(_), .. } => Patterns(["q", "", ""]),
         Request::PurgeQueue { .. }
         | Request::AttachConsumer { .. }
         | Request::AttachConsumerWith(_)
@@ -96,6 +97,8 @@ fn needs(request: &Request) -> Needs {
         | Request::Elections { queue: None, .. }
         | Request::Attention { .. } => AnyTag,
         Request::DeclareExclusive
+        | Request::DeclareEphemeral { queue: None, .. }
+        | Request::Relay(_)
         | Request::ListExchanges
         | Request::DescribeExchanges
         | Request::ListQueues { .. }
@@ -147,6 +150,8 @@ fn requests() -> Vec<Request> {
         Request::ListSettings,
         Request::CountObjects,
         Request::DeclareExclusive,
+        Request::DeclareEphemeral { queue: Some(q()), options: QueueOptions::default() },
+        Request::Relay(bellwether_protocol::client::RelayRequest::CatchUp),
         Request::ListPolicies,
         Request::SetPolicy(Policy {
             name: PolicyName::new("p").unwrap(),
@@ -213,7 +218,7 @@ fn requests() -> Vec<Request> {
 fn nothing_is_permitted_by_default_and_each_request_by_what_it_needs() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 48, "one of each: add what is missing, and count it");
+    assert_eq!(kinds.len(), 50, "one of each: add what is missing, and count it");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

@@ -189,6 +189,7 @@ fn responses() -> Vec<(&'static str, Response)> {
             },
         ),
         ("Purged", Response::Purged { messages: 300 }),
+        ("RelayCounts", Response::RelayCounts(RelayCounts { ready: 12, consumers: 2 })),
         ("Pulled", Response::Pulled { total: 12 }),
         (
             "Taken",

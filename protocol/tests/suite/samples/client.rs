@@ -130,6 +130,8 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
         ("Heartbeat", ClientFrame::Heartbeat),
         ("Goodbye", ClientFrame::Goodbye),
     ];
+    let relayed = relay_requests().into_iter();
+    frames.extend(relayed.map(|(name, asked)| (name, request(Request::Relay(asked)))));
     frames.extend(requests().into_iter().map(|(name, asked)| (name, request(asked))));
     frames
 }
@@ -225,6 +227,10 @@ fn requests() -> Vec<(&'static str, Request)> {
             },
         ),
         ("DeclareExclusive", Request::DeclareExclusive),
+        (
+            "DeclareEphemeral",
+            Request::DeclareEphemeral { queue: None, options: QueueOptions::default() },
+        ),
         ("SetPolicy", Request::SetPolicy(policy())),
         ("DeletePolicy", Request::DeletePolicy { policy: name("limits") }),
         ("ListPolicies", Request::ListPolicies),
@@ -424,6 +430,28 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("Attention", Request::Attention { limit: 10 }),
         ("Retire", Request::Retire { broker: BrokerId(2) }),
         ("ClearTaint", Request::ClearTaint { queue: name("orders"), epoch: Epoch(3) }),
+    ]
+}
+
+fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
+    let (consumer, queue) = (ConsumerHandle(1), super::queue());
+    let flow = Flow { prefetch: 100, bytes_total: 1 << 20, cancelled: false };
+    let attach = RelayAttach {
+        consumer,
+        queue,
+        claim: None,
+        priority: 5,
+        pulls: false,
+        exclusive: true,
+        flow,
+    };
+    vec![
+        ("RelayAttach", RelayRequest::Attach(attach)),
+        ("RelayRegulate", RelayRequest::Regulate { consumer, flow }),
+        ("RelayCounts", RelayRequest::Counts { queue, touch: false, committed: true }),
+        ("RelayPurge", RelayRequest::Purge { queue }),
+        ("RelayDelete", RelayRequest::Delete { queue, if_unused: true, if_empty: false }),
+        ("RelayCatchUp", RelayRequest::CatchUp),
     ]
 }
 

@@ -1,0 +1,69 @@
+//! Encoding of relay requests. They use the request kinds 90 to 95.
+
+use bytes::BytesMut;
+
+use super::request_codec::check_claim;
+use super::wire::unknown;
+use super::{Flow, RelayAttach, RelayCounts, RelayRequest};
+use crate::frame::FrameError;
+use crate::wire::{Items, put_struct_variant, put_variant, wire_struct};
+
+wire_struct!(RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow });
+wire_struct!(Flow { prefetch, bytes_total, cancelled });
+wire_struct!(RelayCounts { ready, consumers });
+
+mod kind {
+    pub(super) const ATTACH: u8 = 90;
+    pub(super) const REGULATE: u8 = 91;
+    pub(super) const COUNTS: u8 = 92;
+    pub(super) const PURGE: u8 = 93;
+    pub(super) const DELETE: u8 = 94;
+    pub(super) const CATCH_UP: u8 = 95;
+}
+
+pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
+    match request {
+        RelayRequest::Attach(attach) => put_struct_variant(out, kind::ATTACH, attach),
+        RelayRequest::Regulate { consumer, flow } => {
+            put_variant(out, kind::REGULATE, &[consumer, flow]);
+        }
+        RelayRequest::Counts { queue, touch, committed } => {
+            put_variant(out, kind::COUNTS, &[queue, touch, committed]);
+        }
+        RelayRequest::Purge { queue } => put_variant(out, kind::PURGE, &[queue]),
+        RelayRequest::Delete { queue, if_unused, if_empty } => {
+            put_variant(out, kind::DELETE, &[queue, if_unused, if_empty]);
+        }
+        RelayRequest::CatchUp => put_variant(out, kind::CATCH_UP, &[]),
+    }
+}
+
+pub(super) fn take_relay_request(
+    items: &mut Items<'_>,
+    kind: u8,
+) -> Result<RelayRequest, FrameError> {
+    Ok(match kind {
+        kind::ATTACH => {
+            let mut attach: RelayAttach = items.fields()?;
+            attach.claim = check_claim(attach.claim)?;
+            RelayRequest::Attach(attach)
+        }
+        kind::REGULATE => RelayRequest::Regulate {
+            consumer: items.next("RelayRegulate.consumer")?,
+            flow: items.next("RelayRegulate.flow")?,
+        },
+        kind::COUNTS => RelayRequest::Counts {
+            queue: items.next("RelayCounts.queue")?,
+            touch: items.next("RelayCounts.touch")?,
+            committed: items.next("RelayCounts.committed")?,
+        },
+        kind::PURGE => RelayRequest::Purge { queue: items.next("RelayPurge.queue")? },
+        kind::DELETE => RelayRequest::Delete {
+            queue: items.next("RelayDelete.queue")?,
+            if_unused: items.next("RelayDelete.if_unused")?,
+            if_empty: items.next("RelayDelete.if_empty")?,
+        },
+        kind::CATCH_UP => RelayRequest::CatchUp,
+        kind => return Err(unknown("request", kind)),
+    })
+}
