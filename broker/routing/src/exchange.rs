@@ -1,6 +1,6 @@
 //! One exchange: its options, its bindings, and a lookup index that depends on the exchange kind.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
 use bellwether_protocol::headers::Headers;
@@ -84,9 +84,33 @@ impl Exchange {
         matches!(self.index, Index::Headers(_))
     }
 
-    /// Calls `found` for every matching target, possibly more than once. A headers exchange treats
-    /// `None` as empty headers.
-    pub fn matches<'a>(
+    /// Calls `found` for every target that matches one of `keys`, possibly more than once. A headers
+    /// exchange treats `None` as empty headers.
+    pub fn matches_any<'a>(
+        &'a self,
+        keys: &[RoutingKey],
+        headers: Option<&Headers>,
+        mut found: impl FnMut(&'a Target),
+    ) {
+        match (keys, &self.index) {
+            ([key], _) | ([key, ..], Index::None | Index::Fanout(_) | Index::Headers(_)) => {
+                self.matches(key, headers, found);
+            }
+            _ => {
+                // Without this set, the result could hold every target once for each key.
+                let mut seen = HashSet::new();
+                for key in keys {
+                    self.matches(key, headers, |target| {
+                        if seen.insert(target) {
+                            found(target);
+                        }
+                    });
+                }
+            }
+        }
+    }
+
+    fn matches<'a>(
         &'a self,
         key: &RoutingKey,
         headers: Option<&Headers>,

@@ -2,6 +2,7 @@
 //! consistent version of it.
 
 use std::collections::HashMap;
+use std::slice;
 
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
 use bellwether_protocol::headers::Headers;
@@ -9,7 +10,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
 use crate::exchange::Exchange;
-use crate::walk::walk;
+use crate::walk::{sort_and_dedup, walk};
 use crate::{Route, RouteError, Target, Targets, queue_named};
 
 /// Exchanges, queues and bindings of every virtual host.
@@ -40,7 +41,7 @@ impl RoutingTable {
             return self.to_queue_named(host, key).map(Route::To);
         }
         let (host, start) = self.start(host, exchange)?;
-        let targets = walk(&host.exchanges, (exchange, start), key, None);
+        let targets = walk(&host.exchanges, (exchange, start), slice::from_ref(key), None);
         Ok(targets.map_or(Route::ByHeaders, Route::To))
     }
 
@@ -59,19 +60,41 @@ impl RoutingTable {
             return self.to_queue_named(host, key);
         }
         let (host, start) = self.start(host, exchange)?;
-        let targets = walk(&host.exchanges, (exchange, start), key, Some(headers));
+        let targets = walk(&host.exchanges, (exchange, start), slice::from_ref(key), Some(headers));
         Ok(targets.unwrap_or_default())
+    }
+
+    /// Routes one message that has several routing keys, as AMQP's `CC` and `BCC` headers give it.
+    /// The default exchange skips keys that name no queue.
+    ///
+    /// # Errors
+    /// [`RouteError`] if the exchange is unknown or internal.
+    pub fn route_keys(
+        &self,
+        host: &VirtualHost,
+        exchange: &ExchangeName,
+        keys: &[RoutingKey],
+        headers: &Headers,
+    ) -> Result<Targets, RouteError> {
+        if exchange.is_default() {
+            let named = keys.iter().filter_map(|key| self.queue(host, &queue_named(key)?));
+            let mut queues: Vec<_> = named.collect();
+            sort_and_dedup(&mut queues);
+            return Ok(Targets { queues, stamp: 0 });
+        }
+        let (host, start) = self.start(host, exchange)?;
+        Ok(walk(&host.exchanges, (exchange, start), keys, Some(headers)).unwrap_or_default())
     }
 
     /// Routes one dead letter. Internal exchanges accept it, because it is not a client's publish.
     ///
     /// # Errors
-    /// As for [`RoutingTable::route`].
+    /// [`RouteError`] if the exchange is unknown.
     pub fn route_dead_letter(
         &self,
         host: &VirtualHost,
         exchange: &ExchangeName,
-        key: &RoutingKey,
+        keys: &[RoutingKey],
         headers: &Headers,
     ) -> Result<Targets, RouteError> {
         let known = self.hosts.get(host).and_then(|host| {
@@ -80,10 +103,10 @@ impl RoutingTable {
         });
         match known {
             Some((host, start)) => {
-                let targets = walk(&host.exchanges, (exchange, start), key, Some(headers));
+                let targets = walk(&host.exchanges, (exchange, start), keys, Some(headers));
                 Ok(targets.unwrap_or_default())
             }
-            None => self.route_by_headers(host, exchange, key, headers),
+            None => self.route_keys(host, exchange, keys, headers),
         }
     }
 

@@ -13,12 +13,12 @@ use crate::{Target, Targets, stamp};
 /// The queues for a message published to `start`. `None` if the route passes a headers exchange and
 /// `headers` is `None`.
 ///
-/// If no binding of an exchange matches, the message continues to that exchange's alternate
-/// exchange.
+/// Every exchange on the route matches all of `keys`. If no binding of an exchange matches any of
+/// them, the message continues to that exchange's alternate exchange.
 pub(crate) fn walk<'a>(
     exchanges: &'a HashMap<ExchangeName, Exchange>,
     start: (&ExchangeName, &'a Exchange),
-    key: &RoutingKey,
+    keys: &[RoutingKey],
     headers: Option<&Headers>,
 ) -> Option<Targets> {
     let mut found = Targets::default();
@@ -34,7 +34,7 @@ pub(crate) fn walk<'a>(
         by_headers |= at.routes_by_headers();
         route_stamp ^= at.stamp();
         let mut matched = false;
-        at.matches(key, headers, |target| {
+        at.matches_any(keys, headers, |target| {
             matched = true;
             match target {
                 Target::Queue(queue) => found.queues.push(*queue),
@@ -63,7 +63,7 @@ pub(crate) fn walk<'a>(
     }
 }
 
-fn sort_and_dedup(queues: &mut Vec<QueueId>) {
+pub(crate) fn sort_and_dedup(queues: &mut Vec<QueueId>) {
     if queues.len() > 1 {
         queues.sort_unstable();
         queues.dedup();

@@ -2,14 +2,15 @@
 //! TTL, so that they do not expire again. Moved messages are sent unchanged.
 
 use bellwether_log::RemovalReason;
-use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
 use bellwether_protocol::message::{Message, MessageBlock, MessageBlockBuilder, Properties};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 
+use super::departure::Departure;
 use super::moved::restore_addresses;
-use super::x_death::{Death, with_death};
-use crate::shard::dead_letter_port::{TransferRequest, extract_messages};
+use crate::shard::dead_letter_port::{
+    DeadMessages, SourceQueue, TransferRequest, extract_messages,
+};
 
 /// Maximum size of an outgoing batch with more than one message. `x-death` makes messages larger,
 /// so one log batch may have to be split.
@@ -44,13 +45,6 @@ pub fn build_batches(
     let mut sheets = Vec::new();
     for dead in extract_messages(&transfer.runs, batches)? {
         let letter = &transfer.runs[dead.letter_index];
-        let death = Death {
-            queue: source.name.as_str(),
-            reason: dead.reason,
-            exchange: dead.exchange.as_str(),
-            routing_key: dead.routing_key.as_str(),
-            time_ms: transfer.time_ms,
-        };
         let addressed = match dead.reason {
             RemovalReason::Moved => {
                 let queue = transfer.route_of(letter).first().and_then(|queue| name_of(*queue));
@@ -58,7 +52,7 @@ pub fn build_batches(
             }
             _ => {
                 let key = source.routing_key.as_ref().unwrap_or(&dead.routing_key);
-                let each = with_deaths(&dead.messages, &death).into_iter();
+                let each = with_deaths(source, &dead, transfer.time_ms).into_iter();
                 each.map(|messages| (source.exchange.clone(), key.clone(), messages)).collect()
             }
         };
@@ -79,15 +73,11 @@ pub fn build_batches(
     Ok(sheets)
 }
 
-fn with_deaths(messages: &MessageBlock, death: &Death<'_>) -> Vec<MessageBlock> {
+fn with_deaths(source: &SourceQueue, dead: &DeadMessages, time_ms: u64) -> Vec<MessageBlock> {
+    let (departure, messages) = (Departure::new(source, dead), &dead.messages);
     let (mut blocks, mut block) = (Vec::new(), MessageBlockBuilder::default());
     for (Message { headers, body }, asked) in messages.iter().zip(messages.properties()) {
-        let headers = match headers.as_ref().map(Headers::decode) {
-            None => with_death(Headers::default(), death),
-            Some(Ok(own)) => with_death(own, death),
-            // Keep undecodable headers as they are rather than replace them with `x-death`.
-            Some(Err(_)) => headers,
-        };
+        let headers = departure.for_transfer(headers, asked.ttl_ms, time_ms);
         let bytes = headers.as_ref().map_or(0, |headers| headers.len()) + body.len();
         if !block.is_empty() && block.len() + bytes > OUTGOING_BYTES_MAX {
             blocks.push(block.finish());

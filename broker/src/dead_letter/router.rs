@@ -8,10 +8,11 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::departure::Departure;
 use super::forwarder::Forwarder;
 use super::x_death::{headers, is_cycle};
 use crate::metadata::Catalog;
-use crate::publish::{PeerPort, ShardPort};
+use crate::publish::{LeaderLookup, PeerPort, ShardPort};
 use crate::shard::dead_letter_port::{
     DeadLetterPort, DeadLetterRoute, DeadMessages, SourceQueue, TransferRequest,
 };
@@ -43,18 +44,21 @@ impl DeadLetterRouter {
 
 impl DeadLetterPort for DeadLetterRouter {
     fn routing_version(&self) -> u64 {
-        // Nothing is routable until the catalog has loaded, and finishing the load does not change
-        // the routing version.
-        self.catalog.routing_version() * 2 + u64::from(self.catalog.is_complete())
+        // Nothing is routable until the catalog has loaded, and nothing is dropped while it is out
+        // of touch with the coordinator. Neither event changes the catalog's routing version.
+        let state =
+            u64::from(self.catalog.is_complete()) * 2 + u64::from(self.catalog.is_current());
+        self.catalog.routing_version() * 4 + state
     }
 
     fn routes(&self, sender: &SourceQueue, dead: &DeadMessages) -> Vec<(u32, DeadLetterRoute)> {
-        let headers: Vec<Headers> = dead.messages.iter().map(|message| headers(&message)).collect();
-        let key = sender.routing_key.as_ref().unwrap_or(&dead.routing_key);
+        let departure = Departure::new(sender, dead);
+        let letters = dead.messages.iter().map(|message| departure.for_routing(headers(&message)));
+        let letters: Vec<_> = letters.collect();
         let goes_round = |headers: &Headers, name: &str| {
             is_cycle(headers, dead.from_dead_lettering, sender.name.as_str(), dead.reason, name)
         };
-        let ways = self.catalog.route_dead_letters(sender, key, &headers, goes_round);
+        let ways = self.catalog.route_dead_letters(sender, &letters, goes_round);
         let mut runs: Vec<(u32, DeadLetterRoute)> = Vec::new();
         for way in ways {
             match runs.last_mut() {

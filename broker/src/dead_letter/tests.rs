@@ -106,6 +106,8 @@ fn letters(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest {
             name: QueueName::new("jobs").unwrap(),
             exchange: ExchangeName::new("lost").unwrap(),
             routing_key: None,
+            drops_unroutable: false,
+            restarts_history: false,
         },
         epoch: Epoch(3),
         transfer: Transfer { first, time_ms: 7, routes, runs: vec![letter] },

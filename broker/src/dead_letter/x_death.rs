@@ -9,11 +9,20 @@ use bellwether_protocol::message::Message;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bytes::Bytes;
 
-/// Maximum entries in `x-death`. An entry takes at most 1 KiB of the 64 KiB allowed for all
-/// headers. The oldest entry is dropped first.
+/// Maximum entries in `x-death`. An entry with one routing key takes at most 1 KiB of the 64 KiB
+/// allowed for all headers. The oldest entry is dropped first.
 const DEATHS_MAX: usize = 16;
 
+/// Maximum bytes of routing keys in one entry. Further `CC` keys are not recorded.
+const ROUTING_KEYS_BYTES_MAX: usize = 2048;
+
 const X_DEATH: &str = "x-death";
+
+/// The headers that summarize the first and the latest event: its queue, reason and exchange.
+const FIRST_DEATH: [&str; 3] =
+    ["x-first-death-queue", "x-first-death-reason", "x-first-death-exchange"];
+const LAST_DEATH: [&str; 3] =
+    ["x-last-death-queue", "x-last-death-reason", "x-last-death-exchange"];
 
 /// One dead-lettering event. Repeats with the same queue and reason share an `x-death` entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +31,10 @@ pub struct Death<'a> {
     pub reason: RemovalReason,
     /// The exchange through which the message reached the queue.
     pub exchange: &'a str,
-    pub routing_key: &'a str,
+    /// The routing key, followed by the `CC` keys.
+    pub routing_keys: &'a [RoutingKey],
+    /// The message's own TTL, which dead-lettering removes.
+    pub expiration_ms: Option<u64>,
     pub time_ms: u64,
 }
 
@@ -106,6 +118,21 @@ pub fn original_address(headers: &Headers, queue: &str) -> Option<(ExchangeName,
     Some((exchange, RoutingKey::new(text(keys.first())?).ok()?))
 }
 
+/// Removes the history and its summary.
+pub fn clear_history(headers: &mut Headers) {
+    for name in FIRST_DEATH.into_iter().chain(LAST_DEATH).chain([X_DEATH]) {
+        headers.0.remove(name);
+    }
+}
+
+/// Sets the `x-last-death-*` headers, and the `x-first-death-*` headers that are missing.
+pub fn summarize(headers: &mut Headers, queue: &str, why: RemovalReason, exchange: &str) {
+    for (at, value) in [queue, reason(why), exchange].into_iter().enumerate() {
+        headers.0.entry(FIRST_DEATH[at].to_owned()).or_insert_with(|| text(value));
+        headers.0.insert(LAST_DEATH[at].to_owned(), text(value));
+    }
+}
+
 /// Encodes the message's headers with `death` added to `x-death`. If they exceed the size limit,
 /// the history is shortened, down to the latest entry. If even that does not fit, the original
 /// headers are kept unchanged.
@@ -117,27 +144,10 @@ pub fn with_death(mut headers: Headers, death: &Death<'_>) -> Option<Bytes> {
     };
     let mut history: Vec<BTreeMap<String, HeaderValue>> = deaths(&headers).cloned().collect();
     let before = history.iter().position(same).map(|at| history.remove(at));
-    let number = |name: &str| match before.as_ref().and_then(|before| before.get(name)) {
-        Some(HeaderValue::UInt(number)) => Some(*number),
-        _ => None,
-    };
-    let entry = [
-        ("count", HeaderValue::UInt(number("count").unwrap_or(0).saturating_add(1))),
-        ("queue", text(death.queue)),
-        ("reason", text(reason(death.reason))),
-        ("exchange", text(death.exchange)),
-        ("routing-keys", HeaderValue::List(vec![text(death.routing_key)])),
-        ("time", HeaderValue::UInt(number("time").unwrap_or(death.time_ms))),
-        ("last-time", HeaderValue::UInt(death.time_ms)),
-    ];
-    history.insert(0, entry.map(|(name, value)| (name.to_owned(), value)).into());
+    history.insert(0, entry(death, before.unwrap_or_default()));
     history.truncate(DEATHS_MAX);
     let own = headers.0.clone();
-    for (name, value) in
-        [("queue", death.queue), ("reason", reason(death.reason)), ("exchange", death.exchange)]
-    {
-        headers.0.entry(format!("x-first-death-{name}")).or_insert_with(|| text(value));
-    }
+    summarize(&mut headers, death.queue, death.reason, death.exchange);
     while !history.is_empty() {
         let list = history.iter().cloned().map(HeaderValue::Map).collect();
         headers.0.insert(X_DEATH.to_owned(), HeaderValue::List(list));
@@ -147,6 +157,36 @@ pub fn with_death(mut headers: Headers, death: &Death<'_>) -> Option<Bytes> {
         history.truncate(history.len() / 2);
     }
     Headers(own).encode().ok().filter(|encoded| encoded.len() > 1)
+}
+
+/// The entry for `death`. `before` is the entry with the same queue and reason, or empty.
+fn entry(
+    death: &Death<'_>,
+    mut before: BTreeMap<String, HeaderValue>,
+) -> BTreeMap<String, HeaderValue> {
+    const EXPIRATION: &str = "original-expiration";
+    let expiration = before.remove(EXPIRATION);
+    let expiration = expiration.or(death.expiration_ms.map(|ms| HeaderValue::Text(ms.to_string())));
+    let number = |name: &str| match before.get(name) {
+        Some(HeaderValue::UInt(number)) => Some(*number),
+        _ => None,
+    };
+    let mut bytes = 0;
+    let keys = death.routing_keys.iter().map(RoutingKey::as_str).take_while(|key| {
+        bytes += 1 + key.len();
+        bytes <= ROUTING_KEYS_BYTES_MAX
+    });
+    let fields = [
+        ("count", HeaderValue::UInt(number("count").unwrap_or(0).saturating_add(1))),
+        ("queue", text(death.queue)),
+        ("reason", text(reason(death.reason))),
+        ("exchange", text(death.exchange)),
+        ("routing-keys", HeaderValue::List(keys.map(text).collect())),
+        ("time", HeaderValue::UInt(number("time").unwrap_or(death.time_ms))),
+        ("last-time", HeaderValue::UInt(death.time_ms)),
+    ];
+    let fields = fields.into_iter().chain(expiration.map(|value| (EXPIRATION, value)));
+    fields.map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
 fn text(text: &str) -> HeaderValue {
@@ -160,7 +200,9 @@ mod tests {
     use super::*;
 
     fn dies(headers: Headers, queue: &str, reason: RemovalReason, time_ms: u64) -> Headers {
-        let death = Death { queue, reason, exchange: "shop", routing_key: "order.new", time_ms };
+        let routing_keys = &[RoutingKey::new("order.new").unwrap()];
+        let death =
+            Death { queue, reason, exchange: "shop", routing_keys, expiration_ms: None, time_ms };
         Headers::decode(&with_death(headers, &death).unwrap()).unwrap()
     }
 
@@ -196,6 +238,9 @@ mod tests {
         );
         assert_eq!(headers.0["color"], text("red"));
         assert_eq!(headers.0["x-first-death-queue"], text("jobs"));
+        let headers = dies(headers, "later", RemovalReason::Expired, 40);
+        assert_eq!(headers.0["x-first-death-reason"], text("rejected"));
+        assert_eq!(headers.0["x-last-death-reason"], text("expired"));
     }
 
     /// Retrying by way of a queue in which messages expire is what people do; without a rejection nobody would ever end it.

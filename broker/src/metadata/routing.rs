@@ -6,11 +6,12 @@ use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use bellwether_routing::Targets;
+use bytes::Bytes;
 
 use crate::metadata::Catalog;
 use crate::metadata::LOOKUP_BATCH_MAX;
 use crate::names::exclusive;
-use crate::publish::{CachedRoute, RunLimit};
+use crate::publish::{CachedRoute, LeaderLookup, RunLimit};
 use crate::shard::dead_letter_port::{DeadLetterRoute, SourceQueue};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::message::Message;
@@ -55,26 +56,30 @@ impl Catalog {
             })
     }
 
-    /// Routes dead letters from `sender`, one for each element of `headers`. `is_cycle` tells
-    /// whether a message was already dead-lettered from the named queue without a consumer's
+    /// Routes dead letters from `sender`, each given by its routing keys and headers. `is_cycle`
+    /// tells whether a message was already dead-lettered from the named queue without a consumer's
     /// involvement.
     pub(crate) fn route_dead_letters(
         &self,
         sender: &SourceQueue,
-        key: &RoutingKey,
-        headers: &[Headers],
+        letters: &[(Vec<RoutingKey>, Headers)],
         is_cycle: impl Fn(&Headers, &str) -> bool,
     ) -> Vec<DeadLetterRoute> {
         // With a partly loaded cache the dead letters would reach only some of their queues.
         if !self.is_complete() {
-            return vec![DeadLetterRoute::Unroutable; headers.len()];
+            return vec![DeadLetterRoute::Unroutable; letters.len()];
         }
+        // Without the coordinator the cache may lack a binding, and a drop cannot be undone (G1).
+        let without_target = match sender.drops_unroutable && self.is_current() {
+            true => DeadLetterRoute::Dropped,
+            false => DeadLetterRoute::Unroutable,
+        };
         let tree = self.shared.tree();
-        let way = |headers: &Headers| {
+        let route = |(keys, headers): &(Vec<RoutingKey>, Headers)| {
             let (host, exchange) = (&sender.virtual_host, &sender.exchange);
-            let targets = tree.routing.route_dead_letter(host, exchange, key, headers);
+            let targets = tree.routing.route_dead_letter(host, exchange, keys, headers);
             let Some(targets) = targets.ok().filter(|targets| !targets.queues.is_empty()) else {
-                return DeadLetterRoute::Unroutable;
+                return without_target.clone();
             };
             let is_cycle = |id: &QueueId| {
                 let queue = tree.queue(*id);
@@ -83,7 +88,7 @@ impl Catalog {
             let queues: Vec<_> = targets.queues.into_iter().filter(|id| !is_cycle(id)).collect();
             if queues.is_empty() { DeadLetterRoute::Cycle } else { DeadLetterRoute::To(queues) }
         };
-        headers.iter().map(way).collect()
+        letters.iter().map(route).collect()
     }
 }
 
@@ -111,6 +116,38 @@ impl Catalog {
             return Ok(Route::To(Targets { queues: vec![queue], stamp: 0 }));
         }
         self.look_up(exchange, |table| table.route(host, exchange, key))
+    }
+
+    /// Routes one message by several keys: its routing key and those in its `CC` and `BCC` headers.
+    /// Each queue is returned once. The default exchange skips keys that name no queue.
+    ///
+    /// # Errors
+    /// The exchange does not exist or is internal, or the cache cannot tell yet whether a key names
+    /// a queue.
+    pub fn route_keys(
+        &self,
+        host: &VirtualHost,
+        exchange: &ExchangeName,
+        keys: &[RoutingKey],
+        headers: Option<&Bytes>,
+    ) -> Result<Targets, ErrorBody> {
+        if !exchange.is_default() {
+            let headers = decode_headers(headers)?;
+            return self
+                .look_up(exchange, |table| table.route_keys(host, exchange, keys, &headers));
+        }
+        let mut queues = Vec::new();
+        for key in keys {
+            match self.route(host, exchange, key) {
+                Ok(Route::To(targets)) => queues.extend(targets.queues),
+                Ok(Route::ByHeaders) => unreachable!("the default exchange routes by name"),
+                Err(error) if error.code == ErrorCode::NoSuchQueue => {}
+                Err(error) => return Err(error),
+            }
+        }
+        queues.sort_unstable();
+        queues.dedup();
+        Ok(Targets { queues, stamp: 0 })
     }
 
     /// Routes each message through a headers exchange. Returns runs of consecutive messages with
@@ -155,16 +192,13 @@ pub(super) fn next_headers(
     let (mut found, mut bytes) = (Vec::new(), 0);
     while found.len() < LOOKUP_BATCH_MAX && bytes < HEADER_BATCH_BYTES_MAX {
         let Some(message) = messages.next() else { break };
-        let Some(encoded) = message.headers else {
-            found.push(Headers::default());
-            continue;
-        };
-        bytes += encoded.len();
-        found.push(
-            Headers::decode(&encoded).map_err(|error| {
-                ErrorBody::not_done(ErrorCode::InvalidOption, error.to_string())
-            })?,
-        );
+        bytes += message.headers.as_ref().map_or(0, Bytes::len);
+        found.push(decode_headers(message.headers.as_ref())?);
     }
     Ok(found)
+}
+
+fn decode_headers(encoded: Option<&Bytes>) -> Result<Headers, ErrorBody> {
+    let decoded = encoded.map_or_else(|| Ok(Headers::default()), Headers::decode);
+    decoded.map_err(|error| ErrorBody::not_done(ErrorCode::InvalidOption, error.to_string()))
 }

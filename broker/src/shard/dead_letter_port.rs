@@ -18,6 +18,10 @@ pub struct SourceQueue {
     pub exchange: ExchangeName,
     /// Replaces each message's own routing key, if set.
     pub routing_key: Option<RoutingKey>,
+    /// Dead letters that no queue matches are dropped instead of kept.
+    pub drops_unroutable: bool,
+    /// An `x-death` header that a client published is replaced instead of continued.
+    pub restarts_history: bool,
 }
 
 /// A transfer to carry out, with the log batches that hold its messages.
@@ -106,8 +110,11 @@ pub enum DeadLetterRoute {
     To(Vec<QueueId>),
     /// Every target would form a dead-letter cycle.
     Cycle,
-    /// No queue matches, or the exchange does not exist.
+    /// No queue matches, the exchange does not exist, or the bindings are not known yet. The
+    /// source queue keeps the dead letter.
     Unroutable,
+    /// It is certain that no queue matches, and the source queue drops such dead letters.
+    Dropped,
 }
 
 /// The interface through which shards route and send dead letters.

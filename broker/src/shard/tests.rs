@@ -28,7 +28,9 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bellwether_coordinator::coordinator::Version;
-use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition, QueueState, UnknownFields};
+use bellwether_coordinator::records::{
+    AmqpDeclaration, QueueDefinition, QueueState, UnknownFields,
+};
 use bellwether_journal::disk::RealDisk;
 use bellwether_journal::{Journal, JournalConfig, JournalThread};
 use bellwether_protocol::client::{

@@ -19,6 +19,7 @@ mod deleting;
 mod drained;
 mod exchanges;
 mod lifetimes;
+mod routing_keys;
 
 use super::test_support::*;
 use super::*;

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_coordinator::records::FEATURE_LEVEL_DEAD_LETTERS;
+use bellwether_coordinator::records::{AmqpDeclaration, FEATURE_LEVEL_DEAD_LETTERS};
 use bellwether_journal::ReadResult;
 use bellwether_log::{Batch, Record, TransferRun};
 use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
@@ -203,10 +203,12 @@ impl LocalQueue {
             name: definition.name.clone(),
             exchange: definition.dead_letters.exchange.clone().or(none)?,
             routing_key: definition.dead_letters.routing_key.clone(),
+            drops_unroutable: definition.amqp.as_ref().is_some_and(|amqp| !is_at_least_once(amqp)),
+            restarts_history: definition.amqp.is_some(),
         })
     }
 
-    /// Logs a transfer for the routable dead letters and sets the others aside.
+    /// Logs a transfer for the routable dead letters, and drops the others or sets them aside.
     fn route_dead_letters(
         &mut self,
         ctx: &mut ShardContext,
@@ -221,15 +223,16 @@ impl LocalQueue {
         };
         let (mut ways, mut posted): (Vec<Vec<QueueId>>, Vec<TransferRun>) =
             (Vec::new(), Vec::new());
-        let (mut queues, mut aside) = (0, 0);
+        let (mut queues, mut aside, mut dropped) = (0, 0, 0);
         'dead: for dead in &dead {
             let mut first = dead.first;
             for (count, way) in ctx.environment.dead_letters.routes(sender, dead) {
                 let run = OffsetRange::new(first, first.plus(u64::from(count)));
                 first = run.end;
+                let is_dropped = way == DeadLetterRoute::Dropped;
                 let way = match way {
                     DeadLetterRoute::To(queues) if queues.len() <= ROUTE_QUEUES_MAX => queues,
-                    DeadLetterRoute::Cycle => Vec::new(),
+                    DeadLetterRoute::Cycle | DeadLetterRoute::Dropped => Vec::new(),
                     DeadLetterRoute::To(_) | DeadLetterRoute::Unroutable => {
                         aside += run.count();
                         self.machine.mark_unroutable(run);
@@ -247,11 +250,15 @@ impl LocalQueue {
                         ways.len() - 1
                     }
                 };
+                dropped += if is_dropped { run.count() } else { 0 };
                 posted.push(TransferRun { run, why: dead.reason, route: at as u32 });
             }
         }
         if aside > 0 {
             self.note_unroutable(ctx, sender, version);
+        }
+        if dropped > 0 {
+            note_dropped(ctx, sender, dropped);
         }
         if !posted.is_empty() {
             let time_ms = self.next_time(ctx);
@@ -318,6 +325,21 @@ impl LocalQueue {
         let leader = self.leader.as_ref().filter(|leader| leader.serving && !leader.deleting)?;
         let state = &leader.transfer;
         state.retry_at.into_iter().chain(state.reroute_at).min()
+    }
+}
+
+/// Whether the queue asked to keep its dead letters until a queue has them.
+fn is_at_least_once(declaration: &AmqpDeclaration) -> bool {
+    declaration
+        .arguments
+        .get("x-dead-letter-strategy")
+        .is_some_and(|value| value == "at-least-once")
+}
+
+fn note_dropped(ctx: &mut ShardContext, sender: &SourceQueue, messages: u64) {
+    ctx.environment.metrics.dead_letters_dropped.add(messages);
+    if ctx.dead_letter_warning.record(ctx.now).is_some() {
+        tracing::warn!(queue = %sender.name, exchange = %sender.exchange, messages, "dropped unroutable dead letters; bind a queue to the dead-letter exchange, or set x-dead-letter-strategy to at-least-once to keep them");
     }
 }
 

@@ -31,6 +31,7 @@ impl DeadLetterPort for Kept {
 
     fn routes(&self, sender: &SourceQueue, dead: &DeadMessages) -> Vec<(u32, DeadLetterRoute)> {
         let way = match self.routing_version() {
+            0 if sender.drops_unroutable => DeadLetterRoute::Dropped,
             0 if sender.exchange.as_str() != "found" => DeadLetterRoute::Unroutable,
             _ if dead.first.0 == self.stray.load(Ordering::Relaxed) => DeadLetterRoute::Unroutable,
             _ => DeadLetterRoute::To(vec![QueueId(Uuid::from_u128(0xdead))]),
@@ -240,4 +241,34 @@ async fn letters_that_no_queue_takes_go_when_their_queue_gets_another_exchange()
     world.dead_letters.exchange = Some(ExchangeName::new("found").unwrap());
     world.reads(state(Some(1), &[1]), 0);
     world.in_time(|world| world.posted() == 1).await;
+}
+
+#[tokio::test]
+async fn amqp_queue_drops_and_counts_unroutable_dead_letters() {
+    let mut world = World::new();
+    world.amqp = Some(AmqpDeclaration::default());
+    let mut world = world.with_dead_letters().await;
+    world.takes(&[Some(1); 2]).await.unwrap();
+    world.in_time(|world| world.posted() == 1).await;
+    let TransferRequest { epoch, transfer, .. } = world.mail.taken().unwrap();
+    assert_eq!((transfer.count(), &transfer.routes), (2, &vec![Vec::new()]));
+    let outcome = TransferOutcome::Delivered { back: Vec::new() };
+    let carried = TransferResult { epoch, first: transfer.first, outcome };
+    world.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
+    world.in_time(|world| world.dead() == (0, 0)).await;
+    // G9: they are accounted for as dropped.
+    assert_eq!(world.shard.queues[&QUEUE].machine.counts().dropped, 2);
+    assert_eq!(world.shard.context.environment.metrics.dead_letters_dropped.get(), 2);
+}
+
+#[tokio::test]
+async fn amqp_queue_with_at_least_once_keeps_unroutable_dead_letters() {
+    let mut declaration = AmqpDeclaration::default();
+    declaration.arguments.insert("x-dead-letter-strategy".to_owned(), "at-least-once".into());
+    let mut world = World::new();
+    world.amqp = Some(declaration);
+    let mut world = world.with_dead_letters().await;
+    world.takes(&[Some(1); 2]).await.unwrap();
+    world.in_time(|world| world.shard.queues[&QUEUE].machine.unroutable_count() == 2).await;
+    assert_eq!((world.dead(), world.posted()), ((2, 0), 0));
 }

@@ -1,0 +1,73 @@
+//! Routing by several keys, and routing of dead letters that no queue matches.
+
+use bellwether_protocol::headers::Headers;
+
+use super::*;
+use crate::shard::dead_letter_port::{DeadLetterRoute, SourceQueue};
+
+fn route_keys(world: &TestBroker, to: &str, keys: &[&str]) -> Vec<QueueId> {
+    let keys: Vec<_> = keys.iter().map(|one| key(one)).collect();
+    world.catalog.route_keys(&host(), &exchange(to), &keys, None).unwrap().queues
+}
+
+fn route_dead_letter(world: &TestBroker, to: &str, drops_unroutable: bool) -> DeadLetterRoute {
+    let source = SourceQueue {
+        queue: QueueId(Uuid::nil()),
+        virtual_host: host(),
+        name: queue("jobs"),
+        exchange: exchange(to),
+        routing_key: None,
+        drops_unroutable,
+        restarts_history: false,
+    };
+    let letter = (vec![key("nobody"), key("orders")], Headers::default());
+    world.catalog.route_dead_letters(&source, &[letter], |_, _| false).remove(0)
+}
+
+#[tokio::test]
+async fn default_exchange_routes_each_key_that_names_a_queue_once() {
+    let world = TestBroker::new().await;
+    let orders = world.declare("orders").await;
+    assert_eq!(route_keys(&world, "", &["nobody", "orders", "", "orders"]), [orders]);
+    assert_eq!(route_keys(&world, "", &["nobody"]), []);
+    assert_eq!(route_dead_letter(&world, "", true), DeadLetterRoute::To(vec![orders]));
+}
+
+#[tokio::test]
+async fn every_exchange_on_the_route_matches_all_keys() {
+    let world = TestBroker::new().await;
+    let (orders, rest) = (world.declare("orders").await, world.declare("rest").await);
+    let first =
+        ExchangeOptions { alternate: Some(exchange("other")), ..ExchangeKind::Direct.into() };
+    let exchanges = [
+        ("other", ExchangeKind::Fanout.into()),
+        ("second", ExchangeKind::Topic.into()),
+        ("first", first),
+    ];
+    for (name, options) in exchanges {
+        world.catalog.declare_exchange(&host(), &exchange(name), options).await.unwrap();
+    }
+    for binding in [
+        bound_exchange("first", "second", "a"),
+        bound("second", "orders", "b"),
+        bound("other", "rest", ""),
+    ] {
+        world.catalog.bind(&host(), &binding).await.unwrap();
+    }
+    assert_eq!(route_keys(&world, "first", &["", "a", "b", "b"]), [orders]);
+    assert_eq!(route_keys(&world, "first", &["", "b"]), [rest]);
+}
+
+/// G1: a cache that lacks a binding must not cause the loss of a dead letter that has a target.
+#[tokio::test]
+async fn dead_letter_is_dropped_only_while_the_cache_is_complete_and_current() {
+    let world = TestBroker::new().await;
+    world.declare("orders").await;
+    assert_eq!(route_dead_letter(&world, "missing", true), DeadLetterRoute::Dropped);
+    assert_eq!(route_dead_letter(&world, "missing", false), DeadLetterRoute::Unroutable);
+    world.catalog.shared.complete.store(false, Ordering::Release);
+    assert_eq!(route_dead_letter(&world, "missing", true), DeadLetterRoute::Unroutable);
+    world.catalog.shared.complete.store(true, Ordering::Release);
+    world.isolate();
+    assert_eq!(route_dead_letter(&world, "missing", true), DeadLetterRoute::Unroutable);
+}
