@@ -4,13 +4,14 @@
 //!
 //! *Invariants:*
 //! - The version of a cached queue state never decreases.
-//! - Only a tombstone deletes a queue.
+//! - Only a tombstone deletes a durable queue. An ephemeral queue ends with its definition.
 //! - A shard is told that a leader's registration is gone only after the state naming that leader
 //!   was read on the same session.
 
 pub(super) mod cache;
 mod cas_batch;
 pub(super) mod declare;
+mod lookups;
 mod rebalance;
 pub(super) mod report;
 mod routing;
@@ -41,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::auth::Users;
 use crate::config::BrokerConfig;
-use crate::names::exclusive;
+use crate::names::{ephemeral, exclusive};
 use crate::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use crate::shard::ports::QueueStateStore;
 use crate::telemetry::metrics::Counter;
@@ -103,6 +104,9 @@ struct Shared {
     ttls_allowed: AtomicBool,
     /// Likewise for moving messages between queues.
     moves_allowed: AtomicBool,
+    /// Likewise for AMQP and ephemeral queues.
+    amqp_allowed: AtomicBool,
+    ephemeral_deletes: declare::ephemeral::EphemeralDeletes,
 }
 
 /// A request from a declaration to the watcher.
@@ -145,6 +149,8 @@ impl Catalog {
             refused_by_quota: Counter::default(),
             ttls_allowed: AtomicBool::new(false),
             moves_allowed: AtomicBool::new(false),
+            amqp_allowed: AtomicBool::new(false),
+            ephemeral_deletes: declare::ephemeral::EphemeralDeletes::default(),
             config,
         });
         let watcher = cache::watcher::Watcher::new(Arc::clone(&shared), inbox);
@@ -309,6 +315,10 @@ impl QueueStateStore for Catalog {
             _ => return CasOutcome::NotSent,
         };
         let path = paths::queue_state(queue);
+        // An ephemeral queue has no state document, and no other replica that could take over.
+        if ephemeral::is(queue) {
+            return CasOutcome::NotSent;
+        }
         self.shared.cas_batcher.set(session, path, state.to_bytes(), version).await
     }
 

@@ -21,6 +21,7 @@ use super::cache::tree::Tree;
 use super::declare::queues::{create, raced};
 use super::declare::writes::{Decision, REQUEST_TIMEOUT};
 use super::report::listings::PAGE_MAX;
+use crate::names::ephemeral;
 
 /// Maximum number of preferred-leader changes per round. Each costs a write and a handover.
 const LEADERS_MAX: usize = 256;
@@ -308,7 +309,9 @@ fn queue_views(tree: &Tree) -> Vec<QueueView<'_>> {
         let (wanted, min_isr) = (definition.replicas_wanted, definition.min_isr);
         Some(QueueView { queue: *id, wanted, min_isr, state, version })
     };
-    let mut views: Vec<QueueView<'_>> = tree.queues.keys().filter_map(view).collect();
+    // An ephemeral queue stays on the broker of its connection.
+    let movable = tree.queues.keys().filter(|id| !ephemeral::is(**id));
+    let mut views: Vec<QueueView<'_>> = movable.filter_map(view).collect();
     views.sort_unstable_by_key(|view| view.queue);
     views
 }

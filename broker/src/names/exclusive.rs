@@ -8,6 +8,9 @@ use uuid::Uuid;
 /// The name prefix reserved for exclusive queues.
 const PREFIX: &str = "bellwether.gen-";
 
+/// AMQP's direct reply-to addresses are the name of an exclusive queue after this prefix.
+const REPLY_TO_PREFIX: &str = "amq.rabbitmq.reply-to.";
+
 /// UUID version 8 (custom layout). Other queues use version 4.
 const VERSION: u128 = 8 << 76;
 const VERSION_BITS: u128 = 0xf << 76;
@@ -43,14 +46,18 @@ pub(crate) fn name(queue: QueueId) -> QueueName {
 
 /// Whether a name is reserved for exclusive queues.
 pub(crate) fn is_reserved(name: &str) -> bool {
-    name.starts_with(PREFIX)
+    without_reply_to(name).starts_with(PREFIX)
 }
 
-/// Parses the name of an exclusive queue of this virtual host.
+/// Parses the name or the direct reply-to address of an exclusive queue of this virtual host.
 pub(crate) fn named(host: &VirtualHost, name: &str) -> Option<QueueId> {
-    let queue = QueueId(Uuid::try_parse(name.strip_prefix(PREFIX)?).ok()?);
+    let queue = QueueId(Uuid::try_parse(without_reply_to(name).strip_prefix(PREFIX)?).ok()?);
     let of_host = (queue.0.as_u128() >> 80) as u16 == hash(host);
     (is(queue) && of_host).then_some(queue)
+}
+
+fn without_reply_to(name: &str) -> &str {
+    name.strip_prefix(REPLY_TO_PREFIX).unwrap_or(name)
 }
 
 /// FNV-1a folded to 16 bits, which is the same on every broker.
@@ -77,6 +84,16 @@ mod tests {
             let other = VirtualHost::new("other").unwrap();
             assert_eq!(named(&other, name(queue).as_str()), None);
         }
+    }
+
+    #[test]
+    fn direct_reply_to_address_names_the_same_queue() {
+        let host = VirtualHost::default();
+        let queue = id(BrokerId(3), &host, 99);
+        let address = format!("amq.rabbitmq.reply-to.{}", name(queue));
+        assert!(is_reserved(&address));
+        assert_eq!(named(&host, &address), Some(queue));
+        assert!(!is_reserved("amq.rabbitmq.reply-to.orders"));
     }
 
     #[test]

@@ -1,4 +1,5 @@
 //! Naming rules that several modules share.
 
+pub(crate) mod ephemeral;
 pub(crate) mod exclusive;
 pub mod shell_quote;

@@ -9,6 +9,7 @@ use bellwether_protocol::ids::{BrokerId, QueueId};
 
 use super::tree::{Changes, Tree};
 use crate::metadata::Shared;
+use crate::names::ephemeral;
 use crate::shard::input::{LiveBrokers, QueueUpdate, ShardInput};
 
 /// Maximum number of events per shard input, so that a full reload does not starve other inputs.
@@ -90,7 +91,8 @@ impl Feed {
             declared: tree.definition_version(id),
             state: state.clone(),
             version,
-            synced,
+            // The state of an ephemeral queue never changes, so it cannot be stale.
+            synced: synced || ephemeral::is(id),
         })
     }
 

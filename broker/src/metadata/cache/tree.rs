@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bellwether_coordinator::coordinator::{Document, Path, Version};
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::records::{
-    self, BindingsRecord, BrokerRecord, ControllerRecord, DrainRecord, ExchangeRecord, NameRecord,
+    BindingsRecord, BrokerRecord, ControllerRecord, DrainRecord, ExchangeRecord, NameRecord,
     PoliciesRecord, QueueDefinition, QueueState, RecordError, StoreRecord, TombstoneRecord,
 };
 use bellwether_protocol::client::{Binding, Destination, Drain};
@@ -17,10 +17,13 @@ use bellwether_protocol::names::{ExchangeName, PolicyName, QueueName, VirtualHos
 use bellwether_routing::{RoutingTable, Target};
 use tracing::{error, warn};
 
+use self::bindings::with_destination;
+pub(crate) use self::ephemeral::existence_path;
 use self::load::Load;
 pub(crate) use self::load::PlacementCandidates;
 use crate::metadata::declare::policies::Policies;
 use crate::metadata::declare::users::UserEntries;
+use crate::names::ephemeral::is as is_ephemeral;
 use crate::names::exclusive;
 use crate::publish::{LeaderTerm, Leadership};
 
@@ -46,15 +49,6 @@ fn holders(state: &QueueState) -> Vec<BrokerId> {
     holders
 }
 
-fn with_destination(destination: Destination, binding: &records::Binding) -> Binding {
-    Binding {
-        exchange: binding.exchange.clone(),
-        destination,
-        routing_key: binding.routing_key.clone(),
-        arguments: binding.arguments.clone(),
-    }
-}
-
 fn pending_stores(record: &TombstoneRecord) -> PendingStores {
     let stores = record.stores.as_ref()?;
     Some(stores.iter().map(|store| (store.broker, store.store)).collect())
@@ -70,7 +64,7 @@ pub(crate) struct Changes {
     pub queues: HashSet<QueueId>,
     /// Queues whose state is missing. Their tombstones must be looked up.
     pub missing: HashSet<QueueId>,
-    /// Queues whose tombstone was read.
+    /// Queues whose tombstone was read, and ephemeral queues whose definition is gone.
     pub deleted: HashSet<QueueId>,
 }
 
@@ -83,7 +77,7 @@ pub(crate) struct Tree {
     pub names: HashMap<VirtualHost, BTreeMap<QueueName, QueueId>>,
     pub queues: HashMap<QueueId, QueueEntry>,
     pub exchanges: HashMap<(VirtualHost, ExchangeName), (ExchangeRecord, Version)>,
-    bindings: HashMap<QueueId, BindingsRecord>,
+    bindings: HashMap<QueueId, (BindingsRecord, Version)>,
     /// Total number of bindings, to queues and to exchanges.
     bindings_count: usize,
     /// Auto-delete exchanges that have had a binding.
@@ -91,6 +85,9 @@ pub(crate) struct Tree {
     /// Each queue's bindings as added to `routing`, kept so that they can be removed.
     bound: HashMap<QueueId, (VirtualHost, HashSet<Binding>)>,
     pub brokers: BTreeMap<BrokerLife, Arc<BrokerRecord>>,
+    /// The incarnation of each broker that entered `brokers` last. Incarnation numbers are random,
+    /// so only this order tells which of two is newer.
+    newest: HashMap<BrokerId, BrokerLife>,
     loads: HashMap<BrokerId, Load>,
     /// Brokers that an operator is draining.
     pub drained: BTreeMap<BrokerId, Drain>,
@@ -167,6 +164,7 @@ impl Tree {
                 let version = document.map(|document| document.version);
                 self.apply_definition(id, definition.zip(version), changes);
             }
+            PathKind::QueueState(id) if is_ephemeral(id) => {}
             PathKind::QueueState(id) => {
                 let state = bytes.map(QueueState::parse).transpose()?;
                 self.apply_state(
@@ -186,7 +184,9 @@ impl Tree {
                 );
             }
             PathKind::Bindings(id) => {
-                self.apply_bindings(id, bytes.map(BindingsRecord::parse).transpose()?, changes)
+                let record = bytes.map(BindingsRecord::parse).transpose()?;
+                let version = document.map(|document| document.version);
+                self.apply_bindings(id, record.zip(version), changes);
             }
             PathKind::Deleted(id) => {
                 if document.is_some() {
@@ -226,15 +226,17 @@ impl Tree {
         record: Option<BrokerRecord>,
         changes: &mut Changes,
     ) {
-        changes.brokers |= match record {
-            Some(record) => {
-                let record = Arc::new(record);
-                self.brokers
-                    .insert(incarnation, Arc::clone(&record))
-                    .is_none_or(|before| before != record)
-            }
-            None => self.brokers.remove(&incarnation).is_some(),
+        let Some(record) = record.map(Arc::new) else {
+            changes.brokers |= self.brokers.remove(&incarnation).is_some();
+            self.newest.retain(|_, newest| *newest != incarnation);
+            return;
         };
+        let before = self.brokers.insert(incarnation, Arc::clone(&record));
+        changes.brokers |= before.as_ref() != Some(&record);
+        if before.is_none() {
+            self.newest.insert(incarnation.broker, incarnation);
+            self.derive_states_of(incarnation, changes);
+        }
     }
 
     fn apply_name(
@@ -279,6 +281,9 @@ impl Tree {
         changes: &mut Changes,
     ) {
         let Some((definition, version)) = definition else {
+            if is_ephemeral(id) {
+                return self.delete(id, changes);
+            }
             // The state is deleted together with the definition, and decides whether the queue is
             // gone.
             if self.queues.contains_key(&id) {
@@ -298,6 +303,7 @@ impl Tree {
         (entry.definition, entry.policy) = (Some(under_policy), policy);
         entry.as_declared = Some(definition);
         changes.queues.insert(id);
+        self.derive_state(id, changes);
         self.unbind(id);
         self.bind(id);
         self.bump_routing_version(changes);
@@ -401,90 +407,16 @@ impl Tree {
         self.auto_delete.iter().filter(unbound).cloned().collect()
     }
 
-    fn apply_bindings(
-        &mut self,
-        id: QueueId,
-        record: Option<BindingsRecord>,
-        changes: &mut Changes,
-    ) {
-        if self.bindings.get(&id) == record.as_ref() {
-            return;
-        }
-        self.drop_bindings(id);
-        if let Some(record) = record {
-            self.bindings_count += record.bindings.len();
-            self.bindings.insert(id, record);
-        }
-        self.bind(id);
-        self.bump_routing_version(changes);
-    }
-
-    fn drop_bindings(&mut self, id: QueueId) {
-        if let Some(before) = self.bindings.remove(&id) {
-            self.bindings_count -= before.bindings.len();
-        }
-    }
-
-    /// Total number of bindings in the cluster.
-    pub fn bindings_count(&self) -> usize {
-        self.bindings_count
-    }
-
-    /// Updates the routing table with a queue's current bindings, if the queue owns its name.
-    fn bind(&mut self, id: QueueId) {
-        let Some((host, bound)) = self.effective_bindings(id) else { return self.unbind(id) };
-        let before = match self.bound.remove(&id) {
-            Some((before_in, before)) if before_in == host => before,
-            Some(elsewhere) => {
-                self.bound.insert(id, elsewhere);
-                self.unbind(id);
-                HashSet::new()
-            }
-            None => HashSet::new(),
-        };
-        self.reroute(&host, &Target::Queue(id), before, &bound);
-        self.bound.insert(id, (host, bound));
-    }
-
-    fn effective_bindings(&self, id: QueueId) -> Option<(VirtualHost, HashSet<Binding>)> {
-        let definition = self.queues.get(&id)?.definition.as_ref()?;
-        let record = self.bindings.get(&id)?;
-        let (host, name) = (&definition.virtual_host, &definition.name);
-        let is_its_own = self.names.get(host)?.get(name)? == &id;
-        let to = |binding| with_destination(Destination::Queue(name.clone()), binding);
-        is_its_own.then(|| (host.clone(), record.bindings.iter().map(to).collect()))
-    }
-
-    /// Applies only the difference between two binding sets. Usually one of thousands has changed.
-    fn reroute(
-        &mut self,
-        host: &VirtualHost,
-        target: &Target,
-        before: HashSet<Binding>,
-        now: &HashSet<Binding>,
-    ) {
-        for gone in before.iter().filter(|binding| !now.contains(binding)) {
-            self.routing.unbind(host, gone);
-        }
-        for new in now.iter().filter(|binding| !before.contains(binding)) {
-            self.routing.bind(host, new.clone(), target.clone());
-        }
-    }
-
-    fn unbind(&mut self, id: QueueId) {
-        let Some((host, bound)) = self.bound.remove(&id) else { return };
-        for binding in &bound {
-            self.routing.unbind(&host, binding);
-        }
-    }
-
     fn delete(&mut self, id: QueueId, changes: &mut Changes) {
         changes.deleted.insert(id);
         changes.missing.remove(&id);
         changes.queues.remove(&id);
         let Some(entry) = self.queues.remove(&id) else { return };
         changes.leaders = true;
-        self.count_load(entry.state.as_ref().map(|(state, _)| state), None);
+        // Ephemeral queues cannot move, so they do not count as load.
+        if !is_ephemeral(id) {
+            self.count_load(entry.state.as_ref().map(|(state, _)| state), None);
+        }
         self.unbind(id);
         self.drop_bindings(id);
         if let Some(definition) = entry.definition {
@@ -539,9 +471,10 @@ impl Tree {
         }
     }
 
-    /// The record of a registered incarnation of this broker.
+    /// The record of the newest registered incarnation of this broker.
     pub fn broker_by_id(&self, id: BrokerId) -> Option<&Arc<BrokerRecord>> {
-        self.brokers.values().find(|record| record.incarnation.broker == id)
+        let newest = self.newest.get(&id).and_then(|newest| self.brokers.get(newest));
+        newest.or_else(|| self.brokers.values().find(|record| record.incarnation.broker == id))
     }
 
     /// A queue's effective definition, its state and the state's version.
@@ -564,7 +497,7 @@ impl Tree {
             .flat_map(|(host, names)| names.keys().map(move |name| paths::name(host, name)));
         let exchanges = self.exchanges.keys().map(|(host, name)| paths::exchange(host, name));
         let bindings = self.bindings.keys().map(|id| paths::bindings(*id));
-        let states = self.queues.keys().map(|id| paths::queue_state(*id));
+        let states = self.queues.keys().map(|id| existence_path(*id));
         let brokers = self.brokers.keys().map(|incarnation| paths::live_broker(*incarnation));
         let drained = self.drained.keys().map(|broker| paths::drained(*broker));
         let stores = self.former_stores.keys().map(|broker| paths::store(*broker));
@@ -584,5 +517,7 @@ impl Tree {
     }
 }
 
+mod bindings;
 mod effective;
+mod ephemeral;
 mod load;

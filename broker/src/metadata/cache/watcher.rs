@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use bellwether_coordinator::coordinator::{Coordinator, Path, ReadError, SessionEvent};
+use bellwether_coordinator::coordinator::{Coordinator, Document, Path, ReadError, SessionEvent};
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_protocol::ids::QueueId;
 use futures::future::try_join_all;
@@ -16,10 +16,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{debug, warn};
 
 use super::feed::{Feed, publish};
-use super::tree::Changes;
+use super::tree::{Changes, existence_path};
 use crate::metadata::declare::users::publish_users;
 use crate::metadata::session::IncarnationSession;
 use crate::metadata::{Command, Shared};
+use crate::names::ephemeral;
 
 /// Documents per pipelined read: enough to hide round trips, and few enough that new changes are
 /// handled in between.
@@ -252,7 +253,11 @@ impl Watcher {
         synced: bool,
     ) -> Result<(), ReadError> {
         let begun = std::time::Instant::now();
-        let documents = session.read_many(paths).await?;
+        let mut documents = session.read_many(paths).await?;
+        if !synced && self.would_remove_live_log(paths, &documents) {
+            session.sync().await?;
+            documents = session.read_many(paths).await?;
+        }
         debug!(documents = documents.len(), synced, took = ?begun.elapsed(), "read metadata documents");
         let mut changes = Changes::default();
         {
@@ -264,6 +269,18 @@ impl Watcher {
         // Publish before anything that can fail or block, so that revoked permissions end at once.
         publish_users(&self.shared);
         self.propagate(session, changes, synced).await
+    }
+
+    /// Whether the documents lack the definition of a local ephemeral queue that this broker is not
+    /// deleting. A lagging server may not have it yet, and believing that server would remove a log
+    /// with confirmed messages (G1).
+    fn would_remove_live_log(&self, paths: &[Path], documents: &[Option<Document>]) -> bool {
+        let missing = paths.iter().zip(documents).filter(|(_, document)| document.is_none());
+        missing.filter_map(|(path, _)| paths::parse(path)).any(|kind| {
+            matches!(kind, PathKind::Queue(id) if ephemeral::is(id)
+                && self.feed.local().contains(&id)
+                && !self.shared.ephemeral_deletes.contains(id))
+        })
     }
 
     async fn propagate(
@@ -280,6 +297,7 @@ impl Watcher {
             changes.brokers = true;
         }
         self.feed.send_queue_events(&self.shared, &changes, synced).await;
+        changes.deleted.retain(|id| !ephemeral::is(*id));
         if !changes.deleted.is_empty() {
             // Tombstones may be acknowledged only after the shards have been notified.
             self.shared.tombstones.told(&changes.deleted);
@@ -346,6 +364,14 @@ impl Watcher {
         session: &Arc<dyn Coordinator>,
         queues: Vec<QueueId>,
     ) -> Result<(), ReadError> {
+        // The state of an ephemeral queue never changes, so the cache answers for it.
+        let (cached, queues): (Vec<_>, Vec<_>) =
+            queues.into_iter().partition(|id| ephemeral::is(*id));
+        let cached = Changes { queues: cached.into_iter().collect(), ..Changes::default() };
+        self.feed.send_queue_events(&self.shared, &cached, true).await;
+        if queues.is_empty() {
+            return Ok(());
+        }
         let done = self.reread_now(session, &queues).await;
         if done.is_err() {
             self.shared.rereads.lock().unwrap_or_else(PoisonError::into_inner).extend(queues);
@@ -451,7 +477,7 @@ impl Watcher {
         listed: &HashSet<Path>,
     ) -> Result<(), ReadError> {
         let mut unlisted = self.shared.tree().unlisted_paths(listed);
-        let local = self.feed.local().iter().map(|id| paths::queue_state(*id));
+        let local = self.feed.local().iter().map(|id| existence_path(*id));
         let known: HashSet<Path> = unlisted.iter().cloned().collect();
         unlisted.extend(local.filter(|path| !listed.contains(path) && !known.contains(path)));
         self.read_listed(session, events, unlisted, &mut HashSet::new()).await

@@ -131,8 +131,10 @@ impl Catalog {
     }
 
     async fn mark_used(&self, queue: QueueId) -> Result<(), ErrorBody> {
-        let is_first =
-            |definition: &QueueDefinition| definition.lifetime.auto_delete && !definition.used;
+        // An ephemeral queue has no future leader that would need the flag.
+        let is_first = |definition: &QueueDefinition| {
+            definition.lifetime.auto_delete && !definition.used && definition.owner.is_none()
+        };
         if !self.shared.tree().queue(queue).is_some_and(|(known, ..)| is_first(known)) {
             return Ok(());
         }

@@ -1,7 +1,8 @@
 //! Binding and unbinding. A binding is stored with its destination (in a queue's bindings document,
 //! or in the exchange's document), so one write deletes both. Adding a binding also rewrites the
 //! source exchange's document, so a concurrent delete of that exchange fails its version check
-//! instead of leaving the binding behind.
+//! instead of leaving the binding behind. Ephemeral queues are bound so often that these rewrites
+//! would conflict, so their binds only check the exchange's version, unless it is auto-delete.
 
 use std::sync::Arc;
 
@@ -20,11 +21,13 @@ use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::ephemeral::held_exclusively;
 use super::exchanges::{RACES_MAX, no_such_exchange, reject_default, unreadable};
 use super::queues::{create, no_such_queue, raced};
 use super::quotas::ObjectKind;
 use super::writes::{Decision, REQUEST_TIMEOUT};
 use crate::metadata::Catalog;
+use crate::names::ephemeral;
 
 /// The document that stores the bindings of one destination.
 #[derive(Clone, Debug)]
@@ -85,7 +88,11 @@ struct DestinationState {
     version: Option<Version>,
     /// For a queue, a check that it still owns its name.
     check: Option<Write>,
+    is_ephemeral: bool,
 }
+
+/// A binding's source exchange with its version, and its destination.
+type Ends = (ExchangeRecord, Version, DestinationState);
 
 impl Catalog {
     /// Binds a queue or an exchange to an exchange. Idempotent.
@@ -107,7 +114,12 @@ impl Catalog {
                 return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
             }
         }
-        self.set_binding(host, binding, true).await
+        match self.set_binding(host, binding, true).await {
+            Err(error) if self.may_answer_from_cache(&error) && self.has_binding(host, binding) => {
+                Ok(())
+            }
+            answer => answer,
+        }
     }
 
     /// Removes a binding. Idempotent. An auto-delete exchange is deleted with its last binding.
@@ -136,17 +148,15 @@ impl Catalog {
         };
         let mut reservation = None;
         for race in 0..RACES_MAX {
-            let (source, end) = tokio::join!(
-                self.read_exchange(&source_path, deadline),
-                self.read_destination(host, &binding.destination, race > 0 || !wanted, deadline)
-            );
-            let Some((mut source, source_version)) = source? else {
-                return Err(no_such_exchange(host, &binding.exchange));
+            let is_first_bind = race == 0 && wanted;
+            let cached = is_first_bind.then(|| self.cached_ends(host, binding)).flatten();
+            let (source, source_version, mut end) = match cached {
+                Some(ends) => ends,
+                None => self.read_ends(host, binding, !is_first_bind, deadline).await?,
             };
             if wanted {
                 check_arguments(binding, source.options.kind)?;
             }
-            let mut end = end?;
             if end.document.bindings().contains(&kept) == wanted {
                 self.refresh_paths(vec![end.path, source_path], deadline).await;
                 return Ok(());
@@ -171,9 +181,7 @@ impl Catalog {
             }];
             writes.extend(end.check);
             if wanted {
-                source.used |= source.options.auto_delete;
-                let (path, bytes) = (source_path.clone(), source.to_bytes());
-                writes.push(Write::Set { path, bytes, version: source_version });
+                writes.push(source_write(&source_path, source, source_version, end.is_ephemeral));
             }
             let is_done = |session: Arc<dyn Coordinator>| {
                 let (path, kept) = (end.path.clone(), kept.clone());
@@ -196,6 +204,49 @@ impl Catalog {
         Err(raced())
     }
 
+    /// The cached ends of a new binding of one of this broker's ephemeral queues, which save the
+    /// reads. The write checks both versions, so a stale cache only costs a retry.
+    fn cached_ends(&self, host: &VirtualHost, binding: &Binding) -> Option<Ends> {
+        let tree = self.shared.tree();
+        let id = tree.routing.queue(host, binding.destination.queue()?)?;
+        if !ephemeral::is(id)
+            || ephemeral::broker(id) != self.me()
+            || tree.has_binding(host, binding)
+        {
+            return None;
+        }
+        let (source, source_version) =
+            tree.exchanges.get(&(host.clone(), binding.exchange.clone()))?.clone();
+        check_arguments(binding, source.options.kind).ok()?;
+        let (record, version) = tree.queue_bindings(id)?.clone();
+        let end = DestinationState {
+            path: paths::bindings(id),
+            document: BindingsDocument::Queue(record),
+            version: Some(version),
+            // The bindings document exists exactly as long as the queue has its name.
+            check: None,
+            is_ephemeral: true,
+        };
+        Some((source, source_version, end))
+    }
+
+    /// Reads both ends of a binding. For `sync_if_missing`, see [`Catalog::read_destination`].
+    async fn read_ends(
+        &self,
+        host: &VirtualHost,
+        binding: &Binding,
+        sync_if_missing: bool,
+        deadline: Instant,
+    ) -> Result<Ends, ErrorBody> {
+        let source_path = paths::exchange(host, &binding.exchange);
+        let (source, end) = tokio::join!(
+            self.read_exchange(&source_path, deadline),
+            self.read_destination(host, &binding.destination, sync_if_missing, deadline)
+        );
+        let (source, version) = source?.ok_or_else(|| no_such_exchange(host, &binding.exchange))?;
+        Ok((source, version, end?))
+    }
+
     /// With `sync_if_missing`, a missing bindings document is read again after a sync. Without it,
     /// a queue that just got its first binding may appear to have none, and a write based on that
     /// is refused.
@@ -209,7 +260,10 @@ impl Catalog {
         match destination {
             Destination::Queue(queue) => {
                 let (id, name_version) = self.read_queue_name(host, queue, deadline).await?;
-                let path = paths::bindings(id);
+                let (path, is_ephemeral) = (paths::bindings(id), ephemeral::is(id));
+                if is_ephemeral && ephemeral::broker(id) != self.me() {
+                    return Err(held_exclusively(queue, id));
+                }
                 let document = match sync_if_missing {
                     true => self.read_document(&path, deadline).await?,
                     false => {
@@ -219,6 +273,8 @@ impl Catalog {
                 let record = match &document {
                     Some(document) => BindingsRecord::parse(&document.bytes)
                         .map_err(|error| unreadable(&error))?,
+                    // An ephemeral queue is created and deleted together with this document.
+                    None if is_ephemeral => return Err(no_such_queue(host, queue)),
                     None => BindingsRecord::default(),
                 };
                 Ok(DestinationState {
@@ -229,6 +285,7 @@ impl Catalog {
                         path: paths::name(host, queue),
                         version: name_version,
                     }),
+                    is_ephemeral,
                 })
             }
             Destination::Exchange(exchange) => {
@@ -236,7 +293,13 @@ impl Catalog {
                 let found = self.read_exchange(&path, deadline).await?;
                 let (record, version) = found.ok_or_else(|| no_such_exchange(host, exchange))?;
                 let holder = BindingsDocument::Exchange(Box::new(record));
-                Ok(DestinationState { path, document: holder, version: Some(version), check: None })
+                Ok(DestinationState {
+                    path,
+                    document: holder,
+                    version: Some(version),
+                    check: None,
+                    is_ephemeral: false,
+                })
             }
         }
     }
@@ -269,6 +332,21 @@ impl Catalog {
         let record = NameRecord::parse(&document.bytes).map_err(|error| unreadable(&error))?;
         Ok((record.queue, document.version))
     }
+}
+
+/// The step of a bind that fails if the source exchange has changed or been deleted.
+fn source_write(
+    path: &Path,
+    mut source: ExchangeRecord,
+    version: Version,
+    to_ephemeral: bool,
+) -> Write {
+    let path = path.clone();
+    if to_ephemeral && !source.options.auto_delete {
+        return Write::Check { path, version };
+    }
+    source.used |= source.options.auto_delete;
+    Write::Set { path, bytes: source.to_bytes(), version }
 }
 
 async fn read_once(

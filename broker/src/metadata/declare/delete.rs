@@ -19,6 +19,7 @@ use super::queues::{RACES_MAX, create, raced};
 use super::writes::{Decision, REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
 use crate::metadata::Catalog;
 use crate::metadata::tombstones::KnownStores;
+use crate::names::ephemeral;
 use crate::shard::input::{DeletePermit, ShardInput};
 
 /// The condition under which a queue is deleted.
@@ -87,6 +88,10 @@ impl Catalog {
         self.shared.shards.send(shard, prepare).await;
         let name = tombstone.name.clone();
         match prepared.await.unwrap_or_else(|_| Err(shutting_down(&name))) {
+            // Nothing can refuse this delete, so the leader stays stopped until it is done.
+            Ok(_) if ephemeral::is(queue) => {
+                let _gone = result_tx.send(self.delete_ephemeral(queue).await);
+            }
             Ok(deletable) => self.execute_delete(tombstone, deletable, result_tx).await,
             Err(error) => {
                 let _gone = result_tx.send(Err(error));
@@ -104,6 +109,7 @@ impl Catalog {
     ) {
         let (queue, shard) = (tombstone.queue, self.shared.shards.shard_of(tombstone.queue));
         self.shared.tombstones.set_deleting(queue, true);
+        let sources = self.shared.tree().binding_sources(queue);
         let mut result_tx = Some(result_tx);
         let mut in_doubt = false;
         let decided = loop {
@@ -131,6 +137,8 @@ impl Catalog {
             let name = paths::name(&tombstone.virtual_host, &tombstone.name);
             self.refresh_paths(vec![paths::deleted(queue), name], Instant::now() + REQUEST_TIMEOUT)
                 .await;
+            // Before the response, so that the client finds its auto-delete exchanges gone.
+            self.delete_unbound(&tombstone.virtual_host, sources).await;
         }
         if let Some(result_tx) = result_tx {
             let _gone = result_tx.send(match decided {
@@ -140,7 +148,7 @@ impl Catalog {
             });
         }
         if deleted {
-            // The queue may have held the last binding of an auto-delete exchange.
+            // The queue may have got the last binding of an auto-delete exchange during the delete.
             self.delete_unbound_exchanges().await;
         }
     }

@@ -1,6 +1,7 @@
 //! Declaring and deleting exchanges, and the feature-level checks that declarations share. Deleting
 //! an exchange also removes its outgoing bindings from their destinations' documents. Every bind
-//! rewrites the source exchange's document, so no binding can slip in behind a delete.
+//! of a durable destination rewrites the source exchange's document, so no such binding can slip in
+//! behind a delete. Bindings of ephemeral queues can, and are removed afterwards.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bellwether_routing::Target;
 use tokio::time::Instant;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::bindings::BindingsDocument;
 use super::queues::{create, raced};
@@ -57,8 +58,21 @@ impl Catalog {
         options: impl Into<ExchangeOptions>,
     ) -> Result<(), ErrorBody> {
         let options = options.into();
+        let is_cached = || self.find_exchange(host, name).is_some_and(|(is, _)| is == options);
+        match self.create_or_compare_exchange(host, name, &options).await {
+            Err(error) if self.may_answer_from_cache(&error) && is_cached() => Ok(()),
+            answer => answer,
+        }
+    }
+
+    async fn create_or_compare_exchange(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        options: &ExchangeOptions,
+    ) -> Result<(), ErrorBody> {
         reject_default(name, "it always exists and cannot be declared")?;
-        check_options(name, &options)?;
+        check_options(name, options)?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let path = paths::exchange(host, name);
         let mut reservation = None;
@@ -72,9 +86,9 @@ impl Catalog {
             }
             if let Some((record, _)) = found {
                 self.refresh_paths(vec![path], deadline).await;
-                return check_same_options(name, &record.options, &options);
+                return check_same_options(name, &record.options, options);
             }
-            if !needs_no_feature_level(&options) {
+            if !needs_no_feature_level(options) {
                 let what = "exchanges of this kind or with these options";
                 self.require_feature_level(FEATURE_LEVEL_EXCHANGES, what, deadline).await?;
             }
@@ -206,8 +220,7 @@ impl Catalog {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let path = paths::exchange(host, name);
         for _ in 0..RACES_MAX {
-            // Every bind rewrites the exchange, so after catching up the cache holds all bindings
-            // of the version read here.
+            // After catching up, the cache holds all bindings of the version read here.
             let Some((record, version)) = self.read_exchange(&path, deadline).await? else {
                 return Err(no_such_exchange(host, name));
             };
@@ -229,8 +242,37 @@ impl Catalog {
             };
             if self.decide(writes, deadline, is_gone).await? == Decision::Done {
                 self.refresh_paths(touched, deadline).await;
+                if !record.options.auto_delete
+                    && let Err(error) = self.remove_late_bindings(host, name, deadline).await
+                {
+                    warn!(exchange = %name, virtual_host = %host, error = %error.message, "could not check a deleted exchange for late bindings of exclusive queues");
+                }
                 return Ok(record.bindings.into_iter().map(|binding| binding.exchange).collect());
             }
+        }
+        Err(raced())
+    }
+
+    /// Removes the bindings that ephemeral queues added while an exchange was being deleted. They
+    /// would otherwise apply to the next exchange of that name.
+    async fn remove_late_bindings(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        let path = paths::exchange(host, name);
+        self.catch_up(deadline).await?;
+        for _ in 0..RACES_MAX {
+            let bound = self.binding_documents(host, name);
+            if bound.is_empty() || self.find_exchange(host, name).is_some() {
+                return Ok(());
+            }
+            let mut writes = self.unbind_all(name, &bound, deadline).await?.unwrap_or_default();
+            writes.truncate(WRITES_MAX);
+            // Bindings to a new exchange of that name must stay.
+            writes.extend(Write::absent(path.clone()));
+            self.write_unbind_batch(&writes, &path, deadline).await?;
         }
         Err(raced())
     }

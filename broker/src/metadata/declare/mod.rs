@@ -3,7 +3,9 @@
 
 pub(super) mod auto_delete;
 pub(super) mod bindings;
+pub(super) mod create;
 pub(super) mod delete;
+pub(super) mod ephemeral;
 pub(super) mod exchanges;
 pub(super) mod message_moves;
 pub(super) mod placement;

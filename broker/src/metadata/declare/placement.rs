@@ -37,7 +37,6 @@ impl Catalog {
         let records: Vec<&Arc<BrokerRecord>> =
             chosen.iter().filter_map(|broker| tree.broker_by_id(*broker)).collect();
         let found = u8::try_from(records.len()).expect("at most REPLICAS_MAX were requested");
-        let min_isr = min_isr(options);
         let warning = check_broker_count(options, found, &candidates)?;
         let lost = options.dead_letters.exchange.as_ref().filter(|exchange| {
             !exchange.is_default() && tree.routing.exchange(host, exchange).is_none()
@@ -53,22 +52,7 @@ impl Catalog {
                 no_broker_message(&candidates),
             ));
         };
-        let definition = QueueDefinition {
-            queue: id,
-            virtual_host: host.clone(),
-            name: name.clone(),
-            replicas_wanted: options.replicas,
-            min_isr,
-            class: options.class,
-            single_active_consumer: options.single_active_consumer,
-            limits: options.limits,
-            dead_letters: options.dead_letters.clone(),
-            lifetime: options.lifetime,
-            used: false,
-            amqp: None,
-            owner: None,
-            unknown: UnknownFields::new(),
-        };
+        let definition = definition(id, host, name, options);
         let state = QueueState {
             epoch: Epoch(1),
             leader: Some(first.incarnation),
@@ -93,6 +77,31 @@ impl Catalog {
             unknown: UnknownFields::new(),
         };
         Ok(Plan { definition, state, warning })
+    }
+}
+
+/// The definition of a new durable queue.
+pub(crate) fn definition(
+    id: QueueId,
+    host: &VirtualHost,
+    name: &QueueName,
+    options: &QueueOptions,
+) -> QueueDefinition {
+    QueueDefinition {
+        queue: id,
+        virtual_host: host.clone(),
+        name: name.clone(),
+        replicas_wanted: options.replicas,
+        min_isr: min_isr(options),
+        class: options.class,
+        single_active_consumer: options.single_active_consumer,
+        limits: options.limits,
+        dead_letters: options.dead_letters.clone(),
+        lifetime: options.lifetime,
+        used: false,
+        amqp: None,
+        owner: None,
+        unknown: UnknownFields::new(),
     }
 }
 

@@ -120,6 +120,11 @@ impl Policies {
         all
     }
 
+    /// Whether the virtual host has a policy.
+    pub fn has_any(&self, host: &VirtualHost) -> bool {
+        self.by_host.get(host).is_some_and(|all| !all.is_empty())
+    }
+
     /// The paths of all cached policy documents.
     pub fn paths(&self) -> impl Iterator<Item = Path> {
         self.by_host.keys().map(paths::policies)

@@ -9,7 +9,7 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     FEATURE_LEVEL_EXCHANGES, NameRecord, QueueDefinition, QueueState, UnknownFields,
 };
-use bellwether_protocol::client::{QueueOptions, Response};
+use bellwether_protocol::client::{Lifetime, QueueOptions, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{QueueName, VirtualHost};
@@ -18,13 +18,14 @@ use tracing::info;
 use uuid::Uuid;
 
 use super::auto_delete;
-use super::placement::min_isr;
+use super::ephemeral::held_exclusively;
+use super::placement::{Plan, min_isr};
 use super::queue_limits;
 use super::quotas::ObjectKind;
 use super::writes::{Decision, REQUEST_TIMEOUT};
 use crate::metadata::Catalog;
 use crate::metadata::report::listings::summary;
-use crate::names::exclusive;
+use crate::names::{ephemeral, exclusive};
 use crate::publish::{LeaderLookup, Leadership};
 
 /// Maximum replication factor. Further replicas cost more than they add in safety.
@@ -46,19 +47,32 @@ impl Catalog {
         name: &QueueName,
         options: QueueOptions,
     ) -> Result<Response, ErrorBody> {
-        if exclusive::is_reserved(name.as_str()) {
-            let text =
-                format!("{name} has the prefix reserved for exclusive queues; choose another name");
-            return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
-        }
-        check_options(&options)?;
-        let options = QueueOptions { limits: queue_limits::checked(&options)?, ..options };
-        auto_delete::check(options.lifetime)?;
+        reject_reserved(name)?;
+        let options = checked_native(options)?;
         let mut in_doubt = false;
-        match self.create_or_find(host, name, options, &mut in_doubt).await {
+        match self.create_or_find(host, name, &options, &mut in_doubt).await {
             Err(error) if in_doubt => Err(ErrorBody { outcome: Outcome::Unknown, ..error }),
+            Err(error) if self.may_answer_from_cache(&error) => {
+                self.cached_redeclare(host, name, &options).ok_or(error)
+            }
             answer => answer,
         }
+    }
+
+    /// Answers an unchanged redeclare from the cache. A queue with a lifetime is excluded, because
+    /// its redeclare must be recorded.
+    fn cached_redeclare(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+        options: &QueueOptions,
+    ) -> Option<Response> {
+        let declared = self.find_queue(host, name)?;
+        let queue = Box::new(self.summary(declared.queue)?);
+        let is_unchanged = declared.owner.is_none()
+            && queue.lifetime == Lifetime::default()
+            && differences(&declared, options).is_empty();
+        is_unchanged.then_some(Response::Declared { created: false, queue, warning: None })
     }
 
     /// Sets `in_doubt` if any attempt may have created the queue, whatever later attempts return
@@ -67,15 +81,14 @@ impl Catalog {
         &self,
         host: &VirtualHost,
         name: &QueueName,
-        options: QueueOptions,
+        options: &QueueOptions,
         in_doubt: &mut bool,
     ) -> Result<Response, ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let mut id = QueueId(Uuid::new_v4());
         let mut reservation = None;
         for _ in 0..RACES_MAX {
             if let Some(existing) = self.existing_queue(host, name, deadline).await? {
-                match existing.compare(self, &options, deadline).await? {
+                match existing.compare(self, options, deadline).await? {
                     Some(declared) => return Ok(declared),
                     // The queue has just expired or been auto-deleted.
                     None => continue,
@@ -85,7 +98,7 @@ impl Catalog {
                 let what = "queues with a single active consumer";
                 self.require_feature_level(FEATURE_LEVEL_EXCHANGES, what, deadline).await?;
             }
-            self.allow_limits(&options, deadline).await?;
+            self.allow_limits(options, deadline).await?;
             self.allow_lifetime(options.lifetime, deadline).await?;
             if reservation.is_none() {
                 match self.reserve_quota(ObjectKind::Queue, deadline).await {
@@ -93,7 +106,7 @@ impl Catalog {
                     // The cache has caught up by now. If another client just created the queue, no
                     // quota is needed.
                     Err(full) => match self.existing_queue(host, name, deadline).await? {
-                        Some(existing) => match existing.compare(self, &options, deadline).await? {
+                        Some(existing) => match existing.compare(self, options, deadline).await? {
                             Some(declared) => return Ok(declared),
                             None => continue,
                         },
@@ -101,46 +114,56 @@ impl Catalog {
                     },
                 }
             }
-            let plan = self.plan(id, host, name, &options)?;
-            let name_path = paths::name(host, name);
-            let writes = vec![
-                create(
-                    &name_path,
-                    NameRecord { queue: id, unknown: UnknownFields::new() }.to_bytes(),
-                ),
-                create(&paths::queue(id), plan.definition.to_bytes()),
-                create(&paths::queue_state(id), plan.state.to_bytes()),
-            ];
-            let is_mine = |session: Arc<dyn Coordinator>| {
-                let path = name_path.clone();
-                async move { Ok(read_name(&*session, &path).await? == Some(id)) }
-            };
-            let Some(decision) = self.decide_once(writes, deadline, is_mine).await? else {
-                // Retry with a new id. The queue may have been created and deleted since, and its
-                // tombstone would destroy the messages of a second queue with the same id (G1, G8).
-                (id, *in_doubt) = (QueueId(Uuid::new_v4()), true);
-                continue;
-            };
-            match decision {
-                Decision::Done => {
-                    info!(queue = %name, queue.id = %id, virtual_host = %host, replicas = ?plan.state.replicas, "queue declared");
-                    self.refresh_paths(
-                        vec![paths::queue(id), paths::queue_state(id), name_path],
-                        deadline,
-                    )
-                    .await;
+            let id = QueueId(Uuid::new_v4());
+            let plan = self.plan(id, host, name, options)?;
+            match self.write_queue(&plan, deadline).await? {
+                Some(Decision::Done) => {
                     let made = || summary(&plan.definition, &plan.state);
                     let queue = Box::new(self.summary(id).unwrap_or_else(made));
                     return Ok(Response::Declared { created: true, queue, warning: plan.warning });
                 }
-                Decision::Refused { conflict: Conflict::Missing, .. } => {
-                    self.create_parents(&[name_path, paths::queue(id)]).await?;
-                }
-                // Another client created it first. The next round compares the options.
-                Decision::Refused { .. } => {}
+                // If another client created it first, the next round compares the options.
+                Some(Decision::Refused { .. }) => {}
+                None => *in_doubt = true,
             }
         }
         Err(raced())
+    }
+
+    /// Makes one attempt to create a planned queue, and loads it into the cache. `None` if the
+    /// write may have been applied although the queue does not exist now.
+    ///
+    /// Every attempt needs a new id. The queue may have been created and deleted since, and its
+    /// tombstone would destroy the messages of a second queue with the same id (G1, G8).
+    pub(super) async fn write_queue(
+        &self,
+        plan: &Plan,
+        deadline: Instant,
+    ) -> Result<Option<Decision>, ErrorBody> {
+        let QueueDefinition { queue: id, virtual_host: host, name, .. } = &plan.definition;
+        let (id, name_path) = (*id, paths::name(host, name));
+        let writes = vec![
+            create(&name_path, NameRecord { queue: id, unknown: UnknownFields::new() }.to_bytes()),
+            create(&paths::queue(id), plan.definition.to_bytes()),
+            create(&paths::queue_state(id), plan.state.to_bytes()),
+        ];
+        let is_mine = |session: Arc<dyn Coordinator>| {
+            let path = name_path.clone();
+            async move { Ok(read_name(&*session, &path).await? == Some(id)) }
+        };
+        let decision = self.decide_once(writes, deadline, is_mine).await?;
+        match decision {
+            Some(Decision::Done) => {
+                info!(queue = %name, queue.id = %id, virtual_host = %host, replicas = ?plan.state.replicas, "queue declared");
+                let written = vec![paths::queue(id), paths::queue_state(id), name_path];
+                self.refresh_paths(written, deadline).await;
+            }
+            Some(Decision::Refused { conflict: Conflict::Missing, .. }) => {
+                self.create_parents(&[name_path, paths::queue(id)]).await?;
+            }
+            Some(Decision::Refused { .. }) | None => {}
+        }
+        Ok(decision)
     }
 
     async fn existing_queue(
@@ -159,7 +182,14 @@ impl Catalog {
             session.sync().await?;
             existing(&*session, host, name).await
         };
-        self.read_with_retry(deadline, read).await
+        match self.read_with_retry(deadline, read).await? {
+            Some(NameHolder::Durable(existing)) => Ok(Some(*existing)),
+            Some(NameHolder::Ephemeral(id)) if self.shared.ephemeral_deletes.contains(id) => {
+                self.finish_pending_delete(id, deadline).await.map(|()| None)
+            }
+            Some(NameHolder::Ephemeral(id)) => Err(held_exclusively(name, id)),
+            None => Ok(None),
+        }
     }
 
     /// Looks up a queue that this broker leads.
@@ -202,7 +232,13 @@ impl Catalog {
     }
 }
 
-/// An existing queue, as read from the coordinator.
+/// The queue that has a name, as read from the coordinator.
+enum NameHolder {
+    Durable(Box<Existing>),
+    Ephemeral(QueueId),
+}
+
+/// An existing durable queue, as read from the coordinator.
 struct Existing {
     definition: QueueDefinition,
     /// Version of the definition.
@@ -218,26 +254,7 @@ impl Existing {
         options: &QueueOptions,
         deadline: Instant,
     ) -> Result<Option<Response>, ErrorBody> {
-        let mut differences = Vec::new();
-        let mut differ = |what: &str, is: u8, asked: u8| {
-            if is != asked {
-                differences.push(format!("{what} is {is}, not {asked}"));
-            }
-        };
-        differ("replicas", self.definition.replicas_wanted, options.replicas);
-        differ("min_isr", self.definition.min_isr, min_isr(options));
-        if self.definition.class != options.class {
-            let (is, asked) = (self.definition.class, options.class);
-            differences.push(format!("class is {is}, not {asked}"));
-        }
-        if self.definition.single_active_consumer != options.single_active_consumer {
-            let (is, asked) =
-                (self.definition.single_active_consumer, options.single_active_consumer);
-            differences.push(format!("single_active_consumer is {is}, not {asked}"));
-        }
-        let is = (self.definition.limits, &self.definition.dead_letters);
-        differences.extend(queue_limits::differences(is, (options.limits, &options.dead_letters)));
-        differences.extend(auto_delete::differences(self.definition.lifetime, options.lifetime));
+        let differences = differences(&self.definition, options);
         if !differences.is_empty() {
             let text = format!(
                 "queue {} exists with other options: {}; declare it with the same options, or delete it first",
@@ -264,12 +281,39 @@ impl Existing {
     }
 }
 
+/// Describes how a queue differs from the requested options.
+fn differences(definition: &QueueDefinition, options: &QueueOptions) -> Vec<String> {
+    let mut differences = Vec::new();
+    let mut differ = |what: &str, is: u8, asked: u8| {
+        if is != asked {
+            differences.push(format!("{what} is {is}, not {asked}"));
+        }
+    };
+    differ("replicas", definition.replicas_wanted, options.replicas);
+    differ("min_isr", definition.min_isr, min_isr(options));
+    if definition.class != options.class {
+        let (is, asked) = (definition.class, options.class);
+        differences.push(format!("class is {is}, not {asked}"));
+    }
+    if definition.single_active_consumer != options.single_active_consumer {
+        let (is, asked) = (definition.single_active_consumer, options.single_active_consumer);
+        differences.push(format!("single_active_consumer is {is}, not {asked}"));
+    }
+    let is = (definition.limits, &definition.dead_letters);
+    differences.extend(queue_limits::differences(is, (options.limits, &options.dead_letters)));
+    differences.extend(auto_delete::differences(definition.lifetime, options.lifetime));
+    differences
+}
+
 async fn existing(
     session: &dyn Coordinator,
     host: &VirtualHost,
     name: &QueueName,
-) -> Result<Option<Existing>, ReadError> {
+) -> Result<Option<NameHolder>, ReadError> {
     let Some(id) = read_name(session, &paths::name(host, name)).await? else { return Ok(None) };
+    if ephemeral::is(id) {
+        return Ok(Some(NameHolder::Ephemeral(id)));
+    }
     let documents = session.read_many(&[paths::queue(id), paths::queue_state(id)]).await?;
     let (Some(Some(definition)), Some(Some(state))) = (documents.first(), documents.get(1)) else {
         // Deleted between the reads. The caller will find the name free or reused.
@@ -277,7 +321,8 @@ async fn existing(
     };
     match (QueueDefinition::parse(&definition.bytes), QueueState::parse(&state.bytes)) {
         (Ok(parsed), Ok(state)) => {
-            Ok(Some(Existing { definition: parsed, version: definition.version, state }))
+            let existing = Existing { definition: parsed, version: definition.version, state };
+            Ok(Some(NameHolder::Durable(Box::new(existing))))
         }
         (Err(error), _) | (_, Err(error)) => Err(ReadError::Denied(error.to_string())),
     }
@@ -291,7 +336,24 @@ async fn read_name(session: &dyn Coordinator, path: &Path) -> Result<Option<Queu
     }
 }
 
-fn check_options(options: &QueueOptions) -> Result<(), ErrorBody> {
+pub(super) fn reject_reserved(name: &QueueName) -> Result<(), ErrorBody> {
+    if exclusive::is_reserved(name.as_str()) {
+        let text =
+            format!("{name} has the prefix reserved for exclusive queues; choose another name");
+        return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
+    }
+    Ok(())
+}
+
+/// Validates the options of a native declaration, and applies the defaults.
+pub(super) fn checked_native(options: QueueOptions) -> Result<QueueOptions, ErrorBody> {
+    check_options(&options)?;
+    let options = QueueOptions { limits: queue_limits::checked(&options)?, ..options };
+    auto_delete::check(options.lifetime)?;
+    Ok(options)
+}
+
+pub(super) fn check_options(options: &QueueOptions) -> Result<(), ErrorBody> {
     let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
     if options.replicas == 0 || options.replicas > REPLICAS_MAX {
         return invalid(format!(

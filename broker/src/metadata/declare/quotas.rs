@@ -30,6 +30,8 @@ const NAMED_MAX: usize = 5;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ObjectKind {
     Queue,
+    /// Counts as a queue, but leaves no tombstone.
+    EphemeralQueue,
     Exchange,
     Binding,
 }
@@ -59,7 +61,7 @@ pub(crate) struct DeclarationsInFlight {
 impl DeclarationsInFlight {
     fn of(&self, what: ObjectKind) -> &Arc<InFlight> {
         match what {
-            ObjectKind::Queue => &self.queues,
+            ObjectKind::Queue | ObjectKind::EphemeralQueue => &self.queues,
             ObjectKind::Exchange => &self.exchanges,
             ObjectKind::Binding => &self.bindings,
         }
@@ -164,6 +166,9 @@ impl Catalog {
                 // queues.
                 number(NumberOf::DeletedQueues, tree.tombstones.len(), quotas.deleted_queues_max),
             ],
+            ObjectKind::EphemeralQueue => {
+                vec![number(NumberOf::Queues, tree.queues.len(), quotas.queues_max)]
+            }
             ObjectKind::Exchange => {
                 vec![number(NumberOf::Exchanges, tree.exchanges.len(), quotas.exchanges_max)]
             }

@@ -11,7 +11,7 @@ use bellwether_coordinator::records::RecordError;
 use bellwether_coordinator::users::{LoginRecord, UserChange, UserError, UserRecord};
 use bellwether_protocol::client::UserTag;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::names::UserName;
+use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::{ITERATIONS, RANDOM_BYTES};
 use rand::Rng;
 use tokio::time::Instant;
@@ -82,6 +82,11 @@ impl UserEntries {
             self.version += 1;
         }
         Ok(())
+    }
+
+    /// Whether any user has permissions in the virtual host.
+    pub fn any_has_permissions(&self, host: &VirtualHost) -> bool {
+        self.by_name.values().any(|user| user.record.permissions.contains_key(host))
     }
 
     /// The paths of all cached users.

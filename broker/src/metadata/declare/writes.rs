@@ -7,7 +7,7 @@ use std::time::Duration;
 use bellwether_coordinator::coordinator::{
     Conflict, Coordinator, Path, ReadError, Write, WriteError,
 };
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -223,12 +223,23 @@ impl Catalog {
 
     /// Reads these paths into the cache, so that a declaration can be used immediately.
     pub(crate) async fn refresh_paths(&self, paths: Vec<Path>, deadline: Instant) {
-        let (reply, entered) = oneshot::channel();
-        if self.shared.commands.send(Command::Refresh(paths, reply)).await.is_ok()
-            && tokio::time::timeout_at(deadline, entered).await.is_err()
-        {
+        if !self.try_refresh_paths(paths, deadline).await {
             tracing::debug!("the declaration is not in the cache yet; the watch will load it");
         }
+    }
+
+    /// Like [`Catalog::refresh_paths`]. Returns whether the paths were read before the deadline.
+    pub(crate) async fn try_refresh_paths(&self, paths: Vec<Path>, deadline: Instant) -> bool {
+        let (reply, entered) = oneshot::channel();
+        self.shared.commands.send(Command::Refresh(paths, reply)).await.is_ok()
+            && matches!(tokio::time::timeout_at(deadline, entered).await, Ok(Ok(())))
+    }
+
+    /// Whether a declaration that failed with `error` may be answered from the cache, if the cache
+    /// already holds the same object: nothing was written, and only the coordinator was missing.
+    pub(crate) fn may_answer_from_cache(&self, error: &ErrorBody) -> bool {
+        (error.code, error.outcome) == (ErrorCode::CoordinatorUnavailable, Outcome::NotDone)
+            && self.is_complete()
     }
 
     /// Catches up for at most `time` after a cache miss, in case the object was just declared

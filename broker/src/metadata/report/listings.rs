@@ -15,6 +15,7 @@ use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 
 use crate::metadata::Catalog;
 use crate::metadata::cache::tree::Tree;
+use crate::names::ephemeral;
 
 /// Maximum number of queues in a page. Each takes a few hundred bytes.
 pub const PAGE_MAX: usize = 1_000;
@@ -100,7 +101,7 @@ impl Catalog {
         last.cloned()
     }
 
-    /// A page of a virtual host's queues with their declared options, sorted by name.
+    /// A page of a virtual host's durable queues with their declared options, sorted by name.
     #[must_use]
     pub fn definitions(
         &self,
@@ -114,7 +115,7 @@ impl Catalog {
         let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
         let known = |(name, id): (&QueueName, &QueueId)| {
             tree.queue(*id)?;
-            let definition = tree.as_declared(*id)?;
+            let definition = tree.as_declared(*id).filter(|_| !ephemeral::is(*id))?;
             let options = QueueOptions {
                 replicas: definition.replicas_wanted,
                 min_isr: Some(definition.min_isr),
@@ -159,7 +160,8 @@ impl Catalog {
         let tree = self.shared.tree();
         let mut leads: HashMap<BrokerLife, u64> = HashMap::new();
         let (mut queues, mut without_leader, mut under_replicated) = (0, 0, 0);
-        for (definition, state, _) in tree.queues.keys().filter_map(|id| tree.queue(*id)) {
+        let durable = tree.queues.keys().filter(|id| !ephemeral::is(**id));
+        for (definition, state, _) in durable.filter_map(|id| tree.queue(*id)) {
             queues += 1;
             match state.leader.filter(|incarnation| tree.brokers.contains_key(incarnation)) {
                 Some(incarnation) => *leads.entry(incarnation).or_default() += 1,

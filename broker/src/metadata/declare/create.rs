@@ -1,0 +1,228 @@
+//! Create-if-absent declarations, which AMQP and ephemeral queues use. An object that is in the
+//! cache is returned without asking the coordinator, and the caller compares its options.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bellwether_coordinator::coordinator::{Conflict, Coordinator};
+use bellwether_coordinator::paths;
+use bellwether_coordinator::records::{
+    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_AMQP, QueueDefinition,
+};
+use bellwether_protocol::client::{ExchangeOptions, QueueOptions};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::ids::{POSITION_MAX, QueueId};
+use bellwether_protocol::message::TTL_MS_MAX;
+use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use tokio::time::Instant;
+use tracing::debug;
+use uuid::Uuid;
+
+use super::exchanges::reject_default;
+use super::placement::definition;
+use super::queues::{
+    RACES_MAX, REPLICAS_MAX, check_options, checked_native, create, raced, reject_reserved,
+};
+use super::quotas::ObjectKind;
+use super::writes::{Decision, REQUEST_TIMEOUT, unavailable};
+use crate::metadata::Catalog;
+
+/// The feature's name in error messages.
+const FEATURE: &str = "AMQP or named exclusive queues";
+
+/// How long a new connection waits for the cluster format to be raised.
+const ADMIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Catalog {
+    /// Checks that every live broker supports AMQP, and raises the cluster format the first time.
+    /// Without the coordinator the format stays as it is, and the next declaration raises it.
+    ///
+    /// # Errors
+    /// A live broker is too old, or this broker has not loaded the cluster's metadata yet.
+    pub async fn allow_amqp(&self) -> Result<(), ErrorBody> {
+        let deadline = Instant::now() + ADMIT_TIMEOUT;
+        let raised = tokio::time::timeout_at(deadline, self.require_amqp(deadline)).await;
+        let Err(error) = raised.unwrap_or_else(|_elapsed| Err(unavailable())) else {
+            return Ok(());
+        };
+        let is_away = matches!(error.code, ErrorCode::CoordinatorUnavailable | ErrorCode::TimedOut);
+        if !is_away || !self.is_complete() {
+            return Err(error);
+        }
+        debug!(error = %error.message, "the cluster format could not be raised for AMQP yet");
+        self.check_live_feature_level(FEATURE_LEVEL_AMQP, FEATURE)
+    }
+
+    /// Creates a queue unless one has that name. Returns the queue as declared, and whether this
+    /// call created it. `exclusive` makes it an ephemeral queue, which the caller must delete with
+    /// [`Catalog::delete_ephemeral`]; if the call fails or is dropped, no such queue remains.
+    ///
+    /// With `amqp`, the options may have the values that RabbitMQ accepts, such as a TTL of 0.
+    /// Without it they are validated like those of [`Catalog::declare_queue`].
+    ///
+    /// # Errors
+    /// The name is reserved, an option is invalid, a quota is reached, a live broker is too old, or
+    /// the queue is new and the coordinator is unreachable.
+    pub async fn create_queue(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+        options: QueueOptions,
+        amqp: Option<AmqpDeclaration>,
+        exclusive: bool,
+    ) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
+        reject_reserved(name)?;
+        let options = match amqp {
+            Some(_) => checked_amqp(options)?,
+            None => checked_native(options)?,
+        };
+        // Each attempt chooses its own id.
+        let wanted =
+            QueueDefinition { amqp, ..definition(QueueId(Uuid::nil()), host, name, &options) };
+        let mut in_doubt = false;
+        match self.find_or_create_queue(&wanted, &options, exclusive, &mut in_doubt).await {
+            Err(error) if in_doubt => Err(ErrorBody { outcome: Outcome::Unknown, ..error }),
+            answer => answer,
+        }
+    }
+
+    /// Creates an exchange unless one has that name. Returns the exchange as declared, and whether
+    /// this call created it. Its alternate exchange need not exist.
+    ///
+    /// # Errors
+    /// It is the default exchange, a quota is reached, a live broker is too old, or the exchange is
+    /// new and the coordinator is unreachable.
+    pub async fn create_exchange(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        options: ExchangeOptions,
+        amqp: AmqpDeclaration,
+    ) -> Result<(ExchangeOptions, Option<AmqpDeclaration>, bool), ErrorBody> {
+        reject_default(name, "it always exists and cannot be declared")?;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let path = &paths::exchange(host, name);
+        let record = ExchangeRecord { amqp: Some(amqp), ..ExchangeRecord::from(options) };
+        for _ in 0..RACES_MAX {
+            if let Some((options, amqp)) = self.find_exchange(host, name) {
+                return Ok((options, amqp, false));
+            }
+            self.require_amqp(deadline).await?;
+            let _reservation = match self.reserve_quota(ObjectKind::Exchange, deadline).await {
+                Err(_) if self.find_exchange(host, name).is_some() => continue,
+                reserved => reserved?,
+            };
+            let is_there = |session: Arc<dyn Coordinator>| async move {
+                Ok(session.read(path).await?.is_some())
+            };
+            match self.decide(vec![create(path, record.to_bytes())], deadline, is_there).await? {
+                Decision::Done => {
+                    self.refresh_paths(vec![path.clone()], deadline).await;
+                    // If the response was lost, another client's write may be the one that applied.
+                    let found = self.find_exchange(host, name);
+                    let written = (record.options, record.amqp);
+                    let created = found.as_ref().is_none_or(|found| *found == written);
+                    let (options, amqp) = found.unwrap_or(written);
+                    return Ok((options, amqp, created));
+                }
+                Decision::Refused { conflict: Conflict::Missing, .. } => {
+                    self.create_parents(std::slice::from_ref(path)).await?;
+                }
+                Decision::Refused { .. } => self.catch_up(deadline).await?,
+            }
+        }
+        Err(raced())
+    }
+
+    /// Ensures that all current and future brokers support AMQP and ephemeral queues.
+    async fn require_amqp(&self, deadline: Instant) -> Result<(), ErrorBody> {
+        let shared = &self.shared;
+        if shared.amqp_allowed.load(Ordering::Acquire) {
+            return self.check_live_feature_level(FEATURE_LEVEL_AMQP, FEATURE);
+        }
+        self.require_feature_level(FEATURE_LEVEL_AMQP, FEATURE, deadline).await?;
+        // A feature level includes all lower ones.
+        for allowed in [&shared.ttls_allowed, &shared.moves_allowed, &shared.amqp_allowed] {
+            allowed.store(true, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    /// Sets `in_doubt` if an attempt may have created a durable queue (G11).
+    async fn find_or_create_queue(
+        &self,
+        wanted: &QueueDefinition,
+        options: &QueueOptions,
+        exclusive: bool,
+        in_doubt: &mut bool,
+    ) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let (host, name) = (&wanted.virtual_host, &wanted.name);
+        let kind = if exclusive { ObjectKind::EphemeralQueue } else { ObjectKind::Queue };
+        for _ in 0..RACES_MAX {
+            if let Some(id) = self.queue_named(host, name) {
+                self.finish_pending_delete(id, deadline).await?;
+            }
+            if let Some(existing) = self.find_queue(host, name) {
+                return Ok((existing, false));
+            }
+            self.require_amqp(deadline).await?;
+            let _reservation = match self.reserve_quota(kind, deadline).await {
+                // The cache has caught up by now. An existing queue needs no quota.
+                Err(_) if self.find_queue(host, name).is_some() => continue,
+                reserved => reserved?,
+            };
+            let created = match exclusive {
+                true => self.try_create_ephemeral(wanted, deadline).await?,
+                false => self.try_create_durable(wanted, options, deadline, in_doubt).await?,
+            };
+            if let Some(definition) = created {
+                return Ok((definition, true));
+            }
+        }
+        Err(raced())
+    }
+
+    /// Makes one attempt under a new id. Returns `None` if the caller must look the name up and try
+    /// again.
+    async fn try_create_durable(
+        &self,
+        wanted: &QueueDefinition,
+        options: &QueueOptions,
+        deadline: Instant,
+        in_doubt: &mut bool,
+    ) -> Result<Option<Arc<QueueDefinition>>, ErrorBody> {
+        let id = QueueId(Uuid::new_v4());
+        let mut plan = self.plan(id, &wanted.virtual_host, &wanted.name, options)?;
+        plan.definition.amqp.clone_from(&wanted.amqp);
+        match self.write_queue(&plan, deadline).await? {
+            Some(Decision::Done) => return Ok(Some(Arc::new(plan.definition))),
+            Some(Decision::Refused { conflict: Conflict::Missing, .. }) => {}
+            Some(Decision::Refused { .. }) => self.catch_up(deadline).await?,
+            None => *in_doubt = true,
+        }
+        Ok(None)
+    }
+}
+
+/// Validates the options of an AMQP declaration. Limits above what this broker can represent are
+/// lowered to its maximum, because RabbitMQ accepts them.
+fn checked_amqp(mut options: QueueOptions) -> Result<QueueOptions, ErrorBody> {
+    options.replicas = options.replicas.min(REPLICAS_MAX);
+    check_options(&options)?;
+    if options.lifetime.expires_ms == Some(0) {
+        let text = "expires_ms is 0; use at least 1, or omit it for a queue that never expires";
+        return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+    }
+    for (limit, max) in [
+        (&mut options.limits.message_ttl_ms, TTL_MS_MAX),
+        (&mut options.lifetime.expires_ms, TTL_MS_MAX),
+        (&mut options.limits.max_length, POSITION_MAX),
+        (&mut options.limits.max_bytes, POSITION_MAX),
+    ] {
+        *limit = limit.map(|limit| limit.min(max));
+    }
+    options.limits.max_priority = options.limits.max_priority.filter(|max| *max > 0);
+    Ok(options)
+}

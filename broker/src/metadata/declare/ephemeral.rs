@@ -1,0 +1,245 @@
+//! Ephemeral queues: one-replica queues that belong to a client connection. The name, the
+//! definition and the bindings are ephemeral documents of the owning broker's session. One write
+//! creates all three and one write deletes them, and they also end with the session.
+//!
+//! *Invariants:*
+//! - The definition is never rewritten, and an id is never created twice. A definition that is
+//!   missing after a sync therefore proves the deletion without a tombstone (G8).
+//! - A create whose caller does not learn the result is undone.
+//! - A delete that has begun is retried until it is done or the session ends.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bellwether_coordinator::coordinator::{Conflict, Coordinator, Path, Write, WriteError};
+use bellwether_coordinator::paths;
+use bellwether_coordinator::records::{BindingsRecord, NameRecord, QueueDefinition, UnknownFields};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::names::QueueName;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tracing::{debug, error};
+
+use super::writes::{REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
+use crate::metadata::Catalog;
+use crate::metadata::session::IncarnationSession;
+use crate::names::ephemeral;
+
+/// The ephemeral queues that this broker is deleting, each with a token that is cancelled when the
+/// delete has ended. Bounded by the number of this broker's ephemeral queues.
+#[derive(Debug, Default)]
+pub(crate) struct EphemeralDeletes(Mutex<HashMap<QueueId, CancellationToken>>);
+
+impl EphemeralDeletes {
+    pub fn contains(&self, id: QueueId) -> bool {
+        ephemeral::is(id) && self.lock().contains_key(&id)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<QueueId, CancellationToken>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Deletes a queue when dropped, unless the create was reported to the caller or never applied.
+struct UndoCreate<'a> {
+    catalog: &'a Catalog,
+    definition: Option<Arc<QueueDefinition>>,
+}
+
+impl Drop for UndoCreate<'_> {
+    fn drop(&mut self) {
+        // Without a runtime the process is exiting, and the queue ends with the session.
+        if let Some(definition) = self.definition.take()
+            && tokio::runtime::Handle::try_current().is_ok()
+        {
+            self.catalog.start_ephemeral_delete(definition);
+        }
+    }
+}
+
+impl Catalog {
+    /// Deletes an ephemeral queue of this broker. Idempotent, and runs to completion even if the
+    /// caller is dropped.
+    ///
+    /// # Errors
+    /// The queue is not an ephemeral queue of this broker, or the coordinator is unreachable. In
+    /// the latter case the delete continues in the background.
+    pub async fn delete_ephemeral(&self, id: QueueId) -> Result<(), ErrorBody> {
+        if !ephemeral::is(id) || ephemeral::broker(id) != self.me() {
+            let text = format!("queue {id} is not an exclusive queue of this broker");
+            return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
+        }
+        let definition = self.shared.tree().as_declared(id).cloned();
+        let Some(definition) = definition else { return Ok(()) };
+        let ended = self.start_ephemeral_delete(definition);
+        if self.wait_for_delete(&ended, Instant::now() + REQUEST_TIMEOUT).await {
+            return Ok(());
+        }
+        let text = "the coordinator cannot be reached; the queue will be deleted when it is back";
+        Err(ErrorBody::unknown(ErrorCode::CoordinatorUnavailable, text))
+    }
+
+    /// Waits until the name is free, if this broker is deleting the ephemeral queue `id`.
+    pub(super) async fn finish_pending_delete(
+        &self,
+        id: QueueId,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        let ended = self.shared.ephemeral_deletes.lock().get(&id).cloned();
+        match ended {
+            Some(ended) if !self.wait_for_delete(&ended, deadline).await => Err(unavailable()),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Makes one attempt to create a queue with `definition`'s name and options under a new id.
+    /// Returns `None` if the caller must look the name up and try again.
+    pub(super) async fn try_create_ephemeral(
+        &self,
+        definition: &QueueDefinition,
+        deadline: Instant,
+    ) -> Result<Option<Arc<QueueDefinition>>, ErrorBody> {
+        let incarnation = self.registered_incarnation(deadline).await?;
+        let definition = Arc::new(QueueDefinition {
+            queue: ephemeral::id(self.me(), rand::random()),
+            replicas_wanted: 1,
+            min_isr: 1,
+            owner: Some(incarnation.id),
+            ..definition.clone()
+        });
+        let mut undo = UndoCreate { catalog: self, definition: Some(Arc::clone(&definition)) };
+        let written = incarnation.coordinator.write(create_writes(&definition));
+        match tokio::time::timeout_at(deadline, written).await.map_err(|_| unavailable())? {
+            Ok(_) => {}
+            Err(WriteError::Refused { conflict, .. }) => {
+                undo.definition = None;
+                match conflict {
+                    Conflict::Missing => self.create_parents(&document_paths(&definition)).await?,
+                    _ => self.catch_up(deadline).await?,
+                }
+                return Ok(None);
+            }
+            Err(WriteError::Invalid(why)) => {
+                undo.definition = None;
+                return Err(ErrorBody::not_done(ErrorCode::InvalidOption, why));
+            }
+            Err(WriteError::Undecided(_) | WriteError::SessionOver) => {
+                drop(undo);
+                self.finish_pending_delete(definition.queue, deadline).await?;
+                return Ok(None);
+            }
+        }
+        // `delete_ephemeral` finds a queue through the cache, so the caller must not get the id of
+        // a queue that is not cached yet.
+        if !self.try_refresh_paths(document_paths(&definition).into(), deadline).await {
+            return Err(unavailable());
+        }
+        debug!(queue = %definition.name, queue.id = %definition.queue, "ephemeral queue declared");
+        undo.definition = None;
+        Ok(Some(definition))
+    }
+
+    /// The current incarnation, once its registration is in the cache.
+    async fn registered_incarnation(
+        &self,
+        deadline: Instant,
+    ) -> Result<IncarnationSession, ErrorBody> {
+        let incarnation = self.shared.incarnations.borrow().clone();
+        let incarnation = incarnation.filter(|now| now.connected).ok_or_else(unavailable)?;
+        if !self.shared.tree().brokers.contains_key(&incarnation.id) {
+            self.catch_up(deadline).await?;
+        }
+        Ok(incarnation)
+    }
+
+    /// Starts the delete unless it is running. The token is cancelled when it has ended.
+    fn start_ephemeral_delete(&self, definition: Arc<QueueDefinition>) -> CancellationToken {
+        let ended = match self.shared.ephemeral_deletes.lock().entry(definition.queue) {
+            Entry::Occupied(running) => return running.get().clone(),
+            Entry::Vacant(free) => free.insert(CancellationToken::new()).clone(),
+        };
+        let (catalog, end) = (self.clone(), ended.clone().drop_guard());
+        tokio::spawn(async move {
+            catalog.run_ephemeral_delete(&definition).await;
+            catalog.shared.ephemeral_deletes.lock().remove(&definition.queue);
+            drop(end);
+        });
+        ended
+    }
+
+    /// Whether the delete ended before the deadline and before the coordinator became unreachable.
+    async fn wait_for_delete(&self, ended: &CancellationToken, deadline: Instant) -> bool {
+        let mut incarnations = self.shared.incarnations.clone();
+        let disconnected =
+            incarnations.wait_for(|now| now.as_ref().is_some_and(|now| !now.connected));
+        tokio::select! {
+            biased;
+            () = ended.cancelled() => true,
+            _ = disconnected => false,
+            () = tokio::time::sleep_until(deadline) => false,
+        }
+    }
+
+    async fn run_ephemeral_delete(&self, definition: &QueueDefinition) {
+        let id = definition.queue;
+        let sources = self.shared.tree().binding_sources(id);
+        // The write is atomic. While the definition exists the name is this queue's, so a retry
+        // cannot delete the name of a later queue.
+        let writes = document_paths(definition).map(|path| Write::Delete { path, version: None });
+        loop {
+            let Some(session) = self.connected_session_of(definition.owner).await else { return };
+            match session.write(writes.to_vec()).await {
+                Ok(_) | Err(WriteError::Refused { index: 0, conflict: Conflict::Missing }) => break,
+                Err(WriteError::SessionOver) => return,
+                Err(WriteError::Undecided(_)) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(error @ (WriteError::Refused { .. } | WriteError::Invalid(_))) => {
+                    error!(queue = %definition.name, queue.id = %id, %error, "cannot delete an exclusive queue; it remains until this broker's coordinator session ends");
+                    return;
+                }
+            }
+        }
+        debug!(queue = %definition.name, queue.id = %id, "ephemeral queue deleted");
+        self.refresh_paths(vec![paths::queue(id)], Instant::now() + REQUEST_TIMEOUT).await;
+        self.delete_unbound(&definition.virtual_host, sources).await;
+    }
+
+    /// Waits until the owner's session is connected. `None` once that session has ended.
+    async fn connected_session_of(
+        &self,
+        owner: Option<BrokerLife>,
+    ) -> Option<Arc<dyn Coordinator>> {
+        let is_owner = |now: &&IncarnationSession| Some(now.id) == owner;
+        let mut incarnations = self.shared.incarnations.clone();
+        let decided = incarnations
+            .wait_for(|now| now.as_ref().filter(is_owner).is_none_or(|now| now.connected));
+        let now = decided.await.ok()?;
+        now.as_ref().filter(is_owner).map(|now| Arc::clone(&now.coordinator))
+    }
+}
+
+/// The paths of the definition, the bindings and the name, in this order.
+fn document_paths(definition: &QueueDefinition) -> [Path; 3] {
+    let id = definition.queue;
+    [paths::queue(id), paths::bindings(id), paths::name(&definition.virtual_host, &definition.name)]
+}
+
+/// The bindings document is created empty. Binding and unbinding then only replace it, which keeps
+/// it ephemeral.
+fn create_writes(definition: &QueueDefinition) -> Vec<Write> {
+    let name = NameRecord { queue: definition.queue, unknown: UnknownFields::new() };
+    let contents = [definition.to_bytes(), BindingsRecord::default().to_bytes(), name.to_bytes()];
+    let documents = document_paths(definition).into_iter().zip(contents);
+    documents.map(|(path, bytes)| Write::Create { path, bytes, ephemeral: true }).collect()
+}
+
+/// The error for using an ephemeral queue as if it were not exclusive.
+pub(super) fn held_exclusively(name: &QueueName, id: QueueId) -> ErrorBody {
+    let text = format!(
+        "queue {name} is exclusive to a connection on broker {}; use another name, or wait until \
+         that connection closes",
+        ephemeral::broker(id)
+    );
+    ErrorBody::not_done(ErrorCode::InUse, text)
+}
