@@ -13,6 +13,7 @@ use bytes::Bytes;
 use crate::client::Client;
 use crate::cluster::Target;
 use crate::error::{CallError, QueryError, unexpected};
+use crate::properties::{MessageProperties, application_headers};
 
 /// A message read by a [`Browser`]. It stays in its queue.
 #[derive(Clone)]
@@ -49,7 +50,15 @@ impl BrowsedMessage {
     /// # Errors
     /// Fails if the headers cannot be decoded. Brokers reject such headers on publish.
     pub fn headers(&self) -> Result<Headers, InvalidHeaders> {
-        self.message.headers.as_ref().map_or_else(|| Ok(Headers::default()), Headers::decode)
+        application_headers(self.message.headers.as_ref())
+    }
+
+    /// The standard properties, such as the content type.
+    ///
+    /// # Errors
+    /// Fails if the headers cannot be decoded. Brokers reject such headers on publish.
+    pub fn properties(&self) -> Result<MessageProperties, InvalidHeaders> {
+        MessageProperties::read(self.message.headers.as_ref())
     }
 
     /// The encoded headers, if any. See [`crate::Message::with_encoded_headers`].

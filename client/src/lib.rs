@@ -49,6 +49,7 @@ mod login;
 mod message;
 mod policies;
 mod producer;
+mod properties;
 mod rpc;
 mod tls;
 mod topology;
@@ -87,5 +88,6 @@ pub use error::{
 };
 pub use message::{InvalidMessage, Message};
 pub use producer::{Producer, ProducerBuilder, Receipt};
+pub use properties::MessageProperties;
 pub use rpc::{CORRELATION_ID, REPLY_TO, Reply, ReplyError, RequestError};
 pub use tls::TlsOptions;

@@ -7,6 +7,8 @@ use bellwether_protocol::message::{PRIORITY_MAX, Properties, TTL_MS_MAX};
 use bellwether_protocol::names::{ExchangeName, InvalidName, RoutingKey};
 use bytes::Bytes;
 
+use crate::properties::{MessageProperties, all_headers, keep_properties};
+
 /// A message to publish. Any value that converts into [`Bytes`] also converts into a message, which
 /// has no headers and uses the producer's exchange and routing key.
 ///
@@ -46,6 +48,14 @@ pub enum InvalidMessage {
     /// The priority is out of range.
     #[error("a message's priority is {0}; 0 to {PRIORITY_MAX} are allowed")]
     Priority(u8),
+    /// A standard property is too long.
+    #[error("a message's {name} has {bytes} bytes; at most 255 are allowed")]
+    Property {
+        /// The property's name.
+        name: &'static str,
+        /// The length of its value.
+        bytes: usize,
+    },
 }
 
 impl Message {
@@ -136,12 +146,36 @@ impl Message {
         name: impl Into<String>,
         value: impl Into<String>,
     ) -> Result<Message, InvalidMessage> {
-        let mut headers = match &self.headers {
-            Some(encoded) => Headers::decode(encoded)?,
-            None => Headers::default(),
-        };
-        headers.0.insert(name.into(), HeaderValue::Text(value.into()));
-        self.with_headers(headers)
+        self.with_header_value(name.into(), HeaderValue::Text(value.into()))
+    }
+
+    pub(crate) fn with_header_value(
+        mut self,
+        name: String,
+        value: HeaderValue,
+    ) -> Result<Message, InvalidMessage> {
+        let mut headers = all_headers(self.headers.as_ref())?;
+        headers.0.insert(name, value);
+        self.headers = Some(headers.encode()?);
+        Ok(self)
+    }
+
+    /// Replaces the standard properties, including the `reply-to` and `correlation-id` headers. See
+    /// [`MessageProperties`] for an example.
+    ///
+    /// # Errors
+    /// Fails if a property is longer than 255 bytes, or if the headers become too large.
+    pub fn with_properties(
+        mut self,
+        properties: &MessageProperties,
+    ) -> Result<Message, InvalidMessage> {
+        if let Some((name, bytes)) = properties.too_long() {
+            return Err(InvalidMessage::Property { name, bytes });
+        }
+        let mut headers = all_headers(self.headers.as_ref())?;
+        properties.write(&mut headers);
+        self.headers = Some(headers.encode()?);
+        Ok(self)
     }
 
     /// Sets already encoded headers byte for byte, such as those of a
@@ -156,11 +190,12 @@ impl Message {
         Ok(self)
     }
 
-    /// Replaces all headers.
+    /// Replaces all headers. What [`Message::with_properties`] has set is kept.
     ///
     /// # Errors
     /// Fails if the headers are too large or too deeply nested.
-    pub fn with_headers(mut self, headers: Headers) -> Result<Message, InvalidMessage> {
+    pub fn with_headers(mut self, mut headers: Headers) -> Result<Message, InvalidMessage> {
+        keep_properties(all_headers(self.headers.as_ref())?, &mut headers);
         self.headers = Some(headers.encode()?);
         Ok(self)
     }

@@ -20,6 +20,7 @@ use super::unsettled::Generation;
 use crate::cluster::Cluster;
 use crate::consumer::Responder;
 use crate::error::SettleError;
+use crate::properties::{MessageProperties, application_headers};
 
 /// Metadata shared by the deliveries of one run.
 #[derive(Debug)]
@@ -76,7 +77,15 @@ impl Delivery {
     /// # Errors
     /// Fails if the headers cannot be decoded. Brokers reject such headers on publish.
     pub fn headers(&self) -> Result<Headers, InvalidHeaders> {
-        self.message.headers.as_ref().map_or_else(|| Ok(Headers::default()), Headers::decode)
+        application_headers(self.message.headers.as_ref())
+    }
+
+    /// The standard properties, such as the content type.
+    ///
+    /// # Errors
+    /// Fails if the headers cannot be decoded. Brokers reject such headers on publish.
+    pub fn properties(&self) -> Result<MessageProperties, InvalidHeaders> {
+        MessageProperties::read(self.message.headers.as_ref())
     }
 
     pub(crate) fn encoded_headers(&self) -> Option<&Bytes> {

@@ -10,19 +10,15 @@ use std::time::Duration;
 use bellwether_protocol::headers::{Headers, InvalidHeaders};
 use bytes::Bytes;
 
+pub use bellwether_protocol::amqp_properties::{CORRELATION_ID, REPLY_TO};
 pub(crate) use replies::ReplyQueue;
 pub use responder::ReplyError;
 
 use crate::error::{InvalidName, Outcome, PublishError};
 use crate::message::InvalidMessage;
 use crate::producer::Producer;
+use crate::properties::{MessageProperties, application_headers};
 use lazy::{LazyShared, Terminable};
-
-/// The header that names the reply queue.
-pub const REPLY_TO: &str = "reply-to";
-
-/// The header that matches a reply to its request. A reply carries the request's value.
-pub const CORRELATION_ID: &str = "correlation-id";
 
 /// The producers and reply queue used for requests and replies. Each is created on first use and
 /// dropped with the last client clone, consumer or delivery.
@@ -65,7 +61,15 @@ impl Reply {
     /// # Errors
     /// Fails if the headers cannot be decoded. Brokers reject such headers on publish.
     pub fn headers(&self) -> Result<Headers, InvalidHeaders> {
-        self.headers.as_ref().map_or_else(|| Ok(Headers::default()), Headers::decode)
+        application_headers(self.headers.as_ref())
+    }
+
+    /// The standard properties, such as the content type.
+    ///
+    /// # Errors
+    /// Fails if the headers cannot be decoded. Brokers reject such headers on publish.
+    pub fn properties(&self) -> Result<MessageProperties, InvalidHeaders> {
+        MessageProperties::read(self.headers.as_ref())
     }
 }
 

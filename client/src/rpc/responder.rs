@@ -96,8 +96,10 @@ impl Delivery {
     pub async fn reply(&self, message: impl Into<Message>) -> Result<(), ReplyError> {
         let reply_to = self.reply_to().ok_or(ReplyError::NotAsked)?;
         let mut message = message.into().to_exchange("")?.with_key(reply_to)?;
-        if let Some(id) = self.text_header(CORRELATION_ID) {
-            message = message.with_header(CORRELATION_ID, id)?;
+        // AMQP clients also use binary correlation ids.
+        let id = self.headers().map_err(InvalidMessage::from)?.0.remove(CORRELATION_ID);
+        if let Some(id @ (HeaderValue::Text(_) | HeaderValue::Binary(_))) = id {
+            message = message.with_header_value(CORRELATION_ID.to_owned(), id)?;
         }
         let Some((calls, cluster)) = self.rpc() else { return Err(ReplyError::NotAsked) };
         let producer = calls.reply_producer(cluster).await?;

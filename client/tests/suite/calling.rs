@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bellwether_client::{
-    CORRELATION_ID, Client, HeaderValue, Headers, Outcome, PublishError, REPLY_TO, ReplyError,
-    RequestError,
+    CORRELATION_ID, Client, HeaderValue, Headers, Message, MessageProperties, Outcome,
+    PublishError, REPLY_TO, ReplyError, RequestError,
 };
+use bellwether_protocol::amqp_properties::{ENVELOPE, Envelope};
 use bellwether_protocol::client::{
     BrokerFrame, ClientFrame, ConsumerAttached, Deliver, DeliveredRun, Publish, Request, Response,
 };
@@ -83,7 +84,12 @@ fn header(publish: &Publish, name: &str) -> String {
 
 /// Hands a consumer a message with a header.
 async fn deliver(session: &mut Session, to: ConsumerHandle, at: u64, name: &str, value: String) {
-    let headers = Headers([(name.to_owned(), HeaderValue::Text(value))].into()).encode().unwrap();
+    let headers = Headers([(name.to_owned(), HeaderValue::Text(value))].into());
+    deliver_with(session, to, at, &headers).await;
+}
+
+async fn deliver_with(session: &mut Session, to: ConsumerHandle, at: u64, headers: &Headers) {
+    let headers = headers.encode().unwrap();
     let run = DeliveredRun {
         first: Offset(at),
         redelivered: false,
@@ -228,4 +234,38 @@ async fn a_reply_that_may_be_taken_later_is_told_from_one_for_which_nobody_waits
         assert_eq!((error.is_worth_retrying(), error.outcome()), (again, Outcome::NotDone));
     }
     assert!(!ReplyError::NotAsked.is_worth_retrying());
+}
+
+#[tokio::test]
+async fn reply_to_an_amqp_client_carries_its_binary_correlation_id_and_the_properties() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker).await;
+    let starting = tokio::spawn(async move { client.consumer("prices").start().await });
+    let (id, request) = session.request().await;
+    let Request::AttachConsumer { consumer, .. } = request else { panic!("{request:?}") };
+    session.respond(id, attached()).await;
+    let mut requests = soon("a consumer", starting).await.unwrap().unwrap();
+    let address = "amq.rabbitmq.reply-to.bellwether.gen-1";
+    let id = HeaderValue::Binary(Bytes::from_static(b"\xff"));
+    let envelope = |properties| Envelope { copy_bytes_max: 0, checksum: 0, properties }.to_value();
+    let headers = [
+        (REPLY_TO, HeaderValue::Text(address.to_owned())),
+        (CORRELATION_ID, id.clone()),
+        (ENVELOPE, envelope(b"\x80\x00\x03a/b")),
+    ];
+    let headers = Headers(headers.map(|(name, value)| (name.to_owned(), value)).into());
+    deliver_with(&mut session, consumer, 0, &headers).await;
+    let request = soon("a request", requests.next()).await.unwrap().unwrap();
+    assert!(!request.headers().unwrap().0.contains_key(ENVELOPE));
+    let mut properties = MessageProperties::default();
+    properties.content_type = request.properties().unwrap().content_type;
+    let reply = Message::new("42").with_properties(&properties).unwrap();
+    let mut own = Own::default();
+    let publish = tokio::select! {
+        replied = request.reply(reply) => panic!("nothing was confirmed: {replied:?}"),
+        publish = own.until_published(&mut session) => publish,
+    };
+    assert_eq!(publish.routing_key.as_str(), address);
+    let sent = Headers::decode(&publish.messages.iter().next().unwrap().headers.unwrap()).unwrap();
+    assert_eq!((&sent.0[CORRELATION_ID], &sent.0[ENVELOPE]), (&id, &headers.0[ENVELOPE]));
 }
