@@ -6,6 +6,8 @@
 
 mod access;
 mod audit;
+mod password;
+mod password_cache;
 mod throttle;
 mod users;
 
@@ -19,9 +21,11 @@ use tokio::sync::Semaphore;
 
 pub use access::{Access, ResourceKind, Rights};
 pub(crate) use audit::{AuditLimiter, audit_event_for, log_user_changes};
+pub(crate) use password::PasswordError;
 pub use users::{User, Users};
 
 use crate::telemetry::log_rate_limit::SharedLogRateLimiter;
+use password_cache::PasswordCache;
 use throttle::{Decision, Throttle};
 
 /// Concurrent key derivations for PLAIN logins. Each takes tens of milliseconds of CPU, which the
@@ -64,6 +68,7 @@ pub struct Login {
     /// Whether login is required. If it is not, anonymous clients have full access.
     pub required: bool,
     throttle: Mutex<Throttle>,
+    passwords: PasswordCache,
     pub(crate) derivations: Arc<Semaphore>,
     /// Rate-limits the log of failed logins, which anyone can trigger.
     pub(crate) login_failure_log: SharedLogRateLimiter,
@@ -79,6 +84,7 @@ impl Login {
         Login {
             required,
             throttle: Mutex::default(),
+            passwords: PasswordCache::new(),
             derivations,
             login_failure_log,
             handshake_failure_log,
@@ -101,7 +107,10 @@ impl Login {
             match turn {
                 Decision::Wait(wait) => {
                     let attempt = Attempt { login: self, address };
-                    tokio::time::sleep(wait).await;
+                    // Even a sleep of zero lasts until the timer's next millisecond.
+                    if !wait.is_zero() {
+                        tokio::time::sleep(wait).await;
+                    }
                     return Some(attempt);
                 }
                 // The handshake timeout bounds this loop.

@@ -13,12 +13,14 @@ pub use crate::telemetry::traces::ratio::Ratio;
 pub use telemetry::TelemetryConfig;
 use tls::Tls;
 
+mod amqp;
 mod bounds;
 mod quotas;
 pub mod reload;
 pub(crate) mod telemetry;
 pub mod tls;
 
+pub use amqp::{AmqpConfig, AmqpListener};
 pub use bounds::Bounds;
 pub use quotas::Quotas;
 
@@ -57,6 +59,8 @@ pub struct BrokerConfig {
     pub storage: Storage,
     /// Limits on clients and peers.
     pub limits: Limits,
+    /// Options of the AMQP ports.
+    pub amqp: AmqpConfig,
     /// Metrics and tracing.
     pub telemetry: TelemetryConfig,
     /// Number of tasks that the queues are spread over. More than the number of cores gains
@@ -86,6 +90,8 @@ pub struct Addresses {
 pub struct Listeners {
     /// For clients.
     pub client: TcpListener,
+    /// For AMQP clients. Empty if AMQP is disabled.
+    pub amqp: Vec<AmqpListener>,
     /// For other brokers.
     pub peer: TcpListener,
     /// For `/metrics`, `/healthz` and `/readyz`, if enabled.
@@ -263,6 +269,7 @@ impl BrokerConfig {
             timing: Timing::default(),
             storage: Storage::default(),
             limits: Limits::default(),
+            amqp: AmqpConfig::default(),
             telemetry: TelemetryConfig::default(),
             shards: default_shards(),
             login_required: false,

@@ -64,11 +64,12 @@ impl ConnectionLimits {
         }
     }
 
+    /// `client` is the address and its connections, if the address is known. A full broker is
+    /// reported first, and a limit on the address before the broker's limit on handshakes.
     fn check(
         &self,
         all: ConnectionCount,
-        for_address: ConnectionCount,
-        address: IpAddr,
+        client: Option<(IpAddr, ConnectionCount)>,
     ) -> Result<(), ErrorBody> {
         let refuse = |code, text| Err(ErrorBody::not_done(code, text));
         if all.connections >= self.connections {
@@ -78,24 +79,32 @@ impl ConnectionLimits {
             );
             return refuse(ErrorCode::TooManyConnections, text);
         }
-        if for_address.connections >= self.per_address {
+        if let Some((address, for_address)) = client {
+            self.check_address(address, for_address)?;
+        }
+        if all.handshakes >= self.handshakes {
+            let max = self.handshakes;
+            let text = format!(
+                "{max} connections to this broker are still in the handshake, the maximum allowed (handshakes-max); reconnect shortly"
+            );
+            return refuse(ErrorCode::TooManyHandshakes, text);
+        }
+        Ok(())
+    }
+
+    fn check_address(&self, address: IpAddr, count: ConnectionCount) -> Result<(), ErrorBody> {
+        let refuse = |code, text| Err(ErrorBody::not_done(code, text));
+        if count.connections >= self.per_address {
             let max = self.per_address;
             let text = format!(
                 "{address} has {max} connections to this broker, the maximum per address (connections-per-address-max); share connections, or connect to another broker"
             );
             return refuse(ErrorCode::TooManyConnections, text);
         }
-        if for_address.handshakes >= self.handshakes_per_address {
+        if count.handshakes >= self.handshakes_per_address {
             let max = self.handshakes_per_address;
             let text = format!(
                 "{max} connections from {address} are still in the handshake, the maximum per address (handshakes-per-address-max); reconnect shortly"
-            );
-            return refuse(ErrorCode::TooManyHandshakes, text);
-        }
-        if all.handshakes >= self.handshakes {
-            let max = self.handshakes;
-            let text = format!(
-                "{max} connections to this broker are still in the handshake, the maximum allowed (handshakes-max); reconnect shortly"
             );
             return refuse(ErrorCode::TooManyHandshakes, text);
         }
@@ -136,20 +145,35 @@ impl Admission {
     /// # Errors
     /// An error for the client that names the limit that was reached.
     pub fn admit(self: &Arc<Admission>, from: IpAddr) -> Result<ConnectionPermit, ErrorBody> {
-        let address = address_key(from);
+        self.admit_on_port(Some(from), self.secure)
+    }
+
+    /// Like [`Admission::admit`], for a port that may differ from the client port in its use of
+    /// TLS. Without `from`, the per-address limits wait for [`ConnectionPermit::assign_address`].
+    ///
+    /// # Errors
+    /// An error for the client that names the limit that was reached.
+    pub fn admit_on_port(
+        self: &Arc<Admission>,
+        from: Option<IpAddr>,
+        secure: bool,
+    ) -> Result<ConnectionPermit, ErrorBody> {
+        let address = from.map(address_key);
+        let handshake_bytes = HANDSHAKE_BYTES + if secure { TLS_HANDSHAKE_BYTES } else { 0 };
         let mut present = self.present();
-        let for_address = present.by_address.get(&address).copied().unwrap_or_default();
-        let checked = present.limits.check(present.total, for_address, address);
-        if let Err(refusal) = checked.and_then(|()| self.check_memory()) {
+        let client = address.map(|address| (address, present.count_of(address)));
+        let checked = present.limits.check(present.total, client);
+        if let Err(refusal) = checked.and_then(|()| self.check_memory(handshake_bytes)) {
             self.metrics.client_connections_refused.increment();
             return Err(refusal);
         }
         present.total.add();
-        present.by_address.entry(address).or_default().add();
+        if let Some(address) = address {
+            present.by_address.entry(address).or_default().add();
+        }
         drop(present);
-        let held = MemoryCharge::new(&self.metrics, Pool::Handshakes, self.handshake_bytes());
-        let tls =
-            self.secure.then(|| MemoryCharge::new(&self.metrics, Pool::Connections, TLS_BYTES));
+        let held = MemoryCharge::new(&self.metrics, Pool::Handshakes, handshake_bytes);
+        let tls = secure.then(|| MemoryCharge::new(&self.metrics, Pool::Connections, TLS_BYTES));
         Ok(ConnectionPermit {
             admission: Arc::clone(self),
             address,
@@ -158,17 +182,12 @@ impl Admission {
         })
     }
 
-    /// Memory charged to a connection until its handshake completes.
-    fn handshake_bytes(&self) -> u64 {
-        HANDSHAKE_BYTES + if self.secure { TLS_HANDSHAKE_BYTES } else { 0 }
-    }
-
     /// Checks that the handshake pool has capacity for one more connection.
-    fn check_memory(&self) -> Result<(), ErrorBody> {
+    fn check_memory(&self, handshake_bytes: u64) -> Result<(), ErrorBody> {
         let memory = &self.metrics.memory;
         let held = memory.held(Pool::Handshakes).get();
         match memory.limit_of(Pool::Handshakes) {
-            Some(max) if held + self.handshake_bytes() > max => {
+            Some(max) if held + handshake_bytes > max => {
                 let text = format!(
                     "the {max} bytes of memory for pending handshakes are exhausted (memory-limit); reconnect shortly"
                 );
@@ -178,9 +197,10 @@ impl Admission {
         }
     }
 
-    fn update_counts(&self, address: IpAddr, change: impl Fn(&mut ConnectionCount)) {
+    fn update_counts(&self, address: Option<IpAddr>, change: impl Fn(&mut ConnectionCount)) {
         let mut present = self.present();
         change(&mut present.total);
+        let Some(address) = address else { return };
         if let Some(for_address) = present.by_address.get_mut(&address) {
             change(for_address);
             // Remove unused entries so that the map is bounded by the number of open connections.
@@ -188,6 +208,12 @@ impl Admission {
                 present.by_address.remove(&address);
             }
         }
+    }
+}
+
+impl AdmissionState {
+    fn count_of(&self, address: IpAddr) -> ConnectionCount {
+        self.by_address.get(&address).copied().unwrap_or_default()
     }
 }
 
@@ -202,13 +228,32 @@ impl ConnectionCount {
 #[derive(Debug)]
 pub struct ConnectionPermit {
     admission: Arc<Admission>,
-    address: IpAddr,
+    /// `None` while the client's address is unknown.
+    address: Option<IpAddr>,
     /// Held until the handshake completes.
     handshake: Option<MemoryCharge>,
     _tls: Option<MemoryCharge>,
 }
 
 impl ConnectionPermit {
+    /// Counts a connection that was admitted without an address, and is still in its handshake, as
+    /// coming from `from`.
+    ///
+    /// # Errors
+    /// An error for the client that names the per-address limit that was reached.
+    pub fn assign_address(&mut self, from: IpAddr) -> Result<(), ErrorBody> {
+        assert!(self.address.is_none() && self.handshake.is_some(), "the address is set once");
+        let address = address_key(from);
+        let mut present = self.admission.present();
+        if let Err(refusal) = present.limits.check_address(address, present.count_of(address)) {
+            self.admission.metrics.client_connections_refused.increment();
+            return Err(refusal);
+        }
+        present.by_address.entry(address).or_default().add();
+        self.address = Some(address);
+        Ok(())
+    }
+
     /// Marks the handshake as complete and frees its slot for another connection.
     pub fn finish_handshake(&mut self) {
         if self.handshake.take().is_some() {

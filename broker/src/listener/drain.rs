@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// Discards a bounded amount of input from a rejected client. Closing a socket with unread data
-/// resets the connection, and the client would lose the `Goodbye` frame.
+/// resets the connection, and the client would lose the reason for the rejection.
 pub(crate) async fn drain<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut S) {
     const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
     const DRAIN_BYTES_MAX: usize = 64 * 1024;
@@ -13,7 +13,8 @@ pub(crate) async fn drain<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut S) {
         if socket.shutdown().await.is_err() {
             return;
         }
-        let mut buffer = [0; 4096];
+        // On the heap, so that it is not part of the task of every connection.
+        let mut buffer = vec![0; 4096];
         let mut read = 0;
         while read < DRAIN_BYTES_MAX {
             match socket.read(&mut buffer).await {

@@ -1,13 +1,17 @@
-//! Shared by all client protocols: connection admission, file descriptor limits, the memory budget
-//! for large frames and slow-client detection. Nothing here reads or writes a protocol frame.
+//! Shared by all client protocols: the accept loop, TLS, the PROXY protocol, connection admission,
+//! file descriptor limits, the memory budget for large frames and slow-client detection. Nothing
+//! here parses or encodes a protocol frame.
 
+pub(crate) mod accept;
 pub(crate) mod admission;
 pub(crate) mod client_address;
 pub(crate) mod connection_slots;
 pub(crate) mod drain;
 pub(crate) mod fd_limit;
 pub(crate) mod frame_budget;
+pub(crate) mod proxy;
 pub(crate) mod slow_client;
+pub(crate) mod transport;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 

@@ -10,7 +10,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::UserName;
-use bellwether_protocol::scram::{self, Asked, Credentials, Password, ScramError, read_plain};
+use bellwether_protocol::scram::{self, Asked, ScramError, read_plain};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tracing::warn;
@@ -124,7 +124,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         let (name, password) = read_plain(message).map_err(malformed_login)?;
         let _attempt = self.wait_for_throttle(&name).await?;
         let (user, credentials) = users.credentials(&name);
-        let fits = self.verify_password(credentials, password).await?;
+        let fits =
+            self.service.login.verify_password(credentials, password).await.map_err(|_| {
+                let text = "the password could not be verified; try again";
+                HandshakeError::Rejected(ErrorBody::not_done(ErrorCode::LoginUnavailable, text))
+            })?;
         match user.filter(|_| fits) {
             Some(user) => {
                 self.service.login.record_success(self.origin.address, &name);
@@ -132,28 +136,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
             }
             None => Err(self.record_failure(&name)),
         }
-    }
-
-    /// Derives the key on a blocking thread, with limited concurrency, and compares it.
-    async fn verify_password(
-        &self,
-        credentials: Credentials,
-        password: Password,
-    ) -> Result<bool, HandshakeError> {
-        let derivations = Arc::clone(&self.service.login.derivations);
-        let permit = derivations.acquire_owned().await.map_err(|_| HandshakeError::Disconnected)?;
-        let derived = tokio::task::spawn_blocking(move || {
-            let fits = credentials.verify_password(&password);
-            // Release the permit only now. A handshake timeout does not stop the derivation, so an
-            // earlier release would let the next client exceed the limit.
-            drop(permit);
-            fits
-        });
-        derived.await.map_err(|error| {
-            tracing::error!(%error, "password verification failed to run");
-            let text = "the password could not be verified; try again";
-            HandshakeError::Rejected(ErrorBody::not_done(ErrorCode::LoginUnavailable, text))
-        })
     }
 
     async fn external(

@@ -1,6 +1,7 @@
 //! The broker server: starts every component, wires them together and shuts them down.
 
 mod background_tasks;
+mod client_ports;
 pub(crate) mod disk_stall;
 #[cfg(test)]
 pub(crate) mod format_compatibility;

@@ -31,6 +31,8 @@ pub struct BrokerSpec {
     pub listen: String,
     pub peer_listen: String,
     pub admin_listen: String,
+    /// The AMQP address, which accepts guest/guest. `None` disables AMQP.
+    pub amqp_listen: Option<String>,
     pub data: PathBuf,
     pub log: PathBuf,
     pub coordinator: String,
@@ -149,6 +151,9 @@ fn command(spec: &BrokerSpec, log: File) -> std::io::Result<Command> {
         // brokers.
         .process_group(0)
         .kill_on_drop(true);
+    if let Some(address) = &spec.amqp_listen {
+        command.args(["--amqp-guest", "--amqp-listen", address]);
+    }
     Ok(command)
 }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 use bellwether_broker::names::shell_quote::quote_for_shell;
 use clap::Args;
 
+use super::amqp_ports::{AmqpPorts, STANDARD_PORT};
 use super::{LocalArgs, LocalCluster, with_cluster};
 use crate::outcome::Failure;
 
@@ -19,6 +20,10 @@ pub struct DevArgs {
     /// Number of brokers, 1 to 9
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub brokers: u16,
+    /// First port of a range with one AMQP port per broker; 0 picks free ports [default: 5672 if
+    /// available]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=65_500))]
+    pub amqp_base_port: Option<u16>,
     #[command(flatten)]
     pub local: LocalArgs,
 }
@@ -38,12 +43,13 @@ pub async fn run(args: DevArgs) -> Result<(), Failure> {
     if let Some(text) = &elsewhere {
         eprintln!("{text}");
     }
+    let amqp = choose_amqp_ports(args.amqp_base_port, args.brokers);
     match args.brokers {
         1 => eprintln!("Starting 1 broker …"),
         many => eprintln!("Starting {many} brokers …"),
     }
     let kept = local.data.clone();
-    let ended = with_cluster(args.brokers, &local, async |cluster| {
+    let ended = with_cluster(args.brokers, &local, amqp, async |cluster| {
         print_banner(cluster, kept.as_deref())?;
         supervise(cluster).await
     });
@@ -54,6 +60,23 @@ pub async fn run(args: DevArgs) -> Result<(), Failure> {
             Ok(())
         }
         ended => ended,
+    }
+}
+
+fn choose_amqp_ports(base_port: Option<u16>, brokers: u16) -> AmqpPorts {
+    match base_port {
+        Some(0) => AmqpPorts::Any,
+        Some(first) => AmqpPorts::From(first),
+        None => match first_port_in_use(STANDARD_PORT, STANDARD_PORT + brokers - 1) {
+            None => AmqpPorts::Standard,
+            Some(taken) => {
+                eprintln!(
+                    "Port {taken} is in use, so this cluster uses free ports for AMQP. Use \
+                     --amqp-base-port PORT to choose them."
+                );
+                AmqpPorts::Any
+            }
+        },
     }
 }
 
@@ -90,6 +113,10 @@ fn print_banner(cluster: &LocalCluster, kept: Option<&Path>) -> Result<(), Failu
     writeln!(out, "A cluster is running:\n")?;
     for (id, pid, clients, admin) in cluster.running() {
         writeln!(out, "  broker {id}   {clients}   process {pid}   http://{admin}/metrics")?;
+    }
+    writeln!(out, "\nAMQP 0-9-1 clients can connect to any broker:\n")?;
+    for address in cluster.amqp_addresses() {
+        writeln!(out, "  amqp://guest:guest@{address}")?;
     }
     let dir = cluster.folder().display();
     match kept {

@@ -1,6 +1,7 @@
 //! Local cluster for `dev` and `demo`. Each broker is a child process of this binary with its own
 //! directory and loopback ports. The embedded coordinator runs in this process.
 
+mod amqp_ports;
 pub mod child;
 mod counters;
 mod data_dir;
@@ -17,6 +18,7 @@ use tokio::net::TcpListener;
 
 use crate::outcome::Failure;
 use crate::signals::Signals;
+use amqp_ports::AmqpPorts;
 use child::{BrokerProcess, BrokerSpec};
 use data_dir::DataDir;
 
@@ -47,6 +49,8 @@ pub struct LocalCluster {
 struct LocalBroker {
     spec: BrokerSpec,
     process: Option<BrokerProcess>,
+    /// Whether to use any free AMQP port if the one in `spec` is taken.
+    amqp_fallback: bool,
 }
 
 /// Starts `count` brokers and runs `work`. Then stops them and removes temporary data, even if
@@ -54,11 +58,12 @@ struct LocalBroker {
 pub async fn with_cluster(
     count: u16,
     args: &LocalArgs,
+    amqp: AmqpPorts,
     work: impl AsyncFnOnce(&mut LocalCluster) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let dir = DataDir::open(args.data.as_deref())?;
-    let mut cluster = LocalCluster::prepare(count, args, dir.path()).await?;
+    let mut cluster = LocalCluster::prepare(count, args, amqp, dir.path()).await?;
     let worked = tokio::select! {
         worked = async {
             cluster.start().await?;
@@ -78,12 +83,18 @@ pub async fn with_cluster(
 
 impl LocalCluster {
     /// Starts the coordinator and builds the broker specs, without starting any broker.
-    async fn prepare(count: u16, args: &LocalArgs, dir: &Path) -> Result<LocalCluster, Failure> {
+    async fn prepare(
+        count: u16,
+        args: &LocalArgs,
+        amqp: AmqpPorts,
+        dir: &Path,
+    ) -> Result<LocalCluster, Failure> {
         let coordinator = coordinator(dir).await?;
         let address = coordinator.address().to_string();
         let brokers = (0..count).map(|index| {
-            let spec = spec(index, count, args.base_port, dir, &address)?;
-            Ok(LocalBroker { spec, process: None })
+            let mut spec = spec(index, count, args.base_port, dir, &address)?;
+            spec.amqp_listen = amqp.address(index);
+            Ok(LocalBroker { spec, process: None, amqp_fallback: amqp == AmqpPorts::Standard })
         });
         let brokers = brokers.collect::<Result<_, Failure>>()?;
         Ok(LocalCluster { brokers, folder: dir.to_owned(), _coordinator: coordinator })
@@ -106,9 +117,14 @@ impl LocalCluster {
         self.brokers.iter().map(|broker| broker.spec.listen.clone()).collect()
     }
 
+    /// The AMQP addresses of all brokers, running or not.
+    pub fn amqp_addresses(&self) -> impl Iterator<Item = &str> {
+        self.brokers.iter().filter_map(|broker| broker.spec.amqp_listen.as_deref())
+    }
+
     /// The id, process id, client address and admin address of each running broker.
     pub fn running(&self) -> impl Iterator<Item = (u32, u32, &str, &str)> {
-        self.brokers.iter().filter_map(|LocalBroker { spec, process }| {
+        self.brokers.iter().filter_map(|LocalBroker { spec, process, .. }| {
             let pid = process.as_ref()?.pid()?;
             Some((spec.id, pid, spec.listen.as_str(), spec.admin_listen.as_str()))
         })
@@ -128,7 +144,7 @@ impl LocalCluster {
 
     /// Waits until any broker exits, and returns its id and exit status.
     pub async fn wait_for_any_exit(&mut self) -> (u32, String) {
-        let ends = self.brokers.iter_mut().filter_map(|LocalBroker { spec, process }| {
+        let ends = self.brokers.iter_mut().filter_map(|LocalBroker { spec, process, .. }| {
             let process = process.as_mut()?;
             Some(Box::pin(async { (spec.id, process.wait_for_exit().await) }))
         });
@@ -155,11 +171,24 @@ impl LocalCluster {
 
 impl LocalBroker {
     async fn start(&mut self) -> Result<(), Failure> {
+        let fallback = std::mem::take(&mut self.amqp_fallback);
+        match self.start_process().await {
+            // Another program took the port after it was found free.
+            Err(Failure::NotDone(why)) if fallback && why.contains("listen on --amqp-listen") => {
+                self.spec.amqp_listen = AmqpPorts::Any.address(0);
+                self.start_process().await
+            }
+            started => started,
+        }
+    }
+
+    async fn start_process(&mut self) -> Result<(), Failure> {
         let process = self.process.insert(BrokerProcess::start(&self.spec)?);
         let ready = process.ready(&self.spec).await?;
         // Remember the bound ports so that a restart reuses them.
         self.spec.listen = ready.clients;
         self.spec.peer_listen = ready.brokers;
+        self.spec.amqp_listen = ready.amqp;
         if let Some(admin) = ready.admin {
             self.spec.admin_listen = admin;
         }
@@ -203,6 +232,7 @@ fn spec(
         listen: format!("127.0.0.1:{}", port(0)?),
         peer_listen: format!("127.0.0.1:{}", port(1)?),
         admin_listen: format!("127.0.0.1:{}", port(2)?),
+        amqp_listen: None,
         data: dir.join(format!("broker-{id}")),
         log: dir.join(format!("broker-{id}.log")),
         coordinator: coordinator.to_owned(),

@@ -1,13 +1,13 @@
-//! Listen and advertised addresses: validates and binds the client, peer and admin ports.
+//! Listen and advertised addresses: validates and binds the client, AMQP, peer and admin ports.
 //!
 //! Rejects two common mistakes: advertising a wildcard address, and exposing a port to other
 //! machines without TLS and authentication. The operator can allow the latter with `--insecure`, or
-//! `--admin-insecure` for the admin port.
+//! `--admin-insecure` for the admin port and `--amqp-plaintext-login` for the AMQP ports.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 use bellwether_broker::config::tls::Tls;
-use bellwether_broker::config::{Addresses, Listeners};
+use bellwether_broker::config::{Addresses, AmqpListener, Listeners};
 use bellwether_tls::ClientCertificates;
 use tokio::net::TcpListener;
 
@@ -45,6 +45,12 @@ pub enum AddressError {
          127.0.0.1"
     )]
     NoLogin { flag: &'static str, given: String },
+    #[error(
+        "{flag} {given} is reachable from other machines but has no TLS, and AMQP clients send \
+         their passwords in cleartext. Use --amqp-listen with a certificate (--tls-cert FILE and \
+         --tls-key FILE), pass --amqp-plaintext-login on a trusted network, or listen on 127.0.0.1"
+    )]
+    AmqpPlaintext { flag: &'static str, given: String },
     #[error(
         "{flag} {given} is a wildcard address, which other machines cannot connect to: set the \
          address they should use with {advertise} HOST[:PORT]"
@@ -89,6 +95,11 @@ enum PortKind {
     Admin {
         insecure: bool,
     },
+    /// AMQP clients always log in. With `insecure` alone the port opens, but accepts passwords
+    /// without TLS only from loopback.
+    Amqp {
+        plaintext: bool,
+    },
 }
 
 impl ListenerSpec<'_> {
@@ -121,6 +132,8 @@ impl ListenerSpec<'_> {
             PortKind::Brokers { insecure: true, clients_guarded: true } => {
                 Err(AddressError::PeerPortUnprotected { given })
             }
+            PortKind::Amqp { plaintext: true } => Ok(()),
+            PortKind::Amqp { plaintext: false } => Err(AddressError::AmqpPlaintext { flag, given }),
             PortKind::Admin { insecure: false } => Err(AddressError::AdminOpen { given }),
             PortKind::Clients { insecure: false } if tls => {
                 Err(AddressError::NoLogin { flag, given })
@@ -192,11 +205,36 @@ fn resolve(flag: &'static str, given: &str) -> Result<SocketAddr, AddressError> 
     found.next().ok_or_else(|| malformed("the name does not resolve to an address".to_owned()))
 }
 
+/// Validates the AMQP addresses. `tls` says whether the client port has a certificate.
+fn check_amqp(
+    settings: &Settings,
+    tls: bool,
+) -> Result<Vec<(SocketAddr, ListenerSpec<'_>)>, AddressError> {
+    let amqp = &settings.amqp;
+    let open = PortKind::Amqp { plaintext: amqp.amqp_plaintext_login || settings.network.insecure };
+    let ports = [
+        ("--amqp-listen", &amqp.amqp_listen, tls),
+        ("--amqp-plaintext-listen", &amqp.amqp_plaintext_listen, false),
+    ];
+    let specs = ports.into_iter().filter_map(|(flag, listen, tls)| {
+        Some(ListenerSpec {
+            flag,
+            listen: listen.as_deref()?,
+            // An AMQP address is never advertised, so a wildcard is allowed.
+            advertise_flag: flag,
+            advertise: Some("localhost"),
+            guard: Protection { tls, authenticated: true, open },
+        })
+    });
+    specs.map(|spec| Ok((spec.check()?, spec))).collect()
+}
+
 /// Validates all addresses, then binds them.
 pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses), AddressError> {
     let certificates = settings.tls.client_certificates();
     let secure = tls.client().is_some() && !tls.accepts_plain_clients();
     let login = settings.is_login_required();
+    let amqp_specs = check_amqp(settings, tls.client().is_some())?;
     let settings = &settings.network;
     let insecure = settings.insecure;
     let authenticated = login || certificates == ClientCertificates::Required;
@@ -249,7 +287,12 @@ pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses
         Some((address, door)) => Some(door.bind(address).await?.0),
         None => None,
     };
-    Ok((Listeners { client, peer, admin, tls }, Addresses { client: client_told, peer: peer_told }))
+    let mut amqp = Vec::new();
+    for (address, spec) in amqp_specs {
+        amqp.push(AmqpListener { socket: spec.bind(address).await?.0, tls: spec.guard.tls });
+    }
+    let addresses = Addresses { client: client_told, peer: peer_told };
+    Ok((Listeners { client, amqp, peer, admin, tls }, addresses))
 }
 
 #[cfg(test)]

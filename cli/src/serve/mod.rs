@@ -63,6 +63,9 @@ pub struct ServeArgs {
     /// Use the embedded coordinator of `dev` or `demo` at this address instead of ZooKeeper
     #[arg(long, value_name = "HOST:PORT", hide = true, conflicts_with = "zookeeper")]
     pub embedded_coordinator: Option<String>,
+    /// Give the AMQP login guest/guest full access from loopback, as `dev` does
+    #[arg(long, hide = true, requires = "embedded_coordinator")]
+    pub amqp_guest: bool,
     /// Exit immediately when standard input closes
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
@@ -148,16 +151,8 @@ async fn start(
         })?;
     let mut config: BrokerConfig = settings.broker(BrokerId(id), addresses);
     config.cluster = cluster;
-    let ready = Ready {
-        id,
-        clients: config.addresses.client.clone(),
-        brokers: config.addresses.peer.clone(),
-        admin: listeners
-            .admin
-            .as_ref()
-            .and_then(|admin| admin.local_addr().ok())
-            .map(|bound| bound.to_string()),
-    };
+    config.amqp.guest = args.amqp_guest;
+    let ready = Ready::new(&config, &listeners);
     let (health, shutdown) = (Arc::new(Health::default()), CancellationToken::new());
     let ReloadInputs { arguments, values, log } = retuning;
     let (reconfigurer, config) = Reconfigurer::new(arguments, values, log, config);
@@ -240,6 +235,8 @@ fn announce(ready: &Ready) {
         clients = ready.clients,
         brokers = ready.brokers,
         admin = ready.admin,
+        amqp = ready.amqp,
+        amqps = ready.amqps,
         "ready"
     );
     let mut out = std::io::stdout().lock();

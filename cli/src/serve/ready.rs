@@ -4,6 +4,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use bellwether_broker::config::{BrokerConfig, Listeners};
+use tokio::net::TcpListener;
+
 /// The id and addresses of a ready broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ready {
@@ -11,6 +14,28 @@ pub struct Ready {
     pub clients: String,
     pub brokers: String,
     pub admin: Option<String>,
+    /// The first AMQP port without TLS.
+    pub amqp: Option<String>,
+    /// The AMQP port with TLS.
+    pub amqps: Option<String>,
+}
+
+impl Ready {
+    pub fn new(config: &BrokerConfig, listeners: &Listeners) -> Ready {
+        let bound = |socket: &TcpListener| socket.local_addr().ok().map(|bound| bound.to_string());
+        let amqp = |tls| {
+            let listener = listeners.amqp.iter().find(|listener| listener.tls == tls)?;
+            bound(&listener.socket)
+        };
+        Ready {
+            id: config.id.0,
+            clients: config.addresses.client.clone(),
+            brokers: config.addresses.peer.clone(),
+            admin: listeners.admin.as_ref().and_then(bound),
+            amqp: amqp(false),
+            amqps: amqp(true),
+        }
+    }
 }
 
 impl fmt::Display for Ready {
@@ -20,10 +45,14 @@ impl fmt::Display for Ready {
             "broker {} is ready: clients {}, brokers {}",
             self.id, self.clients, self.brokers
         )?;
-        match &self.admin {
-            Some(admin) => write!(f, ", admin {admin}"),
-            None => Ok(()),
+        for (name, address) in
+            [("admin", &self.admin), ("amqp", &self.amqp), ("amqps", &self.amqps)]
+        {
+            if let Some(address) = address {
+                write!(f, ", {name} {address}")?;
+            }
         }
+        Ok(())
     }
 }
 
@@ -36,11 +65,17 @@ impl FromStr for Ready {
             .strip_prefix("broker ")
             .and_then(|rest| rest.split_once(" is ready: "))
             .ok_or(())?;
-        let mut parts = addresses.split(", ");
-        let mut next =
-            |name: &str| parts.next().and_then(|part| part.strip_prefix(name)).map(str::to_owned);
-        let (clients, brokers) = (next("clients ").ok_or(())?, next("brokers ").ok_or(())?);
-        Ok(Ready { id: id.parse().map_err(drop)?, clients, brokers, admin: next("admin ") })
+        let find = |name: &str| {
+            addresses.split(", ").find_map(|part| part.strip_prefix(name)).map(str::to_owned)
+        };
+        Ok(Ready {
+            id: id.parse().map_err(drop)?,
+            clients: find("clients ").ok_or(())?,
+            brokers: find("brokers ").ok_or(())?,
+            admin: find("admin "),
+            amqp: find("amqp "),
+            amqps: find("amqps "),
+        })
     }
 }
 
@@ -50,12 +85,15 @@ mod tests {
 
     #[test]
     fn what_a_broker_prints_can_be_read_back() {
-        for admin in [None, Some("127.0.0.1:3".to_owned())] {
+        for present in 0..8 {
+            let port = |bit: u8| (present & bit != 0).then(|| format!("127.0.0.1:1{bit}"));
             let ready = Ready {
                 id: 7,
                 clients: "127.0.0.1:1".into(),
                 brokers: "127.0.0.1:2".into(),
-                admin,
+                admin: port(1),
+                amqp: port(2),
+                amqps: port(4),
             };
             assert_eq!(ready.to_string().parse(), Ok(ready));
         }

@@ -3,6 +3,7 @@
 
 pub mod docs;
 
+mod amqp;
 mod bounds;
 mod login;
 mod monitoring;
@@ -77,6 +78,8 @@ pub struct Settings {
     pub log: Option<String>,
     #[command(flatten)]
     pub network: NetworkSettings,
+    #[command(flatten)]
+    pub amqp: amqp::AmqpSettings,
     #[command(flatten)]
     pub tls: TlsSettings,
     #[command(flatten)]
@@ -355,6 +358,7 @@ impl Settings {
         config.timing = self.timing.to_timing();
         config.storage = self.storage.to_storage();
         config.limits = self.limits.to_limits();
+        config.amqp = self.amqp.to_config();
         config.telemetry = self.watch.to_watch();
         config.login_required = self.is_login_required();
         config.coordinator_open = self.is_coordinator_open();

@@ -1,0 +1,111 @@
+//! Logins that send the password itself: throttling, the cache and the key derivation.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use bellwether_protocol::names::UserName;
+use bellwether_protocol::scram::{Credentials, Password};
+use tokio::sync::OwnedSemaphorePermit;
+use tracing::error;
+
+use super::{Login, User, Users};
+
+/// Why a password login failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PasswordError {
+    /// The user is unknown or the password is wrong.
+    Refused,
+    /// The address has failed too often. The password was not checked.
+    Throttled,
+    /// The key derivation did not run.
+    Unavailable,
+}
+
+/// Records a failed login when dropped, unless `failed` was cleared.
+struct Verdict<'a> {
+    login: &'a Login,
+    address: Option<IpAddr>,
+    user: &'a UserName,
+    failed: bool,
+}
+
+impl Login {
+    /// Checks a user's password. One that was verified before takes microseconds.
+    pub(crate) async fn check_password(
+        &self,
+        users: &Users,
+        address: Option<IpAddr>,
+        name: &UserName,
+        password: &str,
+    ) -> Result<Arc<User>, PasswordError> {
+        // The cache tells a right guess from a wrong one at once. So it is consulted only after the
+        // throttle, and an attempt that is cancelled after a miss counts as a failure.
+        let _attempt = self.begin_attempt(address, name).await.ok_or(PasswordError::Throttled)?;
+        let mut verdict = Verdict { login: self, address, user: name, failed: true };
+        let (user, credentials) = users.credentials(name);
+        let matches = self.verify_cached(name, credentials, password).await?;
+        let user = user.filter(|_| matches).ok_or(PasswordError::Refused)?;
+        verdict.failed = false;
+        self.record_success(address, name);
+        Ok(user)
+    }
+
+    /// Derives the key on a blocking thread, with limited concurrency, and compares it.
+    pub(crate) async fn verify_password(
+        &self,
+        credentials: Credentials,
+        password: Password,
+    ) -> Result<bool, PasswordError> {
+        Ok(derive(self.derivation_permit().await?, credentials, password).await?.0)
+    }
+
+    async fn verify_cached(
+        &self,
+        name: &UserName,
+        credentials: Credentials,
+        password: &str,
+    ) -> Result<bool, PasswordError> {
+        let fingerprint = self.passwords.fingerprint(&credentials, password);
+        if self.passwords.contains(name, &fingerprint) {
+            return Ok(true);
+        }
+        let Ok(password) = Password::new(password) else { return Ok(false) };
+        let permit = self.derivation_permit().await?;
+        // When many clients of one user connect at once, the first verifies the password for all.
+        if self.passwords.contains(name, &fingerprint) {
+            return Ok(true);
+        }
+        let (matches, _permit) = derive(permit, credentials, password).await?;
+        if matches {
+            self.passwords.insert(name.clone(), fingerprint);
+        }
+        Ok(matches)
+    }
+
+    async fn derivation_permit(&self) -> Result<OwnedSemaphorePermit, PasswordError> {
+        Arc::clone(&self.derivations).acquire_owned().await.map_err(|_| PasswordError::Unavailable)
+    }
+}
+
+/// The blocking task holds the permit. A handshake timeout does not stop the derivation, so an
+/// earlier release would let the next client exceed the limit.
+async fn derive(
+    permit: OwnedSemaphorePermit,
+    credentials: Credentials,
+    password: Password,
+) -> Result<(bool, OwnedSemaphorePermit), PasswordError> {
+    let derived =
+        tokio::task::spawn_blocking(move || (credentials.verify_password(&password), permit));
+    derived.await.map_err(|error| {
+        error!(%error, "password verification failed to run");
+        PasswordError::Unavailable
+    })
+}
+
+impl Drop for Verdict<'_> {
+    fn drop(&mut self) {
+        if self.failed {
+            self.login.record_failure(self.address, self.user);
+        }
+    }
+}
