@@ -106,12 +106,12 @@ impl ClientConsumer {
 
     fn fail_open_pulls(&self) {
         let open = std::mem::take(&mut *self.open_pulls());
-        let text = "the consumer was closed; its unsettled messages are requeued";
-        let refused = |id| {
-            let error = ErrorBody::not_done(ErrorCode::Stale, text);
-            BrokerFrame::Failure { id, error }
-        };
-        self.outbox.push_all(open.into_iter().map(refused));
+        self.outbox.push_all(open.into_iter().map(closed_failure));
+    }
+
+    /// Fails a request about this consumer because the consumer has ended.
+    pub fn fail_request(&self, id: RequestId) {
+        self.outbox.push(closed_failure(id));
     }
 
     /// Closes the consumer and fails its attach request.
@@ -125,6 +125,11 @@ impl ClientConsumer {
     fn take_attach_request(&self) -> Option<RequestId> {
         self.attach_request.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
+}
+
+fn closed_failure(id: RequestId) -> BrokerFrame {
+    let text = "the consumer was closed; its unsettled messages are requeued";
+    BrokerFrame::Failure { id, error: ErrorBody::not_done(ErrorCode::Stale, text) }
 }
 
 impl ConsumerSink for ClientConsumer {

@@ -73,7 +73,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         self.close_exclusive(queues.into_iter().collect()).await;
     }
 
-    async fn close_exclusive(&self, queues: Vec<QueueId>) {
+    async fn close_exclusive(&mut self, queues: Vec<QueueId>) {
         let shards = &self.service.shards;
         let mut by_shard: Vec<Vec<QueueId>> = (0..shards.shards()).map(|_| Vec::new()).collect();
         for queue in queues {

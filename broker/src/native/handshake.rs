@@ -146,20 +146,8 @@ async fn perform_handshake<S: AsyncRead + AsyncWrite + Unpin>(
     origin: &Origin,
     service: &Service,
 ) -> Result<Handshake, HandshakeError> {
-    let mut codec = FrameCodec::<ClientFrame>::new(Limits {
-        frame_bytes_max: usize::try_from(service.limits.handshake_bytes_max).unwrap_or(usize::MAX),
-    });
-    let mut read_buffer = BytesMut::new();
-    let first = next_frame(socket, &mut codec, &mut read_buffer).await?;
-    let ClientFrame::Hello(hello) = first else {
-        let text = "the first frame of a connection must be Hello";
-        return Err(HandshakeError::Rejected(ErrorBody::not_done(
-            ErrorCode::UnexpectedFrame,
-            text,
-        )));
-    };
-    let version = negotiate(hello.version_min..=hello.version_max, VERSIONS)
-        .map_err(HandshakeError::Rejected)?;
+    let Greeting { hello, version, mut codec, mut read_buffer } =
+        read_hello(socket, service).await?;
     let mut authenticator = Authenticator {
         socket: &mut *socket,
         codec: &mut codec,
@@ -174,6 +162,56 @@ async fn perform_handshake<S: AsyncRead + AsyncWrite + Unpin>(
     let certificate = origin.certificate.clone();
     let (from, secured) = (origin.address, origin.secured);
     Ok(Handshake { hello, certificate, codec, read_buffer, user, from, secured })
+}
+
+/// The handshake of a relay connection, which has no login.
+pub(super) async fn perform_relay_handshake<S: AsyncRead + AsyncWrite + Unpin>(
+    socket: &mut S,
+    service: &Service,
+) -> Result<Handshake, HandshakeError> {
+    let Greeting { hello, version, mut codec, read_buffer } = read_hello(socket, service).await?;
+    let welcome = BrokerFrame::Welcome(welcome(service, version, None));
+    send(socket, &welcome).await.map_err(|_| HandshakeError::Disconnected)?;
+    codec.set_limits(service.frame_limits());
+    Ok(Handshake {
+        hello,
+        certificate: None,
+        codec,
+        read_buffer,
+        user: None,
+        from: None,
+        secured: false,
+    })
+}
+
+/// A connection's first frame, and the state of reading after it.
+struct Greeting {
+    hello: Hello,
+    /// The negotiated protocol version.
+    version: u16,
+    codec: FrameCodec<ClientFrame>,
+    read_buffer: BytesMut,
+}
+
+async fn read_hello<S: AsyncRead + Unpin>(
+    socket: &mut S,
+    service: &Service,
+) -> Result<Greeting, HandshakeError> {
+    let mut codec = FrameCodec::<ClientFrame>::new(Limits {
+        frame_bytes_max: usize::try_from(service.limits.handshake_bytes_max).unwrap_or(usize::MAX),
+    });
+    let mut read_buffer = BytesMut::new();
+    let first = next_frame(socket, &mut codec, &mut read_buffer).await?;
+    let ClientFrame::Hello(hello) = first else {
+        let text = "the first frame of a connection must be Hello";
+        return Err(HandshakeError::Rejected(ErrorBody::not_done(
+            ErrorCode::UnexpectedFrame,
+            text,
+        )));
+    };
+    let version = negotiate(hello.version_min..=hello.version_max, VERSIONS)
+        .map_err(HandshakeError::Rejected)?;
+    Ok(Greeting { hello, version, codec, read_buffer })
 }
 
 /// Reads the next frame during the handshake.

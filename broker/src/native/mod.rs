@@ -23,6 +23,7 @@ mod outbox;
 mod pull;
 mod read_limiter;
 mod reauthorize;
+mod relay;
 mod requests;
 mod sasl;
 mod session;
@@ -37,6 +38,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::QueueId;
 
 use crate::auth::Login;
 use crate::config::reload::{ClusterSettings, NoClusterSettings};
@@ -45,7 +47,7 @@ use crate::config::{BrokerConfig, Limits, Timing};
 use crate::listener::fd_limit;
 use crate::metadata::Catalog;
 use crate::publish::{PeerPort, PublishLimits, ShardPort};
-use crate::shard::input::ConsumerKey;
+use crate::shard::input::{ConsumerKey, ShardInput};
 use crate::telemetry::memory::Pool;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Traces;
@@ -55,6 +57,7 @@ use lookups::LookupLimiter;
 
 pub use accept::serve;
 pub use handshake::serve_connection;
+pub use relay::serve_relay;
 
 /// Bytes of unread responses and confirms at which the broker stops reading from a client. A
 /// healthy client has a few hundred. Bytes in the socket buffer are not counted.
@@ -69,6 +72,10 @@ const OUTBOX_FRAMES_MAX: usize = 65_536;
 
 /// The same limit in bytes, because error frames are long.
 const OUTBOX_FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
+
+/// A relay connection's outbox limits are this many times a client's. One failover can close every
+/// consumer of another broker at once, and each gets a frame.
+const RELAY_OUTBOX_FACTOR: usize = 16;
 
 /// The frame budget when no memory limit is set: effectively unlimited.
 const FRAME_BUDGET_UNLIMITED: u64 = u64::MAX / 4;
@@ -98,6 +105,8 @@ pub struct Service {
     frame_budget: FrameBudget,
     lookups: Arc<LookupLimiter>,
     consumers: Arc<AtomicU64>,
+    /// Whether this copy serves a relay connection instead of clients.
+    serves_relay: bool,
 }
 
 impl Service {
@@ -129,6 +138,7 @@ impl Service {
             frame_budget,
             lookups: Arc::default(),
             consumers: Arc::new(AtomicU64::new(1)),
+            serves_relay: false,
         }
     }
 
@@ -170,6 +180,11 @@ impl Service {
 
     fn next_consumer(&self) -> ConsumerKey {
         ConsumerKey(self.consumers.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Sends an input to a queue's shard, waiting while its mailbox is full.
+    async fn send_to(&self, queue: QueueId, input: ShardInput) {
+        self.shards.send(self.shards.shard_of(queue), input).await;
     }
 
     fn publish_limits(&self) -> PublishLimits {

@@ -6,15 +6,16 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bellwether_protocol::client::{BrokerFrame, DeliveredRun};
+use bellwether_protocol::client::{BrokerFrame, DeliveredRun, Response};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{ConsumerHandle, Epoch};
+use bellwether_protocol::ids::{ConsumerHandle, Epoch, RequestId};
 use tokio::sync::Notify;
 
 use super::consumer::ClientConsumer;
 use super::frame_size::estimated_size;
 use super::{
-    OUTBOX_FRAME_BYTES_MAX, OUTBOX_FRAMES_MAX, UNREAD_BYTES_MAX, UNREAD_BYTES_MAX_UNDER_PRESSURE,
+    OUTBOX_FRAME_BYTES_MAX, OUTBOX_FRAMES_MAX, RELAY_OUTBOX_FACTOR, UNREAD_BYTES_MAX,
+    UNREAD_BYTES_MAX_UNDER_PRESSURE,
 };
 use crate::shard::input::Lease;
 use crate::telemetry::memory::Pool;
@@ -24,6 +25,8 @@ use crate::telemetry::metrics::{Gauge, Metrics};
 pub(super) enum Item {
     Frame(BrokerFrame),
     Delivery(Delivery),
+    /// A `Done` response that must not overtake this consumer's earlier deliveries.
+    DoneBehindDeliveries(ConsumerHandle, RequestId),
 }
 
 /// Runs of messages for a consumer, with the lease that permits writing them.
@@ -38,6 +41,13 @@ impl Delivery {
     pub fn bytes(&self) -> usize {
         self.runs.iter().map(|run| run.messages.len()).sum()
     }
+}
+
+/// The non-delivery frames at which the outbox overflows.
+#[derive(Clone, Copy)]
+struct Capacity {
+    frames: usize,
+    bytes: usize,
 }
 
 #[derive(Default)]
@@ -70,6 +80,8 @@ pub(super) struct Outbox {
     unread: AtomicUsize,
     arrived: Notify,
     delivery_bytes_max: usize,
+    /// Multiplies the limits on non-delivery frames.
+    factor: usize,
     metrics: Arc<Metrics>,
 }
 
@@ -93,8 +105,14 @@ impl Outbox {
             unread: AtomicUsize::new(0),
             arrived: Notify::new(),
             delivery_bytes_max,
+            factor: 1,
             metrics,
         }
+    }
+
+    /// Raises the limits on unread frames for a relay connection.
+    pub fn for_relay(self) -> Outbox {
+        Outbox { factor: RELAY_OUTBOX_FACTOR, ..self }
     }
 
     /// The memory pool for deliveries in all outboxes.
@@ -114,7 +132,7 @@ impl Outbox {
 
     /// Whether the client must read its responses before the broker reads more from it.
     pub fn is_behind(&self) -> bool {
-        let unread = self.unread();
+        let unread = self.unread() / self.factor;
         unread >= UNREAD_BYTES_MAX
             || (unread >= UNREAD_BYTES_MAX_UNDER_PRESSURE
                 && self.metrics.memory.is_full(Pool::Answers))
@@ -151,12 +169,12 @@ impl Outbox {
         if self.metrics.memory.is_full(Pool::Outboxes) { 0 } else { self.delivery_bytes_max }
     }
 
-    /// Bytes of non-delivery frames at which the outbox overflows.
-    fn frame_bytes_max(&self) -> usize {
-        match self.metrics.memory.is_full(Pool::Answers) {
+    fn capacity(&self) -> Capacity {
+        let bytes = match self.metrics.memory.is_full(Pool::Answers) {
             true => OUTBOX_FRAME_BYTES_MAX / 8,
             false => OUTBOX_FRAME_BYTES_MAX,
-        }
+        };
+        Capacity { frames: OUTBOX_FRAMES_MAX * self.factor, bytes: bytes * self.factor }
     }
 
     fn waiting(&self) -> MutexGuard<'_, OutboxState> {
@@ -170,7 +188,7 @@ impl Outbox {
     pub fn push_all(&self, frames: impl IntoIterator<Item = BrokerFrame>) {
         let mut waiting = self.waiting();
         let before = waiting.frame_bytes;
-        let max = self.frame_bytes_max();
+        let max = self.capacity();
         for frame in frames {
             waiting.push(frame, max);
         }
@@ -196,7 +214,21 @@ impl Outbox {
             return;
         }
         let before = waiting.frame_bytes;
-        waiting.push(BrokerFrame::Settled { consumer, up_to }, self.frame_bytes_max());
+        waiting.push(BrokerFrame::Settled { consumer, up_to }, self.capacity());
+        self.count_frames(&waiting, before);
+        drop(waiting);
+        self.arrived.notify_one();
+    }
+
+    /// Queues a `Done` response that the client receives after the consumer's earlier deliveries,
+    /// even those that wait for a lease.
+    pub fn push_done_behind_deliveries(&self, consumer: ConsumerHandle, id: RequestId) {
+        let mut waiting = self.waiting();
+        let (before, items) = (waiting.frame_bytes, waiting.items.len());
+        waiting.push(BrokerFrame::Response { id, response: Response::Done }, self.capacity());
+        if let Some(queued) = waiting.items.get_mut(items) {
+            *queued = Item::DoneBehindDeliveries(consumer, id);
+        }
         self.count_frames(&waiting, before);
         drop(waiting);
         self.arrived.notify_one();
@@ -307,13 +339,13 @@ impl Outbox {
 }
 
 impl OutboxState {
-    fn push(&mut self, frame: BrokerFrame, bytes_max: usize) {
+    fn push(&mut self, frame: BrokerFrame, max: Capacity) {
         // Never queue a frame after one was dropped. Confirms are cumulative, so a later one would
         // confirm a settle whose failure was lost (guarantees G3, G11).
         if self.abandoned || self.overflowed {
             return;
         }
-        if self.frames >= OUTBOX_FRAMES_MAX || self.frame_bytes >= bytes_max {
+        if self.frames >= max.frames || self.frame_bytes >= max.bytes {
             self.overflowed = true;
             return;
         }
@@ -356,7 +388,7 @@ mod tests {
         outbox.push_settled(consumer, 3);
         let frame = |item: Item| match item {
             Item::Frame(frame) => Some(frame),
-            Item::Delivery(_) => None,
+            Item::Delivery(_) | Item::DoneBehindDeliveries(..) => None,
         };
         let told: Vec<_> = outbox.take().items.into_iter().filter_map(frame).collect();
         let settled = |up_to| BrokerFrame::Settled { consumer, up_to };

@@ -100,7 +100,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     /// An open consumer of this connection, and its queue.
-    fn attached_consumer(
+    pub(super) fn attached_consumer(
         &self,
         handle: ConsumerHandle,
     ) -> Result<(Arc<ClientConsumer>, QueueId), ErrorBody> {

@@ -20,6 +20,7 @@ use super::consumer::ClientConsumer;
 use super::lookups::{Lookup, LookupQueue};
 use super::operator_requests;
 use super::pull::check_terms;
+use super::relay;
 use super::session::{CATALOG_REFRESH_TIMEOUT, Finished, Session, no_such_consumer};
 use crate::auth::{Rights, audit_event_for};
 use crate::metadata::{Catalog, Unless};
@@ -38,6 +39,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             return self.answer(id, Err(refused));
         }
         match request {
+            Request::Relay(_) if !self.service.serves_relay => {
+                self.answer(id, Err(relay::not_a_relay()));
+            }
+            _ if self.service.serves_relay && !is_for_relays(&request) => {
+                self.answer(id, Err(relay::not_for_relays()));
+            }
             Request::AttachProducer { producer, name, next: _, routes } => {
                 // Scope the producer name to the user. Otherwise anyone who may publish to a queue
                 // could use another user's producer name with very high sequence numbers, and that
@@ -81,6 +88,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 );
                 self.answer(id, Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text)));
             }
+            Request::Relay(request) => self.handle_relay_request(id, request).await,
             Request::AttachConsumer {
                 consumer,
                 queue,
@@ -181,7 +189,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 let text = "consumers of exclusive queues cannot pull or set an ack timeout: an exclusive queue pushes its messages at once";
                 return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
             }
-            Ok((own, self.register_consumer(id, &wanted)?))
+            let AttachConsumerWith { consumer, prefetch, terms, .. } = wanted;
+Ok((own, self.register_consumer(id, consumer, wanted.queue.clone(), prefetch, terms)?))
         });
         let (own, outlet) = match outlet {
             Ok(outlet) => outlet,
@@ -195,16 +204,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         });
     }
 
-    fn register_consumer(
+    pub(super) fn register_consumer(
         &mut self,
         id: RequestId,
-        wanted: &AttachConsumerWith,
+        handle: ConsumerHandle,
+        queue: QueueName,
+        prefetch: u32,
+        terms: ConsumerTerms,
     ) -> Result<Arc<ClientConsumer>, ErrorBody> {
-        let (handle, queue, terms) = (wanted.consumer, wanted.queue.clone(), wanted.terms);
-        if wanted.prefetch == 0 {
-            let text = "prefetch is 0; it must be at least 1";
-            return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
-        }
+        check_prefetch(prefetch)?;
         if self.consumers.get(&handle).is_some_and(|outlet| !outlet.is_closed()) {
             let text = format!(
                 "consumer handle {} is in use on this connection; choose another",
@@ -212,8 +220,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             );
             return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
         }
-        self.consumers.retain(|_, outlet| !outlet.is_closed());
         let limit = self.service.limits.consumers_per_connection_max;
+        // A relay may have 100,000 consumers, so sweep only when the map would have to grow.
+        if self.consumers.len() >= limit.min(self.consumers.capacity()) {
+            self.consumers.retain(|_, outlet| !outlet.is_closed());
+        }
         if self.consumers.len() >= limit {
             let text = format!("this connection has {limit} consumers, the maximum allowed");
             return Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text));
@@ -256,6 +267,18 @@ pub(super) fn answer(id: RequestId, result: Result<Response, ErrorBody>) -> Brok
     }
 }
 
+fn is_for_relays(request: &Request) -> bool {
+    matches!(request, Request::Relay(_) | Request::Pull { .. } | Request::DetachConsumer { .. })
+}
+
+pub(super) fn check_prefetch(prefetch: u32) -> Result<(), ErrorBody> {
+    if prefetch == 0 {
+        let text = "prefetch is 0; it must be at least 1";
+        return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+    }
+    Ok(())
+}
+
 /// Attaches a consumer. `own` is set if the queue is one of this connection's exclusive queues.
 async fn attach(
     service: &Arc<Service>,
@@ -293,12 +316,23 @@ async fn attach(
         reply,
     };
     service.shards.send(shard, ShardInput::Attach(attach)).await;
+    await_attach(service, &outlet, id, attached).await;
+}
+
+/// Waits for the shard's reply to an attach. The shard itself answers the client on success.
+pub(super) async fn await_attach(
+    service: &Service,
+    outlet: &ClientConsumer,
+    id: QueueId,
+    attached: oneshot::Receiver<Result<(), ErrorBody>>,
+) {
+    let (shard, consumer, terms) = (service.shards.shard_of(id), outlet.key, outlet.terms);
     let is_attached = match tokio::time::timeout(SHARD_REPLY_TIMEOUT, attached).await {
         Ok(Ok(Ok(()))) => true,
         Ok(Ok(Err(error))) => return outlet.fail_attach(service.catalog.with_leader(id, error)),
         Ok(Err(_stopped)) => return outlet.fail_attach(super::shutting_down()),
         Err(_elapsed) => {
-            outlet.fail_attach(shard_timeout(&queue, Outcome::NotDone));
+            outlet.fail_attach(shard_timeout(&outlet.queue_name, Outcome::NotDone));
             false
         }
     };
@@ -342,11 +376,21 @@ pub(super) async fn ask_shard<T>(
     let queue = find_led_queue(service, host, name).await?;
     let (reply, answered) = oneshot::channel();
     service.shards.send(service.shards.shard_of(queue), ask(queue, reply)).await;
+    Ok((queue, await_shard(service, queue, late_outcome, answered).await?))
+}
+
+/// Waits for a shard's reply. `late_outcome` is reported if none comes.
+pub(super) async fn await_shard<T>(
+    service: &Service,
+    queue: QueueId,
+    late_outcome: Outcome,
+    answered: oneshot::Receiver<Result<T, ErrorBody>>,
+) -> Result<T, ErrorBody> {
     match tokio::time::timeout(SHARD_REPLY_TIMEOUT, answered).await {
-        Ok(Ok(Ok(answer))) => Ok((queue, answer)),
+        Ok(Ok(Ok(answer))) => Ok(answer),
         Ok(Ok(Err(error))) => Err(service.catalog.with_leader(queue, error)),
         Ok(Err(_stopped)) => Err(ErrorBody { outcome: late_outcome, ..super::shutting_down() }),
-        Err(_elapsed) => Err(shard_timeout(name, late_outcome)),
+        Err(_elapsed) => Err(shard_timeout(&service.display_name(queue), late_outcome)),
     }
 }
 

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bellwether_protocol::ids::RequestId;
 use bytes::Bytes;
 
 use super::consumer::ClientConsumer;
@@ -26,6 +27,18 @@ pub(super) struct PendingDelivery {
     pub bytes: usize,
     pub messages: u64,
     pub redelivered: u64,
+    /// For an ordering marker, the request that its unwritten frame answers.
+    pub answers: Option<RequestId>,
+}
+
+impl Drop for PendingDelivery {
+    /// A response that is dropped with the deliveries before it becomes a failure, so that every
+    /// request is answered.
+    fn drop(&mut self) {
+        if let Some(id) = self.answers {
+            self.outlet.fail_request(id);
+        }
+    }
 }
 
 impl Chunk {
@@ -36,9 +49,9 @@ impl Chunk {
 
 impl PendingDelivery {
     /// An empty delivery under the same lease, for a frame that must not overtake this one.
-    pub fn ordering_marker(&self) -> PendingDelivery {
+    pub fn ordering_marker(&self, answers: Option<RequestId>) -> PendingDelivery {
         let (outlet, lease) = (Arc::clone(&self.outlet), self.lease.clone());
-        PendingDelivery { outlet, lease, bytes: 0, messages: 0, redelivered: 0 }
+        PendingDelivery { outlet, lease, bytes: 0, messages: 0, redelivered: 0, answers }
     }
 
     pub fn will_never_be_written(&self) -> bool {

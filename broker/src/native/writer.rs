@@ -10,9 +10,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bellwether_protocol::Frame;
-use bellwether_protocol::client::{BrokerFrame, Deliver};
+use bellwether_protocol::client::{BrokerFrame, Deliver, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::ConsumerHandle;
+use bellwether_protocol::ids::{ConsumerHandle, RequestId};
 use bytes::BytesMut;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
@@ -172,22 +172,32 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
     fn encode(&mut self, item: Item) {
         match item {
             Item::Frame(frame @ BrokerFrame::TakenBack { consumer, .. }) => {
-                self.encode_behind_deliveries(consumer, &frame)
+                self.encode_behind_deliveries(consumer, &frame, None)
+            }
+            Item::DoneBehindDeliveries(consumer, id) => {
+                let frame = BrokerFrame::Response { id, response: Response::Done };
+                self.encode_behind_deliveries(consumer, &frame, Some(id))
             }
             Item::Frame(frame) => frame.encode(&mut self.encoded),
             Item::Delivery(delivery) => self.encode_delivery(delivery),
         }
     }
 
-    /// Encodes a revocation so that it cannot overtake this consumer's unwritten deliveries. If it
-    /// arrived first, the client would keep a message that it no longer holds (guarantee G6).
-    fn encode_behind_deliveries(&mut self, consumer: ConsumerHandle, frame: &BrokerFrame) {
+    /// Encodes a frame so that it cannot overtake this consumer's unwritten deliveries. If a
+    /// revocation arrived first, the client would keep a message that it no longer holds (guarantee
+    /// G6). `answers` is the request that the frame answers, if any.
+    fn encode_behind_deliveries(
+        &mut self,
+        consumer: ConsumerHandle,
+        frame: &BrokerFrame,
+        answers: Option<RequestId>,
+    ) {
         self.finish_chunk();
         let unwritten = self.chunks.iter().rev().chain(self.deferred.chunks().rev());
         let last = unwritten
             .filter_map(|chunk| chunk.delivery.as_ref())
             .find(|pending| pending.outlet.handle == consumer && !pending.will_never_be_written());
-        let behind = last.map(PendingDelivery::ordering_marker);
+        let behind = last.map(|pending| pending.ordering_marker(answers));
         frame.encode(&mut self.encoded);
         self.finish_chunk_as(behind);
     }
@@ -205,6 +215,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             outlet: delivery.outlet,
             lease: delivery.lease,
             bytes,
+            answers: None,
         };
         let consumer = pending.outlet.handle;
         BrokerFrame::Deliver(Deliver { consumer, epoch: delivery.epoch, runs: delivery.runs })
@@ -373,7 +384,8 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             }
             bytes -= chunk.bytes.len();
             let written = self.chunks.pop_front().and_then(|chunk| chunk.delivery);
-            if let Some(pending) = written {
+            if let Some(mut pending) = written {
+                pending.answers = None;
                 let metrics = &self.service.metrics;
                 metrics.delivered_messages.add(pending.messages);
                 metrics.redelivered_messages.add(pending.redelivered);

@@ -134,10 +134,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         shutdown: CancellationToken,
     ) {
         let (read, write) = tokio::io::split(socket);
-        let outbox = Arc::new(Outbox::new(
+        let outbox = Outbox::new(
             usize::try_from(service.limits.outbox_bytes_max).unwrap_or(usize::MAX),
             Arc::clone(&service.metrics),
-        ));
+        );
+        let outbox = Arc::new(if service.serves_relay { outbox.for_relay() } else { outbox });
         let inbox = Arc::new(Inbox::default());
         let writer = Writer::new(
             write,

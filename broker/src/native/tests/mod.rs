@@ -7,6 +7,7 @@ mod deliveries;
 mod keeping;
 mod login;
 mod publishing;
+mod relaying;
 mod secured;
 mod standing_still;
 mod taking;

@@ -4,6 +4,7 @@ mod changeover;
 mod evidence;
 mod exchange;
 mod lanes;
+mod relay;
 mod secured;
 
 use std::collections::VecDeque;

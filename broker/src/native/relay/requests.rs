@@ -1,0 +1,136 @@
+//! Handlers of relay requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_protocol::client::{ConsumerTerms, Flow, RelayAttach, RelayRequest, Response};
+use bellwether_protocol::error::{ErrorBody, Outcome};
+use bellwether_protocol::ids::{ConsumerHandle, QueueId, RequestId};
+use bellwether_protocol::names::QueueName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::delete::delete;
+use crate::names::exclusive;
+use crate::native::Service;
+use crate::native::requests::{answer, await_attach, await_shard, check_prefetch};
+use crate::native::session::{Finished, Session};
+use crate::shard::input::{AttachConsumer, ConsumerSink, ShardInput};
+
+/// How long a catch-up waits for the coordinator. The asking broker waits no longer either.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
+    /// Starts a relay request. Waits only for a shard's mailbox.
+    pub(in crate::native) async fn handle_relay_request(
+        &mut self,
+        id: RequestId,
+        request: RelayRequest,
+    ) {
+        let service = Arc::clone(&self.service);
+        match request {
+            RelayRequest::Attach(attach) => self.attach_relayed(id, attach).await,
+            RelayRequest::Regulate { consumer, flow } => self.regulate(id, consumer, flow).await,
+            RelayRequest::Counts { queue, touch, committed } => {
+                let (reply, answered) = oneshot::channel();
+                service.send_to(queue, ShardInput::Counts { queue, touch, committed, reply }).await;
+                self.answer_later(id, async move {
+                    let counts = await_shard(&service, queue, Outcome::NotDone, answered).await;
+                    counts.map(Response::RelayCounts)
+                });
+            }
+            RelayRequest::Purge { queue } => {
+                let (reply, answered) = oneshot::channel();
+                service.send_to(queue, ShardInput::Purge { queue, reply }).await;
+                self.answer_later(id, async move {
+                    let messages = await_shard(&service, queue, Outcome::Unknown, answered).await?;
+                    Ok(Response::Purged { messages })
+                });
+            }
+            RelayRequest::Delete { queue, if_unused, if_empty } => {
+                let host = self.host.clone();
+                self.answer_later(id, async move {
+                    let messages = delete(&service, &host, queue, if_unused, if_empty).await?;
+                    Ok(Response::Purged { messages })
+                });
+            }
+            // The catalog answers all catch-ups that are waiting with one coordinator sync.
+            RelayRequest::CatchUp => self.answer_later(id, async move {
+                service.catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await?;
+                Ok(Response::Done)
+            }),
+        }
+    }
+
+    fn answer_later(
+        &mut self,
+        id: RequestId,
+        result: impl Future<Output = Result<Response, ErrorBody>> + Send + 'static,
+    ) {
+        let outbox = Arc::clone(&self.outbox);
+        self.requests.spawn(async move {
+            outbox.push(answer(id, result.await));
+            Finished::Other
+        });
+    }
+
+    async fn attach_relayed(&mut self, id: RequestId, wanted: RelayAttach) {
+        let RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow } = wanted;
+        let terms = ConsumerTerms { pulls, ..ConsumerTerms::default() };
+        let name = self.service.display_name(queue);
+        let outlet = match self.register_consumer(id, consumer, name, flow.prefetch, terms) {
+            Ok(outlet) => outlet,
+            Err(error) => return self.outbox.push(answer(id, Err(error))),
+        };
+        outlet.set_queue(queue);
+        let (reply, attached) = oneshot::channel();
+        let attach = AttachConsumer {
+            queue,
+            consumer: outlet.key,
+            prefetch: flow.prefetch,
+            prefetch_bytes: 0,
+            claim: claim.map(Box::new),
+            priority,
+            terms,
+            sink: Arc::clone(&outlet) as Arc<dyn ConsumerSink>,
+            reply,
+        };
+        let service = Arc::clone(&self.service);
+        service.send_to(queue, ShardInput::AttachRelayed { attach, exclusive, flow }).await;
+        self.requests.spawn(async move {
+            await_attach(&service, &outlet, queue, attached).await;
+            Finished::Other
+        });
+    }
+
+    async fn regulate(&mut self, id: RequestId, handle: ConsumerHandle, flow: Flow) {
+        let found = check_prefetch(flow.prefetch).and_then(|()| self.attached_consumer(handle));
+        let (outlet, queue) = match found {
+            Ok(found) => found,
+            Err(error) => return self.outbox.push(answer(id, Err(error))),
+        };
+        let (reply, answered) = oneshot::channel();
+        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        let consumer = outlet.key;
+        service.send_to(queue, ShardInput::Regulate { queue, consumer, flow, reply }).await;
+        self.requests.spawn(async move {
+            match await_shard(&service, queue, Outcome::Unknown, answered).await {
+                Ok(()) => outbox.push_done_behind_deliveries(handle, id),
+                Err(error) => outbox.push(answer(id, Err(error))),
+            }
+            Finished::Other
+        });
+    }
+}
+
+impl Service {
+    /// A queue's name for messages, or its id if the catalog does not have it.
+    pub(in crate::native) fn display_name(&self, queue: QueueId) -> QueueName {
+        if exclusive::is(queue) {
+            return exclusive::name(queue);
+        }
+        let by_id = || QueueName::new(queue.0.to_string()).expect("a UUID is a valid name");
+        self.catalog.queue_name(queue).unwrap_or_else(by_id)
+    }
+}
