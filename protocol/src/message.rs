@@ -25,7 +25,8 @@ const ENCODED_MESSAGE_BYTES_MIN: usize = 4;
 /// Maximum message TTL in milliseconds: 3,650 days. To keep a message longer, set no TTL.
 pub const TTL_MS_MAX: u64 = 3_650 * 24 * 60 * 60 * 1000;
 
-/// The highest message priority. The lowest, and the default, is 0.
+/// The highest priority that a native publish may set. The lowest, and the default, is 0. Messages
+/// published over AMQP may have any priority up to 255.
 pub const PRIORITY_MAX: u8 = 9;
 
 /// Maximum messages in a block in which any message has properties. Each message's properties can
@@ -51,7 +52,8 @@ pub struct MessageBlock {
 pub struct Properties {
     /// The TTL in milliseconds, measured from when the message is enqueued.
     pub ttl_ms: Option<u64>,
-    /// 0 to [`PRIORITY_MAX`]. A priority queue delivers higher priorities first.
+    /// 0 to [`PRIORITY_MAX`], or to 255 if published over AMQP. A priority queue delivers higher
+    /// priorities first.
     pub priority: u8,
 }
 
@@ -199,11 +201,19 @@ impl MessageBlock {
         (0..self.count).map(move |_| take_properties(&mut reader))
     }
 
-    /// Validates the messages' properties.
+    /// Validates the properties of messages that a native client publishes.
     ///
     /// # Errors
     /// [`ErrorCode::InvalidOption`], with the invalid value and the allowed range.
     pub fn check_properties(&self) -> Result<(), ErrorBody> {
+        self.check_properties_up_to(PRIORITY_MAX)
+    }
+
+    /// Validates the messages' properties, allowing priorities up to `priority_max`.
+    ///
+    /// # Errors
+    /// [`ErrorCode::InvalidOption`], with the invalid value and the allowed range.
+    pub fn check_properties_up_to(&self, priority_max: u8) -> Result<(), ErrorBody> {
         if self.plain {
             return Ok(());
         }
@@ -215,9 +225,9 @@ impl MessageBlock {
                     "a message's time to live is {ttl} ms; 1 to {TTL_MS_MAX} are allowed (3,650 days)"
                 ));
             }
-            if asked.priority > PRIORITY_MAX {
+            if asked.priority > priority_max {
                 return invalid(format!(
-                    "a message's priority is over {PRIORITY_MAX}; 0 to {PRIORITY_MAX} are allowed"
+                    "a message's priority is over {priority_max}; 0 to {priority_max} are allowed"
                 ));
             }
             asks |= !asked.is_plain();

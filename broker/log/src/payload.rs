@@ -5,7 +5,7 @@ use std::str::FromStr;
 use bellwether_protocol::ids::{
     BrokerId, BrokerLife, Incarnation, Offset, OffsetRange, QueueId, Seq,
 };
-use bellwether_protocol::message::{MessageBlock, PRIORITY_MAX};
+use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, ProducerName, RoutingKey};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -322,9 +322,6 @@ impl PayloadReader {
         for _ in 0..number {
             let count = self.rest.get_u32();
             let priority = self.rest.get_u8();
-            if priority > PRIORITY_MAX {
-                return Err(self.error("priority out of range"));
-            }
             let expires_ms = Some(self.rest.get_u64()).filter(|at| *at > 0);
             let bytes = if sized { self.rest.get_u32() } else { 0 };
             if count == 0 {

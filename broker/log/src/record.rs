@@ -109,8 +109,8 @@ pub struct MessageAttributes {
     /// Size of each message, headers and body, or 0 if sizes are not tracked. An enqueue has sizes
     /// for all of its messages or for none.
     pub bytes: u32,
-    /// From 0 to [`bellwether_protocol::message::PRIORITY_MAX`]. Higher priorities are delivered
-    /// first.
+    /// Higher priorities are delivered first. Only queues declared over AMQP use those above
+    /// [`bellwether_protocol::message::PRIORITY_MAX`], which release 0.1.0 cannot read.
     pub priority: u8,
 }
 

@@ -55,7 +55,7 @@ fn sized(bodies: &[Vec<u8>]) -> Record {
     let mark = |body: &Vec<u8>| MessageAttributes {
         count: 1,
         bytes: 1 + body.len() as u32,
-        priority: body.len() as u8 % 10,
+        priority: (body.len() as u8).wrapping_mul(51),
         ..MessageAttributes::default()
     };
     Record::Enqueue(Enqueue { attributes: bodies.iter().map(mark).collect(), ..enqueue })

@@ -4,6 +4,7 @@
 
 use bellwether_log::{RemovalReason, Transfer, TransferRun};
 use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX, QueueId, Seq};
+use bellwether_protocol::message::PRIORITY_MAX;
 use bellwether_protocol::names::ProducerName;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,7 @@ use crate::sizes::Sizes;
 use crate::state::State;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 5;
+pub const CHECKPOINT_VERSION: u8 = 6;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -31,6 +32,9 @@ const VERSION_DEAD_LETTERS: u8 = 3;
 const VERSION_PRIORITIES: u8 = 4;
 /// Has the layout of version 4, but its transfer contains moved messages.
 const VERSION_MOVES: u8 = 5;
+/// Has the layout of version 5, but with priorities above [`PRIORITY_MAX`], which earlier builds
+/// would report as corruption.
+const VERSION_HIGH_PRIORITIES: u8 = 6;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]
@@ -94,7 +98,7 @@ struct StateV3 {
 }
 
 /// ```text
-/// | version: u8 = 4, or 5 while messages are moved | StateV4 in postcard |
+/// | version: u8 = 4, 5 or 6 | StateV4 in postcard |
 /// ```
 #[derive(Serialize, Deserialize)]
 struct StateV4 {
@@ -207,15 +211,22 @@ impl Queue {
                             let priorities = priorities.collect();
                             let delays = encode_times(delays.iter());
                             let state = StateV4 { lengths, priorities, delays };
-                            let moves = self.is_moving();
-                            let version = if moves { VERSION_MOVES } else { VERSION_PRIORITIES };
-                            postcard::to_extend(&state, vec![version])
+                            postcard::to_extend(&state, vec![self.version_of_v4_layout()])
                         }
                     }
                 }
             }
         };
         bytes.expect("writing to a Vec cannot fail")
+    }
+
+    /// The oldest version with the layout of [`StateV4`] that can hold this queue's state.
+    fn version_of_v4_layout(&self) -> u8 {
+        match (self.state.priorities.highest() > PRIORITY_MAX, self.is_moving()) {
+            (true, _) => VERSION_HIGH_PRIORITIES,
+            (false, true) => VERSION_MOVES,
+            (false, false) => VERSION_PRIORITIES,
+        }
     }
 
     /// Restores a queue from a checkpoint. The restored queue is not leading.
@@ -247,7 +258,9 @@ impl Queue {
                 without(with_lengths(postcard::from_bytes(rest).map_err(unreadable)?))
             }
             VERSION_DEAD_LETTERS => without(postcard::from_bytes(rest).map_err(unreadable)?),
-            VERSION_PRIORITIES | VERSION_MOVES => postcard::from_bytes(rest).map_err(unreadable)?,
+            VERSION_PRIORITIES | VERSION_MOVES | VERSION_HIGH_PRIORITIES => {
+                postcard::from_bytes(rest).map_err(unreadable)?
+            }
             other => return Err(RestoreError::Version(other)),
         };
         let StateV3 { limits, dropped, sizes, dead } = lengths;

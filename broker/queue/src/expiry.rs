@@ -1,10 +1,13 @@
 //! Message expiry (TTL) on the leader: stops delivering messages whose deadline has passed, and
 //! builds the record that removes or dead-letters them. A message held by a consumer expires only
 //! when it is requeued.
+//!
+//! An *immediate* message has a TTL of 0: its deadline equals the time of its record. It is offered
+//! to the consumers once, when it is committed, and expires after that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_log::{MessageAttributes, Record, RemovalReason};
+use bellwether_log::{Enqueue, Record, RemovalReason};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use crate::expiry_index::{Chunk, ExpiryIndex, chunks};
@@ -38,6 +41,8 @@ pub(crate) struct Expiry {
     expired_in_flight: OffsetSet,
     /// Expired messages that are no longer delivered. The next removal record takes them.
     due: OffsetSet,
+    /// Immediate messages that have not been offered yet. The clock does not expire them.
+    immediate: OffsetSet,
 }
 
 impl Expiry {
@@ -52,6 +57,17 @@ impl Expiry {
     /// The number of expired messages waiting for their removal record.
     pub fn due(&self) -> u64 {
         self.due.len()
+    }
+
+    pub fn has_immediate(&self) -> bool {
+        !self.immediate.is_empty()
+    }
+
+    /// Splits `range` into the runs that hold no immediate message.
+    fn without_immediate(&self, range: OffsetRange) -> OffsetSet {
+        let mut rest = OffsetSet::default();
+        rest.insert(range);
+        rest.without(&self.immediate)
     }
 
     /// Schedules the next deadline of a chunk.
@@ -132,11 +148,24 @@ impl LeaderState {
     /// Nothing is delivered while an expiry backlog remains.
     pub fn advance_time(&mut self, now_ms: u64, state: &State, guards: &mut Guards) {
         for range in self.expiry.advance(now_ms, &state.deadlines) {
-            self.expire(range, state, guards);
+            if !self.expiry.has_immediate() {
+                self.expire(range, state, guards);
+                continue;
+            }
+            for run in self.expiry.without_immediate(range).iter() {
+                self.expire(run, state, guards);
+            }
         }
         for run in self.delayed.take_due(now_ms) {
             self.requeued.insert(run, &state.priorities);
             guards.held(Guard::TriedAgainLater);
+        }
+    }
+
+    /// Expires the immediate messages. Those that a consumer took expire if they are requeued.
+    pub fn expire_immediate(&mut self, state: &State, guards: &mut Guards) {
+        for run in std::mem::take(&mut self.expiry.immediate).iter() {
+            self.expire(run, state, guards);
         }
     }
 
@@ -180,15 +209,19 @@ impl LeaderState {
     pub fn schedule_expiry(
         &mut self,
         base: Offset,
-        marks: &[MessageAttributes],
+        enqueue: &Enqueue,
         state: &State,
         guards: &mut Guards,
     ) {
         let mut first = base;
-        for mark in marks {
+        for mark in &enqueue.attributes {
             let range = OffsetRange::new(first, first.plus(u64::from(mark.count)));
             first = range.end;
             let Some(at) = mark.expires_ms else { continue };
+            if at == enqueue.time_ms {
+                self.expiry.immediate.insert(range);
+                continue;
+            }
             for chunk in state.deadlines.chunks_of(range) {
                 if self.expiry.add(chunk, at) {
                     self.expire(chunk.intersect(range), state, guards);

@@ -81,7 +81,7 @@ impl LeaderState {
                     self.appended.remove(&mark.name);
                 }
                 self.length.on_committed(enqueue);
-                self.schedule_expiry(base, &enqueue.attributes, state, guards);
+                self.schedule_expiry(base, enqueue, state, guards);
                 if !state.priorities.is_empty() {
                     self.advance_cursor(state.applied, state);
                 }

@@ -390,6 +390,20 @@ impl Queue {
         }
     }
 
+    /// Whether messages with a TTL of 0 were committed since [`Queue::expire_immediate`]. Their
+    /// deadline equals their record's time, and [`Queue::advance_time`] spares them.
+    #[must_use]
+    pub fn has_immediate(&self) -> bool {
+        self.serving.as_ref().is_some_and(|serving| serving.expiry.has_immediate())
+    }
+
+    /// Expires the messages with a TTL of 0. Call it after [`Queue::dispatch`] has offered them.
+    pub fn expire_immediate(&mut self) {
+        if let Some(serving) = &mut self.serving {
+            serving.expire_immediate(&self.state, &mut self.guards);
+        }
+    }
+
     /// The record that removes expired messages, as many as fit. Append it before any other call on
     /// the queue.
     #[must_use]

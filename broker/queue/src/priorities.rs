@@ -3,15 +3,13 @@
 use std::collections::BTreeMap;
 
 use bellwether_protocol::ids::OffsetRange;
-use bellwether_protocol::message::PRIORITY_MAX;
 
 use crate::offset_set::OffsetSet;
 
 /// One set of messages per priority above 0. It costs about one bit per message, and nothing in a
 /// queue without priorities.
 ///
-/// *Invariant:* no set is empty, no message is in two sets, and no priority is above
-/// [`PRIORITY_MAX`].
+/// *Invariant:* no set is empty, no message is in two sets, and no set has priority 0.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Priorities(BTreeMap<u8, OffsetSet>);
 
@@ -19,6 +17,11 @@ impl Priorities {
     /// Whether no message has a priority.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// The highest priority of any message.
+    pub fn highest(&self) -> u8 {
+        self.0.last_key_value().map_or(0, |(priority, _)| *priority)
     }
 
     /// Adds newly enqueued messages.
@@ -52,7 +55,7 @@ impl Priorities {
     pub fn restore(levels: Vec<(u8, OffsetSet)>, unsettled: &OffsetSet) -> Option<Priorities> {
         let (mut priorities, mut seen) = (Priorities::default(), OffsetSet::default());
         for (priority, messages) in levels {
-            let sound = (1..=PRIORITY_MAX).contains(&priority) && !messages.is_empty();
+            let sound = priority > 0 && !messages.is_empty();
             let is_apart = messages
                 .iter()
                 .all(|run| unsettled.contains(run) && seen.insert(run) == run.count());

@@ -100,7 +100,7 @@ impl ExclusiveQueue {
     }
 
     fn publish(&mut self, ctx: &ShardContext, publish: &QueuePublish) -> Result<(), ErrorBody> {
-        publish.messages.check_properties()?;
+        publish.messages.check_properties_up_to(u8::MAX)?;
         let QueuePublish { producer, previous, chained, first, resent, .. } = publish;
         let count = publish.messages.count();
         let admission =

@@ -300,6 +300,7 @@ impl LocalQueue {
         self.process_held_attaches(ctx);
         self.process_held_delete(ctx);
         self.expire(ctx);
+        self.expire_immediate(ctx);
         self.drop_oldest(ctx);
         self.transfer_dead_letters(ctx);
         self.delete_if_unused(ctx);

@@ -13,6 +13,8 @@ mod hostile;
 mod joined;
 mod late;
 mod lengths;
+mod relayed;
+mod removals;
 mod replaced;
 mod rerouted;
 mod streaming;

@@ -100,6 +100,9 @@ impl World {
             // One that was deposed promises nothing with it: it can neither deliver nor confirm a settle.
             Fact::Claimed { epoch, .. } if epoch != self.ensemble.state().epoch => {}
             Fact::Claimed { held, .. } => self.witness.claimed(incarnation, &held),
+            Fact::Overtakes { delivered, requeued } => {
+                self.witness.overtakes(incarnation, delivered, requeued);
+            }
             Fact::Delivers { epoch, within, run, messages, redelivered } => {
                 self.witness.delivers(incarnation, epoch, within, run, &messages, redelivered);
             }

@@ -161,6 +161,12 @@ pub enum Fact {
         epoch: Epoch,
         end: Offset,
     },
+    /// A message is dispatched although the requeue of an earlier one is in the leader's log and
+    /// not yet committed.
+    Overtakes {
+        delivered: Offset,
+        requeued: Offset,
+    },
     /// A consumer keeps these from an earlier epoch.
     Claimed {
         epoch: Epoch,

@@ -369,13 +369,29 @@ impl Process {
         }
         let mut effects = Vec::new();
         while self.machine.wants_dispatch() {
+            let requeued = self.first_uncommitted_requeue();
             self.machine.dispatch(&mut effects);
             for effect in effects.drain(..) {
                 if let Effect::Deliver { consumer, run, redelivered, .. } = effect {
+                    if let Some(requeued) = requeued.filter(|requeued| *requeued < run.first) {
+                        let overtakes = Fact::Overtakes { delivered: run.first, requeued };
+                        self.out.push(Output::Fact(overtakes));
+                    }
                     self.hand_over(consumer, run, redelivered);
                 }
             }
         }
+    }
+
+    /// The lowest offset that an uncommitted record requeues. It is read from the log, so that it
+    /// checks the state machine.
+    fn first_uncommitted_requeue(&self) -> Option<Offset> {
+        let uncommitted = self.log.batches.range(self.machine.applied()..);
+        let firsts = uncommitted.filter_map(|(_, batch)| {
+            let Ok(Record::Requeue { ranges }) = batch.record() else { return None };
+            ranges.first().map(|range| range.first)
+        });
+        firsts.min()
     }
 
     fn hand_over(&mut self, consumer: u64, run: OffsetRange, redelivered: bool) {

@@ -199,6 +199,9 @@ impl World {
             Fact::Confirms { epoch, end } => {
                 self.tell_data(|| format!("b{me} confirms up to {end}, in epoch {epoch}"));
             }
+            Fact::Overtakes { delivered, requeued } => {
+                self.tell_data(|| format!("b{me} dispatches {delivered} ahead of {requeued}"));
+            }
             Fact::Claimed { epoch, held } => {
                 self.tell_data(|| format!("b{me} lets a consumer keep {held:?}, in epoch {epoch}"));
             }

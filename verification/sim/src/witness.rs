@@ -320,6 +320,10 @@ impl Witness {
         }
     }
 
+    pub fn overtakes(&mut self, by: BrokerLife, delivered: Offset, requeued: Offset) {
+        self.violated("G5", format!("b{by} delivers {delivered} ahead of the requeued {requeued}"));
+    }
+
     /// A leader lets a consumer keep what it had: it was delivered, and nobody has settled it.
     pub fn claimed(&mut self, by: BrokerLife, held: &[OffsetRange]) {
         for offset in held.iter().flat_map(|run| run.first.0..run.end.0).map(Offset) {

@@ -135,3 +135,16 @@ fn a_hundred_thousand_messages_expire_when_their_time_comes() {
     let removals = queue.log.iter().filter(|(_, record)| matches!(record, Record::Remove { .. }));
     assert_eq!(removals.count(), 200);
 }
+
+/// The two share a chunk of the expiry index, which the first one's deadline makes due.
+#[test]
+fn ttl_of_zero_is_offered_although_an_older_message_expires_at_the_same_time() {
+    let mut queue = Given::queue().consumer("a", 1);
+    queue.publishes_until(&[1_010]);
+    queue.time_ms = 1_020;
+    queue.publishes_until(&[1_020, 1_020]).it_is(1_030);
+    assert_eq!(queue.delivers(), [fresh("a", 2, 3)]);
+    queue.queue.expire_immediate();
+    queue.it_is(1_030);
+    assert_eq!((queue.counts().expired, queue.counts().delivered), (2, 1));
+}

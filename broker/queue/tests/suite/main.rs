@@ -7,6 +7,7 @@ mod given;
 mod lengths;
 mod limits;
 mod model;
+mod order;
 mod plain;
 mod priorities;
 mod producers;

@@ -62,3 +62,18 @@ fn where_there_is_too_much_the_least_important_goes() {
     assert_eq!(queue.gone, [range(1, 2), range(3, 4), range(5, 6)]);
     assert_eq!(queue.counts().dropped, 3);
 }
+
+/// A queue whose messages 1 to 3 have the priorities 10, 255 and 9.
+const CHECKPOINT_VERSION_6: &[u8] = include_bytes!("../../fixtures/checkpoint-version-6");
+
+#[test]
+fn priorities_above_nine_use_checkpoint_version_6_only_while_they_are_present() {
+    let mut queue = Given::queue();
+    queue.publishes_urgent(&[10, 255, 9]);
+    assert_eq!(queue.queue.checkpoint(), CHECKPOINT_VERSION_6);
+    assert_eq!(CHECKPOINT_VERSION_6[0], 6);
+    queue.fails_over(CHECKPOINT_VERSION_6).joins("b", 2);
+    assert_eq!(queue.delivers(), [again("b", 2, 3, 0), again("b", 1, 2, 0)]);
+    queue.acks("b", &[(1, 3)]).unwrap();
+    assert_eq!(queue.queue.checkpoint()[0], 4);
+}

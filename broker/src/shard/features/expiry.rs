@@ -4,14 +4,14 @@
 use std::time::{Duration, Instant};
 
 use bellwether_coordinator::records::{
-    BrokerRecord, FEATURE_LEVEL_DEAD_LETTERS, FEATURE_LEVEL_LENGTHS, FEATURE_LEVEL_LIMITS,
-    FEATURE_LEVEL_PRIORITIES,
+    BrokerRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_DEAD_LETTERS, FEATURE_LEVEL_LENGTHS,
+    FEATURE_LEVEL_LIMITS, FEATURE_LEVEL_PRIORITIES,
 };
 use bellwether_log::{MessageAttributes, Record};
 use bellwether_protocol::client::QueueLimits;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::OffsetRange;
-use bellwether_protocol::message::{ASKING_MESSAGES_MAX, MessageBlock};
+use bellwether_protocol::message::{ASKING_MESSAGES_MAX, Message, MessageBlock, PRIORITY_MAX};
 use bellwether_queue::DEADLINES_MAX;
 
 use crate::shard::context::ShardContext;
@@ -20,6 +20,17 @@ use crate::shard::queue::LocalQueue;
 /// Minimum interval between a queue's expiry records, so that steady expiry does not cause a sync
 /// per message. Delivery of a message still stops the moment it expires.
 const REMOVE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The same interval for a queue with a dead-letter exchange. Applications use such queues as
+/// timers, so their messages must move on promptly.
+const DEAD_LETTER_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A per-message TTL of 1 ms stands for 0, which a message cannot carry.
+const IMMEDIATE_TTL_MS: u64 = 1;
+
+/// A message with that TTL that took longer than this to reach its queue simply expires. It may be
+/// a request whose sender has given up.
+const IMMEDIATE_WAIT_MS_MAX: u64 = 1_000;
 
 /// The leader's timers for message expiry.
 #[derive(Debug, Default)]
@@ -38,7 +49,7 @@ impl LocalQueue {
         ctx: &ShardContext,
         messages: &MessageBlock,
     ) -> Result<(), ErrorBody> {
-        messages.check_properties()?;
+        messages.check_properties_up_to(u8::MAX)?;
         let limits = self.definition.limits;
         // The record stores each message's size, and a million sizes would not fit.
         if limits.max_bytes.is_some() && messages.count() > ASKING_MESSAGES_MAX {
@@ -50,6 +61,7 @@ impl LocalQueue {
             return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
         }
         let (feature_level, what) = match (limits.max_priority, limits.max_bytes) {
+            (Some(max), _) if max > PRIORITY_MAX => (FEATURE_LEVEL_AMQP, "priorities above 9"),
             (Some(_), _) => (FEATURE_LEVEL_PRIORITIES, "priorities"),
             (None, Some(_)) => (FEATURE_LEVEL_LENGTHS, "a byte limit"),
             (None, None) => (0, ""),
@@ -89,6 +101,7 @@ impl LocalQueue {
         if self.machine.next_deadline().is_none() && !self.machine.has_expired() {
             return;
         }
+        let interval = self.remove_interval();
         let Some(leader) = &self.leader else { return };
         // Give the previous leader's consumers time to claim their messages.
         if !leader.serving || leader.deleting || ctx.now < leader.dispatch_from {
@@ -108,7 +121,7 @@ impl LocalQueue {
         if !leads {
             return;
         }
-        if leader.expiry.removed_at.is_some_and(|at| ctx.now < at + REMOVE_INTERVAL) {
+        if leader.expiry.removed_at.is_some_and(|at| ctx.now < at + interval) {
             return;
         }
         let Some(record) = self.machine.remove_expired() else { return };
@@ -121,12 +134,32 @@ impl LocalQueue {
         }
     }
 
+    /// Expires the messages with a TTL of 0 that no consumer has capacity for.
+    pub(crate) fn expire_immediate(&mut self, ctx: &mut ShardContext) {
+        if self.machine.has_immediate() && self.deliver_before_removal(ctx) {
+            self.machine.expire_immediate();
+            self.expire(ctx);
+        }
+    }
+
+    fn remove_interval(&self) -> Duration {
+        match self.definition.dead_letters.exchange {
+            Some(_) => DEAD_LETTER_INTERVAL,
+            None => REMOVE_INTERVAL,
+        }
+    }
+
     /// When the queue must next check for expired messages.
     pub(crate) fn expires_at(&self) -> Option<Instant> {
         let leader = self.leader.as_ref().filter(|leader| leader.serving && !leader.deleting)?;
+        if self.machine.has_immediate() {
+            return Some(leader.dispatch_from);
+        }
         if self.machine.has_expired() && !self.machine.has_expiry_backlog() {
-            let removes =
-                leader.expiry.removed_at.map_or(leader.dispatch_from, |at| at + REMOVE_INTERVAL);
+            let removes = leader
+                .expiry
+                .removed_at
+                .map_or(leader.dispatch_from, |at| at + self.remove_interval());
             return Some(leader.expiry.next_at.map_or(removes, |next| next.min(removes)));
         }
         self.machine.next_deadline()?;
@@ -159,36 +192,56 @@ fn deadline(time_ms: u64, ttl_ms: u64) -> u64 {
     time_ms.saturating_add(ttl_ms).saturating_add(1).div_ceil(step).saturating_mul(step)
 }
 
-/// Computes the per-message marks for a record enqueued at `time_ms`. A message expires at the
-/// earlier of the queue's TTL and its own, of which `waited` has already elapsed. Marks also hold
-/// its size if the queue has a byte limit, and its priority in a priority queue.
+/// When a message enqueued at `time_ms` expires: at the earlier of the queue's TTL and its own, of
+/// which `waited_ms` has already elapsed. A TTL of 0 gives `time_ms` itself, which tells the state
+/// machine to offer the message once before it expires.
+fn expiry(
+    time_ms: u64,
+    queue_ttl_ms: Option<u64>,
+    own_ttl_ms: Option<u64>,
+    waited_ms: u64,
+) -> Option<u64> {
+    let left = own_ttl_ms.map(|ttl| ttl.saturating_sub(waited_ms));
+    let is_immediate = match own_ttl_ms {
+        Some(IMMEDIATE_TTL_MS) => waited_ms <= IMMEDIATE_WAIT_MS_MAX,
+        _ => queue_ttl_ms == Some(0) && left != Some(0),
+    };
+    if is_immediate {
+        // The log stores 0 for "never".
+        return Some(time_ms.max(1));
+    }
+    [queue_ttl_ms, left].into_iter().flatten().min().map(|ttl| deadline(time_ms, ttl))
+}
+
+/// Computes the per-message marks for a record enqueued at `time_ms`. They hold a message's
+/// expiry time, its size by `size_of` if the queue has a byte limit, and its priority in a priority
+/// queue.
 pub(crate) fn marks(
     messages: &MessageBlock,
     limits: QueueLimits,
+    size_of: fn(&Message) -> usize,
     time_ms: u64,
     waited: Duration,
 ) -> Vec<MessageAttributes> {
     let waited_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
     let (ttl_ms, sized) = (limits.message_ttl_ms, limits.max_bytes.is_some());
     let max_priority = limits.max_priority.unwrap_or(0);
-    let mark = |count, ttl: Option<u64>, bytes, priority: u8| MessageAttributes {
+    let mark = |count, own_ttl_ms: Option<u64>, bytes, priority: u8| MessageAttributes {
         count,
-        expires_ms: ttl.map(|ttl| deadline(time_ms, ttl)),
+        expires_ms: expiry(time_ms, ttl_ms, own_ttl_ms, waited_ms),
         bytes,
         priority: priority.min(max_priority),
     };
     if messages.is_plain() && !sized {
-        return ttl_ms.map(|ttl| mark(messages.count(), Some(ttl), 0, 0)).into_iter().collect();
+        return ttl_ms.map(|_| mark(messages.count(), None, 0, 0)).into_iter().collect();
     }
     let mut marks: Vec<MessageAttributes> = Vec::new();
-    let mut sizes = sized.then(|| messages.iter().map(|message| message.size()));
+    let mut sizes = sized.then(|| messages.iter().map(|message| size_of(&message)));
     for asked in messages.properties() {
-        let left = asked.ttl_ms.map(|ttl| ttl.saturating_sub(waited_ms));
-        let ttl = [ttl_ms, left].into_iter().flatten().min();
         let size = sizes.as_mut().and_then(Iterator::next);
         // An empty message counts as one byte, because 0 means that sizes are not tracked.
         let bytes = size.map_or(0, |size| u32::try_from(size).unwrap_or(u32::MAX).max(1));
-        let next = mark(1, ttl, bytes, asked.priority);
+        let next = mark(1, asked.ttl_ms, bytes, asked.priority);
         match marks.last_mut() {
             Some(last) if (MessageAttributes { count: 1, ..*last }) == next => last.count += 1,
             _ => marks.push(next),
@@ -221,6 +274,25 @@ mod tests {
     use super::*;
 
     const NONE: Duration = Duration::ZERO;
+
+    fn marks(
+        messages: &MessageBlock,
+        limits: QueueLimits,
+        time_ms: u64,
+        waited: Duration,
+    ) -> Vec<MessageAttributes> {
+        super::marks(messages, limits, Message::size, time_ms, waited)
+    }
+
+    #[test]
+    fn a_ttl_of_zero_gives_the_time_of_the_record_unless_the_message_is_overdue() {
+        assert_eq!(expiry(100, Some(0), None, 5_000), Some(100));
+        assert_eq!(expiry(100, Some(0), Some(50), 20), Some(100));
+        assert_eq!(expiry(100, None, Some(1), 20), Some(100));
+        assert_eq!(expiry(100, Some(0), Some(50), 50), Some(101));
+        assert_eq!(expiry(100, None, Some(1), 5_000), Some(101));
+        assert_eq!(expiry(100, Some(1), None, 0), Some(102));
+    }
 
     fn asking(ttls: &[Option<u64>]) -> MessageBlock {
         let mut block = MessageBlock::builder();

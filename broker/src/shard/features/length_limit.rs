@@ -4,6 +4,7 @@
 use bellwether_coordinator::records::FEATURE_LEVEL_LENGTHS;
 use bellwether_protocol::client::{Overflow, QueueLimits};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::message::Message;
 use bellwether_protocol::names::ProducerName;
 use bellwether_queue::LengthLimit;
 
@@ -27,6 +28,20 @@ impl LocalQueue {
         limits.max_length.is_some() || limits.max_bytes.is_some()
     }
 
+    /// Whether the queue drops its oldest messages on overflow.
+    pub(crate) fn drops_head(&self) -> bool {
+        self.has_length_limit() && self.definition.limits.overflow != Overflow::RejectPublish
+    }
+
+    /// Measures a message for the byte limit. Queues declared over AMQP count only the body, as
+    /// RabbitMQ does.
+    pub(crate) fn message_size(&self) -> fn(&Message) -> usize {
+        match self.definition.amqp {
+            Some(_) => |message| message.body.len(),
+            None => Message::size,
+        }
+    }
+
     /// Rejects new messages if the queue is full. Not called for a partly stored publish, for which
     /// "not done" would be false.
     pub(crate) fn check_capacity(
@@ -43,16 +58,15 @@ impl LocalQueue {
         Err(ErrorBody::not_done(ErrorCode::QueueFull, text))
     }
 
-    /// Drops the oldest messages while the queue exceeds its limit. Waits until the previous
-    /// leader's consumers have had time to claim, because until then their messages look ready and
-    /// are the oldest.
+    /// Drops the oldest messages while the queue exceeds its limit, after delivering what the
+    /// consumers have capacity for. Waits until the previous leader's consumers have had time to
+    /// claim, because until then their messages look ready and are the oldest.
     pub(crate) fn drop_oldest(&mut self, ctx: &mut ShardContext) {
-        if !self.has_length_limit() {
+        if !self.drops_head() || !self.deliver_before_removal(ctx) {
             return;
         }
         let Some(leader) = &self.leader else { return };
-        let waits = ctx.now < leader.dispatch_from;
-        if !leader.serving || leader.deleting || waits || self.replica.leader_epoch().is_none() {
+        if !leader.serving || leader.deleting || self.replica.leader_epoch().is_none() {
             return;
         }
         // An older broker could not read the record. Normally there is none; see

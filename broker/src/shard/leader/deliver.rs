@@ -30,6 +30,11 @@ const DELIVER_BYTES_MAX: usize = 1024 * 1024;
 /// pieces.
 const DELIVER_BYTES_LOW_MEMORY: usize = 16 * 1024;
 
+/// In a queue that drops its oldest messages, a consumer that cannot be sent anything at the moment
+/// is still assigned messages, within its prefetch, until this many are unsent. A full outbox or a
+/// disk read then drops nothing, and a stalled consumer cannot defeat the length limit.
+const UNSENT_MESSAGES_MAX: u64 = 4096;
+
 /// A run of messages that the state machine assigned to a consumer.
 struct Delivery {
     range: OffsetRange,
@@ -124,10 +129,10 @@ impl Consumer {
 
     /// Whether it may be assigned more. Bytes are checked before each run, so at most one run
     /// exceeds the prefetch.
-    fn has_capacity(&self) -> bool {
-        !self.is_blocked()
-            && self.pending.is_empty()
-            && self.reading.is_none()
+    fn has_capacity(&self, drops_head: bool) -> bool {
+        let is_idle = !self.is_blocked() && self.pending.is_empty() && self.reading.is_none();
+        let unsent = || self.pending.iter().map(|delivery| delivery.range.count()).sum::<u64>();
+        (is_idle || drops_head && self.pulls.is_none() && unsent() < UNSENT_MESSAGES_MAX)
             && (self.prefetch_bytes == 0 || self.held_bytes < self.prefetch_bytes)
     }
 }
@@ -262,13 +267,22 @@ impl LocalQueue {
         }
     }
 
+    /// Delivers ahead of a removal that must spare what the consumers have capacity for. Returns
+    /// `false` if the removal must wait, because such a delivery is not possible yet.
+    pub(crate) fn deliver_before_removal(&mut self, ctx: &mut ShardContext) -> bool {
+        self.deliver(ctx);
+        self.leader.as_ref().is_some_and(|leader| ctx.now >= leader.dispatch_from)
+            && !self.machine.wants_dispatch()
+            && !self.machine.is_dispatch_deferred()
+    }
+
     /// Pauses or resumes dispatch to this consumer according to its capacity.
     pub(crate) fn update_flow_control(&mut self, key: ConsumerKey) {
         let Some(consumer) = self.leader.as_ref().and_then(|leader| leader.consumers.get(&key))
         else {
             return;
         };
-        if consumer.has_capacity() {
+        if consumer.has_capacity(self.drops_head()) {
             self.machine.resume(key.0);
         } else {
             self.machine.pause(key.0);

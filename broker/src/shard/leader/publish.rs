@@ -135,7 +135,8 @@ impl LocalQueue {
         self.counters.published_bytes += messages.len() as u64;
         let time_ms = self.next_time(ctx);
         let waited = ctx.now.saturating_duration_since(publish.created_at);
-        let attributes = marks(&messages, self.definition.limits, time_ms, waited);
+        let attributes =
+            marks(&messages, self.definition.limits, self.message_size(), time_ms, waited);
         let record = Record::Enqueue(Enqueue {
             producer: publish.producer.as_ref().map(|name| ProducerSequence {
                 name: name.clone(),

@@ -763,6 +763,7 @@ impl World {
                 let front = ready.min_by_key(|(at, message)| (9 - message.priority, **at));
                 let (front, message) = front.expect("only what is ready is delivered");
                 assert_eq!(offset, *front, "from the front");
+                assert!(!self.overtakes(offset), "{offset} overtakes a requeued message");
                 assert_eq!(returns, message.returns);
                 assert_eq!(redelivered, returns > 0 || offset < self.led_from, "{offset} marked");
                 if returns == 0 {
@@ -774,8 +775,19 @@ impl World {
         }
         let mut consumers = self.consumers.keys();
         let idle = consumers.find(|key| self.may_be_served(**key) && self.has_room(**key));
-        let waiting = self.messages.values().any(|message| message.place == Place::Ready);
+        let mut ready = self.messages.iter().filter(|(_, message)| message.place == Place::Ready);
+        let waiting = ready.any(|(at, _)| !self.overtakes(*at));
         assert!(idle.is_none() || !waiting, "{idle:?} has room and messages wait");
+    }
+
+    /// Whether a message lies behind one whose requeue is uncommitted (guarantee G5).
+    fn overtakes(&self, offset: u64) -> bool {
+        let position = |at: u64| (9 - self.messages[&at].priority, at);
+        let requeued = self.log[self.committed..].iter().flat_map(|(_, record)| match record {
+            Record::Requeue { ranges } => ranges.as_slice(),
+            _ => &[],
+        });
+        requeued.flat_map(|run| run.first.0..run.end.0).any(|at| position(at) < position(offset))
     }
 
     fn may_be_served(&self, key: u64) -> bool {

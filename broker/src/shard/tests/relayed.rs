@@ -1,0 +1,351 @@
+//! Relayed consumers and counts on a queue that is led here, and on an in-memory exclusive queue.
+
+use bellwether_protocol::client::{ConsumerTerms, Flow, RelayCounts, Settlement};
+use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
+use bellwether_protocol::message::{MessageBlock, Properties};
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
+
+use super::super::input::{ConsumerSettle, QueuePublish};
+use super::expiring::Heard;
+use super::*;
+
+/// Records what a consumer receives.
+#[derive(Default)]
+pub(super) struct Inbox {
+    /// Offsets, and whether each was marked as redelivered.
+    messages: Mutex<Vec<(u64, bool)>>,
+    completed_pulls: AtomicU64,
+}
+
+impl Inbox {
+    /// The offsets received since the last call.
+    pub fn take(&self) -> Vec<u64> {
+        self.messages.lock().unwrap().drain(..).map(|(offset, _)| offset).collect()
+    }
+}
+
+impl ConsumerSink for Inbox {
+    fn attached(&self, _attached: ConsumerAttached) {}
+    fn deliver(&self, _epoch: Epoch, _lease: Lease, runs: Vec<DeliveredRun>) -> bool {
+        for run in runs {
+            let offsets = run.first.0..run.first.0 + u64::from(run.messages.count());
+            self.messages.lock().unwrap().extend(offsets.map(|offset| (offset, run.redelivered)));
+        }
+        true
+    }
+    fn settled(&self, _up_to: u64) {}
+    fn settle_failed(&self, number: u64, error: ErrorBody) {
+        panic!("settle {number} failed: {error:?}");
+    }
+    fn pulled(&self, _total: u64) {
+        self.completed_pulls.fetch_add(1, Relaxed);
+    }
+    fn closed(&self, _error: ErrorBody) {}
+}
+
+pub(super) const PUSH: ConsumerTerms =
+    ConsumerTerms { pulls: false, ack_timeout_ms: 0, moves: false };
+pub(super) const PULL: ConsumerTerms = ConsumerTerms { pulls: true, ..PUSH };
+const CANCELLED: Flow = Flow { cancelled: true, ..prefetch(9) };
+
+pub(super) const fn prefetch(prefetch: u32) -> Flow {
+    Flow { prefetch, bytes_total: u64::MAX, cancelled: false }
+}
+
+/// One queue on a shard whose clock moves only when the test moves it. Nothing commits between two
+/// calls of [`Served::commit`].
+pub(super) struct Served {
+    pub world: World,
+    queue: QueueId,
+    now: Instant,
+}
+
+impl Served {
+    pub async fn new(define: impl FnOnce(&mut World)) -> Served {
+        let mut world = World::new();
+        define(&mut world);
+        world.reads(state(Some(1), &[1]), 0);
+        world.serves().await;
+        let mut served = Served { world, queue: QUEUE, now: Instant::now() };
+        // Outlast the lease of any earlier leader.
+        served.advance(1_000);
+        served
+    }
+
+    /// Advances the clock and handles the timers that are due.
+    pub fn advance(&mut self, ms: u64) {
+        self.now += Duration::from_millis(ms);
+        self.world.shard.context.begin(self.now);
+        self.world.shard.tick(false);
+        self.world.shard.end_turn();
+    }
+
+    pub fn input(&mut self, input: ShardInput) {
+        self.world.shard.handle_input(input);
+        self.world.shard.end_turn();
+    }
+
+    /// Runs turns until every appended record is applied.
+    pub async fn commit(&mut self) {
+        while self.world.applied() < self.world.end() {
+            tokio::time::timeout(PATIENCE, self.world.wake.notified()).await.expect("it syncs");
+            self.world.shard.handle_journal_progress();
+            self.world.shard.end_turn();
+        }
+    }
+
+    /// Appends one batch of `count` messages.
+    pub fn publish_with(&mut self, count: u32, properties: Properties) {
+        let mut messages = MessageBlock::builder();
+        // The headers are the map {"a": 1}.
+        let headers: &[u8] = &[0x81, 0xa1, b'a', 1];
+        (0..count).for_each(|_| messages.push_with_properties(Some(headers), b"body", properties));
+        self.input(ShardInput::Publish(vec![QueuePublish {
+            queue: self.queue,
+            token: 1,
+            origin: Arc::new(Heard::default()),
+            producer: None,
+            previous: Seq(0),
+            chained: false,
+            first: Seq(0),
+            resent: false,
+            unsure: false,
+            created_at: self.now,
+            exchange: ExchangeName::default(),
+            routing_key: RoutingKey::new("").unwrap(),
+            messages: messages.finish(),
+        }]));
+    }
+
+    pub fn publish(&mut self, count: u32) {
+        self.publish_with(count, Properties::default());
+    }
+
+    pub fn attach(&mut self, key: u64, terms: ConsumerTerms, flow: Flow) -> Arc<Inbox> {
+        self.try_attach(key, terms, flow, false).unwrap()
+    }
+
+    fn try_attach(
+        &mut self,
+        key: u64,
+        terms: ConsumerTerms,
+        flow: Flow,
+        exclusive: bool,
+    ) -> Result<Arc<Inbox>, ErrorCode> {
+        let (inbox, (reply, mut answer)) = (Arc::new(Inbox::default()), oneshot::channel());
+        let attach = AttachConsumer {
+            queue: self.queue,
+            consumer: ConsumerKey(key),
+            prefetch: flow.prefetch,
+            prefetch_bytes: 0,
+            claim: None,
+            priority: 0,
+            terms,
+            sink: inbox.clone(),
+            reply,
+        };
+        self.input(ShardInput::AttachRelayed { attach, exclusive, flow });
+        answer.try_recv().unwrap().map(|()| inbox).map_err(|error| error.code)
+    }
+
+    pub fn regulate(&mut self, key: u64, flow: Flow) {
+        let (consumer, (reply, mut answer)) = (ConsumerKey(key), oneshot::channel());
+        self.input(ShardInput::Regulate { queue: self.queue, consumer, flow, reply });
+        answer.try_recv().unwrap().unwrap();
+    }
+
+    pub fn settle(&mut self, key: u64, settlement: Settlement, offset: u64) {
+        self.input(ShardInput::Settle(vec![ConsumerSettle {
+            queue: self.queue,
+            consumer: ConsumerKey(key),
+            number: 1,
+            epoch: Epoch(1),
+            settlement,
+            ranges: vec![OffsetRange::new(Offset(offset), Offset(offset + 1))],
+            to: None,
+            revocations_seen: None,
+        }]));
+    }
+
+    pub fn get(&mut self, key: u64) {
+        let consumer = ConsumerKey(key);
+        self.input(ShardInput::Pull { queue: self.queue, consumer, messages: 1, waits: false });
+    }
+
+    fn detach(&mut self, key: u64) {
+        self.input(ShardInput::Detach { queue: self.queue, consumer: ConsumerKey(key) });
+    }
+
+    pub fn request_counts(
+        &mut self,
+        touch: bool,
+        committed: bool,
+    ) -> oneshot::Receiver<Result<RelayCounts, ErrorBody>> {
+        let (reply, answer) = oneshot::channel();
+        self.input(ShardInput::Counts { queue: self.queue, touch, committed, reply });
+        answer
+    }
+
+    /// The number of ready messages and of consumers.
+    pub fn counts(&mut self) -> (u64, u32) {
+        let counts = self.request_counts(false, false).try_recv().unwrap().unwrap();
+        (counts.ready, counts.consumers)
+    }
+
+    fn is_auto_deleted(&self) -> bool {
+        !self.world.keeper.unused.lock().unwrap().is_empty()
+    }
+}
+
+#[tokio::test]
+async fn prefetch_and_byte_window_change_while_attached() {
+    let mut queue = Served::new(|_| {}).await;
+    (0..4).for_each(|_| queue.publish(1));
+    queue.commit().await;
+    let inbox = queue.attach(1, PUSH, Flow { bytes_total: 1, ..prefetch(2) });
+    assert_eq!(inbox.take(), [1], "one delivery may cross the window");
+    queue.regulate(1, prefetch(2));
+    assert_eq!(inbox.take(), [2]);
+    queue.regulate(1, prefetch(3));
+    assert_eq!(inbox.take(), [3]);
+    queue.regulate(1, prefetch(1));
+    queue.settle(1, Settlement::Ack, 1);
+    assert_eq!(inbox.take(), [0; 0]);
+}
+
+#[tokio::test]
+async fn cancelled_consumer_keeps_what_it_was_sent_and_releases_the_rest() {
+    let mut queue = Served::new(|_| {}).await;
+    (0..2).for_each(|_| queue.publish(1));
+    queue.commit().await;
+    let first = queue.attach(1, PUSH, Flow { bytes_total: 1, ..prefetch(9) });
+    queue.regulate(1, CANCELLED);
+    queue.regulate(1, prefetch(9));
+    assert_eq!((first.take(), queue.counts()), (vec![1], (1, 0)));
+    let second = queue.attach(2, PUSH, prefetch(9));
+    assert_eq!(*second.messages.lock().unwrap(), [(2, false)]);
+    queue.settle(1, Settlement::Ack, 1);
+    queue.detach(1);
+    queue.commit().await;
+    assert_eq!((second.take(), queue.counts()), (vec![2], (0, 1)));
+}
+
+#[tokio::test]
+async fn exclusive_consumer_conflicts_only_with_active_consumers() {
+    let mut queue = Served::new(|_| {}).await;
+    queue.attach(1, PULL, prefetch(1));
+    queue.attach(2, PUSH, prefetch(1));
+    assert_eq!(queue.try_attach(3, PUSH, prefetch(1), true).err(), Some(ErrorCode::InUse));
+    queue.regulate(2, CANCELLED);
+    queue.try_attach(3, PUSH, prefetch(1), true).unwrap();
+    assert_eq!(queue.try_attach(4, PUSH, prefetch(1), false).err(), Some(ErrorCode::InUse));
+    queue.attach(4, PULL, prefetch(1));
+    queue.attach(5, PUSH, CANCELLED);
+    queue.detach(3);
+    queue.attach(6, PUSH, prefetch(1));
+    assert_eq!(queue.counts(), (0, 1));
+}
+
+#[tokio::test]
+async fn get_and_counts_see_earlier_publishes_and_requeues() {
+    let mut queue = Served::new(|_| {}).await;
+    let inbox = queue.attach(1, PULL, prefetch(9));
+    queue.publish(2);
+    queue.get(1);
+    let mut counts = queue.request_counts(false, true);
+    assert!(counts.try_recv().is_err());
+    assert_eq!(inbox.completed_pulls.load(Relaxed), 0);
+    queue.commit().await;
+    assert_eq!((inbox.take(), counts.try_recv().unwrap().unwrap().ready), (vec![1], 1));
+    queue.settle(1, Settlement::Return, 1);
+    queue.get(1);
+    queue.commit().await;
+    assert_eq!((inbox.take(), inbox.completed_pulls.load(Relaxed)), (vec![1], 2));
+}
+
+#[tokio::test]
+async fn waiting_counts_fail_when_the_leadership_ends() {
+    let mut queue = Served::new(|_| {}).await;
+    queue.publish(1);
+    let mut counts = queue.request_counts(false, true);
+    queue.world.reads(QueueState { epoch: Epoch(2), ..state(Some(2), &[2]) }, 1);
+    assert_eq!(counts.try_recv().unwrap().unwrap_err().code, ErrorCode::NotLeader);
+}
+
+#[tokio::test]
+async fn requeued_and_timed_out_messages_are_not_overtaken() {
+    let mut queue = Served::new(|_| {}).await;
+    queue.publish(3);
+    queue.commit().await;
+    let inbox = queue.attach(1, ConsumerTerms { ack_timeout_ms: 1_000, ..PUSH }, prefetch(1));
+    queue.settle(1, Settlement::Return, 1);
+    queue.commit().await;
+    queue.advance(1_100);
+    queue.commit().await;
+    queue.settle(1, Settlement::Ack, 1);
+    assert_eq!(inbox.take(), [1, 1, 1, 2]);
+}
+
+#[tokio::test]
+async fn auto_delete_waits_ten_seconds_after_a_relayed_consumer() {
+    let mut queue = Served::new(|world| world.lifetime.auto_delete = true).await;
+    queue.attach(1, PULL, prefetch(1));
+    queue.attach(2, PUSH, prefetch(1));
+    queue.regulate(2, CANCELLED);
+    queue.advance(9_999);
+    assert!(!queue.is_auto_deleted());
+    queue.advance(1);
+    assert!(queue.is_auto_deleted());
+}
+
+#[tokio::test]
+async fn get_and_touch_renew_the_expiry_but_an_idle_puller_does_not() {
+    let mut queue = Served::new(|world| world.lifetime.expires_ms = Some(60_000)).await;
+    queue.attach(1, PULL, prefetch(1));
+    queue.get(1);
+    queue.advance(59_999);
+    queue.request_counts(true, false);
+    queue.advance(59_999);
+    queue.counts();
+    assert!(!queue.is_auto_deleted());
+    queue.advance(1);
+    assert!(queue.is_auto_deleted());
+}
+
+#[tokio::test]
+async fn conditional_delete_of_an_amqp_queue_ignores_held_messages_and_pullers() {
+    let mut queue = Served::new(|world| world.amqp = Some(AmqpDeclaration::default())).await;
+    queue.attach(1, PULL, prefetch(1));
+    queue.publish(1);
+    queue.commit().await;
+    let delete = |queue: &mut Served| {
+        let (reply, mut answer) = oneshot::channel();
+        queue.input(ShardInput::PrepareDelete {
+            queue: QUEUE,
+            if_unused: true,
+            if_empty: true,
+            reply,
+        });
+        answer.try_recv().unwrap().err().map(|error| error.code)
+    };
+    assert_eq!(delete(&mut queue), Some(ErrorCode::InUse));
+    queue.get(1);
+    assert_eq!(delete(&mut queue), None);
+}
+
+#[tokio::test]
+async fn in_memory_queue_serves_relayed_consumers() {
+    let id = crate::names::exclusive::id(BrokerId(1), &VirtualHost::default(), 5);
+    let mut queue = Served { world: World::new(), queue: id, now: Instant::now() };
+    queue.input(ShardInput::OpenExclusive { queue: id });
+    let inbox = queue.attach(1, PUSH, Flow { bytes_total: 1, ..prefetch(9) });
+    (0..2).for_each(|_| queue.publish(1));
+    assert_eq!((inbox.take(), queue.counts()), (vec![0], (1, 1)));
+    queue.regulate(1, prefetch(9));
+    queue.regulate(1, CANCELLED);
+    queue.publish(1);
+    assert_eq!((inbox.take(), queue.counts()), (vec![1], (1, 0)));
+    queue.input(ShardInput::EndExclusive { queues: vec![id] });
+    let gone = queue.request_counts(false, true).try_recv().unwrap().unwrap_err();
+    assert_eq!(gone.code, ErrorCode::NoSuchQueue);
+}
