@@ -13,6 +13,7 @@ pub mod names;
 pub mod native;
 pub mod peers;
 pub mod publish;
+pub mod relay;
 mod server;
 pub mod shard;
 pub mod telemetry;

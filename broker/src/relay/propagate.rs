@@ -1,0 +1,66 @@
+//! Makes a declaration visible on every broker before it is answered, so that a publish through any
+//! of them is routed by it.
+
+use std::time::Duration;
+
+use bellwether_protocol::client::{RelayRequest, Request};
+use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::names::VirtualHost;
+use futures::future::join_all;
+
+use super::Relay;
+use super::link::{Closure, REDIAL_DELAY};
+
+/// How long a silent broker may delay a declaration.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Attempts per broker. A link can break while its broker is healthy.
+const ATTEMPTS_MAX: u32 = 3;
+
+impl Relay {
+    /// Waits until every other live broker has loaded all committed declarations. Skips a broker
+    /// that refuses the connection or stays silent for 2 s, and logs it.
+    pub async fn propagate(&self) {
+        let catch_up = |broker: BrokerLife| async move {
+            let done = tokio::time::timeout(CATCH_UP_TIMEOUT, self.catch_up(broker)).await;
+            let silent = |_| Err(format!("no answer in {} s", CATCH_UP_TIMEOUT.as_secs()));
+            let reason = done.unwrap_or_else(silent).err()?;
+            Some(format!("broker {}: {reason}", broker.broker))
+        };
+        let others = self.inner.leaders.cluster.other_brokers();
+        let results = join_all(others.into_iter().map(catch_up)).await;
+        let missed: Vec<String> = results.into_iter().flatten().collect();
+        if !missed.is_empty()
+            && !self.inner.shutdown.is_cancelled()
+            && let Some(declarations) = self.inner.missed_declarations.record()
+        {
+            tracing::warn!(
+                declarations,
+                missed = missed.join("; "),
+                "not all brokers confirmed a declaration; they route without it until they load it"
+            );
+        }
+    }
+
+    /// Asks one broker to catch up. The error is the reason why it may not have.
+    async fn catch_up(&self, broker: BrokerLife) -> Result<(), String> {
+        let mut attempts = 0;
+        loop {
+            // The request covers all virtual hosts, so any link will do.
+            let link = self.inner.links.to(broker, &VirtualHost::default());
+            let Err(error) = link.call(Request::Relay(RelayRequest::CatchUp)).await else {
+                return Ok(());
+            };
+            attempts += 1;
+            match link.closure() {
+                Some(Closure::Broken) if attempts < ATTEMPTS_MAX => {}
+                Some(Closure::Unreachable) if attempts < ATTEMPTS_MAX => {
+                    tokio::time::sleep(REDIAL_DELAY * 2).await;
+                }
+                Some(Closure::Refused | Closure::Unreachable | Closure::Broken) | None => {
+                    return Err(error.message);
+                }
+            }
+        }
+    }
+}

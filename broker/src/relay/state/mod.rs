@@ -1,0 +1,325 @@
+//! The state machine of a subscription. It has no I/O and no clock.
+//!
+//! A message moves from the inbox (received) to the ids (taken) to the settles, and is forgotten
+//! when its settle is committed. Each *attachment* to a leader starts with a claim of all three.
+//!
+//! *Invariants:*
+//! - A message is taken twice only if it was requeued or its claim failed.
+//! - A settle names only messages that the current attachment holds.
+//! - Events of an earlier attachment have no effect.
+
+mod ids;
+mod inbox;
+mod ranges;
+mod settles;
+
+use std::ops::Range;
+
+use bellwether_protocol::client::{
+    Claim, ConsumerAttached, DeliveredRun, Flow, RelayAttach, Settlement,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{ConsumerHandle, Epoch, OffsetRange, QueueId};
+use bellwether_queue::merged;
+
+use super::{SubscribeOptions, Taken};
+use ids::Ids;
+use inbox::Inbox;
+use settles::Settles;
+
+pub(super) use settles::SettleMark;
+
+/// Identifies one attempt to attach, and the attachment that results from it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct AttachmentId(u64);
+
+/// What a leader or the link reports about one attachment.
+#[derive(Debug)]
+pub(super) enum Event {
+    Attached(ConsumerAttached),
+    Delivered(Epoch, Vec<DeliveredRun>),
+    /// Settles up to this number are committed.
+    Settled(u64),
+    /// The leader has applied the cancellation.
+    Cancelled,
+    /// The attachment was refused or has ended.
+    Lost(ErrorBody),
+}
+
+/// A frame for the leader.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Output {
+    Settle { number: u64, epoch: Epoch, settlement: Settlement, ranges: Vec<OffsetRange> },
+    Regulate(Flow),
+}
+
+#[derive(Debug)]
+pub(super) struct SubscriptionState {
+    queue: QueueId,
+    options: SubscribeOptions,
+    phase: Phase,
+    attachment: AttachmentId,
+    /// The epoch of the latest successful attachment.
+    epoch: Option<Epoch>,
+    /// The limits last sent on this attachment.
+    flow: Flow,
+    /// What this attachment has delivered.
+    received: Received,
+    cancellation: Cancellation,
+    inbox: Inbox,
+    ids: Ids,
+    settles: Settles,
+    /// Why the latest attachment was lost.
+    failure: Option<ErrorBody>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Detached,
+    Attaching,
+    Attached,
+    Ended,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cancellation {
+    None,
+    Requested,
+    Applied,
+}
+
+#[derive(Debug, Default)]
+struct Received {
+    messages: u64,
+    bytes: u64,
+}
+
+impl SubscriptionState {
+    pub fn new(queue: QueueId, options: SubscribeOptions) -> SubscriptionState {
+        SubscriptionState {
+            queue,
+            options,
+            phase: Phase::Detached,
+            attachment: AttachmentId::default(),
+            epoch: None,
+            flow: Flow { prefetch: options.prefetch, bytes_total: 0, cancelled: false },
+            received: Received::default(),
+            cancellation: Cancellation::None,
+            inbox: Inbox::default(),
+            ids: Ids::default(),
+            settles: Settles::default(),
+            failure: None,
+        }
+    }
+
+    /// Abandons the current attachment and starts the next.
+    pub fn begin_attachment(&mut self) -> AttachmentId {
+        if self.phase != Phase::Ended {
+            self.phase = Phase::Attaching;
+        }
+        self.attachment.0 += 1;
+        self.received = Received::default();
+        self.attachment
+    }
+
+    /// The request that opens the current attachment. `window` is the byte window: the most that
+    /// may be in transit and in the inbox together.
+    pub fn attach_request(&mut self, consumer: ConsumerHandle, window: u64) -> RelayAttach {
+        self.flow = self.wanted_flow(window);
+        let SubscribeOptions { priority, pulls, exclusive, .. } = self.options;
+        RelayAttach {
+            consumer,
+            queue: self.queue,
+            claim: self.claim(),
+            priority,
+            pulls,
+            exclusive: exclusive && !self.flow.cancelled,
+            flow: self.flow,
+        }
+    }
+
+    pub fn handle_event(&mut self, attachment: AttachmentId, event: Event) {
+        if !self.is_current(attachment) {
+            return;
+        }
+        let attached = self.phase == Phase::Attached;
+        match event {
+            Event::Attached(answer) if !attached => self.handle_attached(&answer),
+            Event::Delivered(epoch, runs) if attached && Some(epoch) == self.epoch => {
+                for run in runs {
+                    self.received.messages += u64::from(run.messages.count());
+                    self.received.bytes += run.messages.len() as u64;
+                    self.inbox.push(run);
+                }
+            }
+            Event::Settled(up_to) if attached => self.settles.confirm(up_to),
+            Event::Cancelled if attached => self.cancellation = Cancellation::Applied,
+            Event::Lost(error) => self.lose(error),
+            // Dropping a delivery would leave its messages held forever, so attach again.
+            Event::Attached(_) | Event::Delivered(..) | Event::Settled(_) | Event::Cancelled => {
+                let text = "the queue's leader sent a frame that does not match the attachment";
+                self.lose(ErrorBody::unknown(ErrorCode::Internal, text));
+            }
+        }
+    }
+
+    /// Takes messages from the inbox. While a claim is undecided they stay there, because another
+    /// consumer may get them (G6). A cancelled subscription is exempt: its owner drains it once.
+    pub fn take(&mut self, max_messages: u32) -> Option<Taken> {
+        if self.phase != Phase::Attached && self.cancellation != Cancellation::Applied {
+            return None;
+        }
+        let run = self.inbox.pop(max_messages)?;
+        Some(Taken { first_id: self.ids.assign(inbox::offsets_of(&run)), run })
+    }
+
+    pub fn settle(&mut self, settlement: Settlement, ids: &[Range<u64>]) {
+        for ids in ids {
+            self.ids.remove(ids.clone(), |offsets| self.settles.add(settlement, offsets));
+        }
+    }
+
+    pub fn set_prefetch(&mut self, prefetch: u32) {
+        self.options.prefetch = prefetch;
+    }
+
+    pub fn cancel(&mut self) {
+        if self.cancellation == Cancellation::None {
+            self.cancellation = Cancellation::Requested;
+        }
+    }
+
+    /// Ends the subscription and forgets its messages. The first error is kept.
+    pub fn end(&mut self, error: ErrorBody) {
+        if self.phase != Phase::Ended {
+            (self.phase, self.failure) = (Phase::Ended, Some(error));
+            self.retain(&[]);
+        }
+    }
+
+    /// Whether [`SubscriptionState::poll_output`] would produce anything.
+    pub fn has_output(&self, window: u64) -> bool {
+        self.phase == Phase::Attached
+            && (self.settles.has_unsent() || self.flow_update(window).is_some())
+    }
+
+    /// Appends the frames to send on `attachment`.
+    pub fn poll_output(&mut self, attachment: AttachmentId, window: u64, output: &mut Vec<Output>) {
+        let Some(epoch) = self.epoch.filter(|_| self.attached() == Some(attachment)) else {
+            return;
+        };
+        // The stricter limits apply to the capacity that the settles free.
+        let update = self.flow_update(window);
+        let restricts =
+            update.is_some_and(|new| new.cancelled || new.prefetch < self.flow.prefetch);
+        output.extend(update.filter(|_| restricts).map(Output::Regulate));
+        self.settles.send(epoch, output);
+        output.extend(update.filter(|_| !restricts).map(Output::Regulate));
+        self.flow = update.unwrap_or(self.flow);
+    }
+
+    /// The current attachment, if the leader has accepted it.
+    pub fn attached(&self) -> Option<AttachmentId> {
+        (self.phase == Phase::Attached).then_some(self.attachment)
+    }
+
+    /// Whether `attachment` is neither lost nor replaced.
+    pub fn is_current(&self, attachment: AttachmentId) -> bool {
+        attachment == self.attachment && matches!(self.phase, Phase::Attaching | Phase::Attached)
+    }
+
+    pub fn has_ever_attached(&self) -> bool {
+        self.epoch.is_some()
+    }
+
+    pub fn failure(&self) -> Option<&ErrorBody> {
+        self.failure.as_ref()
+    }
+
+    pub fn ended(&self) -> Option<&ErrorBody> {
+        self.failure().filter(|_| self.phase == Phase::Ended)
+    }
+
+    /// Whether nothing more will be delivered.
+    pub fn is_cancelled(&self) -> bool {
+        self.cancellation == Cancellation::Applied || self.phase == Phase::Ended
+    }
+
+    pub fn has_messages(&self) -> bool {
+        !self.inbox.is_empty()
+    }
+
+    /// The memory used by the messages that were not taken.
+    pub fn inbox_bytes(&self) -> u64 {
+        self.inbox.bytes()
+    }
+
+    /// The number of messages delivered on the current attachment.
+    pub fn received_messages(&self) -> u64 {
+        self.received.messages
+    }
+
+    pub fn has_pending_settles(&self) -> bool {
+        !self.settles.is_empty()
+    }
+
+    pub fn settle_mark(&self) -> SettleMark {
+        self.settles.mark()
+    }
+
+    /// Whether every settle up to `mark` is committed or can no longer be applied.
+    pub fn is_flushed(&self, mark: SettleMark) -> bool {
+        self.settles.is_done_up_to(mark)
+    }
+
+    fn claim(&self) -> Option<Claim> {
+        let all = self.inbox.offsets().chain(self.ids.offsets()).chain(self.settles.claimable());
+        let ranges = ranges::within_claim_limits(merged(all.collect()));
+        let epoch = self.epoch.filter(|_| !ranges.is_empty())?;
+        Some(Claim { queue: self.queue, epoch, ranges })
+    }
+
+    fn handle_attached(&mut self, answer: &ConsumerAttached) {
+        // A deposed leader could deliver messages that its successor has settled (G3).
+        if self.epoch.is_some_and(|newest| answer.epoch < newest) {
+            let text = "the broker that answered no longer leads the queue";
+            return self.lose(ErrorBody::not_done(ErrorCode::NotLeader, text));
+        }
+        (self.phase, self.epoch) = (Phase::Attached, Some(answer.epoch));
+        self.failure = None;
+        self.retain(&answer.held);
+        if self.flow.cancelled {
+            self.cancellation = Cancellation::Applied;
+        }
+    }
+
+    fn lose(&mut self, error: ErrorBody) {
+        (self.phase, self.failure) = (Phase::Detached, Some(error));
+    }
+
+    fn retain(&mut self, held: &[OffsetRange]) {
+        self.inbox.retain(held);
+        self.ids.retain(held);
+        self.settles.restart(held);
+    }
+
+    fn wanted_flow(&self, window: u64) -> Flow {
+        let bytes_total = match self.options.pulls {
+            // Each pull is for one message, which is taken at once.
+            true => u64::MAX,
+            false => (self.received.bytes + window).saturating_sub(self.inbox.bytes()),
+        };
+        let cancelled = self.cancellation != Cancellation::None;
+        Flow { prefetch: self.options.prefetch.max(1), bytes_total, cancelled }
+    }
+
+    /// The limits to send, if they have changed or half of the window can be renewed.
+    fn flow_update(&self, window: u64) -> Option<Flow> {
+        let (sent, wanted) = (self.flow, self.wanted_flow(window));
+        let is_due = wanted.cancelled
+            || wanted.prefetch != sent.prefetch
+            || wanted.bytes_total.saturating_sub(sent.bytes_total) >= window / 2;
+        let bytes_total = wanted.bytes_total.max(sent.bytes_total);
+        (is_due && !sent.cancelled).then_some(Flow { bytes_total, ..wanted })
+    }
+}

@@ -1,0 +1,120 @@
+//! The settles of a subscription that are not known to be committed. They are kept so that they can
+//! be repeated at the next leader (G3).
+
+use std::collections::VecDeque;
+
+use bellwether_protocol::client::{SETTLE_RANGES_MAX, Settlement};
+use bellwether_protocol::ids::{Epoch, OffsetRange};
+use bellwether_queue::merged;
+
+use super::Output;
+use super::ranges::intersect;
+
+/// A position in a subscription's sequence of settles.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::relay) struct SettleMark(u64);
+
+#[derive(Debug, Default)]
+pub(super) struct Settles {
+    /// At most one group per kind of settlement.
+    unsent: Vec<Group>,
+    /// Sent on the latest attachment, by ascending number.
+    sent: VecDeque<(u64, Group)>,
+    last_number: u64,
+    latest: SettleMark,
+}
+
+/// Messages with the same settlement.
+#[derive(Debug)]
+struct Group {
+    settlement: Settlement,
+    ranges: Vec<OffsetRange>,
+    /// The mark of the earliest settle in the group.
+    since: SettleMark,
+}
+
+impl Settles {
+    pub fn has_unsent(&self) -> bool {
+        !self.unsent.is_empty()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.unsent.is_empty() && self.sent.is_empty()
+    }
+
+    /// The mark of the latest settle.
+    pub fn mark(&self) -> SettleMark {
+        self.latest
+    }
+
+    /// Whether no settle up to `mark` is outstanding.
+    pub fn is_done_up_to(&self, mark: SettleMark) -> bool {
+        let sent = self.sent.iter().map(|(_, group)| group);
+        sent.chain(&self.unsent).all(|group| group.since > mark)
+    }
+
+    /// The offsets to claim. A requeue that was sent is left out: it may have been applied, and the
+    /// next leader requeues an unclaimed message anyway.
+    pub fn claimable(&self) -> impl Iterator<Item = OffsetRange> {
+        let sent = self.sent.iter().map(|(_, group)| group).filter(|group| !group.requeues());
+        sent.chain(&self.unsent).flat_map(|group| group.ranges.iter().copied())
+    }
+
+    pub fn add(&mut self, settlement: Settlement, range: OffsetRange) {
+        self.latest.0 += 1;
+        self.add_unsent(settlement, range, self.latest);
+    }
+
+    /// Numbers the unsent settles and appends their frames to `output`.
+    pub fn send(&mut self, epoch: Epoch, output: &mut Vec<Output>) {
+        // Requeues go first. The capacity that an ack frees could otherwise let a later message
+        // overtake one that was requeued before the ack (G5).
+        self.unsent.sort_by_key(|group| !group.requeues());
+        for Group { settlement, ranges, since } in self.unsent.drain(..) {
+            for part in merged(ranges).chunks(SETTLE_RANGES_MAX) {
+                self.last_number += 1;
+                let number = self.last_number;
+                self.sent.push_back((number, Group { settlement, ranges: part.to_vec(), since }));
+                output.push(Output::Settle { number, epoch, settlement, ranges: part.to_vec() });
+            }
+        }
+    }
+
+    /// Forgets the settles that the leader has committed.
+    pub fn confirm(&mut self, up_to: u64) {
+        while self.sent.front().is_some_and(|(number, _)| *number <= up_to) {
+            self.sent.pop_front();
+        }
+    }
+
+    /// Starts a new attachment: settles of `held` messages will be sent again. The other messages
+    /// are settled already or will be redelivered.
+    pub fn restart(&mut self, held: &[OffsetRange]) {
+        let sent = std::mem::take(&mut self.sent).into_iter().map(|(_, group)| group);
+        let unsent = std::mem::take(&mut self.unsent);
+        for group in sent.filter(|group| !group.requeues()).chain(unsent) {
+            for kept in group.ranges.iter().flat_map(|range| intersect(held, *range)) {
+                self.add_unsent(group.settlement, kept, group.since);
+            }
+        }
+        self.last_number = 0;
+    }
+
+    fn add_unsent(&mut self, settlement: Settlement, range: OffsetRange, since: SettleMark) {
+        let Some(group) = self.unsent.iter_mut().find(|group| group.settlement == settlement)
+        else {
+            return self.unsent.push(Group { settlement, ranges: vec![range], since });
+        };
+        group.since = group.since.min(since);
+        match group.ranges.last_mut() {
+            Some(last) if last.end == range.first => last.end = range.end,
+            _ => group.ranges.push(range),
+        }
+    }
+}
+
+impl Group {
+    fn requeues(&self) -> bool {
+        self.settlement == Settlement::Return
+    }
+}
