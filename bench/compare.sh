@@ -3,9 +3,10 @@
 # medians, a table of goals with what was seen of each, a line of JSON for each workload, and where it has drawn pictures. It installs what it
 # needs, and says so. Try:
 #
-#   bench/compare.sh --trials                                                  # every figure that there is a goal for
+#   bench/compare.sh --trials --churn                                          # every figure that there is a goal for
 #   bench/compare.sh
 #   bench/compare.sh --systems bellwether,rabbitmq --workloads 1k,single --rounds 1
+#   bench/compare.sh --systems bellwether-amqp,rabbitmq --workloads 1k,50-queues --churn   # the same AMQP client on both
 #   bench/compare.sh --help
 #
 # Whatever it starts ends with it, also after Ctrl-C, and its data go too. Load goes to this machine only.

@@ -3,6 +3,7 @@
 # absent ensemble costs, how fast messages go through, how much memory and disk a backlog takes. Try:
 #
 #   bench/trial.sh kill-leader
+#   bench/trial.sh amqp-failover --fault freeze
 #   bench/trial.sh throughput
 #   bench/trial.sh --help
 set -euo pipefail

@@ -3,6 +3,7 @@
 use comfy_table::{Table, presets};
 use serde_json::Value;
 
+use crate::churn;
 use crate::summary::{Compared, Medians};
 use crate::system::System;
 use crate::table::short;
@@ -27,6 +28,12 @@ enum Figure {
     Own { workload: &'static str, unit: &'static str, figure: fn(&Medians) -> f64 },
     /// The worst of these fields of a trial's report, divided by `by`.
     Trial { trial: Trial, fields: &'static [&'static str], by: f64, unit: &'static str },
+    /// Bellwether over AMQP divided by RabbitMQ, in a workload.
+    Amqp { workload: &'static str, figure: fn(&Medians) -> f64 },
+    /// The same for a field of the churn reports.
+    ChurnRatio { field: &'static str },
+    /// A field of Bellwether's churn report.
+    Churn { field: &'static str, unit: &'static str },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -81,6 +88,19 @@ const fn trial(
     bound: Bound,
 ) -> Goal {
     Goal { of, figure: Figure::Trial { trial, fields, by, unit }, bound }
+}
+
+const fn amqp(
+    of: &'static str,
+    workload: &'static str,
+    figure: fn(&Medians) -> f64,
+    bound: Bound,
+) -> Goal {
+    Goal { of, figure: Figure::Amqp { workload, figure }, bound }
+}
+
+const fn churn_ratio(of: &'static str, field: &'static str, least: f64) -> Goal {
+    Goal { of, figure: Figure::ChurnRatio { field }, bound: Bound::AtLeast(least) }
 }
 
 const ONE: &str = "1 KiB, 1 producer, 1 consumer, window 1000";
@@ -154,6 +174,22 @@ const GOALS: &[Goal] = &[
         (1.0, "ms without a confirm, median"),
         Bound::AtMost(100.0),
     ),
+    amqp("AMQP, 1 KiB, 1 queue", "1k", |it| it.messages_per_second, Bound::AtLeast(4.0)),
+    amqp("AMQP, 1 KiB, 50 queues", "50-queues", |it| it.messages_per_second, Bound::AtLeast(8.0)),
+    amqp("AMQP, server CPU, 1 queue", "1k", |it| it.servers_cpu_us_per_message, Bound::AtMost(0.1)),
+    amqp(
+        "AMQP, server CPU, 50 queues",
+        "50-queues",
+        |it| it.servers_cpu_us_per_message,
+        Bound::AtMost(0.1),
+    ),
+    churn_ratio("AMQP, connect-publish-close cycles", "connect_publish_close_per_second", 2.0),
+    churn_ratio("AMQP, declare-bind-delete cycles", "declare_bind_delete_per_second", 2.0),
+    Goal {
+        of: "AMQP, idle connection",
+        figure: Figure::Churn { field: "idle_connection_kib", unit: "KiB" },
+        bound: Bound::AtMost(30.0),
+    },
 ];
 
 /// A row for each goal, whether there is a figure for it or not.
@@ -192,7 +228,10 @@ impl Goal {
                 format!("{bound} × {}", by.name())
             }
             Figure::Share { workload, of, .. } => format!("{workload} {bound} × {of}"),
-            Figure::Own { unit, .. } | Figure::Trial { unit, .. } => format!("{bound} {unit}"),
+            Figure::Amqp { .. } | Figure::ChurnRatio { .. } => format!("{bound} × RabbitMQ"),
+            Figure::Own { unit, .. } | Figure::Trial { unit, .. } | Figure::Churn { unit, .. } => {
+                format!("{bound} {unit}")
+            }
         }
     }
 }
@@ -216,6 +255,15 @@ impl Figure {
             Figure::Trial { trial, fields, by, .. } => {
                 worst(trials, trial, fields).map(|worst| worst / by)
             }
+            Figure::Amqp { workload, figure } => {
+                let theirs = figure(medians(workload, System::RabbitMq)?);
+                Some(figure(medians(workload, System::BellwetherAmqp)?) / theirs)
+            }
+            Figure::ChurnRatio { field } => {
+                let theirs = churn::figure(trials, System::RabbitMq, field)?;
+                Some(churn::figure(trials, System::BellwetherAmqp, field)? / theirs)
+            }
+            Figure::Churn { field, .. } => churn::figure(trials, System::BellwetherAmqp, field),
         }
     }
 }
@@ -244,6 +292,18 @@ mod tests {
         let rows = table.to_string();
         let rows = rows.lines().map(|row| row.split_whitespace().collect::<Vec<_>>().join(" "));
         rows.filter(|row| row.starts_with(begins)).collect()
+    }
+
+    #[test]
+    fn amqp_goals_compare_the_amqp_figures_with_rabbitmq() {
+        let speeds = [(OURS, 1000.0), (System::BellwetherAmqp, 300.0), (System::RabbitMq, 100.0)];
+        let (name, field) = (churn::REPORT_NAME, "declare_bind_delete_per_second");
+        let report = |of: System, rate: u32| json!({ "trial": name, "system": of, field: rate });
+        let trials = [report(System::BellwetherAmqp, 500), report(System::RabbitMq, 200)];
+        let table = table(&[compared("1k", &speeds)], &trials);
+        assert!(row(&table, "| AMQP, 1 KiB, 1 queue").ends_with("≥ 4 × RabbitMQ | 3.00 | NO |"));
+        assert!(row(&table, "| AMQP, declare-bind-delete").ends_with("| 2.50 | yes |"));
+        assert!(row(&table, "| AMQP, idle").ends_with("| not measured |"));
     }
 
     #[test]

@@ -34,6 +34,7 @@ pub struct Medians {
     pub arrival_p99_ms: f64,
     /// Servers and load together.
     pub cpu_us_per_message: f64,
+    pub servers_cpu_us_per_message: f64,
     pub cores_busy: f64,
     /// How many times as good Bellwether is, in what the workload is about.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -93,6 +94,7 @@ fn medians(runs: &[&Run]) -> Medians {
         arrival_p50_ms: of(|one| one.arrival_ms.p50),
         arrival_p99_ms: of(|one| one.arrival_ms.p99),
         cpu_us_per_message: of(|one| one.servers_cpu_us + one.load_cpu_us),
+        servers_cpu_us_per_message: of(|one| one.servers_cpu_us),
         cores_busy: of(|one| one.cores_busy),
         bellwether_is: Vec::new(),
     }

@@ -17,6 +17,8 @@ use crate::workload::REPLICAS;
 pub enum System {
     /// Bellwether on a ZooKeeper ensemble
     Bellwether,
+    /// The same over AMQP, with the client that loads RabbitMQ
+    BellwetherAmqp,
     /// RabbitMQ, quorum queues
     #[value(name = "rabbitmq")]
     #[serde(rename = "rabbitmq")]
@@ -33,6 +35,7 @@ impl System {
     pub fn name(self) -> &'static str {
         match self {
             System::Bellwether => "Bellwether",
+            System::BellwetherAmqp => "Bellwether, AMQP",
             System::RabbitMq => "RabbitMQ",
             System::NatsSyncing => "NATS, syncing",
             System::Nats => "NATS, default",
@@ -43,7 +46,7 @@ impl System {
     /// What has happened when a publish is confirmed.
     pub fn confirms(self) -> &'static str {
         match self {
-            System::Bellwether => {
+            System::Bellwether | System::BellwetherAmqp => {
                 "synced (fdatasync) by every in-sync replica, of which there are at least two; here three"
             }
             System::RabbitMq => "synced (fsync of the log) by a majority of the replicas",

@@ -5,7 +5,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use crate::summary::{Compared, Medians};
 use crate::system::System;
 
-const COLUMNS: [&str; 8] = [
+const COLUMNS: [&str; 9] = [
     "workload",
     "system",
     "messages a second",
@@ -13,6 +13,7 @@ const COLUMNS: [&str; 8] = [
     "confirm p50, p99, ms",
     "arrival p50, p99, ms",
     "CPU µs a message",
+    "of which servers",
     "cores busy",
 ];
 
@@ -57,6 +58,7 @@ fn row(workload: &str, system: System, medians: &Medians) -> Vec<String> {
     row.extend([
         pair(medians.arrival_p50_ms, medians.arrival_p99_ms),
         short(medians.cpu_us_per_message),
+        short(medians.servers_cpu_us_per_message),
         format!("{:.1}", medians.cores_busy),
     ]);
     row

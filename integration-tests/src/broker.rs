@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
+use crate::amqp::{self, Endpoint};
 use crate::eventually::eventually;
 use crate::network::Network;
 use crate::ports::Port;
@@ -35,6 +36,8 @@ pub struct BrokerOptions {
     pub wrong_clock: bool,
     /// Whether it reaches others by the links of a [`Network`].
     pub detours: bool,
+    /// Whether it listens for AMQP clients. Release 0.1.0 does not know the flag.
+    pub amqp: bool,
     /// The binary; none: the one under test.
     pub binary: Option<PathBuf>,
     /// The folder of the control group that it is to run in.
@@ -54,6 +57,7 @@ impl Default for BrokerOptions {
             bad_disk: false,
             wrong_clock: false,
             detours: false,
+            amqp: false,
             binary: None,
             control_group: None,
             arguments: Vec::new(),
@@ -87,6 +91,7 @@ pub struct Broker {
     client: Port,
     peer: Port,
     admin: Port,
+    amqp: Port,
     zookeeper: String,
     options: BrokerOptions,
     process: Option<Process>,
@@ -105,6 +110,7 @@ impl Broker {
             client: Port::take()?,
             peer: Port::take()?,
             admin: Port::take()?,
+            amqp: Port::take()?,
             zookeeper: zookeeper.to_owned(),
             options,
             process: None,
@@ -124,6 +130,12 @@ impl Broker {
         self.client.address()
     }
 
+    /// Its AMQP port, with the login of the cluster's test user.
+    #[must_use]
+    pub fn amqp_endpoint(&self) -> Endpoint {
+        Endpoint::new(&self.amqp.address(), amqp::USER, amqp::PASSWORD)
+    }
+
     /// The port where other brokers reach it.
     #[must_use]
     pub fn peer_port(&self) -> u16 {
@@ -138,11 +150,12 @@ impl Broker {
 
     /// All its ports, with their names.
     #[must_use]
-    pub fn ports(&self) -> [(&'static str, u16); 3] {
+    pub fn ports(&self) -> [(&'static str, u16); 4] {
         [
             ("CLIENT_PORT", self.client.number()),
             ("PEER_PORT", self.peer.number()),
             ("ADMIN_PORT", self.admin.number()),
+            ("AMQP_PORT", self.amqp.number()),
         ]
     }
 
@@ -226,6 +239,9 @@ impl Broker {
             // For the tests only; the broker would take it for a misspelt setting.
             .env_remove("BELLWETHER_BIN")
             .env_remove("BELLWETHER_OLD_BIN");
+        if self.options.amqp {
+            command.args(["--amqp-listen", &self.amqp.address()]);
+        }
         let mut shims = Vec::new();
         if self.options.slow_disk {
             shims.push(slow_disk(&self.slow_disk_file())?);

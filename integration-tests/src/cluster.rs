@@ -8,7 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bellwether_client::TlsOptions;
 use tempfile::TempDir;
+use tokio::sync::watch;
 
+use crate::amqp::{self, Connection, Endpoint};
 use crate::broker::{Broker, BrokerOptions};
 use crate::checker::Violation;
 use crate::crashes;
@@ -16,6 +18,7 @@ use crate::disk::Disk;
 use crate::driver::{Driver, QueueView, Reach};
 use crate::eventually::eventually;
 use crate::network::{Network, Station};
+use crate::users;
 use crate::zookeeper::Ensemble;
 
 /// A queue that has no leader, or is not whole, after so long will not be.
@@ -55,6 +58,15 @@ impl Default for Setup {
     }
 }
 
+impl Setup {
+    /// Gives every broker an AMQP port, and the cluster the user [`amqp::USER`].
+    #[must_use]
+    pub fn with_amqp(mut self) -> Setup {
+        self.options.amqp = true;
+        self
+    }
+}
+
 /// The cluster.
 pub struct Cluster {
     // In this order they are dropped: brokers, ensemble, folder.
@@ -67,6 +79,7 @@ pub struct Cluster {
     network: Option<Network>,
     /// No number is given twice: one that was retired would have to be taken back.
     last_id: u32,
+    amqp_endpoints: watch::Sender<Vec<Endpoint>>,
     _temporary: Option<TempDir>,
 }
 
@@ -99,6 +112,7 @@ impl Cluster {
             folder: dir,
             disks: setup.disks,
             tls: setup.tls,
+            amqp_endpoints: watch::Sender::default(),
             _temporary: temporary,
         };
         if let Some(network) = &mut cluster.network {
@@ -111,7 +125,28 @@ impl Cluster {
             cluster.new_broker(id)?;
         }
         cluster.start_brokers().await?;
+        if cluster.options.amqp {
+            cluster.add_amqp_user(amqp::USER, amqp::PASSWORD, ".*").await?;
+        }
         Ok(cluster)
+    }
+
+    /// Adds a user with all permissions on the names that match `pattern`, and waits until every
+    /// broker accepts the login on its AMQP port.
+    pub async fn add_amqp_user(&self, name: &str, password: &str, pattern: &str) -> Result<()> {
+        let zookeeper = self.zookeeper();
+        users::user(&["add", name, "--zookeeper", &zookeeper], Some(password)).await?;
+        let rights = ["--configure", pattern, "--write", pattern, "--read", pattern];
+        let permit = [&["permit", name, "--zookeeper", &zookeeper][..], &rights[..]].concat();
+        users::user(&permit, None).await?;
+        for broker in &self.brokers {
+            let endpoint = Endpoint::new(&broker.amqp_endpoint().address, name, password);
+            eventually("an AMQP login", HEALED_WITHIN, async || {
+                Connection::open(&endpoint).await?.close().await
+            })
+            .await?;
+        }
+        Ok(())
     }
 
     fn new_broker(&mut self, id: u32) -> Result<()> {
@@ -128,7 +163,12 @@ impl Cluster {
             network.join(Station::Broker(id), broker.peer_port())?;
         }
         self.brokers.push(broker);
+        self.update_amqp_endpoints();
         Ok(())
+    }
+
+    fn update_amqp_endpoints(&self) {
+        self.amqp_endpoints.send_replace(self.brokers.iter().map(Broker::amqp_endpoint).collect());
     }
 
     /// Starts every broker that is not running, and waits until all are ready.
@@ -157,6 +197,7 @@ impl Cluster {
         ensure!(!broker.is_running(), "broker {id} is running");
         std::fs::remove_dir_all(broker.data())?;
         self.brokers.retain(|broker| broker.id() != id);
+        self.update_amqp_endpoints();
         if let Some(network) = &mut self.network {
             network.leave(Station::Broker(id));
         }
@@ -172,6 +213,12 @@ impl Cluster {
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         self.brokers.iter().map(Broker::address).collect()
+    }
+
+    /// The brokers' AMQP endpoints in order of their ids, updated when brokers join or leave.
+    #[must_use]
+    pub fn amqp_endpoints(&self) -> watch::Receiver<Vec<Endpoint>> {
+        self.amqp_endpoints.subscribe()
     }
 
     /// A client of its own.

@@ -1,5 +1,6 @@
 //! Real brokers, real ensembles, faults, and a checker that says whether the promises were kept.
 
+pub mod amqp;
 pub mod binary;
 pub mod broker;
 pub mod certificates;

@@ -245,6 +245,13 @@ impl Ensemble {
         bail!("no server of the ensemble leads")
     }
 
+    /// The number of znodes on the first server.
+    pub async fn znodes(&self) -> Result<u64> {
+        let answer = ask(self.servers[0].client.number(), "srvr").await?;
+        let count = answer.lines().find_map(|line| line.strip_prefix("Node count: "));
+        Ok(count.with_context(|| format!("no node count in {answer:?}"))?.parse()?)
+    }
+
     /// Waits until one server serves.
     pub async fn serves(&self, server: usize) -> Result<Mode> {
         let server = &self.servers[server];

@@ -2,6 +2,7 @@
 //! this installs what it takes and starts it.
 
 mod bellwether;
+mod bellwether_amqp;
 mod nats;
 mod pictures;
 mod rabbitmq;
@@ -10,7 +11,7 @@ mod rounds;
 mod show;
 mod trials;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -45,7 +46,7 @@ struct Options {
         value_enum,
         value_delimiter = ',',
         value_name = "NAMES",
-        default_value = "bellwether,rabbitmq,nats-syncing,nats,files"
+        default_value = "bellwether,bellwether-amqp,rabbitmq,nats-syncing,nats,files"
     )]
     systems: Vec<System>,
     /// Which workloads, with commas; all of them unless you say
@@ -78,6 +79,10 @@ struct Options {
         default_missing_values = ["waiting", "queues", "killed-leader"]
     )]
     trials: Vec<Trial>,
+    /// After the rounds, measures AMQP churn on bellwether-amqp and rabbitmq: connect-publish-close
+    /// cycles, declare-bind-delete cycles and the memory of an idle connection
+    #[arg(long, conflicts_with = "in_memory")]
+    churn: bool,
     /// Where results go: a line for each run, the summary, and pictures
     #[arg(long, value_name = "FOLDER", default_value = "target/bench")]
     results: PathBuf,
@@ -139,7 +144,8 @@ async fn main() -> Result<ExitCode> {
 /// Runs everything and shows it; `false` when something has failed.
 async fn compare(options: &Options) -> Result<bool> {
     let programs = binary::target_folder().join("peers");
-    let mut needed = if options.rounds > 0 { options.systems.clone() } else { Vec::new() };
+    let mut needed =
+        if options.rounds > 0 || options.churn { options.systems.clone() } else { Vec::new() };
     if !options.trials.is_empty() {
         needed.push(System::Bellwether);
     }
@@ -173,6 +179,32 @@ async fn compare(options: &Options) -> Result<bool> {
             }
         }
     }
+    if options.churn {
+        clean &= measure_churn(options, &programs, &mut reports).await?;
+    }
     show::show(runs.all(), reports.all(), &options.results)?;
+    Ok(clean)
+}
+
+/// Adds a churn report for each system that speaks AMQP. Returns `false` if one failed.
+async fn measure_churn(
+    options: &Options,
+    programs: &Path,
+    reports: &mut Records<Value>,
+) -> Result<bool> {
+    let mut clean = true;
+    for system in &options.systems {
+        match rounds::churn(*system, options.amount().time, programs).await {
+            Ok(Some(report)) => {
+                eprintln!("Churn on {}: {report}", system.name());
+                reports.add(report)?;
+            }
+            Ok(None) => {}
+            Err(error) => {
+                eprintln!("Churn on {} FAILED: {error:#}", system.name());
+                clean = false;
+            }
+        }
+    }
     Ok(clean)
 }

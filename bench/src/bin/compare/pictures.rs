@@ -164,6 +164,7 @@ fn bounds(lines: &Lines, of: fn(&(f64, f64)) -> f64) -> Range<f64> {
 fn colour(system: System) -> RGBColor {
     match system {
         System::Bellwether => RGBColor(0, 90, 160),
+        System::BellwetherAmqp => RGBColor(85, 180, 235),
         System::RabbitMq => RGBColor(220, 110, 0),
         System::NatsSyncing => RGBColor(0, 150, 110),
         System::Nats => RGBColor(190, 90, 160),

@@ -1,42 +1,30 @@
-//! RabbitMQ: three nodes that find each other by a list, quorum queues, and the client `lapin`.
+//! RabbitMQ: three nodes that find each other by a list, with quorum queues.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::process::Command;
-use std::task::{Context as Task, Poll};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use bellwether_bench::amqp;
+use bellwether_bench::churn::Servers;
 use bellwether_bench::system::{self, Queue, System};
+use bellwether_integration_tests::amqp::{Connection, Endpoint};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::ports::Port;
 use bellwether_integration_tests::process::Process;
-use bytes::Bytes;
-use futures::{FutureExt, StreamExt};
-use lapin::options::{
-    BasicAckOptions, BasicConsumeOptions, BasicPublishOptions, BasicQosOptions,
-    ConfirmSelectOptions, QueueDeclareOptions, QueueDeleteOptions,
-};
-use lapin::types::{AMQPValue, FieldTable, ShortString};
-use lapin::{BasicProperties, Channel, Connection, ConnectionProperties, PublisherConfirm};
 use tempfile::TempDir;
 
 /// Nodes take ten seconds to start and to find each other; more on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(180);
 
-/// Marks a message as durable.
-const PERSISTENT: u8 = 2;
-
 /// The running nodes.
 pub struct RabbitMq {
-    /// A connection to each node, for declaring and deleting.
-    connections: Vec<Connection>,
-    nodes: Vec<Node>,
+    pub servers: Servers,
     version: String,
-    processes: Vec<u32>,
     // Dropped last, in this order.
     _running: Vec<Process>,
+    _nodes: Vec<Node>,
     _folder: TempDir,
 }
 
@@ -58,8 +46,8 @@ struct Places<'a> {
 }
 
 impl system::Cluster for RabbitMq {
-    type Producer = Sending;
-    type Consumer = Receiving;
+    type Producer = amqp::Producer;
+    type Consumer = amqp::Consumer;
 
     async fn start(_: System, programs: &Path) -> Result<RabbitMq> {
         let dir = tempfile::Builder::new().prefix("bellwether-bench-rabbitmq-").tempdir()?;
@@ -76,12 +64,12 @@ impl system::Cluster for RabbitMq {
         }
         let processes = running.iter().map(Process::id).collect();
         places.wait_for(&nodes).await.with_context(|| running[1].tail())?;
-        let mut connections = Vec::new();
         for (node, process) in nodes.iter().zip(&running[1..]) {
-            connections.push(node.first_connection().await.with_context(|| process.tail())?);
+            node.wait_for_listener().await.with_context(|| process.tail())?;
         }
         let version = places.ask(&nodes[0], "rabbitmq-diagnostics", &["server_version"]).await?;
-        Ok(RabbitMq { connections, nodes, version, processes, _running: running, _folder: dir })
+        let servers = Servers { endpoints: nodes.iter().map(Node::endpoint).collect(), processes };
+        Ok(RabbitMq { servers, version, _running: running, _nodes: nodes, _folder: dir })
     }
 
     fn version(&self) -> String {
@@ -89,46 +77,36 @@ impl system::Cluster for RabbitMq {
     }
 
     fn processes(&self) -> &[u32] {
-        &self.processes
+        &self.servers.processes
     }
 
     async fn declare(&self, queue: &Queue) -> Result<()> {
-        // The node that is asked leads the queue.
-        let channel = self.connections[queue.number % 3].create_channel().await?;
-        let mut arguments = FieldTable::default();
-        arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));
-        arguments.insert("x-quorum-initial-group-size".into(), AMQPValue::LongInt(3));
-        let options = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
-        channel.queue_declare(queue.name.as_str().into(), options, arguments).await?;
-        Ok(channel.close(200, "done".into()).await?)
+        amqp::declare(self.leader_of(queue), &queue.name).await
     }
 
     async fn delete(&self, queue: &Queue) -> Result<()> {
-        let channel = self.connections[queue.number % 3].create_channel().await?;
-        channel.queue_delete(queue.name.as_str().into(), QueueDeleteOptions::default()).await?;
-        Ok(channel.close(200, "done".into()).await?)
+        amqp::delete(self.leader_of(queue), &queue.name).await
     }
 
-    async fn producer(&self, number: usize, queues: &[Queue], _: usize) -> Result<Sending> {
-        let node = system::home(number, queues);
-        let connection = self.nodes[node].connect().await?;
-        let channel = connection.create_channel().await?;
-        channel.confirm_select(ConfirmSelectOptions::default()).await?;
-        let queues = queues.iter().map(|queue| queue.name.as_str().into()).collect();
-        Ok(Sending { channel, queues, connection })
+    async fn producer(
+        &self,
+        number: usize,
+        queues: &[Queue],
+        window: usize,
+    ) -> Result<amqp::Producer> {
+        let endpoint = &self.servers.endpoints[system::home(number, queues)];
+        amqp::Producer::open(endpoint, queues, window).await
     }
 
-    async fn consumer(&self, queue: &Queue, prefetch: u32) -> Result<Receiving> {
-        let connection = self.nodes[queue.number % 3].connect().await?;
-        let channel = connection.create_channel().await?;
-        channel.basic_qos(u16::try_from(prefetch)?, BasicQosOptions::default()).await?;
-        let consumer = channel.basic_consume(
-            queue.name.as_str().into(),
-            ShortString::default(),
-            BasicConsumeOptions::default(),
-            FieldTable::default(),
-        );
-        Ok(Receiving { consumer: consumer.await?, channel, last: 0, connection })
+    async fn consumer(&self, queue: &Queue, prefetch: u32) -> Result<amqp::Consumer> {
+        amqp::Consumer::open(self.leader_of(queue), queue, prefetch).await
+    }
+}
+
+impl RabbitMq {
+    /// The node that declares a queue, and therefore leads it.
+    fn leader_of(&self, queue: &Queue) -> &Endpoint {
+        &self.servers.endpoints[queue.number % 3]
     }
 }
 
@@ -219,89 +197,15 @@ impl<'a> Places<'a> {
 
 impl Node {
     /// A node is online, and says so, a while before it listens to clients: longer on a busy machine.
-    async fn first_connection(&self) -> Result<Connection> {
+    async fn wait_for_listener(&self) -> Result<()> {
         let what = format!("{} to listen", self.name);
-        eventually(&what, READY_WITHIN, async || self.connect().await).await
-    }
-
-    async fn connect(&self) -> Result<Connection> {
-        let address = format!("amqp://{}/%2f", self.client.address());
-        let connection = Connection::connect(&address, ConnectionProperties::default()).await;
-        connection.with_context(|| format!("connecting to {}", self.name))
-    }
-}
-
-pub struct Sending {
-    channel: Channel,
-    queues: Vec<ShortString>,
-    connection: Connection,
-}
-
-impl system::Producer for Sending {
-    type Confirm = Confirmed;
-
-    async fn send(&mut self, queue: usize, body: Bytes) -> Result<Confirmed> {
-        let published = self.channel.basic_publish(
-            ShortString::default(),
-            self.queues[queue].clone(),
-            BasicPublishOptions::default(),
-            &body,
-            BasicProperties::default().with_delivery_mode(PERSISTENT),
-        );
-        Ok(Confirmed(published.await?))
-    }
-
-    async fn close(self) -> Result<()> {
-        Ok(self.connection.close(200, "done".into()).await?)
-    }
-}
-
-pub struct Confirmed(PublisherConfirm);
-
-impl Future for Confirmed {
-    type Output = Result<()>;
-
-    fn poll(mut self: Pin<&mut Self>, task: &mut Task<'_>) -> Poll<Result<()>> {
-        self.0.poll_unpin(task).map(|confirmed| {
-            let confirmed = confirmed?;
-            ensure!(confirmed.is_ack(), "the node has refused a message: {confirmed:?}");
-            Ok(())
+        eventually(&what, READY_WITHIN, async || {
+            Connection::open(&self.endpoint()).await?.close().await
         })
-    }
-}
-
-pub struct Receiving {
-    consumer: lapin::Consumer,
-    channel: Channel,
-    /// The number of the last delivery taken.
-    last: u64,
-    connection: Connection,
-}
-
-impl system::Consumer for Receiving {
-    async fn take(&mut self, most: usize, bodies: &mut Vec<Bytes>) -> Result<()> {
-        let mut next = self.consumer.next().await;
-        loop {
-            let delivery = next.context("the consumer has ended")??;
-            self.last = delivery.delivery_tag;
-            bodies.push(delivery.data.into());
-            if bodies.len() >= most {
-                return Ok(());
-            }
-            match self.consumer.next().now_or_never() {
-                Some(more) => next = more,
-                None => return Ok(()),
-            }
-        }
+        .await
     }
 
-    async fn acknowledge(&mut self) -> Result<()> {
-        Ok(self.channel.basic_ack(self.last, BasicAckOptions { multiple: true }).await?)
-    }
-
-    async fn close(self) -> Result<()> {
-        // Answered behind everything that was sent before.
-        self.channel.close(200, "done".into()).await?;
-        Ok(self.connection.close(200, "done".into()).await?)
+    fn endpoint(&self) -> Endpoint {
+        Endpoint::new(&self.client.address(), "guest", "guest")
     }
 }

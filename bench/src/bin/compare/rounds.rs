@@ -2,22 +2,25 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use bellwether_bench::files;
 use bellwether_bench::load::{self, Amount};
 use bellwether_bench::result::{Outcome, Run};
 use bellwether_bench::system::{Cluster, System};
 use bellwether_bench::workload::{Course, WORKLOADS, Workload};
+use bellwether_bench::{churn, files};
+use serde_json::Value;
 
 use super::bellwether::Bellwether;
+use super::bellwether_amqp::BellwetherAmqp;
 use super::nats::Nats;
 use super::rabbitmq::RabbitMq;
 
 /// Installs what the system needs, if it is not there.
 pub fn bring(system: System, programs: &Path) -> Result<()> {
     let name = match system {
-        System::Bellwether => "bellwether",
+        System::Bellwether | System::BellwetherAmqp => "bellwether",
         System::RabbitMq => "rabbitmq",
         System::NatsSyncing | System::Nats => "nats",
         System::Files => return Ok(()),
@@ -44,11 +47,29 @@ pub async fn turn(
         System::Bellwether => {
             servers::<Bellwether>(system, workloads, amount, programs, take).await
         }
+        System::BellwetherAmqp => {
+            servers::<BellwetherAmqp>(system, workloads, amount, programs, take).await
+        }
         System::RabbitMq => servers::<RabbitMq>(system, workloads, amount, programs, take).await,
         System::NatsSyncing | System::Nats => {
             servers::<Nats>(system, workloads, amount, programs, take).await
         }
         System::Files => plain_files(workloads, amount, take),
+    }
+}
+
+/// Measures churn on a fresh cluster. Returns `None` for a system that does not speak AMQP.
+pub async fn churn(system: System, time: Duration, programs: &Path) -> Result<Option<Value>> {
+    match system {
+        System::BellwetherAmqp => {
+            let cluster = BellwetherAmqp::start(system, programs).await?;
+            churn::measure(system, &cluster.servers, time).await.map(Some)
+        }
+        System::RabbitMq => {
+            let cluster = RabbitMq::start(system, programs).await?;
+            churn::measure(system, &cluster.servers, time).await.map(Some)
+        }
+        System::Bellwether | System::NatsSyncing | System::Nats | System::Files => Ok(None),
     }
 }
 

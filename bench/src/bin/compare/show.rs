@@ -12,8 +12,14 @@ use serde_json::Value;
 
 use super::pictures;
 
-const SYSTEMS: [System; 5] =
-    [System::Bellwether, System::RabbitMq, System::NatsSyncing, System::Nats, System::Files];
+const SYSTEMS: [System; 6] = [
+    System::Bellwether,
+    System::BellwetherAmqp,
+    System::RabbitMq,
+    System::NatsSyncing,
+    System::Nats,
+    System::Files,
+];
 
 /// One run, as soon as it is over.
 pub fn told(run: &Run) -> String {

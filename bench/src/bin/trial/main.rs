@@ -1,6 +1,7 @@
 //! Measured trials on this machine: a cluster of three `serve` processes on a real ensemble of three, 2 s sessions, and a
 //! load. Each trial ends with one line of JSON.
 
+mod amqp;
 mod backlog;
 mod bit_flips;
 mod expiry;
@@ -66,6 +67,10 @@ enum Trial {
     Expiry(expiry::Options),
     /// Disk used while one queue keeps idle messages and another turns over many
     Churn(backlog::ChurnOptions),
+    /// Kills or freezes the leader under AMQP clients that are connected to a follower
+    AmqpFailover(amqp::FailoverOptions),
+    /// Memory and znodes during many short-lived AMQP connections and exclusive queues
+    AmqpLongChurn(amqp::ChurnOptions),
 }
 
 fn main() -> Result<ExitCode> {
@@ -94,6 +99,7 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
     if let Trial::BitFlips(_) = trial {
         setup.options.arguments.extend(bit_flips::BROKER_FLAGS.map(str::to_owned));
     }
+    setup.options.amqp = matches!(trial, Trial::AmqpFailover(_) | Trial::AmqpLongChurn(_));
     let cluster = Cluster::start_with(setup).await?;
     let recorder =
         Arc::new(Recorder::new(dir.as_ref().map(|dir| dir.join("history.txt")).as_deref())?);
@@ -120,5 +126,7 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::Backlog(options) => backlog::run(cluster, &options).await,
         Trial::Expiry(options) => expiry::run(cluster, &options).await,
         Trial::Churn(options) => backlog::churn(cluster, &options).await,
+        Trial::AmqpFailover(options) => amqp::failover(cluster, &options).await,
+        Trial::AmqpLongChurn(options) => amqp::churn(cluster, &options).await,
     }
 }

@@ -1,0 +1,86 @@
+//! The transport: a socket with a read buffer and a write buffer.
+
+use anyhow::{Context, Result, ensure};
+use bellwether_amqp::{Frame, decode_frame};
+use bytes::BytesMut;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+
+/// The largest frame that the client negotiates.
+pub(super) const FRAME_MAX: usize = 131_072;
+/// The read buffer grows by this much when less than a quarter of it is free.
+const READ_BYTES: usize = 128 * 1024;
+
+/// Frames over TCP, with no protocol state. Tests of bad input use it directly.
+#[derive(Debug)]
+pub struct Transport {
+    socket: TcpStream,
+    input: BytesMut,
+    output: BytesMut,
+}
+
+impl Transport {
+    /// Opens the socket and sends nothing.
+    pub async fn connect(address: &str) -> Result<Transport> {
+        let socket = TcpStream::connect(address).await;
+        let socket = socket.with_context(|| format!("connecting to {address}"))?;
+        socket.set_nodelay(true)?;
+        Ok(Transport { socket, input: BytesMut::new(), output: BytesMut::new() })
+    }
+
+    /// The bytes that the next flush or read sends.
+    pub fn output(&mut self) -> &mut BytesMut {
+        &mut self.output
+    }
+
+    /// Sends all buffered output.
+    pub async fn flush(&mut self) -> Result<()> {
+        Ok(self.socket.write_all_buf(&mut self.output).await?)
+    }
+
+    /// The next frame, if it has already been read.
+    pub fn buffered_frame(&mut self) -> Result<Option<Frame>> {
+        Ok(decode_frame(&mut self.input, FRAME_MAX)?)
+    }
+
+    /// Sends buffered output until more input arrives. Cancel-safe.
+    pub async fn receive(&mut self) -> Result<()> {
+        ensure!(self.transfer().await? > 0, "the server closed the socket");
+        Ok(())
+    }
+
+    /// Sends buffered output, and returns all unread input once the server has closed the socket.
+    pub async fn read_to_end(mut self) -> Result<BytesMut> {
+        loop {
+            match self.transfer().await {
+                Ok(0) => return Ok(self.input),
+                Ok(read) => ensure!(self.input.len() - read < FRAME_MAX, "too much input"),
+                // A server that closes a socket with unread data resets it.
+                Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => {
+                    return Ok(self.input);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Returns the number of bytes read, which is zero at the end of the stream.
+    async fn transfer(&mut self) -> std::io::Result<usize> {
+        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
+            self.input.reserve(READ_BYTES);
+        }
+        let (mut reader, mut writer) = self.socket.split();
+        loop {
+            tokio::select! {
+                biased;
+                written = writer.write_buf(&mut self.output), if !self.output.is_empty() => {
+                    // The read reports the failure, after any `connection.close` that explains it.
+                    if written.is_err() {
+                        self.output.clear();
+                    }
+                }
+                read = reader.read_buf(&mut self.input) => return read,
+            }
+        }
+    }
+}
