@@ -1,6 +1,7 @@
 //! What producers and consumers of a test report to: it feeds the checker, watches the flows for gaps, and writes the
 //! history down as evidence.
 
+mod amqp;
 mod attachments;
 mod endings;
 
@@ -11,6 +12,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+
+pub use amqp::AmqpFlow;
 
 use crate::checker::{
     Checker, Consumers, Counts, Delivered, GivesUp, MessageId, Outcome, ProducerIndex, QueueIndex,
@@ -40,6 +43,7 @@ struct State {
     confirms: Vec<Option<Flow>>,
     /// None for queues that nobody consumes from for now.
     deliveries: Vec<Option<Flow>>,
+    amqp_flows: Vec<Flow>,
     /// So many consumers of the bundled client have joined.
     consumers: u32,
     settles: u64,
@@ -84,6 +88,7 @@ impl Recorder {
                 history,
                 confirms: Vec::new(),
                 deliveries: Vec::new(),
+                amqp_flows: Vec::new(),
                 consumers: 0,
                 settles: 0,
                 timeline: Timeline::default(),
@@ -125,11 +130,11 @@ impl Recorder {
         state.checker.producer(routes)
     }
 
-    /// One that goes with its queue: that nothing of it is confirmed is no gap.
-    pub fn passing_producer(&self, queue: QueueIndex) -> ProducerIndex {
+    /// A producer that ends with its queue or connection. Its silence is no gap.
+    pub fn passing_producer(&self, routes: &[QueueIndex]) -> ProducerIndex {
         let mut state = self.state();
         state.confirms.push(None);
-        state.checker.producer(&[queue])
+        state.checker.producer(routes)
     }
 
     /// A consumer of the bundled client joins.
@@ -268,11 +273,12 @@ impl Recorder {
     pub fn watch(&self) {
         let mut state = self.state();
         let now = Instant::now();
-        let State { confirms, deliveries, .. } = &mut *state;
+        let State { confirms, deliveries, amqp_flows, .. } = &mut *state;
         confirms
             .iter_mut()
             .chain(deliveries.iter_mut())
             .flatten()
+            .chain(amqp_flows)
             .for_each(|flow| *flow = Flow::watch(now));
     }
 
@@ -295,15 +301,17 @@ impl Recorder {
     /// The fault is over: what has flowed so far does not show that anything flows again (promise G10). Gaps go on counting.
     pub fn healed(&self) {
         let mut state = self.state();
-        let State { confirms, deliveries, .. } = &mut *state;
-        confirms.iter_mut().chain(deliveries).flatten().for_each(Flow::count_anew);
+        let State { confirms, deliveries, amqp_flows, .. } = &mut *state;
+        let flows = confirms.iter_mut().chain(deliveries).flatten();
+        flows.chain(amqp_flows).for_each(Flow::count_anew);
     }
 
     /// Whether every producer and every queue has had an event since [`Recorder::watch`], and since [`Recorder::healed`].
     #[must_use]
     pub fn all_flow(&self) -> bool {
         let state = self.state();
-        state.confirms.iter().chain(&state.deliveries).flatten().all(|flow| flow.events() > 0)
+        let flows = state.confirms.iter().chain(&state.deliveries).flatten();
+        flows.chain(&state.amqp_flows).all(|flow| flow.events() > 0)
     }
 
     /// How much has flowed.

@@ -67,6 +67,9 @@ impl Checker {
         if self.is_wandered(queue) {
             return self.is_known(message);
         }
+        if self.queues[queue.0].amqp.contains(message) {
+            return true;
+        }
         let stream = self.stream(queue, message);
         stream.is_some_and(|stream| stream.place(message.number) != Place::NotDelivered)
     }

@@ -27,6 +27,8 @@ pub struct Verdict {
     pub refused: u64,
     pub unknown: u64,
     pub deliveries: u64,
+    /// The part of `deliveries` that went to AMQP consumers.
+    pub amqp_deliveries: u64,
     pub redeliveries: u64,
     pub settled: u64,
     /// Acks and rejects that were answered with "not done" or "unknown".
@@ -69,6 +71,7 @@ impl Checker {
             refused: self.producers.iter().map(|producer| producer.refused.count()).sum(),
             unknown: self.producers.iter().map(|producer| producer.unknown).sum(),
             deliveries: self.deliveries,
+            amqp_deliveries: self.amqp_deliveries,
             redeliveries: self.redeliveries,
             settled: self.queues.iter().map(|queue| queue.settled()).sum(),
             settles_failed: self.settles_failed,
@@ -116,7 +119,7 @@ impl Checker {
 
     fn compare_counts(&mut self, queue: QueueIndex, counts: Counts) {
         let history = &self.queues[queue.0];
-        let stored = history.offsets.count();
+        let stored = history.offsets.count() + history.amqp.distinct();
         let mut wrong = Vec::new();
         let gone = counts.settled + counts.purged + counts.expired;
         let gone = gone + counts.undeliverable + counts.dropped;

@@ -1,6 +1,7 @@
 //! Judges a history of publishes, deliveries and settles by the promises. Pure: time is an argument, and a message costs
 //! a few bits for each queue, so that the history of days fits in memory.
 
+mod amqp;
 mod bits;
 mod calls;
 mod deliveries;
@@ -17,6 +18,7 @@ mod violation;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use amqp::AmqpDeliveries;
 use bits::Bits;
 pub use calls::OVERTIME;
 pub use fates::GivesUp;
@@ -101,6 +103,7 @@ pub struct Checker {
     violations: Vec<Violation>,
     totals: BTreeMap<&'static str, u64>,
     deliveries: u64,
+    amqp_deliveries: u64,
     redeliveries: u64,
     settles_failed: u64,
     /// So many attachments there were: no two have the same number.
@@ -121,6 +124,7 @@ struct QueueHistory {
     consumers: Consumers,
     streams: BTreeMap<ProducerIndex, Stream>,
     offsets: Bits,
+    amqp: AmqpDeliveries,
     last_first_delivery: Option<u64>,
     /// Settled a moment ago, oldest first: a deposed leader may have had them under way.
     recently_settled: VecDeque<RecentlySettled>,
@@ -152,6 +156,7 @@ impl Checker {
             violations: Vec::new(),
             totals: BTreeMap::new(),
             deliveries: 0,
+            amqp_deliveries: 0,
             redeliveries: 0,
             settles_failed: 0,
             attachments: 0,
@@ -167,6 +172,7 @@ impl Checker {
             consumers,
             streams: BTreeMap::new(),
             offsets: Bits::default(),
+            amqp: AmqpDeliveries::default(),
             last_first_delivery: None,
             recently_settled: VecDeque::new(),
             repeats: Repeats::default(),
@@ -187,6 +193,7 @@ impl Checker {
         history.settled_before = history.settled();
         history.streams = BTreeMap::new();
         history.offsets = Bits::default();
+        history.amqp = AmqpDeliveries::default();
         history.recently_settled = VecDeque::new();
         history.repeats = Repeats::default();
         history.holds = Holds::default();

@@ -76,6 +76,9 @@ pub enum Violation {
     SyncRetried { what: String },
     /// A broker panicked, or ended though nobody had asked it to.
     Crashed { what: String },
+    /// Seen by an AMQP client, which knows no offsets. `kind` is that of the native equivalent, or
+    /// `amqp_error` for a channel error or a cancelled consumer.
+    Amqp { kind: &'static str, queue: String, what: String },
 }
 
 impl Violation {
@@ -108,6 +111,7 @@ impl Violation {
             Violation::Unsaid { .. } => "unsaid",
             Violation::SyncRetried { .. } => "sync_retried",
             Violation::Crashed { .. } => "crashed",
+            Violation::Amqp { kind, .. } => kind,
         }
     }
 }
@@ -213,6 +217,7 @@ impl fmt::Display for Violation {
                 write!(f, "{queue} was deleted and declared anew, and {what}")
             }
             Violation::Missing { queue, what }
+            | Violation::Amqp { queue, what, .. }
             | Violation::CountsDiffer { queue, what }
             | Violation::NotInForce { queue, what }
             | Violation::Stuck { queue, what } => write!(f, "{queue}: {what}"),

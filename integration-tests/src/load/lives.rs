@@ -158,7 +158,7 @@ impl Lives {
             mandatory: true,
             ..self.spec.producer.clone()
         };
-        let index = self.recorder.passing_producer(queue);
+        let index = self.recorder.passing_producer(&[queue]);
         let (recorder, stop) = (Arc::clone(&self.recorder), incarnation.stop_producers.clone());
         incarnation.producers.spawn(publish(self.driver.clone(), recorder, index, producer, stop));
         Some(incarnation)

@@ -1,5 +1,6 @@
 //! Producers and consumers that keep a cluster busy and report everything to a [`Recorder`].
 
+mod amqp;
 mod consume;
 mod errands;
 mod lives;
@@ -15,6 +16,7 @@ use bellwether_client::QueryError;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+pub use amqp::AmqpSpec;
 pub use consume::ConsumerSpec;
 pub use errands::Errand;
 pub use lives::LivesSpec;

@@ -17,7 +17,7 @@ const DEADLINES_MS: std::ops::RangeInclusive<u64> = 200..=5_000;
 impl Runner {
     pub(super) async fn ask(mut self, queue: usize, per_second: u32) -> Result<()> {
         let (name, queue) = self.queues[queue].clone();
-        let asker = self.recorder.passing_producer(queue);
+        let asker = self.recorder.passing_producer(&[queue]);
         let mut pace = Pace::new(per_second);
         while !self.stop.is_cancelled() {
             pace.next().await;

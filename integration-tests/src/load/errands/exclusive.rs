@@ -27,7 +27,7 @@ impl Runner {
             };
             let queue = self.recorder.life(&format!("{name}-{incarnation}"), Consumers::One);
             self.recorder.gives_up(queue, GivesUp::WithItsConnection);
-            let producer = self.recorder.passing_producer(queue);
+            let producer = self.recorder.passing_producer(&[queue]);
             let spec = ProducerSpec {
                 name: format!("{}-{incarnation}", spec.name),
                 key: inbox.queue().to_owned(),

@@ -86,7 +86,7 @@ impl Runner {
         producer: ProducerSpec,
         consumer: ConsumerSpec,
     ) -> Result<bool> {
-        let index = self.recorder.passing_producer(queue);
+        let index = self.recorder.passing_producer(&[queue]);
         let (over, leaves) = (self.stop.child_token(), CancellationToken::new());
         let recorder = Arc::clone(&self.recorder);
         let publishes = lives::publish(self.other.clone(), recorder, index, producer, over.clone());

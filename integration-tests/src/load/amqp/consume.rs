@@ -1,0 +1,115 @@
+//! An AMQP consumer. It holds deliveries briefly, so that failovers find unacked messages, and then
+//! requeues a few and acks the rest with one multiple-ack.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use bellwether_amqp::Method;
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use tokio::time::MissedTickBehavior;
+
+use super::Client;
+use crate::amqp::{Connection, Event};
+use crate::checker::{MessageId, QueueIndex};
+use crate::load::ConsumerSpec;
+use crate::load::consume::Choice;
+use crate::recorder::AmqpFlow;
+use crate::stamp;
+
+const SETTLE_INTERVAL: Duration = Duration::from_millis(25);
+
+struct Consumer {
+    client: Client,
+    name: String,
+    queue: QueueIndex,
+    flow: AmqpFlow,
+    spec: ConsumerSpec,
+    random: StdRng,
+}
+
+pub(super) async fn run(
+    client: Client,
+    name: String,
+    queue: QueueIndex,
+    flow: AmqpFlow,
+    spec: ConsumerSpec,
+) -> Result<()> {
+    let (stop, random) = (client.stop.clone(), StdRng::seed_from_u64(spec.seed));
+    let mut consumer = Consumer { client, name, queue, flow, spec, random };
+    while let Some(ended) = stop.run_until_cancelled(consumer.consume()).await {
+        if let Err(error) = ended {
+            consumer.client.handle_failure(&consumer.name, &error).await;
+        }
+    }
+    Ok(())
+}
+
+impl Consumer {
+    /// Consumes on one connection until it fails or the consumer leaves.
+    async fn consume(&mut self) -> Result<()> {
+        let endpoint = self.client.next_endpoint();
+        let mut connection = Connection::open(&endpoint).await?;
+        connection.consume(&self.name, u16::try_from(self.spec.prefetch)?).await?;
+        self.client.recorder.note(&format!("{} is consumed at {}", self.name, endpoint.address));
+        let mut remaining = match self.spec.leaves_after {
+            0 => u64::MAX,
+            about => self.random.random_range(about / 2..=about * 2),
+        };
+        let mut held = Vec::new();
+        let mut settle = tokio::time::interval(SETTLE_INTERVAL);
+        settle.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while remaining > 0 {
+            tokio::select! {
+                event = connection.event() => {
+                    self.handle_event(event?, &mut held)?;
+                    remaining -= 1;
+                }
+                _ = settle.tick() => self.settle(&mut connection, &mut held),
+            }
+        }
+        // The broker must requeue what is held, whether or not the client says goodbye.
+        if self.random.random_bool(0.5) { connection.close().await } else { Ok(()) }
+    }
+
+    fn handle_event(&self, event: Event, held: &mut Vec<(u64, Option<MessageId>)>) -> Result<()> {
+        let delivery = match event {
+            Event::Message(delivery) => delivery,
+            Event::Method(Method::ConnectionBlocked { .. } | Method::ConnectionUnblocked) => {
+                return Ok(());
+            }
+            // This includes `basic.cancel`, which a change of leader must never cause.
+            Event::Method(method) => {
+                let what = format!("a consumer received {method:?}");
+                self.client.report("amqp_error", &self.name, what.clone());
+                bail!(what);
+            }
+        };
+        let message = stamp::read(&delivery.body);
+        held.push((delivery.tag(), message.clone().ok()));
+        let redelivered = delivery.is_redelivered();
+        self.client.recorder.amqp_delivered(self.flow, self.queue, message, redelivered);
+        if held.len() > self.spec.prefetch as usize {
+            let what = format!("{} deliveries with prefetch {}", held.len(), self.spec.prefetch);
+            self.client.report("prefetch_exceeded", &self.name, what);
+        }
+        Ok(())
+    }
+
+    fn settle(&mut self, connection: &mut Connection, held: &mut Vec<(u64, Option<MessageId>)>) {
+        let mut last_acked = None;
+        for (delivery_tag, message) in held.drain(..) {
+            if self.spec.choose(&mut self.random) == Choice::Return {
+                connection.send(&Method::BasicReject { delivery_tag, requeue: true });
+                continue;
+            }
+            if let Some(message) = message {
+                self.client.recorder.amqp_acked(self.queue, message);
+            }
+            last_acked = Some(delivery_tag);
+        }
+        if let Some(delivery_tag) = last_acked {
+            connection.ack_up_to(delivery_tag);
+        }
+    }
+}

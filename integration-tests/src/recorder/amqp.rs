@@ -1,0 +1,51 @@
+//! What AMQP clients report.
+
+use std::time::{Duration, Instant};
+
+use super::Recorder;
+use crate::checker::{MessageId, QueueIndex};
+use crate::gaps::Flow;
+
+/// The confirms of one AMQP producer or the deliveries of one queue. They must resume after every
+/// fault, but do not count in [`super::Gaps`]: an AMQP client waits while its own broker is frozen.
+#[derive(Clone, Copy, Debug)]
+pub struct AmqpFlow(usize);
+
+impl Recorder {
+    pub fn amqp_flow(&self) -> AmqpFlow {
+        let mut state = self.state();
+        state.amqp_flows.push(Flow::watch(Instant::now()));
+        AmqpFlow(state.amqp_flows.len() - 1)
+    }
+
+    /// A publish was acked, `took` after it was handed to the client.
+    pub fn amqp_confirmed(&self, flow: AmqpFlow, message: MessageId, took: Duration) {
+        self.state().amqp_flows[flow.0].event(Instant::now());
+        self.confirmed(message, took);
+    }
+
+    pub fn amqp_delivered(
+        &self,
+        flow: AmqpFlow,
+        queue: QueueIndex,
+        message: Result<MessageId, String>,
+        redelivered: bool,
+    ) {
+        let mut state = self.state();
+        state.amqp_flows[flow.0].event(Instant::now());
+        state.timeline.delivered(self.begun.elapsed());
+        let name = state.names[queue.0].clone();
+        let what = message.as_ref().map_or_else(Clone::clone, ToString::to_string);
+        let mark = if redelivered { "again" } else { "first" };
+        state.write(self.begun, format_args!("deliver {name} {what} amqp {mark}"));
+        state.checker.amqp_delivered(queue, message, redelivered);
+    }
+
+    /// A consumer is about to send an ack.
+    pub fn amqp_acked(&self, queue: QueueIndex, message: MessageId) {
+        let mut state = self.state();
+        let name = state.names[queue.0].clone();
+        state.write(self.begun, format_args!("ack {name} {message} amqp"));
+        state.checker.amqp_acked(queue, message);
+    }
+}
