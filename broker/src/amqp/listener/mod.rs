@@ -11,6 +11,8 @@ mod arrival;
 mod handshake;
 mod negotiation;
 mod sasl;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 use std::sync::Arc;
