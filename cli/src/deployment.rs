@@ -81,8 +81,9 @@ fn the_image_starts_a_broker_as_nobody_in_particular_on_the_ports_that_it_expose
     let mut line = vec!["serve".to_owned()];
     line.extend(flags_of_variables(variables.iter().map(|(n, v)| (n.as_str(), v.as_str()))));
     let matches = serve(&line);
-    let ports: BTreeSet<u64> =
-        ["listen", "peer_listen", "admin_listen"].map(|id| port(&matches, id)).into();
+    let ports: BTreeSet<u64> = ["listen", "peer_listen", "admin_listen", "amqp_listen"]
+        .map(|id| port(&matches, id))
+        .into();
     let exposed = dockerfile.lines().find_map(|line| line.strip_prefix("EXPOSE ")).unwrap();
     let exposed: BTreeSet<u64> = exposed.split(' ').map(|port| port.parse().unwrap()).collect();
     assert_eq!(exposed, ports);
@@ -133,6 +134,8 @@ fn compose_names_only_what_there_is_and_publishes_the_ports_that_brokers_listen_
             brokers.insert(*matches.get_one::<u32>("id").unwrap()),
             "{name}: duplicate broker id"
         );
+        let amqp = words(&service["ports"]).remove(1);
+        assert!(amqp.ends_with(&format!(":{}", port(&matches, "amqp_listen"))), "{name}: {amqp}");
         let published = words(&service["ports"]).remove(0);
         let mut parts = published.rsplit(':');
         let inside: u64 = parts.next().unwrap().parse().unwrap();
@@ -277,10 +280,14 @@ fn the_brokers_of_the_stateful_set_understand_what_they_are_told_and_every_port_
     let matches = matches.subcommand_matches("serve").unwrap();
     assert_eq!(matches.get_one::<u32>("id"), Some(&3));
 
-    let ports: Vec<(&str, u64)> =
-        [("clients", "listen"), ("peers", "peer_listen"), ("admin", "admin_listen")]
-            .map(|(name, id)| (name, port(matches, id)))
-            .into();
+    let ports: Vec<(&str, u64)> = [
+        ("clients", "listen"),
+        ("peers", "peer_listen"),
+        ("admin", "admin_listen"),
+        ("amqp", "amqp_listen"),
+    ]
+    .map(|(name, id)| (name, port(matches, id)))
+    .into();
     let declared: Vec<(&str, u64)> = container["ports"]
         .as_sequence()
         .unwrap()

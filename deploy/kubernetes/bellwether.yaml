@@ -18,6 +18,8 @@ data:
     # The NetworkPolicy below decides who reaches its ports. With TLS or a login for clients, `insecure` goes, and brokers need TLS among themselves;
     # with a login for clients also one at ZooKeeper: BELLWETHER_ZOOKEEPER_AUTH, from a Secret.
     insecure = true
+    # AMQP clients always log in (`bellwether user add`). Without TLS their passwords travel in cleartext; with TLS, remove this.
+    amqp-plaintext-login = true
 ---
 # One name for each broker, also while it is not ready: brokers talk to each other before they serve.
 apiVersion: v1
@@ -47,6 +49,8 @@ spec:
     app.kubernetes.io/name: bellwether
   ports:
     - { name: clients, port: 7400, targetPort: clients }
+    # Any broker serves an AMQP client, for any queue.
+    - { name: amqp, port: 5672, targetPort: amqp }
 ---
 # Never more than one broker down on purpose: with three replicas and min_isr 2, a second one would stall confirms.
 apiVersion: policy/v1
@@ -86,6 +90,7 @@ spec:
               bellwether.example/clients: "true"
       ports:
         - { protocol: TCP, port: 7400 }
+        - { protocol: TCP, port: 5672 }
     # Prometheus.
     - from:
         - namespaceSelector:
@@ -146,6 +151,7 @@ spec:
             - { name: clients, containerPort: 7400 }
             - { name: peers, containerPort: 7410 }
             - { name: admin, containerPort: 7420 }
+            - { name: amqp, containerPort: 5672 }
           # Not ready while it starts, hands over, or has no session: clients are sent elsewhere. Nor until its copies are in sync: an update
           # goes on to the next broker when this one is ready.
           readinessProbe:

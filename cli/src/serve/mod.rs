@@ -64,7 +64,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "HOST:PORT", hide = true, conflicts_with = "zookeeper")]
     pub embedded_coordinator: Option<String>,
     /// Give the AMQP login guest/guest full access from loopback, as `dev` does
-    #[arg(long, hide = true, requires = "embedded_coordinator")]
+    #[arg(long, hide = true, requires = "embedded_coordinator", conflicts_with = "zookeeper")]
     pub amqp_guest: bool,
     /// Exit immediately when standard input closes
     #[arg(long, hide = true)]

@@ -84,6 +84,10 @@ fn addresses_that_would_not_work_or_would_be_open_to_all_are_refused() {
         &[],
         &["--tls-cert FILE", "--insecure"],
     );
+    for flag in ["--amqp-listen", "--amqp-plaintext-listen"] {
+        refused(&serve(&[flag, "0.0.0.0:5672"]), &[], &[flag, "--amqp-plaintext-login"]);
+        refused(&serve(&[flag, "5672"]), &[], &[flag, "write it like"]);
+    }
     refused(&serve(&["--listen", "7400"]), &[], &["--listen 7400", "write it like"]);
 }
 

@@ -62,6 +62,7 @@ struct Dev {
     process: Child,
     /// For `--connect`.
     addresses: String,
+    amqp_addresses: Vec<String>,
     brokers: Vec<u32>,
 }
 
@@ -70,7 +71,7 @@ impl Dev {
     async fn start(arguments: &[&str], temporary: &Path) -> Dev {
         let mut process = bellwether(arguments, temporary).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
-        let (mut addresses, mut brokers) = (Vec::new(), Vec::new());
+        let (mut addresses, mut amqp_addresses, mut brokers) = (Vec::new(), Vec::new(), Vec::new());
         while let Some(line) =
             tokio::time::timeout(PATIENCE, lines.next_line()).await.unwrap().unwrap()
         {
@@ -79,12 +80,14 @@ impl Dev {
                 addresses.push(address.to_owned());
                 brokers.push(pid.parse().unwrap());
             }
+            amqp_addresses
+                .extend(line.trim().strip_prefix("amqp://guest:guest@").map(str::to_owned));
             if line.contains("Ctrl-C stops the cluster") {
                 break;
             }
         }
         assert!(!brokers.is_empty(), "it has not introduced itself");
-        Dev { process, addresses: addresses.join(","), brokers }
+        Dev { process, addresses: addresses.join(","), amqp_addresses, brokers }
     }
 
     /// SIGTERM, and waits for its end.
@@ -116,7 +119,8 @@ async fn the_demo_loses_nothing_and_leaves_nothing_behind() {
 async fn with_a_data_folder_everything_is_there_again_after_a_restart() {
     let temporary = tempfile::tempdir().unwrap();
     let data = temporary.path().join("kept");
-    let start = ["dev", "--base-port", "0", "--data", data.to_str().unwrap()];
+    let start =
+        ["dev", "--base-port", "0", "--amqp-base-port", "0", "--data", data.to_str().unwrap()];
 
     let dev = Dev::start(&start, temporary.path()).await;
     let connect = dev.addresses.clone();
@@ -154,7 +158,7 @@ async fn brokers_die_with_the_process_that_started_them_even_when_it_is_killed()
     let temporary = tempfile::tempdir().unwrap();
     let data = temporary.path().join("kept");
     let mut dev = Dev::start(
-        &["dev", "--base-port", "0", "--data", data.to_str().unwrap()],
+        &["dev", "--base-port", "0", "--amqp-base-port", "0", "--data", data.to_str().unwrap()],
         temporary.path(),
     )
     .await;
@@ -165,7 +169,8 @@ async fn brokers_die_with_the_process_that_started_them_even_when_it_is_killed()
 #[tokio::test]
 async fn a_killed_broker_of_dev_is_started_again_and_nothing_is_lost() {
     let temporary = tempfile::tempdir().unwrap();
-    let dev = Dev::start(&["dev", "--base-port", "0"], temporary.path()).await;
+    let dev =
+        Dev::start(&["dev", "--base-port", "0", "--amqp-base-port", "0"], temporary.path()).await;
     let connect = dev.addresses.clone();
     done(&["queue", "declare", "orders", "--connect", &connect], temporary.path()).await;
     done(
@@ -179,5 +184,8 @@ async fn a_killed_broker_of_dev_is_started_again_and_nothing_is_lost() {
         done(&["consume", "orders", "--count", "500", "--connect", &connect], temporary.path())
             .await;
     assert_eq!(received.lines().count(), 500);
+    assert_eq!(dev.amqp_addresses.len(), 3);
+    let listens = || std::net::TcpStream::connect(&dev.amqp_addresses[0]).is_ok();
+    eventually("the restarted broker's use of its AMQP port", listens).await;
     dev.stop().await;
 }
