@@ -19,6 +19,9 @@
 //! /login                           login parameters shared by all brokers
 //! ```
 //!
+//! An ephemeral queue has no state document and leaves no tombstone. Its name, definition and
+//! bindings are ephemeral znodes of its owner's session.
+//!
 //! `hh` is a bucket: two hex digits of the uuid or of a stable hash of the name. With 100,000
 //! queues that have maximum-length names, a bucket's child list stays below 400 kB, well under
 //! ZooKeeper's 1 MB limit.

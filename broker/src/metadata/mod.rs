@@ -24,7 +24,7 @@ mod tombstone_ack;
 mod tombstones;
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use arc_swap::ArcSwap;
@@ -107,6 +107,8 @@ struct Shared {
     /// Likewise for AMQP and ephemeral queues.
     amqp_allowed: AtomicBool,
     ephemeral_deletes: declare::ephemeral::EphemeralDeletes,
+    /// The path bytes of the ephemeral queues that this broker is creating.
+    ephemeral_bytes_in_flight: AtomicUsize,
 }
 
 /// A request from a declaration to the watcher.
@@ -151,6 +153,7 @@ impl Catalog {
             moves_allowed: AtomicBool::new(false),
             amqp_allowed: AtomicBool::new(false),
             ephemeral_deletes: declare::ephemeral::EphemeralDeletes::default(),
+            ephemeral_bytes_in_flight: AtomicUsize::new(0),
             config,
         });
         let watcher = cache::watcher::Watcher::new(Arc::clone(&shared), inbox);

@@ -60,10 +60,23 @@ fn every_document_of_format_1_is_written_back_as_it_was() {
     }
 }
 
+/// AMQP declarations and ephemeral queues.
+const FORMAT_8: &str = include_str!("../../fixtures/tree-format-8.json");
+
+#[test]
+fn every_document_of_format_8_is_written_back_as_it_was() {
+    let documents = documents(FORMAT_8);
+    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_AMQP)), (6, 8));
+    for (place, document) in documents {
+        let again = round_trip(&place, document.to_string().as_bytes());
+        assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{place:?}");
+    }
+}
+
 /// A record that dropped unknown fields would erase newer versions' data during a rolling upgrade.
 #[test]
 fn fields_of_a_later_version_survive_in_every_document() {
-    for (place, mut document) in FORMAT_1.iter().flat_map(|fixture| documents(fixture)) {
+    for (place, mut document) in FORMAT_1.into_iter().chain([FORMAT_8]).flat_map(documents) {
         let fields = document.as_object_mut().unwrap();
         fields.insert("later".to_owned(), serde_json::json!({ "nested": [1, { "deep": null }] }));
         let again = round_trip(&place, document.to_string().as_bytes());

@@ -18,7 +18,7 @@ use bellwether_routing::{RoutingTable, Target};
 use tracing::{error, warn};
 
 use self::bindings::with_destination;
-pub(crate) use self::ephemeral::existence_path;
+pub(crate) use self::ephemeral::{document_paths, existence_path, path_cost};
 use self::load::Load;
 pub(crate) use self::load::PlacementCandidates;
 use crate::metadata::declare::policies::Policies;
@@ -89,6 +89,8 @@ pub(crate) struct Tree {
     /// so only this order tells which of two is newer.
     newest: HashMap<BrokerId, BrokerLife>,
     loads: HashMap<BrokerId, Load>,
+    /// The total [`path_cost`] of each broker's ephemeral queues.
+    ephemeral_bytes: HashMap<BrokerId, usize>,
     /// Brokers that an operator is draining.
     pub drained: BTreeMap<BrokerId, Drain>,
     /// The drained brokers that are being removed permanently.
@@ -413,8 +415,9 @@ impl Tree {
         changes.queues.remove(&id);
         let Some(entry) = self.queues.remove(&id) else { return };
         changes.leaders = true;
-        // Ephemeral queues cannot move, so they do not count as load.
-        if !is_ephemeral(id) {
+        if is_ephemeral(id) {
+            self.uncount_paths(&entry);
+        } else {
             self.count_load(entry.state.as_ref().map(|(state, _)| state), None);
         }
         self.unbind(id);

@@ -198,7 +198,6 @@ impl Catalog {
         plan.definition.amqp.clone_from(&wanted.amqp);
         match self.write_queue(&plan, deadline).await? {
             Some(Decision::Done) => return Ok(Some(Arc::new(plan.definition))),
-            Some(Decision::Refused { conflict: Conflict::Missing, .. }) => {}
             Some(Decision::Refused { .. }) => self.catch_up(deadline).await?,
             None => *in_doubt = true,
         }

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bellwether_coordinator::coordinator::{Conflict, Coordinator, Path, Write, WriteError};
+use bellwether_coordinator::coordinator::{Conflict, Coordinator, Write, WriteError};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{BindingsRecord, NameRecord, QueueDefinition, UnknownFields};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -24,6 +24,7 @@ use tracing::{debug, error};
 
 use super::writes::{REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
 use crate::metadata::Catalog;
+use crate::metadata::cache::tree::document_paths;
 use crate::metadata::session::IncarnationSession;
 use crate::names::ephemeral;
 
@@ -109,6 +110,8 @@ impl Catalog {
             owner: Some(incarnation.id),
             ..definition.clone()
         });
+        let _reservation = self.reserve_paths(&definition)?;
+        let documents = document_paths(&definition);
         let mut undo = UndoCreate { catalog: self, definition: Some(Arc::clone(&definition)) };
         let written = incarnation.coordinator.write(create_writes(&definition));
         match tokio::time::timeout_at(deadline, written).await.map_err(|_| unavailable())? {
@@ -116,7 +119,9 @@ impl Catalog {
             Err(WriteError::Refused { conflict, .. }) => {
                 undo.definition = None;
                 match conflict {
-                    Conflict::Missing => self.create_parents(&document_paths(&definition)).await?,
+                    Conflict::Missing => {
+                        self.create_buckets(&*incarnation.coordinator, &documents, deadline).await?
+                    }
                     _ => self.catch_up(deadline).await?,
                 }
                 return Ok(None);
@@ -133,7 +138,7 @@ impl Catalog {
         }
         // `delete_ephemeral` finds a queue through the cache, so the caller must not get the id of
         // a queue that is not cached yet.
-        if !self.try_refresh_paths(document_paths(&definition).into(), deadline).await {
+        if !self.try_refresh_paths(documents.into(), deadline).await {
             return Err(unavailable());
         }
         debug!(queue = %definition.name, queue.id = %definition.queue, "ephemeral queue declared");
@@ -217,12 +222,6 @@ impl Catalog {
         let now = decided.await.ok()?;
         now.as_ref().filter(is_owner).map(|now| Arc::clone(&now.coordinator))
     }
-}
-
-/// The paths of the definition, the bindings and the name, in this order.
-fn document_paths(definition: &QueueDefinition) -> [Path; 3] {
-    let id = definition.queue;
-    [paths::queue(id), paths::bindings(id), paths::name(&definition.virtual_host, &definition.name)]
 }
 
 /// The bindings document is created empty. Binding and unbinding then only replace it, which keeps

@@ -6,6 +6,7 @@ pub(super) mod bindings;
 pub(super) mod create;
 pub(super) mod delete;
 pub(super) mod ephemeral;
+mod ephemeral_space;
 pub(super) mod exchanges;
 pub(super) mod message_moves;
 pub(super) mod placement;

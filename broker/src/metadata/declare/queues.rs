@@ -151,17 +151,16 @@ impl Catalog {
             let path = name_path.clone();
             async move { Ok(read_name(&*session, &path).await? == Some(id)) }
         };
-        let decision = self.decide_once(writes, deadline, is_mine).await?;
-        match decision {
-            Some(Decision::Done) => {
-                info!(queue = %name, queue.id = %id, virtual_host = %host, replicas = ?plan.state.replicas, "queue declared");
-                let written = vec![paths::queue(id), paths::queue_state(id), name_path];
-                self.refresh_paths(written, deadline).await;
-            }
-            Some(Decision::Refused { conflict: Conflict::Missing, .. }) => {
-                self.create_parents(&[name_path, paths::queue(id)]).await?;
-            }
-            Some(Decision::Refused { .. }) | None => {}
+        let mut decision = self.decide_once(writes.clone(), deadline, &is_mine).await?;
+        if let Some(Decision::Refused { conflict: Conflict::Missing, .. }) = decision {
+            // Keep the id, because another one would need another bucket.
+            self.create_parents(&[name_path.clone(), paths::queue(id)]).await?;
+            decision = self.decide_once(writes, deadline, &is_mine).await?;
+        }
+        if decision == Some(Decision::Done) {
+            info!(queue = %name, queue.id = %id, virtual_host = %host, replicas = ?plan.state.replicas, "queue declared");
+            let written = vec![paths::queue(id), paths::queue_state(id), name_path];
+            self.refresh_paths(written, deadline).await;
         }
         Ok(decision)
     }

@@ -15,8 +15,10 @@ use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_routing::Route;
 use uuid::Uuid;
 
+mod create;
 mod deleting;
 mod drained;
+mod ephemeral;
 mod exchanges;
 mod lifetimes;
 mod routing_keys;

@@ -1,13 +1,28 @@
 //! Ephemeral queues in the cache. They have no state document: the state never changes, so the
-//! cache derives it from the definition and the owner's registration.
+//! cache derives it from the definition and the owner's registration. They cannot move, so they
+//! do not count as a broker's load.
 
 use bellwether_coordinator::coordinator::{Path, Version};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{QueueState, UnknownFields};
-use bellwether_protocol::ids::{BrokerLife, Epoch, Member, QueueId};
+use bellwether_coordinator::records::{QueueDefinition, QueueState, UnknownFields};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, QueueId};
 
-use super::{Changes, Tree};
+use super::{Changes, QueueEntry, Tree};
 use crate::names::ephemeral;
+
+/// Bytes that ZooKeeper records in addition to a path: its length, and a chroot of up to 60 bytes.
+const PATH_OVERHEAD: usize = 64;
+
+/// The paths of an ephemeral queue's definition, bindings and name, in this order.
+pub(crate) fn document_paths(definition: &QueueDefinition) -> [Path; 3] {
+    let id = definition.queue;
+    [paths::queue(id), paths::bindings(id), paths::name(&definition.virtual_host, &definition.name)]
+}
+
+/// The bytes that an ephemeral queue adds to the transaction that ends its owner's session.
+pub(crate) fn path_cost(definition: &QueueDefinition) -> usize {
+    document_paths(definition).iter().map(|path| path.0.len() + PATH_OVERHEAD).sum()
+}
 
 /// The document whose absence shows that a queue may be gone.
 pub(crate) fn existence_path(id: QueueId) -> Path {
@@ -15,14 +30,31 @@ pub(crate) fn existence_path(id: QueueId) -> Path {
 }
 
 impl Tree {
+    /// The total [`path_cost`] of a broker's ephemeral queues.
+    pub fn ephemeral_path_bytes(&self, broker: BrokerId) -> usize {
+        self.ephemeral_bytes.get(&broker).copied().unwrap_or(0)
+    }
+
+    /// Releases the path bytes of a deleted queue. They were counted when it got its state.
+    pub(super) fn uncount_paths(&mut self, entry: &QueueEntry) {
+        if let (Some(definition), Some(_)) = (&entry.as_declared, &entry.state)
+            && let Some(bytes) = self.ephemeral_bytes.get_mut(&ephemeral::broker(definition.queue))
+        {
+            *bytes = bytes.saturating_sub(path_cost(definition));
+        }
+    }
+
     /// Gives an ephemeral queue its state, once its definition and its owner are both cached.
     pub(super) fn derive_state(&mut self, id: QueueId, changes: &mut Changes) {
         let Some(entry) = self.queues.get_mut(&id).filter(|entry| entry.state.is_none()) else {
             return;
         };
-        let owner = entry.as_declared.as_ref().and_then(|definition| definition.owner);
-        let Some(record) = owner.and_then(|owner| self.brokers.get(&owner)) else { return };
+        let Some(definition) = &entry.as_declared else { return };
+        let Some(record) = definition.owner.and_then(|owner| self.brokers.get(&owner)) else {
+            return;
+        };
         let broker = record.incarnation.broker;
+        *self.ephemeral_bytes.entry(broker).or_default() += path_cost(definition);
         let state = QueueState {
             epoch: Epoch(1),
             leader: Some(record.incarnation),

@@ -1,0 +1,84 @@
+//! Coordinator space for ephemeral queues: a budget for the paths that one session owns, and the
+//! hash buckets that hold them.
+//!
+//! ZooKeeper ends a session with one transaction that lists the paths of all its ephemeral znodes.
+//! It does not limit their number, and a transaction above twice `jute.maxbuffer` (2 MiB by
+//! default) stops the ensemble and prevents its restart (ZOOKEEPER-4306).
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bellwether_coordinator::coordinator::{Coordinator, Path};
+use bellwether_coordinator::paths::BUCKETS;
+use bellwether_coordinator::records::QueueDefinition;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bytes::Bytes;
+use tokio::time::Instant;
+use tracing::debug;
+
+use super::queues::create;
+use crate::metadata::Catalog;
+use crate::metadata::cache::tree::path_cost;
+
+/// Maximum total [`path_cost`] of one broker's ephemeral queues.
+const PATH_BYTES_MAX: usize = 1_900_000;
+
+/// Path bytes reserved for a queue that is being created. Hold it until the queue is in the cache.
+pub(super) struct PathReservation<'a> {
+    in_flight: &'a AtomicUsize,
+    bytes: usize,
+}
+
+impl Drop for PathReservation<'_> {
+    fn drop(&mut self) {
+        self.in_flight.fetch_sub(self.bytes, Ordering::AcqRel);
+    }
+}
+
+impl Catalog {
+    /// Reserves room in this broker's session for the documents of an ephemeral queue.
+    pub(super) fn reserve_paths(
+        &self,
+        definition: &QueueDefinition,
+    ) -> Result<PathReservation<'_>, ErrorBody> {
+        let (in_flight, bytes) = (&self.shared.ephemeral_bytes_in_flight, path_cost(definition));
+        let reserved = in_flight.fetch_add(bytes, Ordering::AcqRel) + bytes;
+        let reservation = PathReservation { in_flight, bytes };
+        if self.shared.tree().ephemeral_path_bytes(self.me()) + reserved <= PATH_BYTES_MAX {
+            return Ok(reservation);
+        }
+        self.shared.refused_by_quota.increment();
+        let text = format!(
+            "broker {} has as many exclusive queues as one ZooKeeper session can hold (about 5,000, \
+             fewer with long names); delete some, or connect to another broker",
+            self.me()
+        );
+        Err(ErrorBody::not_done(ErrorCode::LimitReached, text))
+    }
+
+    /// Creates the buckets of these documents together with all other buckets of their directories.
+    /// Random names and ids would otherwise hit a missing bucket in most of the first few hundred
+    /// declarations, and each miss costs several writes.
+    pub(super) async fn create_buckets(
+        &self,
+        session: &dyn Coordinator,
+        documents: &[Path],
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        self.create_parents(documents).await?;
+        let mut writes = Vec::new();
+        for dir in documents.iter().filter_map(|path| path.parent()?.parent()) {
+            let at = &dir;
+            let listed =
+                self.read_with_retry(deadline, |now| async move { now.children(at).await });
+            let present: HashSet<String> = listed.await?.into_iter().collect();
+            let all = (0..BUCKETS).map(|bucket| format!("{bucket:02x}"));
+            let missing = all.filter(|bucket| !present.contains(bucket));
+            writes.extend(missing.map(|bucket| create(&dir.child(&bucket), Bytes::new())));
+        }
+        if let Err(error) = session.write(writes).await {
+            debug!(%error, "could not create the remaining buckets; they are created on demand");
+        }
+        Ok(())
+    }
+}

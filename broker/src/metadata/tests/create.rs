@@ -1,0 +1,144 @@
+//! Create-if-absent declarations, and redeclares that the cache answers.
+
+use bellwether_coordinator::records::{
+    AmqpDeclaration, BrokerRecord, ClusterRecord, FEATURE_LEVEL_MOVES, FORMAT_FIRST,
+    QueueDefinition,
+};
+use bellwether_protocol::client::{DeadLetters, Lifetime, Overflow, QueueLimits};
+
+use super::*;
+
+fn durable() -> AmqpDeclaration {
+    AmqpDeclaration { durable: true, ..AmqpDeclaration::default() }
+}
+
+async fn create(
+    world: &TestBroker,
+    name: &str,
+    options: QueueOptions,
+) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
+    world.catalog.create_queue(&host(), &queue(name), options, Some(durable()), false).await
+}
+
+async fn format(world: &TestBroker) -> u32 {
+    let document = world.session.read(&paths::cluster()).await.unwrap().unwrap();
+    ClusterRecord::parse(&document.bytes).unwrap().format
+}
+
+#[tokio::test]
+async fn amqp_options_that_native_declarations_refuse_are_stored() {
+    let one = TestBroker::new().await;
+    let lenient = QueueOptions {
+        limits: QueueLimits {
+            message_ttl_ms: Some(0),
+            max_length: Some(0),
+            max_priority: Some(255),
+            overflow: Overflow::RejectPublish,
+            ..QueueLimits::default()
+        },
+        dead_letters: DeadLetters { exchange: Some(ExchangeName::default()), routing_key: None },
+        lifetime: Lifetime { expires_ms: Some(1), auto_delete: false },
+        ..options(1)
+    };
+    let (host, name) = (host(), queue("q"));
+    let refused = one.catalog.create_queue(&host, &name, lenient.clone(), None, true).await;
+    assert_eq!(refused.unwrap_err().code, ErrorCode::InvalidOption);
+    let (definition, created) = create(&one, "q", lenient.clone()).await.unwrap();
+    assert!(created);
+    assert_eq!((definition.limits, &definition.amqp), (lenient.limits, &Some(durable())));
+    let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
+    assert_eq!(two.catalog.find_queue(&host, &name), Some(definition));
+}
+
+#[tokio::test]
+async fn two_brokers_that_create_the_same_objects_make_one_of_each() {
+    let one = TestBroker::new().await;
+    let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
+    let (a, b) = tokio::join!(create(&one, "q", options(1)), create(&two, "q", options(2)));
+    let (a, b) = (a.unwrap(), b.unwrap());
+    assert!(a.0 == b.0 && a.1 != b.1, "{a:?} {b:?}");
+
+    let (host, name) = (host(), exchange("e"));
+    let looped = ExchangeOptions { alternate: Some(name.clone()), ..ExchangeKind::Topic.into() };
+    let absent = ExchangeOptions { alternate: Some(exchange("absent")), ..looped.clone() };
+    let (a, b) = tokio::join!(
+        one.catalog.create_exchange(&host, &name, looped, durable()),
+        two.catalog.create_exchange(&host, &name, absent, durable())
+    );
+    let (a, b) = (a.unwrap(), b.unwrap());
+    assert!(a.0 == b.0 && a.2 != b.2, "{a:?} {b:?}");
+    assert_eq!(queues_of(&one, &name, "key"), []);
+}
+
+#[tokio::test]
+async fn unchanged_redeclares_succeed_without_the_coordinator() {
+    let world = TestBroker::new().await;
+    let (catalog, host, events) = (&world.catalog, host(), exchange("events"));
+    let expiring = QueueOptions {
+        lifetime: Lifetime { expires_ms: Some(60_000), auto_delete: false },
+        ..options(1)
+    };
+    let id = create(&world, "q", options(1)).await.unwrap().0.queue;
+    create(&world, "expiring", expiring.clone()).await.unwrap();
+    catalog.create_exchange(&host, &events, ExchangeKind::Topic.into(), durable()).await.unwrap();
+    catalog.bind(&host, &bound("events", "q", "a")).await.unwrap();
+    world.isolate();
+
+    assert!(!create(&world, "q", options(1)).await.unwrap().1);
+    assert_eq!(world.declare("q").await, id, "a native redeclare ignores the AMQP declaration");
+    catalog.declare_exchange(&host, &events, ExchangeKind::Topic).await.unwrap();
+    catalog.bind(&host, &bound("events", "q", "a")).await.unwrap();
+    for refused in [
+        create(&world, "new", options(1)).await.map(drop),
+        catalog.declare_queue(&host, &queue("q"), options(2)).await.map(drop),
+        catalog.declare_queue(&host, &queue("expiring"), expiring).await.map(drop),
+        catalog.declare_exchange(&host, &events, ExchangeKind::Fanout).await,
+        catalog.bind(&host, &bound("events", "q", "b")).await,
+    ] {
+        assert_eq!(refused.unwrap_err().code, ErrorCode::CoordinatorUnavailable);
+    }
+}
+
+#[tokio::test]
+async fn amqp_raises_the_format_once_the_coordinator_is_reachable() {
+    let world = TestBroker::new().await;
+    world.set_connected(false);
+    world.catalog.allow_amqp().await.unwrap();
+    assert_eq!(format(&world).await, FORMAT_FIRST);
+    world.set_connected(true);
+    create(&world, "q", options(1)).await.unwrap();
+    assert_eq!(format(&world).await, 8);
+}
+
+#[tokio::test]
+async fn amqp_is_refused_while_an_older_broker_is_live() {
+    let world = TestBroker::new().await;
+    let old = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(life(2)) };
+    register_with(&*world.session, old).await;
+    world.until("both are known", |catalog| catalog.live_brokers().len() == 2).await;
+    assert_eq!(world.catalog.allow_amqp().await.unwrap_err().code, ErrorCode::NotAllowed);
+    assert_eq!(create(&world, "q", options(1)).await.unwrap_err().code, ErrorCode::NotAllowed);
+    assert_eq!(format(&world).await, FORMAT_FIRST);
+}
+
+#[tokio::test]
+async fn virtual_host_exists_once_something_names_it() {
+    let world = TestBroker::new().await;
+    let other = VirtualHost::new("other").unwrap();
+    assert!(world.catalog.virtual_host_exists(&host()));
+    assert!(!world.catalog.virtual_host_exists(&other));
+    world.catalog.declare_exchange(&other, &exchange("e"), ExchangeKind::Direct).await.unwrap();
+    assert!(world.catalog.virtual_host_exists(&other));
+}
+
+#[tokio::test]
+async fn later_registration_of_a_broker_is_preferred() {
+    let world = TestBroker::new().await;
+    for (count, number) in [(2, 5), (3, 9), (4, 1)] {
+        let incarnation = BrokerLife { broker: BrokerId(2), incarnation: Incarnation(number) };
+        register(&*world.session, incarnation).await;
+        world.until("it is known", |catalog| catalog.live_brokers().len() == count).await;
+        let tree = world.catalog.shared.tree();
+        assert_eq!(tree.broker_by_id(BrokerId(2)).unwrap().incarnation, incarnation);
+    }
+}
