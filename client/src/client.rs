@@ -2,6 +2,7 @@
 //! consumers.
 
 mod builder;
+mod ephemeral;
 mod request;
 
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
 pub use builder::ClientBuilder;
+pub use ephemeral::EphemeralQueue;
 
 use crate::backoff::Backoff;
 use crate::cluster::{BrokerResponse, Cluster, Target};

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use bellwether_protocol::client::{Request, Response};
+use bellwether_protocol::client::{QueueOptions, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::QueueName;
 
 use crate::cluster::{Cluster, Target};
@@ -15,26 +16,66 @@ use crate::link::Link;
 #[derive(Debug)]
 pub(crate) struct ExclusiveQueue {
     name: QueueName,
+    /// The id of an ephemeral queue; `None` for an in-memory queue.
+    ephemeral: Option<QueueId>,
     /// The declaring connection. Only it can use the queue, and the queue is deleted when it
     /// closes.
     link: Arc<Link>,
 }
 
 impl ExclusiveQueue {
+    /// Declares an in-memory queue.
     pub(crate) async fn declare(cluster: &Arc<Cluster>) -> Result<Arc<ExclusiveQueue>, CallError> {
+        ExclusiveQueue::declare_by(cluster, Request::DeclareExclusive).await
+    }
+
+    /// Declares an ephemeral queue.
+    pub(crate) async fn declare_ephemeral(
+        cluster: &Arc<Cluster>,
+        queue: Option<QueueName>,
+        options: QueueOptions,
+    ) -> Result<Arc<ExclusiveQueue>, CallError> {
+        ExclusiveQueue::declare_by(cluster, Request::DeclareEphemeral { queue, options }).await
+    }
+
+    async fn declare_by(
+        cluster: &Arc<Cluster>,
+        request: Request,
+    ) -> Result<Arc<ExclusiveQueue>, CallError> {
         let cluster = Arc::clone(cluster);
         // Spawned so that it completes even if the caller is cancelled: deleting the queue requires
         // the name from the response.
         let declaring = tokio::spawn(async move {
-            let found = cluster.call(Request::DeclareExclusive, Target::Anywhere).await?;
-            match found.response {
-                Response::Exclusive { queue: name } => {
-                    Ok(Arc::new(ExclusiveQueue { name, link: found.link }))
+            let found = cluster.call(request, Target::Anywhere).await?;
+            let (name, ephemeral) = match found.response {
+                Response::Exclusive { queue } => (queue, None),
+                Response::Declared { created: true, queue, .. } => (queue.name, Some(queue.id)),
+                // A second handle would delete the queue under the first.
+                Response::Declared { created: false, queue, .. } => {
+                    let text = format!(
+                        "this client already has an ephemeral queue {}; clone its handle",
+                        queue.name
+                    );
+                    return Err(CallError::Refused(ErrorBody::not_done(
+                        ErrorCode::NotAllowed,
+                        text,
+                    )));
                 }
-                other => Err(unexpected(&other)),
-            }
+                other => return Err(unexpected(&other)),
+            };
+            Ok(Arc::new(ExclusiveQueue { name, ephemeral, link: found.link }))
         });
         declaring.await.unwrap_or_else(|ended| Err(CallError::Unknown(ended.to_string())))
+    }
+
+    /// The request that deletes this queue and no other.
+    pub(crate) fn delete_request(&self) -> Request {
+        match self.ephemeral {
+            Some(queue) => Request::DeleteEphemeral { queue },
+            None => {
+                Request::DeleteQueue { queue: self.name.clone(), if_unused: false, if_empty: false }
+            }
+        }
     }
 
     pub(crate) fn name(&self) -> &QueueName {
@@ -57,7 +98,6 @@ impl ExclusiveQueue {
 
 impl Drop for ExclusiveQueue {
     fn drop(&mut self) {
-        let (queue, if_unused, if_empty) = (self.name.clone(), false, false);
-        self.link.send_and_forget(Request::DeleteQueue { queue, if_unused, if_empty });
+        self.link.send_and_forget(self.delete_request());
     }
 }

@@ -79,7 +79,7 @@ pub use bellwether_protocol::names::{
 };
 pub use bellwether_protocol::scram::{Credentials, InvalidPassword, Password};
 pub use browse::{BrowsedMessage, Browser};
-pub use client::{Client, ClientBuilder, Declared, Described};
+pub use client::{Client, ClientBuilder, Declared, Described, EphemeralQueue};
 pub use consumer::{Consumer, ConsumerBuilder, Delivery, Mover, Puller, Settled};
 pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,

@@ -83,6 +83,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         Request::Relay(_)
         | Request::DeclareExclusive
         | Request::DeclareEphemeral { .. }
+        | Request::DeleteEphemeral { .. }
         | Request::ListPolicies
         | Request::DeclareExchange { .. }
         | Request::DeclareQueue { .. }

@@ -13,6 +13,7 @@
 mod accept;
 mod browse;
 mod consumer;
+mod ephemeral;
 mod exclusive;
 mod frame_size;
 mod handshake;
@@ -47,6 +48,7 @@ use crate::config::{BrokerConfig, Limits, Timing};
 use crate::listener::fd_limit;
 use crate::metadata::Catalog;
 use crate::publish::{PeerPort, PublishLimits, ShardPort};
+use crate::relay::Relay;
 use crate::shard::input::{ConsumerKey, ShardInput};
 use crate::telemetry::memory::Pool;
 use crate::telemetry::metrics::Metrics;
@@ -105,6 +107,8 @@ pub struct Service {
     frame_budget: FrameBudget,
     lookups: Arc<LookupLimiter>,
     consumers: Arc<AtomicU64>,
+    /// Reaches the other brokers, to make them load declarations.
+    relay: Option<Relay>,
     /// Whether this copy serves a relay connection instead of clients.
     serves_relay: bool,
 }
@@ -138,6 +142,7 @@ impl Service {
             frame_budget,
             lookups: Arc::default(),
             consumers: Arc::new(AtomicU64::new(1)),
+            relay: None,
             serves_relay: false,
         }
     }
@@ -176,6 +181,19 @@ impl Service {
     #[must_use]
     pub fn with_login(self, required: bool) -> Service {
         Service { login: Arc::new(Login::new(required)), ..self }
+    }
+
+    /// Makes declarations wait until the other brokers have loaded them.
+    #[must_use]
+    pub fn with_relay(self, relay: Relay) -> Service {
+        Service { relay: Some(relay), ..self }
+    }
+
+    /// Waits until the other brokers route by everything that was declared before this call.
+    async fn propagate(&self) {
+        if let Some(relay) = &self.relay {
+            relay.propagate().await;
+        }
     }
 
     fn next_consumer(&self) -> ConsumerKey {

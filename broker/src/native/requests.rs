@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 
 use super::Service;
 use super::consumer::ClientConsumer;
+use super::ephemeral::EphemeralQueues;
 use super::lookups::{Lookup, LookupQueue};
 use super::operator_requests;
 use super::pull::check_terms;
@@ -88,6 +89,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 );
                 self.answer(id, Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text)));
             }
+            Request::DeclareEphemeral { queue, options } => {
+                let (queues, rights) =
+                    (Arc::clone(&self.ephemeral), Arc::clone(self.access.rights()));
+                self.answer_later(id, async move { queues.declare(&rights, queue, options).await });
+            }
+            Request::DeleteEphemeral { queue } => {
+                let queues = Arc::clone(&self.ephemeral);
+                self.answer_later(id, async move { queues.delete(queue).await });
+            }
             Request::Relay(request) => self.handle_relay_request(id, request).await,
             Request::AttachConsumer {
                 consumer,
@@ -137,11 +147,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     (Arc::clone(&self.service), self.host.clone(), Arc::clone(&self.outbox));
                 let (rights, from) = (Arc::clone(self.access.rights()), self.from);
                 let audit_limiter = Arc::clone(&self.audit_limiter);
+                let permitted = self.ephemeral.check_request(&request);
                 self.requests.spawn(async move {
                     let audit_event = audit_event_for(&request);
-                    let done = execute(&service, &host, &rights, request).await;
+                    let changes_routing = changes_routing(&request);
+                    let done = match permitted {
+                        Ok(()) => execute(&service, &host, &rights, request).await,
+                        Err(refused) => Err(refused),
+                    };
                     if let Some(audit_event) = audit_event {
                         audit_event.log(&rights, from, &done, &audit_limiter);
+                    }
+                    if changes_routing && done.is_ok() {
+                        service.propagate().await;
                     }
                     outbox.push(answer(id, done));
                     Finished::Other
@@ -173,6 +191,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         self.requests.len() + self.lookups.waiting()
     }
 
+    /// Answers a request from a task of its own.
+    pub(super) fn answer_later(
+        &mut self,
+        id: RequestId,
+        result: impl Future<Output = Result<Response, ErrorBody>> + Send + 'static,
+    ) {
+        let outbox = Arc::clone(&self.outbox);
+        self.requests.spawn(async move {
+            outbox.push(answer(id, result.await));
+            Finished::Other
+        });
+    }
+
     fn answer(&self, id: RequestId, result: Result<Response, ErrorBody>) {
         self.outbox.push(answer(id, result));
     }
@@ -198,8 +229,9 @@ Ok((own, self.register_consumer(id, consumer, wanted.queue.clone(), prefetch, te
         };
         let (service, host) = (Arc::clone(&self.service), self.host.clone());
         wanted.prefetch = wanted.prefetch.min(service.limits.prefetch_max);
+        let ephemeral = Arc::clone(&self.ephemeral);
         self.requests.spawn(async move {
-            attach(&service, &host, outlet, own, wanted).await;
+            attach(&service, &host, &ephemeral, outlet, own, wanted).await;
             Finished::Other
         });
     }
@@ -267,6 +299,19 @@ pub(super) fn answer(id: RequestId, result: Result<Response, ErrorBody>) -> Brok
     }
 }
 
+/// Whether every broker must know the request's effect before it is answered. A publish through a
+/// broker that lacks a new binding would be confirmed without reaching the bound queue.
+fn changes_routing(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Bind(_)
+            | Request::Unbind(_)
+            | Request::DeclareExchange { .. }
+            | Request::DeleteExchange { .. }
+            | Request::DeleteQueue { .. }
+    )
+}
+
 fn is_for_relays(request: &Request) -> bool {
     matches!(request, Request::Relay(_) | Request::Pull { .. } | Request::DetachConsumer { .. })
 }
@@ -283,6 +328,7 @@ pub(super) fn check_prefetch(prefetch: u32) -> Result<(), ErrorBody> {
 async fn attach(
     service: &Arc<Service>,
     host: &VirtualHost,
+    ephemeral: &EphemeralQueues,
     outlet: Arc<ClientConsumer>,
     own: Option<QueueId>,
     wanted: AttachConsumerWith,
@@ -292,7 +338,7 @@ async fn attach(
         Some(id) => Ok(id),
         None => find_led_queue(service, host, &queue).await,
     };
-    let id = match found {
+    let id = match found.and_then(|id| ephemeral.check_owner(id, &queue).map(|()| id)) {
         Ok(id) => id,
         Err(error) => return outlet.fail_attach(error),
     };
@@ -549,6 +595,7 @@ pub(super) async fn execute(
         | Request::AttachConsumer { .. }
         | Request::DeclareExclusive
         | Request::DeclareEphemeral { .. }
+        | Request::DeleteEphemeral { .. }
         | Request::Relay(_)
         | Request::AttachConsumerWith(_)
         | Request::Pull { .. }

@@ -5,7 +5,8 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use bellwether_client::{
-    Client, Consumer, Delivery, HeaderValue, Outcome, QueueName, ReplyError, SettleError, Settled,
+    Client, Consumer, ConsumerBuilder, Delivery, ExchangeName, HeaderValue, Outcome, QueueName,
+    ReplyError, RoutingKey, SettleError, Settled,
 };
 use clap::Args;
 use futures::FutureExt as _;
@@ -32,16 +33,24 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Args, Debug)]
 #[command(
     after_help = "Without --count or --follow, the command exits when the queue has no ready messages.\n\
+         With --exclusive or --exchange, it keeps waiting instead.\n\
          Each message is acknowledged after its body is written; unwritten messages are requeued."
 )]
 pub struct ConsumeArgs {
     /// Queue to consume from
-    #[arg(required_unless_present = "exclusive")]
+    #[arg(required_unless_present_any = ["exclusive", "exchange"])]
     queue: Option<QueueName>,
     /// Consume from a new exclusive queue, which is deleted on exit; its name is printed to
     /// standard error
     #[arg(long, conflicts_with = "queue")]
     exclusive: bool,
+    /// Subscribe to this exchange through a temporary queue, which is deleted on exit; its name is
+    /// printed to standard error once it is bound
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["queue", "exclusive"])]
+    exchange: Option<ExchangeName>,
+    /// Routing key or topic pattern to bind with; may be repeated [default: the empty key]
+    #[arg(long = "key", value_name = "KEY", requires = "exchange", conflicts_with_all = ["queue", "exclusive"])]
+    keys: Vec<RoutingKey>,
     /// Send this text as the reply to each message that requests one
     #[arg(long, value_name = "TEXT")]
     reply: Option<String>,
@@ -81,24 +90,7 @@ pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
     // With `--follow`, a signal is the normal way to exit. Unwritten messages are requeued.
     let interrupted = || if args.follow { Ok(()) } else { Err(Failure::Interrupted) };
     let client = args.client.client().await?;
-    // Cap the prefetch at `--count`, so that extra messages are not withheld from other consumers
-    // and then requeued.
-    let wanted = args
-        .count
-        .map_or(args.prefetch, |count| args.prefetch.min(u32::try_from(count).unwrap_or(u32::MAX)));
-    let consumer = async {
-        let Some(queue) = &args.queue else { return exclusive_consumer(&client).await };
-        let consumer = client.consumer(queue.as_str()).prefetch(wanted).priority(args.priority);
-        let consumer = match args.prefetch_bytes {
-            Some(size) => consumer.prefetch_bytes(size.0),
-            None => consumer,
-        };
-        let consumer = match args.ack_timeout {
-            Some(time) => consumer.ack_timeout(time.0),
-            None => consumer,
-        };
-        Ok(waiting::for_the_queue(queue, consumer.start()).await?)
-    };
+    let consumer = start_consumer(&client, &args);
     let mut consumer = tokio::select! {
         started = consumer => started?,
         () = signals.next() => return interrupted(),
@@ -118,6 +110,50 @@ pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
         (_, Err(Failure::Unknown(text))) => Err(Failure::Unknown(text)),
         (consumed, verdict) => consumed.and(verdict),
     }
+}
+
+async fn start_consumer(client: &Client, args: &ConsumeArgs) -> Result<Consumer, Failure> {
+    match (&args.queue, &args.exchange) {
+        (Some(queue), _) => {
+            let consumer = configure(client.consumer(queue.as_str()), args);
+            Ok(waiting::for_the_queue(queue, consumer.start()).await?)
+        }
+        (None, Some(exchange)) => subscribe(client, exchange, args).await,
+        (None, None) => exclusive_consumer(client).await,
+    }
+}
+
+fn configure(consumer: ConsumerBuilder, args: &ConsumeArgs) -> ConsumerBuilder {
+    // Cap the prefetch at `--count`, so that extra messages are not withheld from other consumers
+    // and then requeued.
+    let wanted = args
+        .count
+        .map_or(args.prefetch, |count| args.prefetch.min(u32::try_from(count).unwrap_or(u32::MAX)));
+    let consumer = consumer.prefetch(wanted).priority(args.priority);
+    let consumer = match args.prefetch_bytes {
+        Some(size) => consumer.prefetch_bytes(size.0),
+        None => consumer,
+    };
+    match args.ack_timeout {
+        Some(time) => consumer.ack_timeout(time.0),
+        None => consumer,
+    }
+}
+
+/// Consumes from a new ephemeral queue that is bound to `exchange`.
+async fn subscribe(
+    client: &Client,
+    exchange: &ExchangeName,
+    args: &ConsumeArgs,
+) -> Result<Consumer, Failure> {
+    let queue = client.ephemeral_queue().await?;
+    let keys = args.keys.iter().map(RoutingKey::as_str);
+    for key in keys.chain(args.keys.is_empty().then_some("")) {
+        queue.bind(exchange.as_str(), key).await?;
+    }
+    let consumer = configure(queue.consumer(), args).start().await?;
+    eprintln!("queue {}", queue.name());
+    Ok(consumer)
 }
 
 /// Consumes from a new exclusive queue, which is deleted when this command exits.
@@ -202,8 +238,8 @@ impl Writer<'_> {
         client: &Client,
         consumer: &mut Consumer,
     ) -> Result<Option<Delivery>, Failure> {
-        // An exclusive queue cannot be described, so there is no way to tell that it is empty.
-        let patient = self.args.follow || self.args.count.is_some() || self.args.exclusive;
+        // A queue that this command created starts empty, so that is no reason to exit.
+        let patient = self.args.follow || self.args.count.is_some() || self.args.queue.is_none();
         loop {
             let next = consumer.next();
             if patient {

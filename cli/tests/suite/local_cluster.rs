@@ -189,3 +189,35 @@ async fn a_killed_broker_of_dev_is_started_again_and_nothing_is_lost() {
     eventually("the restarted broker's use of its AMQP port", listens).await;
     dev.stop().await;
 }
+
+#[tokio::test]
+async fn a_subscription_receives_matching_messages_from_every_broker_and_leaves_no_queue() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (temporary, dev) =
+        (temporary.path(), Dev::start(&["dev", "--base-port", "0"], temporary.path()).await);
+    let at = dev.addresses.as_str();
+    done(&["exchange", "declare", "events", "--kind", "topic", "--connect", at], temporary).await;
+    let consume =
+        ["consume", "--exchange", "events", "--key", "order.*", "--count", "3", "--connect", at];
+    let mut consume = bellwether(&consume, temporary);
+    let mut consume = consume.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut errors = BufReader::new(consume.stderr.take().unwrap()).lines();
+    let bound = tokio::time::timeout(PATIENCE, errors.next_line()).await.unwrap().unwrap().unwrap();
+    assert!(bound.starts_with("queue amq.gen-"), "{bound}");
+    for broker in at.split(',') {
+        for key in ["user.new", "order.new"] {
+            let publish =
+                ["publish", "--exchange", "events", "--key", key, key, "--connect", broker];
+            done(&publish, temporary).await;
+        }
+    }
+    let consumed =
+        tokio::time::timeout(PATIENCE, consume.wait_with_output()).await.unwrap().unwrap();
+    assert_eq!(String::from_utf8(consumed.stdout).unwrap(), "order.new\n".repeat(3));
+    let began = Instant::now();
+    while done(&["queue", "list", "--json", "--connect", at], temporary).await.contains("amq.gen-")
+    {
+        assert!(began.elapsed() < PATIENCE, "the queue outlived its connection");
+    }
+    dev.stop().await;
+}

@@ -4,6 +4,7 @@ mod asking;
 mod browsing;
 mod calling;
 mod consuming;
+mod ephemeral;
 mod login;
 mod publishing;
 mod released_api;

@@ -241,6 +241,12 @@ pub enum Request {
         /// The queue's options. The replica counts are ignored.
         options: QueueOptions,
     },
+    /// Deletes an ephemeral queue of this connection. Also succeeds if it is already gone. Unlike
+    /// [`Request::DeleteQueue`], it cannot affect a later queue of the same name.
+    DeleteEphemeral {
+        /// The queue's id.
+        queue: QueueId,
+    },
     /// Creates or replaces a policy. Administrators only.
     SetPolicy(Policy),
     /// Deletes a policy. Also succeeds if it does not exist. Administrators only.

@@ -74,6 +74,7 @@ mod request_kind {
     pub(super) const EXTEND: u8 = 86;
     pub(super) const TAKE: u8 = 87;
     pub(super) const DECLARE_EPHEMERAL: u8 = 88;
+    pub(super) const DELETE_EPHEMERAL: u8 = 89;
 }
 
 impl Wire for Request {
@@ -181,6 +182,9 @@ impl Wire for Request {
             Request::DeclareExclusive => put_variant(out, kind::DECLARE_EXCLUSIVE, &[]),
             Request::DeclareEphemeral { queue, options } => {
                 put_variant(out, kind::DECLARE_EPHEMERAL, &[queue, options]);
+            }
+            Request::DeleteEphemeral { queue } => {
+                put_variant(out, kind::DELETE_EPHEMERAL, &[queue])
             }
             Request::Relay(request) => put_relay_request(out, request),
             Request::SetPolicy(policy) => put_struct_variant(out, kind::SET_POLICY, policy),
@@ -357,6 +361,9 @@ fn take_other_request(items: &mut Items<'_>, kind: u8) -> Result<Request, FrameE
             queue: items.next("DeclareEphemeral.queue")?,
             options: items.next("DeclareEphemeral.options")?,
         },
+        kind::DELETE_EPHEMERAL => {
+            Request::DeleteEphemeral { queue: items.next("DeleteEphemeral.queue")? }
+        }
         kind::SET_POLICY => Request::SetPolicy(items.fields()?),
         kind::DELETE_POLICY => Request::DeletePolicy { policy: items.next("DeletePolicy.policy")? },
         kind::LIST_POLICIES => Request::ListPolicies,

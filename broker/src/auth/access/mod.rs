@@ -205,6 +205,7 @@ impl Rights {
             // relay requests.
             Request::DeclareExclusive
             | Request::DeclareEphemeral { queue: None, .. }
+            | Request::DeleteEphemeral { .. }
             | Request::Relay(_)
             | Request::ListExchanges
             | Request::DescribeExchanges

@@ -98,6 +98,7 @@ fn needs(request: &Request) -> Needs {
         | Request::Attention { .. } => AnyTag,
         Request::DeclareExclusive
         | Request::DeclareEphemeral { queue: None, .. }
+        | Request::DeleteEphemeral { .. }
         | Request::Relay(_)
         | Request::ListExchanges
         | Request::DescribeExchanges
@@ -150,6 +151,7 @@ fn requests() -> Vec<Request> {
         Request::ListSettings,
         Request::CountObjects,
         Request::DeclareExclusive,
+        Request::DeleteEphemeral { queue: bellwether_protocol::ids::QueueId(uuid::Uuid::nil()) },
         Request::DeclareEphemeral { queue: Some(q()), options: QueueOptions::default() },
         Request::Relay(bellwether_protocol::client::RelayRequest::CatchUp),
         Request::ListPolicies,
@@ -218,7 +220,7 @@ fn requests() -> Vec<Request> {
 fn nothing_is_permitted_by_default_and_each_request_by_what_it_needs() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 50, "one of each: add what is missing, and count it");
+    assert_eq!(kinds.len(), 51, "one of each: add what is missing, and count it");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

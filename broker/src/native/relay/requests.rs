@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::client::{ConsumerTerms, Flow, RelayAttach, RelayRequest, Response};
-use bellwether_protocol::error::{ErrorBody, Outcome};
+use bellwether_protocol::error::Outcome;
 use bellwether_protocol::ids::{ConsumerHandle, QueueId, RequestId};
 use bellwether_protocol::names::QueueName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -61,18 +61,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 Ok(Response::Done)
             }),
         }
-    }
-
-    fn answer_later(
-        &mut self,
-        id: RequestId,
-        result: impl Future<Output = Result<Response, ErrorBody>> + Send + 'static,
-    ) {
-        let outbox = Arc::clone(&self.outbox);
-        self.requests.spawn(async move {
-            outbox.push(answer(id, result.await));
-            Finished::Other
-        });
     }
 
     async fn attach_relayed(&mut self, id: RequestId, wanted: RelayAttach) {

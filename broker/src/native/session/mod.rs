@@ -27,6 +27,7 @@ use tokio_util::codec::Decoder;
 use tokio_util::sync::CancellationToken;
 
 use super::consumer::ClientConsumer;
+use super::ephemeral::EphemeralQueues;
 use super::handshake::Handshake;
 use super::inbox::{Inbox, InboxEvents};
 use super::lookups::LookupQueue;
@@ -94,6 +95,7 @@ pub(super) struct Session<S> {
     pub consumers: HashMap<ConsumerHandle, Arc<ClientConsumer>>,
     /// The exclusive queues that this connection owns.
     pub exclusive: HashSet<QueueId>,
+    pub ephemeral: Arc<EphemeralQueues>,
     /// Settles not yet sent, by shard.
     settles: Vec<Vec<ConsumerSettle>>,
     pub requests: JoinSet<Finished>,
@@ -155,6 +157,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Arc::clone(&service.peers),
             origin,
         );
+        let ephemeral =
+            EphemeralQueues::new(Arc::clone(&service), greeted.hello.virtual_host.clone());
         let session = Session {
             access: Access::new(greeted.user, greeted.hello.virtual_host.clone()),
             from: greeted.from,
@@ -180,6 +184,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             publishing: PublishState::new(dispatcher),
             consumers: HashMap::new(),
             exclusive: HashSet::new(),
+            ephemeral: Arc::new(ephemeral),
             settles: (0..service.shards.shards()).map(|_| Vec::new()).collect(),
             requests: JoinSet::new(),
             lookups: LookupQueue::default(),

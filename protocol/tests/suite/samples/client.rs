@@ -231,6 +231,7 @@ fn requests() -> Vec<(&'static str, Request)> {
             "DeclareEphemeral",
             Request::DeclareEphemeral { queue: None, options: QueueOptions::default() },
         ),
+        ("DeleteEphemeral", Request::DeleteEphemeral { queue: super::queue() }),
         ("SetPolicy", Request::SetPolicy(policy())),
         ("DeletePolicy", Request::DeletePolicy { policy: name("limits") }),
         ("ListPolicies", Request::ListPolicies),
