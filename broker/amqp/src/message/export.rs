@@ -35,7 +35,9 @@ pub fn export(
     // Headers were validated on publish, so they always decode.
     let native = headers.and_then(|headers| Headers::decode(headers).ok()).unwrap_or_default();
     let mut merged = merge(native);
-    if merged.priority.unwrap_or(0) != properties.priority {
+    // Zero means that none was given. A message restored from a backup has only its headers, and
+    // keeps the property that its publisher sent.
+    if properties.priority != 0 {
         merged.priority = Some(properties.priority);
     }
     if merged.expiration.as_deref().and_then(ttl_of) != properties.ttl_ms {

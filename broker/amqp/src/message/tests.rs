@@ -182,6 +182,13 @@ fn removed_ttl_removes_expiration_even_if_the_headers_are_untouched() {
 }
 
 #[test]
+fn message_restored_from_its_headers_keeps_the_priority_property() {
+    let sent = BasicProperties { priority: Some(7), ..BasicProperties::default() };
+    let headers = native(&import(&encoded(&sent), None).unwrap());
+    assert_eq!(decoded_export(&headers, Properties::default()), sent);
+}
+
+#[test]
 fn redelivery_carries_the_delivery_count() {
     let imported = import(&encoded(&with_headers([("n", Field::I8(1))])), None).unwrap();
     let expected = with_headers([("n", Field::I8(1)), ("x-delivery-count", Field::I64(2))]);
