@@ -16,6 +16,8 @@ mod requests;
 mod retry;
 mod state;
 mod subscription;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::sync::Arc;

@@ -12,6 +12,8 @@ mod ids;
 mod inbox;
 mod ranges;
 mod settles;
+#[cfg(test)]
+pub(super) mod tests;
 
 use std::ops::Range;
 

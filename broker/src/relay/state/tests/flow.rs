@@ -1,0 +1,97 @@
+//! The byte window, prefetch changes and cancellation.
+
+use bellwether_protocol::client::Settlement::{Ack, Return};
+
+use super::*;
+
+fn regulate(prefetch: u32, bytes_total: u64, cancelled: bool) -> Output {
+    Output::Regulate(Flow { prefetch, bytes_total, cancelled })
+}
+
+#[test]
+fn the_window_is_renewed_only_once_half_of_it_was_taken() {
+    let mut fixture = Fixture::new(PUSH);
+    let run = sized_run(0..10, 10_000);
+    let bytes = run.messages.len() as u64;
+    fixture.deliver(run);
+    assert_eq!(fixture.output(), []);
+    fixture.state.take(4).unwrap();
+    assert_eq!(fixture.output(), []);
+    fixture.take_all();
+    assert_eq!(fixture.output(), [regulate(100, bytes + WINDOW, false)]);
+    assert_eq!(fixture.output(), []);
+}
+
+#[test]
+fn a_smaller_window_neither_revokes_bytes_nor_stalls() {
+    let mut fixture = Fixture::new(PUSH);
+    let (small, mut output) = (1_000, Vec::new());
+    fixture.state.set_prefetch(7);
+    fixture.state.poll_output(fixture.state.attachment, small, &mut output);
+    assert_eq!(output, [regulate(7, WINDOW, false)]);
+    fixture.deliver(sized_run(0..1, WINDOW as usize));
+    assert!(!fixture.state.has_output(small));
+    fixture.take_all();
+    assert!(fixture.state.has_output(small));
+}
+
+#[test]
+fn claimed_messages_count_against_the_window_of_the_next_attachment() {
+    let mut fixture = Fixture::new(PUSH);
+    fixture.deliver(sized_run(0..2, WINDOW as usize));
+    assert_eq!(fixture.request().flow.bytes_total, 0);
+    fixture.accept(2, ranges(&[(0, 2)]));
+    assert_eq!(fixture.output(), []);
+    fixture.take_all();
+    assert_eq!(fixture.output(), [regulate(100, WINDOW, false)]);
+}
+
+#[test]
+fn a_pull_subscription_has_no_window() {
+    let mut fixture = Fixture::new(SubscribeOptions { pulls: true, ..PUSH });
+    fixture.deliver(sized_run(0..1, 2 * WINDOW as usize));
+    fixture.take_all();
+    assert_eq!(fixture.output(), []);
+    assert_eq!(fixture.request().flow.bytes_total, u64::MAX);
+}
+
+#[test]
+fn a_lower_prefetch_precedes_the_settles_and_a_higher_one_follows_them() {
+    let mut fixture = Fixture::holding(2);
+    fixture.settle(Ack, 0..1);
+    fixture.state.set_prefetch(1);
+    assert!(matches!(fixture.output()[..], [Output::Regulate(_), Output::Settle { .. }]));
+    fixture.settle(Return, 1..2);
+    fixture.state.set_prefetch(5);
+    assert!(matches!(fixture.output()[..], [Output::Settle { .. }, Output::Regulate(_)]));
+}
+
+#[test]
+fn a_change_made_while_attaching_is_sent_afterwards() {
+    let mut fixture = Fixture::new(PUSH);
+    fixture.fail_over();
+    fixture.state.cancel();
+    fixture.accept(2, Vec::new());
+    assert!(!fixture.state.is_cancelled());
+    assert_eq!(fixture.output(), [regulate(100, WINDOW, true)]);
+    assert_eq!(fixture.output(), []);
+    fixture.event(Event::Cancelled);
+    assert!(fixture.state.is_cancelled());
+}
+
+#[test]
+fn a_cancelled_subscription_attaches_again_only_to_keep_its_messages() {
+    let mut fixture = Fixture::new(SubscribeOptions { exclusive: true, ..PUSH });
+    fixture.deliver(run(0..2));
+    fixture.state.cancel();
+    let request = fixture.request();
+    assert!(request.flow.cancelled && !request.exclusive);
+    fixture.accept(2, ranges(&[(0, 2)]));
+    assert!(fixture.state.is_cancelled());
+    // Its owner can drain it even during the next failover.
+    fixture.fail_over();
+    assert_eq!(fixture.take_all(), [(0, 0), (1, 1)]);
+    fixture.settle(Ack, 0..2);
+    fixture.accept(3, ranges(&[(0, 2)]));
+    assert_eq!(fixture.output(), [settle_frame(1, 3, Ack, &[(0, 2)])]);
+}
