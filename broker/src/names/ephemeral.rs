@@ -24,7 +24,8 @@ pub(crate) fn id(broker: BrokerId, random: u128) -> QueueId {
 }
 
 /// Whether the id is that of an ephemeral queue.
-pub(crate) fn is(queue: QueueId) -> bool {
+#[must_use]
+pub fn is(queue: QueueId) -> bool {
     queue.0.as_u128() & (VERSION_BITS | VARIANT_BITS) == VERSION | VARIANT
 }
 

@@ -1,5 +1,5 @@
 //! Naming rules that several modules share.
 
-pub(crate) mod ephemeral;
+pub mod ephemeral;
 pub(crate) mod exclusive;
 pub mod shell_quote;

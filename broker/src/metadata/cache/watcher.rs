@@ -297,7 +297,8 @@ impl Watcher {
             changes.brokers = true;
         }
         self.feed.send_queue_events(&self.shared, &changes, synced).await;
-        changes.deleted.retain(|id| !ephemeral::is(*id));
+        // An ephemeral queue leaves no tombstone to acknowledge.
+        changes.deleted.retain(|id| self.shared.tree().tombstones.contains_key(id));
         if !changes.deleted.is_empty() {
             // Tombstones may be acknowledged only after the shards have been notified.
             self.shared.tombstones.told(&changes.deleted);
