@@ -7,6 +7,11 @@ use bellwether_protocol::ids::QueueId;
 
 use crate::format::{EntryHeader, EntryKind, SegmentSeq, Stamp};
 
+/// A segment in which this many logs were both created and dropped is compacted early. Such a log
+/// takes about as much memory as disk space, so the limit on dead bytes alone would let short-lived
+/// queues occupy hundreds of megabytes of memory.
+pub const SHORT_LIVED_LOGS_MAX: usize = 4096;
+
 /// A metadata record's header and disk location.
 #[derive(Clone, Copy, Debug)]
 pub struct MetadataRef {
@@ -27,6 +32,8 @@ impl MetadataRef {
 pub struct MetadataIndex {
     queues: HashMap<QueueId, QueueMetadata>,
     segments: HashMap<SegmentSeq, Vec<QueueId>>,
+    /// The number of dropped logs whose records are all in one segment, by that segment.
+    short_lived: HashMap<SegmentSeq, usize>,
     /// The queue and segment of each corrupt metadata record that recovery found.
     unreadable: Vec<(QueueId, SegmentSeq)>,
 }
@@ -40,6 +47,8 @@ struct QueueMetadata {
     checkpoint: Option<MetadataRef>,
     /// Number of records on disk, obsolete ones included.
     count: u32,
+    /// Its records have been in more than one segment.
+    scattered: bool,
 }
 
 impl MetadataIndex {
@@ -52,8 +61,13 @@ impl MetadataIndex {
             newest: register,
             checkpoint: None,
             count: 0,
+            scattered: false,
         });
         held.count += 1;
+        held.scattered |= register.segment != held.newest.segment;
+        if register.is_tombstone() && !held.scattered && held.count > 1 {
+            *self.short_lived.entry(register.segment).or_default() += 1;
+        }
         let version = register.header.version;
         if version >= held.newest.header.version {
             held.newest = register;
@@ -74,6 +88,11 @@ impl MetadataIndex {
         self.unreadable.push((queue, segment));
     }
 
+    /// Whether freeing the segment would forget at least [`SHORT_LIVED_LOGS_MAX`] dropped logs.
+    pub fn has_many_short_lived_logs(&self, segment: SegmentSeq) -> bool {
+        self.short_lived.get(&segment).is_some_and(|logs| *logs >= SHORT_LIVED_LOGS_MAX)
+    }
+
     /// The current metadata records in a segment. They must be copied before it is freed.
     pub fn needed_in(&self, segment: SegmentSeq) -> Vec<MetadataRef> {
         let mut queues = self.segments.get(&segment).cloned().unwrap_or_default();
@@ -81,9 +100,10 @@ impl MetadataIndex {
         queues.dedup();
         let mut needed = Vec::new();
         for held in queues.iter().filter_map(|queue| self.queues.get(queue)) {
-            // A tombstone must be kept as long as an older record could resurrect the log.
+            // A tombstone must be kept as long as an older record could resurrect the log. Records
+            // in its own segment cannot, because they are freed together with it.
             let forgettable = held.newest.is_tombstone()
-                && held.count == 1
+                && (held.count == 1 || !held.scattered)
                 && !self.unreadable.iter().any(|(queue, _)| *queue == held.newest.header.queue);
             if held.newest.segment == segment && !forgettable {
                 needed.push(held.newest);
@@ -97,6 +117,7 @@ impl MetadataIndex {
 
     /// Removes the records of a freed segment.
     pub fn remove_segment(&mut self, segment: SegmentSeq) {
+        self.short_lived.remove(&segment);
         self.unreadable.retain(|(_, at)| *at != segment);
         for queue in self.segments.remove(&segment).unwrap_or_default() {
             if let Some(held) = self.queues.get_mut(&queue) {
@@ -129,6 +150,17 @@ mod tests {
             version,
         };
         MetadataRef { header, segment: SegmentSeq(segment), position: 0 }
+    }
+
+    /// G8: without the tombstone, the layout in the other segment would bring the log back.
+    #[test]
+    fn tombstone_is_forgotten_only_together_with_all_older_records() {
+        for (created_in, needed) in [(1, 1), (2, 0)] {
+            let mut registers = MetadataIndex::default();
+            registers.insert(register(EntryKind::Layout, 1, 1, created_in));
+            registers.insert(register(EntryKind::Layout, 0, 2, 2));
+            assert_eq!(registers.needed_in(SegmentSeq(2)).len(), needed);
+        }
     }
 
     /// The next start found the damaged one alone, and the log of a deleted queue was there again (promise G8).

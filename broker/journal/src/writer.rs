@@ -304,14 +304,22 @@ impl Writer {
             let shards = 0..self.shared.shards();
             self.shared.notify_shards(shards.map(|shard| (shard, Completion::Disk(level))));
         }
+        if level == DiskLevel::Ok
+            && self.metadata.has_many_short_lived_logs(self.segments.active().seq)
+        {
+            // Only a sealed segment can be compacted. If the roll fails, a later round retries.
+            self.segments.roll()?;
+        }
         self.segments.report(&self.shared.metrics);
         if self.shared.scrub.is_on() {
             self.shared.scrub.set_targets(self.segments.scrub_targets());
         }
         let has_corrupt_logs = self.shared.corrupt_logs.load(Relaxed) > 0;
         if matches!(self.compactor.state, CompactionState::Idle)
-            && let Some(segment) =
-                self.compactor.choose_segment(self.now, &self.segments, level, has_corrupt_logs)
+            && let Some(segment) = self
+                .compactor
+                .choose_segment(self.now, &self.segments, level, has_corrupt_logs)
+                .or_else(|| self.compactor.choose_short_lived(&self.segments, &self.metadata))
         {
             self.compactor.start_planning(segment.seq, self.shared.shards());
             let shards = 0..self.shared.shards();

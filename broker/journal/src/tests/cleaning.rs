@@ -1,10 +1,13 @@
 //! Space comes back: dead segments are freed, pinned ones emptied, and nothing that is needed goes.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bytes::Bytes;
 
 use super::story::{Story, config, enqueue, queue, range, settle};
 use crate::disk::crash::CrashDisk;
+use crate::metadata_index::SHORT_LIVED_LOGS_MAX;
 use crate::{CompactionRequest, DiskLevel, JournalConfig, LiveMessages, ReadResult};
 
 fn tight() -> JournalConfig {
@@ -54,6 +57,39 @@ fn the_disk_does_not_grow_while_messages_come_and_go() {
     let story = story.again();
     assert_eq!(story.logs.end(busy), end);
     assert!(story.logs.start(busy) > Offset(1000));
+}
+
+/// Exclusive queues come and go by the thousand, far below the limit on dead bytes. G1 and G8: the
+/// early compaction keeps the live log and brings no dropped one back.
+#[test]
+fn short_lived_logs_are_compacted_early() {
+    let large = JournalConfig { segment_bytes: 16 << 20, dead_bytes_max: 1 << 30, ..config() };
+    let mut story = Story::on(CrashDisk::default(), large);
+    let kept = queue(1);
+    story.logs.create(kept);
+    story.publish(kept, 1, "kept");
+    for number in 0..SHORT_LIVED_LOGS_MAX as u128 {
+        let brief = QueueId(uuid::Uuid::from_u128(1 << 64 | number));
+        story.logs.create(brief);
+        story.publish(brief, 1, "brief");
+        if number % 128 == 0 {
+            story.settle_down(brief);
+        }
+        story.logs.remove(brief);
+    }
+    story.logs.flush();
+    let request = loop {
+        match story.evacuation() {
+            Some(request) => break request,
+            None => story.hear_more(),
+        }
+    };
+    answer(&mut story, request, &[(kept, vec![range(0, 1)])]);
+    let metrics = story.metrics();
+    story.eventually("the segment is freed", |_| metrics.segments_freed.load(Relaxed) > 0);
+    let story = story.again();
+    assert_eq!(story.recovered.iter().map(|log| log.queue).collect::<Vec<_>>(), [kept]);
+    assert_eq!(story.bodies(kept, range(0, 1)), ["kept"]);
 }
 
 /// A consumer acknowledged 500 of the 1000 messages of a batch, and the shard never came out of the loop that counted

@@ -117,6 +117,22 @@ impl Compactor {
         Some(Arc::clone(&chosen.segment))
     }
 
+    /// A mostly dead segment whose compaction frees the memory of many dropped logs.
+    pub fn choose_short_lived(
+        &self,
+        segments: &Segments,
+        metadata: &MetadataIndex,
+    ) -> Option<Arc<Segment>> {
+        let chosen = segments.sealed.values().find(|one| {
+            let seq = one.segment.seq;
+            metadata.has_many_short_lived_logs(seq)
+                && one.segment.live_bytes() < one.length / 2
+                && !one.corrupt
+                && !self.declined.contains_key(&seq)
+        })?;
+        Some(Arc::clone(&chosen.segment))
+    }
+
     pub fn start_planning(&mut self, segment: SegmentSeq, shards: usize) {
         self.state = CompactionState::Planning { segment, missing: shards, items: VecDeque::new() };
     }
