@@ -1,3 +1,25 @@
-//! Client connections over AMQP 0-9-1.
+//! Client connections over AMQP 0-9-1. Any broker serves any queue, and a client never notices a
+//! change of leader.
+//!
+//! ```text
+//! listener ──> connection ──> channel ──> outbound ──> shards, peers    publishes and confirms
+//!                                    ├──> relay ─────> queue leader     deliveries and settles
+//!                                    └──> topology ──> catalog, relay   declarations
+//! ```
+//!
+//! The frames and the mapping of properties and arguments are in the `bellwether-amqp` crate.
 
+mod channel;
+mod connection;
+mod errors;
 pub mod listener;
+mod outbound;
+mod service;
+mod topology;
+
+pub(crate) use service::{Parts, Service};
+
+/// A name that no other client will generate or guess.
+fn generated_name(prefix: &str) -> String {
+    format!("{prefix}{:032x}", rand::random::<u128>())
+}

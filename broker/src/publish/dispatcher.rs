@@ -53,7 +53,7 @@ impl Dispatcher {
         self.down.clear();
         for dispatch in dispatches.drain(..) {
             let to = dispatch.to.incarnation;
-            let publish = self.publish(dispatch);
+            let publish = dispatch.into_publish(Arc::clone(&self.origin));
             if to.broker == self.me {
                 self.batches[self.shards.shard_of(publish.queue)].push(publish);
             } else if self.down.contains(&to) {
@@ -82,22 +82,25 @@ impl Dispatcher {
             }
         }
     }
+}
 
-    fn publish(&self, dispatch: Dispatch) -> QueuePublish {
+impl Dispatch {
+    /// The attempt as a shard input, whose outcome is reported to `origin`.
+    pub(crate) fn into_publish(self, origin: Arc<dyn PublishOrigin>) -> QueuePublish {
         QueuePublish {
-            queue: dispatch.queue,
-            token: dispatch.token,
-            origin: Arc::clone(&self.origin),
-            producer: dispatch.producer,
-            previous: dispatch.previous,
-            chained: dispatch.chained,
-            first: dispatch.first,
-            resent: dispatch.resent,
-            unsure: dispatch.unsure,
-            exchange: dispatch.exchange,
-            routing_key: dispatch.routing_key,
-            messages: dispatch.messages,
-            created_at: dispatch.created_at,
+            queue: self.queue,
+            token: self.token,
+            origin,
+            producer: self.producer,
+            previous: self.previous,
+            chained: self.chained,
+            first: self.first,
+            resent: self.resent,
+            unsure: self.unsure,
+            exchange: self.exchange,
+            routing_key: self.routing_key,
+            messages: self.messages,
+            created_at: self.created_at,
         }
     }
 }

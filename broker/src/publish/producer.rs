@@ -66,7 +66,12 @@ impl Producer {
             return Err(broken.error());
         }
         frame.messages.check_sizes(message_bytes_max)?;
-        frame.messages.check_properties()
+        // A queue passes on the priorities that it holds, which AMQP allows up to 255.
+        match self.name.as_ref().is_some_and(|name| name.is_of_dead_letters() || name.is_of_moved())
+        {
+            true => frame.messages.check_properties_up_to(u8::MAX),
+            false => frame.messages.check_properties(),
+        }
     }
 
     /// Starts a new pass when sequence numbers stop ascending, which means that the client has

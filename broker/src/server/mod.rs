@@ -6,6 +6,7 @@ pub(crate) mod disk_stall;
 #[cfg(test)]
 pub(crate) mod format_compatibility;
 pub(crate) mod liveness;
+mod relay;
 mod reload;
 mod shutdown;
 
@@ -22,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::info;
 
+use crate::amqp;
 use crate::cluster::controller;
 use crate::cluster::session;
 use crate::cluster::session::{Registration, SessionError, Timed};
@@ -31,9 +33,9 @@ use crate::dead_letter;
 use crate::http::{Health, HealthIssue, Scraper};
 use crate::listener::fd_limit;
 use crate::metadata::{Catalog, CatalogConfig};
-use crate::native;
 use crate::native::Service;
 use crate::peers::{self, Peers, PeersConfig};
+use crate::relay::Relay;
 use crate::shard::input::Leases;
 use crate::shard::ports::SystemClockAndIds;
 use crate::shard::{Environment, IoHandles, Shards};
@@ -248,6 +250,18 @@ async fn serve(
         incarnations.clone(),
         stop.clone(),
     ));
+    let dialer = relay::Dialer::new(config.id, peers.clone());
+    let relay = Relay::new(catalog.clone(), dialer.clone(), metrics.clone(), stop.clone());
+    let parts = amqp::Parts {
+        catalog: catalog.clone(),
+        shards: Arc::new(shards.clone()),
+        peers: peers.clone(),
+        relay: relay.clone(),
+        metrics: metrics.clone(),
+        incarnations: incarnations.clone(),
+    };
+    let (sessions, links) = (amqp::Service::new(parts, stop.child_token()), peers.clone());
+    tracker.spawn(sessions.clone().watch_isolation(move || links.has_links()));
     let service = Service::new(
         catalog,
         Arc::new(shards.clone()),
@@ -258,9 +272,18 @@ async fn serve(
     )
     .with_settings(live.settings.clone())
     .with_traces(traces)
+    .with_relay(relay)
     .with_tls(listeners.tls.client(), listeners.tls.accepts_plain_clients())
     .with_login(config.login_required);
-    let server = native::serve(listeners.client, service, live.config.clone(), stop.clone());
+    let _relay_service = dialer.serve(service.clone(), &tracker, &stop);
+    let server = client_ports::serve(
+        listeners.client,
+        listeners.amqp,
+        service,
+        sessions.clone(),
+        live.config.clone(),
+        stop.clone(),
+    );
     let serving = tracker.spawn(server);
 
     let mut session_task = session_task;
@@ -272,6 +295,7 @@ async fn serve(
         health.raise(HealthIssue::Stopping);
         let timeout = live.config.borrow().timing.drain_timeout;
         drain(&shards, timeout).await;
+        sessions.close_connections().await;
     }
     let last_life = incarnations.borrow().clone();
     stop.cancel();

@@ -1,0 +1,233 @@
+//! Starting and ending consumers: `basic.consume`, `basic.cancel`, `basic.get` and direct reply-to.
+
+use bellwether_amqp::message::DIRECT_REPLY_TO;
+use bellwether_amqp::{Exception, Method, ReplyCode, Table, consumer_priority};
+use bellwether_protocol::client::Settlement;
+use bellwether_protocol::error::ErrorCode;
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::names::QueueName;
+use futures::future::join_all;
+
+use super::consumers::{Consumer, Role};
+use super::unacked::Slot;
+use super::{Channel, Completion};
+use crate::amqp::connection::{Context, Waker};
+use crate::amqp::errors::{exception, precondition, queue_name};
+use crate::amqp::generated_name;
+use crate::amqp::topology::Client;
+use crate::names::exclusive;
+use crate::relay::SubscribeOptions;
+use crate::shard::input::ShardInput;
+
+impl Channel {
+    pub(super) fn consume(
+        &mut self,
+        queue: &str,
+        tag: String,
+        (no_ack, exclusive, nowait): (bool, bool, bool),
+        arguments: &Table,
+        cx: &mut Context,
+    ) -> Result<(), Exception> {
+        let tag = if tag.is_empty() { generated_name("amq.ctag-") } else { tag };
+        if self.consumers.with_tag(&tag).is_some() {
+            let text = format!("attempt to reuse consumer tag '{tag}'");
+            return Err(Exception::new(ReplyCode::NotAllowed, text));
+        }
+        let name = queue_name(queue)?;
+        match queue {
+            DIRECT_REPLY_TO if !no_ack => {
+                return Err(precondition("reply consumer cannot acknowledge"));
+            }
+            DIRECT_REPLY_TO if self.consumers.reply_address().is_some() => {
+                return Err(precondition("reply consumer already set"));
+            }
+            DIRECT_REPLY_TO => {}
+            _ => cx.client.permit(cx.client.rights.may_read(&name))?,
+        }
+        let own_prefetch = self.consumers.prefetch;
+        let options = SubscribeOptions {
+            prefetch: self.consumers.leader_prefetch(own_prefetch, no_ack),
+            priority: consumer_priority(arguments)?,
+            exclusive,
+            pulls: false,
+        };
+        let (client, waker) = (cx.client.clone(), cx.consumer_waker(self.id)?);
+        self.start(cx, async move {
+            let consumer = subscribe(&client, name, options, waker).await?;
+            let consumer =
+                Consumer { role: Role::Active(tag), no_ack, prefetch: own_prefetch, ..consumer };
+            Ok(Completion::Consuming(Box::new(consumer), nowait))
+        });
+        Ok(())
+    }
+
+    pub(super) fn add_consumer(&mut self, consumer: Consumer, nowait: bool, cx: &mut Context) {
+        if let Role::Active(tag) = &consumer.role
+            && !nowait
+        {
+            cx.send(self.id, &Method::BasicConsumeOk { consumer_tag: tag.clone() });
+        }
+        self.consumers.add(consumer);
+    }
+
+    pub(super) fn cancel(
+        &mut self,
+        consumer_tag: String,
+        nowait: bool,
+        cx: &mut Context,
+    ) -> Result<(), Exception> {
+        let Some((slot, consumer)) = self.consumers.with_tag(&consumer_tag) else {
+            return self.reply(Method::BasicCancelOk { consumer_tag }, nowait, cx);
+        };
+        let subscription = consumer.subscription.clone();
+        self.consumers.send_settles();
+        self.start(cx, async move {
+            subscription.cancel().await;
+            Ok(Completion::Cancelled(slot, consumer_tag, nowait))
+        });
+        Ok(())
+    }
+
+    /// Delivers what the leader sent before the cancel, so that it is not marked as redelivered.
+    pub(super) fn finish_cancel(
+        &mut self,
+        slot: Slot,
+        consumer_tag: String,
+        nowait: bool,
+        cx: &mut Context,
+    ) {
+        while cx.delivers && self.deliver_run(slot, u32::MAX, cx) {}
+        let ended = self.end_consumer(slot, cx);
+        self.start(cx, async move {
+            ended.await;
+            Ok(Completion::Changed(Method::BasicCancelOk { consumer_tag }, nowait))
+        });
+    }
+
+    /// Stops a consumer's deliveries and requeues those that the client has not been sent. The
+    /// future deletes its queue if that ends with it.
+    pub(super) fn end_consumer(
+        &mut self,
+        slot: Slot,
+        cx: &Context,
+    ) -> impl Future<Output = ()> + Send + use<> {
+        let ended = self.consumers.by_slot.get_mut(&slot).map(|consumer| {
+            while let Some(taken) = consumer.subscription.take(u32::MAX) {
+                consumer.subscription.settle(Settlement::Return, &[super::deliver::ids(&taken)]);
+            }
+            (consumer.role, consumer.reply_address) = (Role::Cancelled, None);
+            consumer.queue
+        });
+        let client = cx.client.clone();
+        async move {
+            if let Some(queue) = ended {
+                delete_with_consumer(&client, queue).await;
+            }
+        }
+    }
+
+    pub(super) fn get(
+        &mut self,
+        queue: &str,
+        no_ack: bool,
+        cx: &mut Context,
+    ) -> Result<(), Exception> {
+        let name = queue_name(queue)?;
+        cx.client.permit(cx.client.rights.may_read(&name))?;
+        let requeues = self.consumers.requeues_committed();
+        let current = cx.client.service.catalog.queue_named(&cx.client.host, &name);
+        let is_reusable = |one: &Consumer| one.role == Role::Puller && Some(one.queue) == current;
+        // Only one idle pull consumer is kept, so that their number is bounded by the deliveries.
+        self.consumers
+            .by_slot
+            .retain(|_, one| one.role != Role::Puller || one.held > 0 || is_reusable(one));
+        let known = self.consumers.find(is_reusable).map(|(_, puller)| puller.clone());
+        let puller = match known {
+            Some(puller) => Ok(puller),
+            None => Err(cx.consumer_waker(self.id)?),
+        };
+        let client = cx.client.clone();
+        self.start(cx, async move {
+            requeues.await;
+            let options =
+                SubscribeOptions { prefetch: u32::MAX, priority: 0, exclusive: false, pulls: true };
+            let puller = match puller {
+                Ok(known) => known,
+                Err(waker) => subscribe(&client, name.clone(), options, waker).await?,
+            };
+            let message = puller.subscription.get().await;
+            let message = message.map_err(|error| client.queue_exception(&name, error))?;
+            Ok(Completion::Got { puller: Box::new(puller), message, no_ack })
+        });
+        Ok(())
+    }
+
+    /// Ends all consumers. The future completes when their messages are ready again.
+    pub fn release(&mut self, cx: &Context) -> impl Future<Output = ()> + Send + use<> {
+        self.consumers.send_settles();
+        let (consumers, client) = (std::mem::take(&mut self.consumers).by_slot, cx.client.clone());
+        async move {
+            join_all(consumers.values().map(|one| one.subscription.close())).await;
+            let active = consumers.values().filter(|one| matches!(one.role, Role::Active(_)));
+            join_all(active.map(|one| delete_with_consumer(&client, one.queue))).await;
+        }
+    }
+}
+
+/// Attaches to a queue as a pull consumer, which the caller may turn into another kind.
+async fn subscribe(
+    client: &Client,
+    queue_name: QueueName,
+    options: SubscribeOptions,
+    waker: Waker,
+) -> Result<Consumer, Exception> {
+    let service = &client.service;
+    let is_reply = queue_name.as_str() == DIRECT_REPLY_TO && !options.pulls;
+    let queue = match is_reply {
+        true => {
+            let queue = service.catalog.exclusive_queue(&client.host).map_err(exception)?;
+            service
+                .shards
+                .send(service.shards.shard_of(queue), ShardInput::OpenExclusive { queue })
+                .await;
+            queue
+        }
+        false => client.usable_queue(&queue_name).await?.queue,
+    };
+    let subscription = match service.relay.subscribe(&client.host, queue, options, waker).await {
+        Ok(subscription) => subscription,
+        Err(error) if is_reply => {
+            delete_with_consumer(client, queue).await;
+            return Err(exception(error));
+        }
+        Err(error) if error.code == ErrorCode::InUse => {
+            let text = format!("queue '{queue_name}' in vhost '{}' in exclusive use", client.host);
+            return Err(Exception::new(ReplyCode::AccessRefused, text));
+        }
+        Err(error) => return Err(client.queue_exception(&queue_name, error)),
+    };
+    let reply_address = is_reply.then(|| format!("{DIRECT_REPLY_TO}.{}", exclusive::name(queue)));
+    let role = Role::Puller;
+    Ok(Consumer {
+        subscription,
+        queue,
+        queue_name,
+        role,
+        no_ack: false,
+        prefetch: 0,
+        held: 0,
+        reply_address,
+    })
+}
+
+/// Deletes a reply queue, or an auto-delete queue that has no other consumer. A broker that is
+/// stopping leaves the latter to its leader, because the client will reconnect.
+async fn delete_with_consumer(client: &Client, queue: QueueId) {
+    let service = &client.service;
+    if exclusive::is(queue) {
+        let end = ShardInput::EndExclusive { queues: vec![queue] };
+        service.shards.send(service.shards.shard_of(queue), end).await;
+    } else if !service.is_closing_connections() {
+        client.auto_delete(queue).await;
+    }
+}

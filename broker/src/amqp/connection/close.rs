@@ -1,0 +1,161 @@
+//! The end of a connection. Whatever the cause, the publishes that were received are still stored,
+//! unacknowledged messages are requeued, and exclusive queues are deleted.
+
+use std::future::poll_fn;
+use std::time::Duration;
+
+use bellwether_amqp::{Exception, Frame, Method, ReplyCode, decode_frame};
+use futures::future::join_all;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Connection;
+use super::socket::Transfer;
+use crate::amqp::errors::Failure;
+use crate::publish::RETRY_TIMEOUT;
+
+/// How long a client may take to read the last frames, and to answer `connection.close`.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a broker that is stopping or isolated goes on with a closed connection's work.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a connection ends.
+pub(super) enum Ending {
+    /// The client sent `connection.close`.
+    Requested,
+    /// The socket was closed.
+    Disconnected,
+    /// The broker closes the connection.
+    Failed(Failure),
+}
+
+impl From<Failure> for Ending {
+    fn from(failure: Failure) -> Ending {
+        Ending::Failed(failure)
+    }
+}
+
+impl From<Exception> for Ending {
+    fn from(exception: Exception) -> Ending {
+        Ending::Failed(exception.into())
+    }
+}
+
+impl Connection {
+    pub(super) async fn close(mut self: Box<Self>, ending: Ending) {
+        self.cx.delivers = false;
+        self.pump_publishes(Vec::new());
+        if let Ending::Failed(failure) = &ending {
+            self.cx.client.service.connection_failed(&failure.exception, &self.cx.client);
+            failure.connection_close().encode(0, &mut self.cx.output);
+            if timeout(CLOSE_TIMEOUT, self.wait_for_close_ok()).await.is_err() {
+                tracing::debug!("an AMQP client did not answer connection.close");
+            }
+        }
+        if !matches!(ending, Ending::Requested) {
+            self.socket.close(&[], CLOSE_TIMEOUT).await;
+            self.socket.is_broken = true;
+        }
+        let (closing, client) = (self.cx.client.service.closing(), self.cx.client.clone());
+        let give_up = async {
+            closing.cancelled().await;
+            tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
+        };
+        tokio::select! {
+            () = self.finish_work() => {}
+            () = give_up => {}
+        }
+        client.delete_owned_queues().await;
+        let unconfirmed = self.cx.outbound.unconfirmed_messages();
+        if unconfirmed > 0 {
+            client.service.metrics.unknown_messages.add(unconfirmed);
+            tracing::warn!(
+                messages = unconfirmed,
+                user = self.cx.login,
+                "an AMQP connection ended with publishes that no queue has confirmed; they may not be stored"
+            );
+        }
+        if unconfirmed > 0 || self.cx.backlog_bytes > 0 {
+            let text = "the connection closed before all its publishes were confirmed";
+            self.late_failure.get_or_insert(Exception::new(ReplyCode::InternalError, text).into());
+        }
+        if matches!(ending, Ending::Requested) {
+            // `close-ok` tells the client that everything it sent has taken effect (G11).
+            let last = self
+                .late_failure
+                .as_ref()
+                .map_or(Method::ConnectionCloseOk, Failure::connection_close);
+            last.encode(0, &mut self.cx.output);
+            self.socket.close(&self.cx.output, CLOSE_TIMEOUT).await;
+        }
+    }
+
+    /// Writes the output, and discards the input up to the client's `connection.close-ok`.
+    async fn wait_for_close_ok(&mut self) {
+        loop {
+            match decode_frame(&mut self.socket.input, self.cx.frame_max) {
+                Ok(Some(Frame::Method { channel: 0, payload })) => match Method::decode(payload) {
+                    Ok(Method::ConnectionCloseOk) => return,
+                    Ok(Method::ConnectionClose { .. }) => {
+                        Method::ConnectionCloseOk.encode(0, &mut self.cx.output)
+                    }
+                    Ok(_) | Err(_) => {}
+                },
+                Ok(Some(_)) => {}
+                incomplete @ (Ok(None) | Err(_)) => {
+                    if incomplete.is_err() {
+                        self.socket.input.clear();
+                    }
+                    let transfer =
+                        poll_fn(|task| self.socket.poll_transfer(task, &mut self.cx.output, true));
+                    if let Transfer::Ended = transfer.await {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Handles the frames that were received, ends the consumers, and waits for the publishes.
+    async fn finish_work(&mut self) {
+        let deadline = Instant::now() + RETRY_TIMEOUT;
+        self.touched.extend(self.channels.keys());
+        let is_finished =
+            self.run_until(deadline, |this| this.channels.values().all(|one| one.is_idle())).await;
+        if !is_finished {
+            tracing::debug!("an AMQP connection ended with methods that had not finished");
+        }
+        let releases: Vec<_> =
+            self.channels.values_mut().map(|one| one.release(&self.cx)).collect();
+        let stored = self.run_until(deadline, |this| this.cx.outbound.bytes() == 0);
+        tokio::join!(join_all(releases), stored);
+        // A declaration that is still running may add an exclusive queue.
+        while futures::StreamExt::next(&mut self.cx.operations).await.is_some() {}
+    }
+
+    /// Runs the loop without reading. Returns whether `is_done` held before the deadline.
+    async fn run_until(
+        &mut self,
+        deadline: Instant,
+        is_done: impl Fn(&Connection) -> bool,
+    ) -> bool {
+        loop {
+            // Each failure closes one channel, so this ends.
+            while let Err(failure) = self.advance_work() {
+                self.late_failure.get_or_insert(failure);
+                self.touched.extend(self.channels.keys());
+            }
+            if is_done(self) {
+                return true;
+            }
+            self.next_check = deadline.into_std();
+            match timeout_at(deadline, self.wait(false)).await {
+                Ok(Err(Ending::Failed(failure))) => {
+                    self.late_failure.get_or_insert(failure);
+                }
+                Ok(Ok(()) | Err(Ending::Requested | Ending::Disconnected))
+                    if Instant::now() < deadline => {}
+                Ok(_) | Err(_) => return false,
+            }
+        }
+    }
+}

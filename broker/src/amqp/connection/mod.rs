@@ -1,0 +1,337 @@
+//! An AMQP connection after its handshake: one task that reads frames, advances its channels and
+//! writes their output.
+//!
+//! *Invariant:* the loop waits only in its one `select!`. Whatever else takes time is an operation
+//! of a channel, so heartbeats, confirms and other channels never wait for it.
+
+mod close;
+mod context;
+mod health;
+mod publishing;
+mod socket;
+
+use std::collections::{BTreeSet, HashMap};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use bellwether_amqp::{Exception, Frame, Method, ReplyCode, decode_frame};
+use bytes::{Bytes, BytesMut};
+use futures::StreamExt;
+use rustc_hash::FxHashMap;
+use tokio::sync::watch;
+
+use close::Ending;
+use context::Capabilities;
+pub(super) use context::{Context, Waker};
+use socket::{Socket, Transfer};
+
+use super::Service;
+use super::channel::{Channel, Routes};
+use super::errors::Failure;
+use super::listener::Opened;
+use super::outbound::Outbound;
+use super::topology::Client;
+use crate::auth::Access;
+use crate::listener::Duplex;
+use crate::telemetry::memory::{MemoryCharge, Pool};
+
+/// Bytes in the channels' backlogs at which reading pauses.
+const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
+/// Unwritten replies, confirms and returns at which reading pauses. Deliveries do not count: a
+/// blocking client may be unable to read them until its own write has finished.
+const UNREAD_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Consecutive reads before publishes are dispatched. More input makes larger batches.
+const READS_MAX: usize = 8;
+
+/// One client connection.
+pub(super) struct Connection {
+    cx: Context,
+    socket: Socket,
+    /// Bounded by `channel_max`.
+    channels: FxHashMap<u16, Box<Channel>>,
+    channel_max: u16,
+    /// Channels to advance before the loop waits again.
+    touched: BTreeSet<u16>,
+    /// Where the next round of the touched channels begins.
+    first_channel: u16,
+    /// Channels that have a deadline.
+    timed: HashMap<u16, Instant>,
+    /// Channels that cannot track more confirms.
+    full: BTreeSet<u16>,
+    changes: watch::Receiver<u64>,
+    /// Zero if heartbeats are off.
+    heartbeat: Duration,
+    next_check: Instant,
+    /// Since when every check has found unwritten output.
+    unread_since: Option<Instant>,
+    /// The version of the users that the connection was last authorized against.
+    users_version: u64,
+    is_blocked: bool,
+    /// The first failure after the connection began to close.
+    late_failure: Option<Failure>,
+    /// This connection's share of the broker's unconfirmed bytes.
+    counted_bytes: u64,
+    input_memory: MemoryCharge,
+    output_memory: MemoryCharge,
+}
+
+impl Connection {
+    pub fn new(service: Arc<Service>, stream: Box<dyn Duplex>, opened: Opened) -> Connection {
+        let Opened { user, login, host, origin, frame_max, config, .. } = opened;
+        let (now, access) = (Instant::now(), Access::new(user, host.clone()));
+        let (rights, owned_max) =
+            (Arc::clone(access.rights()), config.limits.consumers_per_connection_max);
+        let cx = Context {
+            client: Client::new(Arc::clone(&service), host, rights, origin.address, owned_max),
+            access,
+            login,
+            capabilities: Capabilities::of(&opened.client_properties),
+            config,
+            frame_max,
+            now,
+            paused_at: now,
+            output: BytesMut::new(),
+            delivery_bytes: 0,
+            delivers: true,
+            starved: BTreeSet::new(),
+            routes: Routes::default(),
+            outbound: Outbound::new(Arc::clone(&service.producers)),
+            published: (0, 0),
+            blocked_by_memory: false,
+            partial_bodies: Arc::default(),
+            operations: Default::default(),
+            backlog_bytes: 0,
+            inbox: Arc::default(),
+            last_opening: 0,
+        };
+        Connection {
+            cx,
+            socket: Socket::new(stream, opened.read_buffer, now),
+            channels: FxHashMap::default(),
+            channel_max: opened.channel_max,
+            touched: BTreeSet::new(),
+            first_channel: 0,
+            timed: HashMap::new(),
+            full: BTreeSet::new(),
+            changes: service.catalog.changes(),
+            heartbeat: opened.heartbeat,
+            next_check: now,
+            unread_since: None,
+            users_version: u64::MAX,
+            is_blocked: false,
+            late_failure: None,
+            counted_bytes: 0,
+            input_memory: MemoryCharge::new(&service.metrics, Pool::Connections, 0),
+            output_memory: MemoryCharge::new(&service.metrics, Pool::Outboxes, 0),
+        }
+    }
+
+    /// Serves the client until the connection has closed.
+    pub async fn run(mut self: Box<Self>) {
+        let closing = self.cx.client.service.closing();
+        let mut stepped = self.handle_input();
+        let ending = loop {
+            if let Err(ending) = stepped.and_then(|()| self.advance().map_err(Ending::Failed)) {
+                break ending;
+            }
+            let reads = self.may_read();
+            stepped = tokio::select! {
+                biased;
+                () = closing.cancelled() => Err(self.cx.client.service.closing_reason().into()),
+                stepped = self.wait(reads) => stepped,
+            };
+        };
+        // Boxed, so that an open connection does not carry the memory of its close.
+        Box::pin(self.close(ending)).await;
+    }
+
+    /// Waits for the next event and handles it.
+    async fn wait(&mut self, reads: bool) -> Result<(), Ending> {
+        let timers = self.timed.values().copied().chain(self.cx.outbound.wake_at());
+        let wake_at = timers.fold(self.next_check, Instant::min);
+        let (socket, cx) = (&mut self.socket, &mut self.cx);
+        let publishes = cx.outbound.bytes() > 0;
+        let transfer = tokio::select! {
+            transfer = poll_fn(|task| socket.poll_transfer(task, &mut cx.output, reads)) => Some(transfer),
+            () = cx.inbox.arrived.notified() => None,
+            Some((number, result)) = cx.operations.next() => {
+                cx.now = Instant::now();
+                self.touched.insert(number);
+                if let Some(channel) = self.channels.get_mut(&number) {
+                    channel.complete(result, cx)?;
+                }
+                None
+            }
+            // Only connections with publishes in flight are woken by a change of the topology.
+            Ok(()) = self.changes.changed(), if publishes => {
+                cx.outbound.recheck_leaders();
+                None
+            }
+            () = tokio::time::sleep_until(wake_at.into()) => None,
+        };
+        self.cx.now = Instant::now();
+        if !reads {
+            self.cx.paused_at = self.cx.now;
+        }
+        transfer.map_or(Ok(()), |transfer| self.handle_transfer(transfer))
+    }
+
+    fn handle_transfer(&mut self, mut transfer: Transfer) -> Result<(), Ending> {
+        for reads in 1.. {
+            match transfer {
+                Transfer::Ended => return Err(Ending::Disconnected),
+                Transfer::Wrote(bytes) => {
+                    self.cx.delivery_bytes = self.cx.delivery_bytes.saturating_sub(bytes);
+                    self.cx.delivers &= !self.socket.is_broken;
+                    break;
+                }
+                Transfer::Read(more) => {
+                    self.handle_input()?;
+                    if !more || reads == READS_MAX || !self.may_read() {
+                        break;
+                    }
+                }
+            }
+            // The loop polls the socket again with its own waker before it waits.
+            let mut task = std::task::Context::from_waker(std::task::Waker::noop());
+            let Poll::Ready(next) = self.socket.poll_read(&mut task) else { break };
+            transfer = next;
+        }
+        Ok(())
+    }
+
+    fn may_read(&self) -> bool {
+        self.cx.backlog_bytes < BACKLOG_BYTES_MAX
+            && self.cx.output.len() - self.cx.delivery_bytes < UNREAD_BYTES_MAX
+            && self.full.is_empty()
+            && !self.has_too_many_publishes()
+    }
+
+    /// Handles all complete frames of the input.
+    fn handle_input(&mut self) -> Result<(), Ending> {
+        self.apply_user_changes()?;
+        let mut last = 0;
+        while let Some(frame) = decode_frame(&mut self.socket.input, self.cx.frame_max)? {
+            let number = match frame {
+                Frame::Heartbeat => continue,
+                Frame::Method { channel: 0, payload } => {
+                    self.handle_control(payload)?;
+                    continue;
+                }
+                Frame::Method { channel, .. }
+                | Frame::Header { channel, .. }
+                | Frame::Body { channel, .. } => channel,
+            };
+            if std::mem::replace(&mut last, number) != number || number == 0 {
+                self.touch(number)?;
+            }
+            if let Some(channel) = self.channels.get_mut(&number) {
+                channel.receive(frame, &mut self.cx)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Schedules a channel to advance, and creates it if its number is unused.
+    fn touch(&mut self, number: u16) -> Result<(), Exception> {
+        if number == 0 {
+            return Err(Exception::new(ReplyCode::UnexpectedFrame, "content frame on channel 0"));
+        }
+        if number > self.channel_max {
+            let text = format!(
+                "channel {number} is above the negotiated channel_max ({})",
+                self.channel_max
+            );
+            return Err(Exception::new(ReplyCode::NotAllowed, text));
+        }
+        self.channels.entry(number).or_insert_with(|| {
+            self.cx.client.service.metrics.amqp_channels.add(1);
+            Box::new(Channel::new(self.cx.new_channel_id(number)))
+        });
+        self.touched.insert(number);
+        Ok(())
+    }
+
+    /// Handles a method of channel 0.
+    fn handle_control(&mut self, payload: Bytes) -> Result<(), Ending> {
+        match Method::decode(payload)? {
+            Method::ConnectionClose { .. } => return Err(Ending::Requested),
+            // Passwords do not expire, so there is nothing to update.
+            Method::ConnectionUpdateSecret { .. } => {
+                Method::ConnectionUpdateSecretOk.encode(0, &mut self.cx.output)
+            }
+            other => {
+                let text = format!("unexpected method {} on channel 0", other.name());
+                let exception = Exception::new(ReplyCode::ChannelError, text);
+                return Err(Failure { exception, method: other.id() }.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self) -> Result<(), Failure> {
+        self.apply_user_changes()?;
+        self.advance_work()?;
+        self.notify_blocked();
+        self.check_health()?;
+        self.input_memory.set((self.socket.input.capacity() + self.cx.backlog_bytes) as u64);
+        self.output_memory.set(self.cx.output.capacity() as u64);
+        Ok(())
+    }
+
+    /// Does all the work of the channels that needs no waiting.
+    fn advance_work(&mut self) -> Result<(), Failure> {
+        let events = std::mem::take(&mut *self.cx.inbox.events());
+        self.touched.extend(events.channels);
+        self.touched.extend(
+            self.timed.iter().filter(|(_, at)| **at <= self.cx.now).map(|(number, _)| number),
+        );
+        if !self.cx.starved.is_empty() && !self.cx.is_output_full() {
+            self.touched.append(&mut self.cx.starved);
+        }
+        self.pump_publishes(events.outcomes);
+        while !self.touched.is_empty() {
+            self.advance_channels()?;
+            self.pump_publishes(Vec::new());
+        }
+        Ok(())
+    }
+
+    /// Advances the touched channels, beginning after the one that last filled the output.
+    fn advance_channels(&mut self) -> Result<(), Failure> {
+        let mut before = std::mem::take(&mut self.touched);
+        let after = before.split_off(&self.first_channel);
+        for number in after.into_iter().chain(before) {
+            let Some(channel) = self.channels.get_mut(&number) else { continue };
+            if !self.cx.is_output_full() {
+                self.first_channel = number.wrapping_add(1);
+            }
+            channel.advance(&mut self.cx)?;
+            match channel.wake_at() {
+                Some(at) => self.timed.insert(number, at),
+                None => self.timed.remove(&number),
+            };
+            if channel.is_full() {
+                self.full.insert(number)
+            } else {
+                self.full.remove(&number)
+            };
+            if channel.is_closed() {
+                self.channels.remove(&number);
+                self.cx.client.service.metrics.amqp_channels.subtract(1);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let metrics = &self.cx.client.service.metrics;
+        metrics.amqp_channels.subtract(self.channels.len() as u64);
+        metrics.publish_bytes_in_flight.subtract(self.counted_bytes);
+        metrics.producers_withheld.subtract(self.is_blocked.into());
+    }
+}

@@ -1,0 +1,119 @@
+//! The publish side of a connection's loop: sends batches to their leaders, passes outcomes to the
+//! channels, and applies backpressure.
+
+use std::sync::Arc;
+
+use bellwether_amqp::Method;
+use bellwether_protocol::client::Overflow;
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::QueueId;
+
+use super::Connection;
+use crate::amqp::Service;
+use crate::amqp::outbound::{Finished, Leaders};
+use crate::publish::{Dispatch, LeaderLookup, Leadership};
+use crate::shard::input::{PublishOrigin, ShardInput};
+
+/// The local shards and the peer links, with the connection that their outcomes return to.
+struct Ports<'a> {
+    service: &'a Service,
+    origin: Arc<dyn PublishOrigin>,
+}
+
+impl Leaders for Ports<'_> {
+    fn leader(&self, queue: QueueId) -> Leadership {
+        self.service.catalog.leader(queue)
+    }
+
+    fn rejects_overflow(&self, queue: QueueId) -> bool {
+        let definition = self.service.catalog.effective_queue(queue);
+        definition.is_some_and(|queue| queue.limits.overflow == Overflow::RejectPublish)
+    }
+
+    fn send(&self, attempt: Dispatch) -> bool {
+        let (Service { catalog, shards, peers, .. }, to) = (self.service, attempt.to.incarnation);
+        let publish = attempt.into_publish(Arc::clone(&self.origin));
+        match to.broker == catalog.me() {
+            true => shards
+                .try_send(shards.shard_of(publish.queue), ShardInput::Publish(vec![publish]))
+                .is_ok(),
+            false => peers.forward(to, publish).is_ok(),
+        }
+    }
+}
+
+impl Connection {
+    /// Handles the leaders' outcomes, sends what is due, and updates the channels and the metrics.
+    pub(super) fn pump_publishes(&mut self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
+        let cx = &mut self.cx;
+        if cx.outbound.bytes() == 0 && cx.published.0 == 0 {
+            return;
+        }
+        let ports = Ports { service: &cx.client.service, origin: cx.inbox.clone() };
+        for outcome in outcomes {
+            cx.outbound.handle_outcome(cx.now, outcome, &ports);
+        }
+        cx.outbound.dispatch(cx.now, &ports);
+        for finished in cx.outbound.take_finished() {
+            self.finish_publishes(finished);
+        }
+        let (metrics, published) =
+            (&self.cx.client.service.metrics, std::mem::take(&mut self.cx.published));
+        metrics.published_messages.add(published.0);
+        metrics.published_bytes.add(published.1);
+        metrics.publish_bytes_in_flight.add(self.cx.outbound.bytes());
+        metrics.publish_bytes_in_flight.subtract(self.counted_bytes);
+        self.counted_bytes = self.cx.outbound.bytes();
+    }
+
+    fn finish_publishes(&mut self, Finished { receipt, created_at, refusal }: Finished) {
+        let metrics = &self.cx.client.service.metrics;
+        match &refusal {
+            None => {
+                metrics.confirmed_messages.add(receipt.messages);
+                metrics.confirm_seconds.observe_many(self.cx.now - created_at, receipt.messages);
+            }
+            Some(error) => {
+                metrics.refused_messages.add(receipt.messages);
+                tracing::debug!(reason = %error.message, "a queue refused AMQP publishes");
+            }
+        }
+        if let Some(channel) = self.channels.get_mut(&receipt.channel.number) {
+            channel.finish(&receipt, refusal.is_none());
+            self.touched.insert(receipt.channel.number);
+        }
+    }
+
+    /// Whether so much is unconfirmed, on this connection or the broker, that reading must pause.
+    pub(super) fn has_too_many_publishes(&self) -> bool {
+        let (own, limits) = (self.cx.outbound.bytes(), self.cx.limits());
+        let all = self.cx.client.service.metrics.publish_bytes_in_flight.get();
+        own >= limits.producer_credit_bytes || (own > 0 && all > limits.publish_bytes_in_flight_max)
+    }
+
+    /// Sends `connection.blocked` and `connection.unblocked`.
+    pub(super) fn notify_blocked(&mut self) {
+        let cx = &mut self.cx;
+        cx.blocked_by_memory =
+            cx.blocked_by_memory && cx.client.service.metrics.memory.is_above_limit();
+        let reason = match (cx.blocked_by_memory, cx.outbound.is_out_of_space()) {
+            (true, _) => Some("low on memory"),
+            (false, true) => Some("low on disk or memory at a queue's leader"),
+            (false, false) => None,
+        };
+        if std::mem::replace(&mut self.is_blocked, reason.is_some()) == reason.is_some() {
+            return;
+        }
+        let gauge = &cx.client.service.metrics.producers_withheld;
+        if self.is_blocked {
+            gauge.add(1)
+        } else {
+            gauge.subtract(1)
+        }
+        if cx.capabilities.blocked_notify {
+            let blocked =
+                reason.map(|reason| Method::ConnectionBlocked { reason: reason.to_owned() });
+            blocked.unwrap_or(Method::ConnectionUnblocked).encode(0, &mut cx.output);
+        }
+    }
+}

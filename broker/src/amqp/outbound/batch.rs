@@ -1,0 +1,85 @@
+//! Batches: messages of one channel that share a route, and are stored and confirmed together.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bellwether_protocol::ids::{QueueId, Seq};
+use bellwether_protocol::message::{MessageBlock, MessageBlockBuilder};
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
+
+use crate::publish::RunLimit;
+
+/// A batch is sealed at this size. Larger records must be read whole for any one message.
+const BATCH_BYTES_MAX: u64 = 128 * 1024;
+
+/// Identifies one opening of a channel, so that a late confirm never reaches its successor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ChannelId {
+    pub number: u16,
+    pub opening: u64,
+}
+
+/// An address and the queues that it leads to. A retry goes to the same queues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Route {
+    pub exchange: ExchangeName,
+    pub routing_key: RoutingKey,
+    pub queues: Vec<QueueId>,
+    pub run_limit: Option<RunLimit>,
+}
+
+/// The publishes that a batch answers for.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Receipt {
+    pub channel: ChannelId,
+    pub messages: u64,
+    /// The confirm numbers of those that were published in confirm mode.
+    pub tags: Vec<Range<u64>>,
+}
+
+/// A batch that still accepts messages.
+pub(super) struct Open {
+    pub route: Arc<Route>,
+    pub receipt: Receipt,
+    pub messages: MessageBlockBuilder,
+}
+
+impl Open {
+    pub fn new(channel: ChannelId, route: Arc<Route>) -> Open {
+        let receipt = Receipt { channel, messages: 0, tags: Vec::new() };
+        Open { route, receipt, messages: MessageBlock::builder() }
+    }
+
+    pub fn accepts(&self, channel: ChannelId, route: &Arc<Route>, bytes: usize) -> bool {
+        let limit =
+            self.route.run_limit.unwrap_or(RunLimit { messages: u64::MAX, bytes: u64::MAX });
+        self.receipt.channel == channel
+            && self.route == *route
+            && self.receipt.messages < limit.messages
+            && ((self.messages.len() + bytes) as u64) < limit.bytes.min(BATCH_BYTES_MAX)
+    }
+
+    pub fn count(&mut self, tag: Option<u64>) {
+        self.receipt.messages += 1;
+        match (tag, self.receipt.tags.last_mut()) {
+            (Some(tag), Some(last)) if last.end == tag => last.end += 1,
+            (Some(tag), _) => self.receipt.tags.push(tag..tag + 1),
+            (None, _) => {}
+        }
+    }
+}
+
+/// A numbered batch, shared by the lanes of its queues.
+pub(super) struct Sealed {
+    pub route: Arc<Route>,
+    pub first: Seq,
+    pub messages: MessageBlock,
+    pub created_at: Instant,
+}
+
+impl Sealed {
+    pub fn last(&self) -> Seq {
+        Seq(self.first.0 + u64::from(self.messages.count()) - 1)
+    }
+}

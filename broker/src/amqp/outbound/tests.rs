@@ -1,0 +1,173 @@
+//! Histories that would lose, duplicate or reorder a publish, run against the real deduplication.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use bellwether_log::{Enqueue, ProducerSequence, Record};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation};
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_queue::{Admission, Queue};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+
+use super::*;
+
+const CHANNEL: ChannelId = ChannelId { number: 1, opening: 1 };
+
+#[derive(Default)]
+struct Cluster {
+    epoch: Cell<u64>,
+    deleted: Cell<bool>,
+    in_flight: RefCell<Vec<Dispatch>>,
+    queues: FxHashMap<QueueId, (Queue, Vec<u8>)>,
+}
+
+impl Leaders for Cluster {
+    fn leader(&self, _: QueueId) -> Leadership {
+        let incarnation = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+        match self.deleted.get() {
+            true => Leadership::Deleted,
+            false => Leadership::Led(LeaderTerm { incarnation, epoch: Epoch(self.epoch.get()) }),
+        }
+    }
+
+    fn rejects_overflow(&self, _: QueueId) -> bool {
+        true
+    }
+
+    fn send(&self, attempt: Dispatch) -> bool {
+        self.in_flight.borrow_mut().push(attempt);
+        true
+    }
+}
+
+impl Cluster {
+    fn store(&mut self, attempt: &Dispatch) -> Result<(), ErrorBody> {
+        let (queue, bodies) = self.queues.entry(attempt.queue).or_default();
+        let Dispatch { previous, chained, first, resent, .. } = *attempt;
+        let (name, count) = (attempt.producer.as_ref(), attempt.messages.count());
+        match queue.admit(name, previous, chained, first, count, resent) {
+            Admission::Refused(error) => return Err(error),
+            Admission::Duplicate => return Ok(()),
+            Admission::Append { skip } => assert_eq!(skip, 0),
+        }
+        let record = Record::Enqueue(Enqueue {
+            producer: name.map(|name| ProducerSequence { name: name.clone(), first }),
+            time_ms: 0,
+            exchange: attempt.exchange.clone(),
+            routing_key: attempt.routing_key.clone(),
+            messages: attempt.messages.clone(),
+            attributes: Vec::new(),
+        });
+        queue.apply(queue.applied(), &record, &mut Vec::new()).unwrap();
+        bodies.extend(attempt.messages.iter().map(|message| message.body[0]));
+        Ok(())
+    }
+}
+
+fn queue(id: u128) -> QueueId {
+    QueueId(uuid::Uuid::from_u128(id))
+}
+
+fn publish(outbound: &mut Outbound, now: Instant, body: u8, queues: &[u128]) {
+    let route = Arc::new(Route {
+        exchange: ExchangeName::default(),
+        routing_key: RoutingKey::new("key").unwrap(),
+        queues: queues.iter().copied().map(queue).collect(),
+        run_limit: None,
+    });
+    let message = Message { headers: None, properties: Properties::default(), body: &[body] };
+    outbound.publish(now, (CHANNEL, Some(body.into())), &route, &message);
+}
+
+fn finished(outbound: &mut Outbound) -> Vec<(u64, bool)> {
+    let each = |one: Finished| {
+        one.receipt.tags.into_iter().flatten().map(move |tag| (tag, one.refusal.is_none()))
+    };
+    outbound.take_finished().into_iter().flat_map(each).collect()
+}
+
+#[test]
+fn every_queue_stores_each_message_once_and_in_order_whatever_fails() {
+    const ROUTES: [&[u128]; 3] = [&[1], &[2], &[1, 2]];
+    for seed in 0..200 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let (mut outbound, mut cluster) = (Outbound::new(Arc::default()), Cluster::default());
+        let (mut now, mut sent, mut confirmed) = (Instant::now(), Vec::new(), 0);
+        while confirmed < 100 {
+            now += Duration::from_millis(50);
+            for _ in 0..random.random_range(0..4).min(100 - sent.len()) {
+                sent.push(ROUTES[random.random_range(0..3)]);
+                publish(&mut outbound, now, sent.len() as u8 - 1, sent[sent.len() - 1]);
+            }
+            outbound.dispatch(now, &cluster);
+            let waiting = cluster.in_flight.borrow().len();
+            if waiting == 0 {
+                continue;
+            }
+            let attempt =
+                cluster.in_flight.borrow_mut().remove(random.random_range(0..waiting.min(3)));
+            let result = match random.random_range(0..12) {
+                0 => Err(ErrorBody::not_done(ErrorCode::NotEnoughReplicas, "")),
+                1 => {
+                    cluster.store(&attempt).and(Err(ErrorBody::unknown(ErrorCode::Unconfirmed, "")))
+                }
+                2 => {
+                    cluster.epoch.set(cluster.epoch.get() + 1);
+                    outbound.recheck_leaders();
+                    continue;
+                }
+                _ => cluster.store(&attempt),
+            };
+            outbound.handle_outcome(now, (attempt.token, result), &cluster);
+            for (tag, stored) in finished(&mut outbound) {
+                let has = |id: &u128| cluster.queues[&queue(*id)].1.contains(&(tag as u8));
+                assert!(stored && sent[tag as usize].iter().all(has), "seed {seed}");
+                confirmed += 1;
+            }
+        }
+        for id in [1, 2] {
+            let routed: Vec<u8> = (0..100).filter(|at| sent[*at as usize].contains(&id)).collect();
+            assert_eq!(cluster.queues[&queue(id)].1, routed, "seed {seed}");
+        }
+        assert_eq!((outbound.bytes(), outbound.lanes.len(), outbound.attempts.len()), (0, 0, 0));
+    }
+}
+
+#[test]
+fn a_refused_batch_does_not_block_the_next_one() {
+    let (mut outbound, mut cluster) = (Outbound::new(Arc::default()), Cluster::default());
+    let now = Instant::now();
+    for body in [1, 2] {
+        publish(&mut outbound, now, body, &[1]);
+        outbound.dispatch(now, &cluster);
+    }
+    let first = cluster.in_flight.take().remove(0);
+    let full = Err(ErrorBody::not_done(ErrorCode::QueueFull, ""));
+    outbound.handle_outcome(now, (first.token, full), &cluster);
+    outbound.dispatch(now, &cluster);
+    let second = cluster.in_flight.take().remove(0);
+    let stored = cluster.store(&second);
+    outbound.handle_outcome(now, (second.token, stored), &cluster);
+    assert_eq!(finished(&mut outbound), [(1, false), (2, true)]);
+}
+
+#[test]
+fn a_producer_name_is_reused_only_after_everything_was_answered() {
+    let (pool, cluster, now) =
+        (Arc::new(ProducerPool::default()), Cluster::default(), Instant::now());
+    let connection = |answered: bool| {
+        let mut outbound = Outbound::new(Arc::clone(&pool));
+        publish(&mut outbound, now, 1, &[1]);
+        cluster.deleted.set(false);
+        outbound.dispatch(now, &cluster);
+        cluster.deleted.set(answered);
+        outbound.recheck_leaders();
+        outbound.dispatch(now, &cluster);
+        let attempt = cluster.in_flight.take().remove(0);
+        (attempt.producer, attempt.first)
+    };
+    let (name, _) = connection(true);
+    assert_eq!(connection(false), (name.clone(), Seq(2)));
+    assert_ne!(connection(true).0, name);
+}

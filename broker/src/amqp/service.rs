@@ -1,0 +1,194 @@
+//! What all AMQP connections of a broker share, and when the broker closes them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bellwether_amqp::{Exception, ReplyCode};
+use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::names::VirtualHost;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::{info, warn};
+
+use super::connection::Connection;
+use super::listener::{Opened, Sessions};
+use super::outbound::ProducerPool;
+use super::topology::Client;
+use crate::listener::Duplex;
+use crate::metadata::Catalog;
+use crate::metadata::session::IncarnationSession;
+use crate::publish::{LeaderLookup, PeerPort, ShardPort};
+use crate::relay::Relay;
+use crate::telemetry::log_rate_limit::SharedLogRateLimiter;
+use crate::telemetry::metrics::Metrics;
+
+/// How often the broker checks whether it is isolated.
+const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Consecutive checks that must find it isolated. A broker that was paused reconnects sooner.
+const ISOLATED_CHECKS: u32 = 4;
+/// How long a new connection waits for the catalog to load or catch up.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a broker that is stopping waits for its connections to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The parts of the broker that AMQP connections use.
+pub struct Parts {
+    pub catalog: Catalog,
+    pub shards: Arc<dyn ShardPort>,
+    pub peers: Arc<dyn PeerPort>,
+    pub relay: Relay,
+    pub metrics: Arc<Metrics>,
+    pub incarnations: watch::Receiver<Option<IncarnationSession>>,
+}
+
+/// Serves the connections that have completed the AMQP handshake.
+pub struct Service {
+    pub(super) catalog: Catalog,
+    pub(super) shards: Arc<dyn ShardPort>,
+    pub(super) peers: Arc<dyn PeerPort>,
+    pub(super) relay: Relay,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) producers: Arc<ProducerPool>,
+    incarnations: watch::Receiver<Option<IncarnationSession>>,
+    shutdown: CancellationToken,
+    /// Cancelled while the broker is stopping or isolated.
+    closing: Mutex<CancellationToken>,
+    connections: TaskTracker,
+    error_log: SharedLogRateLimiter,
+}
+
+impl Service {
+    /// Connections are closed at `shutdown`.
+    #[must_use]
+    pub fn new(parts: Parts, shutdown: CancellationToken) -> Arc<Service> {
+        let Parts { catalog, shards, peers, relay, metrics, incarnations } = parts;
+        Arc::new(Service {
+            catalog,
+            shards,
+            peers,
+            relay,
+            metrics,
+            producers: Arc::default(),
+            incarnations,
+            closing: Mutex::new(shutdown.child_token()),
+            shutdown,
+            connections: TaskTracker::new(),
+            error_log: SharedLogRateLimiter::default(),
+        })
+    }
+
+    /// Closes and refuses connections while this broker reaches neither the coordinator nor any
+    /// peer, so that clients move to another broker. A cluster's only broker goes on serving.
+    pub async fn watch_isolation(self: Arc<Self>, has_peers: impl Fn() -> bool) {
+        let mut isolated_checks = 0;
+        while self
+            .shutdown
+            .run_until_cancelled(tokio::time::sleep(ISOLATION_CHECK_INTERVAL))
+            .await
+            .is_some()
+        {
+            let is_isolated =
+                !self.catalog.is_current() && !has_peers() && self.catalog.live_brokers().len() > 1;
+            isolated_checks =
+                if is_isolated { ISOLATED_CHECKS.min(isolated_checks + 1) } else { 0 };
+            let mut closing = self.closing_token();
+            if isolated_checks == ISOLATED_CHECKS && !closing.is_cancelled() {
+                warn!(
+                    "this broker reaches neither the coordinator nor any peer; closing its AMQP connections"
+                );
+                closing.cancel();
+            } else if !is_isolated && closing.is_cancelled() {
+                *closing = self.shutdown.child_token();
+            }
+        }
+    }
+
+    /// Closes all connections, and waits briefly for their last publishes and acks. Call it while
+    /// the rest of the broker still runs.
+    pub async fn close_connections(&self) {
+        self.shutdown.cancel();
+        self.connections.close();
+        if tokio::time::timeout(CLOSE_TIMEOUT, self.connections.wait()).await.is_err() {
+            info!(
+                connections = self.connections.len(),
+                "some AMQP connections did not close in time"
+            );
+        }
+    }
+
+    fn closing_token(&self) -> MutexGuard<'_, CancellationToken> {
+        self.closing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A token of its own for one connection, so that connections share no lock when they poll it.
+    pub(super) fn closing(&self) -> CancellationToken {
+        self.closing_token().child_token()
+    }
+
+    pub(super) fn is_closing_connections(&self) -> bool {
+        self.closing_token().is_cancelled()
+    }
+
+    pub(super) fn closing_reason(&self) -> Exception {
+        let text = match self.shutdown.is_cancelled() {
+            true => "broker forced connection closure with reason 'shutdown'",
+            false => "this broker is cut off from its cluster; connect to another broker",
+        };
+        Exception::new(ReplyCode::ConnectionForced, text)
+    }
+
+    pub(super) fn incarnation(&self) -> Option<BrokerLife> {
+        self.incarnations.borrow().as_ref().map(|incarnation| incarnation.id)
+    }
+
+    pub(super) fn channel_failed(&self, exception: &Exception, client: &Client) {
+        self.metrics.amqp_channel_errors.increment();
+        self.log("channel", exception, client);
+    }
+
+    pub(super) fn connection_failed(&self, exception: &Exception, client: &Client) {
+        if !self.shutdown.is_cancelled() {
+            self.metrics.amqp_connection_errors.increment();
+            self.log("connection", exception, client);
+        }
+    }
+
+    fn log(&self, closed: &str, exception: &Exception, client: &Client) {
+        if let Some(times) = self.error_log.record() {
+            let user = client.rights.user_name().map(|user| user.as_str());
+            info!(reason = ?exception.reply_text(), user, times, "closed an AMQP {closed}");
+        }
+    }
+}
+
+#[async_trait]
+impl Sessions for Service {
+    async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
+        if self.is_closing_connections() {
+            return Err(self.closing_reason());
+        }
+        let catalog = &self.catalog;
+        if !catalog.is_complete() || !catalog.virtual_host_exists(host) {
+            catalog.try_catch_up(CATALOG_TIMEOUT).await;
+        }
+        if !catalog.is_complete() {
+            let text = "this broker has just started and has not loaded its metadata; try again";
+            return Err(Exception::new(ReplyCode::ConnectionForced, text));
+        }
+        if !catalog.virtual_host_exists(host) {
+            return Err(Exception::new(ReplyCode::NotAllowed, format!("vhost {host} not found")));
+        }
+        catalog
+            .allow_amqp()
+            .await
+            .map_err(|error| Exception::new(ReplyCode::NotAllowed, error.message))
+    }
+
+    async fn serve(self: Arc<Self>, socket: Box<dyn Duplex>, opened: Opened) {
+        let _open = self.connections.token();
+        Box::new(Connection::new(self, socket, opened)).run().await;
+    }
+}

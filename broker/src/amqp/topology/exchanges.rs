@@ -1,0 +1,160 @@
+//! `exchange.declare` and `exchange.delete`, and the standard `amq.*` exchanges.
+
+use bellwether_amqp::{Exception, ReplyCode, Table, arguments_json};
+use bellwether_coordinator::records::AmqpDeclaration;
+use bellwether_protocol::client::{ExchangeKind, ExchangeOptions, Request};
+use bellwether_protocol::error::ErrorCode;
+use bellwether_protocol::names::ExchangeName;
+
+use super::{Client, equivalence, with_retries};
+use crate::amqp::errors::{exception, exchange_name, not_found, precondition};
+use crate::metadata::Unless;
+
+/// Only the broker creates queues and exchanges whose names begin with this.
+pub(super) const RESERVED_PREFIX: &str = "amq.";
+
+/// The exchanges that every virtual host has. Each is created when it is first used.
+const STANDARD: [(&str, ExchangeKind, bool); 6] = [
+    ("amq.direct", ExchangeKind::Direct, false),
+    ("amq.fanout", ExchangeKind::Fanout, false),
+    ("amq.topic", ExchangeKind::Topic, false),
+    ("amq.headers", ExchangeKind::Headers, false),
+    ("amq.match", ExchangeKind::Headers, false),
+    ("amq.rabbitmq.trace", ExchangeKind::Topic, true),
+];
+
+type Found = (ExchangeOptions, Option<AmqpDeclaration>);
+
+impl Client {
+    /// Looks up an exchange, which another broker may have declared a moment ago.
+    pub async fn find_exchange(&self, name: &ExchangeName) -> Result<Option<Found>, Exception> {
+        let catalog = &self.service.catalog;
+        if let Some(found) = catalog.find_exchange(&self.host, name) {
+            return Ok(Some(found));
+        }
+        if let Some(options) = standard_exchange(name) {
+            let declaration = AmqpDeclaration { durable: true, ..AmqpDeclaration::default() };
+            return self.create_exchange(name, &options, &declaration).await.map(Some);
+        }
+        self.catch_up().await;
+        Ok(catalog.find_exchange(&self.host, name))
+    }
+
+    async fn create_exchange(
+        &self,
+        name: &ExchangeName,
+        options: &ExchangeOptions,
+        declaration: &AmqpDeclaration,
+    ) -> Result<Found, Exception> {
+        let catalog = &self.service.catalog;
+        let create =
+            || catalog.create_exchange(&self.host, name, options.clone(), declaration.clone());
+        let (options, declaration, created) = with_retries(create).await.map_err(exception)?;
+        if created {
+            // Another exchange may already name this one as its alternate.
+            self.service.relay.propagate().await;
+        }
+        Ok((options, declaration))
+    }
+
+    /// A passive declare.
+    pub(super) async fn check_exchange(&self, name: &str) -> Result<(), Exception> {
+        let name = named_exchange(name)?;
+        self.permit_passive(name.as_str())?;
+        let found = self.find_exchange(&name).await?;
+        found.map(drop).ok_or_else(|| not_found("exchange", name.as_str(), &self.host))
+    }
+
+    pub(super) async fn declare_exchange(
+        &self,
+        name: &str,
+        options: ExchangeOptions,
+        durable: bool,
+        arguments: &Table,
+    ) -> Result<(), Exception> {
+        let name = named_exchange(name)?;
+        let request = Request::DeclareExchange { exchange: name.clone(), options: options.clone() };
+        self.permit(self.rights.check(&request))?;
+        let check = |(is, declared): &Found| {
+            equivalence::check_exchange(
+                (&self.host, &name),
+                (is, declared.as_ref()),
+                (&options, durable),
+            )
+        };
+        if name.as_str().starts_with(RESERVED_PREFIX) {
+            return check(
+                &self
+                    .find_exchange(&name)
+                    .await?
+                    .ok_or_else(|| reserved("exchange", name.as_str()))?,
+            );
+        }
+        if options.auto_delete {
+            // Other brokers are not told when an exchange deletes itself.
+            self.catch_up().await;
+        }
+        let cached = self.service.catalog.find_exchange(&self.host, &name);
+        if cached.is_some_and(|found| check(&found).is_ok()) {
+            return Ok(());
+        }
+        let declaration = AmqpDeclaration {
+            durable,
+            arguments: arguments_json(arguments)?,
+            ..Default::default()
+        };
+        check(&self.create_exchange(&name, &options, &declaration).await?)
+    }
+
+    pub(super) async fn delete_exchange(
+        &self,
+        name: &str,
+        if_unused: bool,
+    ) -> Result<(), Exception> {
+        let name = named_exchange(name)?;
+        if name.as_str().starts_with(RESERVED_PREFIX) {
+            let text = format!(
+                "deletion of system exchange '{name}' in vhost '{}' not allowed",
+                self.host
+            );
+            return Err(Exception::new(ReplyCode::AccessRefused, text));
+        }
+        let request = Request::DeleteExchange { exchange: name.clone(), if_unused };
+        self.permit(self.rights.check(&request))?;
+        let unless = if if_unused { Unless::Used } else { Unless::Nothing };
+        let deleted =
+            with_retries(|| self.service.catalog.delete_exchange(&self.host, &name, unless)).await;
+        self.audit(&request, &deleted);
+        match deleted {
+            Ok(()) => self.service.relay.propagate().await,
+            Err(error) if error.code == ErrorCode::NoSuchExchange => {}
+            Err(error) if error.code == ErrorCode::InUse => {
+                return Err(precondition(format!(
+                    "exchange '{name}' in vhost '{}' in use",
+                    self.host
+                )));
+            }
+            Err(error) => return Err(exception(error)),
+        }
+        Ok(())
+    }
+}
+
+/// The options of a standard exchange.
+pub(in crate::amqp) fn standard_exchange(name: &ExchangeName) -> Option<ExchangeOptions> {
+    let (_, kind, internal) = STANDARD.into_iter().find(|one| one.0 == name.as_str())?;
+    Some(ExchangeOptions { internal, ..kind.into() })
+}
+
+/// Parses the name of any exchange but the default one.
+pub(super) fn named_exchange(name: &str) -> Result<ExchangeName, Exception> {
+    let refusal = || {
+        Exception::new(ReplyCode::AccessRefused, "operation not permitted on the default exchange")
+    };
+    Some(exchange_name(name)?).filter(|name| !name.is_default()).ok_or_else(refusal)
+}
+
+pub(super) fn reserved(kind: &str, name: &str) -> Exception {
+    let text = format!("{kind} name '{name}' contains reserved prefix '{RESERVED_PREFIX}*'");
+    Exception::new(ReplyCode::AccessRefused, text)
+}

@@ -1,0 +1,185 @@
+//! The AMQP methods that declare, bind, purge and delete. Each runs beside its connection's loop
+//! and holds up only its own channel.
+
+mod bindings;
+mod equivalence;
+mod exchanges;
+mod queues;
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bellwether_amqp::{Exception, Method, ReplyCode};
+use bellwether_protocol::client::{Request, Response};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::names::VirtualHost;
+use tokio::time::Instant;
+
+pub(super) use exchanges::standard_exchange;
+
+use super::Service;
+use super::errors::exception;
+use crate::auth::{AuditLimiter, Rights, audit_event_for};
+use crate::publish::LeaderLookup;
+
+/// How long one attempt to catch up with the coordinator may take.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a declaration waits for the coordinator, which covers an election in its ensemble.
+const COORDINATOR_WAIT: Duration = Duration::from_secs(10);
+const COORDINATOR_RETRY: Duration = Duration::from_millis(50);
+
+/// The client of one connection: who it is, and the exclusive queues that it owns.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub service: Arc<Service>,
+    pub host: VirtualHost,
+    pub rights: Arc<Rights>,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    from: Option<IpAddr>,
+    audit: AuditLimiter,
+    /// The exclusive queues, with the incarnation whose session holds their znodes.
+    owned: Mutex<HashMap<QueueId, BrokerLife>>,
+    owned_max: usize,
+    /// Held while an exclusive queue is declared, so that another channel finds it in `owned`.
+    declaring: tokio::sync::Mutex<()>,
+}
+
+impl Client {
+    pub fn new(
+        service: Arc<Service>,
+        host: VirtualHost,
+        rights: Arc<Rights>,
+        from: Option<IpAddr>,
+        owned_max: usize,
+    ) -> Client {
+        let shared = Shared {
+            from,
+            audit: AuditLimiter::default(),
+            owned: Mutex::default(),
+            owned_max,
+            declaring: tokio::sync::Mutex::default(),
+        };
+        Client { service, host, rights, shared: Arc::new(shared) }
+    }
+
+    /// Executes an exchange or queue method, and returns the reply.
+    pub async fn execute(&self, method: Method) -> Result<Method, Exception> {
+        match method {
+            Method::ExchangeDeclare { exchange, passive: true, .. } => {
+                self.check_exchange(&exchange).await.map(|()| Method::ExchangeDeclareOk)
+            }
+            Method::ExchangeDeclare {
+                exchange,
+                kind,
+                durable,
+                auto_delete,
+                internal,
+                arguments,
+                ..
+            } => {
+                let options =
+                    bellwether_amqp::exchange_options(&kind, internal, auto_delete, &arguments)?;
+                self.declare_exchange(&exchange, options, durable, &arguments).await?;
+                Ok(Method::ExchangeDeclareOk)
+            }
+            Method::ExchangeDelete { exchange, if_unused, .. } => {
+                self.delete_exchange(&exchange, if_unused).await.map(|()| Method::ExchangeDeleteOk)
+            }
+            Method::QueueDeclare { queue, passive: true, .. } => self.check_queue(&queue).await,
+            Method::QueueDeclare { queue, durable, exclusive, auto_delete, arguments, .. } => {
+                let flags = equivalence::QueueFlags { durable, exclusive, auto_delete };
+                self.declare_queue(&queue, flags, &arguments).await
+            }
+            Method::QueuePurge { queue, .. } => self.purge_queue(&queue).await,
+            Method::QueueDelete { queue, if_unused, if_empty, .. } => {
+                self.delete_queue(&queue, if_unused, if_empty).await
+            }
+            other => self.change_binding(other).await,
+        }
+    }
+
+    /// Loads what other brokers have declared, in case a name is missing only from the cache.
+    pub async fn catch_up(&self) {
+        let catalog = &self.service.catalog;
+        let attempt = || async move {
+            match catalog.is_current() {
+                true => catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await,
+                false => Ok(()),
+            }
+        };
+        if let Err(error) = with_retries(attempt).await {
+            tracing::warn!(error = %error.message, "the metadata cache did not catch up; a new name may be reported as missing");
+        }
+    }
+
+    /// Maps the result of a permission check, and counts a refusal.
+    pub fn permit(&self, check: Result<(), ErrorBody>) -> Result<(), Exception> {
+        check.inspect_err(|_| self.service.metrics.access_refused.increment()).map_err(exception)
+    }
+
+    /// Checks a passive declare, which needs any permission on the name.
+    fn permit_passive(&self, name: &str) -> Result<(), Exception> {
+        let text = || format!("the user has no permission on '{name}' in vhost '{}'", self.host);
+        let refusal = || ErrorBody::not_done(ErrorCode::AccessRefused, text());
+        self.permit(self.rights.can_see(name).then_some(()).ok_or_else(refusal))
+    }
+
+    fn audit<T>(&self, request: &Request, result: &Result<T, ErrorBody>) {
+        if let Some(event) = audit_event_for(request) {
+            let result = result.as_ref().map(|_| Response::Done).map_err(Clone::clone);
+            event.log(&self.rights, self.shared.from, &result, &self.shared.audit);
+        }
+    }
+
+    fn owned(&self) -> MutexGuard<'_, HashMap<QueueId, BrokerLife>> {
+        self.shared.owned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Fails if the coordinator session that held this connection's exclusive queues has ended.
+    pub fn check_owned_queues(&self) -> Result<(), Exception> {
+        let current = self.service.incarnation();
+        if self.owned().values().all(|owner| Some(*owner) == current) {
+            return Ok(());
+        }
+        let text = "the broker lost its coordinator session, and with it this connection's exclusive queues";
+        Err(Exception::new(ReplyCode::ConnectionForced, text))
+    }
+
+    /// Deletes the exclusive queues when the connection ends.
+    pub async fn delete_owned_queues(&self) {
+        let owned = std::mem::take(&mut *self.owned());
+        let deletes = owned.into_keys().map(|queue| async move {
+            if let Err(error) = self.service.catalog.delete_ephemeral(queue).await {
+                tracing::debug!(queue.id = %queue, error = %error.message, "the delete of an exclusive queue continues in the background");
+            }
+        });
+        futures::future::join_all(deletes).await;
+    }
+}
+
+/// Repeats an idempotent change while the coordinator is briefly unreachable.
+async fn with_retries<T, F>(change: impl Fn() -> F) -> Result<T, ErrorBody>
+where
+    F: Future<Output = Result<T, ErrorBody>>,
+{
+    let deadline = Instant::now() + COORDINATOR_WAIT;
+    loop {
+        match change().await {
+            Err(error)
+                if matches!(
+                    error.code,
+                    ErrorCode::CoordinatorUnavailable | ErrorCode::TimedOut
+                ) && Instant::now() < deadline =>
+            {
+                tokio::time::sleep(COORDINATOR_RETRY).await;
+            }
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Wires relay connections: to other brokers through the peer port, and to this broker through an
+//! in-memory pipe.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use async_trait::async_trait;
+use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::listener::Duplex;
+use crate::native::{self, Service};
+use crate::peers::Peers;
+use crate::relay::RelayDialer;
+
+/// The capacity of the pipe to a local leader, in each direction.
+const PIPE_BYTES: usize = 256 * 1024;
+
+type Accept = Arc<dyn Fn(Box<dyn Duplex>) + Send + Sync>;
+
+/// Opens relay connections.
+pub(super) struct Dialer {
+    me: BrokerId,
+    peers: Arc<Peers>,
+    accept: OnceLock<Accept>,
+}
+
+impl Dialer {
+    pub fn new(me: BrokerId, peers: Arc<Peers>) -> Arc<Dialer> {
+        Arc::new(Dialer { me, peers, accept: OnceLock::new() })
+    }
+
+    /// Serves relay connections from now on. The returned service must be kept until `stop`: the
+    /// callbacks refer to it weakly, because it holds the relay and the peers that hold them.
+    pub fn serve(
+        &self,
+        service: Service,
+        tracker: &TaskTracker,
+        stop: &CancellationToken,
+    ) -> Arc<Service> {
+        let service = Arc::new(service);
+        let (weak, tracker, stop) = (Arc::downgrade(&service), tracker.clone(), stop.clone());
+        let accept: Accept = Arc::new(move |stream| {
+            if let Some(service) = weak.upgrade() {
+                tracker.spawn(native::serve_relay(stream, service, stop.clone()));
+            }
+        });
+        self.accept.get_or_init(|| Arc::clone(&accept));
+        self.peers.on_relay(move |stream| accept(stream));
+        service
+    }
+}
+
+#[async_trait]
+impl RelayDialer for Dialer {
+    async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>> {
+        if to.broker != self.me {
+            return self.peers.dial_relay(to).await;
+        }
+        let accept =
+            self.accept.get().ok_or_else(|| io::Error::other("this broker is starting"))?;
+        let (near, far) = tokio::io::duplex(PIPE_BYTES);
+        accept(Box::new(far));
+        Ok(Box::new(near))
+    }
+}
