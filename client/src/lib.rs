@@ -35,6 +35,7 @@
 #![warn(missing_docs)]
 
 mod admin;
+mod amqp;
 mod backoff;
 mod browse;
 mod client;
@@ -59,11 +60,11 @@ pub use bellwether_protocol::arguments::{
     Argument, Arguments, InvalidArguments, MatchMode, Real, X_MATCH,
 };
 pub use bellwether_protocol::client::{
-    AbsentBroker, AffectedQueues, Attention, Binding, BrokerStatus, ClusterStatus, CommittedNote,
-    CopyHealth, CopyRole, CopyStatus, DeadLetters, Destination, Drain, ElectionReport,
-    ExchangeKind, ExchangeOptions, ExchangeSummary, FollowerHealth, HealthReport, Lifetime,
-    LiveBroker, MoveKind, Moved, Number, NumberOf, Overflow, Permissions, PlannedMove, Policy,
-    PolicyOptions, QueueClass, QueueCondition, QueueCounts, QueueLimits, QueueOptions,
+    AbsentBroker, AffectedQueues, AmqpDeclaration, Attention, Binding, BrokerStatus, ClusterStatus,
+    CommittedNote, CopyHealth, CopyRole, CopyStatus, DeadLetters, Destination, Drain,
+    ElectionReport, ExchangeKind, ExchangeOptions, ExchangeSummary, FollowerHealth, HealthReport,
+    Lifetime, LiveBroker, MoveKind, Moved, Number, NumberOf, Overflow, Permissions, PlannedMove,
+    Policy, PolicyOptions, QueueClass, QueueCondition, QueueCounts, QueueLimits, QueueOptions,
     QueueSummary, QuotaKind, QuotaUsage, Recover, ReplicaDetail, ReplicaRole, ReplicaStatus,
     Resigned, RetryDelays, StoppedCopy, StoppedReplica, Stuck, StuckQueues, TaintCleared,
     TaintNote, Troubled, UserSummary, UserTag, Withheld,

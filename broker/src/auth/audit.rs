@@ -97,6 +97,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::ListBindings { .. }
         | Request::ClusterStatus
         | Request::ListDefinitions { .. }
+        | Request::Amqp(_)
         | Request::ListSettings
         | Request::CountObjects
         | Request::QueueCondition { .. }

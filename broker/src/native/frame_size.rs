@@ -53,6 +53,10 @@ fn response_size(response: &Response) -> usize {
         Response::Definitions(list) => {
             list.iter().map(|(name, _)| entry_size([name.as_str()])).sum()
         }
+        Response::AmqpDeclarations(list) => list
+            .iter()
+            .map(|(object, declared)| entry_size([object.name(), &declared.arguments]))
+            .sum(),
         Response::Plan { moves, .. } => moves
             .iter()
             .map(|one| entry_size([one.virtual_host.as_str(), one.queue.as_str()]))

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bellwether_protocol::client::Request;
+use bellwether_protocol::client::{AmqpRequest, Request};
 use bellwether_protocol::ids::RequestId;
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{Mutex, Semaphore};
@@ -188,6 +188,7 @@ fn source(request: &Request) -> Option<Source> {
         | Request::ListBindings { .. }
         | Request::ListAllBindings { .. }
         | Request::ListDefinitions { .. }
+        | Request::Amqp(AmqpRequest::ListDeclarations { .. })
         | Request::ListUsers
         | Request::ListPolicies
         | Request::Elections { .. }

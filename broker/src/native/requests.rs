@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
-    AttachConsumerWith, Binding, BrokerFrame, ConsumerTerms, Destination, Drain, ExchangeSummary,
-    QueueBinding, Request, Response,
+    AmqpRequest, AttachConsumerWith, Binding, BrokerFrame, ConsumerTerms, Destination, Drain,
+    ExchangeSummary, QueueBinding, Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, QueueId, RequestId};
@@ -307,6 +307,7 @@ fn changes_routing(request: &Request) -> bool {
         Request::Bind(_)
             | Request::Unbind(_)
             | Request::DeclareExchange { .. }
+            | Request::Amqp(AmqpRequest::DeclareExchange { .. })
             | Request::DeleteExchange { .. }
             | Request::DeleteQueue { .. }
     )
@@ -490,6 +491,7 @@ pub(super) async fn execute(
         | Request::ListAllBindings { .. }
         | Request::ListQueues { .. }
         | Request::ListDefinitions { .. }
+        | Request::Amqp(AmqpRequest::ListDeclarations { .. })
         | Request::ListBindings { .. }
             if !catalog.is_complete() =>
         {
@@ -538,6 +540,7 @@ pub(super) async fn execute(
         Request::ListDefinitions { after, limit } => {
             Ok(Response::Definitions(catalog.definitions(host, after.as_ref(), limit)))
         }
+        Request::Amqp(request) => super::amqp_declarations::execute(catalog, host, request).await,
         Request::CountObjects => Ok(Response::Counted(catalog.quota_usage())),
         Request::ListPolicies if !catalog.is_complete() => Err(catalog_not_loaded()),
         Request::ListPolicies => Ok(Response::Policies(catalog.policies(host))),

@@ -154,6 +154,25 @@ async fn with_a_data_folder_everything_is_there_again_after_a_restart() {
 }
 
 #[tokio::test]
+async fn amqp_declarations_survive_a_restore_and_a_backup() {
+    let temporary = tempfile::tempdir().unwrap();
+    let start = ["dev", "--base-port", "0", "--amqp-base-port", "0"];
+    let dev = Dev::start(&start, temporary.path()).await;
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/definitions-format-8.json");
+    let copy = temporary.path().join("copy.json");
+    for (command, file) in
+        [("restore", fixture), ("restore", fixture), ("backup", copy.to_str().unwrap())]
+    {
+        done(&[command, file, "--connect", &dev.addresses], temporary.path()).await;
+    }
+    let read = |path: &Path| -> serde_json::Value {
+        serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap()
+    };
+    assert_eq!(read(&copy), read(Path::new(fixture)));
+    dev.stop().await;
+}
+
+#[tokio::test]
 async fn brokers_die_with_the_process_that_started_them_even_when_it_is_killed() {
     let temporary = tempfile::tempdir().unwrap();
     let data = temporary.path().join("kept");

@@ -1,5 +1,6 @@
 //! The client protocol: frames, requests and responses. See docs/protocol.md for the byte layout.
 
+mod amqp;
 mod browse;
 mod consuming;
 mod diagnostics;
@@ -17,6 +18,7 @@ mod response;
 mod response_codec;
 mod wire;
 
+pub use amqp::{AmqpDeclaration, AmqpRequest};
 pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed};
 pub use consuming::{ACK_TIMEOUT_MS, AttachConsumerWith, ConsumerTerms, Extend, MOVE_MESSAGES_MAX};
 pub use diagnostics::{

@@ -1,8 +1,8 @@
 //! Client requests: topology, administration, and attaching producers and consumers.
 
 use super::{
-    AttachConsumerWith, Binding, Browse, Destination, ExchangeOptions, Extend, Permissions, Policy,
-    QueueOptions, Recover, RelayRequest, UserTag,
+    AmqpRequest, AttachConsumerWith, Binding, Browse, Destination, ExchangeOptions, Extend,
+    Permissions, Policy, QueueOptions, Recover, RelayRequest, UserTag,
 };
 use crate::ids::{
     BrokerId, ConsumerHandle, Epoch, Offset, OffsetRange, ProducerHandle, QueueId, Seq,
@@ -295,6 +295,8 @@ pub enum Request {
     },
     /// A request from another broker. Accepted only on a relay connection.
     Relay(RelayRequest),
+    /// Lists or recreates what AMQP clients have declared.
+    Amqp(AmqpRequest),
 }
 
 /// Deliveries from an earlier attachment that are unsettled, or whose settle is unconfirmed.

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 
+use super::amqp::{put_amqp_request, take_amqp_request};
 use super::relay_codec::{put_relay_request, take_relay_request};
 use super::wire::{check_ranges, unknown};
 use super::{
@@ -186,6 +187,7 @@ impl Wire for Request {
             Request::DeleteEphemeral { queue } => {
                 put_variant(out, kind::DELETE_EPHEMERAL, &[queue])
             }
+            Request::Amqp(request) => put_amqp_request(out, request),
             Request::Relay(request) => put_relay_request(out, request),
             Request::SetPolicy(policy) => put_struct_variant(out, kind::SET_POLICY, policy),
             Request::DeletePolicy { policy } => put_variant(out, kind::DELETE_POLICY, &[policy]),
@@ -215,6 +217,7 @@ impl Wire for Request {
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
             kind @ 90..=95 => Request::Relay(take_relay_request(&mut items, kind)?),
+            kind @ 96..=98 => Request::Amqp(take_amqp_request(&mut items, kind)?),
             kind => take_other_request(&mut items, kind)?,
         };
         items.end()?;

@@ -1,9 +1,9 @@
 //! Broker responses, and the queue and broker descriptions that they carry.
 
 use super::{
-    Attention, Binding, Browsed, Drain, ElectionReport, ExchangeKind, ExchangeSummary, Lifetime,
-    Number, Policy, QueueBinding, QueueCondition, RelayCounts, ReplicaStatus, Troubled,
-    UserSummary,
+    AmqpDeclaration, Attention, Binding, Browsed, Destination, Drain, ElectionReport, ExchangeKind,
+    ExchangeSummary, Lifetime, Number, Policy, QueueBinding, QueueCondition, RelayCounts,
+    ReplicaStatus, Troubled, UserSummary,
 };
 use crate::error::BrokerAddress;
 use crate::ids::{BrokerId, ClusterId, Epoch, Offset, OffsetRange, QueueId};
@@ -109,6 +109,8 @@ pub enum Response {
     ConsumerAttached(ConsumerAttached),
     /// A queue's counts, for a relay connection.
     RelayCounts(RelayCounts),
+    /// A page of the exchanges and queues that were declared over AMQP.
+    AmqpDeclarations(Vec<(Destination, AmqpDeclaration)>),
 }
 
 /// The result of attaching a consumer.

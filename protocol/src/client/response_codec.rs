@@ -78,6 +78,7 @@ mod response_kind {
     pub(super) const PULLED: u8 = 85;
     pub(super) const TAKEN: u8 = 87;
     pub(super) const RELAY_COUNTS: u8 = 92;
+    pub(super) const AMQP_DECLARATIONS: u8 = 96;
 }
 
 impl Wire for Response {
@@ -125,6 +126,7 @@ impl Wire for Response {
             Response::Stuck(stuck) => put_struct_variant(out, kind::STUCK, stuck),
             Response::Exclusive { queue } => put_variant(out, kind::EXCLUSIVE, &[queue]),
             Response::Policies(policies) => put_variant(out, kind::POLICIES, &[policies]),
+            Response::AmqpDeclarations(page) => put_variant(out, kind::AMQP_DECLARATIONS, &[page]),
             Response::RelayCounts(counts) => put_struct_variant(out, kind::RELAY_COUNTS, counts),
             Response::Pulled { total } => put_variant(out, kind::PULLED, &[total]),
             Response::Taken { epoch, held } => put_variant(out, kind::TAKEN, &[epoch, held]),
@@ -181,6 +183,9 @@ impl Wire for Response {
                 epoch: items.next("Taken.epoch")?,
                 held: items.next("Taken.held")?,
             },
+            kind::AMQP_DECLARATIONS => {
+                Response::AmqpDeclarations(items.next("AmqpDeclarations.page")?)
+            }
             kind::RELAY_COUNTS => Response::RelayCounts(items.fields()?),
             kind::PULLED => Response::Pulled { total: items.next("Pulled.total")? },
             kind::CONSUMER_ATTACHED => Response::ConsumerAttached(items.fields()?),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::{
-    AttachConsumerWith, Browse, DeadLetters, Destination, Request, UserTag,
+    AmqpRequest, AttachConsumerWith, Browse, DeadLetters, Destination, Request, UserTag,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, UserName, VirtualHost};
@@ -112,7 +112,8 @@ impl Rights {
     pub fn check(&self, request: &Request) -> Result<(), ErrorBody> {
         use Operation::{Configure, Read, Write};
         match request {
-            Request::DeclareExchange { exchange, options } => {
+            Request::DeclareExchange { exchange, options }
+            | Request::Amqp(AmqpRequest::DeclareExchange { exchange, options, .. }) => {
                 self.check_permission(Configure, Resource::Exchange(exchange.as_str()))?;
                 // Unroutable messages go to the alternate exchange, so this needs the same
                 // permissions as a binding.
@@ -124,6 +125,7 @@ impl Rights {
                 self.check_permission(Configure, Resource::Exchange(exchange.as_str()))
             }
             Request::DeclareQueue { queue, options }
+            | Request::Amqp(AmqpRequest::DeclareQueue { queue, options, .. })
             | Request::DeclareEphemeral { queue: Some(queue), options } => {
                 self.may_declare_queue(queue, &options.dead_letters)
             }
@@ -179,7 +181,8 @@ impl Rights {
                 &[UserTag::Administrator, UserTag::Monitoring],
                 "view the policies of a virtual host",
             ),
-            Request::ListDefinitions { .. } => self.require_tag(
+            Request::ListDefinitions { .. }
+            | Request::Amqp(AmqpRequest::ListDeclarations { .. }) => self.require_tag(
                 &[UserTag::Administrator, UserTag::Monitoring],
                 "read all definitions of a virtual host, as a backup does",
             ),

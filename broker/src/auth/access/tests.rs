@@ -2,8 +2,8 @@
 
 use bellwether_coordinator::users::UserRecord;
 use bellwether_protocol::client::{
-    Binding, Browse, ConsumerTerms, Drain, ExchangeKind, ExchangeOptions, Extend, Permissions,
-    Policy, PolicyOptions, QueueOptions, Recover,
+    AmqpDeclaration, Binding, Browse, ConsumerTerms, Drain, ExchangeKind, ExchangeOptions, Extend,
+    Permissions, Policy, PolicyOptions, QueueOptions, Recover,
 };
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, Offset, ProducerHandle, Seq};
 use bellwether_protocol::names::PolicyName;
@@ -67,6 +67,8 @@ fn needs(request: &Request) -> Needs {
         | Request::AttachConsumer { .. }
         | Request::AttachConsumerWith(_)
         | Request::Browse(_) => Patterns(["", "", "q"]),
+        Request::Amqp(AmqpRequest::DeclareQueue { .. }) => Patterns(["q", "", ""]),
+        Request::Amqp(AmqpRequest::DeclareExchange { .. }) => Patterns(["e", "", ""]),
         Request::Bind(_) | Request::Unbind(_) => Patterns(["", "q", "e"]),
         Request::DescribeQueue { .. }
         | Request::QueueCondition { .. }
@@ -90,6 +92,7 @@ fn needs(request: &Request) -> Needs {
         | Request::Plan
         | Request::Stuck { .. }
         | Request::ListDefinitions { .. }
+        | Request::Amqp(AmqpRequest::ListDeclarations { .. })
         | Request::ListSettings
         | Request::ListPolicies
         | Request::CountObjects
@@ -128,6 +131,7 @@ fn requests() -> Vec<Request> {
         lost: 0,
         more: false,
     };
+    let declaration = AmqpDeclaration { durable: true, arguments: "{}".to_owned() };
     let (q, e, u) = (|| queue.clone(), || exchange.clone(), || user.clone());
     vec![
         Request::DeclareExchange { exchange: e(), options: ExchangeKind::Direct.into() },
@@ -148,6 +152,17 @@ fn requests() -> Vec<Request> {
         Request::Retire { broker: BrokerId(1) },
         Request::ClearTaint { queue: q(), epoch: Epoch(1) },
         Request::ListDefinitions { after: None, limit: 1 },
+        Request::Amqp(AmqpRequest::ListDeclarations { after: None }),
+        Request::Amqp(AmqpRequest::DeclareQueue {
+            queue: q(),
+            options: QueueOptions::default(),
+            declaration: declaration.clone(),
+        }),
+        Request::Amqp(AmqpRequest::DeclareExchange {
+            exchange: e(),
+            options: ExchangeKind::Direct.into(),
+            declaration,
+        }),
         Request::ListSettings,
         Request::CountObjects,
         Request::DeclareExclusive,
@@ -220,7 +235,7 @@ fn requests() -> Vec<Request> {
 fn nothing_is_permitted_by_default_and_each_request_by_what_it_needs() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 51, "one of each: add what is missing, and count it");
+    assert_eq!(kinds.len(), 52, "one of each: add what is missing, and count it");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

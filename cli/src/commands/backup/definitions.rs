@@ -1,6 +1,7 @@
 //! Definitions backup and restore: one JSON document with a virtual host's topology and policies,
 //! the cluster-wide settings and, optionally, the users.
 
+mod amqp;
 mod document;
 mod plan;
 mod policies;
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use bellwether_client::{Client, DeadLetters, Lifetime, NumberOf, QueueName, QueueOptions};
+use bellwether_client::{Client, NumberOf, QueueName};
 use serde_json::json;
 
 use super::users::{self, UserAction};
@@ -20,9 +21,10 @@ use crate::commands::quotas::check_fits;
 use crate::commands::table::{counted, print_json, print_line};
 use crate::outcome::Failure;
 
+use amqp::AmqpJson;
 use document::{
-    BindingJson, Definitions, Exchange, FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options,
-    format_of, parse,
+    BindingJson, Definitions, Exchange, FORMAT_WITH_AMQP, FORMAT_WITH_POLICIES, FORMAT_WITH_USERS,
+    Options, format_of, parse,
 };
 use plan::{Plan, conflict_message, plan};
 use policies::PolicyJson;
@@ -115,7 +117,7 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         eprintln!("{remark}");
     }
     if !args.dry_run {
-        apply_plan(&client, &plan).await?;
+        apply_plan(&client, &plan, &wanted.amqp).await?;
     }
     print_report(&plan, args.dry_run, args.client.json)
 }
@@ -146,35 +148,20 @@ fn write_new(path: &Path, text: &[u8]) -> Result<(), Failure> {
 async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failure> {
     let exchanges = client.exchanges().await?.into_iter().filter(|one| !one.name.is_default());
     let exchanges = exchanges.map(|one| (one.name.to_string(), Exchange::from(one.options)));
-    let queues = client.definitions().await?.into_iter().map(|(name, options)| {
-        let QueueOptions { replicas, min_isr, class, single_active_consumer, limits, .. } = options;
-        let Lifetime { expires_ms, auto_delete } = options.lifetime;
-        let DeadLetters { exchange, routing_key } = options.dead_letters;
-        let dead_letter_exchange = exchange.map(|name| name.to_string());
-        let dead_letter_routing_key = routing_key.map(|key| key.to_string());
-        // The definition records the value that the queue was declared with.
-        let min_isr = min_isr.unwrap_or(replicas / 2 + 1);
-        let (class, limits) = (class.into(), limits.into());
-        let options = Options {
-            replicas,
-            min_isr,
-            class,
-            single_active_consumer,
-            limits,
-            dead_letter_exchange,
-            dead_letter_routing_key,
-            expires_ms,
-            auto_delete,
-        };
-        (name.to_string(), options)
-    });
+    let queues = client.definitions().await?.into_iter();
+    let queues = queues.map(|(name, options)| (name.to_string(), Options::from(options)));
     let bindings = client.bindings(None).await?.into_iter().map(BindingJson::of);
     let policies: BTreeMap<String, PolicyJson> =
         client.policies().await?.into_iter().map(PolicyJson::of).collect();
     let exchanges: BTreeMap<String, Exchange> = exchanges.collect();
-    let bindings: BTreeSet<BindingJson> = bindings.collect();
     let queues: BTreeMap<String, Options> = queues.collect();
+    // Exclusive queues have bindings but no definition, and end with their connection.
+    let lasts =
+        |bound: &BindingJson| bound.destination.is_some() || queues.contains_key(&bound.queue);
+    let bindings: BTreeSet<BindingJson> = bindings.filter(lasts).collect();
+    let amqp = AmqpJson::read(client).await?;
     let format = match policies.is_empty() {
+        _ if !amqp.is_empty() => FORMAT_WITH_AMQP,
         true => format_of(&exchanges, &bindings, &queues),
         false => FORMAT_WITH_POLICIES,
     };
@@ -185,6 +172,7 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
         queues,
         bindings,
         policies,
+        amqp,
         settings: client.settings().await?.into_iter().collect(),
         users: None,
     })
@@ -209,31 +197,25 @@ async fn check_quotas(client: &Client, plan: &Plan) -> Result<(), Failure> {
 /// Applies the plan in dependency order: settings first because they may raise quotas, and bindings
 /// after both of their ends. An interrupted restore can be rerun, since existing objects are left
 /// alone.
-async fn apply_plan(client: &Client, plan: &Plan) -> Result<(), Failure> {
+async fn apply_plan(client: &Client, plan: &Plan, amqp: &AmqpJson) -> Result<(), Failure> {
     for (key, value) in &plan.settings {
         client.change_setting(key, Some(value)).await?;
     }
     for (name, kind) in &plan.exchanges {
-        client.declare_exchange(name, kind.options()?).await?;
+        let options = kind.options()?;
+        match amqp.exchanges.get(name) {
+            Some(amqp) => client.declare_amqp_exchange(name, options, amqp.declaration()).await?,
+            None => client.declare_exchange(name, options).await?,
+        }
     }
     for (name, policy) in &plan.policies {
         client.set_policy(policy.policy(name)?).await?;
     }
     for (name, options) in &plan.queues {
-        let Options { replicas, min_isr, class, single_active_consumer, limits, .. } = options;
-        let dead_letters = options.dead_letters()?;
-        let options = QueueOptions {
-            replicas: *replicas,
-            min_isr: Some(*min_isr),
-            class: (*class).into(),
-            single_active_consumer: *single_active_consumer,
-            limits: (*limits).into(),
-            dead_letters,
-            lifetime: Lifetime { expires_ms: options.expires_ms, auto_delete: options.auto_delete },
-            ..QueueOptions::default()
-        };
-        let name = QueueName::new(name).map_err(Failure::usage)?;
-        if let Some(warning) = client.declare_with(name, options).await?.warning {
+        let (queue, options) = (QueueName::new(name).map_err(Failure::usage)?, options.options()?);
+        if let Some(amqp) = amqp.queues.get(name) {
+            client.declare_amqp_queue(queue, options, amqp.declaration()).await?;
+        } else if let Some(warning) = client.declare_with(queue, options).await?.warning {
             eprintln!("{warning}");
         }
     }

@@ -190,6 +190,13 @@ fn responses() -> Vec<(&'static str, Response)> {
         ),
         ("Purged", Response::Purged { messages: 300 }),
         ("RelayCounts", Response::RelayCounts(RelayCounts { ready: 12, consumers: 2 })),
+        (
+            "AmqpDeclarations",
+            Response::AmqpDeclarations(vec![(
+                Destination::Queue(name("q")),
+                AmqpDeclaration { durable: true, arguments: "{}".to_owned() },
+            )]),
+        ),
         ("Pulled", Response::Pulled { total: 12 }),
         (
             "Taken",

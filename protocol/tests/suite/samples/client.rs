@@ -132,6 +132,8 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
     ];
     let relayed = relay_requests().into_iter();
     frames.extend(relayed.map(|(name, asked)| (name, request(Request::Relay(asked)))));
+    let amqp = amqp_requests().into_iter();
+    frames.extend(amqp.map(|(name, asked)| (name, request(Request::Amqp(asked)))));
     frames.extend(requests().into_iter().map(|(name, asked)| (name, request(asked))));
     frames
 }
@@ -431,6 +433,26 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("Attention", Request::Attention { limit: 10 }),
         ("Retire", Request::Retire { broker: BrokerId(2) }),
         ("ClearTaint", Request::ClearTaint { queue: name("orders"), epoch: Epoch(3) }),
+    ]
+}
+
+fn amqp_requests() -> Vec<(&'static str, AmqpRequest)> {
+    let declaration = || AmqpDeclaration { durable: true, arguments: "{}".to_owned() };
+    let after = Some(Destination::Queue(name("q")));
+    let queue = AmqpRequest::DeclareQueue {
+        queue: name("q"),
+        options: QueueOptions::default(),
+        declaration: declaration(),
+    };
+    let exchange = AmqpRequest::DeclareExchange {
+        exchange: name("e"),
+        options: ExchangeKind::Direct.into(),
+        declaration: declaration(),
+    };
+    vec![
+        ("ListAmqpDeclarations", AmqpRequest::ListDeclarations { after }),
+        ("DeclareAmqpQueue", queue),
+        ("DeclareAmqpExchange", exchange),
     ]
 }
 

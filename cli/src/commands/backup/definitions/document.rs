@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{
     Arguments, Binding, DeadLetters, Destination, ExchangeKind, ExchangeName, ExchangeOptions,
-    Overflow, QueueClass, QueueLimits, QueueName, RoutingKey,
+    Lifetime, Overflow, QueueClass, QueueLimits, QueueName, QueueOptions, RoutingKey,
 };
 use bellwether_coordinator::records::{LimitsJson, arguments_from_json, arguments_to_json};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::amqp::AmqpJson;
 use super::policies::PolicyJson;
 use crate::commands::backup::data;
 use crate::commands::backup::users::Users;
@@ -31,7 +32,9 @@ pub const FORMAT_WITH_LENGTHS: u32 = 5;
 pub const FORMAT_WITH_PRIORITIES: u32 = 6;
 /// Adds policies, and expiring and auto-delete queues.
 pub const FORMAT_WITH_POLICIES: u32 = 7;
-pub const FORMAT_NEWEST: u32 = FORMAT_WITH_POLICIES;
+/// Adds AMQP declarations, and with them option values that only AMQP allows.
+pub const FORMAT_WITH_AMQP: u32 = 8;
+pub const FORMAT_NEWEST: u32 = FORMAT_WITH_AMQP;
 
 /// The backup document. Newer versions may add fields, and raise `format` only if this version
 /// could not restore correctly without them.
@@ -44,6 +47,8 @@ pub struct Definitions {
     pub bindings: BTreeSet<BindingJson>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<String, PolicyJson>,
+    #[serde(default, skip_serializing_if = "AmqpJson::is_empty")]
+    pub amqp: AmqpJson,
     /// Cluster-wide settings.
     pub settings: BTreeMap<String, String>,
     /// The cluster's users, present only with `--users`.
@@ -72,8 +77,45 @@ pub struct Options {
     pub auto_delete: bool,
 }
 
+impl From<QueueOptions> for Options {
+    fn from(options: QueueOptions) -> Options {
+        let QueueOptions { replicas, min_isr, class, single_active_consumer, limits, .. } = options;
+        let Lifetime { expires_ms, auto_delete } = options.lifetime;
+        let DeadLetters { exchange, routing_key } = options.dead_letters;
+        let dead_letter_exchange = exchange.map(|name| name.to_string());
+        let dead_letter_routing_key = routing_key.map(|key| key.to_string());
+        // The definition records the value that the queue was declared with.
+        let min_isr = min_isr.unwrap_or(replicas / 2 + 1);
+        let (class, limits) = (class.into(), limits.into());
+        Options {
+            replicas,
+            min_isr,
+            class,
+            single_active_consumer,
+            limits,
+            dead_letter_exchange,
+            dead_letter_routing_key,
+            expires_ms,
+            auto_delete,
+        }
+    }
+}
+
 impl Options {
-    pub fn dead_letters(&self) -> Result<DeadLetters, Failure> {
+    pub fn options(&self) -> Result<QueueOptions, Failure> {
+        Ok(QueueOptions {
+            replicas: self.replicas,
+            min_isr: Some(self.min_isr),
+            class: self.class.into(),
+            single_active_consumer: self.single_active_consumer,
+            limits: self.limits.into(),
+            dead_letters: self.dead_letters()?,
+            lifetime: Lifetime { expires_ms: self.expires_ms, auto_delete: self.auto_delete },
+            ..QueueOptions::default()
+        })
+    }
+
+    fn dead_letters(&self) -> Result<DeadLetters, Failure> {
         let exchange = self.dead_letter_exchange.as_ref().map(ExchangeName::new).transpose();
         let routing_key = self.dead_letter_routing_key.as_ref().map(RoutingKey::new).transpose();
         Ok(DeadLetters {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bellwether_client::{ExchangeKind, ExchangeOptions};
 
+use super::amqp::AmqpJson;
 use super::document::{BindingJson, Definitions, Exchange, Options};
 use super::policies::PolicyJson;
 use crate::commands::backup::users::UserAction;
@@ -27,6 +28,11 @@ pub struct Plan {
     pub remarks: Vec<String>,
 }
 
+/// The alternate that must exist before the exchange `name` is declared. AMQP needs none.
+fn required_alternate<'a>(name: &str, exchange: &'a Exchange, amqp: &AmqpJson) -> Option<&'a str> {
+    exchange.alternate().filter(|_| !amqp.exchanges.contains_key(name))
+}
+
 /// Adds alternate exchanges that are referenced but exist in neither the backup nor the cluster.
 ///
 /// An exchange can be deleted while others still name it as their alternate, and those could not be
@@ -35,7 +41,7 @@ pub struct Plan {
 fn recreate_deleted_alternates(plan: &mut Plan, wanted: &Definitions, found: &Definitions) {
     let mut lost: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (name, exchange) in &plan.exchanges {
-        let alternate = exchange.alternate().filter(|alternate| {
+        let alternate = required_alternate(name, exchange, &wanted.amqp).filter(|alternate| {
             !wanted.exchanges.contains_key(*alternate) && !found.exchanges.contains_key(*alternate)
         });
         if let Some(alternate) = alternate {
@@ -57,14 +63,19 @@ fn recreate_deleted_alternates(plan: &mut Plan, wanted: &Definitions, found: &De
 
 /// Sorts `exchanges` so that each follows its alternate. Removes and returns those blocked by a
 /// cycle, which deleting and redeclaring an exchange can create.
-fn alternates_first(exchanges: &mut Vec<(String, Exchange)>) -> Vec<(String, Exchange)> {
+fn alternates_first(
+    exchanges: &mut Vec<(String, Exchange)>,
+    amqp: &AmqpJson,
+) -> Vec<(String, Exchange)> {
     let mut left = std::mem::take(exchanges);
     loop {
         let waits = |of: &[(String, Exchange)], name: Option<&str>| {
             of.iter().any(|(other, _)| Some(other.as_str()) == name)
         };
-        let (later, now): (Vec<_>, Vec<_>) =
-            left.iter().cloned().partition(|(_, exchange)| waits(&left, exchange.alternate()));
+        let (later, now): (Vec<_>, Vec<_>) = left
+            .iter()
+            .cloned()
+            .partition(|(name, exchange)| waits(&left, required_alternate(name, exchange, amqp)));
         if now.is_empty() {
             return later;
         }
@@ -86,7 +97,7 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
         }
     }
     recreate_deleted_alternates(&mut plan, wanted, found);
-    for (name, _) in alternates_first(&mut plan.exchanges) {
+    for (name, _) in alternates_first(&mut plan.exchanges, &wanted.amqp) {
         plan.differences.push(format!(
             "exchange {name} depends on a cycle of alternate exchanges, so none of them can be \
              declared first; remove one of the alternates from the backup"
@@ -110,6 +121,7 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
                 .push(format!("policy {name} has {there} here and {policy} in the backup")),
         }
     }
+    plan.differences.extend(wanted.amqp.differences(&found.amqp));
     plan.bindings = wanted.bindings.difference(&found.bindings).cloned().collect();
     for (key, value) in &wanted.settings {
         match found.settings.get(key) {

@@ -39,6 +39,7 @@ fn definitions() -> Definitions {
         .into(),
         bindings: [bound].into(),
         policies: Default::default(),
+        amqp: Default::default(),
         settings: [("heartbeat".into(), "20s".into())].into(),
         users: None,
     }
@@ -115,8 +116,8 @@ fn whatever_differs_is_named_with_both_forms() {
 fn a_backup_reads_back_as_it_was_and_one_of_a_later_format_is_refused_naming_both() {
     let text = serde_json::to_vec(&definitions()).unwrap();
     assert_eq!(parse(&text), Ok(definitions()));
-    let error = parse(br#"{"format": 8, "something": "else"}"#).unwrap_err();
-    assert!(error.contains("format 8") && error.contains("up to 7"), "{error}");
+    let error = parse(br#"{"format": 9, "something": "else"}"#).unwrap_err();
+    assert!(error.contains("format 9") && error.contains("up to 8"), "{error}");
     assert!(parse(b"[]").unwrap_err().contains("not a definitions backup"));
 }
 
@@ -226,6 +227,21 @@ fn an_alternate_that_was_deleted_before_the_backup_is_made_with_a_word_about_it(
 fn the_backup_of_the_first_release_is_still_understood() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/definitions-format-1.json");
     assert_eq!(parse(&std::fs::read(path).unwrap()), Ok(definitions()));
+}
+
+#[test]
+fn amqp_declarations_need_no_alternate_and_conflict_only_with_other_amqp_declarations() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/definitions-format-8.json");
+    let wanted = parse(&std::fs::read(path).unwrap()).unwrap();
+    let made = plan(&wanted, &Definitions::default());
+    assert_eq!((made.exchanges.len(), made.differences.len(), made.remarks.len()), (2, 0, 0));
+    assert_eq!(made.queues[0].1.options().unwrap().limits.message_ttl_ms, Some(0));
+    let native = Definitions { amqp: Default::default(), ..wanted.clone() };
+    assert_eq!(plan(&wanted, &native), Plan::default());
+    let mut other = wanted.clone();
+    other.amqp.queues.get_mut("instant").unwrap().durable = true;
+    let text = conflict_message(&plan(&wanted, &other).differences);
+    assert!(text.contains("queue instant has durable true"), "{text}");
 }
 
 #[test]

@@ -1,0 +1,74 @@
+//! The part of a definitions backup that records which objects were declared over AMQP, and how.
+
+use std::collections::BTreeMap;
+
+use bellwether_client::{AmqpDeclaration, Client, Destination};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use crate::outcome::Failure;
+
+/// The AMQP declarations by name. The objects' options are in the other parts of the document.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AmqpJson {
+    #[serde(default)]
+    pub exchanges: BTreeMap<String, DeclarationJson>,
+    #[serde(default)]
+    pub queues: BTreeMap<String, DeclarationJson>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclarationJson {
+    pub durable: bool,
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub arguments: Map<String, Value>,
+}
+
+impl AmqpJson {
+    pub async fn read(client: &Client) -> Result<AmqpJson, Failure> {
+        let mut found = AmqpJson::default();
+        for (object, AmqpDeclaration { durable, arguments }) in client.amqp_declarations().await? {
+            let arguments = serde_json::from_str(&arguments).map_err(Failure::not_done)?;
+            let declarations = match object {
+                Destination::Exchange(_) => &mut found.exchanges,
+                Destination::Queue(_) => &mut found.queues,
+            };
+            declarations.insert(object.name().to_owned(), DeclarationJson { durable, arguments });
+        }
+        Ok(found)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.exchanges.is_empty() && self.queues.is_empty()
+    }
+
+    /// Describes the objects that are declared over AMQP both in this backup and in the cluster
+    /// (`found`), but differently.
+    pub fn differences(&self, found: &AmqpJson) -> Vec<String> {
+        let kinds = [
+            ("exchange", &self.exchanges, &found.exchanges),
+            ("queue", &self.queues, &found.queues),
+        ];
+        let differences = kinds.into_iter().flat_map(|(kind, wanted, found)| {
+            wanted.iter().filter_map(move |(name, wanted)| {
+                let there = found.get(name).filter(|there| *there != wanted)?;
+                Some(format!("{kind} {name} has {there} here and {wanted} in the backup"))
+            })
+        });
+        differences.collect()
+    }
+}
+
+impl DeclarationJson {
+    pub fn declaration(&self) -> AmqpDeclaration {
+        let arguments = Value::Object(self.arguments.clone()).to_string();
+        AmqpDeclaration { durable: self.durable, arguments }
+    }
+}
+
+impl std::fmt::Display for DeclarationJson {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let AmqpDeclaration { durable, arguments } = self.declaration();
+        write!(f, "durable {durable}, AMQP arguments {arguments}")
+    }
+}
