@@ -173,6 +173,31 @@ async fn amqp_declarations_survive_a_restore_and_a_backup() {
 }
 
 #[tokio::test]
+async fn backups_leave_out_exclusive_queues_and_their_bindings() {
+    let dir = tempfile::tempdir().unwrap();
+    let temporary = dir.path();
+    let start = ["dev", "--brokers", "1", "--base-port", "0", "--amqp-base-port", "0"];
+    let dev = Dev::start(&start, temporary).await;
+    let at = dev.addresses.as_str();
+    done(&["exchange", "declare", "shop", "--kind", "fanout", "--connect", at], temporary).await;
+    done(&["queue", "declare", "orders", "--replicas", "1", "--connect", at], temporary).await;
+    let consume = ["consume", "--exchange", "shop", "--key", "k", "--count", "1", "--connect", at];
+    let mut consume = bellwether(&consume, temporary).stderr(Stdio::piped()).spawn().unwrap();
+    let mut errors = BufReader::new(consume.stderr.take().unwrap()).lines();
+    let bound = tokio::time::timeout(PATIENCE, errors.next_line()).await.unwrap().unwrap().unwrap();
+    assert!(bound.starts_with("queue amq.gen-"), "{bound}");
+
+    let (definitions, data) = (temporary.join("definitions.json"), temporary.join("data"));
+    done(&["backup", definitions.to_str().unwrap(), "--connect", at], temporary).await;
+    let saved =
+        done(&["backup", "--data", data.to_str().unwrap(), "--connect", at], temporary).await;
+    for text in [std::fs::read_to_string(definitions).unwrap(), saved] {
+        assert!(text.contains("orders") && !text.contains("amq.gen-"), "{text}");
+    }
+    dev.stop().await;
+}
+
+#[tokio::test]
 async fn brokers_die_with_the_process_that_started_them_even_when_it_is_killed() {
     let temporary = tempfile::tempdir().unwrap();
     let data = temporary.path().join("kept");

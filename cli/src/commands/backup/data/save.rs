@@ -1,7 +1,9 @@
 //! Data backup creation: browses each queue page by page, up to the end offset that the queue had
 //! at its first page.
 
-use bellwether_client::{BrowsedMessage, Client, QueryError, QueueName};
+use std::collections::HashSet;
+
+use bellwether_client::{BrowsedMessage, Client, ErrorCode, QueryError, QueueName};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -27,12 +29,7 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
 
 async fn write(args: &BackupArgs) -> Result<(), Failure> {
     let client = args.client.client().await?;
-    let queues = client.queues().await?;
-    let names: Vec<QueueName> = queues
-        .into_iter()
-        .map(|queue| queue.name)
-        .filter(|name| is_selected(&args.queues, name.as_str()))
-        .collect();
+    let names = selected_queues(&client, &args.queues).await?;
     if names.is_empty() {
         return Err(Failure::Usage(match args.queues.is_empty() {
             true => format!("there are no queues in virtual host {}", args.client.vhost),
@@ -92,6 +89,26 @@ async fn write(args: &BackupArgs) -> Result<(), Failure> {
         counted(end.queues, "queue", "queues"),
         args.file.display()
     ))
+}
+
+/// The queues that match `patterns`, except exclusive queues, which end with their connection and
+/// so cannot be restored into.
+async fn selected_queues(client: &Client, patterns: &[String]) -> Result<Vec<QueueName>, Failure> {
+    let mut queues = client.queues().await?;
+    queues.retain(|queue| is_selected(patterns, queue.name.as_str()));
+    // An exclusive queue has one replica and is missing from the definitions.
+    if queues.iter().any(|queue| queue.replicas.len() == 1) {
+        match client.definitions().await {
+            Ok(definitions) => {
+                let defined: HashSet<_> = definitions.into_iter().map(|(name, _)| name).collect();
+                queues.retain(|queue| queue.replicas.len() > 1 || defined.contains(&queue.name));
+            }
+            // A user without a tag cannot tell them apart, and gets every queue.
+            Err(QueryError::Refused { code: ErrorCode::AccessRefused, .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(queues.into_iter().map(|queue| queue.name).collect())
 }
 
 fn join_names(queues: &[QueueName]) -> String {
