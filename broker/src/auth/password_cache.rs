@@ -84,7 +84,7 @@ mod tests {
         let cache = PasswordCache::new();
         let fingerprint = cache.fingerprint(&Credentials::decoy(b"key", "user"), "pencil");
         for user in 0..USERS_MAX + 10 {
-            cache.insert(UserName::new(&user.to_string()).unwrap(), fingerprint.clone());
+            cache.insert(UserName::new(user.to_string()).unwrap(), fingerprint.clone());
         }
         assert_eq!(cache.verified().len(), USERS_MAX);
     }
