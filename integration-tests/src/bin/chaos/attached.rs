@@ -48,7 +48,7 @@ pub async fn run(
     println!("evidence in {}", dir.display());
 
     let recorder = Arc::new(Recorder::new(Some(&dir.join("history.txt")))?);
-    let scene = Scene { prefix: format!("chaos-{seed}"), seed, replicas };
+    let scene = Scene { prefix: format!("chaos-{seed}"), seed, replicas, amqp: false };
     scene.declare(&driver).await?;
     let producers = scene.producers(options.rate, options.size);
     let load = Load::start(&reach, Arc::clone(&recorder), &scene.queues(), producers).await?;

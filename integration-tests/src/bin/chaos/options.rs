@@ -49,6 +49,9 @@ pub struct Options {
     /// violations, or it would prove nothing
     #[arg(long)]
     pub without_syncs: bool,
+    /// Runs native clients only. --attach implies this
+    #[arg(long)]
+    pub without_amqp: bool,
     /// Writes what happened on one page, for a browser
     #[arg(long, value_name = "FILE.html")]
     pub report: Option<PathBuf>,

@@ -53,13 +53,18 @@ async fn carry_out(
     dir: &Path,
     recorder: Arc<Recorder>,
 ) -> Result<Ending> {
-    let scene = Scene { prefix: "chaos".to_owned(), seed, replicas: REPLICAS };
+    let scene =
+        Scene { prefix: "chaos".to_owned(), seed, replicas: REPLICAS, amqp: !options.without_amqp };
     let cluster = start_cluster(options, dir).await?;
     scene.declare(&cluster.driver().await?).await?;
     let reach = cluster.reach();
     let producers = scene.producers(options.rate, options.size);
     let load = Load::start(&reach, Arc::clone(&recorder), &scene.queues(), producers).await?;
-    let load = scene.beside(load, (options.rate, options.size), reach.is_plain()).await?;
+    let mut load = scene.beside(load, (options.rate, options.size), reach.is_plain()).await?;
+    if scene.amqp {
+        let amqp = scene.amqp_load(options.rate, options.size);
+        load = load.and_amqp(cluster.amqp_endpoints(), amqp).await?;
+    }
     let leaders = Leaders::watch(reach, scene.queue_names(), Arc::clone(&recorder));
     let begun = Instant::now();
     let mut injector = Injector::new(cluster, Arc::clone(&recorder), &scene).await?;
@@ -129,6 +134,7 @@ async fn start_cluster(options: &Options, dir: &Path) -> Result<Cluster> {
         brokers: options.brokers,
         options: BrokerOptions {
             power_loss,
+            amqp: !options.without_amqp,
             slow_disk: kinds.draw(&[FaultKind::DiskSlow]),
             bad_disk: kinds.draw(&[FaultKind::DiskFull, FaultKind::FsyncError]),
             wrong_clock: kinds.draw(&[FaultKind::ClockJump]),

@@ -3,6 +3,7 @@
 //! ones, a fifth queue whose messages wait until the end, and one that is deleted and declared anew all the time. Beside them queues with priorities, retry
 //! delays, dead letters, times to live and a length, one that serves one consumer at a time, one for requests, and one whose policy changes.
 
+mod amqp;
 mod beside;
 
 use std::time::Duration;
@@ -43,6 +44,8 @@ pub struct Scene {
     pub seed: u64,
     /// Copies of each queue.
     pub replicas: u8,
+    /// Whether AMQP clients and their queues take part.
+    pub amqp: bool,
 }
 
 impl Scene {
@@ -60,7 +63,8 @@ impl Scene {
 
     /// The names of all of them.
     pub fn queue_names(&self) -> Vec<String> {
-        [self.staying(), vec![self.reborn()]].concat()
+        let amqp = if self.amqp { self.amqp_queues().to_vec() } else { Vec::new() };
+        [self.staying(), vec![self.reborn()], amqp].concat()
     }
 
     /// The exchange that copies to the first three queues.
