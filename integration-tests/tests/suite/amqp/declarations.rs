@@ -1,0 +1,72 @@
+//! Declarations: visible on every broker once answered, and repeatable without ZooKeeper.
+
+use anyhow::Result;
+use bellwether_amqp::Table;
+use bellwether_client::Client;
+use bellwether_integration_tests::amqp::Connection;
+
+use super::{connect, declare, get, publish, start};
+
+const EXCHANGE: &str = "events";
+/// Without propagation, at least 1.5 % of such rounds lose their message.
+const ROUNDS: u32 = 200;
+
+/// An older binding matches every message too, so the publishing broker never sees a routing miss
+/// that would make it refresh its metadata.
+#[tokio::test(flavor = "multi_thread")]
+async fn publish_through_another_broker_follows_a_bind_at_once() -> Result<()> {
+    let mut cluster = start().await?;
+    let mut binder = connect(&mut cluster, 1).await?;
+    let native_binder = Client::connect([cluster.broker(1).address()]).await?;
+    let mut publishers = [connect(&mut cluster, 2).await?, connect(&mut cluster, 3).await?];
+    binder.declare_exchange(EXCHANGE, "topic").await?;
+    for queue in ["all", "chosen"] {
+        binder.declare_queue(queue, Table::default()).await?;
+    }
+    binder.bind(EXCHANGE, "all", "#").await?;
+    for round in 0..ROUNDS {
+        let key = format!("key{round}");
+        if round % 4 < 2 {
+            binder.bind(EXCHANGE, "chosen", &key).await?;
+        } else {
+            native_binder.bind(EXCHANGE, "chosen", &key).await?;
+        }
+        publish(&mut publishers[round as usize % 2], EXCHANGE, &key, &key).await?;
+    }
+    assert_eq!(binder.queue_status("chosen").await?.messages, ROUNDS);
+
+    // A dead broker does not block binds.
+    cluster.broker(3).kill()?;
+    binder.bind(EXCHANGE, "chosen", "last").await?;
+    publish(&mut publishers[0], EXCHANGE, "last", "last").await?;
+    assert_eq!(binder.queue_status("chosen").await?.messages, ROUNDS + 1);
+    Ok(())
+}
+
+/// What an application declares at every connect.
+async fn declare_topology(connection: &mut Connection) -> Result<()> {
+    connection.declare_exchange(EXCHANGE, "direct").await?;
+    connection.declare_queue("orders", Table::default()).await?;
+    connection.bind(EXCHANGE, "orders", "order").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn application_connects_redeclares_and_works_while_zookeeper_is_down() -> Result<()> {
+    let mut cluster = start().await?;
+    declare(&mut cluster, "orders").await?;
+    declare_topology(&mut connect(&mut cluster, 1).await?).await?;
+    cluster.ensemble().kill_all()?;
+    for broker in 1..=3 {
+        let mut connection = connect(&mut cluster, broker).await?;
+        declare_topology(&mut connection).await?;
+        publish(&mut connection, EXCHANGE, "order", "first").await?;
+        publish(&mut connection, EXCHANGE, "order", "second").await?;
+        assert_eq!(get(&mut connection, "orders").await?.as_deref(), Some("first"));
+        connection.consume("orders", 10).await?;
+        let delivery = connection.expect_message().await?;
+        assert_eq!(delivery.body, "second");
+        connection.ack_up_to(delivery.tag());
+        connection.close().await?;
+    }
+    Ok(())
+}

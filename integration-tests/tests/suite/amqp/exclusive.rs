@@ -1,0 +1,80 @@
+//! Exclusive queues in a cluster.
+
+use anyhow::{Result, ensure};
+use bellwether_integration_tests::amqp::Scope;
+use bellwether_integration_tests::eventually::eventually;
+
+use super::{TIMEOUT, closed, connect, get, publish, start};
+
+const QUEUE: &str = "replies";
+const EXCHANGE: &str = "amq.direct";
+const RESOURCE_LOCKED: (Scope, u16) = (Scope::Channel, 405);
+const NOT_FOUND: (Scope, u16) = (Scope::Channel, 404);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exclusive_queue_is_routable_everywhere_and_ends_with_its_connection_or_broker()
+-> Result<()> {
+    let mut cluster = start().await?;
+    let mut owner = connect(&mut cluster, 1).await?;
+    owner.declare_exclusive(QUEUE).await?;
+    owner.bind(EXCHANGE, QUEUE, "key").await?;
+    for broker in 1..=3 {
+        let mut other = connect(&mut cluster, broker).await?;
+        publish(&mut other, EXCHANGE, "key", "bound").await?;
+        publish(&mut other, "", QUEUE, "direct").await?;
+        assert_eq!(get(&mut owner, QUEUE).await?.as_deref(), Some("bound"));
+        assert_eq!(get(&mut owner, QUEUE).await?.as_deref(), Some("direct"));
+        assert_eq!(closed(other.declare_exclusive(QUEUE).await), RESOURCE_LOCKED);
+        other.open_channel().await?;
+        assert_eq!(closed(other.consume(QUEUE, 1).await), RESOURCE_LOCKED);
+        other.open_channel().await?;
+        assert_eq!(closed(other.delete_queue(QUEUE).await), RESOURCE_LOCKED);
+    }
+
+    // G8: the name is free at `close-ok`, and the next queue has no old messages or bindings.
+    publish(&mut owner, "", QUEUE, "left behind").await?;
+    owner.close().await?;
+    let mut owner = connect(&mut cluster, 2).await?;
+    assert_eq!(owner.declare_exclusive(QUEUE).await?.messages, 0);
+    let mut survivor = connect(&mut cluster, 3).await?;
+    publish(&mut survivor, EXCHANGE, "key", "unbound").await?;
+    assert_eq!(get(&mut owner, QUEUE).await?, None);
+
+    // Publishers are not held up by the queue of a dead broker.
+    owner.bind(EXCHANGE, QUEUE, "key").await?;
+    cluster.broker(2).kill()?;
+    publish(&mut survivor, EXCHANGE, "key", "nobody listens").await?;
+    assert_eq!(survivor.declare_exclusive(QUEUE).await?.messages, 0);
+    survivor.delete_queue(QUEUE).await?;
+    assert_eq!(closed(survivor.queue_status(QUEUE).await), NOT_FOUND);
+    Ok(())
+}
+
+/// One broker is down, so a tombstone would stay until it returns.
+#[tokio::test(flavor = "multi_thread")]
+async fn exclusive_queues_leave_no_znodes() -> Result<()> {
+    let mut cluster = start().await?;
+    let mut connection = connect(&mut cluster, 1).await?;
+    // This creates the exchange and the virtual host's directories.
+    let first = connection.declare_exclusive("").await?.name;
+    connection.bind(EXCHANGE, &first, "key").await?;
+    cluster.broker(3).kill()?;
+    let before = cluster.ensemble().znodes().await?;
+    for round in 0..30 {
+        let mut connection = connect(&mut cluster, round % 2 + 1).await?;
+        let queue = connection.declare_exclusive("").await?.name;
+        connection.bind(EXCHANGE, &queue, &queue).await?;
+        publish(&mut connection, EXCHANGE, &queue, "unread").await?;
+        match round % 3 {
+            0 => connection.delete_queue(&queue).await?,
+            1 => connection.close().await?,
+            _ => drop(connection),
+        }
+    }
+    eventually("the queues' znodes to go", TIMEOUT, async || {
+        let after = cluster.ensemble().znodes().await?;
+        ensure!(after <= before, "{before} znodes became {after}");
+        Ok(())
+    })
+    .await
+}

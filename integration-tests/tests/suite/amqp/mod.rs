@@ -1,0 +1,65 @@
+//! AMQP on real brokers: behaviour that client libraries' own suites cannot test, because it needs
+//! several brokers, faults, permissions or the native protocol.
+
+mod access;
+mod bad_input;
+mod declarations;
+mod exclusive;
+mod failover;
+mod interop;
+mod publishing;
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use anyhow::Result;
+use bellwether_amqp::{BasicProperties, Table};
+use bellwether_integration_tests::amqp::{Closed, Connection, Route, Scope};
+use bellwether_integration_tests::cluster::{Cluster, Setup};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Three brokers with AMQP ports, on one ZooKeeper server. Leaderships stay where they are.
+fn setup() -> Setup {
+    let mut setup = Setup { servers: 1, ..Setup::default() }.with_amqp();
+    setup.options.arguments = ["--leader-settle", "10m"].map(str::to_owned).to_vec();
+    setup
+}
+
+async fn start() -> Result<Cluster> {
+    Cluster::start_with(setup()).await
+}
+
+/// A connection in confirm mode.
+async fn connect(cluster: &mut Cluster, broker: u32) -> Result<Connection> {
+    let mut connection = Connection::open(&cluster.broker(broker).amqp_endpoint()).await?;
+    connection.select_confirms().await?;
+    Ok(connection)
+}
+
+/// Declares a durable queue, and returns its leader and one follower.
+async fn declare(cluster: &mut Cluster, queue: &str) -> Result<(u32, u32)> {
+    connect(cluster, 1).await?.declare_queue(queue, Table::default()).await?;
+    cluster.whole(&[queue]).await?;
+    let leader = cluster.leader_of(queue).await?;
+    Ok((leader, leader % 3 + 1))
+}
+
+async fn publish(connection: &mut Connection, exchange: &str, key: &str, body: &str) -> Result<()> {
+    let (route, properties) = (Route::new(exchange, key), BasicProperties::default());
+    connection.publish_confirmed(&route, &properties, body.as_bytes()).await
+}
+
+/// The body of the next message in a queue.
+async fn get(connection: &mut Connection, queue: &str) -> Result<Option<String>> {
+    let message = connection.get(queue).await?;
+    Ok(message.map(|message| String::from_utf8_lossy(&message.body).into_owned()))
+}
+
+/// What the server closed and with which reply code. Panics on any other result.
+#[track_caller]
+fn closed<T: Debug>(result: Result<T>) -> (Scope, u16) {
+    let error = result.expect_err("the server must refuse this");
+    let Some(closed) = error.downcast_ref::<Closed>() else { panic!("not a close: {error:#}") };
+    (closed.scope, closed.code)
+}
