@@ -27,6 +27,10 @@ pub const IN_FLIGHT_MAX: u64 = 1 << 20;
 /// on its shard.
 pub const DISPATCH_MESSAGES_MAX: u64 = 4096;
 
+/// Ready messages up to which consumers can alternate message by message. Under load, runs are much
+/// cheaper to deliver and to settle.
+const DEAL_SINGLY_MAX: u64 = 100;
+
 /// The leader's state, layered over the replicated state.
 ///
 /// An unsettled message is in exactly one of these states:
@@ -101,6 +105,8 @@ pub(crate) struct Consumer {
     pub excluded: bool,
     /// The consumer is never the single active consumer, and is served beside that one.
     pub passive: bool,
+    /// See [`crate::Queue::deal_singly`].
+    pub deals_singly: bool,
     /// The remaining grant of a pull consumer. `None`: limited only by prefetch.
     granted: Option<u64>,
     /// Its position in the round robin, while it has capacity.
@@ -436,7 +442,10 @@ impl LeaderState {
                 _ => self.ready(state).min(budget).div_ceil(equals as u64),
             };
             shares = Some((ticket.priority(), share));
-            let max = share
+            let alternates = equals > 1
+                && self.consumers[&key].deals_singly
+                && share * equals as u64 <= DEAL_SINGLY_MAX;
+            let max = (if alternates { 1 } else { share })
                 .min(self.consumers[&key].capacity())
                 .min(budget)
                 .min(IN_FLIGHT_MAX - self.in_flight());

@@ -16,6 +16,14 @@ impl Queue {
         }
     }
 
+    /// Makes a consumer alternate with its equals message by message while few messages are ready,
+    /// as AMQP applications expect. Otherwise each consumer gets its share as one run.
+    pub fn deal_singly(&mut self, key: u64) {
+        if let Some(consumer) = self.serving.as_mut().and_then(|all| all.consumers.get_mut(&key)) {
+            consumer.deals_singly = true;
+        }
+    }
+
     /// Exempts a consumer from single active consumer mode: it is never the active consumer, and
     /// need not be to get messages. If it was active, the next consumer takes over at once.
     pub fn make_passive(&mut self, key: u64) {

@@ -15,6 +15,8 @@ use crate::publish::RETRY_TIMEOUT;
 
 /// How long a client may take to read the last frames, and to answer `connection.close`.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a client may take to close its socket after `connection.close-ok`.
+const LINGER: Duration = Duration::from_secs(1);
 /// How long a broker that is stopping or isolated goes on with a closed connection's work.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -47,14 +49,9 @@ impl Connection {
         if let Ending::Failed(failure) = &ending {
             self.cx.client.service.connection_failed(&failure.exception, &self.cx.client);
             failure.connection_close().encode(0, &mut self.cx.output);
-            if timeout(CLOSE_TIMEOUT, self.wait_for_close_ok()).await.is_err() {
-                tracing::debug!("an AMQP client did not answer connection.close");
-            }
+            self.say_goodbye(CLOSE_TIMEOUT).await;
         }
-        if !matches!(ending, Ending::Requested) {
-            self.socket.close(&[], CLOSE_TIMEOUT).await;
-            self.socket.is_broken = true;
-        }
+        self.socket.is_broken |= !matches!(ending, Ending::Requested);
         let (closing, client) = (self.cx.client.service.closing(), self.cx.client.clone());
         let give_up = async {
             closing.cancelled().await;
@@ -85,8 +82,17 @@ impl Connection {
                 .as_ref()
                 .map_or(Method::ConnectionCloseOk, Failure::connection_close);
             last.encode(0, &mut self.cx.output);
-            self.socket.close(&self.cx.output, CLOSE_TIMEOUT).await;
+            // Some clients report an error if the socket closes before they have closed it.
+            self.say_goodbye(LINGER).await;
         }
+    }
+
+    /// Writes the last frames, waits for the client to answer or close, and closes the socket.
+    async fn say_goodbye(&mut self, limit: Duration) {
+        if timeout(limit, self.wait_for_close_ok()).await.is_err() {
+            tracing::trace!("an AMQP client left its closed connection open");
+        }
+        self.socket.close(&self.cx.output, LINGER).await;
     }
 
     /// Writes the output, and discards the input up to the client's `connection.close-ok`.

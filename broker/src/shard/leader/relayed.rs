@@ -136,6 +136,7 @@ impl LocalQueue {
     /// Passes a relayed consumer's prefetch and role to the state machine.
     pub(super) fn apply_relayed_limits(&mut self, key: ConsumerKey, relayed: &Relayed) {
         self.machine.set_prefetch(key.0, relayed.prefetch());
+        self.machine.deal_singly(key.0);
         if relayed.is_passive() {
             self.machine.make_passive(key.0);
         }
