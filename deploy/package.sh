@@ -70,6 +70,7 @@ expected() {
 -rwxr-xr-x 0/0 ./usr/bin/bellwether
 -rw-r--r-- 0/0 ./usr/lib/debug/.build-id/…
 -rw-r--r-- 0/0 ./usr/lib/systemd/system/bellwether.service
+-rw-r--r-- 0/0 ./usr/share/doc/bellwether/amqp.md
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/backups.md
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/changelog.Debian.gz
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/CHANGELOG.md

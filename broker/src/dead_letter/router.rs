@@ -12,7 +12,7 @@ use super::departure::Departure;
 use super::forwarder::Forwarder;
 use super::x_death::{headers, is_cycle};
 use crate::metadata::Catalog;
-use crate::publish::{LeaderLookup, PeerPort, ShardPort};
+use crate::publish::{PeerPort, ShardPort};
 use crate::shard::dead_letter_port::{
     DeadLetterPort, DeadLetterRoute, DeadMessages, SourceQueue, TransferRequest,
 };
@@ -47,7 +47,7 @@ impl DeadLetterPort for DeadLetterRouter {
         // Nothing is routable until the catalog has loaded, and nothing is dropped while it is out
         // of touch with the coordinator. Neither event changes the catalog's routing version.
         let state =
-            u64::from(self.catalog.is_complete()) * 2 + u64::from(self.catalog.is_current());
+            u64::from(self.catalog.is_complete()) * 2 + u64::from(self.catalog.is_up_to_date());
         self.catalog.routing_version() * 4 + state
     }
 

@@ -85,6 +85,8 @@ struct Shared {
     users: ArcSwap<Users>,
     /// Set after the first full read. From then on, an object missing from the tree did not exist.
     complete: AtomicBool,
+    /// No watch event can have been missed since the last full read.
+    up_to_date: AtomicBool,
     /// Lock-free copy of the tree's routing version.
     routing_version: AtomicU64,
     incarnations: watch::Receiver<Option<IncarnationSession>>,
@@ -136,6 +138,7 @@ impl Catalog {
             users: ArcSwap::from_pointee(declare::users::empty_users()),
             tree: RwLock::new(Tree::default()),
             complete: AtomicBool::new(false),
+            up_to_date: AtomicBool::new(false),
             routing_version: AtomicU64::new(0),
             incarnations,
             shards,
@@ -221,6 +224,11 @@ impl Catalog {
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.shared.complete.load(Ordering::Acquire)
+    }
+
+    /// Whether the cache follows the coordinator without a gap, so that what it lacks does not exist.
+    pub(crate) fn is_up_to_date(&self) -> bool {
+        self.shared.in_touch() && self.shared.up_to_date.load(Ordering::Acquire)
     }
 
     /// Looks up a queue by name.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::metadata::Catalog;
 use crate::metadata::LOOKUP_BATCH_MAX;
 use crate::names::exclusive;
-use crate::publish::{CachedRoute, LeaderLookup, RunLimit};
+use crate::publish::{CachedRoute, RunLimit};
 use crate::shard::dead_letter_port::{DeadLetterRoute, SourceQueue};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::message::Message;
@@ -70,7 +70,7 @@ impl Catalog {
             return vec![DeadLetterRoute::Unroutable; letters.len()];
         }
         // Without the coordinator the cache may lack a binding, and a drop cannot be undone (G1).
-        let without_target = match sender.drops_unroutable && self.is_current() {
+        let without_target = match sender.drops_unroutable && self.is_up_to_date() {
             true => DeadLetterRoute::Dropped,
             false => DeadLetterRoute::Unroutable,
         };

@@ -270,6 +270,12 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         }
     }
 
+    /// Whether the rest of a started delivery needs the lease too. A relay connection finishes it:
+    /// it carries many queues, and its other end drops the frames of a former leader.
+    fn withholds_started_deliveries(&self) -> bool {
+        !self.service.serves_relay
+    }
+
     /// Whether this client has unread responses while the shared response pool is full.
     fn blocks_other_clients(&self) -> bool {
         self.outbox.unread() > 0 && self.service.metrics.memory.is_full(Pool::Answers)
@@ -291,7 +297,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
         self.unflushed.clear();
         if let Some(Chunk { delivery: Some(pending), partly_written: true, .. }) =
-            self.chunks.front()
+            self.chunks.front().filter(|_| self.withholds_started_deliveries())
         {
             // A partly written delivery cannot be recalled, but the client cannot use it if the
             // rest is withheld.
@@ -370,9 +376,11 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
 
     /// Advances by `bytes` written: removes complete chunks and marks a partly written one.
     fn advance(&mut self, mut bytes: usize) {
+        let withholds = self.withholds_started_deliveries();
         while bytes > 0 {
             let Some(chunk) = self.chunks.front_mut() else { return };
             if let Some(PendingDelivery { lease, .. }) = &chunk.delivery
+                && withholds
                 && !self.unflushed.iter().any(|known| known.is_same(lease))
             {
                 self.unflushed.push(lease.clone());

@@ -29,7 +29,8 @@ impl Channel {
             let Some((&slot, _)) = after.chain(all).next() else { return };
             self.consumers.cursor = slot;
             idle = if self.deliver_run(slot, RUN_MESSAGES_MAX, cx) { 0 } else { idle + 1 };
-            if idle > 0 {
+            // The reply to a `queue.delete` precedes the cancel that it causes, as in RabbitMQ.
+            if idle > 0 && self.wait.is_none() {
                 self.notify_if_ended(slot, cx);
             }
         }

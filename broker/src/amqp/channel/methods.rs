@@ -30,6 +30,7 @@ impl Channel {
                 | Method::QueueDelete { .. }
                 | Method::BasicGet { .. }
                 | Method::BasicConsume { .. }
+                | Method::BasicCancel { .. }
                 | Method::ChannelClose { .. }
         );
         if sees_messages && !self.confirms.all_finished() {

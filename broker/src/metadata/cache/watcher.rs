@@ -82,6 +82,7 @@ impl Watcher {
                     continue;
                 }
             }
+            self.shared.up_to_date.store(false, Ordering::Release);
             self.waiting.clear();
             self.catching_up.clear();
             self.shared.notify_changed();
@@ -148,7 +149,7 @@ impl Watcher {
                 debug!("the watch dropped events; reloading all metadata");
                 self.needs_full_read = true;
             }
-            SessionEvent::Disconnected => {}
+            SessionEvent::Disconnected => self.shared.up_to_date.store(false, Ordering::Release),
             SessionEvent::Expired => self.session_expired = true,
             SessionEvent::Changed(path) => self.queue_read(path),
         }
@@ -198,7 +199,9 @@ impl Watcher {
         }
         // Clear the flag first, because events may be dropped again during the full read.
         if std::mem::take(&mut self.needs_full_read) {
+            self.shared.up_to_date.store(false, Ordering::Release);
             self.read_all(session, events).await?;
+            self.shared.up_to_date.store(!self.needs_full_read, Ordering::Release);
         }
         self.read_urgent(session, events).await?;
         for reply in self.waiting.drain(..).chain(self.catching_up.drain(..asked)) {
@@ -254,7 +257,7 @@ impl Watcher {
     ) -> Result<(), ReadError> {
         let begun = std::time::Instant::now();
         let mut documents = session.read_many(paths).await?;
-        if !synced && self.would_remove_live_log(paths, &documents) {
+        if self.would_remove_live_log(paths, &documents) {
             session.sync().await?;
             documents = session.read_many(paths).await?;
         }

@@ -37,6 +37,8 @@ pub(crate) struct UsageTracker {
     /// Lost or redirected consumers may reconnect until then. Another consumer's detach does not
     /// shorten this.
     reconnect_deadline: Instant,
+    /// A relay that lost its connection may attach its consumer again until then.
+    relay_deadline: Instant,
     /// A client that declared the queue may attach until then.
     attach_deadline: Instant,
     /// This leader has served a consumer. For earlier leaders, see the definition's `used` flag.
@@ -55,6 +57,7 @@ impl UsageTracker {
         UsageTracker {
             since: now,
             reconnect_deadline,
+            relay_deadline: now,
             attach_deadline: now,
             had_consumer: false,
             not_before: now,
@@ -83,7 +86,12 @@ impl UsageTracker {
     /// Records that a relayed push consumer detached or was cancelled.
     pub fn relayed_consumer_left(&mut self, now: Instant) {
         self.since = now;
-        self.reconnect_deadline = self.reconnect_deadline.max(now + RELAY_GRACE);
+        self.relay_deadline = now + RELAY_GRACE;
+    }
+
+    /// Whether consumers that lost their leader may still be on their way here.
+    pub fn expects_consumers(&self, now: Instant) -> bool {
+        now < self.reconnect_deadline
     }
 
     /// Records that consumers were redirected and may reconnect.
@@ -103,8 +111,12 @@ impl UsageTracker {
         // An overflow means that the queue never expires.
         let expires = expires.and_then(|after| self.since.checked_add(after));
         let has_gone = lifetime.auto_delete && (used || self.had_consumer);
-        let left =
-            has_gone.then(|| self.since.max(self.reconnect_deadline).max(self.attach_deadline));
+        let left = has_gone.then(|| {
+            self.since
+                .max(self.reconnect_deadline)
+                .max(self.relay_deadline)
+                .max(self.attach_deadline)
+        });
         expires.into_iter().chain(left).min().map(|at| at.max(self.not_before))
     }
 

@@ -43,6 +43,14 @@ impl LocalQueue {
             }
             return;
         }
+        // A relay whose connection broke is back before the requeue of its messages has committed.
+        // Its claim would fail, and its client would get them a second time (G6).
+        if relayed.is_some() && attach.claim.is_some() && self.machine.has_uncommitted_requeues() {
+            if let Some(attach) = leader.hold_attach(attach, relayed) {
+                send_reply(attach.reply, Err(error));
+            }
+            return;
+        }
         // An operator may move messages beside an exclusive consumer.
         if !attach.terms.chooses()
             && let Err(error) = leader.active.admit(relayed.as_ref())

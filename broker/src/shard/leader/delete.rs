@@ -103,6 +103,11 @@ impl LocalQueue {
                         leader.active.count()
                     );
                     Err(ErrorBody::not_done(ErrorCode::InUse, text))
+                } else if if_unused && self.may_still_be_used(ctx.now) {
+                    let text = format!(
+                        "queue {name} is not deleted yet: its consumers may be reconnecting, or its dead letters are waiting; it deletes itself once it is unused"
+                    );
+                    Err(ErrorBody::not_done(ErrorCode::InUse, text))
                 } else if if_empty && unsettled > 0 {
                     let text = format!(
                         "queue {name} holds messages ({unsettled}) and is not deleted; consume them, or delete it without if_empty"
@@ -114,6 +119,17 @@ impl LocalQueue {
             }
             _ => Err(self.not_leader(ctx)),
         }
+    }
+
+    /// Whether an auto-delete queue without consumers must be kept for now. An AMQP connection asks
+    /// for the delete when its consumer leaves, which may be right after a failover (G1).
+    fn may_still_be_used(&self, now: Instant) -> bool {
+        let Some(leader) = self.leader.as_ref().filter(|_| self.definition.lifetime.auto_delete)
+        else {
+            return false;
+        };
+        let has_had_consumer = self.definition.used && leader.usage.expects_consumers(now);
+        has_had_consumer || !leader.held_attaches.is_empty() || self.has_pending_dead_letters()
     }
 
     /// Whether the leader has stopped for a delete or holds a blocked one.

@@ -349,3 +349,58 @@ async fn in_memory_queue_serves_relayed_consumers() {
     let gone = queue.request_counts(false, true).try_recv().unwrap().unwrap_err();
     assert_eq!(gone.code, ErrorCode::NoSuchQueue);
 }
+
+#[tokio::test]
+async fn relayed_consumers_alternate_while_few_messages_are_ready() {
+    let mut queue = Served::new(|_| {}).await;
+    let inboxes = [1, 2].map(|key| queue.attach(key, PUSH, prefetch(100)));
+    queue.publish(6);
+    queue.commit().await;
+    assert_eq!(inboxes.map(|inbox| inbox.take()), [[1, 3, 5], [2, 4, 6]]);
+}
+
+/// G6: the client still holds the messages, so no consumer may receive them again.
+#[tokio::test]
+async fn a_relay_that_reconnects_at_once_keeps_its_messages() {
+    let mut queue = Served::new(|_| {}).await;
+    let first = queue.attach(1, PUSH, prefetch(2));
+    queue.publish(2);
+    queue.commit().await;
+    assert_eq!(first.take(), [1, 2]);
+    let other = queue.attach(2, PUSH, prefetch(2));
+    queue.detach(1);
+    let (again, (reply, mut answer)) = (Arc::new(Inbox::default()), oneshot::channel());
+    let ranges = vec![OffsetRange::new(Offset(1), Offset(3))];
+    let claim = bellwether_protocol::client::Claim { queue: QUEUE, epoch: Epoch(1), ranges };
+    let attach = AttachConsumer {
+        queue: QUEUE,
+        consumer: ConsumerKey(3),
+        prefetch: 2,
+        prefetch_bytes: 0,
+        claim: Some(Box::new(claim)),
+        priority: 0,
+        terms: PUSH,
+        sink: again.clone(),
+        reply,
+    };
+    queue.input(ShardInput::AttachRelayed { attach, exclusive: false, flow: prefetch(2) });
+    queue.commit().await;
+    assert_eq!(answer.try_recv().unwrap(), Ok(()));
+    assert_eq!((again.take(), other.take()), (vec![], vec![]));
+    queue.settle(3, Settlement::Ack, 1);
+}
+
+/// G1: the queue's other consumers have not found the new leader yet.
+#[tokio::test]
+async fn an_auto_delete_queue_is_not_unused_right_after_a_failover() {
+    let mut queue =
+        Served::new(|world| (world.lifetime.auto_delete, world.used) = (true, true)).await;
+    let (reply, mut answer) = oneshot::channel();
+    queue.input(ShardInput::PrepareDelete {
+        queue: QUEUE,
+        if_unused: true,
+        if_empty: false,
+        reply,
+    });
+    assert_eq!(answer.try_recv().unwrap().unwrap_err().code, ErrorCode::InUse);
+}
