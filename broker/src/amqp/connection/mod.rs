@@ -239,11 +239,11 @@ impl Connection {
         if number == 0 {
             return Err(Exception::new(ReplyCode::UnexpectedFrame, "content frame on channel 0"));
         }
-        if number > self.channel_max {
-            let text = format!(
-                "channel {number} is above the negotiated channel_max ({})",
-                self.channel_max
-            );
+        // As in RabbitMQ, the limit applies to the number of channels, not to their numbers.
+        let max = self.channel_max;
+        if self.channels.len() >= usize::from(max) && !self.channels.contains_key(&number) {
+            let text =
+                format!("number of channels opened has reached the negotiated channel_max ({max})");
             return Err(Exception::new(ReplyCode::NotAllowed, text));
         }
         self.channels.entry(number).or_insert_with(|| {
