@@ -34,7 +34,8 @@ impl Client {
     /// such as a TTL of 0. Succeeds if the queue exists with the same `declaration`.
     ///
     /// # Errors
-    /// Returns [`DeclareError`]. Its `outcome` tells whether the operation definitely had no effect.
+    /// Returns [`DeclareError`]. Its `outcome` tells whether the operation definitely had no
+    /// effect.
     pub async fn declare_amqp_queue(
         &self,
         queue: impl AsRef<str>,
@@ -50,7 +51,8 @@ impl Client {
     /// the exchange exists with the same `options` and `declaration`.
     ///
     /// # Errors
-    /// Returns [`DeclareError`]. Its `outcome` tells whether the operation definitely had no effect.
+    /// Returns [`DeclareError`]. Its `outcome` tells whether the operation definitely had no
+    /// effect.
     pub async fn declare_amqp_exchange(
         &self,
         exchange: impl AsRef<str>,

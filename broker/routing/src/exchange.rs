@@ -84,8 +84,8 @@ impl Exchange {
         matches!(self.index, Index::Headers(_))
     }
 
-    /// Calls `found` for every target that matches one of `keys`, possibly more than once. A headers
-    /// exchange treats `None` as empty headers.
+    /// Calls `found` for every target that matches one of `keys`, possibly more than once. A
+    /// headers exchange treats `None` as empty headers.
     pub fn matches_any<'a>(
         &'a self,
         keys: &[RoutingKey],

@@ -226,7 +226,8 @@ impl Catalog {
         self.shared.complete.load(Ordering::Acquire)
     }
 
-    /// Whether the cache follows the coordinator without a gap, so that what it lacks does not exist.
+    /// Whether the cache follows the coordinator without a gap, so that what it lacks does not
+    /// exist.
     pub(crate) fn is_up_to_date(&self) -> bool {
         self.shared.in_touch() && self.shared.up_to_date.load(Ordering::Acquire)
     }

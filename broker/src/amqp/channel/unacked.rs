@@ -46,7 +46,8 @@ impl Unacked {
         }
     }
 
-    /// Removes the deliveries that an ack, nack or reject names, and passes them to `each` in order.
+    /// Removes the deliveries that an ack, nack or reject names, and passes them to `each` in
+    /// order.
     pub fn remove(
         &mut self,
         tag: u64,

@@ -18,7 +18,8 @@ pub(crate) struct Producer {
 pub(crate) struct ProducerPool(Mutex<Vec<Producer>>);
 
 impl ProducerPool {
-    /// Takes an idle producer, or creates one. Native clients may not use names that begin with `@`.
+    /// Takes an idle producer, or creates one. Native clients may not use names that begin with
+    /// `@`.
     pub fn take(&self) -> Producer {
         self.idle().pop().unwrap_or_else(|| {
             let name = ProducerName::new(format!("@a{:016x}", rand::random::<u64>()));

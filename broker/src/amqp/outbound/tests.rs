@@ -94,32 +94,35 @@ fn every_queue_stores_each_message_once_and_in_order_whatever_fails() {
         let mut random = StdRng::seed_from_u64(seed);
         let (mut outbound, mut cluster) = (Outbound::new(Arc::default()), Cluster::default());
         let (mut now, mut sent, mut confirmed) = (Instant::now(), Vec::new(), 0);
-        while confirmed < 100 {
+        for round in 0.. {
+            if confirmed == 100 {
+                break;
+            }
+            assert!(round < 5_000, "seed {seed} makes no progress");
             now += Duration::from_millis(50);
             for _ in 0..random.random_range(0..4).min(100 - sent.len()) {
                 sent.push(ROUTES[random.random_range(0..3)]);
                 publish(&mut outbound, now, sent.len() as u8 - 1, sent[sent.len() - 1]);
             }
             outbound.dispatch(now, &cluster);
-            let waiting = cluster.in_flight.borrow().len();
-            if waiting == 0 {
-                continue;
+            for attempt in cluster.in_flight.take() {
+                let lost = ErrorBody::unknown(ErrorCode::Unconfirmed, "");
+                let result = match random.random_range(0..16) {
+                    0 => Err(ErrorBody::not_done(ErrorCode::NotEnoughReplicas, "")),
+                    1 => cluster.store(&attempt).and(Err(lost)),
+                    // The attempt is delayed, and later ones overtake it.
+                    2 | 3 => {
+                        cluster.in_flight.borrow_mut().push(attempt);
+                        continue;
+                    }
+                    _ => cluster.store(&attempt),
+                };
+                outbound.handle_outcome(now, (attempt.token, result), &cluster);
             }
-            let attempt =
-                cluster.in_flight.borrow_mut().remove(random.random_range(0..waiting.min(3)));
-            let result = match random.random_range(0..12) {
-                0 => Err(ErrorBody::not_done(ErrorCode::NotEnoughReplicas, "")),
-                1 => {
-                    cluster.store(&attempt).and(Err(ErrorBody::unknown(ErrorCode::Unconfirmed, "")))
-                }
-                2 => {
-                    cluster.epoch.set(cluster.epoch.get() + 1);
-                    outbound.recheck_leaders();
-                    continue;
-                }
-                _ => cluster.store(&attempt),
-            };
-            outbound.handle_outcome(now, (attempt.token, result), &cluster);
+            if random.random_ratio(1, 10) {
+                cluster.epoch.set(cluster.epoch.get() + 1);
+                outbound.recheck_leaders();
+            }
             for (tag, stored) in finished(&mut outbound) {
                 let has = |id: &u128| cluster.queues[&queue(*id)].1.contains(&(tag as u8));
                 assert!(stored && sent[tag as usize].iter().all(has), "seed {seed}");

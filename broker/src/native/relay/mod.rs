@@ -3,7 +3,8 @@
 //! limits and its own requests.
 //!
 //! *Invariant:* requests that go to a shard are sent from the session loop, so they keep their
-//! order with the connection's settles, pulls and detaches. Only their replies are awaited in tasks.
+//! order with the connection's settles, pulls and detaches. Only their replies are awaited in
+//! tasks.
 
 mod delete;
 mod requests;

@@ -45,10 +45,8 @@ fn every_promise_holds_through_crashes_and_cuts_4() {
 
 /// Their histories come by every guard, fault and mishap that the simulator can bring about: `sim-soak --cover` names such. Where a change
 /// of the simulator makes other histories of them, it names others.
-const COVER: [u64; 22] = [
-    785, 676, 640, 637, 514, 252, 184, 172, 164, 158, 156, 102, 90, 69, 60, 59, 52, 48, 31, 22, 10,
-    3,
-];
+const COVER: [u64; 18] =
+    [2408, 920, 915, 800, 735, 690, 437, 82, 78, 73, 68, 64, 40, 33, 28, 17, 11, 4];
 
 #[test]
 fn each_guard_is_reached() {
