@@ -131,6 +131,8 @@ async fn an_earlier_version_does_not_start_where_it_would_misread_what_was_decla
     let limits = QueueLimits { message_ttl_ms: Some(3_600_000), ..QueueLimits::default() };
     let options = QueueOptions { limits, ..QueueOptions::default() };
     story.driver.client().declare_with(QUEUE, options).await.unwrap();
+    // An ephemeral queue needs the newest feature level.
+    drop(story.driver.client().ephemeral_queue().await.unwrap());
     story.cluster.whole(&[QUEUE]).await.unwrap();
     let waiting = story.publish(QUEUE, 10).await;
 
@@ -141,7 +143,7 @@ async fn an_earlier_version_does_not_start_where_it_would_misread_what_was_decla
     broker.start().unwrap();
     assert!(!broker.end(READY_WITHIN).await.unwrap().success());
     let said = broker.logged().unwrap();
-    assert!(said.contains("format 3") && said.contains("upgrade this broker"), "{said}");
+    assert!(said.contains("format 8") && said.contains("upgrade this broker"), "{said}");
 
     starts(broker, None).await;
     story.cluster.whole(&[QUEUE]).await.unwrap();
