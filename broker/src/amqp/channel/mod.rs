@@ -123,7 +123,7 @@ impl Channel {
         self.state == State::Closed && self.is_idle()
     }
 
-    /// Whether so many confirms wait for an earlier one that reading must pause.
+    /// Whether the confirms that wait for an earlier one have reached their limit.
     pub fn is_full(&self) -> bool {
         self.confirms.is_full()
     }

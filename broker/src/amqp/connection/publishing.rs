@@ -84,7 +84,7 @@ impl Connection {
         }
     }
 
-    /// Whether so much is unconfirmed, on this connection or the broker, that reading must pause.
+    /// Whether the unconfirmed bytes of this connection or the broker have reached their limit.
     pub(super) fn has_too_many_publishes(&self) -> bool {
         let (own, limits) = (self.cx.outbound.bytes(), self.cx.limits());
         let all = self.cx.client.service.metrics.publish_bytes_in_flight.get();

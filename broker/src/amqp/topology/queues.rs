@@ -67,7 +67,7 @@ impl Client {
             .ok_or_else(|| self.no_queue(name.as_str()))
     }
 
-    /// Whoever knows a reply address was given it to reply to.
+    /// A reply address cannot be guessed, so it needs no permission.
     fn permit_passive_queue(&self, name: &QueueName) -> Result<(), Exception> {
         match name.as_str().starts_with(DIRECT_REPLY_TO) {
             true => Ok(()),
