@@ -64,32 +64,32 @@ fn the_disk_does_not_grow_while_messages_come_and_go() {
 #[test]
 fn short_lived_logs_are_compacted_early() {
     let large = JournalConfig { segment_bytes: 16 << 20, dead_bytes_max: 1 << 30, ..config() };
-    let mut story = Story::on(CrashDisk::default(), large);
+    let mut store = Story::on(CrashDisk::default(), large);
     let kept = queue(1);
-    story.logs.create(kept);
-    story.publish(kept, 1, "kept");
+    store.logs.create(kept);
+    store.publish(kept, 1, "kept");
     for number in 0..SHORT_LIVED_LOGS_MAX as u128 {
         let brief = QueueId(uuid::Uuid::from_u128(1 << 64 | number));
-        story.logs.create(brief);
-        story.publish(brief, 1, "brief");
+        store.logs.create(brief);
+        store.publish(brief, 1, "brief");
         if number % 128 == 0 {
-            story.settle_down(brief);
+            store.settle_down(brief);
         }
-        story.logs.remove(brief);
+        store.logs.remove(brief);
     }
-    story.logs.flush();
+    store.logs.flush();
     let request = loop {
-        match story.evacuation() {
+        match store.evacuation() {
             Some(request) => break request,
-            None => story.hear_more(),
+            None => store.hear_more(),
         }
     };
-    answer(&mut story, request, &[(kept, vec![range(0, 1)])]);
-    let metrics = story.metrics();
-    story.eventually("the segment is freed", |_| metrics.segments_freed.load(Relaxed) > 0);
-    let story = story.again();
-    assert_eq!(story.recovered.iter().map(|log| log.queue).collect::<Vec<_>>(), [kept]);
-    assert_eq!(story.bodies(kept, range(0, 1)), ["kept"]);
+    answer(&mut store, request, &[(kept, vec![range(0, 1)])]);
+    let metrics = store.metrics();
+    store.eventually("the segment is freed", |_| metrics.segments_freed.load(Relaxed) > 0);
+    let store = store.again();
+    assert_eq!(store.recovered.iter().map(|log| log.queue).collect::<Vec<_>>(), [kept]);
+    assert_eq!(store.bodies(kept, range(0, 1)), ["kept"]);
 }
 
 /// A consumer acknowledged 500 of the 1000 messages of a batch, and the shard never came out of the loop that counted
