@@ -117,6 +117,8 @@ struct Shared {
 enum Command {
     /// Read these paths, and reply once they are in the cache.
     Refresh(Vec<bellwether_coordinator::coordinator::Path>, oneshot::Sender<()>),
+    /// Apply a committed write of this broker, and reply once it is in the cache.
+    Written(cache::own_write::OwnWrite, oneshot::Sender<()>),
     /// Sync, apply every change committed so far, and reply.
     CatchUp(oneshot::Sender<()>),
 }

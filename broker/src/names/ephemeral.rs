@@ -4,6 +4,9 @@
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use uuid::Uuid;
 
+/// The prefix of the names that the broker chooses.
+pub(crate) const NAME_PREFIX: &str = "amq.gen-";
+
 /// A UUID version that no standard assigns. Durable queues use 4, and in-memory queues use 8.
 const VERSION: u128 = 0xe << 76;
 const VERSION_BITS: u128 = 0xf << 76;

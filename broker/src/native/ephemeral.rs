@@ -173,5 +173,6 @@ impl Drop for EphemeralQueues {
 /// A name with RabbitMQ's prefix for server-named queues, so that one permission pattern covers
 /// both protocols.
 fn generate_name() -> QueueName {
-    QueueName::new(format!("amq.gen-{}", Uuid::new_v4().simple())).expect("40 plain characters")
+    QueueName::new(format!("{}{}", crate::names::ephemeral::NAME_PREFIX, Uuid::new_v4().simple()))
+        .expect("40 plain characters")
 }

@@ -17,6 +17,7 @@ use super::exchanges::{RESERVED_PREFIX, reserved};
 use super::{Client, with_retries};
 use crate::amqp::errors::{exception, not_found, precondition, queue_name};
 use crate::amqp::generated_name;
+use crate::names::ephemeral::NAME_PREFIX;
 use crate::names::exclusive;
 
 /// Attempts at a declaration. Each further one means that the queue was deleted meanwhile.
@@ -86,7 +87,7 @@ impl Client {
         }
         let is_generated = name.is_empty();
         let name =
-            if is_generated { queue_name(&generated_name("amq.gen-")) } else { queue_name(name) }?;
+            if is_generated { queue_name(&generated_name(NAME_PREFIX)) } else { queue_name(name) }?;
         let options = queue_options(name.as_str(), &self.host, flags.auto_delete, arguments)?;
         self.permit(self.rights.may_declare_queue(&name, &options.dead_letters))?;
         let _one_at_a_time = match flags.exclusive && !is_generated {

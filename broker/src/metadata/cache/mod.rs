@@ -2,5 +2,7 @@
 //! current, and the feed that sends changes to shards and peer links.
 
 pub(super) mod feed;
+pub(super) mod own_write;
+mod pending;
 pub(super) mod tree;
 pub(super) mod watcher;

@@ -74,6 +74,8 @@ pub(crate) struct Tree {
     pub routing: RoutingTable,
     /// Incremented on every change to `routing`.
     pub routing_version: u64,
+    /// The number of documents applied so far.
+    pub updates: u64,
     pub names: HashMap<VirtualHost, BTreeMap<QueueName, QueueId>>,
     pub queues: HashMap<QueueId, QueueEntry>,
     pub exchanges: HashMap<(VirtualHost, ExchangeName), (ExchangeRecord, Version)>,
@@ -121,6 +123,7 @@ impl Tree {
         changes: &mut Changes,
     ) {
         let Some(place) = paths::parse(path) else { return };
+        self.updates += 1;
         if let Err(error) = self.apply_at(place, document, synced, changes) {
             warn!(%path, %error, "skipping a coordinator document that cannot be read");
         }

@@ -13,9 +13,12 @@ use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_protocol::ids::QueueId;
 use futures::future::try_join_all;
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::feed::{Feed, publish};
+use super::own_write::OwnWrite;
+use super::pending::PendingReads;
 use super::tree::{Changes, existence_path};
 use crate::metadata::declare::users::publish_users;
 use crate::metadata::session::IncarnationSession;
@@ -39,16 +42,15 @@ pub(crate) struct Watcher {
     shared: Arc<Shared>,
     commands: mpsc::Receiver<Command>,
     feed: Feed,
-    /// Changed paths that have not been read yet, in order and without duplicates. Bounded by the
-    /// number of documents.
-    pending: Vec<Path>,
-    pending_set: HashSet<Path>,
+    pending: PendingReads,
+    /// Bounded by the number of declarations in flight.
+    own_writes: Vec<OwnWrite>,
     /// Events may have been missed, so the whole tree must be read.
     needs_full_read: bool,
     /// Notified once everything committed before their request is in the cache.
     catching_up: Vec<oneshot::Sender<()>>,
     session_expired: bool,
-    /// Notified once all pending paths are in the cache.
+    /// Notified once all due paths and own writes are in the cache.
     waiting: Vec<oneshot::Sender<()>>,
 }
 
@@ -59,8 +61,8 @@ impl Watcher {
             shared,
             commands,
             feed,
-            pending: Vec::new(),
-            pending_set: HashSet::new(),
+            pending: PendingReads::default(),
+            own_writes: Vec::new(),
             needs_full_read: true,
             catching_up: Vec::new(),
             session_expired: false,
@@ -84,6 +86,7 @@ impl Watcher {
             }
             self.shared.up_to_date.store(false, Ordering::Release);
             self.waiting.clear();
+            self.own_writes.clear();
             self.catching_up.clear();
             self.shared.notify_changed();
             if incarnations.changed().await.is_err() {
@@ -102,21 +105,20 @@ impl Watcher {
         self.needs_full_read = true;
         self.session_expired = false;
         loop {
-            let mut retry = None;
-            match self.catch_up(session, &mut events).await {
+            let resume_at = match self.catch_up(session, &mut events).await {
                 // More work was queued during the read, and no further event will announce it.
                 Ok(()) if self.needs_full_read || !self.catching_up.is_empty() => {
-                    retry = Some(tokio::time::Instant::now())
+                    Some(Instant::now())
                 }
-                Ok(()) => {}
+                Ok(()) => self.pending.due(),
                 Err(ReadError::SessionOver) => return,
                 Err(error) => {
                     debug!(%error, "failed to read from the coordinator; retrying");
                     // A full read resends any change that reached the cache but not the shards.
                     self.needs_full_read = true;
-                    retry = Some(tokio::time::Instant::now() + RETRY);
+                    Some(Instant::now() + RETRY)
                 }
-            }
+            };
             let reread = Arc::clone(&self.shared);
             tokio::select! {
                 event = events.recv() => match event {
@@ -132,7 +134,7 @@ impl Watcher {
                     // Clients waiting for a leader may now need a redirect.
                     self.shared.notify_changed();
                 }
-                () = sleep_until(retry) => {}
+                () = sleep_until(resume_at) => {}
             }
             self.drain_inputs(&mut events);
             let same = self.shared.session().is_some_and(|now| Arc::ptr_eq(&now, session));
@@ -151,7 +153,7 @@ impl Watcher {
             }
             SessionEvent::Disconnected => self.shared.up_to_date.store(false, Ordering::Release),
             SessionEvent::Expired => self.session_expired = true,
-            SessionEvent::Changed(path) => self.queue_read(path),
+            SessionEvent::Changed(path) => self.pending.changed(path, Instant::now()),
         }
     }
 
@@ -169,17 +171,20 @@ impl Watcher {
     fn handle_command(&mut self, command: Command) {
         match command {
             Command::Refresh(paths, reply) => {
-                paths.into_iter().for_each(|path| self.queue_read(path));
+                self.read_soon(paths);
+                self.waiting.push(reply);
+            }
+            Command::Written(write, reply) => {
+                self.own_writes.push(write);
                 self.waiting.push(reply);
             }
             Command::CatchUp(reply) => self.catching_up.push(reply),
         }
     }
 
-    fn queue_read(&mut self, path: Path) {
-        if paths::parse(&path).is_some() && self.pending_set.insert(path.clone()) {
-            self.pending.push(path);
-        }
+    fn read_soon(&mut self, paths: Vec<Path>) {
+        let now = Instant::now();
+        paths.into_iter().for_each(|path| self.pending.add(path, now));
     }
 
     /// Performs all outstanding reads.
@@ -196,6 +201,7 @@ impl Watcher {
             // still be forwarding them.
             tokio::task::yield_now().await;
             self.drain_inputs(events);
+            self.pending.hurry(Instant::now());
         }
         // Clear the flag first, because events may be dropped again during the full read.
         if std::mem::take(&mut self.needs_full_read) {
@@ -221,27 +227,37 @@ impl Watcher {
     ) -> Result<(), ReadError> {
         loop {
             self.drain_inputs(events);
+            self.apply_own_writes(session).await?;
             let rereads = std::mem::take(
                 &mut *self.shared.rereads.lock().unwrap_or_else(PoisonError::into_inner),
             );
-            if rereads.is_empty() && self.pending.is_empty() {
+            let is_due = self.pending.due().is_some_and(|due| due <= Instant::now());
+            if rereads.is_empty() && !is_due {
                 return Ok(());
             }
             if !rereads.is_empty() {
                 self.reread(session, rereads.into_iter().collect()).await?;
             }
-            if !self.pending.is_empty() {
+            if is_due {
                 self.read_pending(session).await?;
             }
         }
     }
 
-    async fn read_pending(&mut self, session: &Arc<dyn Coordinator>) -> Result<(), ReadError> {
-        let mut batch: Vec<Path> =
-            self.pending.drain(..self.pending.len().min(READS_MAX)).collect();
-        for path in &batch {
-            self.pending_set.remove(path);
+    async fn apply_own_writes(&mut self, session: &Arc<dyn Coordinator>) -> Result<(), ReadError> {
+        for write in std::mem::take(&mut self.own_writes) {
+            let mut changes = Changes::default();
+            let applied = write.apply(&mut self.shared.tree_mut(), &mut changes);
+            match applied {
+                Ok(()) => self.propagate(session, changes, false).await?,
+                Err(paths) => self.read_soon(paths),
+            }
         }
+        Ok(())
+    }
+
+    async fn read_pending(&mut self, session: &Arc<dyn Coordinator>) -> Result<(), ReadError> {
+        let mut batch = self.pending.take_due(READS_MAX, Instant::now());
         // States first, brokers second: a broker's absence is meaningful only for states read
         // earlier.
         batch.sort_by_key(|path| matches!(paths::parse(path), Some(PathKind::LiveBroker(_))));

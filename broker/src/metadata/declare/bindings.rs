@@ -27,6 +27,7 @@ use super::queues::{create, no_such_queue, raced};
 use super::quotas::ObjectKind;
 use super::writes::{Decision, REQUEST_TIMEOUT};
 use crate::metadata::Catalog;
+use crate::metadata::cache::own_write::OwnWrite;
 use crate::names::ephemeral;
 
 /// The document that stores the bindings of one destination.
@@ -89,6 +90,8 @@ struct DestinationState {
     /// For a queue, a check that it still owns its name.
     check: Option<Write>,
     is_ephemeral: bool,
+    /// Both ends came from the cache, which only happens for an ephemeral queue.
+    is_cached: bool,
 }
 
 /// A binding's source exchange with its version, and its destination.
@@ -175,6 +178,7 @@ impl Catalog {
                 end.document.bindings_mut().retain(|other| *other != kept);
             }
             let bytes = encode_within_limit(&end.document, &binding.destination, wanted)?;
+            let own_write = self.ephemeral_bindings_write(&end, &source, &bytes);
             let mut writes: Vec<Write> = vec![match end.version {
                 Some(version) => Write::Set { path: end.path.clone(), bytes, version },
                 None => create(&end.path, bytes),
@@ -189,7 +193,13 @@ impl Catalog {
             };
             match self.decide(writes, deadline, is_done).await? {
                 Decision::Done => {
-                    self.refresh_paths(vec![end.path, source_path], deadline).await;
+                    let is_cached = match own_write {
+                        Some(write) => self.cache_own_write(write, deadline).await,
+                        None => false,
+                    };
+                    if !is_cached {
+                        self.refresh_paths(vec![end.path, source_path], deadline).await;
+                    }
                     return Ok(());
                 }
                 Decision::Refused { index: 0, conflict: Conflict::Missing }
@@ -226,8 +236,23 @@ impl Catalog {
             // The bindings document exists exactly as long as the queue has its name.
             check: None,
             is_ephemeral: true,
+            is_cached: true,
         };
         Some((source, source_version, end))
+    }
+
+    /// The result of replacing an ephemeral queue's bindings with `bytes`, if the cache holds the
+    /// version that is replaced and the source exchange stays as it is.
+    fn ephemeral_bindings_write(
+        &self,
+        end: &DestinationState,
+        source: &ExchangeRecord,
+        bytes: &Bytes,
+    ) -> Option<OwnWrite> {
+        let version = end.version.filter(|_| end.is_cached && !source.options.auto_delete)?;
+        let document =
+            Document { bytes: bytes.clone(), version: Version(version.0 + 1), own_ephemeral: true };
+        Some(OwnWrite::new(&self.shared.tree(), vec![(end.path.clone(), Some(document))]))
     }
 
     /// Reads both ends of a binding. For `sync_if_missing`, see [`Catalog::read_destination`].
@@ -285,6 +310,7 @@ impl Catalog {
                         path: paths::name(host, queue),
                         version: name_version,
                     }),
+                    is_cached: false,
                     is_ephemeral,
                 })
             }
@@ -299,6 +325,7 @@ impl Catalog {
                     version: Some(version),
                     check: None,
                     is_ephemeral: false,
+                    is_cached: false,
                 })
             }
         }

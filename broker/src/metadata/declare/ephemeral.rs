@@ -12,7 +12,9 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bellwether_coordinator::coordinator::{Conflict, Coordinator, Write, WriteError};
+use bellwether_coordinator::coordinator::{
+    Conflict, Coordinator, Document, Version, Write, WriteError,
+};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{BindingsRecord, NameRecord, QueueDefinition, UnknownFields};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -24,6 +26,7 @@ use tracing::{debug, error};
 
 use super::writes::{REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
 use crate::metadata::Catalog;
+use crate::metadata::cache::own_write::OwnWrite;
 use crate::metadata::cache::tree::document_paths;
 use crate::metadata::session::IncarnationSession;
 use crate::names::ephemeral;
@@ -113,7 +116,8 @@ impl Catalog {
         let _reservation = self.reserve_paths(&definition)?;
         let documents = document_paths(&definition);
         let mut undo = UndoCreate { catalog: self, definition: Some(Arc::clone(&definition)) };
-        let written = incarnation.coordinator.write(create_writes(&definition));
+        let (writes, created) = self.prepare_create(&definition);
+        let written = incarnation.coordinator.write(writes);
         match tokio::time::timeout_at(deadline, written).await.map_err(|_| unavailable())? {
             Ok(_) => {}
             Err(WriteError::Refused { conflict, .. }) => {
@@ -138,12 +142,27 @@ impl Catalog {
         }
         // `delete_ephemeral` finds a queue through the cache, so the caller must not get the id of
         // a queue that is not cached yet.
-        if !self.try_refresh_paths(documents.into(), deadline).await {
+        if !self.cache_own_write(created, deadline).await {
             return Err(unavailable());
         }
         debug!(queue = %definition.name, queue.id = %definition.queue, "ephemeral queue declared");
         undo.definition = None;
         Ok(Some(definition))
+    }
+
+    /// The bindings document is created empty. Binding and unbinding then only replace it, which
+    /// keeps it ephemeral.
+    fn prepare_create(&self, definition: &QueueDefinition) -> (Vec<Write>, OwnWrite) {
+        let name = NameRecord { queue: definition.queue, unknown: UnknownFields::new() };
+        let contents =
+            [definition.to_bytes(), BindingsRecord::default().to_bytes(), name.to_bytes()];
+        let created = document_paths(definition).into_iter().zip(contents).map(|(path, bytes)| {
+            let document =
+                Document { bytes: bytes.clone(), version: Version(0), own_ephemeral: true };
+            (Write::Create { path: path.clone(), bytes, ephemeral: true }, (path, Some(document)))
+        });
+        let (writes, documents) = created.unzip();
+        (writes, OwnWrite::new(&self.shared.tree(), documents))
     }
 
     /// The current incarnation, once its registration is in the cache.
@@ -193,6 +212,7 @@ impl Catalog {
         // The write is atomic. While the definition exists the name is this queue's, so a retry
         // cannot delete the name of a later queue.
         let writes = document_paths(definition).map(|path| Write::Delete { path, version: None });
+        let deleted = OwnWrite::new(&self.shared.tree(), vec![(paths::queue(id), None)]);
         loop {
             let Some(session) = self.connected_session_of(definition.owner).await else { return };
             match session.write(writes.to_vec()).await {
@@ -206,7 +226,9 @@ impl Catalog {
             }
         }
         debug!(queue = %definition.name, queue.id = %id, "ephemeral queue deleted");
-        self.refresh_paths(vec![paths::queue(id)], Instant::now() + REQUEST_TIMEOUT).await;
+        if !self.cache_own_write(deleted, Instant::now() + REQUEST_TIMEOUT).await {
+            debug!(queue.id = %id, "the deletion is not in the cache yet; the watch will load it");
+        }
         self.delete_unbound(&definition.virtual_host, sources).await;
     }
 
@@ -222,15 +244,6 @@ impl Catalog {
         let now = decided.await.ok()?;
         now.as_ref().filter(is_owner).map(|now| Arc::clone(&now.coordinator))
     }
-}
-
-/// The bindings document is created empty. Binding and unbinding then only replace it, which keeps
-/// it ephemeral.
-fn create_writes(definition: &QueueDefinition) -> Vec<Write> {
-    let name = NameRecord { queue: definition.queue, unknown: UnknownFields::new() };
-    let contents = [definition.to_bytes(), BindingsRecord::default().to_bytes(), name.to_bytes()];
-    let documents = document_paths(definition).into_iter().zip(contents);
-    documents.map(|(path, bytes)| Write::Create { path, bytes, ephemeral: true }).collect()
 }
 
 /// The error for using an ephemeral queue as if it were not exclusive.

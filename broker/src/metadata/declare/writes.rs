@@ -11,6 +11,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::metadata::cache::own_write::OwnWrite;
 use crate::metadata::{Catalog, Command};
 
 /// Deadline of a declaration. Below the client's default of 30 s, so that the client gets the
@@ -230,8 +231,22 @@ impl Catalog {
 
     /// Like [`Catalog::refresh_paths`]. Returns whether the paths were read before the deadline.
     pub(crate) async fn try_refresh_paths(&self, paths: Vec<Path>, deadline: Instant) -> bool {
+        self.update_cache(|reply| Command::Refresh(paths, reply), deadline).await
+    }
+
+    /// Puts a committed write into the cache. Returns whether it got there before the deadline;
+    /// otherwise the watch loads it later.
+    pub(crate) async fn cache_own_write(&self, write: OwnWrite, deadline: Instant) -> bool {
+        self.update_cache(|reply| Command::Written(write, reply), deadline).await
+    }
+
+    async fn update_cache(
+        &self,
+        command: impl FnOnce(oneshot::Sender<()>) -> Command,
+        deadline: Instant,
+    ) -> bool {
         let (reply, entered) = oneshot::channel();
-        self.shared.commands.send(Command::Refresh(paths, reply)).await.is_ok()
+        self.shared.commands.send(command(reply)).await.is_ok()
             && matches!(tokio::time::timeout_at(deadline, entered).await, Ok(Ok(())))
     }
 

@@ -1,0 +1,71 @@
+//! Writes of this broker that enter the cache without being read back, which saves an ephemeral
+//! queue one coordinator request for each declare, bind and delete.
+
+use bellwether_coordinator::coordinator::{Document, Path};
+
+use super::tree::{Changes, Tree};
+
+/// The documents that a write leaves behind. Create it before the write is sent.
+#[derive(Debug)]
+pub(crate) struct OwnWrite {
+    /// [`Tree::updates`] before the write.
+    updates_before: u64,
+    /// `None` for a deleted document.
+    documents: Vec<(Path, Option<Document>)>,
+}
+
+impl OwnWrite {
+    pub fn new(tree: &Tree, documents: Vec<(Path, Option<Document>)>) -> OwnWrite {
+        OwnWrite { updates_before: tree.updates, documents }
+    }
+
+    /// Applies the committed write, unless the cache has been updated since before the write. That
+    /// update may be newer, and the cache must not move backwards (G8), so the caller then has to
+    /// read the returned paths.
+    pub(super) fn apply(self, tree: &mut Tree, changes: &mut Changes) -> Result<(), Vec<Path>> {
+        if tree.updates != self.updates_before {
+            return Err(self.documents.into_iter().map(|(path, _)| path).collect());
+        }
+        for (path, document) in &self.documents {
+            tree.apply(path, document.as_ref(), false, changes);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_coordinator::coordinator::Version;
+    use bellwether_coordinator::paths;
+    use bellwether_coordinator::records::{NameRecord, UnknownFields};
+    use bellwether_protocol::ids::BrokerId;
+
+    use super::*;
+    use crate::metadata::test_support::{host, queue};
+    use crate::names::ephemeral;
+
+    fn create_name(tree: &Tree) -> (Path, OwnWrite) {
+        let id = ephemeral::id(BrokerId(1), 1);
+        let bytes = NameRecord { queue: id, unknown: UnknownFields::new() }.to_bytes();
+        let document = Document { bytes, version: Version(0), own_ephemeral: true };
+        let path = paths::name(&host(), &queue("replies"));
+        (path.clone(), OwnWrite::new(tree, vec![(path, Some(document))]))
+    }
+
+    #[test]
+    fn write_enters_an_unchanged_cache() {
+        let mut tree = Tree::default();
+        let (_, write) = create_name(&tree);
+        assert_eq!(write.apply(&mut tree, &mut Changes::default()), Ok(()));
+        assert!(tree.routing.queue(&host(), &queue("replies")).is_some());
+    }
+
+    #[test]
+    fn create_does_not_undo_a_deletion_that_was_read_first() {
+        let mut tree = Tree::default();
+        let (path, write) = create_name(&tree);
+        tree.apply(&path, None, false, &mut Changes::default());
+        assert_eq!(write.apply(&mut tree, &mut Changes::default()), Err(vec![path]));
+        assert!(tree.routing.queue(&host(), &queue("replies")).is_none());
+    }
+}

@@ -1,0 +1,111 @@
+//! Changed paths that the watcher has not read yet.
+//!
+//! Ephemeral queues change thousands of times a minute, and a coordinator read costs far more than
+//! one more path in it. Their changes therefore wait briefly for a read that happens anyway. Nothing
+//! depends on them sooner: a bind and a lookup that misses both catch up, which reads everything.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use bellwether_coordinator::coordinator::Path;
+use bellwether_coordinator::paths::{self, PathKind};
+use tokio::time::Instant;
+
+use crate::names::ephemeral;
+
+/// How long a change to an ephemeral queue waits for another read.
+const DEFER_MAX: Duration = Duration::from_millis(10);
+
+/// The paths to read, in order and without duplicates. Bounded by the number of documents.
+#[derive(Debug, Default)]
+pub(super) struct PendingReads {
+    order: Vec<Path>,
+    paths: HashSet<Path>,
+    /// When the next read must start. `None` exactly if there are no paths.
+    due: Option<Instant>,
+}
+
+impl PendingReads {
+    /// Adds the path of a watch event.
+    pub fn changed(&mut self, path: Path, now: Instant) {
+        let may_wait = match paths::parse(&path) {
+            Some(PathKind::Queue(id) | PathKind::Bindings(id)) => ephemeral::is(id),
+            Some(PathKind::Name(_, name)) => name.as_str().starts_with(ephemeral::NAME_PREFIX),
+            _ => false,
+        };
+        self.add(path, if may_wait { now + DEFER_MAX } else { now });
+    }
+
+    /// Adds a path that must be read by `due`. Paths that the cache does not hold are ignored.
+    pub fn add(&mut self, path: Path, due: Instant) {
+        if paths::parse(&path).is_none() {
+            return;
+        }
+        if self.paths.insert(path.clone()) {
+            self.order.push(path);
+        }
+        self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+    }
+
+    /// Makes all paths due.
+    pub fn hurry(&mut self, now: Instant) {
+        self.due = self.due.map(|due| due.min(now));
+    }
+
+    pub fn due(&self) -> Option<Instant> {
+        self.due
+    }
+
+    /// Removes up to `max` paths, or none if no read is due. The rest stay due.
+    pub fn take_due(&mut self, max: usize, now: Instant) -> Vec<Path> {
+        if self.due.is_none_or(|due| due > now) {
+            return Vec::new();
+        }
+        let batch: Vec<Path> = self.order.drain(..self.order.len().min(max)).collect();
+        for path in &batch {
+            self.paths.remove(path);
+        }
+        self.due = self.due.filter(|_| !self.order.is_empty());
+        batch
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::ids::BrokerId;
+
+    use super::*;
+
+    fn ephemeral_path(number: u128) -> Path {
+        paths::queue(ephemeral::id(BrokerId(1), number))
+    }
+
+    #[test]
+    fn later_changes_do_not_postpone_a_deferred_read() {
+        let (mut pending, start) = (PendingReads::default(), Instant::now());
+        pending.changed(ephemeral_path(1), start);
+        pending.changed(ephemeral_path(2), start + DEFER_MAX / 2);
+        assert_eq!(pending.take_due(10, start + DEFER_MAX / 2), []);
+        assert_eq!(pending.take_due(10, start + DEFER_MAX), [1, 2].map(ephemeral_path));
+        assert_eq!(pending.due(), None);
+    }
+
+    #[test]
+    fn any_other_change_takes_the_deferred_paths_along() {
+        let (mut pending, now) = (PendingReads::default(), Instant::now());
+        pending.changed(ephemeral_path(1), now);
+        pending.changed(paths::controller(), now);
+        assert_eq!(pending.take_due(1, now), [ephemeral_path(1)]);
+        assert_eq!(pending.take_due(1, now), [paths::controller()]);
+    }
+
+    #[test]
+    fn hurry_ends_the_wait() {
+        let (mut pending, now) = (PendingReads::default(), Instant::now());
+        pending.hurry(now);
+        assert_eq!(pending.due(), None);
+        pending.changed(ephemeral_path(1), now);
+        pending.hurry(now);
+        assert_eq!(pending.take_due(10, now), [ephemeral_path(1)]);
+    }
+}
