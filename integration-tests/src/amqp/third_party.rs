@@ -14,7 +14,7 @@ use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use crate::cluster::Cluster;
 
 /// Debian's interpreter, which sees the libraries that `install.sh` installs.
-const PYTHON: &str = "/usr/bin/python3";
+pub const PYTHON: &str = "/usr/bin/python3";
 /// Longer than any wait in the script.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(90);
 

@@ -8,6 +8,7 @@ mod exclusive;
 mod failover;
 mod interop;
 mod publishing;
+mod tutorials;
 
 use std::fmt::Debug;
 use std::time::Duration;

@@ -1,0 +1,76 @@
+//! Runs the Python programs of the manual, and compares their output with the manual's.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use bellwether_integration_tests::amqp::third_party::PYTHON;
+use bellwether_integration_tests::cluster::Cluster;
+use bellwether_integration_tests::eventually::eventually;
+use futures::future::try_join_all;
+use tokio::process::Command;
+
+use super::{TIMEOUT, connect, get, start};
+
+const TUTORIALS: &str = include_str!("../../../../docs/tutorials.md");
+const README: &str = include_str!("../../../../README.md");
+const AMQP: &str = include_str!("../../../../docs/amqp.md");
+
+/// The contents of a page's code blocks in one language.
+fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
+    let fenced = page.split("```").skip(1).step_by(2);
+    fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
+}
+
+/// Replaces the development cluster's URLs with those of the test's brokers.
+fn with_urls(program: &str, cluster: &mut Cluster) -> String {
+    (1..=3).fold(program.to_owned(), |program, broker| {
+        let at = cluster.broker(broker).amqp_endpoint();
+        let documented = format!("guest:guest@127.0.0.1:{}", 5671 + broker);
+        program.replace(&documented, &format!("{}:{}@{}", at.user, at.password, at.address))
+    })
+}
+
+/// Runs a program with `directory` on its import path, and returns what it printed.
+async fn run(program: &str, directory: &Path) -> Result<String> {
+    ensure!(!program.contains("127.0.0.1:567"), "a URL was not replaced in:\n{program}");
+    let mut python = Command::new(PYTHON);
+    python.args(["-B", "-c", program]).current_dir(directory).kill_on_drop(true);
+    let output = tokio::time::timeout(TIMEOUT * 3, python.output()).await??;
+    ensure!(output.status.success(), "{program}\n{}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn python_programs_in_the_manual_print_what_it_says() -> Result<()> {
+    let (mut cluster, directory) = (start().await?, tempfile::tempdir()?);
+    let (programs, outputs) = (blocks(TUTORIALS, "python"), blocks(TUTORIALS, "text"));
+    let [library, tutorials @ .., failover] = &programs[..] else { panic!("too few programs") };
+    // A loaded test machine can pause for longer than a reader would wait for the next message.
+    let library = with_urls(library, &mut cluster).replace("timeout=2", "timeout=6");
+    std::fs::write(directory.path().join("broker.py"), library)?;
+
+    let mut printed = try_join_all(tutorials.iter().map(|one| run(one, directory.path()))).await?;
+
+    let mut connection = connect(&mut cluster, 2).await?;
+    super::declare(&mut cluster, "orders").await?;
+    connection.declare_exchange("shop", "fanout").await?;
+    connection.bind("shop", "orders", "").await?;
+    for (page, body) in [(README, "one plum"), (AMQP, "42 apples")] {
+        run(&with_urls(blocks(page, "python")[0], &mut cluster), directory.path()).await?;
+        assert_eq!(get(&mut connection, "orders").await?.as_deref(), Some(body));
+    }
+
+    // Broker 1 is the program's own broker, whether or not it leads the queue.
+    super::declare(&mut cluster, "ticks").await?;
+    let kill = async {
+        eventually("the first publishes", TIMEOUT, async || {
+            ensure!(connection.queue_status("ticks").await?.messages >= 10, "too few so far");
+            Ok(())
+        })
+        .await?;
+        cluster.broker(1).kill()
+    };
+    printed.push(tokio::try_join!(run(failover, directory.path()), kill)?.0);
+    assert_eq!(printed, outputs);
+    Ok(())
+}
