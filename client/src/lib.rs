@@ -54,6 +54,7 @@ mod properties;
 mod rpc;
 mod tls;
 mod topology;
+mod typed;
 mod users;
 
 pub use bellwether_protocol::arguments::{
@@ -92,3 +93,4 @@ pub use producer::{Producer, ProducerBuilder, Receipt};
 pub use properties::MessageProperties;
 pub use rpc::{CORRELATION_ID, REPLY_TO, Reply, ReplyError, RequestError};
 pub use tls::TlsOptions;
+pub use typed::{DecodeError, EncodeError, JSON, MSGPACK};
