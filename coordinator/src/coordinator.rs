@@ -150,7 +150,8 @@ pub trait Coordinator: Send + Sync + fmt::Debug {
     async fn children(&self, path: &Path) -> Result<Vec<String>, ReadError>;
 
     /// After this returns, reads on this session see everything committed before the call, and the
-    /// receivers of [`Coordinator::watch`] hold the events for those changes.
+    /// receivers of [`Coordinator::watch`] hold the events for those changes. It succeeds only
+    /// through a server that has a quorum, and costs as much as a small write.
     async fn sync(&self) -> Result<(), ReadError>;
 
     /// Applies all of `writes` or none. Returns the new versions in order, with `None` for deletes

@@ -92,7 +92,7 @@ async fn documents(
 }
 
 impl Catalog {
-    /// Runs one batch of tombstone maintenance. Reads nothing if there is no work.
+    /// Runs one batch of tombstone maintenance. Does not sync if there is no work.
     ///
     /// # Errors
     /// The coordinator did not answer. The caller retries later.
@@ -106,7 +106,9 @@ impl Catalog {
             (tree.tombstones.is_empty() && tree.former_stores.is_empty(), tree.retired.clone())
         };
         let Some(session) = self.shared.connected() else { return Ok(()) };
-        if none && retired.is_empty() {
+        // A broker stays retired for good, and a sync on every poll would fill ZooKeeper's log.
+        let stores: Vec<Path> = retired.iter().map(|broker| paths::store(*broker)).collect();
+        if none && session.read_many(&stores).await?.iter().all(Option::is_none) {
             return Ok(());
         }
         let known = KnownStores::read(&self.shared, &session).await?;

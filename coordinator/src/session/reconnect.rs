@@ -177,7 +177,8 @@ async fn restore_watches(shared: &Shared, attached: &mut Attached) -> Result<(),
         for prefix in shared.subscribers.prefixes() {
             attached.link.watch(prefix).await.map_err(|error| error.to_string())?;
         }
-        // The new server may lag behind the old one. Sync so that reads never go backwards.
+        // The new server may lag behind the old one, or be a deposed leader. Sync so that reads
+        // never go backwards.
         attached.link.sync().await.map_err(|error| error.to_string())
     };
     tokio::time::timeout(attached.info.timeout, ready)

@@ -27,6 +27,9 @@ const FLUSHES_MAX: usize = 16;
 /// response must fit in memory on both sides: a document can reach 1 MB, though few do.
 const MULTI_READ_MAX: usize = 32;
 
+/// The expected version that matches every version of a znode.
+const ANY_VERSION: i32 = -1;
+
 /// A dedicated runtime for the library's tasks, which is the only reliable way to stop them and
 /// their queued requests. Stopping it closes the socket without ending the session.
 #[derive(Debug)]
@@ -149,6 +152,28 @@ fn add(
     }
 }
 
+/// Commits a transaction that changes nothing, which only a server with a quorum can do.
+///
+/// ZooKeeper's own `sync` involves only the leader, and a deposed leader answers it for up to
+/// `syncLimit` ticks. The library also resets the last seen zxid when it attaches to a session, so
+/// such a server would show an older tree than this session has already read.
+async fn quorum_barrier(client: &zk::Client) -> Result<(), zk::Error> {
+    let mut multi = client.new_multi_writer();
+    multi.add_check_version("/", ANY_VERSION)?;
+    match multi.commit().await {
+        // A quorum also commits a multi whose check fails.
+        Ok(_)
+        | Err(zk::MultiWriteError::OperationFailed {
+            source: zk::Error::NoNode | zk::Error::NoAuth,
+            ..
+        }) => Ok(()),
+        Err(
+            zk::MultiWriteError::OperationFailed { source, .. }
+            | zk::MultiWriteError::RequestFailed { source },
+        ) => Err(source),
+    }
+}
+
 /// Sends a multi-read immediately, even before the future is polled.
 fn read<'a>(
     client: &'a zk::Client,
@@ -216,8 +241,8 @@ impl Link for ZooKeeperLink {
 
     async fn sync(&self) -> Result<(), ReadError> {
         let client = self.client()?;
-        self.await_response(client.sync("/")).await?.map_err(read_error)?;
-        // Earlier changes arrived before the sync response, but a watcher task may still hold them.
+        self.await_response(quorum_barrier(&client)).await?.map_err(read_error)?;
+        // Earlier changes arrived before the response, but a watcher task may still hold them.
         let watchers: Vec<_> = lock(&self.watched).values().cloned().collect();
         for watcher in watchers {
             let (flush_done, done) = oneshot::channel();

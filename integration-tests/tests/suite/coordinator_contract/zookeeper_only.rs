@@ -10,7 +10,9 @@ use bellwether_coordinator::zookeeper::{
 };
 use bellwether_integration_tests::certificates::Certificates;
 use bellwether_integration_tests::zookeeper::Ensemble;
+use tokio::time::timeout;
 
+use crate::coordinator_contract::proxy::Proxy;
 use crate::coordinator_contract::world::*;
 
 fn config(world: &World, chroot: &str) -> ZooKeeperConfig {
@@ -225,6 +227,33 @@ async fn servers_may_die_or_freeze_one_by_one_without_a_session_lost() {
     }
 }
 
+/// A leader goes on answering for `syncLimit` ticks after it has lost its followers, who may have
+/// elected another one by then.
+#[tokio::test]
+async fn a_leader_without_a_quorum_completes_neither_a_sync_nor_a_reattach() {
+    const WINDOW: Duration = Duration::from_millis(700);
+    let world = World::zookeeper_of_its_own(3).await;
+    let ensemble = world.ensemble();
+    let leader = ensemble.leader().await.unwrap();
+    let proxy = Proxy::start(ensemble.address(leader)).await;
+    let via = |server: String| ZooKeeperConfig::new(&format!("{server}/own"), PATIENCE).unwrap();
+    let attached = connect(via(ensemble.address(leader))).await;
+    let moving = connect(via(proxy.address())).await;
+    let mut events = moving.watch(&[]).await.unwrap();
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    followers.iter().for_each(|follower| ensemble.pause(*follower).unwrap());
+
+    proxy.cut();
+    until_told(&mut events, &SessionEvent::Disconnected).await;
+    let (synced, event) =
+        tokio::join!(timeout(WINDOW, attached.sync()), timeout(WINDOW, events.recv()));
+    assert!(!matches!(synced, Ok(Ok(()))), "a sync succeeded without a quorum");
+    assert!(event.is_err(), "the session reported {event:?} without a quorum");
+
+    followers.iter().for_each(|follower| ensemble.resume(*follower).unwrap());
+    all_answer(&[attached, moving]).await;
+}
+
 #[tokio::test]
 async fn an_ensemble_restored_empty_ends_every_session() {
     let world = World::zookeeper_of_its_own(1).await;
@@ -241,6 +270,6 @@ async fn an_ensemble_restored_empty_ends_every_session() {
 
 async fn all_answer(sessions: &[Session]) {
     for session in sessions {
-        tokio::time::timeout(Duration::from_secs(20), answers(session)).await.unwrap();
+        timeout(Duration::from_secs(20), answers(session)).await.unwrap();
     }
 }
