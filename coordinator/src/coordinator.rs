@@ -36,6 +36,17 @@ pub struct Document {
     pub own_ephemeral: bool,
 }
 
+/// Maximum bytes of one atomic write, paths included. On a request of 1 MiB, ZooKeeper drops the
+/// connection and everything in flight.
+pub const WRITE_BYTES_MAX: usize = 1_000_000;
+
+/// Bytes per write step in addition to its path and data: lengths, types and the ACL.
+const STEP_OVERHEAD: usize = 100;
+
+/// Maximum steps of one of [`Write::batches`]. The chroot lengthens every path, and this keeps its
+/// share within the margin of [`WRITE_BYTES_MAX`].
+const BATCH_STEPS_MAX: usize = 200;
+
 /// One step of an atomic write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
@@ -56,6 +67,42 @@ impl Write {
     pub fn absent(path: Path) -> [Write; 2] {
         let create = Write::Create { path: path.clone(), bytes: Bytes::new(), ephemeral: false };
         [create, Write::Delete { path, version: None }]
+    }
+
+    /// The size of an atomic write, to compare with [`WRITE_BYTES_MAX`].
+    #[must_use]
+    pub fn total_bytes(writes: &[Write]) -> usize {
+        writes.iter().map(Write::bytes).sum()
+    }
+
+    /// Splits independent `steps` into atomic writes within the size limit, each of which starts
+    /// with `conditions`. A step that is too large by itself gets a write of its own.
+    #[must_use]
+    pub fn batches(conditions: &[Write], steps: Vec<Write>) -> Vec<Vec<Write>> {
+        let (mut batches, mut bytes) = (Vec::<Vec<Write>>::new(), 0);
+        for step in steps {
+            bytes += step.bytes();
+            match batches.last_mut() {
+                Some(last) if bytes <= WRITE_BYTES_MAX && last.len() < BATCH_STEPS_MAX => {
+                    last.push(step);
+                }
+                Some(_) | None => {
+                    bytes = Write::total_bytes(conditions) + step.bytes();
+                    batches.push(conditions.iter().cloned().chain([step]).collect());
+                }
+            }
+        }
+        batches
+    }
+
+    fn bytes(&self) -> usize {
+        STEP_OVERHEAD
+            + match self {
+                Write::Create { path, bytes, .. } | Write::Set { path, bytes, .. } => {
+                    path.0.len() + bytes.len()
+                }
+                Write::Delete { path, .. } | Write::Check { path, .. } => path.0.len(),
+            }
     }
 }
 

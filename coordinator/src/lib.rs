@@ -15,4 +15,4 @@ pub mod tombstone;
 pub mod users;
 pub mod zookeeper;
 
-pub use session::WRITE_BYTES_MAX;
+pub use coordinator::WRITE_BYTES_MAX;

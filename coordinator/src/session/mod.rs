@@ -23,8 +23,8 @@ use self::in_flight::InFlight;
 pub(crate) use self::link::{Attached, CHANGES_MAX, DialError, Dialer, Link};
 use self::subscribers::Subscribers;
 use crate::coordinator::{
-    Conflict, Coordinator, Document, Path, ReadError, SessionEvent, SessionInfo, Version, Write,
-    WriteError,
+    Conflict, Coordinator, Document, Path, ReadError, SessionEvent, SessionInfo, Version,
+    WRITE_BYTES_MAX, Write, WriteError,
 };
 pub(crate) use reconnect::open;
 
@@ -43,13 +43,6 @@ const QUEUE_TIMEOUT_FACTOR: u32 = 4;
 
 /// Maximum reads that count as one outstanding request.
 const READ_BATCH_MAX: usize = 256;
-
-/// Maximum bytes of one atomic write, paths included. On a request of 1 MiB, ZooKeeper drops the
-/// connection and everything in flight.
-pub const WRITE_BYTES_MAX: usize = 1_000_000;
-
-/// Bytes per write step in addition to its path and data: lengths, types and the ACL.
-const STEP_OVERHEAD: usize = 100;
 
 /// A session, kept alive until it is closed or expires. After the last handle is dropped, it
 /// expires by its timeout.
@@ -262,7 +255,7 @@ impl Coordinator for Session {
     }
 
     async fn write(&self, writes: Vec<Write>) -> Result<Vec<Option<Version>>, WriteError> {
-        let bytes = writes.iter().map(bytes_of).sum::<usize>();
+        let bytes = Write::total_bytes(&writes);
         if bytes > WRITE_BYTES_MAX {
             let reason = format!("a write of {bytes} bytes is over the limit of {WRITE_BYTES_MAX}");
             return Err(WriteError::Invalid(reason));
@@ -325,14 +318,4 @@ impl Coordinator for Session {
         self.shared.release();
         closed
     }
-}
-
-fn bytes_of(write: &Write) -> usize {
-    STEP_OVERHEAD
-        + match write {
-            Write::Create { path, bytes, .. } | Write::Set { path, bytes, .. } => {
-                path.0.len() + bytes.len()
-            }
-            Write::Delete { path, .. } | Write::Check { path, .. } => path.0.len(),
-        }
 }

@@ -3,11 +3,13 @@
 //! source exchange's document, so a concurrent delete of that exchange fails its version check
 //! instead of leaving the binding behind. Ephemeral queues are bound so often that these rewrites
 //! would conflict, so their binds only check the exchange's version, unless it is auto-delete.
+//! If the two documents are too large for one write, the bind also checks the version, and rewrites
+//! the source in a second write.
 
 use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{
-    Conflict, Coordinator, Document, Path, ReadError, Version, Write,
+    Conflict, Coordinator, Document, Path, ReadError, Version, WRITE_BYTES_MAX, Write,
 };
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::records::{
@@ -15,7 +17,7 @@ use bellwether_coordinator::records::{
     RecordError,
 };
 use bellwether_protocol::client::{Binding, Destination, ExchangeKind};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use bytes::Bytes;
@@ -183,16 +185,18 @@ impl Catalog {
                 Some(version) => Write::Set { path: end.path.clone(), bytes, version },
                 None => create(&end.path, bytes),
             }];
-            writes.extend(end.check);
-            if wanted {
-                writes.push(source_write(&source_path, source, source_version, end.is_ephemeral));
-            }
+            writes.extend(end.check.take());
+            let deferred =
+                wanted && add_source_step(&mut writes, &source_path, source, source_version, &end);
             let is_done = |session: Arc<dyn Coordinator>| {
                 let (path, kept) = (end.path.clone(), kept.clone());
                 async move { holds(&*session, &path, &kept).await.map(|holds| holds == wanted) }
             };
             match self.decide(writes, deadline, is_done).await? {
                 Decision::Done => {
+                    if deferred {
+                        self.rewrite_source(host, &binding.exchange, deadline).await?;
+                    }
                     let is_cached = match own_write {
                         Some(write) => self.cache_own_write(write, deadline).await,
                         None => false,
@@ -212,6 +216,30 @@ impl Catalog {
             }
         }
         Err(raced())
+    }
+
+    /// The second write of a large bind. From then on, a delete of the exchange that did not see the
+    /// binding fails its version check.
+    async fn rewrite_source(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        // The binding exists by now, unless it was deleted with its exchange (G11).
+        let unknown = |error| ErrorBody { outcome: Outcome::Unknown, ..error };
+        let path = &paths::exchange(host, name);
+        for _ in 0..RACES_MAX {
+            let found = self.read_exchange(path, deadline).await.map_err(unknown)?;
+            let (source, version) = found.ok_or_else(|| no_such_exchange(host, name))?;
+            let writes = vec![source_write(path, source, version, false)];
+            // Rewriting twice is harmless, so an undecided write is simply repeated.
+            let decided = self.decide_once(writes, deadline, |_| async { Ok(false) }).await;
+            if decided.map_err(unknown)? == Some(Decision::Done) {
+                return Ok(());
+            }
+        }
+        Err(unknown(raced()))
     }
 
     /// The cached ends of a new binding of one of this broker's ephemeral queues, which save the
@@ -359,6 +387,24 @@ impl Catalog {
         let record = NameRecord::parse(&document.bytes).map_err(|error| unreadable(&error))?;
         Ok((record.queue, document.version))
     }
+}
+
+/// Adds [`source_write`] to a bind's `writes`, or only a version check if it does not fit. Returns
+/// whether the source still has to be rewritten.
+fn add_source_step(
+    writes: &mut Vec<Write>,
+    path: &Path,
+    source: ExchangeRecord,
+    version: Version,
+    end: &DestinationState,
+) -> bool {
+    writes.push(source_write(path, source, version, end.is_ephemeral));
+    let is_too_large = Write::total_bytes(writes) > WRITE_BYTES_MAX;
+    if is_too_large {
+        writes.pop();
+        writes.push(Write::Check { path: path.clone(), version });
+    }
+    is_too_large
 }
 
 /// The step of a bind that fails if the source exchange has changed or been deleted.

@@ -1,18 +1,20 @@
 //! Declaring and deleting exchanges, and the feature-level checks that declarations share. Deleting
-//! an exchange also removes its outgoing bindings from their destinations' documents. Every bind
-//! of a durable destination rewrites the source exchange's document, so no such binding can slip in
-//! behind a delete. Bindings of ephemeral queues can, and are removed afterwards.
+//! an exchange also removes its outgoing bindings from their destinations' documents. A bind that
+//! rewrites the source exchange's document in the same write cannot slip in behind a delete. Others
+//! can (see `bindings`), and are removed afterwards.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bellwether_coordinator::coordinator::{Conflict, Coordinator, Document, Path, Version, Write};
+use bellwether_coordinator::coordinator::{
+    Conflict, Coordinator, Document, Path, Version, Write, WriteError,
+};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     ClusterRecord, ExchangeRecord, FEATURE_LEVEL_EXCHANGES, format_of,
 };
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bellwether_routing::Target;
 use tokio::time::Instant;
@@ -26,9 +28,6 @@ use crate::metadata::Catalog;
 
 /// Maximum number of attempts at a contended change. Many clients may bind to one exchange at once.
 pub(crate) const RACES_MAX: usize = 100;
-
-/// Maximum number of documents per multi-write, to stay below the coordinator's request size limit.
-const WRITES_MAX: usize = 200;
 
 /// Maximum number of exchanges named in an error message.
 const NAMED_MAX: usize = 5;
@@ -204,18 +203,29 @@ impl Catalog {
         unless: Unless,
     ) -> Result<(), ErrorBody> {
         reject_default(name, "it cannot be deleted")?;
-        let sources = self.delete_one(host, name, unless).await?;
+        let mut partial = false;
+        let sources = match self.delete_one(host, name, unless, &mut partial).await {
+            Err(error) if partial && error.code != ErrorCode::NoSuchExchange => {
+                let message = format!(
+                    "{}. Exchange {name} may have lost some of its bindings; delete it again to finish",
+                    error.message
+                );
+                return Err(ErrorBody { outcome: Outcome::Unknown, message, ..error });
+            }
+            deleted => deleted?,
+        };
         self.delete_unbound(host, sources).await;
         Ok(())
     }
 
     /// Deletes one exchange. Returns the exchanges it was bound to, which may have lost their last
-    /// binding.
+    /// binding. Sets `partial` once it removes bindings ahead of the exchange (G11).
     async fn delete_one(
         &self,
         host: &VirtualHost,
         name: &ExchangeName,
         unless: Unless,
+        partial: &mut bool,
     ) -> Result<BTreeSet<ExchangeName>, ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let path = paths::exchange(host, name);
@@ -227,25 +237,25 @@ impl Catalog {
             self.catch_up(deadline).await?;
             let bound = self.binding_documents(host, name);
             self.check_deletable(host, name, &record, &bound, unless)?;
-            let Some(unbinds) = self.unbind_all(name, &bound, deadline).await? else { continue };
-            if unbinds.len() > WRITES_MAX {
-                // Too many for one multi-write: remove one batch, then read again.
-                self.write_unbind_batch(&unbinds[..WRITES_MAX], &path, deadline).await?;
+            let unbinds = self.unbind_all(name, &bound, deadline).await?;
+            let delete = [Write::Delete { path: path.clone(), version: Some(version) }];
+            let mut batches = Write::batches(&delete, unbinds.clone());
+            if batches.len() > 1 {
+                // Too much for one atomic write: remove the bindings first, then read again.
+                *partial = true;
+                self.write_unbinds(&[], unbinds, deadline).await?;
                 continue;
             }
-            let mut writes = vec![Write::Delete { path: path.clone(), version: Some(version) }];
+            let writes = batches.pop().unwrap_or_else(|| delete.into());
             let touched = bound.into_iter().chain([path.clone()]).collect();
-            writes.extend(unbinds);
             let is_gone = |session: Arc<dyn Coordinator>| {
                 let path = path.clone();
                 async move { Ok(session.read(&path).await?.is_none()) }
             };
             if self.decide(writes, deadline, is_gone).await? == Decision::Done {
                 self.refresh_paths(touched, deadline).await;
-                if !record.options.auto_delete
-                    && let Err(error) = self.remove_late_bindings(host, name, deadline).await
-                {
-                    warn!(exchange = %name, virtual_host = %host, error = %error.message, "could not check a deleted exchange for late bindings of exclusive queues");
+                if let Err(error) = self.remove_late_bindings(host, name, deadline).await {
+                    warn!(exchange = %name, virtual_host = %host, error = %error.message, "could not check a deleted exchange for late bindings");
                 }
                 return Ok(record.bindings.into_iter().map(|binding| binding.exchange).collect());
             }
@@ -253,8 +263,8 @@ impl Catalog {
         Err(raced())
     }
 
-    /// Removes the bindings that ephemeral queues added while an exchange was being deleted. They
-    /// would otherwise apply to the next exchange of that name.
+    /// Removes the bindings that were added while an exchange was being deleted. They would
+    /// otherwise apply to the next exchange of that name.
     async fn remove_late_bindings(
         &self,
         host: &VirtualHost,
@@ -268,11 +278,9 @@ impl Catalog {
             if bound.is_empty() || self.find_exchange(host, name).is_some() {
                 return Ok(());
             }
-            let mut writes = self.unbind_all(name, &bound, deadline).await?.unwrap_or_default();
-            writes.truncate(WRITES_MAX);
+            let unbinds = self.unbind_all(name, &bound, deadline).await?;
             // Bindings to a new exchange of that name must stay.
-            writes.extend(Write::absent(path.clone()));
-            self.write_unbind_batch(&writes, &path, deadline).await?;
+            self.write_unbinds(&Write::absent(path.clone()), unbinds, deadline).await?;
         }
         Err(raced())
     }
@@ -326,7 +334,7 @@ impl Catalog {
             if !self.shared.tree().is_auto_deletable(host, &name) {
                 continue;
             }
-            match self.delete_one(host, &name, Unless::NotAutoDeletable).await {
+            match self.delete_one(host, &name, Unless::NotAutoDeletable, &mut false).await {
                 Ok(sources) => {
                     info!(exchange = %name, virtual_host = %host, "auto-deleted an exchange after its last binding was removed");
                     ahead.extend(sources);
@@ -347,29 +355,41 @@ impl Catalog {
         }
     }
 
-    /// Applies a batch of unbinds ahead of their exchange's delete. If the write is refused or
-    /// undecided, the next round reads the result.
-    async fn write_unbind_batch(
+    /// Applies unbinds in as many writes as their size needs, each under `conditions`. If a write is
+    /// refused or undecided, the caller's next round reads the result.
+    async fn write_unbinds(
         &self,
-        unbinds: &[Write],
-        exchange: &Path,
+        conditions: &[Write],
+        unbinds: Vec<Write>,
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
-        let session = self.shared.connected().ok_or_else(unavailable)?;
-        if let Err(error) = session.write(unbinds.to_vec()).await {
-            debug!(%exchange, %error, "failed to remove a batch of an exchange's bindings; retrying");
+        for batch in Write::batches(conditions, unbinds) {
+            if Instant::now() >= deadline {
+                let text = format!("the bindings were not all removed within {REQUEST_TIMEOUT:?}");
+                return Err(ErrorBody::unknown(ErrorCode::TimedOut, text));
+            }
+            match self.shared.connected().ok_or_else(unavailable)?.write(batch).await {
+                Ok(_) => {}
+                Err(WriteError::Invalid(why)) => {
+                    return Err(ErrorBody::not_done(ErrorCode::InvalidOption, why));
+                }
+                Err(
+                    error @ (WriteError::Refused { .. }
+                    | WriteError::Undecided(_)
+                    | WriteError::SessionOver),
+                ) => debug!(%error, "failed to remove a batch of an exchange's bindings; retrying"),
+            }
         }
         self.catch_up(deadline).await
     }
 
-    /// The writes that remove the bindings of `exchange` from these documents. `None` if a document
-    /// cannot be parsed.
+    /// The writes that remove the bindings of `exchange` from these documents.
     async fn unbind_all(
         &self,
         exchange: &ExchangeName,
         bound: &BTreeSet<Path>,
         deadline: Instant,
-    ) -> Result<Option<Vec<Write>>, ErrorBody> {
+    ) -> Result<Vec<Write>, ErrorBody> {
         let paths: Vec<Path> = bound.iter().cloned().collect();
         let all = &paths;
         let documents = self
@@ -378,15 +398,14 @@ impl Catalog {
         let mut writes = Vec::with_capacity(paths.len());
         for (path, document) in paths.into_iter().zip(documents) {
             let Some(document) = document else { continue };
-            let Some(Ok(mut holder)) = BindingsDocument::parse(&path, &document.bytes) else {
-                return Ok(None);
-            };
+            let Some(parsed) = BindingsDocument::parse(&path, &document.bytes) else { continue };
+            let mut holder = parsed.map_err(|error| unreadable(&error))?;
             if holder.remove_bindings_from(exchange) {
                 let (bytes, version) = (holder.to_bytes(), document.version);
                 writes.push(Write::Set { path, bytes, version });
             }
         }
-        Ok(Some(writes))
+        Ok(writes)
     }
 
     /// The paths of the documents that hold bindings whose source is `exchange`.

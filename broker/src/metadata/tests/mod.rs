@@ -20,6 +20,7 @@ mod deleting;
 mod drained;
 mod ephemeral;
 mod exchanges;
+mod large_writes;
 mod lifetimes;
 mod routing_keys;
 
