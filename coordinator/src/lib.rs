@@ -10,6 +10,7 @@ pub mod paths;
 pub mod placement;
 pub mod records;
 mod session;
+pub mod state_loss;
 pub mod stuck;
 pub mod tombstone;
 pub mod users;

@@ -6,6 +6,8 @@
 //! /brokers/live/<id>.<incarnation> ephemeral; never the same path twice
 //! /brokers/drained/<id>            an operator drains this broker of leaderships or replicas
 //! /brokers/stores/<id>             the broker's last data directory
+//! /brokers/waiting/<id>            ephemeral; the broker has data that this tree does not know
+//! /loss-accepted                   an operator gave up the cluster's earlier state
 //! /names/<vhost>/<hh>/<queue>      → uuid
 //! /queues/<hh>/<uuid>              definition
 //! /queues/<hh>/<uuid>/state        epoch, leader, ISR: by CAS only
@@ -160,6 +162,22 @@ pub fn all_stores() -> Path {
 #[must_use]
 pub fn store(broker: BrokerId) -> Path {
     all_stores().child(&broker.to_string())
+}
+
+/// The directory of brokers that wait for lost state. Its children are broker ids.
+#[must_use]
+pub fn all_waiting() -> Path {
+    brokers().child("waiting")
+}
+
+#[must_use]
+pub fn waiting(broker: BrokerId) -> Path {
+    all_waiting().child(&broker.to_string())
+}
+
+#[must_use]
+pub fn loss_accepted() -> Path {
+    root("loss-accepted")
 }
 
 /// The directory of queue names. Its children are virtual hosts.

@@ -11,6 +11,12 @@ use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use super::Catalog;
 
 impl Catalog {
+    /// The queues in the cache, followed by those that had a local log at startup.
+    #[must_use]
+    pub fn known_queues(&self) -> Vec<QueueId> {
+        self.shared.tree().queues.keys().chain(&self.shared.config.local_queues).copied().collect()
+    }
+
     /// Whether this is the default virtual host, or one that a queue, an exchange, a policy or a
     /// user's permissions name.
     #[must_use]

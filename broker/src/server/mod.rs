@@ -26,7 +26,7 @@ use tracing::info;
 use crate::amqp;
 use crate::cluster::controller;
 use crate::cluster::session;
-use crate::cluster::session::{Registration, SessionError, Timed};
+use crate::cluster::session::{LossGuard, Registration, SessionError, Timed};
 use crate::config::reload::LiveConfig;
 use crate::config::{BrokerConfig, Listeners};
 use crate::dead_letter;
@@ -109,8 +109,11 @@ async fn serve(
     let (journal, recovered) = open_journal(&config).await?;
     check_checkpoints(&recovered)?;
     let dir = journal.data_dir();
+    let local_queues: Vec<QueueId> = recovered.iter().map(|log| log.queue).collect();
+    let logs = local_queues.clone();
+    let guard = LossGuard::new(config.id, health.clone(), move || logs.clone());
     let (coordinator, cluster) = tokio::select! {
-        begun = session::connect_and_join(&connector, dir.cluster(), config.cluster) => begun?,
+        begun = session::connect_and_join(&connector, &guard, dir.cluster(), config.cluster) => begun?,
         () = shutdown.cancelled() => return Ok(()),
     };
     dir.claim(cluster)?;
@@ -164,7 +167,6 @@ async fn serve(
         metrics.clone(),
         stop.clone(),
     ));
-    let local_queues: Vec<QueueId> = recovered.iter().map(|log| log.queue).collect();
     let (catalog, watcher) = Catalog::new(
         CatalogConfig { me: config.id, store, cluster, local_queues },
         live.config.clone(),
@@ -226,9 +228,11 @@ async fn serve(
     ));
 
     let registrant = Registration { record: record(&config, store, peer_tls), cluster };
+    let cache = catalog.clone();
     let session_task = tokio::spawn(session::run_incarnations(
         connector,
         registrant,
+        LossGuard::new(config.id, health.clone(), move || cache.known_queues()),
         coordinator,
         lives_sender,
         coming_sender,

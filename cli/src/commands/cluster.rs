@@ -6,6 +6,7 @@ use bellwether_client::{BrokerId, Client, ClusterStatus, Drain, DrainError};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::accept_empty::{self, AcceptEmptyArgs};
 use super::explain::diagnosis::brokers;
 use super::table::{counted, grouped, print_json, print_line, print_table, table};
 use super::{ClientArgs, blocked_moves, health};
@@ -64,6 +65,12 @@ enum ClusterCommand {
         #[command(flatten)]
         how: DrainOptions,
     },
+    /// Continue with a ZooKeeper that has lost the cluster's state, giving up all queues, exchanges
+    /// and users
+    ///
+    /// Brokers with data wait when they find ZooKeeper empty. Use this only if its state cannot be
+    /// restored.
+    AcceptEmpty(Box<AcceptEmptyArgs>),
     /// Show the number of queues, exchanges and bindings, and the limit on each
     Limits,
     /// Show or change cluster-wide settings at runtime
@@ -109,10 +116,13 @@ struct DrainOptions {
 
 /// Runs a `cluster` subcommand.
 pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
-    let client = args.client.client().await?;
+    // Connects only when awaited: `accept-empty` needs no broker.
+    let connect = args.client.client();
     let json = args.client.json;
     match args.command {
+        ClusterCommand::AcceptEmpty(accept) => accept_empty::run(&accept, &args.client).await,
         ClusterCommand::Status { check } => {
+            let client = connect.await?;
             let status = client.cluster_status().await?;
             // JSON output can list more queue names than is readable in a terminal.
             let named = if json { health::NAMED_JSON_MAX } else { health::NAMED_MAX };
@@ -133,21 +143,21 @@ pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
                 _ => Ok(()),
             }
         }
-        ClusterCommand::Limits => super::quotas::show(&client, json).await,
-        ClusterCommand::Config { command } => configure(&client, json, command).await,
+        ClusterCommand::Limits => super::quotas::show(&connect.await?, json).await,
+        ClusterCommand::Config { command } => configure(&connect.await?, json, command).await,
         ClusterCommand::Drain { broker, undo: true, how, .. } => {
-            undo(&client, json, broker, how.dry_run).await
+            undo(&connect.await?, json, broker, how.dry_run).await
         }
         ClusterCommand::Drain { broker, replicas, how, .. } => {
             let wanted = if replicas { DrainGoal::Replicas } else { DrainGoal::Leaderships };
-            drain_broker(&client, json, broker, wanted, how).await
+            drain_broker(&connect.await?, json, broker, wanted, how).await
         }
         ClusterCommand::Rebalance { how: DrainOptions { dry_run: false, no_wait: false } } => {
-            super::rebalance::wait_until_balanced(&client, json).await
+            super::rebalance::wait_until_balanced(&connect.await?, json).await
         }
-        ClusterCommand::Rebalance { .. } => super::rebalance::show(&client, json).await,
+        ClusterCommand::Rebalance { .. } => super::rebalance::show(&connect.await?, json).await,
         ClusterCommand::Retire { broker, how } => {
-            drain_broker(&client, json, broker, DrainGoal::Retired, how).await
+            drain_broker(&connect.await?, json, broker, DrainGoal::Retired, how).await
         }
     }
 }

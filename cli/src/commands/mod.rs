@@ -1,6 +1,7 @@
 //! Client and operator subcommands, their shared connection flags, and the mapping from client
 //! errors to exit codes.
 
+mod accept_empty;
 pub mod backup;
 pub mod bench;
 mod binding_args;

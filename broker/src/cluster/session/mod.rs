@@ -2,6 +2,7 @@
 //! once its previous registration is gone, and starts a new incarnation when the ensemble expires
 //! the session.
 
+mod loss_guard;
 mod registration;
 mod timed;
 
@@ -16,6 +17,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+pub use loss_guard::LossGuard;
 pub use registration::RegisterError;
 pub use timed::Timed;
 
@@ -48,19 +50,28 @@ const RETRY: Duration = Duration::from_millis(200);
 const ISOLATION_TIMEOUT_DIVISOR: u32 = 3;
 
 /// Opens the first session and joins the cluster, opening another session if that one expires.
-/// `expected` is the data directory's cluster, and `wanted` is the configured one. Cancel by
-/// dropping the future.
+/// `expected` is the data directory's cluster, and `wanted` is the configured one. Waits while
+/// the coordinator lacks the state of `expected`. Cancel by dropping the future.
 ///
 /// # Errors
 /// [`SessionError`] if the credentials are refused or the broker belongs to another cluster.
 pub async fn connect_and_join(
     connector: &Arc<dyn Connector>,
+    guard: &LossGuard,
     expected: Option<ClusterId>,
     wanted: Option<ClusterId>,
 ) -> Result<(Arc<dyn Coordinator>, ClusterId), SessionError> {
+    // Joining refuses a data directory of another cluster than `wanted` at once.
+    let guarded = expected.filter(|dir| wanted.is_none_or(|wanted| wanted == *dir));
     loop {
         let coordinator = connector.connect().await?;
-        match join_cluster(&coordinator, expected, wanted).await {
+        let joined = async {
+            if let Some(cluster) = guarded {
+                guard.wait(&*coordinator, cluster).await?;
+            }
+            join_cluster(&coordinator, expected, wanted).await
+        };
+        match joined.await {
             Err(RegisterError::SessionOver) => {
                 warn!(
                     "the coordinator session expired before the cluster record was read; opening a new one"
@@ -80,6 +91,7 @@ pub async fn connect_and_join(
 pub async fn run_incarnations(
     connector: Arc<dyn Connector>,
     registration: Registration,
+    guard: LossGuard,
     first: Arc<dyn Coordinator>,
     incarnations: watch::Sender<Option<IncarnationSession>>,
     coming: watch::Sender<Option<BrokerLife>>,
@@ -94,8 +106,12 @@ pub async fn run_incarnations(
         // Peers learn at once that this store's previous incarnation has ended, long before its
         // registration expires.
         coming.send_replace(Some(id));
+        let registering = async {
+            guard.wait(&*coordinator, registration.cluster).await?;
+            registration::register(&coordinator, &registration, id).await
+        };
         let registered = tokio::select! {
-            registered = registration::register(&coordinator, &registration, id) => registered,
+            registered = registering => registered,
             () = shutdown.cancelled() => return Ok(()),
         };
         match registered {
@@ -209,6 +225,10 @@ mod tests {
 
     const SESSION: Duration = Duration::from_secs(6);
 
+    fn guard() -> LossGuard {
+        LossGuard::new(bellwether_protocol::ids::BrokerId(1), Arc::default(), Vec::new)
+    }
+
     /// Ends its first sessions before anybody has used them.
     #[derive(Debug)]
     struct Unlucky {
@@ -238,7 +258,8 @@ mod tests {
             faults: embedded.faults(),
             left: AtomicU32::new(2),
         });
-        let (coordinator, cluster) = connect_and_join(&connector, None, None).await.unwrap();
+        let (coordinator, cluster) =
+            connect_and_join(&connector, &guard(), None, None).await.unwrap();
         assert_eq!(join_cluster(&coordinator, None, None).await.unwrap(), cluster);
     }
 
@@ -267,7 +288,8 @@ mod tests {
         let (sender, mut incarnations) = watch::channel(None);
         let (coming, _) = watch::channel(None);
         let stop = CancellationToken::new();
-        let living = run_incarnations(connector, registration, first, sender, coming, stop.clone());
+        let living =
+            run_incarnations(connector, registration, guard(), first, sender, coming, stop.clone());
         let living = tokio::spawn(living);
         until(&mut incarnations, |incarnation| {
             incarnation.connected && incarnation.recently_connected

@@ -29,7 +29,9 @@ pub enum RegisterError {
     IdInUse { id: u32, theirs: String, ours: String },
     #[error(
         "the data directory belongs to cluster {folder}, but the coordinator holds cluster \
-         {coordinator}: use a data directory and a coordinator of the same cluster"
+         {coordinator}: use a data directory and a coordinator of the same cluster. If the \
+         coordinator was emptied and a broker without data founded that cluster, stop that broker \
+         and restore the coordinator's state"
     )]
     OtherCluster { folder: ClusterId, coordinator: ClusterId },
     #[error(
@@ -63,8 +65,8 @@ impl From<ReadError> for RegisterError {
 /// Reads the cluster id, or creates the cluster in an empty chroot. Waits while the coordinator is
 /// unreachable.
 ///
-/// `expected` is the data directory's cluster. A directory that has one never starts a new cluster,
-/// so an ensemble that was restored empty is not mistaken for one. `wanted` is the configured
+/// `expected` is the data directory's cluster. A directory that has one never creates the cluster
+/// record, and no broker does while others wait for lost state. `wanted` is the configured
 /// cluster id: a new cluster gets it, and any other cluster is refused.
 ///
 /// # Errors
@@ -122,15 +124,20 @@ async fn try_join(
         make_login_record(coordinator).await?;
         return Ok(record.cluster);
     }
-    let cluster = expected.or(wanted).unwrap_or_else(|| ClusterId(Uuid::new_v4()));
-    if expected.is_some() {
-        warn!(%cluster, "the coordinator holds no cluster although this data directory belongs to one; it may have been restored empty. Recreating the cluster record; queues that exist only in local logs stay stopped");
+    let waiting = coordinator.children(&paths::all_waiting()).await?;
+    if expected.is_some() || !waiting.is_empty() {
+        return Err(RegisterError::Refused(
+            "the coordinator holds no cluster although brokers have data of one: restore the \
+             coordinator's state, or run `bellwether cluster accept-empty`"
+                .to_owned(),
+        ));
     }
+    let cluster = wanted.unwrap_or_else(|| ClusterId(Uuid::new_v4()));
     let record = ClusterRecord { cluster, format: FORMAT_FIRST, unknown: UnknownFields::new() };
     let create =
         Write::Create { path: paths::cluster(), bytes: record.to_bytes(), ephemeral: false };
     let written = coordinator.write(vec![create]).await;
-    if written.is_ok() && expected.is_none() {
+    if written.is_ok() {
         info!(%cluster, "no cluster was found at the coordinator: created a new one");
     }
     ignore_exists(written)?;
@@ -160,7 +167,7 @@ async fn make_login_record(coordinator: &Arc<dyn Coordinator>) -> Result<(), Reg
 }
 
 /// Treats "already exists" as success.
-fn ignore_exists<T>(outcome: Result<T, WriteError>) -> Result<(), RegisterError> {
+pub(super) fn ignore_exists<T>(outcome: Result<T, WriteError>) -> Result<(), RegisterError> {
     match outcome {
         Ok(_) | Err(WriteError::Refused { conflict: Conflict::Exists, .. }) => Ok(()),
         Err(WriteError::SessionOver) => Err(RegisterError::SessionOver),
@@ -217,9 +224,9 @@ pub(super) async fn register(
             Ok(_) => return Ok(()),
             Err(WriteError::SessionOver) => return Err(RegisterError::SessionOver),
             Err(WriteError::Refused { conflict: Conflict::Exists, .. }) => {}
-            // The controller has just removed this retired broker's store record, or the ensemble
-            // was restored from a version without store records and lacks their directory.
-            Err(error @ WriteError::Refused { index: 2, .. }) => {
+            // The controller has just removed this retired broker's store record, or the tree lacks
+            // directories: it is from an older version, or an operator accepted it empty.
+            Err(error @ WriteError::Refused { index: 0..=2, .. }) => {
                 not_yet(&error, "the broker could not record its store yet");
                 join_cluster(coordinator, Some(registration.cluster), None).await?;
                 tokio::time::sleep(RETRY).await;
@@ -273,12 +280,8 @@ async fn cluster_check(
     dir: ClusterId,
 ) -> Result<Write, RegisterError> {
     let path = paths::cluster();
-    let document = loop {
-        match coordinator.read(&path).await? {
-            Some(document) => break document,
-            None => try_join(coordinator, Some(dir), None).await?,
-        };
-    };
+    let missing = || RegisterError::Refused("the cluster record is missing".to_owned());
+    let document = coordinator.read(&path).await?.ok_or_else(missing)?;
     match parse_cluster_record(&document)?.cluster {
         found if found == dir => Ok(Write::Check { path, version: document.version }),
         found => Err(RegisterError::OtherCluster { folder: dir, coordinator: found }),
@@ -376,9 +379,9 @@ mod tests {
         assert_eq!(join_cluster(&coordinator, None, Some(WANTED)).await.unwrap(), WANTED);
     }
 
-    /// The ensemble was wiped under running brokers. They never registered again; or in the cluster that a new broker had founded there (promise G12).
+    /// The ensemble was wiped under running brokers (G12).
     #[tokio::test(start_paused = true)]
-    async fn a_later_life_registers_in_an_empty_tree_and_not_in_another_clusters() {
+    async fn a_later_incarnation_registers_only_in_an_accepted_tree_of_its_own_cluster() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
         let registers = async |broker, cluster| {
@@ -388,10 +391,12 @@ mod tests {
                 cluster,
             };
             let registering = register(&coordinator, &registration, incarnation);
-            tokio::time::timeout(Duration::from_secs(60), registering).await.unwrap()
+            tokio::time::timeout(Duration::from_secs(60), registering).await
         };
-        registers(1, WANTED).await.unwrap();
-        let refused = registers(2, OTHER).await.unwrap_err();
+        assert!(registers(1, WANTED).await.is_err(), "it waits");
+        bellwether_coordinator::state_loss::accept(&*coordinator, WANTED).await.unwrap();
+        registers(1, WANTED).await.unwrap().unwrap();
+        let refused = registers(2, OTHER).await.unwrap().unwrap_err();
         assert!(matches!(refused, RegisterError::OtherCluster { coordinator: WANTED, .. }));
     }
 
