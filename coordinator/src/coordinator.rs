@@ -201,6 +201,13 @@ pub trait Coordinator: Send + Sync + fmt::Debug {
     /// through a server that has a quorum, and costs as much as a small write.
     async fn sync(&self) -> Result<(), ReadError>;
 
+    /// A cheaper [`Coordinator::sync`] that catches up only with the server's leader, which may
+    /// have been deposed. Reads still never go backwards. Use it to refresh a cache, but never to
+    /// conclude that data is lost or a write was not applied.
+    async fn sync_without_quorum(&self) -> Result<(), ReadError> {
+        self.sync().await
+    }
+
     /// Applies all of `writes` or none. Returns the new versions in order, with `None` for deletes
     /// and checks.
     async fn write(&self, writes: Vec<Write>) -> Result<Vec<Option<Version>>, WriteError>;

@@ -24,6 +24,9 @@ pub(crate) trait Link: Send + Sync + fmt::Debug {
     async fn read_many(&self, paths: Vec<Path>) -> Result<Vec<Option<Document>>, ReadError>;
     async fn children(&self, path: Path) -> Result<Vec<String>, ReadError>;
     async fn sync(&self) -> Result<(), ReadError>;
+    async fn sync_without_quorum(&self) -> Result<(), ReadError> {
+        self.sync().await
+    }
     async fn write(&self, writes: Vec<Write>) -> Result<Vec<Option<Version>>, WriteError>;
     /// Watches for changes at or below `prefix`. Idempotent.
     async fn watch(&self, prefix: Path) -> Result<(), ReadError>;

@@ -178,6 +178,15 @@ impl Session {
         }
     }
 
+    /// Forwards the changes that the link has received. If the keeper cannot do that, the connection
+    /// is lost and subscribers are told of the gap.
+    async fn flush_changes(&self) {
+        let (flush_done, done) = oneshot::channel();
+        if self.shared.flushes.send(flush_done).await.is_ok() {
+            drop(done.await);
+        }
+    }
+
     async fn close_within(&self, timeout: Duration) -> Result<(), ReadError> {
         let attempt = async {
             loop {
@@ -245,12 +254,13 @@ impl Coordinator for Session {
 
     async fn sync(&self) -> Result<(), ReadError> {
         self.call(|link| async move { link.sync().await }).await?;
-        // Forward the changes that the link received before the response. If the keeper cannot do
-        // that, the connection is lost and subscribers are told of the gap.
-        let (flush_done, done) = oneshot::channel();
-        if self.shared.flushes.send(flush_done).await.is_ok() {
-            drop(done.await);
-        }
+        self.flush_changes().await;
+        Ok(())
+    }
+
+    async fn sync_without_quorum(&self) -> Result<(), ReadError> {
+        self.call(|link| async move { link.sync_without_quorum().await }).await?;
+        self.flush_changes().await;
         Ok(())
     }
 

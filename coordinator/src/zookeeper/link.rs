@@ -117,6 +117,18 @@ impl ZooKeeperLink {
         }
     }
 
+    /// Waits for the watcher tasks, which may still hold changes that arrived before a response.
+    async fn flush_watchers(&self) -> Result<(), ReadError> {
+        let watchers: Vec<_> = lock(&self.watched).values().cloned().collect();
+        for watcher in watchers {
+            let (flush_done, done) = oneshot::channel();
+            if watcher.send(flush_done).await.is_ok() {
+                drop(self.await_response(done).await?);
+            }
+        }
+        Ok(())
+    }
+
     async fn commit(&self, writes: Vec<Write>) -> Result<Vec<zk::MultiWriteResult>, WriteError> {
         let undecided = |error: ReadError| WriteError::Undecided(error.to_string());
         let client = self.client().map_err(undecided)?;
@@ -242,15 +254,13 @@ impl Link for ZooKeeperLink {
     async fn sync(&self) -> Result<(), ReadError> {
         let client = self.client()?;
         self.await_response(quorum_barrier(&client)).await?.map_err(read_error)?;
-        // Earlier changes arrived before the response, but a watcher task may still hold them.
-        let watchers: Vec<_> = lock(&self.watched).values().cloned().collect();
-        for watcher in watchers {
-            let (flush_done, done) = oneshot::channel();
-            if watcher.send(flush_done).await.is_ok() {
-                drop(self.await_response(done).await?);
-            }
-        }
-        Ok(())
+        self.flush_watchers().await
+    }
+
+    async fn sync_without_quorum(&self) -> Result<(), ReadError> {
+        let client = self.client()?;
+        self.await_response(client.sync("/")).await?.map_err(read_error)?;
+        self.flush_watchers().await
     }
 
     async fn write(&self, writes: Vec<Write>) -> Result<Vec<Option<Version>>, WriteError> {

@@ -89,6 +89,12 @@ impl Coordinator for Timed<Arc<dyn Coordinator>> {
         Timed::read(self, &self.metrics.coordinator_syncs, began, answer)
     }
 
+    async fn sync_without_quorum(&self) -> Result<(), ReadError> {
+        let began = Instant::now();
+        let answer = self.inner.sync_without_quorum().await;
+        Timed::read(self, &self.metrics.coordinator_syncs, began, answer)
+    }
+
     async fn write(&self, writes: Vec<Write>) -> Result<Vec<Option<Version>>, WriteError> {
         let began = Instant::now();
         let answer = self.inner.write(writes).await;

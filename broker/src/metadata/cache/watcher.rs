@@ -196,7 +196,9 @@ impl Watcher {
         // Requests that arrive after this point need a later sync.
         let asked = self.catching_up.len();
         if asked > 0 {
-            session.sync().await?;
+            // Every AMQP bind and cache miss waits for this, and nothing that is read here counts
+            // as synced.
+            session.sync_without_quorum().await?;
             // Events for earlier commits arrived before the sync response, but another task may
             // still be forwarding them.
             tokio::task::yield_now().await;

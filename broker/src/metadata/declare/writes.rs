@@ -267,7 +267,8 @@ impl Catalog {
         }
     }
 
-    /// Brings the cache up to date with everything committed before this call.
+    /// Brings the cache up to date with everything committed before this call, unless the server
+    /// follows a deposed ZooKeeper leader. A decision that must hold then needs a conditional write.
     pub(crate) async fn catch_up(&self, deadline: Instant) -> Result<(), ErrorBody> {
         let (reply, done) = oneshot::channel();
         self.shared.commands.send(Command::CatchUp(reply)).await.map_err(|_| unavailable())?;
