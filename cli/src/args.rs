@@ -24,6 +24,7 @@ use crate::local::dev::DevArgs;
 use crate::outcome::EXIT_CODES;
 use crate::serve::ServeArgs;
 use crate::serve::layers::{self, FileLayer};
+use crate::{paths, warnings};
 
 /// A replicated message broker with automatic leader failover.
 #[derive(Parser, Debug)]
@@ -83,6 +84,8 @@ pub struct ParsedArgs {
     pub file: FileLayer,
     /// The original arguments, kept so that a config reload can parse them again.
     pub arguments: Vec<OsString>,
+    /// Warnings about values that are valid but probably not what was meant.
+    pub warnings: Vec<String>,
 }
 
 /// Parses `arguments`. For `serve`, also reads the config file and uses its values as defaults.
@@ -96,7 +99,7 @@ pub fn parse_args_with_defaults(
     beneath: &BTreeMap<String, String>,
     arguments: &[OsString],
 ) -> Result<ParsedArgs, clap::Error> {
-    let command = CommandLine::command()
+    let command = paths::expand_home_in(CommandLine::command())
         .mut_subcommand("serve", |serve| layers::beneath(serve, beneath.iter()));
     let mut matches = command.clone().try_get_matches_from(arguments)?;
     let mut file = FileLayer::empty();
@@ -116,7 +119,8 @@ pub fn parse_args_with_defaults(
         matches = layered.try_get_matches_from(arguments).map_err(refused)?;
     }
     let command = CommandLine::from_arg_matches(&matches)?.command;
-    Ok(ParsedArgs { command, matches, file, arguments: arguments.to_vec() })
+    let warnings = warnings::for_arguments(&CommandLine::command(), &matches);
+    Ok(ParsedArgs { command, matches, file, arguments: arguments.to_vec(), warnings })
 }
 
 /// The first paragraph of a clap error, without the "error: " prefix and the usage hint.

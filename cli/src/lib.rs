@@ -9,18 +9,24 @@ mod commands;
 mod deployment;
 #[cfg(test)]
 mod documentation;
+mod escape;
 mod local;
 mod outcome;
 #[doc(hidden)]
 pub mod outside;
+mod paths;
 mod progress;
 mod serve;
 mod signals;
+mod suggestions;
+mod text_file;
 mod values;
+mod warnings;
 
 use std::process::ExitCode;
 
 use args::{Command, ParsedArgs};
+use commands::table::print_warning;
 use outcome::{Failure, report};
 
 /// Parses the command line, runs the command and returns its exit code.
@@ -44,13 +50,18 @@ pub fn main() -> ExitCode {
 }
 
 async fn run(understood: ParsedArgs) -> Result<(), Failure> {
-    let ParsedArgs { command, matches, file, arguments } = understood;
+    let ParsedArgs { command, matches, file, arguments, warnings } = understood;
+    suggestions::remember_flags(&matches);
+    // A broker writes its warnings to its log, which may be JSON.
+    if !matches!(command, Command::Serve(_)) {
+        warnings.iter().for_each(|warning| print_warning(warning));
+    }
     match command {
         Command::Serve(args) => {
             let matches = matches
                 .subcommand_matches("serve")
                 .expect("this is the subcommand that was chosen");
-            serve::run(*args, matches, &file, arguments).await
+            serve::run(*args, matches, &file, arguments, &warnings).await
         }
         Command::Demo(args) => local::demo::run(args).await,
         Command::Dev(args) => local::dev::run(args).await,

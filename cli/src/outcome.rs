@@ -4,6 +4,9 @@
 use std::io;
 use std::process::ExitCode;
 
+use crate::escape::escaped_lines;
+use crate::suggestions;
+
 /// Shown at the end of `--help`.
 pub const EXIT_CODES: &str = "\
 Exit codes:
@@ -65,6 +68,6 @@ pub fn report(ended: Result<(), Failure>) -> ExitCode {
             (3, format!("{why}\nIt is unknown whether the operation took effect."))
         }
     };
-    eprintln!("error: {text}");
+    eprintln!("error: {}", escaped_lines(&suggestions::with_flags(&text)));
     ExitCode::from(code)
 }

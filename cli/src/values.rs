@@ -4,7 +4,14 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A number of bytes, written plain or with a unit: `67108864`, `64MiB`, `64M`.
+use bellwether_protocol::message::MESSAGE_BYTES_MAX;
+
+/// The longest duration, in years. Adding a much longer one to the current time would overflow.
+const YEARS_MAX: u64 = 100_000;
+const SECONDS_PER_YEAR: u64 = 31_557_600;
+
+/// A number of bytes, written plain or with a unit: `67108864`, `64MiB`, `64Mi`, `64M`, `1.5GiB`.
+/// Every unit is a power of 1024, and a fraction of a byte is rounded up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
 
@@ -17,19 +24,26 @@ impl FromStr for ByteSize {
 
     fn from_str(text: &str) -> Result<ByteSize, String> {
         let trouble =
-            || format!("{text:?} is not a valid size; write it like 4096, 64KiB, 16MiB or 1GiB");
-        let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        let number: u64 = text[..digits].parse().map_err(|_| trouble())?;
-        let unit = text[digits..].trim().to_ascii_uppercase();
-        let scale = match unit.trim_end_matches("IB").trim_end_matches('B') {
-            "" => 1,
-            "K" => 1 << 10,
-            "M" => 1 << 20,
-            "G" => 1 << 30,
-            "T" => 1 << 40,
+            || format!("{text:?} is not a valid size; write it like 4096, 64KiB, 16MiB or 1.5GiB");
+        let size = text.trim();
+        let digits = size.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
+        let (whole, fraction) = size[..digits].split_once('.').unwrap_or((&size[..digits], ""));
+        let unit = size[digits..].trim().to_ascii_uppercase();
+        let scale: u128 = match unit.trim_end_matches('B') {
+            // Without a unit, the dot in 1.024 may be a thousands separator.
+            "" if fraction.is_empty() => 1,
+            "K" | "KI" => 1 << 10,
+            "M" | "MI" => 1 << 20,
+            "G" | "GI" => 1 << 30,
+            "T" | "TI" => 1 << 40,
             _ => return Err(trouble()),
         };
-        number.checked_mul(scale).map(ByteSize).ok_or_else(trouble)
+        let bytes = || {
+            let number: u128 = format!("{whole}{fraction}").parse().ok()?;
+            let divisor = 10_u128.checked_pow(fraction.len().try_into().ok()?)?;
+            u64::try_from(number.checked_mul(scale)?.div_ceil(divisor)).ok()
+        };
+        bytes().map(ByteSize).ok_or_else(trouble)
     }
 }
 
@@ -61,9 +75,13 @@ impl FromStr for DurationArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<DurationArg, String> {
-        humantime::parse_duration(text).map(DurationArg).map_err(|_| {
-            format!("{text:?} is not a valid duration; write it like 300ms, 30s or 5m")
-        })
+        match humantime::parse_duration(text) {
+            Ok(time) if time.as_secs() <= YEARS_MAX * SECONDS_PER_YEAR => Ok(DurationArg(time)),
+            Ok(_) => Err(format!("{text:?} is too long; the maximum is {YEARS_MAX} years")),
+            Err(_) => {
+                Err(format!("{text:?} is not a valid duration; write it like 300ms, 30s or 5m"))
+            }
+        }
     }
 }
 
@@ -100,6 +118,31 @@ impl fmt::Display for DurationOrOff {
     }
 }
 
+/// Parses the size of a generated message body, so that a size past the limit is never allocated.
+pub fn body_size(text: &str) -> Result<ByteSize, String> {
+    let (size, max) = (text.parse()?, ByteSize(MESSAGE_BYTES_MAX as u64));
+    if size > max {
+        return Err(format!("the message size limit is {max}"));
+    }
+    Ok(size)
+}
+
+/// Returns a warning if a duration uses the unit `M`, which is easily taken for minutes.
+pub fn warn_if_months(text: &str) -> Option<String> {
+    text.contains('M').then(|| {
+        let (minutes, months) = (text.replace('M', "m"), text.replace('M', "month"));
+        format!(
+            "the M in {text} means months; write {minutes} for minutes, or {months} to avoid this \
+             warning"
+        )
+    })
+}
+
+/// The placeholder of an argument's value in the help, such as `SIZE` or `TIME`.
+pub fn value_name(arg: &clap::Arg) -> &str {
+    arg.get_value_names().and_then(<[_]>::first).map_or("", |name| name.as_str())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,6 +165,18 @@ mod tests {
         }
         assert!("30".parse::<DurationArg>().unwrap_err().contains("300ms, 30s"));
         assert_eq!("1m 30s".parse(), Ok(DurationArg(Duration::from_secs(90))));
+    }
+
+    #[test]
+    fn sizes_may_have_a_fraction_or_a_kubernetes_unit() {
+        for (text, bytes) in
+            [("1Gi", 1 << 30), ("1.5GiB", 3 << 29), (" .5 mi ", 1 << 19), ("0.1K", 103)]
+        {
+            assert_eq!(text.parse(), Ok(ByteSize(bytes)), "{text}");
+        }
+        for text in ["1.024", "1,5GiB", "1.2.3M", ".G", "1i", "16777216.0TiB"] {
+            assert!(text.parse::<ByteSize>().is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -1,12 +1,33 @@
 //! Shell quoting of names in the commands that messages suggest.
 
+use bellwether_protocol::names::VirtualHost;
+
 /// Quotes a name for use in a shell command, and prefixes `--` if it would be parsed as a flag. The
 /// name must therefore come after all flags.
 #[must_use]
 pub fn quote_for_shell(name: &str) -> String {
-    // Only NUL cannot be quoted, and names contain no control characters.
-    let quoted = shlex::try_quote(name).map_or_else(|_| format!("{name:?}"), String::from);
+    let quoted = quote(name);
     if name.starts_with('-') { format!("-- {quoted}") } else { quoted }
+}
+
+/// Formats the long flag `name` with its value for use in a shell command.
+#[must_use]
+pub fn flag_for_shell(name: &str, value: &str) -> String {
+    let separator = if value.starts_with('-') { '=' } else { ' ' };
+    format!("--{name}{separator}{}", quote(value))
+}
+
+/// The `--vhost` flag with a space before it, or nothing for the default virtual host.
+pub(crate) fn vhost_flag(host: &VirtualHost) -> String {
+    match host.as_str() {
+        "/" => String::new(),
+        host => format!(" {}", flag_for_shell("vhost", host)),
+    }
+}
+
+fn quote(word: &str) -> String {
+    // Only NUL cannot be quoted, and names contain no control characters.
+    shlex::try_quote(word).map_or_else(|_| format!("{word:?}"), String::from)
 }
 
 #[cfg(test)]
@@ -21,5 +42,13 @@ mod tests {
             assert_eq!(shlex::split(&line).unwrap(), ["bellwether", "queue", "delete", name]);
         }
         assert_eq!(quote_for_shell("--all"), "-- --all");
+    }
+
+    #[test]
+    fn only_another_virtual_host_needs_a_flag() {
+        for (host, flag) in [("/", ""), ("eu west", " --vhost 'eu west'"), ("-eu", " --vhost=-eu")]
+        {
+            assert_eq!(vhost_flag(&VirtualHost::new(host).unwrap()), flag);
+        }
     }
 }

@@ -18,6 +18,7 @@ use tracing::warn;
 use super::Service;
 use super::handshake::{HandshakeError, next_frame, send};
 use crate::auth::{Attempt, Origin, User, Users};
+use crate::names::shell_quote::vhost_flag;
 
 /// The result of a successful login.
 pub(super) struct Authenticated {
@@ -52,8 +53,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         {
             self.service.metrics.access_refused.increment();
             let text = format!(
-                "user {} has no permission in virtual host {}; an administrator can grant permissions with `bellwether user permit`",
-                user.name, hello.virtual_host
+                "user {} has no permission in virtual host {}; an administrator can grant \
+                 permissions with `bellwether user permit{}`",
+                user.name,
+                hello.virtual_host,
+                vhost_flag(&hello.virtual_host)
             );
             return Err(HandshakeError::Rejected(ErrorBody::not_done(
                 ErrorCode::AccessRefused,

@@ -17,11 +17,11 @@ use super::ClientArgs;
 use super::confirms::{
     Confirms, Outcomes, histogram, micros, percentiles_json, percentiles_text, rate, rounded,
 };
-use super::table::{counted, grouped, print_json, print_line};
+use super::table::{counted, grouped, print_json, print_line, print_warning};
 use crate::outcome::Failure;
 use crate::progress;
 use crate::signals::Signals;
-use crate::values::ByteSize;
+use crate::values::{ByteSize, body_size};
 
 /// Size of the timestamp that prefixes each body: microseconds since the start of the run.
 const STAMP_BYTES: usize = 8;
@@ -35,7 +35,7 @@ pub struct BenchArgs {
     #[arg(long, value_name = "N", default_value_t = 300_000, value_parser = clap::value_parser!(u64).range(1..))]
     count: u64,
     /// Size of each message body
-    #[arg(long, value_name = "SIZE", default_value = "1KiB")]
+    #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = body_size)]
     size: ByteSize,
     /// Maximum number of unconfirmed messages
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=1_000_000))]
@@ -74,7 +74,7 @@ pub async fn run(args: BenchArgs) -> Result<(), Failure> {
         declared => declared?,
     };
     if let Some(warning) = declared.warning {
-        eprintln!("warning: {warning}");
+        print_warning(&warning);
     }
     // A signal interrupts the measurement, but the queue is still deleted.
     let measured = signals.interruptible(measure(&client, &queue, &args)).await;

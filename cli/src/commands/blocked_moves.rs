@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_broker::names::shell_quote::quote_for_shell;
+use bellwether_broker::names::shell_quote::{flag_for_shell, quote_for_shell};
 use bellwether_client::{
     BrokerId, Client, ClusterStatus, Drain, ErrorCode, Moved, QueryError, QueueName, Stuck,
     StuckQueues,
@@ -12,8 +12,9 @@ use bellwether_protocol::names::VirtualHost;
 use indicatif::ProgressBar;
 
 use super::explain::diagnosis::brokers;
-use super::table::counted;
+use super::table::{counted, print_notice};
 use crate::outcome::Failure;
+use crate::suggestions;
 
 /// Maximum number of queues named per problem. The rest are only counted.
 const NAMED_MAX: u32 = 5;
@@ -161,12 +162,12 @@ fn named(first: &[(VirtualHost, QueueName)], count: u64) -> String {
     if names.is_empty() { String::new() } else { format!(" ({}{rest})", names.join(", ")) }
 }
 
-/// The shell arguments that identify a queue, with `--vhost` unless the virtual host is the
-/// default.
+/// The shell arguments that identify a queue, with `--vhost` unless the command runs in the
+/// default virtual host without it.
 pub fn in_command(host: &VirtualHost, queue: &str) -> String {
     match host.as_str() {
-        "/" => quote_for_shell(queue),
-        host => format!("--vhost {} {}", quote_for_shell(host), quote_for_shell(queue)),
+        "/" if !suggestions::adds_vhost() => quote_for_shell(queue),
+        host => format!("{} {}", flag_for_shell("vhost", host), quote_for_shell(queue)),
     }
 }
 
@@ -207,7 +208,7 @@ impl BlockedReporter {
         if self.is_stuck {
             bar.suspend(|| {
                 eprintln!("Waiting for {left} to be moved; some moves are currently blocked:");
-                lines.iter().for_each(|line| eprintln!("  - {line}"));
+                lines.iter().for_each(|line| print_notice(&format!("  - {line}")));
             });
         }
         Ok(self.is_stuck)

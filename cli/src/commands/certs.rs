@@ -6,12 +6,15 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bellwether_broker::names::shell_quote::flag_for_shell;
 use bellwether_tls::BrokerName;
 use bellwether_tls::make::{Authority, MakeError, Pair};
 use clap::{Args, Subcommand};
 use uuid::Uuid;
 
+use crate::escape::escaped;
 use crate::outcome::Failure;
+use crate::text_file;
 
 /// Validity of the CA. It is long because replacing a CA means updating every broker and client.
 const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
@@ -135,7 +138,7 @@ impl CertDir<'_> {
         let texts: Vec<String> = certificates
             .iter()
             .map(|path| {
-                std::fs::read_to_string(path)
+                text_file::read(path)
                     .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))
             })
             .collect::<Result<_, _>>()?;
@@ -149,7 +152,7 @@ impl CertDir<'_> {
             authority.revoke_more(before.as_deref(), &texts, validity).map_err(refused)?;
         replace(&path, &list)?;
         for subject in &added {
-            println!("revoked: {subject}");
+            println!("revoked: {}", escaped(subject));
         }
         let already = texts.len() - added.len();
         if already > 0 {
@@ -159,8 +162,9 @@ impl CertDir<'_> {
             "{}: pass this file to every broker with --tls-crl (client certificates) and \
              --peer-tls-crl (broker certificates). Brokers reload it within seconds of a change \
              and then refuse new connections with revoked certificates. Renew it before it \
-             expires: `bellwether certs revoke`",
-            path.display()
+             expires: `bellwether certs revoke {}`",
+            path.display(),
+            self.flag()
         );
         Ok(())
     }
@@ -177,13 +181,18 @@ impl CertDir<'_> {
         })
     }
 
+    /// The flag that selects this directory in a suggested command.
+    fn flag(&self) -> String {
+        flag_for_shell("dir", &self.0.to_string_lossy())
+    }
+
     fn read(&self, name: &str) -> Result<String, Failure> {
         let path = self.path(name);
         std::fs::read_to_string(&path).map_err(|error| match error.kind() {
             std::io::ErrorKind::NotFound => Failure::usage(format!(
-                "{} does not exist: create a CA first with `bellwether certs ca --dir {}`",
+                "{} does not exist: create a CA first with `bellwether certs ca {}`",
                 path.display(),
-                self.0.display()
+                self.flag()
             )),
             _ => failed(&path, &error),
         })

@@ -8,10 +8,13 @@ use serde_json::json;
 
 use super::accept_empty::{self, AcceptEmptyArgs};
 use super::explain::diagnosis::brokers;
-use super::table::{counted, grouped, print_json, print_line, print_table, table};
+use super::table::{
+    counted, grouped, print_json, print_line, print_notice, print_table, print_warning, table,
+};
 use super::{ClientArgs, blocked_moves, health};
 use crate::outcome::Failure;
 use crate::progress;
+use crate::serve::reconfigure::prepare_cluster_value;
 use crate::signals::Signals;
 
 /// How often drain progress is polled.
@@ -165,7 +168,9 @@ pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
 async fn configure(client: &Client, json: bool, command: ConfigCommand) -> Result<(), Failure> {
     match command {
         ConfigCommand::Set { key, value } => {
+            let (value, warnings) = prepare_cluster_value(&key, &value);
             client.change_setting(&key, Some(&value)).await?;
+            warnings.iter().for_each(|warning| print_warning(warning));
             print_setting_change(
                 json,
                 &key,
@@ -381,8 +386,8 @@ async fn wait_until_moved(
         if left.all() < moved.0 || is_known {
             moved = (left.all(), Instant::now());
         } else if moved.1.elapsed() > STALL_WARNING_AFTER {
-            bar.suspend(|| eprintln!("No progress for {} s, with {} left to move. Check `bellwether cluster status`, \
-                 or cancel the drain with `bellwether cluster drain {broker} --undo`.", STALL_WARNING_AFTER.as_secs(), left.description()));
+            bar.suspend(|| print_notice(&format!("No progress for {} s, with {} left to move. Check `bellwether cluster status`, \
+                 or cancel the drain with `bellwether cluster drain {broker} --undo`.", STALL_WARNING_AFTER.as_secs(), left.description())));
             moved.1 = Instant::now();
         }
         tokio::select! {

@@ -49,7 +49,8 @@ pub struct ConsumeArgs {
     #[arg(long, value_name = "NAME", conflicts_with_all = ["queue", "exclusive"])]
     exchange: Option<ExchangeName>,
     /// Routing key or topic pattern to bind with; may be repeated [default: the empty key]
-    #[arg(long = "key", value_name = "KEY", requires = "exchange", conflicts_with_all = ["queue", "exclusive"])]
+    #[arg(long = "key", visible_alias = "routing-key", value_name = "KEY", requires = "exchange",
+          conflicts_with_all = ["queue", "exclusive"])]
     keys: Vec<RoutingKey>,
     /// Send this text as the reply to each message that requests one
     #[arg(long, value_name = "TEXT")]

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 
 use super::ClientArgs;
 use super::binding_args::{MatchArgs, arguments_json};
-use super::table::{grouped, print_json, print_line, print_table, table};
+use super::table::{Table, grouped, print_json, print_line, print_table, table};
+use super::unbind;
+use crate::escape::escaped;
 use crate::outcome::Failure;
 
 /// Flags of `exchange`.
@@ -51,7 +53,7 @@ struct DeclareArgs {
     /// Exchange name
     name: ExchangeName,
     /// Exchange type, which determines how messages are routed
-    #[arg(long, value_name = "KIND", default_value = "direct", value_enum)]
+    #[arg(long, visible_alias = "type", value_name = "KIND", default_value = "direct", value_enum)]
     kind: Kind,
     /// Refuse direct publishes; accept messages only from other exchanges
     #[arg(long)]
@@ -71,7 +73,7 @@ struct BindArgs {
     /// Exchange that the messages come from
     source: ExchangeName,
     /// Routing key, or a pattern for a topic exchange; ignored by fanout and headers exchanges
-    #[arg(long, value_name = "KEY", default_value = "")]
+    #[arg(long, visible_alias = "routing-key", value_name = "KEY", default_value = "")]
     key: RoutingKey,
     #[command(flatten)]
     headers: MatchArgs,
@@ -119,13 +121,9 @@ pub async fn run(args: ExchangeArgs) -> Result<(), Failure> {
         ExchangeCommand::Bind(bind) => {
             let binding = bind.binding()?;
             client.bind_with(binding.clone()).await?;
-            print_binding_result(&binding, true, json)
+            print_bound(&binding, json)
         }
-        ExchangeCommand::Unbind(bind) => {
-            let binding = bind.binding()?;
-            client.unbind_with(binding.clone()).await?;
-            print_binding_result(&binding, false, json)
-        }
+        ExchangeCommand::Unbind(bind) => unbind::run(&client, bind.binding()?, json).await,
     }
 }
 
@@ -215,8 +213,7 @@ async fn describe(client: &Client, name: &ExchangeName, json: bool) -> Result<()
         value["bound_to"] = to.iter().map(|one| binding_json(one)).collect();
         return print_json(&value);
     }
-    let mut rows = comfy_table::Table::new();
-    rows.load_preset(comfy_table::presets::NOTHING);
+    let mut rows = Table::plain();
     rows.add_row(["exchange", display_name(name)]);
     rows.add_row(["options", &options_text(&found.in_force())]);
     if let Some(policy) = &found.policy {
@@ -240,7 +237,7 @@ pub fn binding_criteria(binding: &Binding) -> String {
     if !binding.arguments.is_empty() {
         text.push_str(&format!(" by headers {}", binding.arguments));
     }
-    text
+    escaped(&text)
 }
 
 /// A binding as JSON. The target's key is `queue` for a queue and `destination` for an exchange.
@@ -260,14 +257,16 @@ pub fn binding_json(binding: &Binding) -> Value {
     value
 }
 
-/// Prints the result of a bind or unbind.
-pub fn print_binding_result(binding: &Binding, bound: bool, json: bool) -> Result<(), Failure> {
+/// Prints the result of a bind.
+pub fn print_bound(binding: &Binding, json: bool) -> Result<(), Failure> {
     if json {
         let mut value = binding_json(binding);
-        value["bound"] = bound.into();
+        value["bound"] = true.into();
         return print_json(&value);
     }
-    let is = if bound { "is bound" } else { "is not bound" };
     let Binding { exchange, destination, .. } = binding;
-    print_line(&format!("{destination} {is} to exchange {exchange}{}", binding_criteria(binding)))
+    print_line(&format!(
+        "{destination} is bound to exchange {exchange}{}",
+        binding_criteria(binding)
+    ))
 }

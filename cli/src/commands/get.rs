@@ -3,11 +3,12 @@
 
 use std::time::{Duration, Instant};
 
+use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::{Client, QueueName};
 use clap::Args;
 
 use super::consume::write_bodies;
-use super::table::counted;
+use super::table::{counted, print_notice};
 use super::{ClientArgs, waiting};
 use crate::outcome::Failure;
 use crate::signals::Signals;
@@ -87,11 +88,10 @@ pub async fn run(args: GetArgs) -> Result<(), Failure> {
     got?;
     returned?;
     if taken == 0 {
-        eprintln!(
-            "{}",
-            signals
+        print_notice(
+            &signals
                 .interruptible(async { Ok(empty_result_message(&client, &args.queue).await) })
-                .await?
+                .await?,
         );
     }
     Ok(())
@@ -104,8 +104,9 @@ async fn empty_result_message(client: &Client, queue: &QueueName) -> String {
         Ok(ready) => format!(
             "nothing was delivered, though {} in queue {queue} (reserved for a single active \
              consumer, waiting for a retry delay, or only just published). See `bellwether queue \
-             browse`",
-            counted(ready, "message is ready", "messages are ready")
+             browse {}`",
+            counted(ready, "message is ready", "messages are ready"),
+            quote_for_shell(queue.as_str())
         ),
         Err(error) => format!(
             "nothing was delivered from queue {queue}, and its message count is unavailable: \

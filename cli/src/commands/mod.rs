@@ -6,6 +6,7 @@ pub mod backup;
 pub mod bench;
 mod binding_args;
 mod blocked_moves;
+mod bodies;
 mod browse;
 pub mod certs;
 pub mod cluster;
@@ -29,6 +30,7 @@ pub mod recover;
 pub mod request;
 pub mod table;
 mod tls;
+mod unbind;
 pub mod user;
 mod waiting;
 

@@ -1,9 +1,17 @@
 //! Warnings for mixed-up pattern syntax. Permissions and policies take regular expressions that
 //! match whole names, while backups select queues by glob.
 
+use bellwether_coordinator::users::Pattern;
+
+/// Returns a warning if a regular expression was probably written as a glob, or to match a part of
+/// a name, as in RabbitMQ. `names` are existing names that it may have been meant for.
+pub fn warn_if_misread(pattern: &str, names: &[&str]) -> Option<String> {
+    warn_if_glob(pattern).or_else(|| warn_if_partial(pattern, names))
+}
+
 /// Returns a warning if a regular expression looks like a glob: `orders*` matches `order` and
 /// `orderss`.
-pub fn warn_if_glob(pattern: &str) -> Option<String> {
+fn warn_if_glob(pattern: &str) -> Option<String> {
     let mut before = None;
     for letter in pattern.chars() {
         let repeats_a_letter = before
@@ -19,6 +27,32 @@ pub fn warn_if_glob(pattern: &str) -> Option<String> {
         before = if before == Some('\\') { None } else { Some(letter) };
     }
     None
+}
+
+/// Returns a warning if a regular expression looks like a prefix or a suffix, or matches only a
+/// part of one of `names`.
+fn warn_if_partial(pattern: &str, names: &[&str]) -> Option<String> {
+    let (start, end) = (pattern.trim_start_matches('('), pattern.trim_end_matches(')'));
+    let covers_start = ["^", ".*", ".+"].iter().any(|part| start.starts_with(part));
+    let covers_end = ["$", ".*", ".+"].iter().any(|part| end.ends_with(part));
+    let is_prefix = start.starts_with('^') || end.ends_with(['.', '-', '_', ':', '/']);
+    let is_prefix = is_prefix && !covers_end;
+    let is_suffix = end.ends_with('$') && !covers_start;
+    let has_choice = pattern.contains('|');
+    let group = if has_choice { format!("({pattern})") } else { pattern.to_owned() };
+    let anywhere = Pattern::new(&format!(".*{group}.*")).ok()?;
+    let whole = Pattern::new(pattern).ok()?;
+    let missed = names.iter().find(|name| anywhere.permits(name) && !whole.permits(name));
+    let meant = match (is_prefix, is_suffix) {
+        (true, _) => format!("{group}.*"),
+        (false, true) => format!(".*{group}"),
+        (false, false) => missed.map(|_| anywhere.as_str().to_owned())?,
+    };
+    let example = missed.map(|name| format!(", so it does not match {name}")).unwrap_or_default();
+    Some(format!(
+        "'{pattern}' must match a whole name, unlike in RabbitMQ{example}; to match longer names \
+         too, use '{meant}'"
+    ))
 }
 
 /// Returns a warning if a glob looks like a regular expression.
@@ -45,6 +79,24 @@ mod tests {
         for fine in ["", ".*", "orders", "orders.*", "(a|b)*", "[a-z]*", r"a\.b\w*", "orders-.+"] {
             assert_eq!(warn_if_glob(fine), None, "{fine}");
         }
+    }
+
+    #[test]
+    fn a_pattern_for_a_part_of_a_name_is_noticed_with_what_would_be_right() {
+        for (given, meant) in [
+            (r"^orders\.", r"^orders\..*"),
+            ("orders-", "orders-.*"),
+            (r"\.dlq$", r".*\.dlq$"),
+            ("^a|^b", "(^a|^b).*"),
+        ] {
+            let warning = warn_if_misread(given, &[]).unwrap();
+            assert!(warning.ends_with(&format!("use '{meant}'")), "{warning}");
+        }
+        for fine in ["", "^$", ".*", "orders", "^orders$", r"^orders\..*", "^(a.*|b.*)", "(a"] {
+            assert_eq!(warn_if_misread(fine, &[]), None, "{fine}");
+        }
+        let warning = warn_if_misread("orders", &["orders", "eu.orders"]).unwrap();
+        assert!(warning.contains("does not match eu.orders"), "{warning}");
     }
 
     #[test]

@@ -2,13 +2,14 @@
 //! pattern.
 
 use bellwether_client::{Client, ExchangeName, Policy, PolicyName, PolicyOptions, RoutingKey};
+use bellwether_coordinator::users::Pattern;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::ClientArgs;
 use super::limits::{LimitArgs, retries_json, retries_text};
-use super::patterns::warn_if_glob;
-use super::table::{print_json, print_line, print_table, table};
+use super::patterns::warn_if_misread;
+use super::table::{counted, grouped, print_json, print_line, print_table, print_warning, table};
 use crate::outcome::Failure;
 use crate::values::{ByteSize, DurationArg};
 
@@ -72,20 +73,42 @@ pub async fn run(args: PolicyArgs) -> Result<(), Failure> {
     let client = args.client.client().await?;
     let json = args.client.json;
     match args.command {
-        PolicyCommand::Set(set) => {
-            let policy = set.policy();
-            if let Some(warning) = warn_if_glob(&policy.pattern) {
-                eprintln!("warning: {warning}");
-            }
-            client.set_policy(policy.clone()).await?;
-            match json {
-                true => print_json(&policy_json(&policy)),
-                false => print_line(&format!("policy {} is set", policy.name)),
-            }
-        }
+        PolicyCommand::Set(args) => set(&client, args.policy(), json).await,
         PolicyCommand::Delete { name } => delete(&client, &name, json).await,
         PolicyCommand::List => list(&client.policies().await?, json),
     }
+}
+
+/// Sets the policy and reports how many names its pattern matches.
+async fn set(client: &Client, policy: Policy, json: bool) -> Result<(), Failure> {
+    let pattern = Pattern::new(&policy.pattern).map_err(Failure::usage)?;
+    let queues = client.queues().await?;
+    let queues: Vec<&str> = queues.iter().map(|queue| queue.name.as_str()).collect();
+    // Only a policy with an alternate exchange applies to exchanges.
+    let has_alternate = policy.options.alternate.is_some();
+    let exchanges = if has_alternate { client.exchanges().await? } else { Vec::new() };
+    let named = exchanges.iter().filter(|exchange| !exchange.name.is_default());
+    let exchanges: Vec<&str> = named.map(|exchange| exchange.name.as_str()).collect();
+    if let Some(warning) = warn_if_misread(&policy.pattern, &[&queues[..], &exchanges].concat()) {
+        print_warning(&warning);
+    }
+    client.set_policy(policy.clone()).await?;
+    let matching =
+        |names: &[&str]| names.iter().filter(|name| pattern.permits(name)).count() as u64;
+    if json {
+        let mut value = policy_json(&policy);
+        value["matching_queues"] = matching(&queues).into();
+        value["matching_exchanges"] = matching(&exchanges).into();
+        return print_json(&value);
+    }
+    let share = |names: &[&str], one, many| {
+        format!("{} of {}", grouped(matching(names)), counted(names.len() as u64, one, many))
+    };
+    let mut matches = share(&queues, "queue", "queues");
+    if has_alternate {
+        matches = format!("{matches} and {}", share(&exchanges, "exchange", "exchanges"));
+    }
+    print_line(&format!("policy {} is set; its pattern matches {matches}", policy.name))
 }
 
 async fn delete(client: &Client, name: &PolicyName, json: bool) -> Result<(), Failure> {

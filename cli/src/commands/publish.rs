@@ -1,38 +1,36 @@
-//! `bellwether publish`: publishes messages from arguments, from lines of standard input, or
+//! `bellwether publish`: publishes messages from arguments, files or lines of standard input, or
 //! generated for testing.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_client::{
     Client, ExchangeName, HeaderValue, Headers, Message, Producer, QueueName, Receipt, RoutingKey,
 };
-use bellwether_protocol::message::{MESSAGE_BYTES_MAX, PRIORITY_MAX};
+use bellwether_protocol::message::PRIORITY_MAX;
 use bytes::Bytes;
 use clap::Args;
 use indicatif::ProgressBar;
 use serde_json::json;
-use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, BufReader, Stdin};
+use tokio::io::{BufReader, Stdin};
 
 use super::ClientArgs;
 use super::binding_args::headers_of_json;
+use super::bodies::{self, Lines};
 use super::confirms::{Confirms, Outcomes, percentiles_json, percentiles_text, rate, rounded};
 use super::table::{counted, grouped, print_json, print_line};
 use super::waiting::{self, PublishCounters};
 use crate::outcome::Failure;
 use crate::progress;
 use crate::signals::Signals;
-use crate::values::{ByteSize, DurationArg};
-
-/// Read limit per line. A line of this length exceeds the message size limit even without its
-/// newline.
-const LINE_BYTES_MAX: u64 = MESSAGE_BYTES_MAX as u64 + 2;
+use crate::values::{ByteSize, DurationArg, body_size};
 
 /// Flags of `publish`.
 #[derive(Args, Debug)]
 #[command(
     group = clap::ArgGroup::new("where to").args(["queue", "exchange"]).required(true),
-    after_help = "Without MESSAGE arguments or --count, each line of standard input is one message.\n\
+    after_help = "Without MESSAGE, --file or --count, each line of standard input is one message.\n\
          Without --mandatory, a message that matches no binding is dropped but still confirmed.\n\
          With --producer, sequence numbers must increase: a message whose number is not above the \
          last one used is treated as a retry, and is confirmed without being stored again.\n\
@@ -43,6 +41,12 @@ pub struct PublishArgs {
     /// Message bodies
     #[arg(value_name = "MESSAGE", conflicts_with = "count")]
     messages: Vec<String>,
+    /// Publish a whole file, unchanged, as one message; - is standard input. Repeatable
+    #[arg(long = "file", value_name = "PATH", conflicts_with_all = ["messages", "count"])]
+    files: Vec<PathBuf>,
+    /// Keep the CR of a CRLF line ending, and byte-order marks, in lines from standard input
+    #[arg(long)]
+    raw: bool,
     /// Publish to this queue through the default exchange
     #[arg(long, value_name = "NAME", conflicts_with = "key")]
     queue: Option<QueueName>,
@@ -53,13 +57,14 @@ pub struct PublishArgs {
     #[arg(long, conflicts_with = "queue")]
     mandatory: bool,
     /// Routing key
-    #[arg(long, value_name = "KEY", default_value = "")]
+    #[arg(long, visible_alias = "routing-key", value_name = "KEY", default_value = "")]
     key: RoutingKey,
     /// Generate N test messages
     #[arg(long, value_name = "N")]
     count: Option<u64>,
     /// Size of each generated message
-    #[arg(long, value_name = "SIZE", default_value = "1KiB", requires = "count")]
+    #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = body_size,
+          requires = "count")]
     size: ByteSize,
     /// Maximum number of messages per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -112,10 +117,10 @@ fn number(text: &str) -> Result<u64, String> {
 
 /// Publishes the messages and prints a summary.
 pub async fn run(args: PublishArgs) -> Result<(), Failure> {
+    let mut source = Source::of(&args)?;
     let mut signals = Signals::catch()?;
     let client = signals.interruptible(args.client.client()).await?;
     let producer = signals.interruptible(producer(&client, &args)).await?;
-    let mut source = Source::of(&args);
     let template = template(&args)?;
     let bar = progress::bar(&progress::multi_bar(), "confirmed", source.length());
     let started = Instant::now();
@@ -244,35 +249,47 @@ impl Publisher<'_> {
 /// The source of message bodies.
 enum Source {
     Arguments(std::vec::IntoIter<String>),
-    Lines(BufReader<Stdin>),
+    Files(std::vec::IntoIter<PathBuf>),
+    Lines(Lines<BufReader<Stdin>>),
     Generated { left: u64, body: Bytes },
 }
 
 impl Source {
-    fn of(args: &PublishArgs) -> Source {
-        match args.count {
+    fn of(args: &PublishArgs) -> Result<Source, Failure> {
+        Ok(match args.count {
             Some(left) => {
                 let bytes = usize::try_from(args.size.0).unwrap_or(usize::MAX);
                 // Use letters so that the bodies are printable.
                 Source::Generated { left, body: (b'a'..=b'z').cycle().take(bytes).collect() }
             }
             None if !args.messages.is_empty() => {
+                bodies::warn_if_dash(&args.messages);
                 Source::Arguments(args.messages.clone().into_iter())
             }
-            None => Source::Lines(BufReader::new(tokio::io::stdin())),
-        }
+            None if !args.files.is_empty() => {
+                let readers = args.files.iter().filter(|path| bodies::is_stdin(path)).count();
+                bodies::check_stdin_readers(readers, &args.client)?;
+                args.files.iter().try_for_each(|path| bodies::check_file(path))?;
+                Source::Files(args.files.clone().into_iter())
+            }
+            None => {
+                bodies::check_stdin_readers(1, &args.client)?;
+                Source::Lines(Lines::new(BufReader::new(tokio::io::stdin()), args.raw))
+            }
+        })
     }
 
     fn length(&self) -> Option<u64> {
         match self {
             Source::Arguments(messages) => Some(messages.len() as u64),
+            Source::Files(paths) => Some(paths.len() as u64),
             Source::Lines(_) => None,
             Source::Generated { left, .. } => Some(*left),
         }
     }
 
     /// Returns the next body, subject to the rate limit. Cancelling the future can lose a partly
-    /// read line, but nothing else.
+    /// read line or file, but nothing else.
     async fn next(&mut self, pace: &mut Option<RateLimiter>) -> Result<Option<Bytes>, Failure> {
         if let Some(pace) = pace {
             pace.wait().await;
@@ -284,29 +301,13 @@ impl Source {
                 *left -= 1;
                 Ok(Some(body.clone()))
             }
-            Source::Lines(input) => Ok(line(input).await?.map(Bytes::from)),
+            Source::Files(paths) => match paths.next() {
+                Some(path) => bodies::read_file(&path).await.map(Some),
+                None => Ok(None),
+            },
+            Source::Lines(lines) => lines.next().await,
         }
     }
-}
-
-/// Reads the next line, without its newline.
-async fn line(input: &mut (impl AsyncBufRead + Unpin)) -> Result<Option<Vec<u8>>, Failure> {
-    let mut line = Vec::new();
-    let read = input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await;
-    read.map_err(|error| Failure::NotDone(format!("cannot read standard input: {error}")))?;
-    if line.len() as u64 == LINE_BYTES_MAX {
-        return Err(Failure::NotDone(format!(
-            "a line exceeds the message size limit of {MESSAGE_BYTES_MAX} bytes; it and all \
-             later lines were not sent"
-        )));
-    }
-    if line.is_empty() {
-        return Ok(None);
-    }
-    if line.last() == Some(&b'\n') {
-        line.pop();
-    }
-    Ok(Some(line))
 }
 
 /// Spaces messages evenly at `per_second`.
@@ -394,22 +395,5 @@ mod tests {
         let mut pace = RateLimiter::of(200);
         let due: Vec<u128> = (0..4).map(|_| pace.next_due().as_millis()).collect();
         assert_eq!(due, [0, 5, 10, 15]);
-    }
-
-    #[tokio::test]
-    async fn a_line_without_end_is_refused_before_it_fills_the_memory() {
-        let mut endless = BufReader::new(tokio::io::repeat(b'a'));
-        let Err(Failure::NotDone(why)) = line(&mut endless).await else { panic!("it has no end") };
-        assert!(why.contains("16777216"), "{why}");
-    }
-
-    #[tokio::test]
-    async fn every_line_is_a_message_an_empty_one_too_and_the_last_needs_no_end() {
-        let mut input: &[u8] = b"one\n\ntwo";
-        let mut lines = Vec::new();
-        while let Ok(Some(line)) = line(&mut input).await {
-            lines.push(String::from_utf8(line).unwrap());
-        }
-        assert_eq!(lines, ["one", "", "two"]);
     }
 }

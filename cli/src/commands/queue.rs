@@ -21,7 +21,10 @@ use super::explain::cleared_json;
 use super::explain::diagnosis::time;
 use super::limits::{LimitArgs, retries_json, retries_text};
 use super::moving::{self, MoveArgs, RedriveArgs};
-use super::table::{grouped, listed, print_json, print_line, print_table, table};
+use super::table::{
+    Table, grouped, listed, print_json, print_line, print_table, print_warning, table,
+};
+use super::unbind;
 use crate::outcome::Failure;
 use crate::values::DurationArg;
 
@@ -146,7 +149,7 @@ struct BindArgs {
     /// Exchange name
     exchange: ExchangeName,
     /// Routing key, or a pattern for a topic exchange; ignored by fanout and headers exchanges
-    #[arg(long, value_name = "KEY", default_value = "")]
+    #[arg(long, visible_alias = "routing-key", value_name = "KEY", default_value = "")]
     key: RoutingKey,
     #[command(flatten)]
     headers: MatchArgs,
@@ -203,13 +206,9 @@ pub async fn run(args: QueueArgs) -> Result<(), Failure> {
         QueueCommand::Bind(bind) => {
             let binding = bind.binding()?;
             client.bind_with(binding.clone()).await?;
-            exchange::print_binding_result(&binding, true, json)
+            exchange::print_bound(&binding, json)
         }
-        QueueCommand::Unbind(bind) => {
-            let binding = bind.binding()?;
-            client.unbind_with(binding.clone()).await?;
-            exchange::print_binding_result(&binding, false, json)
-        }
+        QueueCommand::Unbind(bind) => unbind::run(&client, bind.binding()?, json).await,
     }
 }
 
@@ -230,7 +229,7 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
     };
     let declared = client.declare_with(&args.name, options).await?;
     if let Some(warning) = &declared.warning {
-        eprintln!("warning: {warning}");
+        print_warning(warning);
     }
     if json {
         let mut value = summary_json(&declared.queue);
@@ -400,8 +399,7 @@ fn describe(
         })).into();
         return print_json(&value);
     }
-    let mut rows = comfy_table::Table::new();
-    rows.load_preset(comfy_table::presets::NOTHING);
+    let mut rows = Table::plain();
     for (what, value) in [
         ("queue", queue.name.to_string()),
         ("id", queue.id.to_string()),

@@ -2,13 +2,14 @@
 //! standard output.
 
 use std::io::Write as _;
+use std::path::PathBuf;
 
 use bellwether_client::{Message, QueueName, RequestError};
 use clap::Args;
 use serde_json::json;
 
-use super::ClientArgs;
 use super::table::print_json;
+use super::{ClientArgs, bodies};
 use crate::outcome::Failure;
 
 /// Flags of `request`.
@@ -23,16 +24,27 @@ pub struct RequestArgs {
     /// Queue to send the request to
     queue: QueueName,
     /// Request body
-    #[arg(value_name = "MESSAGE")]
-    body: String,
+    #[arg(value_name = "MESSAGE", required_unless_present = "file")]
+    body: Option<String>,
+    /// Send a whole file, unchanged, as the request body; - is standard input
+    #[arg(long, value_name = "PATH", conflicts_with = "body")]
+    file: Option<PathBuf>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
 /// Sends the request and prints the reply.
 pub async fn run(args: RequestArgs) -> Result<(), Failure> {
+    bodies::warn_if_dash(args.body.as_slice());
+    let message = match &args.file {
+        Some(path) => {
+            bodies::check_stdin_readers(bodies::is_stdin(path).into(), &args.client)?;
+            bodies::check_file(path)?;
+            Message::new(bodies::read_file(path).await?)
+        }
+        None => Message::new(args.body.unwrap_or_default()),
+    };
     let client = args.client.client().await?;
-    let message = Message::new(args.body);
     let reply = client.request(&args.queue, message, args.client.timeout.0).await?;
     if args.client.json {
         return print_json(&match std::str::from_utf8(reply.body()) {

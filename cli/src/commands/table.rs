@@ -1,25 +1,42 @@
-//! Output formatting: tables, JSON lines and number formatting.
+//! Output formatting: tables, messages, JSON lines and numbers. Tables and messages are escaped
+//! here, so that no command has to.
 
 use std::io::{IsTerminal as _, Write as _};
 
-use comfy_table::{ContentArrangement, Table, presets};
+use comfy_table::{ContentArrangement, presets};
 use serde_json::Value;
 
+use crate::escape::{escaped, escaped_lines};
 use crate::outcome::Failure;
+use crate::suggestions;
 
 /// Minimum terminal width for wrapping. Below it, cells would break into single characters.
 const WIDTH_MIN: u16 = 20;
 
-/// Creates a borderless table with these column headers.
+/// A borderless table whose cells are escaped.
+pub struct Table(comfy_table::Table);
+
+impl Table {
+    /// Creates a table without column headers.
+    pub fn plain() -> Table {
+        let mut table = comfy_table::Table::new();
+        table.load_preset(presets::NOTHING);
+        Table(table)
+    }
+
+    pub fn add_row(&mut self, cells: impl IntoIterator<Item = impl AsRef<str>>) {
+        self.0.add_row(cells.into_iter().map(|cell| escaped(cell.as_ref())));
+    }
+}
+
+/// Creates a table with these column headers.
 pub fn table(columns: &[&str]) -> Table {
-    let mut table = Table::new();
-    table
-        .load_preset(presets::NOTHING)
-        .set_header(columns.iter().map(|column| column.to_uppercase()));
+    let Table(mut table) = Table::plain();
+    table.set_header(columns.iter().map(|column| column.to_uppercase()));
     // Wrap only for a terminal. Piped output keeps one line per row.
     let width = table.width().filter(|_| std::io::stdout().is_terminal());
     table.set_content_arrangement(arrangement(width));
-    table
+    Table(table)
 }
 
 /// Disables wrapping when the width is unknown or too small. Serial consoles, for example, report
@@ -34,7 +51,7 @@ fn arrangement(width: Option<u16>) -> ContentArrangement {
 /// Prints a table without trailing whitespace.
 pub fn print_table(table: &Table) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
-    for line in table.lines() {
+    for line in table.0.lines() {
         writeln!(out, "{}", line.trim_end().strip_prefix(' ').unwrap_or(line.trim_end()))?;
     }
     Ok(out.flush()?)
@@ -42,11 +59,25 @@ pub fn print_table(table: &Table) -> Result<(), Failure> {
 
 /// Prints one JSON document on one line.
 pub fn print_json(value: &Value) -> Result<(), Failure> {
-    print_line(&value.to_string())
+    write_line(&value.to_string())
 }
 
-/// Prints a line.
+/// Prints a message to standard output.
 pub fn print_line(line: &str) -> Result<(), Failure> {
+    write_line(&escaped_lines(&suggestions::with_flags(line)))
+}
+
+/// Prints a message to standard error.
+pub fn print_notice(text: &str) {
+    eprintln!("{}", escaped_lines(&suggestions::with_flags(text)));
+}
+
+/// Prints a warning to standard error.
+pub fn print_warning(text: &str) {
+    print_notice(&format!("warning: {text}"));
+}
+
+fn write_line(line: &str) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{line}")?;
     Ok(out.flush()?)

@@ -18,7 +18,7 @@ use serde_json::json;
 use super::ClientArgs;
 use super::login::new_password;
 use super::patterns;
-use super::table::{listed, print_json, print_line, print_table, table};
+use super::table::{listed, print_json, print_line, print_table, print_warning, table};
 use crate::outcome::Failure;
 use crate::serve::coordination::{Auth, with_auth_and_tls};
 use crate::serve::settings::ZooKeeperTlsArgs;
@@ -163,8 +163,8 @@ pub async fn run(args: UserArgs) -> Result<(), Failure> {
     };
     let text = change.description(name, &args.client.vhost);
     for pattern in change.patterns() {
-        if let Some(warning) = patterns::warn_if_glob(pattern) {
-            eprintln!("warning: {warning}");
+        if let Some(warning) = patterns::warn_if_misread(pattern, &[]) {
+            print_warning(&warning);
         }
     }
     let value = change.as_json(name, &args.client.vhost);

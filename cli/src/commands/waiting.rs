@@ -10,7 +10,7 @@ use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::{Producer, QueueName};
 use indicatif::ProgressBar;
 
-use super::table::counted;
+use super::table::{counted, print_notice};
 
 /// How often the counters are polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -71,11 +71,11 @@ pub async fn for_the_queue<T>(queue: &QueueName, answer: impl Future<Output = T>
     if let Ok(answer) = tokio::time::timeout(FIRST_NOTICE_AFTER, answer.as_mut()).await {
         return answer;
     }
-    eprintln!(
+    print_notice(&format!(
         "Waiting: queue {queue} is not available yet; run `bellwether queue explain {}` for the \
          reason.",
         quote_for_shell(queue.as_str())
-    );
+    ));
     answer.await
 }
 

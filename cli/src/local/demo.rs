@@ -19,7 +19,7 @@ use crate::commands::confirms::{Confirms, Outcomes};
 use crate::commands::table::{counted, grouped, listed, print_json};
 use crate::outcome::Failure;
 use crate::progress;
-use crate::values::ByteSize;
+use crate::values::{ByteSize, body_size};
 
 /// Name of the exchange, the queue and the routing key.
 const DEMO: &str = "demo";
@@ -38,7 +38,7 @@ pub struct DemoArgs {
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..=10_000_000))]
     count: u32,
     /// Size of each message body
-    #[arg(long, value_name = "SIZE", default_value = "1KiB")]
+    #[arg(long, value_name = "SIZE", default_value = "1KiB", value_parser = body_size)]
     size: ByteSize,
     /// Print the result as one JSON object: confirmed, received, lost, duplicates, failover_ms
     #[arg(long)]

@@ -229,8 +229,16 @@ fn check_amqp(
     specs.map(|spec| Ok((spec.check()?, spec))).collect()
 }
 
-/// Validates all addresses, then binds them.
-pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses), AddressError> {
+/// The validated listeners, each with its resolved address.
+pub struct Checked<'a> {
+    client: (SocketAddr, ListenerSpec<'a>),
+    peer: (SocketAddr, ListenerSpec<'a>),
+    admin: Option<(SocketAddr, ListenerSpec<'a>)>,
+    amqp: Vec<(SocketAddr, ListenerSpec<'a>)>,
+}
+
+/// Validates all addresses without binding them.
+pub fn check<'a>(settings: &'a Settings, tls: &Tls) -> Result<Checked<'a>, AddressError> {
     let certificates = settings.tls.client_certificates();
     let secure = tls.client().is_some() && !tls.accepts_plain_clients();
     let login = settings.is_login_required();
@@ -274,15 +282,20 @@ pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses
         },
     });
 
-    let client_address = client.check()?;
-    let peer_address = peer.check()?;
+    let client = (client.check()?, client);
+    let peer = (peer.check()?, peer);
     let admin = match admin {
         Some(door) => Some((door.check()?, door)),
         None => None,
     };
+    Ok(Checked { client, peer, admin, amqp: amqp_specs })
+}
 
-    let (client, client_told) = client.bind(client_address).await?;
-    let (peer, peer_told) = peer.bind(peer_address).await?;
+/// Validates all addresses, then binds them.
+pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses), AddressError> {
+    let Checked { client, peer, admin, amqp: amqp_specs } = check(settings, &tls)?;
+    let (client, client_told) = client.1.bind(client.0).await?;
+    let (peer, peer_told) = peer.1.bind(peer.0).await?;
     let admin = match admin {
         Some((address, door)) => Some(door.bind(address).await?.0),
         None => None,

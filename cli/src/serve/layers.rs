@@ -9,6 +9,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
 
 use super::settings::Settings;
+use crate::text_file;
 
 /// `BELLWETHER_` variables that are not broker settings, but belong to other commands or to launch
 /// scripts.
@@ -56,7 +57,7 @@ pub struct FileLayer {
 impl FileLayer {
     /// Reads the file at `path`.
     pub fn read(path: &Path) -> Result<FileLayer, LayerError> {
-        let text = std::fs::read_to_string(path)
+        let text = text_file::read(path)
             .map_err(|source| LayerError::Unreadable { path: path.to_owned(), source })?;
         FileLayer::parse(path, &text)
     }

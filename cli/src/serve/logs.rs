@@ -2,36 +2,17 @@
 
 use std::io::IsTerminal;
 
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Registry, fmt, reload};
 
+use super::log_filter::{self, LogFilter};
 use super::settings::LogFormat;
+use crate::escape::Escaping;
 use crate::outcome::Failure;
-
-/// Added to a bare log level to limit libraries to errors. The broker logs the same events with
-/// more context.
-const LIBRARY_DIRECTIVES: &str = "zookeeper=error,zookeeper_client=error,hyper=error";
-
-/// Top-level modules of the broker in release 0.1.0, with their present paths. A log filter may use
-/// either.
-const RENAMED_MODULES: &[(&str, &str)] = &[
-    ("admin", "http"),
-    ("catalog", "metadata"),
-    ("connection", "native"),
-    ("controller", "cluster::controller"),
-    ("descriptors", "listener::fd_limit"),
-    ("letters", "dead_letter"),
-    ("live", "server::reload"),
-    ("login", "auth"),
-    ("memory", "telemetry::memory"),
-    ("pulse", "server::liveness"),
-    ("run", "server"),
-    ("session", "cluster::session"),
-    ("stall", "server::disk_stall"),
-    ("tls", "config::tls"),
-    ("traces", "telemetry::traces"),
-];
 
 /// Changes the log filter at runtime.
 pub struct LogFilterHandle(Option<reload::Handle<EnvFilter, Registry>>);
@@ -41,11 +22,12 @@ impl LogFilterHandle {
     ///
     /// # Errors
     /// The subscriber has been dropped.
-    pub fn set(&self, filter: EnvFilter) -> Result<(), String> {
-        match &self.0 {
-            Some(handle) => handle.reload(filter).map_err(|error| error.to_string()),
-            None => Ok(()),
+    pub fn set(&self, filter: LogFilter) -> Result<(), String> {
+        if let Some(handle) = &self.0 {
+            handle.reload(filter.filter).map_err(|error| error.to_string())?;
         }
+        log_filter::log_warnings(&filter.warnings);
+        Ok(())
     }
 
     /// A no-op handle for tests.
@@ -55,55 +37,62 @@ impl LogFilterHandle {
     }
 }
 
-/// Parses the `log` setting, falling back to `RUST_LOG` and then `info`. An error message starts
-/// with the invalid value.
-pub fn filter(given: Option<&str>) -> Result<EnvFilter, String> {
-    let from_environment = std::env::var("RUST_LOG").ok().filter(|filter| !filter.is_empty());
-    let filter = given.map(str::to_owned).or(from_environment).unwrap_or_else(|| "info".to_owned());
-    let bare_level = !filter.contains(['=', ',']);
-    let directives =
-        if bare_level { format!("{filter},{LIBRARY_DIRECTIVES}") } else { filter.clone() };
-    let directives = directives.split(',').map(current_directive).collect::<Vec<_>>().join(",");
-    EnvFilter::try_new(directives)
-        .map_err(|error| format!("{filter}: {error}; give a level such as info or debug"))
-}
-
 /// Installs the global subscriber. Must be called only once.
 pub fn start(format: LogFormat, given: Option<&str>) -> Result<LogFilterHandle, Failure> {
-    let filter = filter(given).map_err(|why| Failure::usage(format!("--log {why}")))?;
+    let LogFilter { filter, warnings } =
+        log_filter::parse(given).map_err(|why| Failure::usage(format!("--log {why}")))?;
     let (filter, handle) = reload::Layer::new(filter);
     let registry = tracing_subscriber::registry().with(filter);
-    let lines = fmt::layer().with_writer(std::io::stderr);
     let started = match format {
         LogFormat::Text => {
-            let lines = lines.with_ansi(std::io::stderr().is_terminal()).with_target(false);
-            registry.with(lines).try_init()
+            let lines = text_layer(std::io::stderr().is_terminal());
+            registry.with(lines.with_writer(std::io::stderr)).try_init()
         }
-        LogFormat::Json => registry.with(lines.json().flatten_event(true)).try_init(),
+        LogFormat::Json => {
+            let lines = fmt::layer().json().flatten_event(true);
+            registry.with(lines.with_writer(std::io::stderr)).try_init()
+        }
     };
     started.map_err(Failure::not_done)?;
+    log_filter::log_warnings(&warnings);
     Ok(LogFilterHandle(Some(handle)))
 }
 
-/// Replaces a target from [`RENAMED_MODULES`] in one filter directive.
-fn current_directive(directive: &str) -> String {
-    let renamed = RENAMED_MODULES.iter().find_map(|(old, new)| {
-        let rest = directive.strip_prefix("bellwether_broker::")?.strip_prefix(old)?;
-        let is_whole_name = rest.is_empty() || rest.starts_with(['=', ':', '[']);
-        is_whole_name.then(|| format!("bellwether_broker::{new}{rest}"))
-    });
-    renamed.unwrap_or_else(|| directive.to_owned())
+fn text_layer<S>(colours: bool) -> fmt::Layer<S, EscapedFields> {
+    fmt::layer().with_ansi(colours).with_target(false).fmt_fields(EscapedFields)
+}
+
+/// Formats the fields of a text log line with control characters escaped. Fields hold what clients
+/// sent, and a newline in one would otherwise start a forged line.
+struct EscapedFields;
+
+impl<'writer> FormatFields<'writer> for EscapedFields {
+    fn format_fields<R: RecordFields>(
+        &self,
+        writer: Writer<'writer>,
+        fields: R,
+    ) -> std::fmt::Result {
+        DefaultFields::new().format_fields(Writer::new(&mut Escaping(writer)), fields)
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[test]
-    fn a_filter_with_a_released_module_name_selects_the_renamed_module() {
-        let given = "info,bellwether_broker::connection=debug,bellwether_broker::running=trace";
-        let parsed = filter(Some(given)).unwrap().to_string();
-        assert!(parsed.contains("bellwether_broker::native=debug"), "{parsed}");
-        assert!(parsed.contains("bellwether_broker::running=trace"), "{parsed}");
+    fn control_characters_are_escaped_in_messages_fields_and_spans() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let lines = text_layer(false).with_writer(Arc::new(log.reopen().unwrap()));
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(lines), || {
+            let name = "a\nb\x1b[2J";
+            let _span = tracing::info_span!("connection", %name).entered();
+            tracing::warn!(%name, "refused {name}");
+        });
+        let logged = std::fs::read_to_string(log.path()).unwrap();
+        assert_eq!(logged.matches(r"a\nb").count(), 3, "{logged}");
+        assert!(!logged.trim_end().contains(char::is_control), "{logged}");
     }
 }

@@ -4,6 +4,7 @@
 pub mod addresses;
 pub mod coordination;
 pub mod layers;
+mod log_filter;
 pub mod logs;
 mod notify;
 pub mod ready;
@@ -19,8 +20,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_broker::config::BrokerConfig;
 use bellwether_broker::config::reload::LiveConfig;
+use bellwether_broker::config::{Addresses, BrokerConfig};
 use bellwether_broker::http::Health;
 use bellwether_protocol::ids::BrokerId;
 use clap::{ArgMatches, Args};
@@ -29,6 +30,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::commands::table::print_warning;
 use crate::outcome::Failure;
 use crate::signals::{SignalRequest, Signals, parent_exit_token};
 use layers::FileLayer;
@@ -48,8 +50,8 @@ pub struct ServeArgs {
     /// Config file (TOML). Environment variables override it, and flags override both
     #[arg(long, value_name = "FILE", env = "BELLWETHER_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Print the settings from flags, environment and config file with the source of each, then
-    /// exit. Cluster-wide settings are not included
+    /// Print the settings from flags, environment and config file with the source of each, check
+    /// them as a start would, then exit. Cluster-wide settings are not included
     #[arg(long)]
     pub print_config: bool,
     /// Print the settings reference (docs/configuration.md), then exit
@@ -77,12 +79,14 @@ pub async fn run(
     matches: &ArgMatches,
     file: &FileLayer,
     arguments: Vec<OsString>,
+    warnings: &[String],
 ) -> Result<(), Failure> {
     layers::check_environment(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))
         .map_err(Failure::usage)?;
     if args.print_config {
         std::io::stdout().write_all(layers::print(matches, file).as_bytes())?;
-        return Ok(());
+        warnings.iter().for_each(|warning| print_warning(warning));
+        return check(&args);
     }
     if args.print_config_docs {
         std::io::stdout().write_all(settings::docs::page().as_bytes())?;
@@ -94,6 +98,7 @@ pub async fn run(
         return Ok(());
     }
     let log = logs::start(args.settings.log_format, args.settings.log.as_deref())?;
+    warnings.iter().for_each(|warning| warn!("{warning}"));
 
     let mut signals = Signals::catch()?;
     let gone = if args.exit_with_stdin { parent_exit_token() } else { CancellationToken::new() };
@@ -103,6 +108,36 @@ pub async fn run(
         () = signals.stop() => Ok(()),
         () = gone.cancelled() => Err(parent_exited_error()),
     }
+}
+
+/// Runs the checks of [`start`] without binding a port or opening the data directory. A file that
+/// several brokers share may lack the id and the ensemble, so those only get a warning.
+fn check(args: &ServeArgs) -> Result<(), Failure> {
+    let settings = &args.settings;
+    let log = log_filter::parse(settings.log.as_deref());
+    let log = log.map_err(|why| Failure::usage(format!("--log {why}")))?;
+    log.warnings.iter().for_each(|warning| print_warning(warning));
+    check_values(settings)?;
+    match settings.zookeeper {
+        Some(_) => drop(coordination::connector(args)?),
+        None => print_warning("zookeeper is not set; a broker needs it to start"),
+    }
+    if settings.id.is_none() {
+        print_warning("id is not set; a broker needs it to start");
+        // A peer certificate is checked against the id, and the addresses against the certificates.
+        if settings.tls.peer_tls_cert.is_some() {
+            return Ok(());
+        }
+    }
+    let tls = settings.tls.open(BrokerId(settings.id.unwrap_or_default()))?;
+    settings.tls.cluster(&tls)?;
+    addresses::check(settings, &tls).map(drop).map_err(Failure::usage)
+}
+
+fn check_values(settings: &Settings) -> Result<(), Failure> {
+    let unbound = Addresses { client: String::new(), peer: String::new() };
+    let id = BrokerId(settings.id.unwrap_or_default());
+    settings.broker(id, unbound).check().map_err(Failure::usage)
 }
 
 /// A started broker and the handles that control it.
@@ -139,9 +174,7 @@ async fn start(
     };
     let connector = coordination::connector(args)?;
     // Validate as much as possible before binding any port.
-    let unbound =
-        bellwether_broker::config::Addresses { client: String::new(), peer: String::new() };
-    settings.broker(BrokerId(id), unbound).check().map_err(Failure::usage)?;
+    check_values(settings)?;
     let tls = settings.tls.open(BrokerId(id))?;
     let cluster = settings.tls.cluster(&tls)?;
     let (listeners, addresses) =

@@ -15,12 +15,14 @@ use bellwether_protocol::ids::BrokerId;
 use clap::{Args as _, FromArgMatches as _};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
-use tracing_subscriber::EnvFilter;
 
 use super::layers;
-use super::logs::{self, LogFilterHandle};
+use super::log_filter::{self, LogFilter};
+use super::logs::LogFilterHandle;
 use super::settings::Settings;
 use crate::args::{self, Command};
+use crate::values::{ByteSize, value_name};
+use crate::warnings;
 
 /// The only dynamic setting that belongs to the process instead of `BrokerConfig`.
 const LOG: &str = "log";
@@ -99,6 +101,9 @@ impl Reconfigurer {
         if state.values.get(LOG) != values.get(LOG) {
             self.log.set(filter)?;
         }
+        if state.values != values {
+            understood.warnings.iter().for_each(|warning| warn!("{warning}"));
+        }
         if next != *running {
             self.config.send_replace(Arc::new(next));
         }
@@ -158,6 +163,24 @@ pub fn judge(
     validate_values(&cluster)
 }
 
+/// Prepares the value of `cluster config set`: returns the text to store, and warnings for the
+/// operator. An invalid key or value is left for the broker to refuse.
+pub fn prepare_cluster_value(key: &str, value: &str) -> (String, Vec<String>) {
+    let parser = settings_parser_without_env();
+    let Some(arg) = parser.get_arguments().find(|arg| arg.get_long() == Some(key)) else {
+        return (value.to_owned(), Vec::new());
+    };
+    let warnings = match key {
+        LOG => log_filter(Some(value)).map(|filter| filter.warnings).unwrap_or_default(),
+        _ => warnings::for_value(arg, value).into_iter().collect(),
+    };
+    // A broker of release 0.1.0 ignores all cluster-wide settings if it cannot parse one, and it
+    // cannot parse `1.5GiB` or `1Gi`.
+    let is_new_form = value.contains('.') || value.ends_with(['i', 'I']) || value.trim() != value;
+    let size = value.parse::<ByteSize>().ok().filter(|_| is_new_form && value_name(arg) == "SIZE");
+    (size.map_or_else(|| value.to_owned(), |size| size.to_string()), warnings)
+}
+
 /// The entries of `cluster` that this version can change at runtime.
 fn known(cluster: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     let changeable = cluster.iter().filter(|(key, _)| is_changeable(key));
@@ -195,8 +218,8 @@ fn validate_values(cluster: &BTreeMap<String, String>) -> Result<(), String> {
     log_filter(settings.log.as_deref()).map(drop)
 }
 
-pub fn log_filter(given: Option<&str>) -> Result<EnvFilter, String> {
-    logs::filter(given).map_err(|why| format!("{LOG} = {why}"))
+pub fn log_filter(given: Option<&str>) -> Result<LogFilter, String> {
+    log_filter::parse(given).map_err(|why| format!("{LOG} = {why}"))
 }
 
 /// Rephrases a clap error in terms of the setting's key, since the operator did not pass a flag.
@@ -405,6 +428,19 @@ mod tests {
         let said = broker.retuner.validate("wibble", None).unwrap_err();
         assert!(said.contains("known keys are") && said.contains("replace-after"), "{said}");
         assert!(!said.contains("zookeeper"), "only those that can be set: {said}");
+    }
+
+    #[test]
+    fn a_cluster_wide_value_is_stored_in_a_form_that_every_release_parses() {
+        for (key, given, stored, warnings) in [
+            ("disk-free-min", "1.5Gi", "1536MiB", 0),
+            ("disk-free-min", "512M", "512M", 0),
+            ("replace-after", "10M", "10M", 1),
+            ("log", "verbose", "verbose", 1),
+        ] {
+            let prepared = prepare_cluster_value(key, given);
+            assert_eq!((prepared.0.as_str(), prepared.1.len()), (stored, warnings), "{given}");
+        }
     }
 
     #[test]

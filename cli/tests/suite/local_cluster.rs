@@ -9,9 +9,9 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 /// Far more than any of this takes, also on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub const PATIENCE: Duration = Duration::from_secs(60);
 
-fn bellwether(arguments: &[&str], temporary: &Path) -> Command {
+pub fn bellwether(arguments: &[&str], temporary: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_bellwether"));
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("BELLWETHER_") {
@@ -58,17 +58,17 @@ fn is_gone(pid: u32) -> bool {
 }
 
 /// A running `dev`.
-struct Dev {
+pub struct Dev {
     process: Child,
     /// For `--connect`.
-    addresses: String,
+    pub addresses: String,
     amqp_addresses: Vec<String>,
     brokers: Vec<u32>,
 }
 
 impl Dev {
     /// Starts it and reads its introduction.
-    async fn start(arguments: &[&str], temporary: &Path) -> Dev {
+    pub async fn start(arguments: &[&str], temporary: &Path) -> Dev {
         let mut process = bellwether(arguments, temporary).stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
         let (mut addresses, mut amqp_addresses, mut brokers) = (Vec::new(), Vec::new(), Vec::new());
@@ -91,7 +91,7 @@ impl Dev {
     }
 
     /// SIGTERM, and waits for its end.
-    async fn stop(mut self) {
+    pub async fn stop(mut self) {
         signal(self.process.id().unwrap(), Signal::TERM);
         let status = tokio::time::timeout(PATIENCE, self.process.wait()).await.unwrap().unwrap();
         assert!(status.success(), "{status}");

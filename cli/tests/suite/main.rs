@@ -3,4 +3,5 @@
 mod bad_input;
 mod local_cluster;
 mod notify;
+mod ordinary_input;
 mod serve;

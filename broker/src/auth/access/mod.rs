@@ -15,7 +15,7 @@ use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, UserName, 
 use super::User;
 use super::users::PermissionPatterns;
 use crate::names::exclusive;
-use crate::names::shell_quote::quote_for_shell;
+use crate::names::shell_quote::{quote_for_shell, vhost_flag};
 
 /// Permitted addresses cached per connection. The cache is cleared when it is full.
 const PERMITTED_CACHE_MAX: usize = 4_096;
@@ -326,12 +326,14 @@ impl Rights {
             None => "it has no permission there".to_owned(),
         };
         let text = format!(
-            "user {} may not {} {} {} in virtual host {}: {why}; an administrator can change this with `bellwether user permit`",
+            "user {} may not {} {} {} in virtual host {}: {why}; an administrator can change this \
+             with `bellwether user permit{}`",
             user.name,
             operation.name(),
             resource.kind(),
             resource.name(),
             self.host,
+            vhost_flag(&self.host),
         );
         Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
     }

@@ -25,6 +25,7 @@ use super::queues::{create, raced};
 use super::quotas::ObjectKind;
 use super::writes::{Decision, REQUEST_TIMEOUT, unavailable};
 use crate::metadata::Catalog;
+use crate::names::shell_quote::vhost_flag;
 
 /// Maximum number of attempts at a contended change. Many clients may bind to one exchange at once.
 pub(crate) const RACES_MAX: usize = 100;
@@ -502,8 +503,9 @@ fn check_same_options(
 
 pub(crate) fn no_such_exchange(host: &VirtualHost, name: &ExchangeName) -> ErrorBody {
     let text = format!(
-        "there is no exchange {name} in virtual host {host}; run `bellwether exchange list` to see \
-         the exchanges"
+        "there is no exchange {name} in virtual host {host}; run `bellwether exchange list{}` to \
+         see the exchanges",
+        vhost_flag(host)
     );
     ErrorBody::not_done(ErrorCode::NoSuchExchange, text)
 }

@@ -175,7 +175,9 @@ fn remedy(candidates: &PlacementCandidates) -> String {
     match candidates.draining.first() {
         None => "start more brokers".to_owned(),
         Some(first) => {
-            format!("start more brokers, or end a drain (bellwether cluster drain {first} --undo)")
+            format!(
+                "start more brokers, or end a drain (`bellwether cluster drain {first} --undo`)"
+            )
         }
     }
 }

@@ -25,6 +25,7 @@ use super::quotas::ObjectKind;
 use super::writes::{Decision, REQUEST_TIMEOUT};
 use crate::metadata::Catalog;
 use crate::metadata::report::listings::summary;
+use crate::names::shell_quote::vhost_flag;
 use crate::names::{ephemeral, exclusive};
 use crate::publish::{LeaderLookup, Leadership};
 
@@ -381,7 +382,9 @@ pub(crate) fn create(path: &Path, bytes: bytes::Bytes) -> Write {
 
 pub(crate) fn no_such_queue(host: &VirtualHost, name: &QueueName) -> ErrorBody {
     let text = format!(
-        "there is no queue {name} in virtual host {host}; run `bellwether queue list` to see the queues"
+        "there is no queue {name} in virtual host {host}; run `bellwether queue list{}` to see \
+         the queues",
+        vhost_flag(host)
     );
     ErrorBody::not_done(ErrorCode::NoSuchQueue, text)
 }

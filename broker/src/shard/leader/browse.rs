@@ -9,6 +9,7 @@ use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_queue::BrowsedRun;
 use tokio::sync::oneshot;
 
+use crate::names::shell_quote::{quote_for_shell, vhost_flag};
 use crate::shard::background_io::ReadReservation;
 use crate::shard::context::ShardContext;
 use crate::shard::input::Lease;
@@ -61,8 +62,11 @@ impl LocalQueue {
                     }
                     ReadResult::Gone => {
                         let text = format!(
-                            "unsettled messages of queue {} are missing from this broker's log; see `bellwether queue explain`",
-                            self.definition.name
+                            "unsettled messages of queue {} are missing from this broker's log; \
+                             see `bellwether queue explain{} {}`",
+                            self.definition.name,
+                            vhost_flag(&self.definition.virtual_host),
+                            quote_for_shell(self.definition.name.as_str())
                         );
                         send_reply(reply, Err(ErrorBody::not_done(ErrorCode::NotLeader, text)));
                     }

@@ -15,8 +15,9 @@ use serde_json::{Value, json};
 
 use self::facts::{Facts, ReplicaReport, gather};
 use super::blocked_moves;
-use super::table::{counted, grouped, listed, print_json, print_line, print_table, table};
+use super::table::{Table, counted, grouped, listed, print_json, print_line, print_table, table};
 use crate::outcome::Failure;
+use crate::suggestions::with_flags;
 use diagnosis::{Explanation, explain, time};
 
 /// Runs `queue explain`.
@@ -69,8 +70,7 @@ async fn dead_letters(client: &Client, facts: &Facts) -> Option<String> {
 fn print_state(facts: &Facts) -> Result<(), Failure> {
     let condition = &facts.condition;
     let heard = if condition.fresh { "" } else { " (may be stale)" };
-    let mut rows = comfy_table::Table::new();
-    rows.load_preset(comfy_table::presets::NOTHING);
+    let mut rows = Table::plain();
     let leader =
         condition.leader.map_or_else(|| "-".to_owned(), |incarnation| incarnation.to_string());
     let mut row = |what: &str, value: String| {
@@ -152,13 +152,15 @@ fn role(copy: &CopyStatus) -> &'static str {
 
 fn json(facts: &Facts, explanation: &Explanation) -> Value {
     let condition = &facts.condition;
+    let runnable =
+        |lines: &[String]| -> Value { lines.iter().map(|line| with_flags(line)).collect() };
     json!({
         "queue": condition.queue.name.as_str(),
         "id": condition.queue.id.to_string(),
         "verdict": explanation.verdict.as_str(),
         "sentence": explanation.sentence,
-        "missing": explanation.missing,
-        "advice": explanation.advice,
+        "missing": runnable(&explanation.missing),
+        "advice": runnable(&explanation.advice),
         "state": {
             "fresh": condition.fresh,
             "version": condition.version,

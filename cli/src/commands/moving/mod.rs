@@ -12,7 +12,7 @@ use clap::Args;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::table::{counted, grouped, print_json, print_line};
+use super::table::{counted, grouped, print_json, print_line, print_notice};
 use super::waiting;
 use crate::outcome::Failure;
 use crate::progress;
@@ -212,13 +212,13 @@ async fn wait_for_arrival(client: &Client, from: &QueueName) -> Result<(), Failu
             return Ok(());
         }
         if Instant::now() >= until {
-            eprintln!(
+            print_notice(&format!(
                 "warning: {} still in transit from queue {from} because the destination is not \
                  accepting messages. They are kept and retried until it does; run `bellwether \
-                 queue explain` on the destination, or on {}",
+                 queue explain {}`, and the same for the destination",
                 counted(waiting, "message is", "messages are"),
                 quote_for_shell(from.as_str())
-            );
+            ));
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -6,7 +6,8 @@ use std::fmt::Write as _;
 use bellwether_broker::config::reload::{RELOADABLE, TakesEffect};
 use clap::{Arg, Args as _, Command};
 
-use super::Settings;
+use super::{Settings, ranges};
+use crate::values::value_name;
 
 /// The introduction that precedes the tables.
 const PREFACE: &str = "\
@@ -19,9 +20,23 @@ Every setting has three forms: the config file key `session-timeout-ms` is also 
 
 The order of precedence, highest first, is: flags, environment, config file, cluster-wide settings,
 defaults. `bellwether serve --config FILE --print-config` shows the values from flags, environment
-and file, with the source of each. `bellwether cluster config list` shows the cluster-wide settings.
+and file, with the source of each. It exits with 2 if a broker would refuse them, and warns if `id`
+or `zookeeper` is missing. `bellwether cluster config list` shows the cluster-wide settings.
 
-Write durations as `300ms`, `30s` or `5m`, and sizes as `4096`, `64KiB` or `16MiB`.
+Write durations as `300ms`, `30s` or `5m`; `M` means months and gets a warning. Write sizes as
+`4096`, `64KiB`, `1Gi` or `1.5GiB`; every unit, `GB` too, is a power of 1024. A leading `~` in a
+path is the home directory, unless the path already exists under a directory named `~`.
+
+The ranges below hold with default settings. These limits follow another setting:
+
+| Key | Limit |
+|---|---|
+| `segment-bytes` | At least 32 MiB, and twice `message-bytes-max` plus 2 MiB |
+| `dead-bytes-max` | At least `segment-bytes` |
+| `disk-free-min` | At least twice `segment-bytes` |
+| `frame-bytes-max` | One to two times its default |
+| `connections-per-address-max` | At most `connections-max` |
+| `handshakes-per-address-max` | At most `handshakes-max` |
 
 To change a setting at runtime, edit the config file and send SIGHUP, or run
 `bellwether cluster config set` (see [deployment.md](deployment.md)). The *Takes effect* column says
@@ -49,7 +64,7 @@ pub fn page() -> String {
             "\n\
              ## {title}\n\
              \n\
-             | Key | Environment variable | Default | Unit | Takes effect | Description |\n\
+             | Key | Environment variable | Default | Values | Takes effect | Description |\n\
              |---|---|---|---|---|---|\n"
         )
         .expect("writing to a String cannot fail");
@@ -78,8 +93,9 @@ fn row(arg: &Arg) -> String {
         write!(what, "{stop} {paragraph}").expect("writing to a String cannot fail");
     }
     let what = what.replace('|', "\\|");
+    let range = ranges::range(arg).map(|range| format!(", {range}")).unwrap_or_default();
     format!(
-        "| `{key}` | `{variable}` | {default} | {} | {} | {what} |\n",
+        "| `{key}` | `{variable}` | {default} | {}{range} | {} | {what} |\n",
         unit(arg),
         takes_effect(key)
     )
@@ -94,10 +110,9 @@ fn without_default(text: &str) -> (String, Option<String>) {
     (format!("{}{after}", before.trim_end()), Some(said.to_owned()))
 }
 
-/// Derives the unit column from the argument's value name.
+/// Derives the unit from the argument's value name.
 fn unit(arg: &Arg) -> String {
-    let name = arg.get_value_names().and_then(<[_]>::first).map(ToString::to_string);
-    match name.as_deref().unwrap_or_default() {
+    match value_name(arg) {
         "MS" => "milliseconds".to_owned(),
         "TIME" => "time".to_owned(),
         "SIZE" => "bytes".to_owned(),
@@ -145,6 +160,14 @@ mod tests {
             page().lines().count(),
             "the page has the wrong number of lines: regenerate it"
         );
+    }
+
+    #[test]
+    fn the_page_states_the_ranges() {
+        let page = page();
+        for range in ["bytes, 1KiB to 16MiB", "time, 30ms to 500ms", "milliseconds, 400 to 60000"] {
+            assert!(page.contains(range), "{range}");
+        }
     }
 
     #[test]

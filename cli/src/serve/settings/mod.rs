@@ -8,6 +8,7 @@ mod bounds;
 mod login;
 mod monitoring;
 mod quotas;
+mod ranges;
 mod tls;
 
 use std::path::PathBuf;
@@ -73,7 +74,8 @@ pub struct Settings {
     /// info]
     ///
     /// An example filter is `info,bellwether_broker::peers=debug`. `info` suits normal operation;
-    /// use a more verbose level for troubleshooting.
+    /// use a more verbose level for troubleshooting. `warning` means `warn`. A word that is no
+    /// level or known target gets a warning.
     #[arg(long, value_name = "FILTER", env = "BELLWETHER_LOG")]
     pub log: Option<String>,
     #[command(flatten)]

@@ -174,7 +174,7 @@ async fn leaderships_leave_a_drained_broker_and_come_back_and_no_client_sees_an_
         assert!(said.contains("would move 4 leaderships away from"), "{said}");
         let said = operator.types(&drain).await.done();
         assert!(said.contains("4 leaderships moved away from"), "{said}");
-        assert!(said.contains(&format!("`bellwether cluster drain {broker} --undo`")), "{said}");
+        assert!(said.contains(&format!("`bellwether cluster drain {broker} --undo")), "{said}");
         assert_eq!(leads(&operator.status().await, broker), 0, "it was said to be done");
         let said = operator.types(&[&drain[..], &["--undo"]].concat()).await.done();
         assert!(said.contains("takes leaderships and replicas again"), "{said}");

@@ -1,0 +1,203 @@
+//! The `log` setting: a level or a `tracing` filter. `tracing` takes any unknown word for a target
+//! and then logs nothing else, so this module translates other systems' level names and reports
+//! the words that select nothing.
+
+use tracing::level_filters::LevelFilter;
+use tracing::warn;
+use tracing_subscriber::EnvFilter;
+
+/// Added to a bare log level to limit libraries to errors. The broker logs the same events with
+/// more context.
+const LIBRARY_DIRECTIVES: &str = "zookeeper=error,zookeeper_client=error,hyper=error";
+
+/// The level names of syslog, RabbitMQ and log4j, with their equivalents.
+const LEVEL_ALIASES: &[(&str, &str)] = &[
+    ("none", "off"),
+    ("fatal", "error"),
+    ("critical", "error"),
+    ("err", "error"),
+    ("warning", "warn"),
+    ("notice", "info"),
+];
+
+/// The targets that log, apart from the modules below them.
+const TARGETS: &[&str] = &[
+    "audit",
+    "bellwether",
+    "bellwether_broker",
+    "bellwether_cli",
+    "bellwether_client",
+    "bellwether_coordinator",
+    "bellwether_journal",
+    "bellwether_tls",
+    "hyper",
+    "hyper_util",
+    "rustls",
+    "tokio",
+    "zookeeper",
+    "zookeeper_client",
+];
+
+/// The broker's top-level modules.
+const BROKER_MODULES: &[&str] = &[
+    "amqp",
+    "auth",
+    "cluster",
+    "config",
+    "dead_letter",
+    "http",
+    "listener",
+    "metadata",
+    "names",
+    "native",
+    "peers",
+    "publish",
+    "relay",
+    "server",
+    "shard",
+    "telemetry",
+];
+
+/// Top-level modules of the broker in release 0.1.0, with their present paths. A log filter may use
+/// either.
+const RENAMED_MODULES: &[(&str, &str)] = &[
+    ("admin", "http"),
+    ("catalog", "metadata"),
+    ("connection", "native"),
+    ("controller", "cluster::controller"),
+    ("descriptors", "listener::fd_limit"),
+    ("letters", "dead_letter"),
+    ("live", "server::reload"),
+    ("login", "auth"),
+    ("memory", "telemetry::memory"),
+    ("pulse", "server::liveness"),
+    ("run", "server"),
+    ("session", "cluster::session"),
+    ("stall", "server::disk_stall"),
+    ("tls", "config::tls"),
+    ("traces", "telemetry::traces"),
+];
+
+/// A parsed `log` setting.
+pub struct LogFilter {
+    pub filter: EnvFilter,
+    /// One warning for each word that is no level or known target.
+    pub warnings: Vec<String>,
+}
+
+/// Parses the `log` setting, falling back to `RUST_LOG` and then `info`. An error message starts
+/// with the invalid value.
+pub fn parse(given: Option<&str>) -> Result<LogFilter, String> {
+    let text = given.map(str::to_owned).or_else(|| std::env::var("RUST_LOG").ok());
+    let text = text.unwrap_or_default();
+    let given = text.split(',').map(str::trim).filter(|directive| !directive.is_empty());
+    let mut directives: Vec<String> =
+        given.map(with_standard_level).map(with_current_module).collect();
+    let warnings: Vec<String> = directives.iter().filter_map(|one| warn_if_unknown(one)).collect();
+    // A filter that selects nothing would silence the broker.
+    let selects_nothing = warnings.len() == directives.len();
+    if selects_nothing {
+        directives.push("info".to_owned());
+    }
+    if selects_nothing || !text.contains(['=', ',']) {
+        directives.push(LIBRARY_DIRECTIVES.to_owned());
+    }
+    if !warnings.is_empty() {
+        directives.push(format!("{}=warn", module_path!()));
+    }
+    match EnvFilter::try_new(directives.join(",")) {
+        Ok(filter) => Ok(LogFilter { filter, warnings }),
+        Err(error) => Err(format!("{text}: {error}; give a level such as info or debug")),
+    }
+}
+
+/// Logs the warnings of a filter. That filter lets them pass, whatever its level.
+pub fn log_warnings(warnings: &[String]) {
+    for warning in warnings {
+        warn!("{warning}");
+    }
+}
+
+/// Replaces a level from [`LEVEL_ALIASES`] in one directive.
+fn with_standard_level(directive: &str) -> String {
+    let (target, level) = directive.split_at(directive.rfind('=').map_or(0, |at| at + 1));
+    let alias = LEVEL_ALIASES.iter().find(|(alias, _)| alias.eq_ignore_ascii_case(level));
+    format!("{target}{}", alias.map_or(level, |(_, standard)| standard))
+}
+
+/// Replaces a target from [`RENAMED_MODULES`] in one directive.
+fn with_current_module(directive: String) -> String {
+    let renamed = RENAMED_MODULES.iter().find_map(|(old, new)| {
+        let rest = directive.strip_prefix("bellwether_broker::")?.strip_prefix(old)?;
+        let is_whole_name = rest.is_empty() || rest.starts_with(['=', ':', '[']);
+        is_whole_name.then(|| format!("bellwether_broker::{new}{rest}"))
+    });
+    renamed.unwrap_or(directive)
+}
+
+fn warn_if_unknown(directive: &str) -> Option<String> {
+    let target = directive.split(['=', '[']).next().unwrap_or_default();
+    let mut path = target.split("::");
+    let is_known = match (path.next(), path.next()) {
+        _ if target.is_empty() || directive.parse::<LevelFilter>().is_ok() => true,
+        // A target selects every module whose path starts with it.
+        (Some("bellwether_broker"), Some(module)) => {
+            BROKER_MODULES.iter().any(|known| known.starts_with(module))
+        }
+        (root, _) => root.is_some_and(|root| TARGETS.contains(&root)),
+    };
+    (!is_known).then(|| {
+        format!(
+            "log: {target:?} is not a level (error, warn, info, debug or trace) or a known \
+             target, such as bellwether_broker::peers"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn directives(given: &str) -> Vec<String> {
+        parse(Some(given)).unwrap().filter.to_string().split(',').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn a_filter_with_a_released_module_name_selects_the_renamed_module() {
+        let given = "info,bellwether_broker::connection=debug,bellwether_broker::running=trace";
+        let parsed = directives(given).join(",");
+        assert!(parsed.contains("bellwether_broker::native=debug"), "{parsed}");
+        assert!(parsed.contains("bellwether_broker::running=trace"), "{parsed}");
+    }
+
+    #[test]
+    fn level_names_of_other_systems_are_understood() {
+        for (given, standard) in [
+            ("warning", "warn"),
+            (" WARNING ", "warn"),
+            ("critical", "error"),
+            ("", "info"),
+            ("Notice, audit=warning", "info,audit=warn"),
+        ] {
+            assert_eq!(directives(given), directives(standard), "{given}");
+            assert!(parse(Some(given)).unwrap().warnings.is_empty(), "{given}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_word_is_reported_and_does_not_silence_the_log() {
+        for given in ["verbose", "peers=debug", "info,bellwether_broker::raft=debug"] {
+            assert_eq!(parse(Some(given)).unwrap().warnings.len(), 1, "{given}");
+            assert!(directives(given).contains(&"info".to_owned()), "{given}");
+        }
+    }
+
+    #[test]
+    fn every_module_of_the_broker_is_a_known_target() {
+        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../broker/src");
+        for path in std::fs::read_dir(source).unwrap().map(|entry| entry.unwrap().path()) {
+            let module = path.file_name().unwrap().to_str().unwrap();
+            assert!(!path.is_dir() || BROKER_MODULES.contains(&module), "add {module}");
+        }
+    }
+}
