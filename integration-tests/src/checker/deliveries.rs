@@ -19,6 +19,7 @@ impl Checker {
         };
         if let Recipient::Exact(attachment) = delivered.to {
             self.held(attachment, message, delivered.offset, delivered.at);
+            self.check_requeue_order(attachment, message, delivered);
         }
         if self.producers[message.producer as usize].refused.contains(message.number) {
             self.broken(Violation::RefusedButDelivered { queue: self.name(queue), message });

@@ -12,7 +12,8 @@ use std::time::Duration;
 use terms::Share;
 pub use terms::Terms;
 
-use super::{Checker, MessageId, Outcome, QueueIndex, Violation};
+use super::requeue_order::RequeueOrder;
+use super::{Checker, Delivered, MessageId, Outcome, QueueIndex, Violation};
 
 /// Suspicions that are kept. Each is decided, or falls away, with the next answer or the end of an attachment; and one defect raises many.
 const SUSPICIONS_MAX: usize = 1_000;
@@ -75,6 +76,7 @@ pub(super) struct Holds {
 struct Attached {
     epoch: u64,
     share: Share,
+    order: Option<RequeueOrder>,
 }
 
 #[derive(Debug)]
@@ -129,7 +131,10 @@ impl Holds {
     }
 
     fn attach(&mut self, number: u64, epoch: u64, terms: Terms) {
-        self.attached.insert(number, Attached { epoch, share: Share::new(terms) });
+        self.attached.insert(
+            number,
+            Attached { epoch, share: Share::new(terms), order: RequeueOrder::new(terms) },
+        );
     }
 
     /// Nothing more will be proven of it.
@@ -191,6 +196,9 @@ impl Holds {
     /// It is about to send a settle of these.
     fn settle(&mut self, number: u64, offsets: &[u64], settling: Settling) -> Moment {
         let now = self.tick();
+        if let Some(order) = self.attached.get_mut(&number).and_then(|one| one.order.as_mut()) {
+            order.settling(offsets, settling == Settling::Return);
+        }
         for offset in offsets {
             let Some(holds) = self.held.get_mut(offset) else { continue };
             for hold in holds.iter_mut().filter(|hold| hold.by == number) {
@@ -351,6 +359,23 @@ impl Checker {
         if held > prefetch {
             let queue = self.name(by.queue);
             self.broken(Violation::PrefetchExceeded { queue, consumer: by, held, prefetch });
+        }
+    }
+
+    /// Checks that no later message has overtaken this one since the consumer requeued it.
+    pub(super) fn check_requeue_order(
+        &mut self,
+        by: Attachment,
+        message: MessageId,
+        delivered: &Delivered,
+    ) {
+        let Delivered { offset, returns, .. } = *delivered;
+        let attached = self.queues[by.queue.0].holds.attached.get_mut(&by.number);
+        let after = attached.and_then(|one| one.order.as_mut()?.delivered(offset, returns));
+        // A mover may hold a requeued message for a while without counting a requeue.
+        if let Some(after) = after.filter(|_| !self.is_wandered(by.queue)) {
+            let queue = self.name(by.queue);
+            self.broken(Violation::RequeueOvertaken { queue, message, offset, after });
         }
     }
 

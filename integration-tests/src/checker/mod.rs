@@ -11,6 +11,7 @@ mod force;
 mod goes;
 mod holds;
 mod repeats;
+mod requeue_order;
 mod stream;
 mod trails;
 mod violation;

@@ -44,6 +44,8 @@ pub enum Violation {
     Reordered { queue: String, earlier: MessageId, later: MessageId, offsets: (u64, u64) },
     /// A first delivery that came behind a first delivery of a higher offset (G5).
     DeliveredOutOfOrder { queue: String, message: MessageId, offset: u64, after: u64 },
+    /// A later message was dispatched between its requeue and its next delivery (G5).
+    RequeueOvertaken { queue: String, message: MessageId, offset: u64, after: u64 },
     /// Delivered again without the mark (G5).
     NotMarkedRedelivered { queue: String, message: MessageId, offset: u64 },
     /// Delivered twice in one epoch with the same count of returns (G5).
@@ -95,6 +97,7 @@ impl Violation {
             Violation::OffsetTakenTwice { .. } => "offset_taken_twice",
             Violation::Reordered { .. } => "reordered",
             Violation::DeliveredOutOfOrder { .. } => "delivered_out_of_order",
+            Violation::RequeueOvertaken { .. } => "requeue_overtaken",
             Violation::NotMarkedRedelivered { .. } => "not_marked_redelivered",
             Violation::ReturnNotCounted { .. } => "return_not_counted",
             Violation::HeldTwice { .. } => "held_twice",
@@ -169,6 +172,12 @@ impl fmt::Display for Violation {
                 write!(
                     f,
                     "{queue}: {message} at offset {offset} was first delivered after offset {after}"
+                )
+            }
+            Violation::RequeueOvertaken { queue, message, offset, after } => {
+                write!(
+                    f,
+                    "{queue}: {message} at offset {offset} was requeued, and offset {after} overtook it"
                 )
             }
             Violation::NotMarkedRedelivered { queue, message, offset } => {

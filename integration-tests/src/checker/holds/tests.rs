@@ -441,3 +441,25 @@ fn what_a_consumer_kept_across_a_failover_does_not_make_it_the_active_one() {
     told.acks(b, 6);
     told.comes_to(&[]);
 }
+
+#[test]
+fn overtaken_requeue_is_found() {
+    let mut told = Told::of(9);
+    let a = told.attaches(EPOCH, 1);
+    told.gets(a, 1);
+    told.sends(a, Settling::Return, &[1]);
+    for (offset, returns) in [(2, 0), (1, 1)] {
+        told.checker.delivered(&Delivered {
+            queue: told.queue,
+            to: Recipient::Exact(a),
+            message: Ok(told.message(offset)),
+            offset,
+            epoch: EPOCH,
+            redelivered: returns > 0,
+            returns,
+            at: told.now,
+        });
+        told.acks(a, offset);
+    }
+    told.comes_to(&[("requeue_overtaken", 1)]);
+}

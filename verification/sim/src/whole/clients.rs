@@ -144,6 +144,12 @@ pub(super) struct Consumer {
     attaching: Option<oneshot::Receiver<Result<(), ErrorBody>>>,
 }
 
+impl Consumer {
+    pub fn is_attached(&self) -> bool {
+        self.attaching.is_none()
+    }
+}
+
 impl Whole {
     pub(super) fn request(&mut self, client: ClientId, request: Request) {
         let input = match request {

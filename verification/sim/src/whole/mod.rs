@@ -11,6 +11,7 @@ mod journal;
 mod links;
 mod ports;
 mod process;
+mod requeue_order;
 mod shadow;
 mod snapshots;
 

@@ -322,10 +322,12 @@ impl Whole {
             WakeReason::Event => std::mem::take(&mut self.mailbox),
         };
         let at_risk = self.unapplied_of_damaged(disk);
+        let holdings = self.holdings();
         self.shard.turn(self.now, woken, answers, inputs);
         self.note_durable(disk);
         let confirmed = std::mem::take(&mut self.asked.lock().confirmed);
-        let facts = self.facts(at_risk, led, confirmed);
+        let mut facts = self.facts(at_risk, led, confirmed);
+        facts.extend(self.overtaking(&holdings).map(Output::Fact));
         let mut asked = self.asked.lock();
         let during = std::mem::replace(&mut asked.out, before);
         asked.out.extend(facts);
