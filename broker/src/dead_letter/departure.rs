@@ -55,6 +55,7 @@ impl<'a> Departure<'a> {
             routing_keys,
             expiration_ms: ttl_ms.map(|ms| if ms == 1 && is_zero() { 0 } else { ms }),
             time_ms,
+            from_dead_lettering: self.dead.from_dead_lettering,
         };
         with_death(headers, &death)
     }

@@ -18,11 +18,18 @@ const ROUTING_KEYS_BYTES_MAX: usize = 2048;
 
 const X_DEATH: &str = "x-death";
 
+/// Set in an entry if a client published or moved the message since the entries behind it.
+const REPUBLISHED: &str = "republished";
+
 /// The headers that summarize the first and the latest event: its queue, reason and exchange.
 const FIRST_DEATH: [&str; 3] =
     ["x-first-death-queue", "x-first-death-reason", "x-first-death-exchange"];
 const LAST_DEATH: [&str; 3] =
     ["x-last-death-queue", "x-last-death-reason", "x-last-death-exchange"];
+
+/// The reasons that only a client can cause.
+const BY_CLIENT: [RemovalReason; 3] =
+    [RemovalReason::Rejected, RemovalReason::Undeliverable, RemovalReason::Moved];
 
 /// One dead-lettering event. Repeats with the same queue and reason share an `x-death` entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +43,8 @@ pub struct Death<'a> {
     /// The message's own TTL, which dead-lettering removes.
     pub expiration_ms: Option<u64>,
     pub time_ms: u64,
+    /// The message reached the queue by dead-lettering, not from a client.
+    pub from_dead_lettering: bool,
 }
 
 /// RabbitMQ's name for the reason.
@@ -58,7 +67,7 @@ pub fn headers(message: &Message) -> Headers {
 }
 
 /// Detects a dead-letter cycle: the message is being, or already was, dead-lettered from `queue`,
-/// and no consumer has rejected it since. With no client involved, it would loop forever.
+/// and no client has rejected, requeued or republished it since. It would loop forever.
 #[must_use]
 pub fn is_cycle(
     headers: &Headers,
@@ -67,7 +76,7 @@ pub fn is_cycle(
     why: RemovalReason,
     queue: &str,
 ) -> bool {
-    if matches!(why, RemovalReason::Rejected | RemovalReason::Moved) {
+    if BY_CLIENT.contains(&why) {
         return false;
     }
     if source_queue == queue {
@@ -83,11 +92,15 @@ pub fn is_cycle(
             _ => None,
         };
         // A malformed entry was written by a client, so a client is part of the loop.
-        let Some(reason) = text("reason").filter(|reason| *reason != "rejected") else {
+        let is_automatic = |name: &&str| BY_CLIENT.iter().all(|why| reason(*why) != *name);
+        let Some(reason) = text("reason").filter(is_automatic) else {
             return false;
         };
         if text("queue") == Some(queue) {
             return !reason.is_empty();
+        }
+        if death.contains_key(REPUBLISHED) {
+            return false;
         }
     }
     false
@@ -144,7 +157,11 @@ pub fn with_death(mut headers: Headers, death: &Death<'_>) -> Option<Bytes> {
     };
     let mut history: Vec<BTreeMap<String, HeaderValue>> = deaths(&headers).cloned().collect();
     let before = history.iter().position(same).map(|at| history.remove(at));
-    history.insert(0, entry(death, before.unwrap_or_default()));
+    let mut latest = entry(death, before.unwrap_or_default());
+    if !death.from_dead_lettering && !history.is_empty() {
+        latest.insert(REPUBLISHED.to_owned(), HeaderValue::Bool(true));
+    }
+    history.insert(0, latest);
     history.truncate(DEATHS_MAX);
     let own = headers.0.clone();
     summarize(&mut headers, death.queue, death.reason, death.exchange);
@@ -200,9 +217,26 @@ mod tests {
     use super::*;
 
     fn dies(headers: Headers, queue: &str, reason: RemovalReason, time_ms: u64) -> Headers {
+        dies_after(true, headers, queue, reason, time_ms)
+    }
+
+    fn dies_after(
+        from_dead_lettering: bool,
+        headers: Headers,
+        queue: &str,
+        reason: RemovalReason,
+        time_ms: u64,
+    ) -> Headers {
         let routing_keys = &[RoutingKey::new("order.new").unwrap()];
-        let death =
-            Death { queue, reason, exchange: "shop", routing_keys, expiration_ms: None, time_ms };
+        let death = Death {
+            queue,
+            reason,
+            exchange: "shop",
+            routing_keys,
+            expiration_ms: None,
+            time_ms,
+            from_dead_lettering,
+        };
         Headers::decode(&with_death(headers, &death).unwrap()).unwrap()
     }
 
@@ -259,6 +293,25 @@ mod tests {
         );
         assert!(!is_cycle(&expired, true, "later", RemovalReason::Expired, "graveyard"));
         assert!(!is_cycle(&expired, true, "later", RemovalReason::Rejected, "jobs"));
+    }
+
+    #[test]
+    fn loop_through_the_delivery_limit_is_no_cycle() {
+        let fresh = Headers::default();
+        assert!(!is_cycle(&fresh, false, "jobs", RemovalReason::Undeliverable, "jobs"));
+        let failed = dies(fresh, "jobs", RemovalReason::Undeliverable, 1);
+        assert!(!is_cycle(&failed, true, "later", RemovalReason::Expired, "jobs"));
+    }
+
+    #[test]
+    fn history_from_before_a_republish_proves_no_cycle() {
+        let expired = RemovalReason::Expired;
+        let old = dies(Headers::default(), "c", expired, 1);
+        let in_b = dies_after(false, old, "a", expired, 2);
+        assert!(!is_cycle(&in_b, true, "b", expired, "c"));
+        assert!(is_cycle(&in_b, true, "b", expired, "a"));
+        let in_c = dies(in_b, "b", expired, 3);
+        assert!(is_cycle(&in_c, true, "c", expired, "a"));
     }
 
     #[test]
