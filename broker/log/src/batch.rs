@@ -4,6 +4,7 @@ use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId, Seq};
 use bytes::{BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 
+use crate::delivery_window::DeliveryWindow;
 use crate::payload;
 use crate::record::{
     Enqueue, MessageAttributes, ProducerSequence, Record, RecordError, RecordKind,
@@ -12,12 +13,12 @@ use crate::record::{
 /// Length of the header in bytes.
 ///
 /// ```text
-/// | length: u32 | crc32c: u32 | version: u8 | kind: u8 | reserved: u16 | queue: 16 bytes
+/// | length: u32 | crc32c: u32 | version: u8 | kind: u8 | window: u16 | queue: 16 bytes
 /// | epoch: u64 | base: u64 | count: u32 | payload: length - 48 bytes |
 /// ```
 /// Big-endian. `length` is the length of the whole batch, this field included. The checksum covers
-/// every byte after the checksum field. `reserved` is written as zero and ignored on read. The
-/// `payload` module documents each record's layout.
+/// every byte after the checksum field. `window` is a [`DeliveryWindow`]. The `payload` module
+/// documents each record's layout.
 pub const HEADER_BYTES: usize = 48;
 
 /// Maximum batch size: 32 MiB. This is twice the largest message, so a full publish frame or the
@@ -32,6 +33,7 @@ const CHECKSUM_AT: usize = 4;
 const CHECKED_FROM: usize = 8;
 const VERSION_AT: usize = 8;
 const KIND_AT: usize = 9;
+const WINDOW_AT: usize = 10;
 const QUEUE_AT: usize = 12;
 const EPOCH_AT: usize = 28;
 const BASE_AT: usize = 36;
@@ -78,6 +80,21 @@ impl Batch {
     /// is validated before it gets here.
     #[must_use]
     pub fn encode(queue: QueueId, epoch: Epoch, base: Offset, record: &Record) -> Batch {
+        Batch::encode_with_window(queue, epoch, base, record, DeliveryWindow::UNBOUNDED)
+    }
+
+    /// Like [`Batch::encode`], with the leader's delivery window.
+    ///
+    /// # Panics
+    /// As [`Batch::encode`].
+    #[must_use]
+    pub fn encode_with_window(
+        queue: QueueId,
+        epoch: Epoch,
+        base: Offset,
+        record: &Record,
+        window: DeliveryWindow,
+    ) -> Batch {
         let count = record.count();
         assert!(count > 0, "an enqueue must hold at least one message");
         let length = HEADER_BYTES + payload::length(record);
@@ -92,7 +109,7 @@ impl Batch {
         bytes.put_u32(0); // checksum placeholder, filled in below
         bytes.put_u8(VERSION);
         bytes.put_u8(kind as u8);
-        bytes.put_u16(0);
+        bytes.put_u16(window.0);
         bytes.put_slice(queue.0.as_bytes());
         bytes.put_u64(epoch.0);
         bytes.put_u64(base.0);
@@ -213,6 +230,11 @@ impl Batch {
     #[must_use]
     pub fn kind(&self) -> RecordKind {
         self.kind
+    }
+
+    #[must_use]
+    pub fn window(&self) -> DeliveryWindow {
+        DeliveryWindow(u16::from_be_bytes(array(&self.bytes, WINDOW_AT)))
     }
 
     /// The encoded batch, header included.

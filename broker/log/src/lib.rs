@@ -4,6 +4,7 @@
 //! journal. This crate uses no clock, file or socket.
 
 mod batch;
+mod delivery_window;
 mod epochs;
 mod guards;
 mod payload;
@@ -11,6 +12,7 @@ mod record;
 mod validation;
 
 pub use batch::{BATCH_BYTES_MAX, Batch, BatchError, HEADER_BYTES};
+pub use delivery_window::DeliveryWindow;
 pub use epochs::{EpochHistory, EpochOrderError};
 pub use record::{
     DelayedRun, Enqueue, MessageAttributes, ProducerSequence, Record, RecordError, RecordKind,

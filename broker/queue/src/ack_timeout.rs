@@ -95,6 +95,7 @@ impl LeaderState {
             for run in &runs {
                 self.pending.insert(*run);
             }
+            self.demote(key);
             taken.push((key, runs));
         }
         taken
@@ -163,7 +164,8 @@ impl Queue {
     }
 
     /// Revokes and returns the timed-out messages, by consumer. The caller must requeue them at
-    /// once: see [`Queue::requeue`].
+    /// once: see [`Queue::requeue`]. A single active consumer that timed out gives way to a waiting
+    /// one.
     #[must_use]
     pub fn revoke_timed_out(&mut self, now_ms: u64) -> Vec<(u64, Vec<OffsetRange>)> {
         let Some(serving) = &mut self.serving else { return Vec::new() };
@@ -172,6 +174,12 @@ impl Queue {
             self.guards.held(Guard::OverdueTakenBack);
         }
         taken
+    }
+
+    /// Whether another consumer is the single active consumer.
+    #[must_use]
+    pub fn is_standby(&self, key: u64) -> bool {
+        self.serving.as_ref().and_then(LeaderState::single_active).is_some_and(|one| one != key)
     }
 
     /// The earliest ack deadline, if any.

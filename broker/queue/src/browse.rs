@@ -27,10 +27,6 @@ impl Queue {
     pub fn browse(&self, within: OffsetRange, max: u64) -> (Vec<BrowsedRun>, Offset) {
         let end = within.end.min(self.state.applied);
         let (mut shown, mut left, mut at) = (Vec::new(), max, within.first);
-        let maybe_delivered_below = self
-            .serving
-            .as_ref()
-            .map_or(self.state.applied, |serving| serving.maybe_delivered_below());
         while at < end && left > 0 && shown.len() < BROWSE_RUNS_MAX {
             let Some(mut run) = self.state.unsettled.next_run(OffsetRange::new(at, end), left)
             else {
@@ -38,10 +34,10 @@ impl Queue {
             };
             let (returns, same_until) = self.state.requeue_counts.at(run.first);
             run.end = run.end.min(same_until);
-            let maybe_delivered = run.first < maybe_delivered_below;
-            if maybe_delivered {
-                run.end = run.end.min(maybe_delivered_below);
-            }
+            let window = self.serving.as_ref().map(|serving| &serving.window);
+            let maybe_delivered;
+            (maybe_delivered, run.end) =
+                window.map_or((true, run.end), |one| one.is_inherited(run));
             (left, at) = (left - run.count(), run.end);
             shown.push(BrowsedRun { run, redelivered: maybe_delivered || returns > 0, returns });
         }

@@ -1,8 +1,11 @@
 //! The checkpoint format: a queue's replicated state, serialized for checkpoints and for snapshots
 //! sent to other replicas. The types here define the format, so the state machine's own types can
 //! change freely.
+//!
+//! In every version, a bounded delivery window follows the state as a big-endian `u16`. Release
+//! 0.1.0 ignores those bytes and writes none, which means an unbounded window.
 
-use bellwether_log::{RemovalReason, Transfer, TransferRun};
+use bellwether_log::{DeliveryWindow, RemovalReason, Transfer, TransferRun};
 use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX, QueueId, Seq};
 use bellwether_protocol::message::PRIORITY_MAX;
 use bellwether_protocol::names::ProducerName;
@@ -167,6 +170,7 @@ impl Queue {
             dropped,
             dead_lettered,
             time_ms,
+            window,
         } = &self.state;
         let requeue_counts =
             requeue_counts.iter().map(|(range, count)| (range.first.0, range.end.0, count));
@@ -217,7 +221,11 @@ impl Queue {
                 }
             }
         };
-        bytes.expect("writing to a Vec cannot fail")
+        let mut bytes = bytes.expect("writing to a Vec cannot fail");
+        if *window != DeliveryWindow::UNBOUNDED {
+            bytes.extend(window.0.to_be_bytes());
+        }
+        bytes
     }
 
     /// The oldest version with the layout of [`StateV4`] that can hold this queue's state.
@@ -235,8 +243,7 @@ impl Queue {
     /// [`RestoreError`] if the bytes are not a valid checkpoint.
     pub fn restore(bytes: &[u8]) -> Result<Queue, RestoreError> {
         let malformed = |what: &str| RestoreError::Malformed(what.to_owned());
-        let (version, rest) = bytes.split_first().ok_or_else(|| malformed("no bytes"))?;
-        let unreadable = |error: postcard::Error| RestoreError::Malformed(error.to_string());
+        let (version, mut rest) = bytes.split_first().ok_or_else(|| malformed("no bytes"))?;
         let with_lengths = |limits| StateV3 {
             limits,
             dropped: 0,
@@ -246,7 +253,7 @@ impl Queue {
         let without = |lengths| StateV4 { lengths, priorities: Vec::new(), delays: Vec::new() };
         let StateV4 { lengths, priorities, delays } = match *version {
             VERSION_BASIC => {
-                let plain = postcard::from_bytes(rest).map_err(unreadable)?;
+                let plain = take(&mut rest)?;
                 without(with_lengths(StateV2 {
                     plain,
                     expired: 0,
@@ -254,13 +261,9 @@ impl Queue {
                     deadlines: Vec::new(),
                 }))
             }
-            VERSION_EXPIRY => {
-                without(with_lengths(postcard::from_bytes(rest).map_err(unreadable)?))
-            }
-            VERSION_DEAD_LETTERS => without(postcard::from_bytes(rest).map_err(unreadable)?),
-            VERSION_PRIORITIES | VERSION_MOVES | VERSION_HIGH_PRIORITIES => {
-                postcard::from_bytes(rest).map_err(unreadable)?
-            }
+            VERSION_EXPIRY => without(with_lengths(take(&mut rest)?)),
+            VERSION_DEAD_LETTERS => without(take(&mut rest)?),
+            VERSION_PRIORITIES | VERSION_MOVES | VERSION_HIGH_PRIORITIES => take(&mut rest)?,
             other => return Err(RestoreError::Version(other)),
         };
         let StateV3 { limits, dropped, sizes, dead } = lengths;
@@ -294,11 +297,20 @@ impl Queue {
             undeliverable,
             dropped,
             time_ms: read.time_ms,
+            window: DeliveryWindow(rest.try_into().map_or(0, u16::from_be_bytes)),
         };
         validate(&state)?;
         let restored = state.applied;
         Ok(Queue { state, restored, ..Queue::default() })
     }
+}
+
+/// Decodes a value from the front of `bytes`, and advances past it.
+fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Result<T, RestoreError> {
+    let (value, rest) = postcard::take_from_bytes(bytes)
+        .map_err(|error| RestoreError::Malformed(error.to_string()))?;
+    *bytes = rest;
+    Ok(value)
 }
 
 /// Delta-encodes ranges and their times, because small numbers take fewer bytes.

@@ -18,6 +18,12 @@ impl Queue {
         !self.state.dead_letters.is_empty()
     }
 
+    /// The number of dead letters that their target queues have stored.
+    #[must_use]
+    pub fn dead_lettered(&self) -> u64 {
+        self.state.dead_lettered
+    }
+
     /// The transfer to send, even if an earlier leader has already sent it. `None` while a record
     /// that starts or completes a transfer is uncommitted.
     #[must_use]

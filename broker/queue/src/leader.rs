@@ -10,6 +10,7 @@ use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, Seq};
 use bellwether_protocol::names::ProducerName;
 
 use crate::ack_timeout::AckTimeouts;
+use crate::delivery_window::Window;
 use crate::expiry::Expiry;
 use crate::length_limit::LengthTracker;
 use crate::offset_set::OffsetSet;
@@ -47,17 +48,20 @@ const DEAL_SINGLY_MAX: u64 = 100;
 #[derive(Debug)]
 pub(crate) struct LeaderState {
     pub epoch: Epoch,
-    /// Messages below this offset may have been delivered in an older epoch.
-    maybe_delivered_below: Offset,
+    pub window: Window,
     pub consumers: HashMap<u64, Consumer>,
     round_robin: RoundRobin,
+    /// The total capacity of the consumers in the round robin.
+    pub capacity: u64,
     /// The number of consumers that have attached in this epoch.
     attach_count: u64,
+    /// How many times a single active consumer was replaced for an ack timeout in this epoch.
+    demotions: u64,
     /// `Some` in single active consumer mode, holding the active consumer if there is one.
     single: Option<Option<u64>>,
     /// The messages that the previous single active consumer held, or had just settled or requeued,
-    /// when it left. Its successor gets nothing until their records are committed, which preserves
-    /// order.
+    /// when it left or timed out. Its successor gets nothing until their records are committed,
+    /// which preserves order.
     pub handing_over: OffsetSet,
     /// How many times a message may be requeued. 0: unlimited.
     pub delivery_limit: u32,
@@ -98,6 +102,8 @@ pub(crate) struct Consumer {
     priority: i16,
     /// Its position in the order of attachment.
     attach_order: u64,
+    /// The number of its latest demotion, or 0.
+    demoted: u64,
     pub held: OffsetSet,
     /// The consumer gets no messages until it is resumed.
     paused: bool,
@@ -111,6 +117,8 @@ pub(crate) struct Consumer {
     granted: Option<u64>,
     /// Its position in the round robin, while it has capacity.
     ticket: Option<Ticket>,
+    /// Its part of [`LeaderState::capacity`].
+    counted_capacity: u64,
 }
 
 impl Consumer {
@@ -127,10 +135,12 @@ impl LeaderState {
     pub fn new(epoch: Epoch, options: LeaderOptions, state: &State) -> LeaderState {
         let mut serving = LeaderState {
             epoch,
-            maybe_delivered_below: state.applied,
+            window: Window::new(state),
             consumers: HashMap::new(),
             round_robin: RoundRobin::default(),
+            capacity: 0,
             attach_count: 0,
+            demotions: 0,
             single: options.single_active_consumer.then_some(None),
             handing_over: OffsetSet::default(),
             delivery_limit: options.delivery_limit,
@@ -162,11 +172,6 @@ impl LeaderState {
         self.appended.get(name).copied()
     }
 
-    /// Messages below this offset may have been delivered in an older epoch.
-    pub fn maybe_delivered_below(&self) -> Offset {
-        self.maybe_delivered_below
-    }
-
     pub fn consumers(&self) -> usize {
         self.consumers.len()
     }
@@ -193,11 +198,13 @@ impl LeaderState {
             && self.handing_over.is_empty()
             && !self.expiry.has_backlog()
             && !self.would_overtake()
+            && self.window_room() > 0
     }
 
     pub fn is_dispatch_deferred(&self, state: &State) -> bool {
         let waits =
             !self.handing_over.is_empty() || self.expiry.has_backlog() || self.would_overtake();
+        let waits = waits || self.window_room() == 0;
         waits && !self.round_robin.is_empty() && self.ready(state) > 0
     }
 
@@ -279,10 +286,30 @@ impl LeaderState {
         }
     }
 
+    /// Replaces the single active consumer if it is `key` and another one is waiting. It keeps the
+    /// messages that have not timed out yet, and its successor waits for them.
+    pub fn demote(&mut self, key: u64) {
+        if self.single_active() != Some(key) {
+            return;
+        }
+        self.demotions += 1;
+        if let Some(consumer) = self.consumers.get_mut(&key) {
+            consumer.demoted = self.demotions;
+        }
+        self.activate_next();
+        if self.single_active() != Some(key) {
+            for run in self.held_by(key).into_iter().chain(self.pending.iter()) {
+                self.handing_over.insert(run);
+            }
+        }
+    }
+
     /// Picks the next single active consumer: the highest priority, and then the earliest attached.
+    /// Demoted consumers come last, in turn, so that hung ones cannot shut out a working one.
     fn activate_next(&mut self) {
-        let first =
-            |one: &(&u64, &Consumer)| (std::cmp::Reverse(one.1.priority), one.1.attach_order);
+        let first = |(_, one): &(&u64, &Consumer)| {
+            (one.demoted, std::cmp::Reverse(one.priority), one.attach_order)
+        };
         let served = self.consumers.iter().filter(|(_, one)| !one.excluded && !one.passive);
         if let Some(&key) = served.min_by_key(first).map(|(key, _)| key) {
             self.activate(key);
@@ -314,6 +341,7 @@ impl LeaderState {
         if let Some(ticket) = consumer.ticket {
             self.round_robin.leave(ticket);
         }
+        self.capacity -= consumer.counted_capacity;
         self.held -= consumer.held.len();
         if consumer.excluded {
             consumer.held.iter().for_each(|run| self.release(run, state));
@@ -325,7 +353,7 @@ impl LeaderState {
         }
         if self.single == Some(Some(key)) {
             self.single = Some(None);
-            self.handing_over = self.pending.clone();
+            self.pending.iter().for_each(|run| _ = self.handing_over.insert(run));
             self.activate_next();
         }
         ranges
@@ -350,6 +378,8 @@ impl LeaderState {
 
     /// Returns acquired or recalled messages to their previous state, ready or delayed.
     pub fn release(&mut self, taken: OffsetRange, state: &State) {
+        self.window.on_released(taken);
+        self.handing_over.remove(taken);
         for run in state.delays.parts(taken) {
             match state.delays.at(run.first).0 {
                 Some(until_ms) => self.delayed.add(run, until_ms),
@@ -431,7 +461,7 @@ impl LeaderState {
         if self.purging > 0 {
             guards.held(Guard::PurgingNotDelivered);
         }
-        let mut budget = DISPATCH_MESSAGES_MAX;
+        let mut budget = DISPATCH_MESSAGES_MAX.min(self.window_room());
         let mut shares = None;
         while budget > 0 && self.wants_dispatch(state) {
             let Some((ticket, key, equals)) = self.round_robin.first() else { return };
@@ -485,10 +515,8 @@ impl LeaderState {
         };
         let (returns, same_until) = state.requeue_counts.at(run.first);
         run.end = run.end.min(same_until);
-        let maybe_delivered = run.first < self.maybe_delivered_below;
-        if maybe_delivered {
-            run.end = run.end.min(self.maybe_delivered_below);
-        }
+        let maybe_delivered;
+        (maybe_delivered, run.end) = self.window.is_inherited(run);
         if came_back {
             self.requeued.remove(run);
         } else {
@@ -501,7 +529,10 @@ impl LeaderState {
     pub fn update_round_robin(&mut self, key: u64) {
         let Some(consumer) = self.consumers.get_mut(&key) else { return };
         let is_served = consumer.passive || self.single.is_none_or(|active| active == Some(key));
-        match (is_served && consumer.capacity() > 0, consumer.ticket) {
+        let capacity = if is_served { consumer.capacity() } else { 0 };
+        self.capacity -= std::mem::replace(&mut consumer.counted_capacity, capacity);
+        self.capacity += capacity;
+        match (capacity > 0, consumer.ticket) {
             (true, None) => consumer.ticket = Some(self.round_robin.join(consumer.priority, key)),
             (false, Some(ticket)) => {
                 consumer.ticket = None;

@@ -71,6 +71,7 @@ impl LeaderState {
         guards: &mut Guards,
     ) -> Result<(), BrokenInvariant> {
         self.cancel_expiry(gone, state);
+        self.window.on_removed(gone);
         match record {
             Record::EpochStart { .. } => {}
             Record::Enqueue(enqueue) => {

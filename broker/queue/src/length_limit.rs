@@ -59,6 +59,10 @@ impl LengthTracker {
         self.uncommitted_messages > 0
     }
 
+    pub fn uncommitted(&self) -> u64 {
+        self.uncommitted_messages
+    }
+
     /// Records that these messages are no longer ready.
     pub fn mark_not_ready(&mut self, run: OffsetRange, state: &State) {
         self.not_ready_bytes += state.sizes.bytes_of(run);

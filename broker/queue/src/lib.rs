@@ -4,7 +4,7 @@
 //!
 //! The caller appends each record that the state machine asks for (a settle, a requeue, a purge or
 //! an admitted enqueue). It calls [`Queue::appended`] at once, and [`Queue::apply`] when the record
-//! is committed.
+//! is committed. [`Queue::stamp_window`] and [`Queue::apply_window`] accompany these two calls.
 //!
 //! Entry points: `Queue::admit` deduplicates publishes, `Queue::dispatch` delivers, `Queue::settle`
 //! and `Queue::requeue` handle acks and nacks, and `Queue::advance_time` expires messages.
@@ -16,6 +16,7 @@ mod claims;
 mod dead_letter_transfer;
 mod dead_letters;
 mod deduplication;
+mod delivery_window;
 mod expiry;
 mod expiry_index;
 mod guard;
@@ -193,8 +194,8 @@ impl Queue {
 
     /// Starts serving consumers as the leader of `epoch`. Call it only after every record up to and
     /// including the epoch start is applied. Otherwise a message could be delivered despite a
-    /// settle from an older epoch (guarantee G3). Existing messages may have been delivered before,
-    /// so they are marked as redelivered.
+    /// settle from an older epoch (guarantee G3). The messages within the delivery window may have
+    /// been delivered before, so they are marked as redelivered.
     pub fn start_leading(&mut self, epoch: Epoch, options: LeaderOptions) {
         self.serving = Some(LeaderState::new(epoch, options, &self.state));
     }

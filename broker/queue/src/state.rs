@@ -1,7 +1,7 @@
 //! The replicated state of a queue, and how each committed record changes it. Identical on every
 //! replica.
 
-use bellwether_log::{DelayedRun, Enqueue, Record, RemovalReason, Transfer};
+use bellwether_log::{DelayedRun, DeliveryWindow, Enqueue, Record, RemovalReason, Transfer};
 use bellwether_protocol::error::BrokenInvariant;
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
 
@@ -50,6 +50,8 @@ pub(crate) struct State {
     pub dead_lettered: u64,
     /// The latest timestamp in any record.
     pub time_ms: u64,
+    /// The delivery window in force.
+    pub window: DeliveryWindow,
 }
 
 impl State {

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use bellwether_journal::ReadResult;
-use bellwether_log::{Batch, Record, RemovalReason};
+use bellwether_log::Batch;
 use bellwether_protocol::ids::Epoch;
 use bellwether_queue::Effect;
 use bellwether_replication::Event;
@@ -14,7 +14,7 @@ use super::context::ShardContext;
 use super::guard::Guard;
 use super::leader::Waiter;
 use super::queue::{LocalQueue, send_reply};
-use crate::telemetry::metrics::Metrics;
+use super::removal_log::Removal;
 
 /// Maximum bytes of records read and applied at once.
 const APPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -76,16 +76,19 @@ impl LocalQueue {
 
     fn apply_one(&mut self, ctx: &mut ShardContext, batch: &Batch) -> Result<(), String> {
         let record = batch.record().map_err(|error| error.to_string())?;
-        // Moved messages were counted when they were settled.
-        let was_moved =
-            matches!(record, Record::CompleteTransfer { .. }) && self.machine.is_moving();
+        let transferred = self.machine.dead_lettered();
         let mut effects = Vec::new();
         self.machine
             .apply(batch.base(), &record, &mut effects)
             .map_err(|error| error.to_string())?;
+        self.machine.apply_window(batch.window());
+        if let Some(why) = Removal::of(&record) {
+            self.note_removed(ctx, why, effects.iter().map(removed_messages).sum());
+        }
+        let transferred = self.machine.dead_lettered() - transferred;
         // Records replayed before serving were counted when they first committed.
-        if !was_moved && self.leader.as_ref().is_some_and(|leader| leader.serving) {
-            count_removed(&ctx.environment.metrics, &record, &effects);
+        if transferred > 0 && self.leader.as_ref().is_some_and(|leader| leader.serving) {
+            ctx.environment.metrics.dead_lettered_messages.add(transferred);
         }
         for effect in effects {
             match effect {
@@ -162,28 +165,11 @@ impl LocalQueue {
     }
 }
 
-/// Updates the metrics for the messages that a record removed.
-fn count_removed(metrics: &Metrics, record: &Record, effects: &[Effect]) {
-    let messages = effects.iter().map(|effect| match effect {
+/// The number of messages that an effect removes or dead-letters.
+fn removed_messages(effect: &Effect) -> u64 {
+    match effect {
         Effect::Removed { run } => run.count(),
         Effect::DeadLettered { messages } => *messages,
         Effect::Purged { .. } | Effect::Deliver { .. } => 0,
-    });
-    match record {
-        Record::Remove { why, .. } | Record::DeadLetter { why, .. } => match why {
-            RemovalReason::Expired => metrics.expired_messages.add(messages.sum()),
-            RemovalReason::Undeliverable => metrics.undeliverable_messages.add(messages.sum()),
-            RemovalReason::Dropped => metrics.dropped_messages.add(messages.sum()),
-            // Counted when the consumer settled them.
-            RemovalReason::Rejected | RemovalReason::Moved => {}
-        },
-        Record::CompleteTransfer { .. } => metrics.dead_lettered_messages.add(messages.sum()),
-        Record::EpochStart { .. }
-        | Record::Enqueue(_)
-        | Record::Settle { .. }
-        | Record::Requeue { .. }
-        | Record::DelayedRequeue { .. }
-        | Record::Purge { .. }
-        | Record::Transfer(_) => {}
     }
 }

@@ -20,6 +20,7 @@ use super::guard::Guards;
 use super::input::{LeaseGrants, Leases, LiveBrokers, PublishOrigin};
 use super::log_bursts::LogBursts;
 use super::ports::{ClockAndIds, PeerLinks, SendOutcome};
+use super::removal_log::RemovalLog;
 use super::turn::QueueSet;
 use crate::telemetry::log_rate_limit::LogRateLimiter;
 use crate::telemetry::metrics::Metrics;
@@ -65,8 +66,7 @@ pub(crate) struct ShardContext {
     pub background_io: Box<dyn BackgroundIo>,
     pub guards: Guards,
     pub(super) log_bursts: LogBursts,
-    /// Rate-limits the warning about messages removed at their delivery limit.
-    pub undeliverable_warning: LogRateLimiter,
+    pub(super) removals: RemovalLog,
     /// Rate-limits the warnings about unroutable or rejected dead letters.
     pub dead_letter_warning: LogRateLimiter,
     /// A queue has work left over, so the next turn runs immediately.
@@ -109,7 +109,7 @@ impl ShardContext {
             background_io,
             guards: Guards::default(),
             log_bursts: LogBursts::default(),
-            undeliverable_warning: LogRateLimiter::default(),
+            removals: RemovalLog::default(),
             dead_letter_warning: LogRateLimiter::default(),
             has_more_work: false,
             touched: QueueSet::default(),

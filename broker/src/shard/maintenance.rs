@@ -56,6 +56,7 @@ impl Shard {
             self.context.logs.report_index_bytes();
         }
         self.context.log_bursts.log_suppressed(self.context.now);
+        self.context.removals.tick(self.context.now);
         for id in self.context.logs.take_checkpoint_due() {
             self.checkpoint(id);
         }

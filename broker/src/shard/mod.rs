@@ -30,6 +30,7 @@ pub(crate) mod pacer;
 pub mod ports;
 mod queue;
 mod reads;
+mod removal_log;
 mod sample;
 mod status;
 mod task;

@@ -93,7 +93,8 @@ impl LocalQueue {
     pub fn append(&mut self, ctx: &mut ShardContext, record: &Record) -> Offset {
         let epoch = self.leader.as_ref().map_or_else(Epoch::default, |leader| leader.epoch);
         let base = ctx.logs.end(self.id);
-        let batch = Batch::encode(self.id, epoch, base, record);
+        let window = self.window_for(ctx, base, record);
+        let batch = Batch::encode_with_window(self.id, epoch, base, record, window);
         let end = batch.end();
         ctx.logs.append(batch);
         if let (Record::DeadLetter { .. }, Some(leader)) = (record, &mut self.leader) {
@@ -306,6 +307,7 @@ impl LocalQueue {
         self.delete_if_unused(ctx);
         self.stream_to_followers(ctx);
         self.deliver(ctx);
+        self.widen_window(ctx);
         self.answer_pulls();
         self.pass_barriers(ctx);
     }

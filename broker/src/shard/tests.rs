@@ -5,6 +5,7 @@ mod cleaning;
 mod cut_off;
 mod damage;
 mod deleting;
+mod delivery_window;
 mod dying;
 mod exclusive;
 mod expiring;

@@ -135,6 +135,7 @@ impl Witness {
         if let Err(error) = self.reference.apply(base, &record, &mut effects) {
             return self.violated("G7", error.to_string());
         }
+        self.reference.apply_window(batch.window());
         for (offset, id) in messages_of(batch) {
             if let Some(before) = self.messages.insert(id, offset) {
                 self.violated("G7", format!("message {} is at {before} and {offset}", id.0));

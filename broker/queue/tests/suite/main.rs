@@ -2,6 +2,7 @@
 
 mod browsing;
 mod dead;
+mod delivery_window;
 mod expiry;
 mod given;
 mod lengths;

@@ -215,3 +215,32 @@ fn who_takes_to_move_is_served_nothing_and_leaves_what_it_took_where_it_was() {
         assert_eq!(queue.delivers(), [fresh("worker", 3, 5)], "{manner:?}");
     }
 }
+
+fn single_active(messages: u32) -> Given {
+    let options = LeaderOptions { single_active_consumer: true, ..LeaderOptions::default() };
+    Given::queue_served(options).messages(messages)
+}
+
+#[test]
+fn standby_takes_over_in_order_once_the_timed_out_consumer_holds_nothing() {
+    let mut queue = single_active(1).consumer("hung", 2).consumer("standby", 9);
+    assert_eq!(queue.has_time("hung", 100).hands_over(0), [fresh("hung", 1, 2)]);
+    assert_eq!(queue.publishes(2).hands_over(50), [fresh("hung", 2, 3)]);
+    assert_eq!(queue.time_passes(110), [range(1, 2)]);
+    assert_eq!(queue.delivers(), []);
+    assert_eq!(queue.time_passes(160), [range(2, 3)]);
+    assert_eq!(queue.delivers(), [again("standby", 1, 3, 1), fresh("standby", 3, 4)]);
+}
+
+#[test]
+fn hung_consumers_of_higher_priority_do_not_shut_out_a_working_one() {
+    let mut queue = single_active(1);
+    queue.joins_as("a", 1, 5).has_time("a", 100).hands_over(0);
+    queue.time_passes(200);
+    assert_eq!(queue.hands_over(200), [again("a", 1, 2, 1)], "alone, it stays active");
+    queue.joins_as("b", 1, 5).has_time("b", 100).joins("c", 1).time_passes(400);
+    assert_eq!(queue.hands_over(400), [again("b", 1, 2, 2)]);
+    queue.time_passes(600);
+    assert_eq!(queue.hands_over(600), [again("c", 1, 2, 3)]);
+    assert_eq!(queue.leaves("c").delivers(), [again("a", 1, 2, 4)]);
+}

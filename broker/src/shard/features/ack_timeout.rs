@@ -61,6 +61,10 @@ impl LocalQueue {
                 consumer.release(messages);
                 consumer.revocations.add(&ranges);
                 consumer.sink.revoked(ranges.clone());
+                // Unsent messages have no timer, so its successor would wait for them forever.
+                if self.machine.is_standby(key.0) {
+                    self.machine.recall(key.0, &consumer.take_unsent());
+                }
             }
             self.update_flow_control(key);
             returned.extend(ranges);

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_coordinator::records::{AmqpDeclaration, FEATURE_LEVEL_DEAD_LETTERS};
 use bellwether_journal::ReadResult;
-use bellwether_log::{Batch, Record, TransferRun};
+use bellwether_log::{Batch, Record, RemovalReason, TransferRun};
 use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
 use bellwether_protocol::names::ExchangeName;
 use bellwether_queue::merged;
@@ -22,6 +22,7 @@ use crate::shard::dead_letter_port::{
     extract_messages,
 };
 use crate::shard::queue::LocalQueue;
+use crate::shard::removal_log::Removal;
 use crate::telemetry::memory::{MemoryCharge, Pool};
 
 /// Maximum bytes of dead letters per transfer. At least one batch is transferred.
@@ -223,17 +224,23 @@ impl LocalQueue {
         };
         let (mut ways, mut posted): (Vec<Vec<QueueId>>, Vec<TransferRun>) =
             (Vec::new(), Vec::new());
-        let (mut queues, mut aside, mut dropped) = (0, 0, 0);
+        let (mut queues, mut aside) = (0, 0);
         'dead: for dead in &dead {
             let mut first = dead.first;
             for (count, way) in ctx.environment.dead_letters.routes(sender, dead) {
                 let run = OffsetRange::new(first, first.plus(u64::from(count)));
                 first = run.end;
-                let is_dropped = way == DeadLetterRoute::Dropped;
-                let way = match way {
-                    DeadLetterRoute::To(queues) if queues.len() <= ROUTE_QUEUES_MAX => queues,
-                    DeadLetterRoute::Cycle | DeadLetterRoute::Dropped => Vec::new(),
-                    DeadLetterRoute::To(_) | DeadLetterRoute::Unroutable => {
+                let (way, dropped) = match way {
+                    DeadLetterRoute::To(queues) if queues.len() <= ROUTE_QUEUES_MAX => {
+                        (queues, None)
+                    }
+                    DeadLetterRoute::Cycle => (Vec::new(), Some(Removal::DeadLetterCycle)),
+                    DeadLetterRoute::Dropped if self.was_asked_for(dead.reason) => {
+                        (Vec::new(), Some(Removal::UnroutableDeadLetter))
+                    }
+                    DeadLetterRoute::To(_)
+                    | DeadLetterRoute::Dropped
+                    | DeadLetterRoute::Unroutable => {
                         aside += run.count();
                         self.machine.mark_unroutable(run);
                         continue;
@@ -250,15 +257,14 @@ impl LocalQueue {
                         ways.len() - 1
                     }
                 };
-                dropped += if is_dropped { run.count() } else { 0 };
+                if let Some(why) = dropped {
+                    self.note_removed(ctx, why, run.count());
+                }
                 posted.push(TransferRun { run, why: dead.reason, route: at as u32 });
             }
         }
         if aside > 0 {
             self.note_unroutable(ctx, sender, version);
-        }
-        if dropped > 0 {
-            note_dropped(ctx, sender, dropped);
         }
         if !posted.is_empty() {
             let time_ms = self.next_time(ctx);
@@ -269,6 +275,13 @@ impl LocalQueue {
             ctx.touch(self.id);
             ctx.has_more_work = true;
         }
+    }
+
+    /// Whether the AMQP declaration chose this reason for dead-lettering. The default delivery
+    /// limit is nobody's choice, so it must not destroy a message.
+    fn was_asked_for(&self, why: RemovalReason) -> bool {
+        let sets_limit = |amqp: &AmqpDeclaration| amqp.arguments.contains_key("x-delivery-limit");
+        why != RemovalReason::Undeliverable || self.definition.amqp.as_ref().is_some_and(sets_limit)
     }
 
     fn note_unroutable(&mut self, ctx: &mut ShardContext, sender: &SourceQueue, version: u64) {
@@ -334,13 +347,6 @@ fn is_at_least_once(declaration: &AmqpDeclaration) -> bool {
         .arguments
         .get("x-dead-letter-strategy")
         .is_some_and(|value| value == "at-least-once")
-}
-
-fn note_dropped(ctx: &mut ShardContext, sender: &SourceQueue, messages: u64) {
-    ctx.environment.metrics.dead_letters_dropped.add(messages);
-    if ctx.dead_letter_warning.record(ctx.now).is_some() {
-        tracing::warn!(queue = %sender.name, exchange = %sender.exchange, messages, "dropped unroutable dead letters; bind a queue to the dead-letter exchange, or set x-dead-letter-strategy to at-least-once to keep them");
-    }
 }
 
 fn reroute_delay(aside: u64) -> Duration {

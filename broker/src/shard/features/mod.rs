@@ -4,6 +4,7 @@
 pub(crate) mod ack_timeout;
 pub(super) mod auto_delete;
 pub(super) mod dead_letter;
+mod delivery_window;
 pub(super) mod expiry;
 pub(super) mod length_limit;
 pub(super) mod message_move;

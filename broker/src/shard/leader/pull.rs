@@ -125,6 +125,7 @@ impl LocalQueue {
         let may_come = self.machine.wants_dispatch()
             || self.machine.has_expiry_backlog()
             || self.machine.is_dispatch_deferred();
+        let waits_for_window = self.machine.waits_for_window();
         let mut over = Vec::new();
         leader.pulling.retain(|key| {
             let Some(consumer) = leader.consumers.get_mut(key) else { return false };
@@ -139,8 +140,8 @@ impl LocalQueue {
                 // them cost nothing.
                 return false;
             }
-            // If the outbox is full, more follows once it drains.
-            if left > 0 && (consumer.is_blocked() || got == 0 && may_come) {
+            // More follows once a full outbox drains or a wider delivery window is committed.
+            if left > 0 && (consumer.is_blocked() || waits_for_window || got == 0 && may_come) {
                 return true;
             }
             consumer.pulls = Some(Pulls { total, open: None });

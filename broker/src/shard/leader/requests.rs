@@ -15,6 +15,7 @@ use super::{CommitWait, Waiter};
 use crate::shard::context::ShardContext;
 use crate::shard::input::ConsumerKey;
 use crate::shard::queue::{LocalQueue, send_reply};
+use crate::shard::removal_log::Removal;
 
 impl LocalQueue {
     /// Appends a record produced by the queue state machine and reports the append to it.
@@ -146,6 +147,7 @@ impl LocalQueue {
                 consumer.sink.closed(error.clone());
             }
         }
+        self.note_removed(ctx, Removal::QueueDeleted, self.machine.retained());
         self.stop_leading(ctx);
         // Tell peers that this replica has stopped. Drop the effects that would report a fault or
         // write to the coordinator, where the queue no longer exists.

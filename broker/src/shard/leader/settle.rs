@@ -109,11 +109,10 @@ impl LocalQueue {
         }
     }
 
-    /// Returns the record to append in place of a requeue record from the state machine, and warns
-    /// if it removes poison messages. It falls back to a plain requeue if a live broker could not
-    /// read the record. It also does so on an isolated leader, whose consumers are detached through
-    /// no fault of the messages.
-    pub(crate) fn finalize_requeue(&self, ctx: &mut ShardContext, record: Record) -> Record {
+    /// Returns the record to append in place of a requeue record from the state machine. It falls
+    /// back to a plain requeue if a live broker could not read the record. It also does so on an
+    /// isolated leader, whose consumers are detached through no fault of the messages.
+    pub(crate) fn finalize_requeue(&self, ctx: &ShardContext, record: Record) -> Record {
         let why = RemovalReason::Undeliverable;
         let ranges = match record {
             Record::DelayedRequeue { runs }
@@ -136,11 +135,6 @@ impl LocalQueue {
         };
         if broker_without_limits(ctx).is_some() || self.is_isolated(ctx) {
             return Record::Requeue { ranges };
-        }
-        if ctx.undeliverable_warning.record(ctx.now).is_some() {
-            let messages: u64 = ranges.iter().map(|range| range.count()).sum();
-            let limit = self.definition.limits.delivery_limit;
-            tracing::warn!(queue = %self.definition.name, messages, limit = limit.unwrap_or(0), "removing messages that exceeded the queue's delivery limit");
         }
         Record::Remove { why, ranges }
     }

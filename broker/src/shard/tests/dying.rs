@@ -8,6 +8,7 @@ use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::Seq;
 use bellwether_protocol::names::ExchangeName;
 
+use super::relayed::{PUSH, Served, prefetch};
 use super::*;
 use crate::shard::dead_letter_port::{
     DeadLetterRoute, DeadMessages, SourceQueue, TransferOutcome, TransferRequest, TransferResult,
@@ -259,6 +260,30 @@ async fn amqp_queue_drops_and_counts_unroutable_dead_letters() {
     // G9: they are accounted for as dropped.
     assert_eq!(world.shard.queues[&QUEUE].machine.counts().dropped, 2);
     assert_eq!(world.shard.context.environment.metrics.dead_letters_dropped.get(), 2);
+    assert_eq!(world.shard.context.environment.metrics.dead_lettered_messages.get(), 0);
+}
+
+#[tokio::test]
+async fn amqp_queue_drops_an_unroutable_poison_message_only_at_a_limit_that_it_chose() {
+    for is_chosen in [false, true] {
+        let mut declaration = AmqpDeclaration::default();
+        declaration.arguments.extend(is_chosen.then(|| ("x-delivery-limit".to_owned(), 1.into())));
+        let mut queue = Served::new(|world| {
+            (world.amqp, world.limits.delivery_limit) = (Some(declaration), Some(1));
+            world.dead_letters.exchange = Some(ExchangeName::new("lost").unwrap());
+        })
+        .await;
+        queue.attach(1, PUSH, prefetch(1));
+        queue.publish(1);
+        for _ in 0..2 {
+            queue.commit().await;
+            queue.settle(1, Settlement::Return, 1);
+        }
+        queue.commit().await;
+        let kept = queue.world.shard.queues[&QUEUE].machine.unroutable_count();
+        let dropped = queue.world.shard.context.environment.metrics.dead_letters_dropped.get();
+        assert_eq!((kept, dropped), (u64::from(!is_chosen), u64::from(is_chosen)));
+    }
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ use bellwether_protocol::message::Properties;
 
 use super::relayed::{PULL, PUSH, Served, prefetch};
 use super::*;
+use crate::shard::removal_log::Removal;
 
 const IMMEDIATE: Properties = Properties { ttl_ms: Some(1), priority: 0 };
 
@@ -124,4 +125,24 @@ async fn priorities_above_nine_are_ordered_and_capped_at_the_queues_maximum() {
     }
     queue.commit().await;
     assert_eq!(queue.attach(1, PUSH, prefetch(9)).take(), [3, 4, 2, 1]);
+}
+
+#[tokio::test]
+async fn removals_are_counted_and_totalled_for_the_log_by_reason() {
+    let mut queue = Served::new(|world| world.limits.max_length = Some(2)).await;
+    for _ in 0..3 {
+        queue.publish(5);
+        queue.commit().await;
+    }
+    queue.input(ShardInput::Purge { queue: QUEUE, reply: oneshot::channel().0 });
+    queue.commit().await;
+    let metrics = &queue.world.shard.context.environment.metrics;
+    assert_eq!((metrics.dropped_messages.get(), metrics.purged_messages.get()), (13, 2));
+    let unlogged = |queue: &Served| queue.world.shard.context.removals.unlogged();
+    assert_eq!(unlogged(&queue), [(Removal::LengthLimit, 10), (Removal::Purged, 0)]);
+    queue.advance(1);
+    queue.advance(30_000);
+    assert_eq!(unlogged(&queue), [(Removal::LengthLimit, 0)]);
+    queue.advance(30_000);
+    assert_eq!(unlogged(&queue), []);
 }

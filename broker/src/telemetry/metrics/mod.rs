@@ -204,6 +204,8 @@ metrics! {
     Counter dropped_messages "bellwether_dropped_messages_total" "Messages removed from queues led by this broker because of a length limit.";
     Counter dead_lettered_messages "bellwether_dead_lettered_messages_total" "Dead letters from queues led by this broker that their destination queues have stored.";
     Counter dead_letters_dropped "bellwether_dead_letters_dropped_total" "Dead letters from queues declared over AMQP that were dropped because no queue could be found for them.";
+    Counter dead_letters_cyclic "bellwether_dead_letters_cyclic_total" "Dead letters that were dropped because they would loop forever without reaching a consumer.";
+    Counter purged_messages "bellwether_purged_messages_total" "Messages removed from queues led by this broker by a purge or with their queue.";
     Counter returned_messages "bellwether_returned_messages_total" "Messages requeued by consumers in queues led by this broker.";
     Counter lease_refusals "bellwether_lease_refusals_total" "Delivery writes withheld because the leader's lease had expired.";
     Gauge client_connections "bellwether_client_connections" "Open client connections.";

@@ -49,6 +49,26 @@ async fn a_consumer_that_pulls_gets_each_message_once_though_the_leader_dies_bet
     assert!(puller.get(5, Duration::ZERO).await.unwrap().is_empty(), "and now not at all");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn restart_of_all_brokers_marks_the_delivered_messages_and_not_the_backlog() {
+    let mut story = Story::begins().await;
+    story.queue("jobs").await;
+    story.publish("jobs", 1_000).await;
+    let client = story.driver.client().clone();
+    let mut puller = client.consumer("jobs").puller().await.unwrap();
+    let held = puller.get(48, Duration::from_secs(30)).await.unwrap();
+    assert_eq!(held.len(), 48);
+    story.cluster.kill_all().unwrap();
+    drop((held, puller));
+    story.cluster.start_brokers().await.unwrap();
+    story.cluster.whole(&["jobs"]).await.unwrap();
+    let mut consumer = client.consumer("jobs").prefetch(1_000).start().await.unwrap();
+    for _ in 0..1_000 {
+        let delivery = consumer.next().await.expect("it goes on").unwrap();
+        assert_eq!(delivery.redelivered(), number(delivery.body()) < 2 * 48);
+    }
+}
+
 /// A worker hangs, and so does its message. After a failover it has its time anew, and then somebody else gets it.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_worker_does_not_settle_in_time_is_anothers_also_across_a_failover() {

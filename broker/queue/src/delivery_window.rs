@@ -1,0 +1,194 @@
+//! The delivery window, which lets a new leader mark every message that was delivered (guarantee
+//! G5) without marking the whole backlog, and without a record per delivery.
+//!
+//! Call an unsettled message *fresh* until its first requeue is committed; after that its requeue
+//! count marks it. Every batch header carries a window `W`.
+//!
+//! *Invariant:* a fresh message that was delivered is among the first `W` fresh messages of its
+//! priority, for the `W` of the last committed batch and of every later one.
+//!
+//! A message's place only moves forward, so it is enough to check the invariant at dispatch and
+//! when the window shrinks. The leader keeps the window at twice its demand, so dispatch waits for
+//! a commit only if the demand more than doubles without a publish.
+
+use bellwether_log::{DeliveryWindow, Record, SettleKind};
+use bellwether_protocol::ids::{Offset, OffsetRange};
+
+use crate::Queue;
+use crate::leader::{DISPATCH_MESSAGES_MAX, LeaderState};
+use crate::offset_set::OffsetSet;
+use crate::state::State;
+
+/// The window shrinks at most once in this time, to twice the peak demand since the last time.
+const SHRINK_INTERVAL_MS: u64 = 1_000;
+
+/// The most unused prefetch that counts as demand, so that an unlimited prefetch widens the window
+/// only as fast as messages really go out.
+const CAPACITY_COUNTED_MAX: u64 = 2 * DISPATCH_MESSAGES_MAX;
+
+/// The leader's view of the delivery window. Sizes are in messages.
+#[derive(Debug)]
+pub(crate) struct Window {
+    /// The window of the last appended batch.
+    appended: u64,
+    /// The smallest window of the last committed batch and all later ones. Dispatch obeys it.
+    limit: u64,
+    /// The offset of the last batch that shrank the window.
+    shrunk_at: Offset,
+    /// The highest demand since `reviewed_ms`.
+    peak: u64,
+    reviewed_ms: Option<u64>,
+    /// Unsettled messages that an earlier leader may have delivered.
+    inherited: OffsetSet,
+    /// Unsettled messages that became ready again without a requeue, and so may lie ahead of
+    /// delivered ones.
+    released: OffsetSet,
+}
+
+impl Window {
+    pub fn new(state: &State) -> Window {
+        let size = state.window.messages();
+        Window {
+            appended: size,
+            limit: size,
+            shrunk_at: Offset(0),
+            peak: 0,
+            reviewed_ms: None,
+            inherited: maybe_delivered(state),
+            released: OffsetSet::default(),
+        }
+    }
+
+    /// Whether an earlier leader may have delivered the first message of `run`, and the end of the
+    /// messages for which the answer is the same.
+    pub fn is_inherited(&self, run: OffsetRange) -> (bool, Offset) {
+        match self.inherited.next_run(run, run.count()) {
+            Some(marked) if marked.first == run.first => (true, marked.end),
+            Some(marked) => (false, marked.first),
+            None => (false, run.end),
+        }
+    }
+
+    pub fn on_released(&mut self, run: OffsetRange) {
+        self.released.insert(run);
+    }
+
+    pub fn on_removed(&mut self, gone: &[OffsetRange]) {
+        for set in [&mut self.inherited, &mut self.released] {
+            if !set.is_empty() {
+                gone.iter().for_each(|run| _ = set.remove(*run));
+            }
+        }
+    }
+
+    /// The window for the batch at `base`. `out` is [`LeaderState::out`].
+    fn next(&mut self, base: Offset, demand: u64, out: u64, now_ms: u64) -> DeliveryWindow {
+        let since = self.reviewed_ms.map_or(u64::MAX, |at| now_ms.saturating_sub(at));
+        // A peak from before an idle period says nothing about the present.
+        self.peak = if since < 2 * SHRINK_INTERVAL_MS { self.peak.max(demand) } else { demand };
+        let mut size = self.appended.max(2 * demand);
+        if since >= SHRINK_INTERVAL_MS {
+            // Every fresh message at or ahead of a delivered one is in one of these three.
+            let needed = out + self.inherited.len() + self.released.len();
+            size = size.min(needed.max(2 * self.peak));
+            (self.peak, self.reviewed_ms) = (demand, Some(now_ms));
+        }
+        let window = DeliveryWindow::covering(size);
+        if window.messages() < self.appended {
+            self.limit = self.limit.min(window.messages());
+            self.shrunk_at = base;
+        }
+        self.appended = window.messages();
+        window
+    }
+}
+
+impl Queue {
+    /// The window to stamp on `record`, which the leader is about to append at `base`. `now_ms` is
+    /// on a monotonic clock. A caller that never stamps gets an unbounded window.
+    pub fn stamp_window(&mut self, base: Offset, record: &Record, now_ms: u64) -> DeliveryWindow {
+        let Some(serving) = &mut self.serving else { return DeliveryWindow::UNCHANGED };
+        let arriving = if record.kind().holds_messages() { record.count() } else { 0 };
+        let (demand, out) = (serving.demand(&self.state, arriving.into()), serving.out());
+        serving.window.next(base, demand, out, now_ms)
+    }
+
+    /// Applies the window of the batch that was just passed to [`Queue::apply`].
+    pub fn apply_window(&mut self, window: DeliveryWindow) {
+        if window == DeliveryWindow::UNCHANGED {
+            return;
+        }
+        self.state.window = window;
+        // Windows only grow from the last shrink on, so this one is the smallest from here on.
+        if let Some(serving) = &mut self.serving
+            && self.state.applied > serving.window.shrunk_at
+        {
+            serving.window.limit = window.messages();
+        }
+    }
+
+    /// A record without effect, if one must be appended to carry a wider window.
+    #[must_use]
+    pub fn widen_window(&self) -> Option<Record> {
+        let serving = self.serving.as_ref()?;
+        let is_narrow = serving.capacity > 0
+            && serving.ready(&self.state) > 0
+            && serving.demand(&self.state, 0) > serving.window.appended;
+        is_narrow.then(|| Record::Settle { kind: SettleKind::Ack, ranges: Vec::new() })
+    }
+
+    /// Whether ready messages wait for a wider window to be committed.
+    #[must_use]
+    pub fn waits_for_window(&self) -> bool {
+        self.serving.as_ref().is_some_and(|serving| {
+            serving.window_room() == 0 && serving.capacity > 0 && serving.ready(&self.state) > 0
+        })
+    }
+}
+
+impl LeaderState {
+    /// How many more messages the window lets the leader dispatch.
+    pub fn window_room(&self) -> u64 {
+        self.window.limit.saturating_sub(self.out())
+    }
+
+    /// The unsettled messages that are neither ready nor delayed. Every fresh message ahead of the
+    /// next one to dispatch, and of its priority, is among them.
+    fn out(&self) -> u64 {
+        self.in_flight() + self.purging + self.expiry.due()
+    }
+
+    /// The window that would let the consumers have all they have capacity for.
+    fn demand(&self, state: &State, arriving: u64) -> u64 {
+        let supply = self.ready(state) + self.length.uncommitted() + arriving;
+        self.out() + supply.min(self.capacity).min(CAPACITY_COUNTED_MAX)
+    }
+}
+
+/// The messages within the committed window: the first fresh ones of each priority.
+fn maybe_delivered(state: &State) -> OffsetSet {
+    if state.window.messages() >= state.unsettled.len() {
+        return state.unsettled.clone();
+    }
+    let mut marked = OffsetSet::default();
+    let mut unprioritized = state.unsettled.clone();
+    for (_, messages) in state.priorities.iter() {
+        unprioritized = unprioritized.without(messages);
+        mark_first_fresh(messages, state, &mut marked);
+    }
+    mark_first_fresh(&unprioritized, state, &mut marked);
+    marked
+}
+
+fn mark_first_fresh(messages: &OffsetSet, state: &State, marked: &mut OffsetSet) {
+    let mut left = state.window.messages();
+    for run in messages.iter() {
+        for (part, _) in state.requeue_counts.counts_in(&[run]).filter(|(_, count)| *count == 0) {
+            let end = part.first.plus(left.min(part.count()));
+            left -= marked.insert(OffsetRange::new(part.first, end));
+            if left == 0 {
+                return;
+            }
+        }
+    }
+}
