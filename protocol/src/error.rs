@@ -149,7 +149,8 @@ error_codes! {
     /// resend with a new sequence number.
     Unroutable = 307, false;
     /// The message was resent after its exchange's bindings changed, to a queue that has later
-    /// messages from the producer. It may be stored there, elsewhere or nowhere.
+    /// messages from the producer. It may be stored there, elsewhere or nowhere. With the outcome
+    /// *not done*, the route differs from the expected one, and the message can be resent.
     Rerouted = 308, false;
     /// The queue is at the length or size limit named in the message. Consume messages, then
     /// resend.

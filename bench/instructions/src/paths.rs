@@ -134,6 +134,8 @@ fn publish(messages: MessageBlock) -> ClientFrame {
         mandatory: false,
         route: None,
         waited_ms: 0,
+        expected_route: None,
+        age_ms: None,
     })
 }
 

@@ -27,7 +27,8 @@ impl Queue {
     ///
     /// `previous` is the highest sequence number that the producer sent to this queue before. If
     /// `chained`, that message may still be unconfirmed, and this publish must not overtake it.
-    /// `resent` means that these messages may have been sent before.
+    /// `resent` means that these messages may have been sent before, at a time that
+    /// [`Queue::may_have_forgotten`] does not rule out.
     #[must_use]
     pub fn admit(
         &mut self,
@@ -80,6 +81,14 @@ impl Queue {
         }
         // The cast is safe: the value is less than `count`.
         Admission::Append { skip: (last.0 + 1).saturating_sub(first.0) as u32 }
+    }
+
+    /// Whether this queue may have stored a message that was first sent `age_ms` ago, and evicted
+    /// its producer since. If not, a resend from an unknown producer is certainly new.
+    #[must_use]
+    pub fn may_have_forgotten(&self, age_ms: Option<u64>) -> bool {
+        let age_ms = age_ms.unwrap_or(u64::MAX);
+        self.state.producers.may_have_forgotten_within(age_ms, self.state.time_ms)
     }
 
     /// Counts whether the retry was recognised from uncommitted or from restored state.

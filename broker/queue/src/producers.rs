@@ -20,6 +20,10 @@ pub const PRODUCER_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// share.
 pub const PRODUCERS_MAX: usize = 100_000;
 
+/// Added to the age of a resend, for its time in transit and for the difference between the clocks
+/// of successive leaders: 10 minutes.
+const AGE_MARGIN_MS: u64 = 10 * 60 * 1000;
+
 /// The producers of one queue. Derived only from committed records, so identical on all replicas.
 ///
 /// *Invariant:* both maps hold the same producers.
@@ -33,11 +37,14 @@ pub(crate) struct Producers {
     /// Producers per owner, built at the first eviction for size. It is derived from the other
     /// fields, so equality ignores it: a replica restored from a checkpoint lacks it.
     shares: Option<OwnerShares>,
+    /// No producer that was evicted for size was used after this record time. Checkpoints omit it
+    /// and equality ignores it: a restored replica has a later estimate.
+    displaced_until_ms: Option<u64>,
 }
 
 impl PartialEq for Producers {
     fn eq(&self, other: &Producers) -> bool {
-        let Producers { by_name, by_use, forgotten, shares: _ } = self;
+        let Producers { by_name, by_use, forgotten, shares: _, displaced_until_ms: _ } = self;
         (by_name, by_use, forgotten) == (&other.by_name, &other.by_use, &other.forgotten)
     }
 }
@@ -67,6 +74,14 @@ impl Producers {
     /// Whether any producer was ever evicted, so that an unknown producer may be an evicted one.
     pub fn has_forgotten(&self) -> bool {
         self.forgotten > 0
+    }
+
+    /// Whether an evicted producer may have had a message stored within `age_ms` before `now_ms`.
+    pub fn may_have_forgotten_within(&self, age_ms: u64, now_ms: u64) -> bool {
+        let age_ms = age_ms.saturating_add(AGE_MARGIN_MS);
+        let is_recent = |used_ms| now_ms.saturating_sub(used_ms) <= age_ms;
+        self.has_forgotten()
+            && (age_ms > PRODUCER_RETENTION_MS || self.displaced_until_ms.is_some_and(is_recent))
     }
 
     pub fn forgotten(&self) -> u64 {
@@ -114,10 +129,10 @@ impl Producers {
         }
         while self.by_name.len() > max {
             let shares = self.shares.get_or_insert_with(|| OwnerShares::of(&self.by_use));
-            match shares.next_to_evict() {
-                Some(used) => self.evict_one(used),
-                None => break,
-            }
+            let Some(used) = shares.next_to_evict() else { break };
+            let used_ms = self.by_use.get(&used).map(|name| self.by_name[name].time_ms);
+            self.displaced_until_ms = self.displaced_until_ms.max(used_ms);
+            self.evict_one(used);
         }
         if self.by_name.len() < max / 2 {
             self.shares = None;
@@ -147,6 +162,10 @@ impl Producers {
                 return None;
             }
             restored.record(name, known);
+        }
+        // A recent eviction for size leaves the table nearly full.
+        if restored.has_forgotten() && restored.len() >= PRODUCERS_MAX / 2 {
+            restored.displaced_until_ms = restored.iter().map(|(_, known)| known.time_ms).max();
         }
         Some(restored)
     }

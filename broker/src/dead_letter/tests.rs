@@ -45,6 +45,10 @@ impl LeaderLookup for Known {
         !self.out_of_touch
     }
 
+    fn default_routing_key(&self, _queue: QueueId) -> Option<RoutingKey> {
+        None
+    }
+
     fn alternative_broker(&self, _queue: QueueId) -> Option<BrokerAddress> {
         None
     }

@@ -231,6 +231,8 @@ impl Transfers {
                 mandatory: false,
                 route: None,
                 waited_ms: 0,
+                expected_route: None,
+                age_ms: None,
             };
             transfer.in_flight += u64::from(count);
             match lookup.run_limit(&targets) {

@@ -34,7 +34,7 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{FEATURE_LEVEL_POLICIES, QueueState};
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, QueueId, StoreId};
-use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 use bellwether_replication::CasOutcome;
 use bellwether_routing::{RouteError, RoutingTable};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -294,6 +294,11 @@ impl LeaderLookup for Catalog {
 
     fn is_current(&self) -> bool {
         self.shared.in_touch()
+    }
+
+    fn default_routing_key(&self, queue: QueueId) -> Option<RoutingKey> {
+        let tree = self.shared.tree();
+        RoutingKey::new(tree.queue(queue)?.0.name.as_str()).ok()
     }
 
     fn alternative_broker(&self, queue: QueueId) -> Option<BrokerAddress> {

@@ -130,6 +130,7 @@ fn forward(token: u64, publish: &QueuePublish) -> Forward {
         messages: publish.messages.clone(),
         unsure: publish.unsure,
         waited_ms,
+        age_ms: publish.age_ms,
     }
 }
 
@@ -147,6 +148,7 @@ pub(super) fn publish(forward: Forward, origin: Arc<dyn PublishOrigin>) -> Queue
         exchange: forward.exchange,
         routing_key: forward.routing_key,
         messages: forward.messages,
+        age_ms: forward.age_ms,
         unsure: forward.unsure,
         created_at: instant_before(Instant::now(), forward.waited_ms),
     }

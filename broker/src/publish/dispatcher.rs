@@ -96,6 +96,7 @@ impl Dispatch {
             chained: self.chained,
             first: self.first,
             resent: self.resent,
+            age_ms: self.age_ms,
             unsure: self.unsure,
             exchange: self.exchange,
             routing_key: self.routing_key,

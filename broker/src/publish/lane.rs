@@ -40,6 +40,8 @@ pub struct Dispatch {
     pub chained: bool,
     pub first: Seq,
     pub resent: bool,
+    /// See [`bellwether_protocol::peer::Forward::age_ms`].
+    pub age_ms: Option<u64>,
     /// See [`bellwether_protocol::peer::Forward::unsure`].
     pub unsure: bool,
     pub exchange: ExchangeName,
@@ -58,6 +60,8 @@ pub(super) struct Part {
     pass: u64,
     pub first: Seq,
     pub resent: bool,
+    /// The maximum time from the first send to `received_at`, if known.
+    age_ms: Option<u64>,
     unsure: bool,
     pub exchange: ExchangeName,
     pub routing_key: RoutingKey,
@@ -86,6 +90,7 @@ impl Part {
             pass,
             first: frame.first,
             resent: frame.resent,
+            age_ms: if frame.resent { frame.age_ms } else { Some(0) },
             unsure,
             exchange: frame.exchange.clone(),
             routing_key: frame.routing_key.clone(),
@@ -100,6 +105,12 @@ impl Part {
 
     fn last(&self) -> Seq {
         Seq(self.first.0 + u64::from(self.messages.count()) - 1)
+    }
+
+    /// The maximum time since the first send, if known.
+    fn age_ms(&self, now: Instant) -> Option<u64> {
+        let held = now.saturating_duration_since(self.received_at);
+        self.age_ms?.checked_add(u64::try_from(held.as_millis()).ok()?)
     }
 
     /// Fails the part with `error`, or with an unknown outcome if an attempt may have been stored.
@@ -287,7 +298,7 @@ impl Lane {
             if !self.is_named() && !self.may_send_unnamed(at) {
                 return;
             }
-            let dispatch = self.attempt(at, lead, token());
+            let dispatch = self.attempt(at, lead, token(), now);
             out.push(dispatch);
         }
         self.scattered = false;
@@ -381,7 +392,7 @@ impl Lane {
         true
     }
 
-    fn attempt(&mut self, at: usize, to: LeaderTerm, token: u64) -> Dispatch {
+    fn attempt(&mut self, at: usize, to: LeaderTerm, token: u64, now: Instant) -> Dispatch {
         let Part { first, pass, .. } = self.parts[at];
         // The predecessor is the nearest batch with lower sequence numbers. Search this pass,
         // because several passes may frame the same numbers differently, and search all passes,
@@ -405,6 +416,7 @@ impl Lane {
             chained,
             first: part.first,
             resent: part.resent || part.maybe_stored,
+            age_ms: part.age_ms(now).filter(|_| part.resent || part.maybe_stored),
             unsure: part.unsure,
             exchange: part.exchange.clone(),
             routing_key: part.routing_key.clone(),

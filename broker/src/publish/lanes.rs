@@ -28,6 +28,8 @@ pub(super) struct Lanes {
     attempts: u64,
     /// Lanes that may have something to send.
     ready: Vec<usize>,
+    /// Lanes created since the last dispatch, with their producers.
+    created: Vec<(ProducerHandle, usize)>,
     /// Lanes waiting for a leader or a timer.
     blocked: Vec<usize>,
     /// The number of lanes that survived the last eviction.
@@ -73,6 +75,22 @@ impl Lanes {
         }
     }
 
+    /// Does the same for new lanes that reach the redeclared queue through an exchange, before they
+    /// send anything.
+    fn inherit_gaps_of_created(&mut self, leaders: &dyn LeaderLookup) {
+        for (handle, at) in std::mem::take(&mut self.created) {
+            if self.by_name.is_empty() || self.lane(at).addressed_by_name {
+                continue;
+            }
+            let name = leaders.default_routing_key(self.lane(at).queue);
+            if let Some(former) = name.and_then(|name| self.by_name.get(&(handle, name)).copied())
+                && let Some(undone) = self.lane(former).outstanding_gap()
+            {
+                self.lane(at).record_gap(undone);
+            }
+        }
+    }
+
     fn lane(&mut self, at: usize) -> &mut Lane {
         self.lanes[at].as_mut().expect("lanes in the maps exist")
     }
@@ -90,12 +108,13 @@ impl Lanes {
             }
         };
         self.by_pair.insert(pair, at);
+        self.created.push((pair.0, at));
         at
     }
 
     /// Evicts idle lanes. Returns their sequence gaps, which their producers must keep.
     pub fn evict_idle(&mut self) -> Vec<(ProducerHandle, SequenceGap)> {
-        let mut broken = Vec::new();
+        let mut broken: Vec<(ProducerHandle, SequenceGap)> = Vec::new();
         let Lanes { lanes, by_pair, free, .. } = self;
         by_pair.retain(|(handle, _), at| {
             let lane = lanes[*at].as_mut().expect("lanes in the map exist");
@@ -109,6 +128,13 @@ impl Lanes {
         });
         self.by_name.retain(|_, at| self.lanes[*at].is_some());
         self.busy = self.by_pair.len();
+        // A new lane can no longer inherit from an evicted one by name.
+        for (handle, gap) in &broken {
+            for (_, at) in self.created.iter().filter(|(owner, _)| owner == handle) {
+                let lane = self.lanes[*at].as_mut().expect("a new lane is in the ready list");
+                lane.record_gap(gap.clone());
+            }
+        }
         broken
     }
 
@@ -123,6 +149,7 @@ impl Lanes {
             *owner != handle
         });
         self.by_name.retain(|(owner, _), _| *owner != handle);
+        self.created.retain(|(owner, _)| *owner != handle);
     }
 
     /// Handles a leader's outcome for an attempt.
@@ -190,6 +217,7 @@ impl Lanes {
         out: &mut Vec<Dispatch>,
         answers: &mut Vec<PartOutcome>,
     ) {
+        self.inherit_gaps_of_created(leaders);
         for at in std::mem::take(&mut self.ready) {
             let Some(lane) = self.lanes[at].as_mut() else { continue };
             lane.in_ready_list = false;
@@ -256,6 +284,8 @@ mod tests {
             mandatory: false,
             route: None,
             waited_ms: 0,
+            expected_route: None,
+            age_ms: None,
         };
         let (mut lanes, mut looked_at) = (Lanes::default(), 0);
         for n in 0..many {

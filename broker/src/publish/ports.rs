@@ -2,6 +2,7 @@
 
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{BrokerLife, Epoch, QueueId};
+use bellwether_protocol::names::RoutingKey;
 
 use crate::shard::input::{LiveBrokers, QueuePublish};
 
@@ -33,6 +34,9 @@ pub trait LeaderLookup: Send + Sync {
 
     /// Another broker to redirect this queue's clients to, if one is known.
     fn alternative_broker(&self, queue: QueueId) -> Option<BrokerAddress>;
+
+    /// The key that reaches the queue through the default exchange, which is its name.
+    fn default_routing_key(&self, queue: QueueId) -> Option<RoutingKey>;
 }
 
 /// The links to other brokers.

@@ -4,6 +4,7 @@ use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Seq, SeqRange};
 use bellwether_protocol::names::ProducerName;
+use bellwether_routing::Targets;
 
 use super::credit::Credit;
 use super::sequence_gap::SequenceGap;
@@ -27,6 +28,8 @@ pub(super) struct Producer {
     pub notified_withheld: bool,
     /// The client receives `Routed` frames and includes the earlier route when it resends.
     pub wants_routes: bool,
+    /// The last pass in which a frame did not have its expected route.
+    pub rerouted_pass: Option<u64>,
 }
 
 impl Producer {
@@ -42,6 +45,7 @@ impl Producer {
             detaching: false,
             notified_withheld: false,
             wants_routes,
+            rerouted_pass: None,
         }
     }
 
@@ -81,6 +85,12 @@ impl Producer {
         self.last = range(frame).last;
     }
 
+    /// Whether `error` only makes the client resend under new bindings, which is routine.
+    pub fn is_caused_by_rerouting(&self, error: &ErrorBody) -> bool {
+        self.rerouted_pass == Some(self.pass)
+            && matches!(error.code, ErrorCode::Rerouted | ErrorCode::OutOfSequence)
+    }
+
     /// Records a sequence gap, merging it with any existing one.
     pub fn record_gap(&mut self, broken: SequenceGap) {
         self.gap = Some(match self.gap.take() {
@@ -88,6 +98,21 @@ impl Producer {
             None => broken,
         });
     }
+}
+
+/// Refuses a frame whose route is not the one that its client expects. If the route report were
+/// lost, the client would assume that the expected queues got the frame, and one with later
+/// messages would confirm the resend without having stored it (guarantee G1).
+pub(super) fn check_route(frame: &Publish, targets: &Targets) -> Result<(), ErrorBody> {
+    if frame.expected_route.is_none_or(|expected| expected == targets.stamp) {
+        return Ok(());
+    }
+    let text = format!(
+        "the bindings of exchange {:?} have changed since the last reported route; resend from the \
+         lowest unconfirmed sequence number, without an expected route",
+        frame.exchange
+    );
+    Err(ErrorBody::not_done(ErrorCode::Rerouted, text))
 }
 
 /// The sequence numbers of a frame.

@@ -15,7 +15,7 @@ use super::credit::{Credit, Grant};
 use super::lane::{Dispatch, Part, PartOutcome};
 use super::lanes::Lanes;
 use super::ports::LeaderLookup;
-use super::producer::{Producer, range};
+use super::producer::{Producer, check_route, range};
 use super::sequence_gap::SequenceGap;
 use super::{PublishLimits, confirms};
 use crate::telemetry::traces::Parent;
@@ -198,7 +198,8 @@ impl Publisher {
         traced: Vec<Parent>,
     ) {
         if let Some(taken) = self.admit(&frame) {
-            self.accept(now, frame, taken.and(routes), traced);
+            let routes = taken.and(routes).and_then(|to| check_route(&frame, to).map(|()| to));
+            self.accept(now, frame, routes, traced);
         }
     }
 
@@ -214,7 +215,11 @@ impl Publisher {
         mut traced: Vec<Parent>,
     ) {
         let Some(taken) = self.admit(&frame) else { return };
-        let runs = match taken.and_then(|()| route(&frame)) {
+        // Check every run first: none may be stored after one that is refused.
+        let checked = |runs: Vec<(u32, Targets)>| {
+            runs.iter().try_for_each(|(_, to)| check_route(&frame, to)).map(|()| runs)
+        };
+        let runs = match taken.and_then(|()| route(&frame)).and_then(checked) {
             Ok(runs) => runs,
             Err(error) => return self.accept(now, frame, Err(error), traced),
         };
@@ -323,6 +328,9 @@ impl Publisher {
         // resend for a duplicate. An error caused by an existing gap does not create a new one.
         if producer.name.is_some() && error.code != ErrorCode::OutOfSequence {
             producer.record_gap(SequenceGap::at(entry.range.first, producer.pass, id));
+        }
+        if error.code == ErrorCode::Rerouted {
+            producer.rerouted_pass = Some(producer.pass);
         }
         entry.failure = Some(error);
         self.finish(now, id);
@@ -469,6 +477,7 @@ impl Publisher {
                     );
                 }
                 match error.outcome {
+                    Outcome::NotDone if producer.is_caused_by_rerouting(&error) => {}
                     Outcome::NotDone => self.counters.refused_messages += count,
                     Outcome::Unknown => self.counters.unknown_messages += count,
                 }

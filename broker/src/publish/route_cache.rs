@@ -130,6 +130,8 @@ mod tests {
             mandatory: false,
             route: None,
             waited_ms: 0,
+            expected_route: None,
+            age_ms: None,
         };
         let counts = |messages, bytes| -> Vec<u32> {
             let runs = RunLimit { messages, bytes }.split(&frame, 10, &Targets::default());

@@ -42,6 +42,11 @@ impl LeaderLookup for Led {
         self.in_touch
     }
 
+    fn default_routing_key(&self, queue: QueueId) -> Option<RoutingKey> {
+        let is_orders = queue == ORDERS || queue == ORDERS_ANEW;
+        RoutingKey::new(if is_orders { "orders".to_owned() } else { queue.to_string() }).ok()
+    }
+
     fn alternative_broker(&self, _queue: QueueId) -> Option<BrokerAddress> {
         Some(BrokerAddress { broker: BrokerId(9), address: "10.0.0.9:5701".to_owned() })
     }
@@ -126,6 +131,8 @@ impl World {
             mandatory: false,
             route: None,
             waited_ms: 0,
+            expected_route: None,
+            age_ms: None,
         };
         self.publisher.publish(self.now, frame, route.as_ref().map_err(Clone::clone));
     }
@@ -515,6 +522,8 @@ fn a_message_over_the_limit_is_refused_by_its_size() {
         mandatory: false,
         route: None,
         waited_ms: 0,
+        expected_route: None,
+        age_ms: None,
     };
     world.publisher.publish(world.now, frame, Ok(&to(&[ORDERS])));
     assert_eq!(world.failed(), [(1, ErrorCode::MessageTooLarge, Outcome::NotDone)]);

@@ -103,8 +103,9 @@ impl ExclusiveQueue {
         publish.messages.check_properties_up_to(u8::MAX)?;
         let QueuePublish { producer, previous, chained, first, resent, .. } = publish;
         let count = publish.messages.count();
+        let resent = *resent && self.machine.may_have_forgotten(publish.age_ms);
         let admission =
-            self.machine.admit(producer.as_ref(), *previous, *chained, *first, count, *resent);
+            self.machine.admit(producer.as_ref(), *previous, *chained, *first, count, resent);
         let skip = match admission {
             Admission::Refused(error) => return Err(error),
             Admission::Duplicate => return Ok(()),

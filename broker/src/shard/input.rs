@@ -217,6 +217,8 @@ pub struct QueuePublish {
     pub chained: bool,
     pub first: Seq,
     pub resent: bool,
+    /// See [`bellwether_protocol::peer::Forward::age_ms`].
+    pub age_ms: Option<u64>,
     /// See [`bellwether_protocol::peer::Forward::unsure`].
     pub unsure: bool,
     pub exchange: ExchangeName,

@@ -8,6 +8,8 @@ pub(super) enum RetryAction {
     /// The error is final and is reported on the receipt.
     Fail,
     Resend,
+    /// Resend without an expected route, once everything in flight is answered.
+    Reroute,
     Reattach,
     /// Reattach at another broker.
     SwitchBroker,
@@ -21,7 +23,8 @@ impl RetryAction {
         match (error.outcome, error.code) {
             (_, ErrorCode::ProducerForgotten) => RetryAction::ReplaceName,
             // The outcome can never be determined.
-            (_, ErrorCode::Rerouted) => RetryAction::Fail,
+            (Outcome::Unknown, ErrorCode::Rerouted) => RetryAction::Fail,
+            (Outcome::NotDone, ErrorCode::Rerouted) => RetryAction::Reroute,
             (_, ErrorCode::ShuttingDown | ErrorCode::NoSuchProducer) => RetryAction::Reattach,
             (_, ErrorCode::NotLeader) => RetryAction::SwitchBroker,
             (Outcome::Unknown, _) | (Outcome::NotDone, ErrorCode::OutOfSequence) => {

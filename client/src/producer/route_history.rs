@@ -2,6 +2,7 @@
 //! last binding stamp for each address.
 
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::Seq;
 
@@ -15,6 +16,10 @@ const QUEUES_RUNS_MAX: usize = 4096;
 /// route was not reported before a disconnect may end with an unknown outcome.
 const LAST_STAMPS_MAX: usize = 64;
 
+/// How long new messages state no expected route after one was wrong. A wrong expectation costs a
+/// rewind, so this bounds the cost of bindings that change constantly.
+const EXPECTATION_PAUSE: Duration = Duration::from_secs(2);
+
 /// Recent routing results reported by brokers.
 #[derive(Debug, Default)]
 pub(super) struct RouteHistory {
@@ -22,6 +27,8 @@ pub(super) struct RouteHistory {
     runs: VecDeque<(u64, u64, u32)>,
     /// The most recent addresses, each with its last binding stamp.
     last: VecDeque<(Address, u64)>,
+    /// Batches opened before this time state no expected route.
+    expects_from: Option<Instant>,
 }
 
 impl RouteHistory {
@@ -54,8 +61,17 @@ impl RouteHistory {
         self.last.truncate(LAST_STAMPS_MAX);
     }
 
-    /// The last binding stamp recorded for `address`.
-    pub(super) fn last_stamp(&self, address: &Address) -> Option<u64> {
+    /// Forgets the stamps after one proved outdated, and expects none for [`EXPECTATION_PAUSE`].
+    pub(super) fn suspend_expectations(&mut self, now: Instant) {
+        self.last.clear();
+        self.expects_from = Some(now + EXPECTATION_PAUSE);
+    }
+
+    /// The stamp to expect for a batch opened at `opened`: the last one recorded for `address`.
+    pub(super) fn expected_stamp(&self, address: &Address, opened: Instant) -> Option<u64> {
+        if self.expects_from.is_some_and(|from| opened < from) {
+            return None;
+        }
         self.last.iter().find(|(told, _)| told == address).map(|(_, stamp)| *stamp)
     }
 

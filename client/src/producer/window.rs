@@ -66,11 +66,19 @@ pub(crate) struct Chunk {
     pub(crate) messages: MessageBlock,
     /// See [`bellwether_protocol::client::Publish::route`].
     pub(crate) route: Option<u64>,
+    /// See [`bellwether_protocol::client::Publish::expected_route`].
+    pub(crate) expected_route: Option<u64>,
     /// When the chunk's batch was opened.
     opened: Instant,
 }
 
 impl Chunk {
+    /// See [`bellwether_protocol::client::Publish::age_ms`]. Reads the clock only for a resend.
+    pub(crate) fn age_ms(&self, now: impl Fn() -> Instant) -> Option<u64> {
+        let age = self.resent.then(|| now().saturating_duration_since(self.opened))?;
+        u64::try_from(age.as_millis()).ok()
+    }
+
     /// See [`bellwether_protocol::client::Publish::waited_ms`]. Reads the clock only if a message
     /// has properties.
     pub(crate) fn waited_ms(&self, now: impl Fn() -> Instant) -> u64 {
@@ -116,6 +124,8 @@ struct Slot {
     /// The binding stamp of all attempts so far: [`ROUTE_UNREPORTED`] if none is known, or
     /// [`ROUTE_MIXED`] if they differ.
     route: u64,
+    /// The expected stamp of the unreported attempts, or [`ROUTE_MIXED`] if they have no single one.
+    expected: u64,
     waker: Option<Waker>,
 }
 
@@ -124,6 +134,12 @@ const ROUTE_UNREPORTED: u64 = 0;
 
 /// Attempts were routed by different or unknown bindings.
 const ROUTE_MIXED: u64 = ROUTE_UNCERTAIN;
+
+/// The stamp of earlier attempts that had `before`, together with one that has `stamp`.
+fn merge_routes(before: u64, stamp: u64) -> u64 {
+    let agree = stamp != ROUTE_UNREPORTED && (before == ROUTE_UNREPORTED || before == stamp);
+    if agree { stamp } else { ROUTE_MIXED }
+}
 
 impl Slot {
     fn new() -> Slot {
@@ -134,28 +150,29 @@ impl Slot {
             in_doubt: false,
             unreported: 0,
             route: ROUTE_UNREPORTED,
+            expected: ROUTE_UNREPORTED,
             waker: None,
         }
+    }
+
+    /// Records an attempt through an exchange, which a broker routes only by `expected`, if set.
+    fn expect_route(&mut self, expected: Option<u64>) {
+        let before = if self.unreported == 0 { ROUTE_UNREPORTED } else { self.expected };
+        self.expected = merge_routes(before, expected.unwrap_or(ROUTE_MIXED));
+        self.unreported = self.unreported.saturating_add(1);
     }
 
     /// Records the binding stamp of one attempt.
     fn record_route(&mut self, stamp: u64) {
         self.unreported = self.unreported.saturating_sub(1);
-        self.route = match self.route {
-            ROUTE_UNREPORTED if stamp != ROUTE_UNREPORTED => stamp,
-            same if same == stamp && stamp != ROUTE_UNREPORTED => stamp,
-            _ => ROUTE_MIXED,
-        };
+        self.route = merge_routes(self.route, stamp);
     }
 
-    /// The binding stamp of all attempts, assuming that unreported ones used `last`, the latest
-    /// stamp reported for their address.
-    fn assumed_route(&self, last: Option<u64>) -> u64 {
-        match (self.unreported, self.route, last) {
-            (0, route, _) | (_, route @ ROUTE_MIXED, _) => route,
-            (_, ROUTE_UNREPORTED, Some(last)) => last,
-            (_, route, Some(last)) if route == last => route,
-            _ => ROUTE_MIXED,
+    /// The binding stamp of all attempts, including the unreported ones.
+    fn assumed_route(&self) -> u64 {
+        match self.unreported {
+            0 => self.route,
+            _ => merge_routes(self.route, self.expected),
         }
     }
 
@@ -163,8 +180,8 @@ impl Slot {
     ///
     /// Refused attempts count too. A queue that the message was not routed to then may hold later
     /// messages from this producer, and would confirm this one as a duplicate.
-    fn route_before(&self, last: Option<u64>) -> Option<u64> {
-        Some(self.assumed_route(last)).filter(|route| *route != ROUTE_UNREPORTED)
+    fn route_before(&self) -> Option<u64> {
+        Some(self.assumed_route()).filter(|route| *route != ROUTE_UNREPORTED)
     }
 
     /// Whether any attempt may be stored. This decides between "not done" and "unknown".
@@ -294,12 +311,12 @@ impl Window {
             let first = batch.first + u64::from(from);
             let slots = (first - lowest) as usize..(first - lowest) as usize + count as usize;
             let is_told = !batch.address.exchange.is_default();
-            let (count, route) = match is_told {
-                true => {
-                    let last = self.routes.last_stamp(&batch.address);
-                    with_one_route(self.slots.range(slots), last)
-                }
-                false => (count, None),
+            let ((count, route), expected_route) = match is_told {
+                true => (
+                    with_one_route(self.slots.range(slots)),
+                    self.routes.expected_stamp(&batch.address, batch.opened),
+                ),
+                false => ((count, None), None),
             };
             let messages = fitting(&batch.block, from, count, credit)?;
             batch.sent = from + messages.count();
@@ -309,11 +326,14 @@ impl Window {
             for slot in self.slots.range_mut(slots) {
                 resent |= slot.may_be_stored();
                 slot.in_flight = slot.in_flight.saturating_add(1);
-                slot.unreported = slot.unreported.saturating_add(u8::from(is_told));
+                if is_told {
+                    slot.expect_route(expected_route);
+                }
             }
             let address = batch.address.clone();
             let opened = batch.opened;
-            let piece = Chunk { first: Seq(first), resent, address, messages, route, opened };
+            let first = Seq(first);
+            let piece = Chunk { first, resent, address, messages, route, expected_route, opened };
             if batch.sent == batch.block.count() {
                 self.unsent += 1;
             }
@@ -340,15 +360,8 @@ impl Window {
         for slot in &mut self.slots {
             slot.in_doubt |= slot.in_flight > 0;
             slot.in_flight = 0;
-        }
-        let lowest = self.lowest();
-        for batch in self.batches.iter().filter(|batch| !batch.address.exchange.is_default()) {
-            let last = self.routes.last_stamp(&batch.address);
-            for seq in batch.first.max(lowest)..batch.end() {
-                let slot = &mut self.slots[(seq - lowest) as usize];
-                slot.route = slot.assumed_route(last);
-                slot.unreported = 0;
-            }
+            slot.route = slot.assumed_route();
+            slot.unreported = 0;
         }
         self.rewind();
     }
@@ -409,6 +422,16 @@ impl Window {
             self.routes.record_stamp(&batch.address, stamp);
         }
         self.routes.record_queue_count(first, end - 1, queues);
+    }
+
+    /// Records that a broker refused a frame because its route was not the expected one.
+    pub(crate) fn route_changed(&mut self, now: Instant) {
+        self.routes.suspend_expectations(now);
+    }
+
+    /// Whether an unresolved message has an attempt without a response.
+    pub(crate) fn has_attempts_in_flight(&self) -> bool {
+        self.slots.iter().any(|slot| !slot.resolved && slot.in_flight > 0)
     }
 
     /// The queue count for the last send of a message, if still recorded.
@@ -581,11 +604,8 @@ fn unresolved_run(batch: &Batch, slots: &VecDeque<Slot>, lowest: u64) -> Option<
 }
 
 /// The length of the leading run of messages with the same earlier route, and that route.
-fn with_one_route<'a>(
-    slots: impl Iterator<Item = &'a Slot>,
-    last: Option<u64>,
-) -> (u32, Option<u64>) {
-    let mut routes = slots.map(|slot| slot.route_before(last));
+fn with_one_route<'a>(slots: impl Iterator<Item = &'a Slot>) -> (u32, Option<u64>) {
+    let mut routes = slots.map(Slot::route_before);
     let Some(first) = routes.next() else { return (0, None) };
     let others = routes.take_while(|route| *route == first).count();
     (1 + others as u32, first)

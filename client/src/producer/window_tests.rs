@@ -246,6 +246,46 @@ fn it_is_remembered_to_how_many_queues_messages_went() {
     assert_eq!(told, [Some(3), Some(3), Some(3), Some(0), None]);
 }
 
+/// The broker may have routed message 2 by other bindings than message 1.
+#[test]
+fn an_unreported_route_is_known_only_if_the_frame_stated_it() {
+    let mut window = window(10);
+    for body in ["1", "2"] {
+        to_events(&mut window, body);
+        assert_eq!(window.next_chunk(PLENTY).unwrap().expected_route, None);
+    }
+    window.routed(range(1, 1), 1, 7);
+    to_events(&mut window, "3");
+    assert_eq!(window.next_chunk(PLENTY).unwrap().expected_route, Some(7));
+    window.detached();
+    let routes: Vec<_> =
+        std::iter::from_fn(|| window.next_chunk(PLENTY)).map(|chunk| chunk.route).collect();
+    assert_eq!(routes, [Some(7), Some(ROUTE_MIXED), Some(7)]);
+}
+
+#[test]
+fn expectations_pause_after_a_route_change() {
+    let (mut window, start) = (window(10), Instant::now());
+    let exchange = ExchangeName::new("events").unwrap();
+    let address = Address { exchange, routing_key: RoutingKey::new("new").unwrap() };
+    window.route_changed(start);
+    for (seconds, expected) in [(0, None), (1, None), (60, Some(8))] {
+        let now = || start + Duration::from_secs(seconds);
+        let seq = window.push(&address, None, b"", Properties::default(), now).0;
+        assert_eq!(window.next_chunk(PLENTY).unwrap().expected_route, expected);
+        window.routed(range(seq, seq), 1, 8);
+    }
+}
+
+#[test]
+fn a_resend_states_its_age() {
+    let (mut window, start) = (window(10), Instant::now());
+    window.push(&to("orders"), None, b"", Properties::default(), || start);
+    assert_eq!(window.next_chunk(PLENTY).unwrap().age_ms(|| start + PATIENCE), None);
+    window.detached();
+    assert_eq!(window.next_chunk(PLENTY).unwrap().age_ms(|| start + PATIENCE), Some(30_000));
+}
+
 /// What the model knows of a message.
 #[derive(Clone, Debug, Default)]
 struct Known {

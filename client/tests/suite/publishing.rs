@@ -204,6 +204,35 @@ async fn a_refused_message_is_sent_again_with_the_bindings_by_which_it_went() {
     assert_eq!((again.first, again.resent, again.route), (Seq(1), false, Some(7)));
 }
 
+/// Resending message 2 too would store it under both the old and the new bindings.
+#[tokio::test]
+async fn after_a_route_change_only_the_refused_messages_are_resent() {
+    let [broker] = brokers().await;
+    let connecting = patient().connect([broker.socket().to_string()]);
+    let (client, mut session) = tokio::join!(connecting, broker.accept());
+    let client = client.unwrap();
+    let starting = client.producer().exchange("events").start();
+    let (producer, (handle, ..)) = tokio::join!(starting, session.attach_producer());
+    let producer = producer.unwrap();
+    let receipt = producer.send("1").await.unwrap();
+    session.publish().await;
+    let range = SeqRange { first: Seq(1), last: Seq(1) };
+    session.send(BrokerFrame::Routed { producer: handle, range, queues: 1, stamp: 7 }).await;
+    session.confirm(handle, 1, 1).await;
+    soon("a confirm", receipt).await.unwrap();
+    for body in ["2", "3"] {
+        drop(producer.send(body).await.unwrap());
+        assert_eq!(session.publish().await.expected_route, Some(7));
+    }
+    let error = ErrorBody::not_done(ErrorCode::Rerouted, "the bindings have changed");
+    session.fail_publish(handle, 3, 3, error).await;
+    let early = tokio::time::timeout(Duration::from_millis(100), session.publish()).await;
+    assert!(early.is_err(), "resent while message 2 is in flight: {early:?}");
+    session.confirm(handle, 2, 2).await;
+    let again = session.publish().await;
+    assert_eq!((again.first, again.route, again.expected_route), (Seq(3), None, None));
+}
+
 /// Its messages were given up while it paused, and what it sent next was none that had been refused. So the broker never saw it go back, and took nothing of it
 /// any more, however well the queue was by then.
 #[tokio::test]

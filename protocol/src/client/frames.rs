@@ -211,13 +211,19 @@ pub struct Publish {
     pub mandatory: bool,
     /// For resent messages, including previously rejected ones: the stamp that
     /// [`BrokerFrame::Routed`] reported for all of them on every attempt. If the connection was
-    /// lost before the report, the last stamp reported for this exchange and routing key.
+    /// lost before the report, that attempt's `expected_route`.
     /// [`ROUTE_UNCERTAIN`] if there is no single stamp; `None` if none of the messages was ever
     /// routed.
     pub route: Option<u64>,
     /// The minimum time that these messages have waited in the client, in milliseconds. It is
     /// deducted from per-message TTLs, and is 0 for messages without one.
     pub waited_ms: u64,
+    /// Route these messages only if their stamp is this one. The client then knows their route
+    /// even if the connection is lost before [`BrokerFrame::Routed`].
+    pub expected_route: Option<u64>,
+    /// For resent messages: the maximum time since the first send, in milliseconds. It lets a queue
+    /// tell a new producer from one that it has forgotten.
+    pub age_ms: Option<u64>,
 }
 
 /// A [`Publish::route`] value meaning that attempts had different stamps or that the route is

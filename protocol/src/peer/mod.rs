@@ -264,6 +264,8 @@ pub struct Forward {
     /// How long the messages have waited in the client and brokers, in milliseconds; see
     /// [`crate::client::Publish::waited_ms`].
     pub waited_ms: u64,
+    /// If `resent`, the maximum time since the first send, in milliseconds; `None` if unknown.
+    pub age_ms: Option<u64>,
 }
 
 /// The result of a forward.

@@ -42,6 +42,7 @@ wire_struct!(Forward {
     messages;
     unsure,
     waited_ms,
+    age_ms,
 });
 
 mod kind {

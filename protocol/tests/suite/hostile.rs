@@ -217,6 +217,7 @@ fn fields_of_a_later_version_are_skipped() {
                 | "PublishCredit"
                 | "Publish"
                 | "PublishWithTtl"
+                | "PublishWaited"
                 | "PublishMandatory"
                 | "Settle"
                 | "SettleByMoving"
@@ -230,7 +231,8 @@ fn fields_of_a_later_version_are_skipped() {
         let later = with_another_field(&body(&frame));
         assert_eq!(BrokerFrame::decode(later, &Limits::CLIENT), Ok(frame), "{name}");
     }
-    let whole = |name: &str| !matches!(name, "Positions" | "Forward" | "ForwardUnsure");
+    let whole =
+        |name: &str| !matches!(name, "Positions" | "Forward" | "ForwardUnsure" | "ForwardWaited");
     for (name, frame) in samples::peer_frames().into_iter().filter(|(name, _)| whole(name)) {
         let later = with_another_field(&body(&frame));
         assert_eq!(PeerFrame::decode(later, &Limits::PEER), Ok(frame), "{name}");

@@ -161,6 +161,8 @@ fn client_frame() -> impl Strategy<Value = ClientFrame> {
                     mandatory,
                     route,
                     waited_ms: 0,
+                    expected_route: None,
+                    age_ms: None,
                 })
             }),
         (consumer, any::<u64>(), epoch(), 0..3, ranges()).prop_map(
@@ -277,6 +279,7 @@ fn peer_frame() -> impl Strategy<Value = PeerFrame> {
                     messages,
                     unsure: chained,
                     waited_ms: 0,
+                    age_ms: None,
                 })
             }),
         (offset(), offset(), any::<u64>(), vec((epoch(), offset()), 0..20)).prop_map(
@@ -353,6 +356,8 @@ fn a_body_shares_the_memory_it_arrived_in() {
         mandatory: false,
         route: None,
         waited_ms: 0,
+        expected_route: None,
+        age_ms: None,
     };
     let mut out = BytesMut::new();
     ClientFrame::Publish(publish).encode(&mut out);

@@ -4,6 +4,7 @@ mod browsing;
 mod dead;
 mod delivery_window;
 mod expiry;
+mod forgotten;
 mod given;
 mod lengths;
 mod limits;

@@ -240,6 +240,16 @@ fn gaps_are_fine_for_a_producer_that_publishes_to_other_queues_too() {
     assert_eq!(queue.sends("p", 90, 2, Sent::After(5)), Admission::Append { skip: 0 });
 }
 
+/// Otherwise the retry of message 3 would be confirmed without being stored.
+#[test]
+fn a_batch_does_not_overtake_a_single_missing_message() {
+    let mut queue = Given::queue();
+    queue.sends("p", 1, 2, Sent::New);
+    let Admission::Refused(error) = queue.sends("p", 4, 1, Sent::After(3)) else { panic!() };
+    assert_eq!(error.code, ErrorCode::OutOfSequence);
+    assert_eq!(queue.sends("p", 3, 1, Sent::Again), Admission::Append { skip: 0 });
+}
+
 #[test]
 fn a_message_never_overtakes_an_earlier_one_that_is_not_confirmed() {
     let mut queue = Given::queue();

@@ -192,6 +192,7 @@ impl Outbound {
                 // The flag makes a queue refuse a producer that it may have forgotten. A queue that
                 // stored this batch forgets its producer only after a week or 100,000 newer ones.
                 resent: false,
+                age_ms: None,
                 unsure: false,
                 exchange: batch.route.exchange.clone(),
                 routing_key: batch.route.routing_key.clone(),

@@ -88,6 +88,23 @@ fn finished(outbound: &mut Outbound) -> Vec<(u64, bool)> {
 }
 
 #[test]
+fn a_first_batch_survives_a_failover_at_a_queue_that_has_forgotten_a_producer() {
+    let (mut cluster, now) = (Cluster::default(), Instant::now());
+    for body in [1, 2] {
+        let mut outbound = Outbound::new(Arc::default());
+        publish(&mut outbound, now, body, &[1]);
+        outbound.dispatch(now, &cluster);
+        cluster.epoch.set(cluster.epoch.get() + 1);
+        outbound.recheck_leaders();
+        outbound.dispatch(now, &cluster);
+        let retry = cluster.in_flight.take().pop().unwrap();
+        cluster.store(&retry).unwrap();
+        cluster.queues.get_mut(&queue(1)).unwrap().0.limit_producers(0);
+    }
+    assert_eq!(cluster.queues[&queue(1)].1, [1, 2]);
+}
+
+#[test]
 fn every_queue_stores_each_message_once_and_in_order_whatever_fails() {
     const ROUTES: [&[u128]; 3] = [&[1], &[2], &[1, 2]];
     for seed in 0..200 {

@@ -111,6 +111,8 @@ async fn a_large_frame_waits_for_room_in_the_socket_and_comes_in_when_there_is_s
         mandatory: false,
         route: None,
         waited_ms: 0,
+        expected_route: None,
+        age_ms: None,
     };
     let mut bytes = BytesMut::new();
     ClientFrame::Publish(publish).encode(&mut bytes);

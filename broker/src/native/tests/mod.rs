@@ -313,6 +313,8 @@ fn one_message(first: u64, key: &str) -> ClientFrame {
         mandatory: false,
         route: None,
         waited_ms: 0,
+        expected_route: None,
+        age_ms: None,
     };
     ClientFrame::Publish(publish)
 }

@@ -74,6 +74,8 @@ async fn while_the_catalog_is_asked_about_a_name_little_more_is_read_and_it_is_c
                 mandatory: false,
                 route: None,
                 waited_ms: 0,
+                expected_route: None,
+                age_ms: None,
             };
             let mut bytes = BytesMut::new();
             ClientFrame::Publish(publish).encode(&mut bytes);

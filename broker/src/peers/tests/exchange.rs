@@ -91,6 +91,7 @@ fn publish_of(origin: &Arc<Origin>, token: u64, bytes: usize) -> QueuePublish {
         resent: false,
         unsure: false,
         created_at: Instant::now(),
+        age_ms: None,
         exchange: ExchangeName::default(),
         routing_key: RoutingKey::new("orders").unwrap(),
         messages: MessageBlock::from_messages([(None, Bytes::from(vec![1; bytes]))]),
@@ -294,7 +295,9 @@ async fn a_forwarded_publish_says_what_it_must_not_overtake_and_whether_it_is_a_
     let origin = Arc::new(Origin::default());
     for (chained, resent) in [(true, false), (false, true)] {
         let previous = Seq(5);
-        let publish = QueuePublish { previous, chained, resent, ..publish_of(&origin, 6, 100) };
+        let age_ms = resent.then_some(40);
+        let publish =
+            QueuePublish { previous, chained, resent, age_ms, ..publish_of(&origin, 6, 100) };
         assert!(follower.peers.forward(life(1, 1), publish).is_ok());
         let arrived = leader.hears(|_, input| match input {
             ShardInput::Publish(mut publishes) => publishes.pop(),
@@ -302,8 +305,8 @@ async fn a_forwarded_publish_says_what_it_must_not_overtake_and_whether_it_is_a_
         });
         let arrived = arrived.await;
         assert_eq!(
-            (arrived.previous, arrived.chained, arrived.resent),
-            (previous, chained, resent)
+            (arrived.previous, arrived.chained, arrived.resent, arrived.age_ms),
+            (previous, chained, resent, age_ms)
         );
     }
 }

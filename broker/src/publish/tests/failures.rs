@@ -46,3 +46,19 @@ fn a_leader_is_told_of_what_its_client_has_sent_before() {
     world.publisher.publish(world.now, again, Ok(&to(&[ORDERS])));
     assert_eq!(world.dispatch(), [seen(1, 5, None, true)]);
 }
+
+#[test]
+fn a_retry_states_its_age_unless_the_client_has_resent_it_without_one() {
+    for (resent, age_ms, stated) in
+        [(false, None, Some(2_000)), (true, Some(500), Some(2_500)), (true, None, None)]
+    {
+        let mut world = World::named();
+        let publish = Publish { resent, age_ms, ..routed::frame(1, 1) };
+        world.publisher.publish(world.now, publish, Ok(&to(&[ORDERS])));
+        world.dispatch();
+        world.passes(Duration::from_secs(2));
+        world.leader_changes(ORDERS, led_by(2, 2));
+        assert_eq!(world.dispatch(), [seen(2, 1, None, true)]);
+        assert_eq!(world.sent[1].age_ms, stated);
+    }
+}

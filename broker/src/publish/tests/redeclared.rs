@@ -53,3 +53,34 @@ fn the_new_queue_takes_over_at_once_when_the_former_has_answered_everything() {
     world.publish(2, 1, &[ORDERS_ANEW]);
     assert_eq!(world.dispatch(), [seen(2, 2, None, false)]);
 }
+
+fn publish_through_exchange(world: &mut World, first: u64, queue: QueueId) {
+    world.publisher.publish(world.now, routed::frame(first, 1), Ok(&to(&[queue])));
+}
+
+#[test]
+fn a_message_through_an_exchange_does_not_overtake_one_sent_to_the_former_queue_by_name() {
+    let mut world = one_is_under_way();
+    publish_through_exchange(&mut world, 2, ORDERS_ANEW);
+    publish_through_exchange(&mut world, 3, AUDIT);
+    assert_eq!(world.dispatch(), [seen(1, 3, None, false)], "only the other queue gets one");
+    world.leader_changes(ORDERS, Leadership::Deleted);
+    world.dispatch();
+    assert_eq!(world.failed().last(), Some(&(2, ErrorCode::OutOfSequence, Outcome::NotDone)));
+    world.publish(1, 1, &[ORDERS_ANEW]);
+    publish_through_exchange(&mut world, 2, ORDERS_ANEW);
+    assert_eq!(world.dispatch(), [seen(2, 1, None, false), seen(2, 2, Some(1), false)]);
+}
+
+#[test]
+fn the_former_queues_gap_survives_an_eviction_just_before_the_dispatch() {
+    let mut world = World::with_credit(Some("shop"), 10_000);
+    world.leaders.of.insert(ORDERS_ANEW, led_by(2, 1));
+    world.publish(1, 1, &[ORDERS]);
+    world.leader_changes(ORDERS, Leadership::Deleted);
+    world.dispatch();
+    let others = (0..LANES_MAX as u128).map(|id| QueueId(uuid::Uuid::from_u128(100 + id)));
+    let queues: Vec<QueueId> = std::iter::once(ORDERS_ANEW).chain(others).collect();
+    world.publisher.publish(world.now, routed::frame(2, 1), Ok(&to(&queues)));
+    assert_eq!(world.dispatch(), []);
+}

@@ -22,6 +22,8 @@ pub(super) fn frame(first: u64, count: usize) -> Publish {
         mandatory: false,
         route: None,
         waited_ms: 0,
+        expected_route: None,
+        age_ms: None,
     }
 }
 
@@ -197,4 +199,34 @@ fn what_is_sent_again_by_other_bindings_than_before_is_marked_for_the_queue() {
         !world.sent[0].unsure,
         "by its name a message goes to the same queue, or to its successor"
     );
+}
+
+fn expecting(stamp: u64, first: u64, count: usize) -> Publish {
+    Publish { expected_route: Some(stamp), ..frame(first, count) }
+}
+
+/// If message 2 went elsewhere and its report were lost, `ORDERS` would confirm its resend because
+/// it has message 3 (guarantee G1).
+#[test]
+fn nothing_is_stored_from_an_unexpected_route_on_until_the_client_rewinds() {
+    let mut world = World::named();
+    world.publisher.publish(world.now, expecting(5, 1, 1), Ok(&by(5, &[ORDERS])));
+    world.publisher.publish(world.now, expecting(5, 2, 1), Ok(&by(6, &[AUDIT])));
+    world.publisher.publish(world.now, expecting(5, 3, 1), Ok(&by(5, &[ORDERS])));
+    assert_eq!(world.dispatch(), [seen(1, 1, None, false)]);
+    let not_done = |first, code| (first, code, Outcome::NotDone);
+    let refusals = [not_done(2, ErrorCode::Rerouted), not_done(3, ErrorCode::OutOfSequence)];
+    assert_eq!(world.failed(), refusals);
+    assert_eq!(world.publisher.counters().refused_messages, 0, "no alert for a binding change");
+    world.publisher.publish(world.now, frame(2, 1), Ok(&by(6, &[AUDIT])));
+    assert_eq!(world.dispatch(), [seen(1, 2, None, false)]);
+}
+
+#[test]
+fn one_run_with_an_unexpected_route_refuses_the_whole_frame() {
+    let mut world = World::named();
+    let runs = [(1, by(5, &[ORDERS])), (1, by(6, &[AUDIT])), (1, by(5, &[ORDERS]))];
+    world.publisher.publish_each(world.now, expecting(5, 1, 3), |_| Ok(runs.into()), Vec::new());
+    assert_eq!(world.dispatch(), []);
+    assert_eq!(world.failed(), [(1, ErrorCode::Rerouted, Outcome::NotDone)]);
 }

@@ -61,7 +61,7 @@ impl LocalQueue {
             publish.chained,
             publish.first,
             count,
-            publish.resent,
+            publish.resent && self.machine.may_have_forgotten(publish.age_ms),
         );
         // Check the length limit only for new messages. A message that was, or may have been,
         // confirmed must not be rejected.

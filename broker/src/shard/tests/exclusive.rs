@@ -74,6 +74,7 @@ impl Own {
             resent: false,
             unsure: false,
             created_at: Instant::now(),
+            age_ms: None,
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("q").unwrap(),
             messages: MessageBlock::from_messages((0..count).map(|_| (None, body.clone()))),

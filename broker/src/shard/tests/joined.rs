@@ -24,6 +24,7 @@ fn message(number: u8) -> QueuePublish {
         resent: false,
         unsure: false,
         created_at: Instant::now(),
+        age_ms: None,
         exchange: ExchangeName::default(),
         routing_key: RoutingKey::new("orders").unwrap(),
         messages: MessageBlock::from_messages([(None, vec![number].into())]),

@@ -32,6 +32,7 @@ impl World {
             resent: false,
             unsure: false,
             created_at: Instant::now(),
+            age_ms: None,
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("").unwrap(),
             messages: MessageBlock::from_messages(vec![(None, b"body"[..].into()); count]),

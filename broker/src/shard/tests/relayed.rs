@@ -111,6 +111,7 @@ impl Served {
             resent: false,
             unsure: false,
             created_at: self.now,
+            age_ms: None,
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("").unwrap(),
             messages: messages.finish(),

@@ -21,8 +21,18 @@ impl PublishOrigin for Heard {
 impl World {
     /// Publishes messages and waits for what becomes of them.
     async fn hears_of(&mut self, first: u64, count: usize, unsure: bool) -> Result<(), ErrorBody> {
+        self.outcome_of(first, count, unsure, |_| {}).await
+    }
+
+    async fn outcome_of(
+        &mut self,
+        first: u64,
+        count: usize,
+        unsure: bool,
+        adjust: impl FnOnce(&mut QueuePublish),
+    ) -> Result<(), ErrorBody> {
         let heard = Arc::new(Heard::default());
-        let publish = QueuePublish {
+        let mut publish = QueuePublish {
             queue: QUEUE,
             token: first,
             origin: heard.clone(),
@@ -33,12 +43,14 @@ impl World {
             resent: unsure,
             unsure,
             created_at: Instant::now(),
+            age_ms: None,
             exchange: ExchangeName::new("events").unwrap(),
             routing_key: RoutingKey::new("order.new").unwrap(),
             messages: MessageBlock::from_messages(
                 (0..count).map(|_| (None, Bytes::from_static(b"body"))),
             ),
         };
+        adjust(&mut publish);
         self.shard.handle_input(ShardInput::Publish(vec![publish]));
         self.shard.end_turn();
         self.until(|_| !heard.0.lock().unwrap().is_empty()).await;
@@ -85,4 +97,30 @@ async fn what_is_new_of_a_retry_keeps_its_own_numbers() {
     world.hears_of(2, 3, false).await.unwrap();
     world.hears_of(4, 1, false).await.unwrap();
     assert_eq!(world.stored(), 4);
+}
+
+#[tokio::test]
+async fn a_recent_resend_of_a_new_producer_is_stored_by_a_queue_that_has_forgotten_another() {
+    const WEEK_MS: u64 = bellwether_queue::PRODUCER_RETENTION_MS;
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    world.hears_of(1, 1, false).await.unwrap();
+    let queue = world.shard.queues.get_mut(&QUEUE).unwrap();
+    queue.clock.advance_to(Instant::now(), queue.machine.time_ms() + 2 * WEEK_MS);
+    let of = |name: &'static str, resent, age_ms| {
+        move |publish: &mut QueuePublish| {
+            publish.producer = Some(ProducerName::new(name).unwrap());
+            (publish.resent, publish.age_ms) = (resent, age_ms);
+        }
+    };
+    world.outcome_of(1, 1, false, of("evicts the first", false, None)).await.unwrap();
+    for age_ms in [None, Some(2 * WEEK_MS)] {
+        let refused = world.outcome_of(1, 1, false, of("shop", true, age_ms)).await.unwrap_err();
+        assert_eq!(refused.code, ErrorCode::ProducerForgotten);
+    }
+    for _ in 0..2 {
+        world.outcome_of(1, 1, false, of("new", true, Some(2_000))).await.unwrap();
+    }
+    assert_eq!(world.stored(), 3);
 }

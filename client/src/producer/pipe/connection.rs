@@ -80,6 +80,10 @@ impl ProducerCore {
             // Later messages may be in flight. If this one were resent after them, the queue would
             // discard it as a duplicate. So pause, then resend everything in order.
             RetryAction::Resend => state.set_flow(Flow::Paused),
+            RetryAction::Reroute => {
+                state.window.route_changed(Instant::now());
+                state.set_flow(Flow::Draining);
+            }
             RetryAction::Reattach => state.set_flow(Flow::Over),
             RetryAction::SwitchBroker => {
                 let by = state.attachment.as_ref().map(|here| here.link.broker());
@@ -135,6 +139,8 @@ impl FrameSource for ProducerCore {
             attachment.sent = piece.first.0 + u64::from(piece.messages.count()) - 1;
             ClientFrame::Publish(Publish {
                 waited_ms: piece.waited_ms(Instant::now),
+                age_ms: piece.age_ms(Instant::now),
+                expected_route: piece.expected_route,
                 producer: attachment.handle,
                 first: piece.first,
                 resent: piece.resent,

@@ -19,7 +19,7 @@ impl ProducerCore {
             return Work::Finished;
         }
         match state.attachment.as_ref().map(|attachment| attachment.flow) {
-            Some(Flow::Paused) => Work::Resend,
+            Some(Flow::Paused | Flow::Draining) => Work::Resend,
             Some(Flow::Over) => Work::Reattach,
             Some(Flow::Open) | None => Work::None,
         }
@@ -31,9 +31,12 @@ impl ProducerCore {
             let mut state = self.state.lock();
             let State { window, attachment, .. } = &mut *state;
             if let Some(attachment) = attachment
-                && attachment.flow == Flow::Paused
+                && matches!(attachment.flow, Flow::Paused | Flow::Draining)
             {
-                if window.lowest() > attachment.sent {
+                if attachment.flow == Flow::Draining && window.has_attempts_in_flight() {
+                    // The driver tries again after its backoff.
+                    self.news.notify_one();
+                } else if window.lowest() > attachment.sent {
                     // Everything sent has since been resolved. The broker accepts nothing until it
                     // sees the sequence rewind, and the next message would not be a rewind, so
                     // reattach.

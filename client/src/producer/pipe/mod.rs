@@ -93,13 +93,16 @@ struct Attachment {
     approved: bool,
 }
 
-/// The send state of an attachment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The send state of an attachment, from the least restrictive to the most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Flow {
     /// Messages are being sent.
     Open,
     /// A transient error occurred. After a delay, all unresolved messages are resent in order.
     Paused,
+    /// As `Paused`, but the resend also waits for all responses. The bindings have changed, so
+    /// resending a message that is in flight would store it in both its old and its new queues.
+    Draining,
     /// The producer must reattach.
     Over,
 }
@@ -236,10 +239,10 @@ impl State {
         self.attached_to(link, handle).is_some()
     }
 
-    /// Sets the flow state. `Over` is final.
+    /// Sets the flow state, unless the current one is more restrictive.
     fn set_flow(&mut self, flow: Flow) {
-        if let Some(attachment) = self.attachment.as_mut().filter(|here| here.flow != Flow::Over) {
-            attachment.flow = flow;
+        if let Some(attachment) = &mut self.attachment {
+            attachment.flow = attachment.flow.max(flow);
         }
     }
 

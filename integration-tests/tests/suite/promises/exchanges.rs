@@ -110,3 +110,25 @@ async fn what_nobody_takes_comes_back_when_it_is_mandatory_also_after_a_restart_
     assert_eq!(dropping.send("d").await.unwrap().queues().await.unwrap(), Some(0));
     assert_eq!(story.left_in("all").await, 1);
 }
+
+/// Each change makes the broker refuse the producer's next frame, which the client resends.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_producer_follows_a_moved_binding_without_errors() {
+    let story = Story::begins().await;
+    let client = story.driver.client();
+    client.declare_exchange("shop", ExchangeKind::Direct).await.unwrap();
+    for queue in ["old", "new"] {
+        story.queue(queue).await;
+    }
+    let producer = client.producer().exchange("shop").routing_key("key").start().await.unwrap();
+    for (queue, numbers) in [("old", 0..100), ("new", 100..200)] {
+        client.bind("shop", queue, "key").await.unwrap();
+        for number in numbers.clone() {
+            drop(producer.send(body(number)).await.unwrap());
+        }
+        producer.flush().await.unwrap();
+        client.unbind("shop", queue, "key").await.unwrap();
+        assert_eq!(story.drain(queue).await, numbers.collect::<Vec<_>>());
+    }
+    assert_eq!(story.left_in("old").await, 0);
+}

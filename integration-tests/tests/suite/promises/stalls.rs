@@ -206,5 +206,7 @@ fn the_fiftieth() -> Publish {
         mandatory: false,
         route: None,
         waited_ms: 0,
+        expected_route: None,
+        age_ms: None,
     }
 }

@@ -57,6 +57,8 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
                 mandatory: false,
                 route: None,
                 waited_ms: 0,
+                expected_route: None,
+                age_ms: None,
             }),
         ),
         (
@@ -71,6 +73,8 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
                 mandatory: false,
                 route: None,
                 waited_ms: 0,
+                expected_route: None,
+                age_ms: None,
             }),
         ),
         (
@@ -85,6 +89,24 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
                 mandatory: false,
                 route: None,
                 waited_ms: 1_500,
+                expected_route: None,
+                age_ms: None,
+            }),
+        ),
+        (
+            "PublishResent",
+            ClientFrame::Publish(Publish {
+                producer: ProducerHandle(1),
+                first: Seq(1),
+                resent: true,
+                exchange: name("events"),
+                routing_key: name("order.new"),
+                messages: messages(),
+                mandatory: false,
+                route: Some(7),
+                waited_ms: 0,
+                expected_route: Some(7),
+                age_ms: Some(1_500),
             }),
         ),
         (
@@ -99,6 +121,8 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
                 mandatory: true,
                 route: Some(0x0123_4567_89ab_cdef),
                 waited_ms: 0,
+                expected_route: None,
+                age_ms: None,
             }),
         ),
         (

@@ -118,6 +118,7 @@ fn forwards(queue: QueueId) -> Vec<(&'static str, PeerFrame)> {
                 messages: messages(),
                 unsure: false,
                 waited_ms: 0,
+                age_ms: None,
             }),
         ),
         (
@@ -135,6 +136,25 @@ fn forwards(queue: QueueId) -> Vec<(&'static str, PeerFrame)> {
                 messages: messages(),
                 unsure: true,
                 waited_ms: 0,
+                age_ms: None,
+            }),
+        ),
+        (
+            "ForwardResent",
+            PeerFrame::Forward(Forward {
+                token: 12,
+                queue,
+                producer: Some(name("billing-1")),
+                previous: Seq(0),
+                chained: false,
+                first: Seq(1),
+                resent: true,
+                exchange: name("events"),
+                routing_key: name("order.new"),
+                messages: messages(),
+                unsure: false,
+                waited_ms: 0,
+                age_ms: Some(1_500),
             }),
         ),
         (
@@ -152,6 +172,7 @@ fn forwards(queue: QueueId) -> Vec<(&'static str, PeerFrame)> {
                 messages: expiring(),
                 unsure: false,
                 waited_ms: 1_500,
+                age_ms: None,
             }),
         ),
         (

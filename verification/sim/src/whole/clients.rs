@@ -208,6 +208,7 @@ impl Whole {
             resent,
             unsure: false,
             created_at: self.now,
+            age_ms: None,
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("q").expect("a plain name"),
             messages: block_of(&ids),
