@@ -21,6 +21,9 @@ const RANGES_MAX: usize = 4096;
 /// resend it.
 const LEADER_LOST_AFTER_SEND: &str = "the leader was lost before it responded, and the new leader did not confirm the settle; \
      the message may be redelivered";
+/// A move was sent without a response, and the next leader did not let this consumer resend it.
+const LEADER_LOST_AFTER_MOVE: &str = "the leader was lost before it confirmed the move; a message that has left the queue may \
+     have been moved, or removed by another consumer";
 /// A settle was not yet sent, and the next leader did not let this consumer keep the message.
 const LEADER_LOST_BEFORE_SEND: &str =
     "the leader was lost, and another consumer has the message or will get it";
@@ -351,16 +354,18 @@ impl Settles {
             .flat_map(|range| verdict.settled.intersect(range))
             .map(OffsetRange::count)
             .sum();
-        // If the move was never sent, another consumer settled these messages and they did not
-        // reach the target.
-        let settled = if disposition.settlement == Settlement::Move && !sent { 0 } else { settled };
+        // That a message is gone does not show that it reached the target of a move: another
+        // consumer may have settled it, or it may have expired (guarantee G11).
+        let is_move = disposition.settlement == Settlement::Move;
+        let settled = if is_move { 0 } else { settled };
         let lost = ranges.count().saturating_sub(held.count() + settled);
         if lost > 0 {
             // The previous leader may still have applied the settle. The claim may have been
             // truncated, or the new leader may have ignored a claim that predates an unclean
             // election.
+            let why = if is_move { LEADER_LOST_AFTER_MOVE } else { LEADER_LOST_AFTER_SEND };
             let error = match sent {
-                true => SettleError::Unsettled { message: LEADER_LOST_AFTER_SEND.to_owned() },
+                true => SettleError::Unsettled { message: why.to_owned() },
                 false => {
                     SettleError::Stale { stale: lost, message: LEADER_LOST_BEFORE_SEND.to_owned() }
                 }

@@ -205,6 +205,17 @@ fn a_move_that_was_never_sent_is_not_done_by_the_settle_of_another() {
 }
 
 #[test]
+fn an_unanswered_move_of_a_message_that_is_gone_is_unknown() {
+    let mut settles = Settles::default();
+    let ticket = settles.add(Settlement::Move, single_offset(Offset(0)));
+    settles.add_receipt(ticket);
+    settles.next_frame().unwrap();
+    settles.apply_claim_result(&verdict(&[], &[(0, 1)]), &mut Vec::new());
+    let outcome = outcome(&mut settles, ticket);
+    assert!(matches!(outcome, Poll::Ready(Err(SettleError::Unsettled { .. }))), "{outcome:?}");
+}
+
+#[test]
 fn a_confirm_of_what_was_never_sent_is_not_believed() {
     let mut settles = Settles::default();
     let ticket = ack(&mut settles, 0);
