@@ -1,8 +1,9 @@
-//! `bellwether consume`: writes message bodies to standard output and acks each one after writing
-//! it (at-least-once).
+//! `bellwether consume`: writes message bodies to standard output, or passes each to a command, and
+//! acks them afterwards (at-least-once).
 
+use std::borrow::Cow;
 use std::io::Write as _;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bellwether_client::{
     Client, Consumer, ConsumerBuilder, Delivery, ExchangeName, HeaderValue, Outcome, QueueName,
@@ -15,7 +16,8 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::{ClientArgs, waiting};
+use super::exec::Worker;
+use super::{ClientArgs, outage, waiting};
 use crate::outcome::Failure;
 use crate::progress;
 use crate::signals::Signals;
@@ -23,6 +25,8 @@ use crate::values::{ByteSize, DurationArg};
 
 /// Maximum number of messages written and acked together.
 const BATCH_MAX: usize = 500;
+/// The prefetch without `--prefetch` and `--exec`.
+const PREFETCH_DEFAULT: u32 = 500;
 /// Maximum number of ack batches awaiting confirmation.
 const SETTLES_MAX: usize = 64;
 /// Without `--follow` or `--count`, check whether the queue is empty after this long without a
@@ -34,7 +38,10 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 #[command(
     after_help = "Without --count or --follow, the command exits when the queue has no ready messages.\n\
          With --exclusive or --exchange, it keeps waiting instead.\n\
-         Each message is acknowledged after its body is written; unwritten messages are requeued."
+         Each message is acknowledged after its body is written; unwritten messages are requeued.\n\
+         Without --follow, the command fails if the queue cannot deliver for as long as --timeout.\n\n\
+         Warning: a message written to a pipe is acknowledged even if the reader dies before\n\
+         processing it. Use --exec to acknowledge only what was processed."
 )]
 pub struct ConsumeArgs {
     /// Queue to consume from
@@ -55,15 +62,20 @@ pub struct ConsumeArgs {
     /// Send this text as the reply to each message that requests one
     #[arg(long, value_name = "TEXT")]
     reply: Option<String>,
+    /// Run this shell command for each message, with the body (or, with --json, the JSON object) on
+    /// standard input. Exit code 0 acknowledges the message; any other requeues it after a growing
+    /// pause. Without --follow, five failures in a row end the command
+    #[arg(long, value_name = "CMD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    exec: Option<String>,
     /// Exit after N messages, waiting for them if necessary
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// Keep waiting for new messages
     #[arg(long, conflicts_with = "count")]
     follow: bool,
-    /// Maximum number of unacknowledged messages
-    #[arg(long, value_name = "N", default_value_t = 500, conflicts_with = "exclusive", value_parser = clap::value_parser!(u32).range(1..))]
-    prefetch: u32,
+    /// Maximum number of unacknowledged messages [default: 500, or 1 with --exec]
+    #[arg(long, value_name = "N", conflicts_with = "exclusive", value_parser = clap::value_parser!(u32).range(1..))]
+    prefetch: Option<u32>,
     /// Maximum total size of unacknowledged messages, such as 4MiB
     #[arg(long, value_name = "SIZE", conflicts_with = "exclusive")]
     prefetch_bytes: Option<ByteSize>,
@@ -97,7 +109,11 @@ pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
         () = signals.next() => return interrupted(),
     };
     let queue = QueueName::new(consumer.queue()).map_err(Failure::not_done)?;
-    let bar = progress::bar(&progress::multi_bar(), "received", args.count);
+    let bar = match args.exec {
+        // The command writes to the same terminal.
+        Some(_) => ProgressBar::hidden(),
+        None => progress::bar(&progress::multi_bar(), "received", args.count),
+    };
     let settles = SettleTracker::start();
     let mut writer = Writer { args: &args, queue, received: 0, bar };
     let consumed = tokio::select! {
@@ -117,7 +133,7 @@ async fn start_consumer(client: &Client, args: &ConsumeArgs) -> Result<Consumer,
     match (&args.queue, &args.exchange) {
         (Some(queue), _) => {
             let consumer = configure(client.consumer(queue.as_str()), args);
-            Ok(waiting::for_the_queue(queue, consumer.start()).await?)
+            outage::attach(client, queue, consumer.start()).await
         }
         (None, Some(exchange)) => subscribe(client, exchange, args).await,
         (None, None) => exclusive_consumer(client).await,
@@ -127,9 +143,9 @@ async fn start_consumer(client: &Client, args: &ConsumeArgs) -> Result<Consumer,
 fn configure(consumer: ConsumerBuilder, args: &ConsumeArgs) -> ConsumerBuilder {
     // Cap the prefetch at `--count`, so that extra messages are not withheld from other consumers
     // and then requeued.
-    let wanted = args
-        .count
-        .map_or(args.prefetch, |count| args.prefetch.min(u32::try_from(count).unwrap_or(u32::MAX)));
+    let prefetch = args.prefetch.unwrap_or(if args.exec.is_some() { 1 } else { PREFETCH_DEFAULT });
+    let wanted =
+        args.count.map_or(prefetch, |count| prefetch.min(u32::try_from(count).unwrap_or(u32::MAX)));
     let consumer = consumer.prefetch(wanted).priority(args.priority);
     let consumer = match args.prefetch_bytes {
         Some(size) => consumer.prefetch_bytes(size.0),
@@ -178,10 +194,21 @@ impl Writer<'_> {
         consumer: &mut Consumer,
         settles: &SettleTracker,
     ) -> Result<(), Failure> {
+        let args = self.args;
+        let mut worker = args.exec.as_deref().map(|command| Worker::new(command, args.follow));
         while self.left() > 0 {
             let Some(batch) = self.batch(client, consumer).await? else { return Ok(()) };
+            // After an error, closing the consumer requeues the batch.
+            match &mut worker {
+                None => self.write(&batch)?,
+                Some(worker) => {
+                    if !worker.process(&self.input(&batch[0])).await? {
+                        settles.track(consumer.requeue_all(batch)).await;
+                        continue;
+                    }
+                }
+            }
             self.received += batch.len() as u64;
-            self.write(&batch)?;
             self.bar.inc(batch.len() as u64);
             let (done, again) = self.reply(batch).await;
             settles.track(consumer.ack_all(done)).await;
@@ -225,7 +252,7 @@ impl Writer<'_> {
         let Some(first) = self.first(client, consumer).await? else { return Ok(None) };
         let most = usize::try_from(self.left()).unwrap_or(usize::MAX).min(BATCH_MAX);
         let mut batch = vec![first];
-        while batch.len() < most {
+        while batch.len() < most && self.args.exec.is_none() {
             match consumer.next().now_or_never() {
                 Some(Some(next)) => batch.push(next?),
                 Some(None) | None => break,
@@ -240,20 +267,52 @@ impl Writer<'_> {
         consumer: &mut Consumer,
     ) -> Result<Option<Delivery>, Failure> {
         // A queue that this command created starts empty, so that is no reason to exit.
-        let patient = self.args.follow || self.args.count.is_some() || self.args.queue.is_none();
+        if self.args.queue.is_none() {
+            return Ok(consumer.next().await.transpose()?);
+        }
+        let exits_when_empty = !self.args.follow && self.args.count.is_none();
+        let timeout = (!self.args.follow).then_some(self.args.client.timeout.0);
+        tokio::select! {
+            biased;
+            next = consumer.next() => Ok(next.transpose()?),
+            failure = outage::watch(client, &self.queue, timeout, &self.bar) => Err(failure),
+            empty = self.until_empty(client), if exits_when_empty => empty.map(|()| None),
+        }
+    }
+
+    /// Returns once the queue has nothing more to deliver.
+    async fn until_empty(&self, client: &Client) -> Result<(), Failure> {
+        let mut notice_at = Some(Instant::now() + waiting::FIRST_NOTICE_AFTER);
         loop {
-            let next = consumer.next();
-            if patient {
-                return Ok(next.await.transpose()?);
+            tokio::time::sleep(IDLE_TIMEOUT).await;
+            let counts = client.describe(&self.queue).await?.counts;
+            let is_due = notice_at.take_if(|at| *at <= Instant::now()).is_some();
+            // During an outage, messages can be assigned to this consumer but held back.
+            if (counts.ready == 0 && counts.delivered > 0 || is_due)
+                && outage::cause(client, &self.queue).await.is_some()
+            {
+                continue;
             }
-            match tokio::time::timeout(IDLE_TIMEOUT, next).await {
-                Ok(next) => return Ok(next.transpose()?),
-                Err(_) if client.describe(&self.queue).await?.counts.ready == 0 => {
-                    return Ok(None);
-                }
-                // The queue still has ready messages, which may come from a new leader.
-                Err(_) => (),
+            if counts.ready == 0 {
+                return Ok(());
             }
+            if is_due {
+                let queue = &self.queue;
+                self.bar.suspend(|| {
+                    eprintln!(
+                        "Waiting: queue {queue} has ready messages, but they are reserved for \
+                         another consumer or wait for a retry delay."
+                    );
+                });
+            }
+        }
+    }
+
+    /// The standard input of the `--exec` command.
+    fn input<'d>(&self, delivery: &'d Delivery) -> Cow<'d, [u8]> {
+        match self.args.client.json {
+            true => Cow::Owned(format!("{}\n", as_json(&self.queue, delivery)).into_bytes()),
+            false => Cow::Borrowed(&delivery.body()[..]),
         }
     }
 

@@ -9,7 +9,7 @@ use clap::Args;
 
 use super::consume::write_bodies;
 use super::table::{counted, print_notice};
-use super::{ClientArgs, waiting};
+use super::{ClientArgs, outage};
 use crate::outcome::Failure;
 use crate::signals::Signals;
 use crate::values::DurationArg;
@@ -52,8 +52,8 @@ pub struct GetArgs {
 pub async fn run(args: GetArgs) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let client = args.client.client().await?;
-    let puller = waiting::for_the_queue(&args.queue, client.consumer(args.queue.as_str()).puller());
-    let mut puller = signals.interruptible(async { Ok(puller.await?) }).await?;
+    let puller = client.consumer(args.queue.as_str()).puller();
+    let mut puller = signals.interruptible(outage::attach(&client, &args.queue, puller)).await?;
     let until = Instant::now() + args.wait.0;
     let (mut taken, mut to_requeue) = (0, Vec::new());
     let got = signals
@@ -64,7 +64,8 @@ pub async fn run(args: GetArgs) -> Result<(), Failure> {
                     0 => until.saturating_duration_since(Instant::now()),
                     _ => Duration::ZERO,
                 };
-                let batch = puller.get((args.count - taken).min(BATCH_MAX), wait).await?;
+                let batch = puller.get((args.count - taken).min(BATCH_MAX), wait);
+                let batch = outage::explained(&client, &args.queue, batch).await?;
                 if batch.is_empty() {
                     break;
                 }
@@ -88,18 +89,21 @@ pub async fn run(args: GetArgs) -> Result<(), Failure> {
     got?;
     returned?;
     if taken == 0 {
-        print_notice(
-            &signals
-                .interruptible(async { Ok(empty_result_message(&client, &args.queue).await) })
-                .await?,
-        );
+        print_notice(&signals.interruptible(explain_empty_result(&client, &args.queue)).await?);
     }
     Ok(())
 }
 
-/// Explains an empty result, which does not always mean an empty queue.
-async fn empty_result_message(client: &Client, queue: &QueueName) -> String {
-    match client.describe(queue).await.map(|described| described.counts.ready) {
+/// Explains an empty result, which does not always mean an empty queue. Fails if the queue has
+/// messages that it cannot deliver.
+async fn explain_empty_result(client: &Client, queue: &QueueName) -> Result<String, Failure> {
+    let ready = client.describe(queue).await.map(|described| described.counts.ready);
+    if ready != Ok(0)
+        && let Some(cause) = outage::cause(client, queue).await
+    {
+        return Err(Failure::NotDone(cause));
+    }
+    Ok(match ready {
         Ok(0) => format!("no ready messages in queue {queue}"),
         Ok(ready) => format!(
             "nothing was delivered, though {} in queue {queue} (reserved for a single active \
@@ -112,5 +116,5 @@ async fn empty_result_message(client: &Client, queue: &QueueName) -> String {
             "nothing was delivered from queue {queue}, and its message count is unavailable: \
              {error}"
         ),
-    }
+    })
 }

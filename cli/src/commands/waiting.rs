@@ -16,7 +16,7 @@ use super::table::{counted, print_notice};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before the first notice. With typical timeouts, this is longer than the failover of a hung
 /// broker.
-const FIRST_NOTICE_AFTER: Duration = Duration::from_secs(5);
+pub const FIRST_NOTICE_AFTER: Duration = Duration::from_secs(5);
 /// Interval between later notices.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -71,12 +71,14 @@ pub async fn for_the_queue<T>(queue: &QueueName, answer: impl Future<Output = T>
     if let Ok(answer) = tokio::time::timeout(FIRST_NOTICE_AFTER, answer.as_mut()).await {
         return answer;
     }
-    print_notice(&format!(
-        "Waiting: queue {queue} is not available yet; run `bellwether queue explain {}` for the \
-         reason.",
-        quote_for_shell(queue.as_str())
-    ));
+    let advice = explain_advice(queue);
+    print_notice(&format!("Waiting: queue {queue} is not available yet; {advice}."));
     answer.await
+}
+
+/// Suggests the command that diagnoses `queue`.
+pub fn explain_advice(queue: &QueueName) -> String {
+    format!("run `bellwether queue explain {}` for the reason", quote_for_shell(queue.as_str()))
 }
 
 /// Decides when the next notice is due.

@@ -57,6 +57,22 @@ fn is_gone(pid: u32) -> bool {
     }
 }
 
+/// A process that is stopped until this is dropped.
+struct Frozen(u32);
+
+impl Frozen {
+    fn new(pid: u32) -> Frozen {
+        signal(pid, Signal::STOP);
+        Frozen(pid)
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        signal(self.0, Signal::CONT);
+    }
+}
+
 /// A running `dev`.
 pub struct Dev {
     process: Child,
@@ -263,5 +279,66 @@ async fn a_subscription_receives_matching_messages_from_every_broker_and_leaves_
     {
         assert!(began.elapsed() < PATIENCE, "the queue outlived its connection");
     }
+    dev.stop().await;
+}
+
+#[tokio::test]
+async fn consume_exec_acks_only_what_its_command_has_processed() {
+    let temporary = tempfile::tempdir().unwrap();
+    let start = ["dev", "--base-port", "0", "--amqp-base-port", "0"];
+    let dev = Dev::start(&start, temporary.path()).await;
+    let connect = ["--connect", dev.addresses.as_str()];
+    let run = async |arguments: &[&str]| {
+        let ran = output(&[arguments, &connect].concat(), temporary.path()).await;
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        (ran.status.code(), text(ran.stdout), text(ran.stderr))
+    };
+    assert_eq!(run(&["queue", "declare", "jobs"]).await.0, Some(0));
+    assert_eq!(run(&["publish", "--queue", "jobs", "a", "b"]).await.0, Some(0));
+
+    let (code, printed, errors) = run(&["consume", "jobs", "--exec", "cat; exit 3"]).await;
+    assert_eq!((code, printed.as_str()), (Some(1), "aaaaa"), "{errors}");
+    let (code, _, errors) = run(&["consume", "jobs", "--follow", "--exec", "/no/such/file"]).await;
+    assert!(code == Some(1) && errors.contains("was not found"), "{errors}");
+
+    let fails_once = r#"cat; test -e "$TMPDIR/tried" || ! touch "$TMPDIR/tried""#;
+    let (code, printed, errors) =
+        run(&["consume", "jobs", "--count", "2", "--exec", fails_once]).await;
+    assert_eq!((code, printed.as_str()), (Some(0), "aab"), "{errors}");
+    assert_eq!(run(&["consume", "jobs"]).await.1, "");
+    dev.stop().await;
+}
+
+#[tokio::test]
+async fn consume_and_get_name_the_missing_replicas_of_a_queue_below_min_isr() {
+    let temporary = tempfile::tempdir().unwrap();
+    let start = ["dev", "--base-port", "0", "--amqp-base-port", "0"];
+    let dev = Dev::start(&start, temporary.path()).await;
+    let connect = ["--connect", dev.addresses.as_str()];
+    let run =
+        async |arguments: &[&str]| done(&[arguments, &connect].concat(), temporary.path()).await;
+    run(&["queue", "declare", "jobs", "--min-isr", "3"]).await;
+    run(&["publish", "--queue", "jobs", "a", "b"]).await;
+    let described = run(&["queue", "describe", "jobs", "--json"]).await;
+    let described: serde_json::Value = serde_json::from_str(&described).unwrap();
+    let leader = described["leader"].as_u64().expect("the queue has a leader") as usize;
+    // `dev` would restart a killed broker.
+    let follower = Frozen::new(dev.brokers[leader % dev.brokers.len()]);
+    let connect = ["--connect", dev.addresses.split(',').nth(leader - 1).unwrap()];
+    let explain = [&["queue", "explain", "jobs"][..], &connect].concat();
+    let began = Instant::now();
+    while !done(&explain, temporary.path()).await.contains("leads, refusing") {
+        assert!(began.elapsed() < PATIENCE, "the leader did not notice the loss");
+    }
+    for command in
+        [&["consume", "jobs"][..], &["consume", "jobs", "--count", "1"], &["get", "jobs"]]
+    {
+        let arguments = [command, &["--timeout", "2s"], &connect].concat();
+        let ran = output(&arguments, temporary.path()).await;
+        let errors = String::from_utf8_lossy(&ran.stderr);
+        assert_eq!(ran.status.code(), Some(1), "{command:?}: {errors}");
+        assert!(errors.contains("than min-isr (3)"), "{command:?}: {errors}");
+    }
+    drop(follower);
     dev.stop().await;
 }

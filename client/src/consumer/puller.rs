@@ -69,7 +69,7 @@ impl Puller {
         match timeout(max_wait, self.get_until(max, until)).await {
             Ok(got) => got,
             Err(_) => {
-                let last = "no leader of the queue has answered".to_owned();
+                let last = self.consumer.inbox.stall_reason();
                 Err(ConsumeError::Unavailable { waited: started.elapsed(), last })
             }
         }

@@ -12,8 +12,8 @@ use clap::Args;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::outage;
 use super::table::{counted, grouped, print_json, print_line, print_notice};
-use super::waiting;
 use crate::outcome::Failure;
 use crate::progress;
 use crate::signals::Signals;
@@ -141,8 +141,8 @@ async fn move_messages(
     to: impl Fn(&Headers) -> Option<QueueName>,
 ) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
-    let mover = waiting::for_the_queue(from, client.consumer(from.as_str()).mover());
-    let mover = signals.interruptible(async { Ok(mover.await?) }).await?;
+    let mover = outage::attach(client, from, client.consumer(from.as_str()).mover());
+    let mover = signals.interruptible(mover).await?;
     let bar = progress::bar(&progress::multi_bar(), "moved", None);
     let mut carrier = MoveRunner { client, mover, signals, pace, bar, stats: MoveStats::default() };
     let done = carrier.run(from, to).await;
@@ -158,6 +158,13 @@ async fn move_messages(
             // The move is already committed, so an interrupted wait is not a failure.
             () = signals.next() => (),
         }
+    }
+    if stats.unknown > 0 {
+        return Err(Failure::Unknown(format!(
+            "the leader of queue {from} was lost before it confirmed the move of {}; each has \
+             either been moved once or gone to another consumer",
+            counted(stats.unknown, "message", "messages")
+        )));
     }
     if stats.missing_destination.is_empty() {
         Ok(())

@@ -83,7 +83,7 @@ impl MoveRunner<'_> {
     }
 
     /// Moves messages to `to` at the requested rate, if that queue exists. Returns the number
-    /// moved.
+    /// that were or may have been moved.
     async fn move_to_queue(
         &mut self,
         offsets: &[u64],
@@ -151,12 +151,16 @@ impl MoveRunner<'_> {
                 signals.next().await;
             };
             tokio::select! {
-                ended = self.mover.move_to(offsets.iter().copied(), to) => Some(ended),
+                ended = move_with_retry(&mut self.mover, offsets, to) => Some(ended),
                 () = stopped => None,
             }
         };
+        let unknown_before = self.stats.unknown;
         let (moved, failed) = match ended {
-            Some(Ok(moved)) => (moved, is_stopped.then_some(Failure::Interrupted)),
+            Some(Ok((moved, unknown))) => {
+                self.stats.unknown += unknown;
+                (moved, is_stopped.then_some(Failure::Interrupted))
+            }
             Some(Err(MoveError { moved, why })) => {
                 if why.outcome() == Outcome::Unknown {
                     self.stats.unknown += offsets.len() as u64 - moved;
@@ -173,7 +177,27 @@ impl MoveRunner<'_> {
             *self.stats.moved.entry(to.clone()).or_default() += moved;
             self.bar.inc(moved);
         }
-        failed.map_or(Ok(moved), Err)
+        failed.map_or(Ok(moved + self.stats.unknown - unknown_before), Err)
+    }
+}
+
+/// Moves `offsets`, and after an unknown outcome moves those that are still there, so that a
+/// failover does not end the command. Returns how many were moved, and how many more may have been.
+async fn move_with_retry(
+    mover: &mut Mover,
+    offsets: &[u64],
+    to: &QueueName,
+) -> Result<(u64, u64), MoveError> {
+    let first = match mover.move_to(offsets.iter().copied(), to).await {
+        Err(error) if error.why.outcome() == Outcome::Unknown => error,
+        ended => return ended.map(|moved| (moved, 0)),
+    };
+    match mover.move_to(offsets.iter().copied(), to).await {
+        Ok(more) => {
+            let moved = first.moved + more;
+            Ok((moved, (offsets.len() as u64).saturating_sub(moved)))
+        }
+        Err(second) => Err(MoveError { moved: first.moved + second.moved, why: first.why }),
     }
 }
 

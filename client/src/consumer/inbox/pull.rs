@@ -49,6 +49,16 @@ impl Inbox {
         .await
     }
 
+    /// Why a request to the leader may be unanswered.
+    pub(in crate::consumer) fn stall_reason(&self) -> String {
+        let is_attached = self.state.lock().attachment.as_ref().is_some_and(|a| a.claim_resolved);
+        let reason = match is_attached {
+            true => "the queue's leader is not delivering; it may have too few in-sync replicas",
+            false => "no leader of the queue has answered",
+        };
+        reason.to_owned()
+    }
+
     /// Waits until `total` messages have arrived on this attachment, or it ends.
     pub(in crate::consumer) async fn wait_for_arrivals(
         &self,
@@ -132,7 +142,7 @@ impl Inbox {
         match tokio::time::timeout(self.timeout, asking).await {
             Ok(moving) => moving,
             Err(_) => {
-                let last = "no leader of the queue has answered".to_owned();
+                let last = self.stall_reason();
                 Err(CallError::DeadlineExceeded { waited: self.timeout, last }.into())
             }
         }
