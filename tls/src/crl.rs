@@ -3,9 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::CertificateRevocationListDer;
-use rustls::pki_types::pem::PemObject as _;
 use x509_parser::prelude::FromDer as _;
 use x509_parser::revocation_list::CertificateRevocationList;
+
+use crate::pem;
 
 /// The revoked serial numbers, each with its revocation time.
 #[derive(Debug, Default)]
@@ -21,8 +22,8 @@ impl Revoked {
         let none = |error: &dyn std::fmt::Display| {
             format!("this is not a certificate revocation list that can be extended ({error})")
         };
-        let der = CertificateRevocationListDer::from_pem_slice(text.as_bytes())
-            .map_err(|error| none(&error))?;
+        let der: CertificateRevocationListDer =
+            pem::first(text.as_bytes()).map_err(|error| none(&error))?;
         let (_, list) =
             CertificateRevocationList::from_der(der.as_ref()).map_err(|error| none(&error))?;
         if list.issuer().as_raw() != authority {

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use crate::certificate::{CertificateInfo, NotABroker};
+use crate::pem;
 
 /// Maximum PEM file size, about four times a system CA bundle. A wrong path must not load a disk
 /// image into memory.
@@ -17,6 +17,10 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 pub enum TlsError {
     #[error("cannot read {}: {error}", path.display())]
     Unreadable { path: PathBuf, error: std::io::Error },
+    #[error(
+        "PEM text was given instead of a file name: save it in a file, and give the file's path"
+    )]
+    NotAPath,
     #[error("{} is larger than {FILE_BYTES_MAX} bytes, too large for a PEM certificate or key file", path.display())]
     TooLarge { path: PathBuf },
     #[error("{} is not a PEM file: {why}", path.display())]
@@ -128,8 +132,8 @@ impl Files {
         let path = self.certificate.clone();
         let info =
             CertificateInfo::of(&chain[0]).map_err(|why| TlsError::BadCertificate { path, why })?;
-        let key = PrivateKeyDer::from_pem_slice(&bytes.key)
-            .map_err(|error| TlsError::NoKey { path: self.key.clone(), why: error.to_string() })?;
+        let key = pem::first(&bytes.key)
+            .map_err(|why| TlsError::NoKey { path: self.key.clone(), why: why.to_owned() })?;
         let ca = match (&self.ca, &bytes.ca) {
             (Some(path), Some(bytes)) => store(path, bytes)?,
             _ => RootCertStore::empty(),
@@ -159,10 +163,9 @@ pub fn revocations(path: &Path) -> Result<Revocations, TlsError> {
 }
 
 fn lists(path: &Path, bytes: &[u8]) -> Result<Revocations, TlsError> {
-    let found = CertificateRevocationListDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>();
     let path = path.to_owned();
-    match found {
-        Err(error) => Err(TlsError::NotPem { path, why: error.to_string() }),
+    match pem::all(bytes) {
+        Err(why) => Err(TlsError::NotPem { path, why: why.to_owned() }),
         Ok(lists) if lists.is_empty() => Err(TlsError::NoRevocations { path }),
         Ok(lists) => Ok(Revocations { lists, path }),
     }
@@ -170,6 +173,10 @@ fn lists(path: &Path, bytes: &[u8]) -> Result<Revocations, TlsError> {
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     use std::io::Read as _;
+    // The other errors print the path, which here would be the key itself.
+    if path.to_string_lossy().contains("-----BEGIN") {
+        return Err(TlsError::NotAPath);
+    }
     let unreadable = |error| TlsError::Unreadable { path: path.to_owned(), error };
     let file = std::fs::File::open(path).map_err(unreadable)?;
     let mut bytes = Vec::new();
@@ -181,12 +188,8 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 }
 
 fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let not_pem = |error: rustls::pki_types::pem::Error| TlsError::NotPem {
-        path: path.to_owned(),
-        why: error.to_string(),
-    };
-    let found = CertificateDer::pem_slice_iter(bytes).collect::<Result<Vec<_>, _>>();
-    let found = found.map_err(not_pem)?;
+    let found = pem::all(bytes)
+        .map_err(|why| TlsError::NotPem { path: path.to_owned(), why: why.to_owned() })?;
     match found.is_empty() {
         true => Err(TlsError::NoCertificate { path: path.to_owned() }),
         false => Ok(found),

@@ -11,7 +11,10 @@ mod crl;
 mod files;
 mod handshake_errors;
 #[cfg(feature = "make")]
+mod loopback;
+#[cfg(feature = "make")]
 pub mod make;
+mod pem;
 mod reload;
 
 use std::sync::Arc;
@@ -26,6 +29,8 @@ pub use configs::{
 };
 pub use files::{Files, Material, Revocations, TlsError, revocations, roots};
 pub use handshake_errors::{Side, explain};
+#[cfg(feature = "make")]
+pub use loopback::Loopback;
 pub use reload::{ReloadOutcome, Reloadable, Reloading};
 
 pub use rustls;

@@ -8,11 +8,11 @@ use rcgen::{
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
     RevokedCertParams, SanType, SerialNumber,
 };
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::certificate::{BrokerName, revocable, serial_of};
 use crate::crl::Revoked;
+use crate::pem;
 
 /// How far validity is backdated, so that a machine with a slow clock accepts a new certificate.
 const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(3600);
@@ -63,9 +63,12 @@ impl Authority {
     /// # Errors
     /// [`MakeError::Authority`] if the certificate or key is unusable.
     pub fn open(pair: Pair) -> Result<Authority, MakeError> {
+        let not_pem = |why: &str| MakeError::Authority(why.to_owned());
+        let key: PrivateKeyDer = pem::first(pair.key.as_bytes()).map_err(not_pem)?;
+        let certificate = pem::first(pair.certificate.as_bytes()).map_err(not_pem)?;
         let unusable = |error: rcgen::Error| MakeError::Authority(error.to_string());
-        let key = KeyPair::from_pem(&pair.key).map_err(unusable)?;
-        let issuer = Issuer::from_ca_cert_pem(&pair.certificate, key).map_err(unusable)?;
+        let key = KeyPair::try_from(&key).map_err(unusable)?;
+        let issuer = Issuer::from_ca_cert_der(&certificate, key).map_err(unusable)?;
         Ok(Authority { issuer, pair })
     }
 
@@ -123,7 +126,7 @@ impl Authority {
     pub fn revoke(&self, certificates: &[&Pair], validity: Duration) -> Result<String, MakeError> {
         let now = SystemTime::now();
         let revoked = |pair: &&Pair| {
-            let der = CertificateDer::from_pem_slice(pair.certificate.as_bytes());
+            let der = pem::first::<CertificateDer>(pair.certificate.as_bytes());
             let der = der.map_err(|error| MakeError::Failed(error.to_string()))?;
             let serial = serial_of(&der).map_err(MakeError::Failed)?;
             Ok(RevokedCertParams {
@@ -158,7 +161,7 @@ impl Authority {
     ) -> Result<(String, Vec<String>), MakeError> {
         let refused = |why: String| MakeError::Revocation(why);
         let own = self.pair.certificate.as_bytes();
-        let own = CertificateDer::from_pem_slice(own)
+        let own = pem::first::<CertificateDer>(own)
             .map_err(|error| MakeError::Authority(error.to_string()))?;
         let own = revocable(&own).map_err(MakeError::Authority)?.name;
         let mut list = match before {
@@ -167,7 +170,7 @@ impl Authority {
         };
         let mut added = Vec::new();
         for text in certificates {
-            let der = CertificateDer::from_pem_slice(text.as_bytes())
+            let der = pem::first::<CertificateDer>(text.as_bytes())
                 .map_err(|error| refused(format!("this is not a certificate ({error})")))?;
             let one = revocable(&der).map_err(refused)?;
             if one.issuer != own {
