@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_net::Resolver;
 use bellwether_protocol::names::VirtualHost;
 
 use crate::login::Login;
@@ -17,6 +18,7 @@ pub(crate) const ADDRESSES_MAX: usize = 128;
 /// [`ClientBuilder`]: crate::ClientBuilder
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
+    pub(crate) resolver: Resolver,
     pub(crate) name: String,
     pub(crate) virtual_host: VirtualHost,
     pub(crate) deadline: Duration,

@@ -30,6 +30,9 @@ const NETTY: [&str; 8] = [
     "/usr/share/java/netty-transport-native-unix-common.jar",
 ];
 
+/// The file in a server's directory that lists its SASL users, if it has any.
+const JAAS_FILE: &str = "jaas.conf";
+
 /// A server that does not serve after so long, on a machine that is busy with tests, has failed.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
@@ -227,6 +230,17 @@ impl Ensemble {
         Ok(())
     }
 
+    /// Restarts all servers so that they accept one SASL DIGEST-MD5 login.
+    pub async fn restart_with_sasl(&self, user: &str, password: &str) -> Result<()> {
+        self.kill_all()?;
+        let module = "org.apache.zookeeper.server.auth.DigestLoginModule";
+        let jaas = format!("Server {{ {module} required user_{user}=\"{password}\"; }};\n");
+        for server in &self.servers {
+            std::fs::write(server.folder.join(JAAS_FILE), &jaas)?;
+        }
+        self.start_all().await
+    }
+
     /// Copies the servers' logs into `folder`: they go with the ensemble.
     pub fn keep_logs(&self, dir: &Path) -> Result<()> {
         for (number, server) in self.servers.iter().enumerate() {
@@ -317,6 +331,11 @@ impl Server {
 
     fn launch(&self) -> Result<Process> {
         let mut java = Command::new("java");
+        if self.folder.join(JAAS_FILE).exists() {
+            let provider = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider";
+            java.arg(format!("-Djava.security.auth.login.config={JAAS_FILE}"))
+                .arg(format!("-Dzookeeper.authProvider.sasl={provider}"));
+        }
         java.args(["-Xmx192m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"])
             .arg([JARS.as_slice(), &NETTY].concat().join(":"))
             // A killed process loses nothing that it wrote: without syncs the tests run two to three times as fast.

@@ -49,7 +49,7 @@ impl TelemetryConfig {
         {
             return Err(InvalidSetting {
                 key: "otlp-endpoint",
-                given: format!("{endpoint:?}"),
+                given: format!("{:?}", bellwether_net::mask_credentials(endpoint)),
                 allowed: "use the address of an OTLP/HTTP collector, such as http://127.0.0.1:4318; https is not supported, so run the collector on this machine or network".to_owned(),
             });
         }

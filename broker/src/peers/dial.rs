@@ -5,7 +5,7 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::{BrokerId, BrokerLife, StoreId};
 use bellwether_protocol::peer::{PeerHello, Purpose};
@@ -16,10 +16,11 @@ use super::handshake::{Framed, HelloError, hello, initiate_handshake, is_other_i
 use super::link::{Link, LinkEnd};
 use super::transport;
 use super::transport::{PeerTlsError, Stream};
+use super::unreachable::Unreachable;
 use super::{LocalBroker, Shared};
 use crate::shard::input::{PeerEvent, Side};
 
-/// Timeout for the TCP connect. Its expiry is not evidence of a failure.
+/// Timeout for the TCP connect to one address. Its expiry is not evidence of a failure.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Delay before the second attempt. It is short because a dying process closes its sockets one by
@@ -50,8 +51,6 @@ pub(super) enum DialError {
     /// Nothing is listening. After a reset, this proves that the process is dead.
     #[error("the connection was refused")]
     Refused,
-    #[error("no connection within {} s", CONNECT_TIMEOUT.as_secs())]
-    TimedOut,
     #[error(transparent)]
     Io(std::io::Error),
     /// Never evidence of a death, because the other end is unauthenticated.
@@ -68,8 +67,15 @@ pub(super) async fn keep_dialing(
     mut targets: watch::Receiver<Option<Target>>,
 ) {
     let mut backoff = BACKOFF_MIN;
+    let mut unreachable = Unreachable::default();
     while let Some((me, target)) = next_target(&shared, &mut targets).await {
-        match dial(&shared, &me, &target, Purpose::Stream).await {
+        let dialed = tokio::select! {
+            dialed = dial(&shared, &me, &target, Purpose::Stream) => dialed,
+            // The first look-up of a name can take longer than a shutdown may.
+            () = shared.shutdown.cancelled() => return,
+        };
+        unreachable.record(&target, dialed.as_ref().err(), Instant::now());
+        match dialed {
             Ok((framed, theirs)) => {
                 resolve_suspicion(&shared, broker, &theirs).await;
                 if theirs.ready {
@@ -163,20 +169,26 @@ pub(super) async fn dial(
     target: &Target,
     purpose: Purpose,
 ) -> Result<(Framed<Stream>, PeerHello), DialError> {
-    let stream =
-        match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(&target.address)).await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => {
-                return Err(DialError::Refused);
-            }
-            Ok(Err(error)) => return Err(DialError::Io(error)),
-            Err(_) => return Err(DialError::TimedOut),
-        };
-    stream.set_nodelay(true).map_err(DialError::Io)?;
+    let connected = shared.resolver.connect(&target.address, CONNECT_TIMEOUT).await;
+    let stream = connected.map_err(|error| match error.kind() {
+        ErrorKind::ConnectionRefused => DialError::Refused,
+        _ => DialError::Io(error),
+    })?;
+    let there = stream.peer_addr().map_err(DialError::Io)?;
     // The coordinator lists a broker at this address, so expect inbound connections from it too.
-    if let Ok(there) = stream.peer_addr() {
-        shared.pending_handshakes.add_known_address(there.ip().to_canonical());
-    }
+    shared.pending_handshakes.add_known_address(there.ip().to_canonical());
+    let greeted = greet(shared, me, target, purpose, stream).await;
+    greeted.inspect_err(|_| shared.resolver.demote(&target.address, there))
+}
+
+/// Completes the TLS and peer handshakes.
+async fn greet(
+    shared: &Shared,
+    me: &LocalBroker,
+    target: &Target,
+    purpose: Purpose,
+    stream: TcpStream,
+) -> Result<(Framed<Stream>, PeerHello), DialError> {
     let (stream, named) = transport::secure_outbound(&shared.config, target, stream).await?;
     let mut framed = Framed::new(stream);
     let theirs = initiate_handshake(&mut framed, &hello(me, &shared.config, purpose), named).await;

@@ -19,11 +19,13 @@ mod snapshot_serve;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod unreachable;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
+use bellwether_net::Resolver;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, QueueId, StoreId};
 use bellwether_protocol::peer::PeerFrame;
 use rustc_hash::FxHashMap;
@@ -111,6 +113,7 @@ pub(crate) struct Shared {
     /// The target of each dial task. There is one per broker that has ever been live.
     targets: Mutex<HashMap<BrokerId, watch::Sender<Option<Target>>>>,
     suspects: Mutex<HashMap<BrokerId, Suspect>>,
+    resolver: Resolver,
     pacer: Arc<Pacer>,
     fetches: Semaphore,
     pending_handshakes: PendingHandshakes,
@@ -167,6 +170,7 @@ impl Peers {
             links: RwLock::default(),
             targets: Mutex::default(),
             suspects: Mutex::default(),
+            resolver: Resolver::default(),
             pacer,
             fetches: Semaphore::new(FETCHES_MAX),
             pending_handshakes: PendingHandshakes::default(),

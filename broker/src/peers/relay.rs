@@ -79,7 +79,6 @@ impl From<DialError> for io::Error {
         match error {
             DialError::Io(error) => error,
             DialError::Refused => io::Error::new(ErrorKind::ConnectionRefused, error.to_string()),
-            DialError::TimedOut => io::Error::new(ErrorKind::TimedOut, error.to_string()),
             DialError::Tls(_) | DialError::Hello(_) => io::Error::other(error.to_string()),
         }
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_net::{Resolver, mask_credentials};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::Password;
 use bellwether_tls::TlsError;
@@ -168,6 +169,7 @@ impl ClientBuilder {
             None => None,
         };
         let config = Config {
+            resolver: Resolver::default(),
             login,
             name: self.name,
             virtual_host: VirtualHost::new(self.virtual_host)?,
@@ -194,16 +196,26 @@ fn invalid_tls(error: TlsError) -> ConnectError {
 fn validate_address(address: &str) -> Result<String, ConnectError> {
     let address = address.trim();
     match address.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
+        Some((host, port))
+            if !host.is_empty() && !host.contains('@') && port.parse::<u16>().is_ok() =>
+        {
             Ok(address.to_owned())
         }
-        _ => Err(ConnectError::InvalidAddress { address: address.to_owned() }),
+        _ => Err(ConnectError::InvalidAddress { address: mask_credentials(address) }),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_url_with_a_password_is_refused_without_showing_it() {
+        for url in ["amqp://app:hunter2@broker:5672", "app:hunter2@broker"] {
+            let error = validate_address(url).unwrap_err();
+            assert!(!format!("{error} {error:?}").contains("hunter2"), "{error}");
+        }
+    }
 
     #[test]
     fn an_address_without_a_port_is_refused_by_name() {

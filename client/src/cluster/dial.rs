@@ -12,7 +12,7 @@ use tokio::task::AbortHandle;
 use super::Cluster;
 use crate::link::{ConnectFailure, Link, connect};
 
-/// The time limit for connecting and completing the handshake.
+/// The time limit for connecting, and again for completing the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The result of a connection attempt, shared by all its waiters.
@@ -34,6 +34,11 @@ impl Cluster {
         if let Some(link) = self.live_at(address) {
             return std::future::ready(Ok(link)).boxed().shared();
         }
+        self.dial_anew(address)
+    }
+
+    /// Joins or starts an attempt, even if `address` has a connection.
+    pub(super) fn dial_anew(&self, address: &str) -> Shared<BoxFuture<'static, DialResult>> {
         let mut dialing = self.dialing.lock();
         dialing.0.retain(|_, attempt| !attempt.task.is_finished());
         if let Some(attempt) = dialing.0.get(address) {

@@ -142,7 +142,8 @@ impl Cluster {
             return Ok(link);
         }
         self.addresses.lock().learn(broker);
-        self.dial(&broker.address).await
+        // An open connection under this name leads to another broker, through an outdated address.
+        self.dial_anew(&broker.address).await
     }
 
     /// Records a broker address received in a hint.
@@ -162,7 +163,8 @@ impl Cluster {
         }
         let mut to_try = self.addresses.lock().candidates(Instant::now()).into_iter();
         let mut attempts = FuturesUnordered::new();
-        let mut last = Err(Arc::new(unreached("(none)", "no broker address is known")));
+        let first = to_try.as_slice().first().map_or("(none)", String::as_str);
+        let mut last = Err(Arc::new(unreached(first, "no answer yet from it or its name server")));
         loop {
             attempts.extend(to_try.next().map(|address| self.dial(&address)));
             // Try the next broker in parallel if this one does not respond within its head start.

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::handshake::handshake;
 use super::{Link, reader, writer};
-use crate::config::Config;
+use crate::config::{ADDRESSES_MAX, Config};
 use crate::tls::{TlsFailure, classify_io_error};
 
 /// Why a connection attempt failed.
@@ -33,30 +33,36 @@ pub(crate) enum ConnectFailure {
     Unreached { address: String, why: String },
 }
 
-/// Connects to `address` and completes the handshake within the timeout. The tasks end when the
-/// link closes or `closing` is cancelled.
+/// Connects to `address` and completes the handshake. The timeout applies to each of the two, and
+/// not to the name look-up. The tasks end when the link closes or `closing` is cancelled.
 pub(crate) async fn connect(
     address: &str,
     config: &Config,
     timeout: Duration,
     closing: &CancellationToken,
 ) -> Result<Arc<Link>, ConnectFailure> {
-    let silent = |_| ConnectFailure::TimedOut { address: address.to_owned(), waited: timeout };
-    let opening = open(address, config, closing);
-    let link = tokio::time::timeout(timeout, opening).await.map_err(silent)??;
+    let socket = |error| failed(address, error);
+    let stream = config.resolver.connect(address, timeout).await.map_err(socket)?;
+    let peer = stream.peer_addr().map_err(socket)?;
+    let silent = |_| Err(ConnectFailure::TimedOut { address: address.to_owned(), waited: timeout });
+    let opened = tokio::time::timeout(timeout, open(address, stream, config, closing)).await;
+    // Another address of the same name may lead to a broker that works.
+    let link =
+        opened.unwrap_or_else(silent).inspect_err(|_| config.resolver.demote(address, peer))?;
     tracing::debug!(broker.id = %link.broker(), broker.address = address, "connected");
+    // A failover must not wait for the first look-up of the new leader's name.
+    for broker in link.welcome().brokers.iter().take(ADDRESSES_MAX) {
+        config.resolver.prefetch(&broker.address);
+    }
     Ok(link)
 }
 
 async fn open(
     address: &str,
+    mut stream: TcpStream,
     config: &Config,
     closing: &CancellationToken,
 ) -> Result<Arc<Link>, ConnectFailure> {
-    let socket = |error| failed(address, error);
-    let mut stream = TcpStream::connect(address).await.map_err(socket)?;
-    // Disable Nagle's algorithm, which would add 40 ms for a producer that awaits each confirm.
-    stream.set_nodelay(true).map_err(socket)?;
     let Some(tls) = &config.tls else {
         let greeted = handshake(address, &mut stream, config).await?;
         return Ok(spawn_tasks(address, config, closing, greeted, stream.into_split()));
@@ -98,4 +104,43 @@ fn insecure(address: &str, error: TlsFailure) -> ConnectFailure {
 /// only after the handshake.
 pub(super) fn failed(address: &str, error: io::Error) -> ConnectFailure {
     insecure(address, classify_io_error(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_net::Resolver;
+    use bellwether_protocol::names::VirtualHost;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_slow_look_up_is_awaited_and_a_frozen_address_is_passed_over() {
+        const TIMEOUT: Duration = Duration::from_millis(50);
+        let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addresses = vec![frozen.local_addr().unwrap(), other.local_addr().unwrap()];
+        let config = Config {
+            resolver: Resolver::with_lookup(move |_| {
+                std::thread::sleep(TIMEOUT * 4);
+                Ok(addresses.clone())
+            }),
+            login: None,
+            name: "test".to_owned(),
+            virtual_host: VirtualHost::new("/").unwrap(),
+            deadline: TIMEOUT,
+            heartbeat: TIMEOUT,
+            tls: None,
+        };
+        let closing = CancellationToken::new();
+        let dialing = async {
+            for _ in 0..20 {
+                connect("brokers.test:7400", &config, TIMEOUT, &closing).await.unwrap_err();
+            }
+        };
+        tokio::select! {
+            accepted = other.accept() => drop(accepted.unwrap()),
+            () = dialing => panic!("the second address was never tried"),
+        }
+    }
 }

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bellwether_net::Resolver;
 use futures::{SinkExt, StreamExt};
-use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
@@ -26,6 +26,7 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(crate) struct RemoteDialer {
     address: String,
+    resolver: Resolver,
     requested_timeout: Duration,
     /// The session id and secret.
     session: Mutex<Option<(i64, u128)>>,
@@ -33,14 +34,18 @@ pub(crate) struct RemoteDialer {
 
 impl RemoteDialer {
     pub(crate) fn new(address: String, requested_timeout: Duration) -> Self {
-        Self { address, requested_timeout, session: Mutex::new(None) }
+        Self {
+            address,
+            resolver: Resolver::default(),
+            requested_timeout,
+            session: Mutex::new(None),
+        }
     }
 
-    async fn attach(&self) -> Result<Attached, DialError> {
+    async fn attach(&self, timeout: Duration) -> Result<Attached, DialError> {
         let unreachable =
             |error: io::Error| DialError::Unreachable(format!("{}: {error}", self.address));
-        let stream = TcpStream::connect(&self.address).await.map_err(unreachable)?;
-        stream.set_nodelay(true).map_err(unreachable)?;
+        let stream = self.resolver.connect(&self.address, timeout).await.map_err(unreachable)?;
         let (reader, writer) = stream.into_split();
         let mut answers = FramedRead::new(reader, frames::codec(RESPONSE_BYTES_MAX));
         let mut requests = FramedWrite::new(writer, frames::codec(REQUEST_BYTES_MAX));
@@ -73,7 +78,7 @@ impl RemoteDialer {
 impl Dialer for RemoteDialer {
     async fn dial(&self) -> Result<Attached, DialError> {
         let timeout = (self.requested_timeout / 4).max(CONNECT_TIMEOUT_MIN);
-        match tokio::time::timeout(timeout, self.attach()).await {
+        match tokio::time::timeout(timeout, self.attach(timeout)).await {
             Ok(attached) => attached,
             Err(_) => Err(DialError::Unreachable(format!("{} does not answer", self.address))),
         }

@@ -16,6 +16,7 @@ use tracing::{info, warn};
 use zookeeper_client as zk;
 
 use super::config::{Digest, Login};
+use super::errors::NO_LOGIN_HINT;
 use crate::coordinator::Path;
 use crate::paths;
 use crate::session::DialError;
@@ -43,6 +44,8 @@ const USERS_NAMED_MAX: usize = 20;
 pub(super) enum Owner {
     /// A user name and the digest of name and password.
     Digest(String),
+    /// A SASL user name.
+    Sasl(String),
     /// The certificate's subject, or whichever part the servers are configured to use.
     Certificate(String),
 }
@@ -55,8 +58,10 @@ impl Owner {
         client: &zk::Client,
         timeout: Duration,
     ) -> Result<Owner, DialError> {
-        if let Login::Digest(digest) = login {
-            return Ok(Owner::Digest(identity(digest)));
+        match login {
+            Login::Digest(digest) => return Ok(Owner::Digest(identity(digest))),
+            Login::Sasl(digest) => return Ok(Owner::Sasl(digest.user.clone())),
+            Login::Certificate => {}
         }
         let told = tokio::time::timeout(timeout, client.list_auth_users()).await;
         let told = told.map_err(|_| {
@@ -86,12 +91,13 @@ impl Owner {
     fn scheme(&self) -> &'static str {
         match self {
             Owner::Digest(_) => "digest",
+            Owner::Sasl(_) => "sasl",
             Owner::Certificate(_) => X509,
         }
     }
 
     fn id(&self) -> &str {
-        let (Owner::Digest(id) | Owner::Certificate(id)) = self;
+        let (Owner::Digest(id) | Owner::Sasl(id) | Owner::Certificate(id)) = self;
         id
     }
 }
@@ -286,6 +292,9 @@ impl AclEnforcer<'_> {
                 (Err(zk::Error::NoAuth), Access::Open(list)) => {
                     return Err(self.refuse(path, &format!("the ACL {list}")));
                 }
+                (Err(zk::Error::InvalidAcl), _) => {
+                    return Err(DialError::Invalid(NO_LOGIN_HINT.to_owned()));
+                }
                 (Err(error), _) => return Err(DialError::Unreachable(error.to_string())),
             }
         }
@@ -308,6 +317,11 @@ impl AclEnforcer<'_> {
                 let way = format!(", then `addauth digest {user}:PASSWORD`");
                 (format!("the login {user:?} of --zookeeper-auth"), "", way)
             }
+            Owner::Sasl(user) => (
+                format!("the SASL login {user:?} of --zookeeper-auth"),
+                "",
+                ", and with this SASL login in its JAAS file".to_owned(),
+            ),
             Owner::Certificate(subject) => (
                 format!("the holder of the certificate of --zookeeper-tls-cert, {subject:?},"),
                 "All brokers must present certificates with the same subject. ",

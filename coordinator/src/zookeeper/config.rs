@@ -4,18 +4,13 @@ use std::fmt;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use super::connect_string::{ConnectString, InvalidEnsemble, OddChroot};
 use super::tls::ZooKeeperTls;
-
-/// The default port.
-const PORT: u16 = 2181;
 
 /// How to reach an ensemble.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ZooKeeperConfig {
-    /// `host:port` each.
-    servers: Vec<String>,
-    /// Empty, or `/…` with no trailing slash.
-    chroot: String,
+    ensemble: ConnectString,
     session_timeout: Duration,
     login: Option<Login>,
     tls: Option<ZooKeeperTls>,
@@ -27,8 +22,10 @@ pub struct ZooKeeperConfig {
 /// that login.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Login {
-    /// Name and password.
+    /// Name and password, in ZooKeeper's digest scheme.
     Digest(Digest),
+    /// Name and password, by SASL DIGEST-MD5. The servers list their users in a JAAS file.
+    Sasl(Digest),
     /// The TLS client certificate. All certificates with the same subject are the same identity.
     Certificate,
 }
@@ -46,16 +43,6 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// An invalid ZooKeeper connect string.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{given:?} is not a list of ZooKeeper servers ({reason}); it should look like h1:2181,h2:2181,h3:2181/bellwether"
-)]
-pub struct InvalidEnsemble {
-    given: String,
-    reason: String,
-}
-
 impl ZooKeeperConfig {
     /// Parses `h1:2181,h2:2181/chroot`. The chroot holds all of one cluster's metadata and is
     /// created if missing.
@@ -63,17 +50,8 @@ impl ZooKeeperConfig {
     /// # Errors
     /// [`InvalidEnsemble`] if the string is malformed.
     pub fn new(ensemble: &str, session_timeout: Duration) -> Result<Self, InvalidEnsemble> {
-        let invalid = |reason: String| InvalidEnsemble { given: ensemble.to_owned(), reason };
-        let (servers, chroot) = match ensemble.find('/') {
-            Some(at) => ensemble.split_at(at),
-            None => (ensemble, ""),
-        };
-        let servers = servers.split(',').map(|server| parse_server(server.trim()));
-        let servers = servers.collect::<Result<Vec<_>, _>>().map_err(invalid)?;
-        let chroot = parse_chroot(chroot).map_err(invalid)?;
         Ok(Self {
-            servers,
-            chroot,
+            ensemble: ConnectString::parse(ensemble)?,
             session_timeout,
             login: None,
             tls: None,
@@ -108,12 +86,12 @@ impl ZooKeeperConfig {
 
     #[must_use]
     pub fn servers(&self) -> &[String] {
-        &self.servers
+        &self.ensemble.servers
     }
 
     #[must_use]
     pub fn chroot(&self) -> &str {
-        &self.chroot
+        &self.ensemble.chroot
     }
 
     #[must_use]
@@ -125,11 +103,14 @@ impl ZooKeeperConfig {
     /// resolved.
     #[must_use]
     pub fn is_on_this_machine(&self) -> bool {
-        self.servers.iter().all(|server| {
-            let host = server.rsplit_once(':').map_or(server.as_str(), |(host, _)| host);
-            let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
+        self.servers().iter().map(|server| host_of(server)).all(|host| {
+            let address = host.parse::<IpAddr>();
             host == "localhost" || address.is_ok_and(|address| address.is_loopback())
         })
+    }
+
+    pub(super) fn odd_chroot(&self) -> Option<&OddChroot> {
+        self.ensemble.odd.as_ref()
     }
 
     pub(crate) fn tls(&self) -> Option<&ZooKeeperTls> {
@@ -147,34 +128,13 @@ impl ZooKeeperConfig {
 
 impl fmt::Display for ZooKeeperConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.servers.join(","), self.chroot)
+        write!(f, "{}{}", self.servers().join(","), self.chroot())
     }
 }
 
-fn parse_server(server: &str) -> Result<String, String> {
-    let (host, port) = match server.rsplit_once(':') {
-        // A colon inside a bracketed IPv6 address does not introduce a port.
-        Some((host, port)) if !port.ends_with(']') => {
-            let port: u16 = port.parse().map_err(|_| format!("{port:?} is not a port"))?;
-            (host, port)
-        }
-        _ => (server, PORT),
-    };
-    if host.is_empty() || host.contains(char::is_whitespace) {
-        return Err("a host is missing".to_owned());
-    }
-    Ok(format!("{host}:{port}"))
-}
-
-fn parse_chroot(chroot: &str) -> Result<String, String> {
-    let chroot = chroot.strip_suffix('/').unwrap_or(chroot);
-    if chroot.split('/').skip(1).any(|segment| matches!(segment, "" | "." | "..")) {
-        return Err(format!("{chroot:?} is not a valid path"));
-    }
-    if chroot == "/zookeeper" || chroot.starts_with("/zookeeper/") {
-        return Err("/zookeeper belongs to ZooKeeper itself".to_owned());
-    }
-    Ok(chroot.to_owned())
+/// The host of `host:port`, without the brackets of an IPv6 address.
+pub(super) fn host_of(server: &str) -> &str {
+    server.rsplit_once(':').map_or(server, |(host, _)| host).trim_matches(['[', ']'])
 }
 
 #[cfg(test)]

@@ -1,16 +1,22 @@
-//! Opens connections for one ZooKeeper session. An attempt tries each server once, so that the
+//! Opens connections for one ZooKeeper session. An attempt tries each address once, so that the
 //! session layer, not the client library, controls backoff and interprets failures.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use bellwether_net::{FRESH_WAIT, Resolver};
+use futures::future::join_all;
 use rand::seq::SliceRandom;
 use zookeeper_client as zk;
 
 use super::acl::{AclEnforcer, Owner};
+use super::config::host_of;
 use super::link::{Worker, ZooKeeperLink};
-use super::{Login, ZooKeeperConfig};
+use super::tunnel::NO_CERTIFICATE_HINT;
+use super::{Digest, Login, ZooKeeperConfig, ZooKeeperConnector, ZooKeeperTls, chroot, tunnel};
 use crate::coordinator::SessionInfo;
 use crate::session::{Attached, DialError, Dialer};
 
@@ -18,9 +24,16 @@ use crate::session::{Attached, DialError, Dialer};
 /// respond slowly.
 const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 
+/// How long a new session waits for a name's first addresses before it tries the other servers. The
+/// look-up continues, and serves a later attempt.
+const FIRST_LOOKUP_WAIT: Duration = Duration::from_secs(1);
+
 #[derive(Debug)]
 pub(crate) struct ZooKeeperDialer {
     config: ZooKeeperConfig,
+    resolver: Resolver,
+    /// See [`ZooKeeperConnector`].
+    chroot: Arc<OnceLock<String>>,
     progress: Mutex<DialState>,
 }
 
@@ -31,28 +44,59 @@ struct DialState {
     session: Option<zk::SessionInfo>,
     /// The granted session timeout, from which the connect timeout is derived.
     granted: Option<Duration>,
-    /// The last server used. It is tried last, since it may still be faulty.
-    used: Option<String>,
+    /// The last address used. It is tried last, since it may still be faulty.
+    used: Option<SocketAddr>,
     /// Consecutive attempts in which a server timed out.
     too_slow: u32,
 }
 
+/// One address of a configured server.
+#[derive(Clone, Copy)]
+struct Endpoint<'a> {
+    server: &'a str,
+    address: SocketAddr,
+}
+
+impl fmt::Display for Endpoint<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.server.parse::<SocketAddr>() {
+            Ok(_) => write!(f, "{}", self.server),
+            Err(_) => write!(f, "{} ({})", self.server, self.address.ip()),
+        }
+    }
+}
+
 impl ZooKeeperDialer {
-    pub(crate) fn new(config: ZooKeeperConfig) -> Self {
-        Self { config, progress: Mutex::default() }
+    pub(crate) fn new(connector: ZooKeeperConnector) -> Self {
+        let ZooKeeperConnector { config, resolver, chroot } = connector;
+        Self { config, resolver, chroot, progress: Mutex::default() }
     }
 
     fn progress(&self) -> std::sync::MutexGuard<'_, DialState> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The servers in random order, with the last one used at the end.
-    fn servers_in_dial_order(&self) -> Vec<String> {
-        let mut servers = self.config.servers().to_vec();
-        servers.shuffle(&mut rand::rng());
-        let used = self.progress().used.clone();
-        servers.sort_by_key(|server| Some(server) == used.as_ref());
-        servers
+    /// Every address of every server in random order, with the last one used at the end, and the
+    /// errors of the names that do not resolve.
+    async fn endpoints(&self) -> (Vec<Endpoint<'_>>, Vec<DialError>) {
+        // An open session must not expire over a name that has never resolved.
+        let wait = if self.progress().session.is_some() { FRESH_WAIT } else { FIRST_LOOKUP_WAIT };
+        let servers = self.config.servers();
+        let found =
+            join_all(servers.iter().map(|server| self.resolver.resolve(server, wait))).await;
+        let (mut endpoints, mut failures) = (Vec::new(), Vec::new());
+        for (server, found) in servers.iter().zip(found) {
+            match found {
+                Ok(found) => {
+                    endpoints.extend(found.into_iter().map(|address| Endpoint { server, address }))
+                }
+                Err(error) => failures.push(DialError::Unreachable(format!("{server}: {error}"))),
+            }
+        }
+        endpoints.shuffle(&mut rand::rng());
+        let used = self.progress().used;
+        endpoints.sort_by_key(|endpoint| Some(endpoint.address) == used);
+        (endpoints, failures)
     }
 
     fn connector(&self) -> zk::Connector {
@@ -60,13 +104,15 @@ impl ZooKeeperDialer {
         let mut connector = zk::Client::connector()
             .with_session_timeout(self.config.session_timeout())
             .with_fail_eagerly();
-        if let Some(Login::Digest(digest)) = self.config.login() {
-            connector = connector
-                .with_auth("digest", format!("{}:{}", digest.user, digest.password).as_bytes());
-        }
-        if let Some(tls) = self.config.tls() {
-            connector = connector.with_tls(tls.options());
-        }
+        connector = match self.config.login() {
+            Some(Login::Digest(Digest { user, password })) => {
+                connector.with_auth("digest", format!("{user}:{password}").as_bytes())
+            }
+            Some(Login::Sasl(Digest { user, password })) => {
+                connector.with_sasl(zk::SaslOptions::digest_md5(user.clone(), password.clone()))
+            }
+            Some(Login::Certificate) | None => connector,
+        };
         match session {
             Some(session) => connector.with_session(session),
             None => connector,
@@ -83,25 +129,30 @@ impl ZooKeeperDialer {
         (max_wait * 2_u32.pow(progress.too_slow.min(2))).min(timeout).max(CONNECT_TIMEOUT_MIN)
     }
 
-    async fn attach(&self, worker: &Worker, server: &str) -> Result<zk::Client, DialError> {
+    async fn attach(
+        &self,
+        worker: &Worker,
+        endpoint: Endpoint<'_>,
+    ) -> Result<zk::Client, DialError> {
         let connector = self.connector();
-        let secure = self.config.tls().is_some();
-        let address = server.to_owned();
+        let tls = self.config.tls().map(ZooKeeperTls::config);
+        let has_identity = self.config.tls().map(ZooKeeperTls::has_identity);
+        let (host, address) = (host_of(endpoint.server).to_owned(), endpoint.address);
         let connecting = worker.run(async move {
-            match secure {
-                true => connector.secure_connect(&address).await,
-                false => connector.connect(&address).await,
+            match tls {
+                Some(tls) => tunnel::connect(connector, tls, &host, address).await,
+                None => Ok(connector.connect(&address.to_string()).await),
             }
         });
+        let server = endpoint.to_string();
         let connected = tokio::time::timeout(self.connect_timeout(), connecting).await;
         let client = match connected {
-            Ok(Some(Ok(client))) => client,
+            Ok(Some(Ok(Ok(client)))) => client,
+            Ok(Some(Ok(Err(error)))) => {
+                return Err(dial_error(&server, &error, has_identity == Some(false)));
+            }
             Ok(Some(Err(error))) => {
-                return Err(dial_error(
-                    server,
-                    &error,
-                    self.config.tls().is_some_and(|tls| !tls.has_identity()),
-                ));
+                return Err(tunnel::dial_error(&server, &error, has_identity == Some(true)));
             }
             Ok(None) => {
                 return Err(DialError::Unreachable(format!(
@@ -114,7 +165,7 @@ impl ZooKeeperDialer {
         progress.too_slow = 0;
         progress.session = Some(client.session().clone());
         progress.granted = Some(client.session_timeout());
-        progress.used = Some(server.to_owned());
+        progress.used = Some(address);
         Ok(client)
     }
 
@@ -122,43 +173,59 @@ impl ZooKeeperDialer {
         if self.config.login().is_some() { zk::Acls::creator_all() } else { zk::Acls::anyone_all() }
     }
 
-    /// Creates the chroot if needed and enters it. With a login, also restricts the tree's ACLs.
+    /// Enters the chroot, after preparing it if this is the session's `first` connection.
     async fn enter_chroot(&self, client: zk::Client, first: bool) -> Result<zk::Client, DialError> {
-        let chroot = self.config.chroot();
+        let timeout = self.connect_timeout();
+        let chroot = match self.chroot.get() {
+            Some(chroot) => chroot.clone(),
+            None => tokio::time::timeout(timeout, self.choose_chroot(&client))
+                .await
+                .map_err(silent)??,
+        };
         if chroot.is_empty() {
+            self.chroot.get_or_init(String::new);
             return Ok(client);
         }
         let owner = match self.config.login().filter(|_| first) {
-            Some(login) => Some(Owner::of(login, &client, self.connect_timeout()).await?),
+            Some(login) => Some(Owner::of(login, &client, timeout).await?),
             None => None,
         };
-        if first && self.config.chroot_must_exist() {
-            let found =
-                tokio::time::timeout(self.connect_timeout(), client.check_stat(chroot)).await;
-            let found = found.map_err(|_| {
-                DialError::Unreachable("no answer while checking the chroot".to_owned())
-            })?;
-            if found.map_err(|error| DialError::Unreachable(error.to_string()))?.is_none() {
-                return Err(DialError::NoChroot(chroot.to_owned()));
-            }
-        } else if first {
-            let made = tokio::time::timeout(
-                self.connect_timeout(),
-                make_chroot(&client, chroot, self.acls()),
-            )
-            .await;
-            made.map_err(|_| {
-                DialError::Unreachable("no answer while checking the chroot".to_owned())
-            })??;
+        if first {
+            let ensuring = chroot::ensure(&client, &self.config, &chroot, self.acls());
+            tokio::time::timeout(timeout, ensuring).await.map_err(silent)??;
         }
-        let invalid = |_| DialError::Invalid(format!("ZooKeeper rejects {chroot:?} as a path"));
-        let client = client.chroot(chroot.to_owned()).map_err(invalid)?;
+        let client = client.chroot(chroot.clone()).map_err(|_| chroot::rejected(&chroot))?;
         if let Some(owner) = &owner {
-            let timeout = self.connect_timeout();
-            let closing = AclEnforcer { client: &client, chroot, owner, timeout };
-            closing.restrict_tree().await?;
+            AclEnforcer { client: &client, chroot: &chroot, owner, timeout }
+                .restrict_tree()
+                .await?;
         }
+        self.chroot.get_or_init(|| chroot);
         Ok(client)
+    }
+
+    /// The first session checks the server and chooses the chroot for all later ones.
+    async fn choose_chroot(&self, client: &zk::Client) -> Result<String, DialError> {
+        chroot::check_version(client).await?;
+        chroot::choose(client, &self.config).await
+    }
+
+    /// The error of an attempt in which every server failed. A fault that all servers share, such
+    /// as a wrong CA, is final at start-up. A running broker waits for it to be repaired.
+    fn all_failed(&self, failures: Vec<DialError>) -> DialError {
+        let mut is_final = self.chroot.get().is_none();
+        let mut reasons = Vec::new();
+        for failure in failures {
+            is_final &= matches!(failure, DialError::Invalid(_));
+            match failure {
+                DialError::Unreachable(reason) | DialError::Invalid(reason) => reasons.push(reason),
+                DialError::Expired | DialError::AuthFailed(_) | DialError::NoChroot(_) => {
+                    return failure;
+                }
+            }
+        }
+        let reasons = reasons.join("; ");
+        if is_final { DialError::Invalid(reasons) } else { DialError::Unreachable(reasons) }
     }
 }
 
@@ -166,12 +233,12 @@ impl ZooKeeperDialer {
 impl Dialer for ZooKeeperDialer {
     async fn dial(&self) -> Result<Attached, DialError> {
         let first = self.progress().granted.is_none();
-        let mut failures = Vec::new();
+        let (endpoints, mut failures) = self.endpoints().await;
         let begun = Instant::now();
-        for server in self.servers_in_dial_order() {
+        for endpoint in endpoints {
             let worker =
                 Worker::start().map_err(|error| DialError::Unreachable(error.to_string()))?;
-            match self.attach(&worker, &server).await {
+            match self.attach(&worker, endpoint).await {
                 Ok(client) => {
                     let timeout = client.session_timeout();
                     let id = client.session_id().0;
@@ -191,19 +258,25 @@ impl Dialer for ZooKeeperDialer {
                     let (link, changes) = ZooKeeperLink::new(worker, client, self.acls());
                     return Ok(Attached { link: Arc::new(link), info, changes });
                 }
-                Err(DialError::Unreachable(reason)) => failures.push(reason),
+                Err(error @ (DialError::Unreachable(_) | DialError::Invalid(_))) => {
+                    failures.push(error)
+                }
                 Err(error) => return Err(error),
             }
         }
         if begun.elapsed() >= self.connect_timeout() {
             self.progress().too_slow += 1;
         }
-        Err(DialError::Unreachable(failures.join("; ")))
+        Err(self.all_failed(failures))
     }
 
     fn servers(&self) -> String {
         self.config.to_string()
     }
+}
+
+fn silent(_: tokio::time::error::Elapsed) -> DialError {
+    DialError::Unreachable("no answer while checking the chroot".to_owned())
 }
 
 /// Maps a connect error. `no_client_cert` means TLS without a client certificate.
@@ -213,7 +286,7 @@ fn dial_error(server: &str, error: &zk::Error, no_client_cert: bool) -> DialErro
         zk::Error::AuthFailed => DialError::AuthFailed(format!("{server}: {error}")),
         zk::Error::BadArguments(_) => DialError::Invalid(format!("{server}: {error}")),
         zk::Error::NoHosts if no_client_cert => DialError::Unreachable(format!(
-            "{server} does not accept the connection; if it asks for certificates (ssl.clientAuth=need is its default), pass --zookeeper-tls-cert and --zookeeper-tls-key"
+            "{server} does not accept the connection; {NO_CERTIFICATE_HINT}"
         )),
         zk::Error::NoHosts => {
             DialError::Unreachable(format!("{server} does not accept the connection"))
@@ -221,32 +294,6 @@ fn dial_error(server: &str, error: &zk::Error, no_client_cert: bool) -> DialErro
         // A timeout here is the library's own, not a verdict of the ensemble.
         _ => DialError::Unreachable(format!("{server}: {error}")),
     }
-}
-
-async fn make_chroot(
-    client: &zk::Client,
-    chroot: &str,
-    acls: zk::Acls<'static>,
-) -> Result<(), DialError> {
-    let failed = |path: &str, error: zk::Error| match error {
-        zk::Error::NoAuth => DialError::Invalid(format!("not allowed to create the chroot {path}")),
-        other => DialError::Unreachable(other.to_string()),
-    };
-    if client.check_stat(chroot).await.map_err(|error| failed(chroot, error))?.is_some() {
-        return Ok(());
-    }
-    let ends = chroot.match_indices('/').map(|(at, _)| at).skip(1).chain([chroot.len()]);
-    for end in ends {
-        let path = &chroot[..end];
-        if client.check_stat(path).await.map_err(|error| failed(path, error))?.is_some() {
-            continue;
-        }
-        match client.create(path, b"", &zk::CreateMode::Persistent.with_acls(acls)).await {
-            Ok(_) | Err(zk::Error::NodeExists) => {}
-            Err(error) => return Err(failed(path, error)),
-        }
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -2,17 +2,22 @@
 //! that uses the client library, and it works around the library's pitfalls.
 
 mod acl;
+mod chroot;
 mod config;
+mod connect_string;
 mod dialer;
 mod errors;
 mod link;
 mod tls;
+mod tunnel;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
+use bellwether_net::Resolver;
 
-pub use self::config::{Digest, InvalidEnsemble, Login, ZooKeeperConfig};
+pub use self::config::{Digest, Login, ZooKeeperConfig};
+pub use self::connect_string::InvalidEnsemble;
 use self::dialer::ZooKeeperDialer;
 pub use self::tls::ZooKeeperTls;
 use crate::coordinator::{ConnectError, Connector, Coordinator};
@@ -22,12 +27,22 @@ use crate::session;
 #[derive(Clone, Debug)]
 pub struct ZooKeeperConnector {
     config: ZooKeeperConfig,
+    /// Shared by all sessions, so that a new one has the last good addresses.
+    resolver: Resolver,
+    /// The chroot in use, once the first session is open.
+    chroot: Arc<OnceLock<String>>,
 }
 
 impl ZooKeeperConnector {
     #[must_use]
     pub fn new(config: ZooKeeperConfig) -> Self {
-        Self { config }
+        Self { config, resolver: Resolver::default(), chroot: Arc::default() }
+    }
+
+    /// Resolves the servers' names with `resolver`.
+    #[must_use]
+    pub fn with_resolver(self, resolver: Resolver) -> Self {
+        Self { resolver, ..self }
     }
 }
 
@@ -40,7 +55,7 @@ impl Connector for ZooKeeperConnector {
                 self.config
             )));
         }
-        let dialer = ZooKeeperDialer::new(self.config.clone());
+        let dialer = ZooKeeperDialer::new(self.clone());
         Ok(session::open(Box::new(dialer), self.config.session_timeout()).await?)
     }
 }

@@ -2,11 +2,11 @@
 //! certificates needs no restart.
 
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bellwether_tls::{Files, TlsError};
-use zookeeper_client as zk;
+use bellwether_tls::rustls::ClientConfig;
+use bellwether_tls::{Files, Revocations, TlsError};
 
 /// The files with the servers' CA certificates and the optional client certificate.
 #[derive(Clone)]
@@ -14,7 +14,7 @@ pub struct ZooKeeperTls {
     ca: PathBuf,
     identity: Option<(PathBuf, PathBuf)>,
     /// Built from the last valid files.
-    options: Arc<Mutex<zk::TlsOptions>>,
+    config: Arc<Mutex<Arc<ClientConfig>>>,
 }
 
 impl fmt::Debug for ZooKeeperTls {
@@ -39,8 +39,8 @@ impl ZooKeeperTls {
     pub fn open(ca: PathBuf, identity: Option<(PathBuf, PathBuf)>) -> Result<Self, TlsError> {
         // The library uses the process-wide crypto provider.
         bellwether_tls::install_provider();
-        let options = Arc::new(Mutex::new(read(&ca, identity.as_ref())?));
-        Ok(Self { ca, identity, options })
+        let config = Arc::new(Mutex::new(read(&ca, identity.as_ref())?));
+        Ok(Self { ca, identity, config })
     }
 
     /// Whether a client certificate is configured.
@@ -48,38 +48,28 @@ impl ZooKeeperTls {
         self.identity.is_some()
     }
 
-    /// TLS options from the current files, or from the last valid ones.
-    pub(super) fn options(&self) -> zk::TlsOptions {
-        let mut options = self.options.lock().unwrap_or_else(PoisonError::into_inner);
+    /// The configuration from the current files, or from the last valid ones.
+    pub(super) fn config(&self) -> Arc<ClientConfig> {
+        let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         match read(&self.ca, self.identity.as_ref()) {
-            Ok(now) => *options = now,
+            Ok(now) => *config = now,
             Err(error) => {
                 tracing::error!(%error, "ZooKeeper certificate files are invalid; keeping the previous ones");
             }
         }
-        options.clone()
+        config.clone()
     }
 }
 
-fn read(ca: &PathBuf, identity: Option<&(PathBuf, PathBuf)>) -> Result<zk::TlsOptions, TlsError> {
-    // Validate with the TLS crate first, because its errors name the file.
-    bellwether_tls::roots(ca)?;
-    let setup = |error: zk::Error| TlsError::Setup(error.to_string());
-    let mut options = zk::TlsOptions::new().with_pem_ca(&text(ca)?).map_err(setup)?;
-    if let Some((certificate, key)) = identity {
-        let files =
-            Files { certificate: certificate.clone(), key: key.clone(), ca: None, crl: None };
-        bellwether_tls::client_config(
-            bellwether_tls::rustls::RootCertStore::empty(),
-            &bellwether_tls::Revocations::default(),
-            Some(&files.read()?),
-        )?;
-        options = options.with_pem_identity(&text(certificate)?, &text(key)?).map_err(setup)?;
-    }
-    Ok(options)
-}
-
-fn text(path: &PathBuf) -> Result<String, TlsError> {
-    std::fs::read_to_string(path)
-        .map_err(|error| TlsError::Unreadable { path: path.clone(), error })
+fn read(ca: &Path, identity: Option<&(PathBuf, PathBuf)>) -> Result<Arc<ClientConfig>, TlsError> {
+    let roots = bellwether_tls::roots(ca)?;
+    // The CA file may also hold revocation lists.
+    let revocations = match bellwether_tls::revocations(ca) {
+        Err(TlsError::NoRevocations { .. }) => Revocations::default(),
+        found => found?,
+    };
+    let files =
+        identity.cloned().map(|(certificate, key)| Files { certificate, key, ca: None, crl: None });
+    let identity = files.map(|files| files.read()).transpose()?;
+    bellwether_tls::client_config(roots, &revocations, identity.as_ref())
 }

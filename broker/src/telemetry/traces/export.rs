@@ -46,7 +46,7 @@ impl Exporter {
             .with_timeout(EXPORT_TIMEOUT)
             .build()
             .map_err(|error| ExportError {
-                endpoint: endpoint.to_owned(),
+                endpoint: bellwether_net::mask_credentials(endpoint),
                 why: error.to_string(),
             })?;
         let resource = Resource::builder_empty()

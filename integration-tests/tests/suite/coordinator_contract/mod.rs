@@ -3,6 +3,7 @@
 mod proxy;
 mod stories;
 mod world;
+mod zookeeper_dialing;
 mod zookeeper_only;
 
 /// Tells each story once with each coordinator, all in parallel.

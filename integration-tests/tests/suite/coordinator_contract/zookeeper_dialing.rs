@@ -1,0 +1,163 @@
+//! Reaching an ensemble: host names, TLS errors, SASL, old servers and odd connect strings.
+
+use std::net::SocketAddr;
+use std::sync::{Mutex, mpsc};
+
+use bellwether_coordinator::coordinator::{ConnectError, Connector, ReadError, SessionEvent};
+use bellwether_coordinator::zookeeper::{
+    Digest, Login, ZooKeeperConfig, ZooKeeperConnector, ZooKeeperTls,
+};
+use bellwether_integration_tests::certificates::Certificates;
+use bellwether_integration_tests::zookeeper::Ensemble;
+use bellwether_net::Resolver;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::coordinator_contract::world::*;
+
+fn config(ensemble: &str) -> ZooKeeperConfig {
+    ZooKeeperConfig::new(ensemble, TIMEOUT).unwrap()
+}
+
+async fn connect(config: ZooKeeperConfig) -> Result<Session, ConnectError> {
+    ZooKeeperConnector::new(config).connect().await
+}
+
+fn refusal(connected: Result<Session, ConnectError>) -> String {
+    connected.expect_err("the session was opened").to_string()
+}
+
+/// A name server that answers once and is then silent until the sender is dropped.
+fn answering_once(addresses: Vec<SocketAddr>) -> (Resolver, mpsc::Sender<Vec<SocketAddr>>) {
+    let (answer, answers) = mpsc::channel();
+    answer.send(addresses).unwrap();
+    let answers = Mutex::new(answers);
+    let lookup = move |_: &str| answers.lock().unwrap().recv().map_err(std::io::Error::other);
+    (Resolver::with_lookup(lookup), answer)
+}
+
+#[tokio::test]
+async fn every_address_of_a_name_is_tried_and_kept_while_dns_is_silent() {
+    let world = World::zookeeper("one-name").await;
+    let proxy = world.proxy().await;
+    // Accepts connections and serves none, like a server outside the quorum.
+    let outside = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let addresses =
+        vec![outside.local_addr().unwrap(), proxy.address().to_string().parse().unwrap()];
+    tokio::spawn(async move { while outside.accept().await.is_ok() {} });
+    let (resolver, _silent) = answering_once(addresses);
+    let connector = ZooKeeperConnector::new(config("zk.test/one-name")).with_resolver(resolver);
+    let session = connector.connect().await.unwrap();
+    let mut events = session.watch(&[]).await.unwrap();
+    proxy.cut();
+    until_told(&mut events, &SessionEvent::Connected).await;
+    done(&connector.connect().await.unwrap(), create("/by-a-later-session", "")).await;
+}
+
+#[tokio::test]
+async fn tls_verifies_the_configured_name_and_reports_a_wrong_name_or_ca() {
+    let (ours, others) =
+        (Certificates::for_brokers(1).unwrap(), Certificates::for_brokers(1).unwrap());
+    let files = (ours.path("zookeeper.pem"), ours.path("ca.crt"));
+    let ensemble = Ensemble::start_with(1, Some(files)).await.unwrap();
+    let dial = async |host: &str, trusted: &Certificates| {
+        let identity = Some((ours.path("test.crt"), ours.path("test.key")));
+        let tls = ZooKeeperTls::open(trusted.path("ca.crt"), identity).unwrap();
+        let (resolver, _silent) = answering_once(vec![ensemble.address(0).parse().unwrap()]);
+        let config = config(&format!("{host}/tls")).with_tls(tls);
+        ZooKeeperConnector::new(config).with_resolver(resolver).connect().await
+    };
+    let text = refusal(dial("zk.test", &ours).await);
+    assert!(text.contains("does not match the host name") && text.contains("zk.test"), "{text}");
+    let text = refusal(dial("localhost", &others).await);
+    assert!(text.contains("not signed by a CA in --zookeeper-tls-ca"), "{text}");
+
+    let session = dial("localhost", &ours).await.unwrap();
+    let large = "x".repeat(900_000);
+    done(&session, create("/large", &large)).await;
+    assert_eq!(read(&session, "/large").await.unwrap().bytes.len(), large.len());
+    let mut events = session.watch(&[]).await.unwrap();
+    ensemble.kill(0).unwrap();
+    ensemble.restart(0).await.unwrap();
+    until_told(&mut events, &SessionEvent::Connected).await;
+    session.close().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_sasl_login_closes_the_tree_to_all_others() {
+    let ensemble = Ensemble::start(1).await.unwrap();
+    let anonymous = || config(&format!("{}/sasl", ensemble.connect_string()));
+    let sasl = |password: &str| {
+        let digest = Digest { user: "bellwether".to_owned(), password: password.to_owned() };
+        anonymous().with_login(Login::Sasl(digest))
+    };
+    let text = refusal(connect(sasl("right")).await);
+    assert!(text.contains("JAAS"), "{text}");
+
+    ensemble.restart_with_sasl("bellwether", "right").await.unwrap();
+    let stranger = connect(anonymous()).await.unwrap();
+    done(&stranger, create("/before", "")).await;
+    let wrong = connect(sasl("wrong")).await;
+    assert!(matches!(wrong, Err(ConnectError::AuthFailed(_))), "{wrong:?}");
+    done(&connect(sasl("right")).await.unwrap(), create("/after", "")).await;
+    let second = connect(sasl("right")).await.unwrap();
+    for closed in ["/before", "/after"] {
+        assert!(read(&second, closed).await.is_some());
+        assert!(matches!(stranger.read(&path(closed)).await, Err(ReadError::Denied(_))));
+    }
+}
+
+/// Forwards one connection, with multi-reads renumbered so that the server does not know them.
+async fn hide_multi_reads(client: TcpStream, server: String) -> std::io::Result<()> {
+    const MULTI_READ: [u8; 4] = 22_i32.to_be_bytes();
+    let (mut requests, mut to_client) = client.into_split();
+    let (mut responses, mut to_server) = TcpStream::connect(server).await?.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut responses, &mut to_client).await });
+    loop {
+        let length = requests.read_u32().await?;
+        let mut request = vec![0; length as usize];
+        requests.read_exact(&mut request).await?;
+        if request[4..8] == MULTI_READ {
+            request[7] = 222;
+        }
+        to_server.write_all(&[&length.to_be_bytes(), &request[..]].concat()).await?;
+    }
+}
+
+#[tokio::test]
+async fn a_server_before_3_6_is_refused_with_the_required_version() {
+    let world = World::zookeeper("old-server").await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, server) = (listener.local_addr().unwrap(), world.ensemble().address(0));
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(hide_multi_reads(client, server.clone()));
+        }
+    });
+    let text = refusal(connect(config(&format!("{address}/old-server"))).await);
+    assert!(text.contains("ZooKeeper 3.6 or later is required"), "{text}");
+}
+
+#[tokio::test]
+async fn an_odd_chroot_is_used_only_if_it_already_holds_a_cluster() {
+    let world = World::zookeeper("odd-chroots").await;
+    let server = world.ensemble().address(0);
+    let root = connect(config(&server)).await.unwrap();
+    for founded in ["/odd-old /cluster", "/odd-old,h2/cluster"] {
+        root.make_parents(&path(founded)).await.unwrap();
+    }
+    for (given, written) in [
+        ("/odd-new ".to_owned(), "/odd-new/0"),
+        ("/odd-new\r\n".to_owned(), "/odd-new/1"),
+        (format!("/odd-new,{server}/odd-new"), "/odd-new/2"),
+        ("/odd-old ".to_owned(), "/odd-old /3"),
+        ("/odd-old,h2".to_owned(), "/odd-old,h2/4"),
+    ] {
+        let session = connect(config(&format!("{server}{given}"))).await.unwrap();
+        done(&session, create(&written[written.len() - 2..], "")).await;
+        root.sync().await.unwrap();
+        assert!(read(&root, written).await.is_some(), "{given:?}");
+    }
+    let text = refusal(connect(config(&format!("{server}/odd-new,h2/other"))).await);
+    assert!(text.contains("give one chroot, at the end"), "{text}");
+}
