@@ -16,6 +16,7 @@ mod outcome;
 pub mod outside;
 mod paths;
 mod progress;
+mod secrets;
 mod serve;
 mod signals;
 mod suggestions;
@@ -23,6 +24,7 @@ mod text_file;
 mod values;
 mod warnings;
 
+use std::io::Write as _;
 use std::process::ExitCode;
 
 use args::{Command, ParsedArgs};
@@ -35,7 +37,7 @@ pub fn main() -> ExitCode {
     let understood = match args::parse_args(&std::env::args_os().collect::<Vec<_>>()) {
         Ok(understood) => understood,
         // This also handles `--help` and `--version`, which print to standard output and succeed.
-        Err(error) => error.exit(),
+        Err(error) => return exit_with(&error),
     };
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -47,6 +49,20 @@ pub fn main() -> ExitCode {
     // Do not wait for blocked threads, such as one reading standard input.
     runtime.shutdown_background();
     report(ended)
+}
+
+/// Prints a usage error or the help. Both can quote arguments and environment variables.
+fn exit_with(error: &clap::Error) -> ExitCode {
+    let text = error.to_string();
+    let redacted = secrets::redact(&text);
+    if redacted == text {
+        error.exit();
+    }
+    if error.use_stderr() {
+        eprint!("{redacted}");
+        return ExitCode::from(2);
+    }
+    report(std::io::stdout().write_all(redacted.as_bytes()).map_err(Failure::from))
 }
 
 async fn run(understood: ParsedArgs) -> Result<(), Failure> {

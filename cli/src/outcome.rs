@@ -5,6 +5,7 @@ use std::io;
 use std::process::ExitCode;
 
 use crate::escape::escaped_lines;
+use crate::secrets::redact;
 use crate::suggestions;
 
 /// Shown at the end of `--help`.
@@ -68,6 +69,6 @@ pub fn report(ended: Result<(), Failure>) -> ExitCode {
             (3, format!("{why}\nIt is unknown whether the operation took effect."))
         }
     };
-    eprintln!("error: {}", escaped_lines(&suggestions::with_flags(&text)));
+    eprintln!("error: {}", escaped_lines(&suggestions::with_flags(&redact(&text))));
     ExitCode::from(code)
 }

@@ -14,10 +14,11 @@ const TARGET_FLAGS: [&str; 6] = ["vhost", "connect", "tls", "tls-ca", "tls-crl",
 /// Flags that select who logs in. They do not apply to a command that someone else has to run.
 const LOGIN_FLAGS: [&str; 5] = ["user", "password-file", "external", "tls-cert", "tls-key"];
 /// Flags that only `bellwether user` has.
-const ZOOKEEPER_FLAGS: [&str; 6] = [
+const ZOOKEEPER_FLAGS: [&str; 7] = [
     "zookeeper",
     "found",
     "zookeeper-auth",
+    "zookeeper-auth-scheme",
     "zookeeper-tls-ca",
     "zookeeper-tls-cert",
     "zookeeper-tls-key",

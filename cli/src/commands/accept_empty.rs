@@ -13,7 +13,8 @@ use super::ClientArgs;
 use super::explain::diagnosis::brokers;
 use super::table::{print_json, print_line};
 use crate::outcome::Failure;
-use crate::serve::coordination::{Auth, with_auth_and_tls};
+use crate::secrets::Secret;
+use crate::serve::coordination::{Auth, AuthScheme, with_auth_and_tls};
 use crate::serve::settings::ZooKeeperTlsArgs;
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,7 +27,15 @@ pub struct AcceptEmptyArgs {
     zookeeper: String,
     /// ZooKeeper credentials, the same as the brokers use (prefer the environment variable)
     #[arg(long, value_name = "AUTH", env = "BELLWETHER_ZOOKEEPER_AUTH", hide_env_values = true)]
-    zookeeper_auth: Option<String>,
+    zookeeper_auth: Option<Secret>,
+    /// How to log in with the user:password of --zookeeper-auth
+    #[arg(
+        long,
+        value_name = "SCHEME",
+        env = "BELLWETHER_ZOOKEEPER_AUTH_SCHEME",
+        default_value = "digest"
+    )]
+    zookeeper_auth_scheme: AuthScheme,
     #[command(flatten)]
     zookeeper_tls: ZooKeeperTlsArgs,
     /// Accept the loss. Without this flag the command only shows which brokers are waiting
@@ -38,7 +47,11 @@ pub struct AcceptEmptyArgs {
 pub async fn run(args: &AcceptEmptyArgs, client: &ClientArgs) -> Result<(), Failure> {
     let config = ZooKeeperConfig::new(&args.zookeeper, SESSION_TIMEOUT)
         .map_err(|error| Failure::usage(format!("--zookeeper: {error}")))?;
-    let auth = Auth::read(args.zookeeper_auth.as_deref(), &args.zookeeper_tls)?;
+    let auth = Auth::read(
+        args.zookeeper_auth.as_deref(),
+        args.zookeeper_auth_scheme,
+        &args.zookeeper_tls,
+    )?;
     let config = with_auth_and_tls(config, auth, &args.zookeeper_tls)?.with_existing_chroot();
     let silent =
         format!("the ZooKeeper ensemble {config} did not respond within {}", client.timeout);

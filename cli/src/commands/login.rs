@@ -109,7 +109,7 @@ fn read(file: &Path) -> Result<String, Failure> {
             .and_then(|file| file.take(PASSWORD_FILE_BYTES_MAX).read_to_string(&mut text)),
     };
     read.map_err(cannot)?;
-    match text.lines().next() {
+    match text.trim_start_matches('\u{feff}').split(['\r', '\n']).next() {
         Some(line) if !line.is_empty() => Ok(line.to_owned()),
         _ => Err(Failure::usage(format!("there is no password in the first line of {shown}"))),
     }
@@ -123,9 +123,12 @@ mod tests {
     fn a_password_is_the_first_line_of_its_file() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("password");
-        for (text, password) in
-            [("pencil\n", "pencil"), ("pencil", "pencil"), ("a b \r\nmore", "a b ")]
-        {
+        for (text, password) in [
+            ("pencil\n", "pencil"),
+            ("pencil", "pencil"),
+            ("a b \r\nmore", "a b "),
+            ("\u{feff}pencil\r", "pencil"),
+        ] {
             std::fs::write(&file, text).unwrap();
             assert_eq!(read(&file).unwrap(), password);
         }

@@ -20,7 +20,8 @@ use super::login::new_password;
 use super::patterns;
 use super::table::{listed, print_json, print_line, print_table, print_warning, table};
 use crate::outcome::Failure;
-use crate::serve::coordination::{Auth, with_auth_and_tls};
+use crate::secrets::Secret;
+use crate::serve::coordination::{Auth, AuthScheme, with_auth_and_tls};
 use crate::serve::settings::ZooKeeperTlsArgs;
 
 /// The ZooKeeper session timeout to request: long enough for one change on a busy ensemble.
@@ -49,7 +50,16 @@ pub struct UserArgs {
         env = "BELLWETHER_ZOOKEEPER_AUTH",
         hide_env_values = true
     )]
-    zookeeper_auth: Option<String>,
+    zookeeper_auth: Option<Secret>,
+    /// How to log in with the user:password of --zookeeper-auth
+    #[arg(
+        long,
+        global = true,
+        value_name = "SCHEME",
+        env = "BELLWETHER_ZOOKEEPER_AUTH_SCHEME",
+        default_value = "digest"
+    )]
+    zookeeper_auth_scheme: AuthScheme,
     #[command(flatten)]
     zookeeper_tls: ZooKeeperTlsArgs,
     #[command(flatten)]
@@ -436,7 +446,11 @@ async fn session(args: &UserArgs) -> Result<Option<Arc<dyn Coordinator>>, Failur
     let Some(ensemble) = &args.zookeeper else { return Ok(None) };
     let config = ZooKeeperConfig::new(ensemble, SESSION_TIMEOUT)
         .map_err(|error| Failure::usage(format!("--zookeeper: {error}")))?;
-    let auth = Auth::read(args.zookeeper_auth.as_deref(), &args.zookeeper_tls)?;
+    let auth = Auth::read(
+        args.zookeeper_auth.as_deref(),
+        args.zookeeper_auth_scheme,
+        &args.zookeeper_tls,
+    )?;
     let config = with_auth_and_tls(config, auth, &args.zookeeper_tls)?;
     let config = if args.found { config } else { config.with_existing_chroot() };
     let connected = with_timeout(args, ZooKeeperConnector::new(config).connect())

@@ -29,7 +29,11 @@ pub fn connector(args: &ServeArgs) -> Result<Arc<dyn Connector>, Failure> {
     let config = ZooKeeperConfig::new(ensemble, timeout)
         .map_err(|error| Failure::usage(format!("--zookeeper: {error}")))?;
     let tls = &args.settings.tls.zookeeper;
-    let auth = Auth::read(args.settings.zookeeper_auth.as_deref(), tls)?;
+    let auth = Auth::read(
+        args.settings.zookeeper_auth.as_deref(),
+        args.settings.zookeeper_auth_scheme,
+        tls,
+    )?;
     if auth.is_none() && args.settings.is_login_required() && !config.is_on_this_machine() {
         return Err(Failure::usage(missing_auth_message(&config)));
     }
@@ -54,6 +58,15 @@ fn missing_auth_message(ensemble: &ZooKeeperConfig) -> String {
     )
 }
 
+/// How a user name and password are presented to ZooKeeper.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum AuthScheme {
+    /// ZooKeeper's digest scheme, which needs no server configuration.
+    Digest,
+    /// SASL DIGEST-MD5.
+    Sasl,
+}
+
 /// The parsed value of `--zookeeper-auth`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Auth {
@@ -65,8 +78,15 @@ pub enum Auth {
 
 impl Auth {
     /// Parses the setting. Returns `None` if it is not set.
-    pub fn read(given: Option<&str>, tls: &ZooKeeperTlsArgs) -> Result<Option<Auth>, Failure> {
+    pub fn read(
+        given: Option<&str>,
+        scheme: AuthScheme,
+        tls: &ZooKeeperTlsArgs,
+    ) -> Result<Option<Auth>, Failure> {
         match given {
+            None | Some(OPEN | "certificate") if scheme == AuthScheme::Sasl => Err(Failure::usage(
+                "--zookeeper-auth-scheme sasl needs --zookeeper-auth user:password",
+            )),
             None => Ok(None),
             Some(OPEN) => Ok(Some(Auth::Open)),
             Some("certificate") if tls.zookeeper_tls_cert.is_none() => Err(Failure::usage(
@@ -77,7 +97,10 @@ impl Auth {
             Some(auth) => match auth.split_once(':') {
                 Some((user, password)) if !user.is_empty() && !password.is_empty() => {
                     let digest = Digest { user: user.to_owned(), password: password.to_owned() };
-                    Ok(Some(Auth::Login(Login::Digest(digest))))
+                    Ok(Some(Auth::Login(match scheme {
+                        AuthScheme::Digest => Login::Digest(digest),
+                        AuthScheme::Sasl => Login::Sasl(digest),
+                    })))
                 }
                 // Do not echo the value, which may be a password.
                 _ => Err(Failure::usage(
@@ -112,7 +135,7 @@ mod tests {
     use super::*;
 
     fn read(given: &str) -> Result<Option<Auth>, Failure> {
-        Auth::read(Some(given), &ZooKeeperTlsArgs::default())
+        Auth::read(Some(given), AuthScheme::Digest, &ZooKeeperTlsArgs::default())
     }
 
     #[test]
@@ -126,6 +149,13 @@ mod tests {
     }
 
     #[test]
+    fn sasl_needs_a_user_and_a_password() {
+        let read = |given| Auth::read(given, AuthScheme::Sasl, &ZooKeeperTlsArgs::default());
+        assert!(matches!(read(Some("u:p")), Ok(Some(Auth::Login(Login::Sasl(_))))));
+        assert!(read(None).is_err() && read(Some(OPEN)).is_err());
+    }
+
+    #[test]
     fn a_login_by_certificate_needs_one() {
         let Err(Failure::Usage(text)) = read("certificate") else { panic!("it was taken") };
         assert!(text.contains("--zookeeper-tls-cert FILE"), "{text}");
@@ -133,7 +163,7 @@ mod tests {
             zookeeper_tls_cert: Some("broker.crt".into()),
             ..ZooKeeperTlsArgs::default()
         };
-        let auth = Auth::read(Some("certificate"), &tls).ok().flatten();
+        let auth = Auth::read(Some("certificate"), AuthScheme::Digest, &tls).ok().flatten();
         assert_eq!(auth, Some(Auth::Login(Login::Certificate)));
     }
 }

@@ -9,6 +9,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
 
 use super::settings::Settings;
+use crate::secrets::{redact, toml_error};
 use crate::text_file;
 
 /// `BELLWETHER_` variables that are not broker settings, but belong to other commands or to launch
@@ -63,11 +64,9 @@ impl FileLayer {
     }
 
     pub fn parse(path: &Path, text: &str) -> Result<FileLayer, LayerError> {
-        let table: toml::Table =
-            text.parse().map_err(|error: toml::de::Error| LayerError::NotToml {
-                path: path.to_owned(),
-                message: error.to_string().trim_end().to_owned(),
-            })?;
+        let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+            LayerError::NotToml { path: path.to_owned(), message: toml_error(text, &error) }
+        })?;
         let known = keys();
         let mut values = Vec::new();
         for (key, value) in table {
@@ -131,7 +130,7 @@ pub fn display_value(key: &str, value: Option<&String>) -> String {
 }
 
 fn is_secret(key: &str, value: &str) -> bool {
-    SECRETS.contains(&key) && !NON_SECRET_VALUES.contains(&value)
+    (SECRETS.contains(&key) && !NON_SECRET_VALUES.contains(&value)) || redact(value) != value
 }
 
 fn as_text(value: &toml::Value) -> Result<String, (&'static str, &'static str)> {

@@ -4,4 +4,5 @@ mod bad_input;
 mod local_cluster;
 mod notify;
 mod ordinary_input;
+mod secrets;
 mod serve;

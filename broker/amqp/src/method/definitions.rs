@@ -16,11 +16,23 @@ macro_rules! methods {
         $(then_reserved($($after:ty),*))?;
     )*) => {
         /// A method of either direction. A `String` is a short string, and `Bytes` a long string.
-        ///
-        /// The `Debug` output of a login method contains the password. Log [`Method::name`].
-        #[derive(Clone, Debug, PartialEq)]
+        #[derive(Clone, PartialEq)]
         pub enum Method {
             $(#[doc = concat!("`", $name, "`")] $variant $({ $($field: $type),* })?,)*
+        }
+
+        /// Omits the fields of the login methods, which contain the password.
+        impl std::fmt::Debug for Method {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                if let Self::ConnectionStartOk { .. } | Self::ConnectionSecureOk { .. } = self {
+                    return f.debug_struct(self.name()).finish_non_exhaustive();
+                }
+                match self {
+                    $(Self::$variant $({ $($field),* })? => f.debug_struct(stringify!($variant))
+                        $($(.field(stringify!($field), $field))*)?
+                        .finish(),)*
+                }
+            }
         }
 
         impl Method {
@@ -195,4 +207,15 @@ methods! {
     TxCommitOk(90, 21, "tx.commit-ok");
     TxRollback(90, 30, "tx.rollback");
     TxRollbackOk(90, 31, "tx.rollback-ok");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn debug_output_holds_no_password() {
+        let login = Method::ConnectionSecureOk { response: Bytes::from_static(b"\0u\0hunter2") };
+        assert!(!format!("{login:?}").contains("hunter2"));
+    }
 }

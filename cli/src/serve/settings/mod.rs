@@ -22,6 +22,7 @@ use clap::Args;
 pub use tls::{TlsSettings, ZooKeeperTlsArgs};
 
 use super::coordination;
+use crate::secrets::Secret;
 use crate::values::{ByteSize, DurationArg, DurationOrOff};
 pub use login::LoginSettings;
 
@@ -58,7 +59,17 @@ pub struct Settings {
     /// required if clients must log in and ZooKeeper runs on other machines. `open` lets anyone who
     /// can reach ZooKeeper modify the users.
     #[arg(long, value_name = "AUTH", env = "BELLWETHER_ZOOKEEPER_AUTH", hide_env_values = true)]
-    pub zookeeper_auth: Option<String>,
+    pub zookeeper_auth: Option<Secret>,
+    /// How to log in with the user:password of --zookeeper-auth
+    ///
+    /// `sasl` is SASL DIGEST-MD5, for an ensemble that lists the user in its JAAS file.
+    #[arg(
+        long,
+        value_name = "SCHEME",
+        env = "BELLWETHER_ZOOKEEPER_AUTH_SCHEME",
+        default_value = "digest"
+    )]
+    pub zookeeper_auth_scheme: coordination::AuthScheme,
     /// Number of shards, the tasks that queues are distributed over [default: the number of CPU
     /// cores, up to 8]
     ///

@@ -40,7 +40,8 @@ fn comes_to_the_same(understood: outside::Understood) {
     let again = outside::configuration(&understood.printed, &[], &[]);
     let again = again.unwrap_or_else(|why| panic!("{why}, of\n{}", understood.printed));
     let shown = |values: BTreeMap<String, String>| {
-        values.into_iter().filter(|(key, _)| key != "zookeeper-auth").collect::<Vec<_>>()
+        let hidden = |key| understood.printed.contains(&format!("\n# {key} is set and not shown"));
+        values.into_iter().filter(|(key, _)| !hidden(key.clone())).collect::<Vec<_>>()
     };
     assert_eq!(shown(again.values), shown(understood.values), "of\n{}", understood.printed);
 }

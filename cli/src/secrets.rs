@@ -1,0 +1,110 @@
+//! Keeps passwords and private keys out of errors, logs and `Debug` output, also when they were
+//! given where an address or a file name belongs.
+
+use std::fmt;
+use std::ops::Deref;
+
+use bellwether_net::mask_credentials;
+
+/// How the BEGIN and END lines of every kind of private key end.
+const KEY_MARKER: &str = "PRIVATE KEY-----";
+
+/// Shorter than a full line of PEM, and longer than a word.
+const KEY_LINE_MIN: usize = 32;
+
+/// The value of a setting that may hold a password.
+#[derive(Clone)]
+pub struct Secret(String);
+
+impl From<String> for Secret {
+    fn from(value: String) -> Secret {
+        Secret(value)
+    }
+}
+
+impl Deref for Secret {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.0
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(not shown)")
+    }
+}
+
+/// `text` without PEM private keys and without the credentials of URLs.
+pub fn redact(text: &str) -> String {
+    let mask = |word: &str| if word.contains("://") { mask_credentials(word) } else { word.into() };
+    without_keys(text).split_inclusive(char::is_whitespace).map(mask).collect()
+}
+
+/// Describes a syntax error by its position. The parser's own message quotes the line, which may
+/// hold a password.
+pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
+    let message = error.message().trim_end();
+    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else {
+        return message.to_owned();
+    };
+    let line = before.matches('\n').count() + 1;
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    format!("line {line}, column {column}: {message}")
+}
+
+/// Removes what follows each key's BEGIN line, up to its END line or the end of `text`.
+fn without_keys(text: &str) -> String {
+    let (mut kept, mut rest) = (String::new(), text);
+    while let Some((before, after)) = rest.split_once(KEY_MARKER) {
+        kept += before;
+        kept += KEY_MARKER;
+        rest = after;
+        // Errors also name the BEGIN line alone, followed by ordinary words.
+        let word = after.trim_start().split(' ').next().unwrap_or_default();
+        if word.len() >= KEY_LINE_MIN || word.starts_with("Proc-Type") {
+            kept += " (not shown) ";
+            rest = after.find("-----END").map_or("", |end| &after[end..]);
+        }
+    }
+    kept + rest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BODY: &str = "c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0";
+
+    #[test]
+    fn keys_and_url_credentials_are_removed() {
+        for line_break in ["\n", "\\n", " ", ""] {
+            let key = ["-----BEGIN EC PRIVATE KEY-----", BODY, "-----END EC PRIVATE KEY-----"];
+            let text = redact(&format!(
+                "found '{}' twice: {}",
+                key.join(line_break),
+                key[..2].join(line_break)
+            ));
+            assert!(!text.contains("c2Vj") && text.contains("' twice: "), "{text}");
+        }
+        assert_eq!(redact("at http://u:pw@h:1/x, now"), "at http://***@h:1/x, now");
+    }
+
+    #[test]
+    fn other_text_is_kept() {
+        let text = "a file with -----BEGIN PRIVATE KEY----- is expected by me@example.com\n";
+        assert_eq!(redact(text), text);
+    }
+
+    #[test]
+    fn a_syntax_error_does_not_quote_its_line() {
+        for line in
+            ["auth = u:hunter2", "auth = \"u:hunter2", "auth = \"u:\\hunter2\"", "u:hunter2"]
+        {
+            let text = format!("id = 1\n{line}\n");
+            let message = toml_error(&text, &text.parse::<toml::Table>().unwrap_err());
+            assert!(message.starts_with("line 2, ") && !message.contains("hunter2"), "{message}");
+        }
+    }
+}
