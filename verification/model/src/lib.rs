@@ -1,7 +1,8 @@
 //! A model of the replication protocol, small enough that a machine can look at every state that it can get into.
 //!
 //! [`protocol`] is the protocol itself, to be read beside docs/replication.md; [`world`] what there is in it, [`promises`] what must hold in every
-//! world, [`calm`] whether a leader is found when faults end. [`searches`] are the bounds within which everything is looked at, [`mutants`] the
+//! world, [`calm`] whether a leader is found when faults end, and [`partitions`] when links stay broken.
+//! [`searches`] are the bounds within which everything is looked at, [`mutants`] the
 //! guards that are taken away one by one to show that each property can fail, and [`checked`] hands all of it to the checker.
 //!
 //! # What the abstraction may hide
@@ -22,6 +23,7 @@ pub mod calm;
 pub mod checked;
 pub mod log;
 pub mod mutants;
+pub mod partitions;
 pub mod promises;
 pub mod protocol;
 pub mod rules;

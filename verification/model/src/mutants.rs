@@ -1,8 +1,9 @@
 //! Each guard of the protocol, with bounds in which the history is found that it is there for, and the promise that breaks without it.
 
 use crate::promises::{
-    A_COPY_IS_LEFT, DEPOSED, IN_ORDER, LEADER_FOUND, NEVER_CUT, NEVER_REFUSED, NO_COPY_LEFT,
-    NOT_INTO_DELETED, ON_EVERY_DISK, ONE_LEADER, ONLY_COMMITTED, SETTLED,
+    A_COPY_IS_LEFT, DEPOSED, IN_ORDER, LEADER_FOUND, MAJORITY_CONFIRMS, NEVER_CUT, NEVER_REFUSED,
+    NO_COPY_LEFT, NO_FLAPPING, NOT_INTO_DELETED, ON_EVERY_DISK, ONE_LEADER, ONLY_COMMITTED,
+    SETTLED,
 };
 use crate::rules::{Bounds, Rules};
 
@@ -32,9 +33,10 @@ const CHANGES: Bounds =
 const LEASES: Bounds =
     Bounds { epochs: 2, deliveries: true, settles: 1, coarse: true, ..Bounds::named("leases") };
 const DELETION: Bounds = Bounds { epochs: 1, deletes: true, ..Bounds::named("a deletion") };
+const PARTITIONS: Bounds = Bounds { partitions: true, coarse: true, ..Bounds::named("partitions") };
 
 /// All of them.
-pub const ALL: [Mutant; 27] = [
+pub const ALL: [Mutant; 29] = [
     mutant(
         "confirm_without_one_isr_member",
         Rules { confirm_without_one_isr_member: true, ..SOUND },
@@ -186,5 +188,17 @@ pub const ALL: [Mutant; 27] = [
         Rules { never_swap: true, ..SOUND },
         LEADER_FOUND,
         Bounds { wipes: 1, isr_changes: 1, calm: true, ..CRASH },
+    ),
+    mutant(
+        "keep_unreachable_leader",
+        Rules { keep_unreachable_leader: true, ..SOUND },
+        MAJORITY_CONFIRMS,
+        PARTITIONS,
+    ),
+    mutant(
+        "campaign_without_majority",
+        Rules { campaign_without_majority: true, ..SOUND },
+        NO_FLAPPING,
+        PARTITIONS,
     ),
 ];

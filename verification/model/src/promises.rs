@@ -5,6 +5,7 @@ use stateright::Property;
 use crate::calm;
 use crate::checked::Checked;
 use crate::log::{Log, What};
+use crate::partitions;
 use crate::world::{BROKERS, Id, World};
 
 /// G1: everything that was ever committed is on the disk of every member of the present ISR whose disk survives.
@@ -31,6 +32,10 @@ pub const NOT_INTO_DELETED: &str = "G8: nothing is confirmed that was appended t
 pub const NO_COPY_LEFT: &str = "G8: no disk holds a copy when nobody is left on the tombstone";
 /// G10: see [`calm`].
 pub const LEADER_FOUND: &str = "G10: when faults end, a leader is found that can confirm";
+/// See [`partitions`].
+pub const MAJORITY_CONFIRMS: &str = "partition: a connected majority gets a leader that confirms";
+/// See [`partitions`].
+pub const NO_FLAPPING: &str = "partition: elections stop";
 /// What docs/replication.md says of the high watermark.
 pub const NEVER_CUT: &str = "G12: nobody is asked to cut what it knows to be committed";
 /// Not a promise: shows that a search has got somewhere.
@@ -60,6 +65,14 @@ pub(crate) fn all(checked: &Checked) -> Vec<Property<Checked>> {
     if checked.protocol.bounds.calm {
         properties.push(Property::always(LEADER_FOUND, |checked: &Checked, world: &World| {
             calm::finds_a_leader(&checked.protocol, world)
+        }));
+    }
+    if checked.protocol.bounds.partitions {
+        properties.push(Property::always(MAJORITY_CONFIRMS, |checked: &Checked, world: &World| {
+            partitions::majority_confirms(&checked.protocol, world)
+        }));
+        properties.push(Property::always(NO_FLAPPING, |checked: &Checked, world: &World| {
+            partitions::elections_stop(&checked.protocol, world)
         }));
     }
     properties

@@ -59,6 +59,10 @@ pub struct Rules {
     pub refuse_after_append: bool,
     /// A member that is gone for good is never swapped for another.
     pub never_swap: bool,
+    /// Nobody campaigns while the leader has its session.
+    pub keep_unreachable_leader: bool,
+    /// A member campaigns as soon as it has lost the leader itself.
+    pub campaign_without_majority: bool,
 }
 
 impl Rules {
@@ -93,6 +97,8 @@ impl Rules {
             deliver_before_commit: false,
             refuse_after_append: false,
             never_swap: false,
+            keep_unreachable_leader: false,
+            campaign_without_majority: false,
         }
     }
 }
@@ -128,6 +134,8 @@ pub struct Bounds {
     pub coarse: bool,
     /// Every state is also followed through calm weather: is a leader found?
     pub calm: bool,
+    /// Every state is also followed through every lasting partition. Needs `min_isr` 2 and no wipes.
+    pub partitions: bool,
 }
 
 impl Bounds {
@@ -150,6 +158,7 @@ impl Bounds {
             deletes: false,
             coarse: false,
             calm: false,
+            partitions: false,
         }
     }
 }
@@ -177,6 +186,7 @@ impl std::fmt::Display for Bounds {
         for (there, what) in [
             (self.deliveries, "leases"),
             (self.deletes, "a deletion"),
+            (self.partitions, "every lasting partition"),
             (self.coarse, "in coarse steps"),
         ] {
             if there {

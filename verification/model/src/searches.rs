@@ -5,7 +5,7 @@ use crate::rules::Bounds;
 const COARSE: Bounds = Bounds { coarse: true, ..Bounds::named("") };
 
 /// All of them: some minutes on two cores.
-pub const ALL: [Bounds; 10] = [
+pub const ALL: [Bounds; 11] = [
     Bounds { name: "elections", messages: 3, epochs: 3, crashes: 2, ..COARSE },
     Bounds {
         name: "small steps",
@@ -82,13 +82,22 @@ pub const ALL: [Bounds; 10] = [
         calm: true,
         ..COARSE
     },
+    Bounds {
+        name: "partitions",
+        epochs: 2,
+        crashes: 1,
+        isr_changes: 1,
+        partitions: true,
+        ..COARSE
+    },
 ];
 
 /// As many as each `cargo test` takes.
-pub const QUICK: [Bounds; 5] = [
+pub const QUICK: [Bounds; 6] = [
     Bounds { name: "elections", messages: 2, epochs: 2, crashes: 1, ..Bounds::named("") },
     Bounds { name: "in-sync set", epochs: 2, isr_changes: 2, crashes: 1, wipes: 1, ..COARSE },
     Bounds { name: "leases", epochs: 2, settles: 1, deliveries: true, moves: 1, ..COARSE },
     Bounds { name: "deletion", epochs: 2, crashes: 1, deletes: true, ..COARSE },
     Bounds { name: "calm", epochs: 2, crashes: 1, wipes: 1, calm: true, ..COARSE },
+    Bounds { name: "partitions", epochs: 2, isr_changes: 1, partitions: true, ..COARSE },
 ];
