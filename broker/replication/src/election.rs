@@ -1,5 +1,5 @@
-//! Leader election. When the leader's session expires, its process dies or it resigns, the ISR
-//! members campaign in turn, longest log first.
+//! Leader election. When the leader's session expires, its process dies, it resigns or a majority
+//! cannot reach it, the ISR members campaign in turn, longest log first.
 //!
 //! An election starts in `maybe_start_election`, which asks the other members for their log
 //! positions. `become_candidate` then fences the old epoch and sends a compare-and-set (CAS) to the
@@ -41,6 +41,8 @@ pub(crate) struct CandidateState {
     pub resend_at: Option<Instant>,
     /// The old leader resigned, so it no longer delivers.
     pub after_resignation: bool,
+    /// The old leader, if a majority cannot reach it.
+    pub unreachable_leader: Option<BrokerId>,
 }
 
 impl CandidateState {
@@ -81,7 +83,7 @@ impl Replica {
             // An earlier incarnation of this broker is gone, or the current one could not have
             // begun.
             Some(leader) if leader.broker == incarnation.broker => leader != incarnation,
-            Some(leader) => self.has_departed(leader),
+            Some(leader) => self.has_departed(leader) || self.is_leader_outvoted(),
         }
     }
 
@@ -274,6 +276,7 @@ impl Replica {
             fenced_before,
             resend_at: None,
             after_resignation,
+            unreachable_leader: leader.filter(|_| self.is_leader_outvoted()),
         };
         effects.push(candidate.cas());
         self.role = Role::Candidate(candidate);
@@ -283,6 +286,9 @@ impl Replica {
         match state.leader {
             None => Trigger::Resigned,
             Some(leader) if self.suspected_dead.contains(&leader) => Trigger::ProcessGone,
+            Some(leader) if self.is_leader_outvoted() && !self.has_departed(leader) => {
+                Trigger::Unreachable
+            }
             // Includes an earlier incarnation of this broker, whose session must have ended.
             Some(_) => Trigger::SessionExpired,
         }

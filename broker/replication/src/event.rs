@@ -30,6 +30,9 @@ pub enum Event {
     OutboundDown { peer: BrokerLife },
     /// The peer's connection to this broker is down, which ends its subscriptions.
     InboundDown { peer: BrokerLife },
+    /// The peer is registered, but this broker keeps failing to connect to it. Repeated every
+    /// [`crate::UNREACHABLE_REPORT_INTERVAL`].
+    PeerUnreachable { peer: BrokerLife },
 
     /// A follower asks to replicate from this broker.
     Subscribe { from: BrokerLife, subscription: Subscription },
@@ -52,6 +55,9 @@ pub enum Event {
     /// The leader's high watermark.
     Committed { from: BrokerLife, epoch: Epoch, high_watermark: Offset },
 
+    /// Another replica wants a new leader, and asked where this log ends. Only for requests on a
+    /// connection that the sender dialed, because it would need one to follow this broker.
+    PositionRequested { from: BrokerLife },
     /// Where another member's log ends.
     Position { from: BrokerLife, position: Position },
     /// Another broker has no replica that can report a position, permanently or because it is
@@ -120,6 +126,8 @@ impl Event {
             | Event::ProcessDead { .. }
             | Event::OutboundDown { .. }
             | Event::InboundDown { .. }
+            | Event::PeerUnreachable { .. }
+            | Event::PositionRequested { .. }
             | Event::SnapshotInstalled { .. }
             | Event::SnapshotFailed { .. }
             | Event::Position { .. }

@@ -10,6 +10,7 @@ use std::time::Instant;
 use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
 use bellwether_protocol::peer::Subscription;
 
+use crate::partition::PreVotes;
 use crate::rebuild::LogHealth;
 use crate::{Effect, Guard, Replica, Role};
 
@@ -18,6 +19,7 @@ use crate::{Effect, Guard, Replica, Role};
 pub(crate) struct FollowerState {
     pub epoch: Epoch,
     pub leader: BrokerLife,
+    pub pre_votes: PreVotes,
     phase: Phase,
 }
 
@@ -129,6 +131,7 @@ impl Replica {
         self.role = Role::Follower(FollowerState {
             epoch,
             leader,
+            pre_votes: PreVotes::default(),
             phase: Phase::Waiting { retry_at: None },
         });
         self.subscribe(now, effects);

@@ -20,6 +20,7 @@ bellwether_log::guards! {
     OtherStoreStandsNot: "a broker whose ISR member had a different store does not campaign",
     DisconnectedStandsNot: "a member without a connected session does not campaign",
     UnreadStandsNot: "a member does not campaign before a synced read in this incarnation",
+    LiveLeaderNeedsMajority: "a member that cannot reach a live leader does not campaign without a majority that has lost it too",
     StandsInTurn: "a member waits for members with longer logs, or with equal logs and earlier in the replica set",
     ListensBeforeStanding: "a member waits for the others to report their log ends",
     SilentBeforeAsking: "a candidate fences the old epoch before it sends its compare-and-set",

@@ -181,8 +181,11 @@ impl Replica {
                 state.isr.iter().copied().filter(|member| member.broker == broker).collect()
             }
             Role::Candidate(standing) => {
-                let stays = &standing.proposal.isr;
-                state.isr.iter().copied().filter(|member| !stays.contains(member)).collect()
+                let is_gone = |member: &Member| {
+                    !standing.proposal.isr.contains(member)
+                        || standing.unreachable_leader == Some(member.broker)
+                };
+                state.isr.iter().copied().filter(is_gone).collect()
             }
             _ => Vec::new(),
         };

@@ -21,6 +21,7 @@ mod high_watermark;
 mod isr;
 mod leader;
 mod metadata;
+mod partition;
 mod progress;
 mod rebuild;
 mod removal;
@@ -41,6 +42,7 @@ pub use event::{CasOutcome, Effect, Event};
 pub use follower::Admit;
 pub use guard::{Guard, Guards};
 pub use isr::MemberHealth;
+pub use partition::UNREACHABLE_REPORT_INTERVAL;
 pub use progress::Lag;
 pub use stall_detector::{StallDetector, StallStatus};
 pub use unclean_election::{ForceError, ForceRequest};
@@ -256,6 +258,7 @@ impl Replica {
         if let Some(sender) = event.sender() {
             // Otherwise two members that suspect each other would depose each other forever.
             self.suspected_dead.retain(|incarnation| *incarnation != sender);
+            self.clear_pre_votes_against(sender);
         }
         match event {
             Event::Incarnation(incarnation) => self.set_incarnation(now, incarnation, effects),
@@ -274,6 +277,8 @@ impl Replica {
             Event::OutboundUp { peer } => self.handle_outbound_up(now, peer, effects),
             Event::OutboundDown { peer } => self.handle_outbound_down(now, peer),
             Event::InboundDown { peer } => self.handle_inbound_down(now, peer, effects),
+            Event::PeerUnreachable { peer } => self.handle_peer_unreachable(now, peer, effects),
+            Event::PositionRequested { from } => self.handle_pre_vote(now, from.broker, effects),
             Event::Subscribe { from, subscription } => {
                 self.handle_subscribe(now, from, subscription, effects)
             }

@@ -23,7 +23,7 @@ pub struct Lag {
 pub(crate) struct FollowerProgress {
     pub member: Member,
     pub incarnation: Option<BrokerLife>,
-    /// Its broker's process is provably dead, or this store is gone.
+    /// Its broker's process is provably dead, it was deposed as unreachable, or this store is gone.
     pub dead: bool,
     /// It is subscribed over an open connection.
     pub subscribed: bool,

@@ -350,6 +350,7 @@ impl Replica {
             fenced_before,
             resend_at: None,
             after_resignation: seen.state.leader.is_none(),
+            unreachable_leader: None,
         };
         effects.push(standing.cas());
         self.role = Role::Candidate(standing);

@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use async_trait::async_trait;
 use bellwether_amqp::{Exception, ReplyCode};
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +20,7 @@ use super::topology::Client;
 use crate::listener::Duplex;
 use crate::metadata::Catalog;
 use crate::metadata::session::IncarnationSession;
-use crate::publish::{LeaderLookup, PeerPort, ShardPort};
+use crate::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use crate::relay::Relay;
 use crate::telemetry::log_rate_limit::SharedLogRateLimiter;
 use crate::telemetry::metrics::Metrics;
@@ -56,6 +57,8 @@ pub struct Service {
     shutdown: CancellationToken,
     /// Cancelled while the broker is stopping or isolated.
     closing: Mutex<CancellationToken>,
+    /// The brokers that reach the coordinator, but that this broker cannot reach.
+    partitioned: ArcSwap<Vec<BrokerLife>>,
     connections: TaskTracker,
     error_log: SharedLogRateLimiter,
 }
@@ -75,14 +78,20 @@ impl Service {
             incarnations,
             closing: Mutex::new(shutdown.child_token()),
             shutdown,
+            partitioned: ArcSwap::default(),
             connections: TaskTracker::new(),
             error_log: SharedLogRateLimiter::default(),
         })
     }
 
     /// Closes and refuses connections while this broker reaches neither the coordinator nor any
-    /// peer, so that clients move to another broker. A cluster's only broker goes on serving.
-    pub async fn watch_isolation(self: Arc<Self>, has_peers: impl Fn() -> bool) {
+    /// peer, or is partitioned from all of two or more peers, so that clients move to another
+    /// broker. A cluster's only broker goes on serving.
+    pub async fn watch_isolation(
+        self: Arc<Self>,
+        has_peers: impl Fn() -> bool,
+        partitioned: impl Fn() -> Vec<BrokerLife>,
+    ) {
         let mut isolated_checks = 0;
         while self
             .shutdown
@@ -90,20 +99,47 @@ impl Service {
             .await
             .is_some()
         {
-            let is_isolated =
-                !self.catalog.is_current() && !has_peers() && self.catalog.live_brokers().len() > 1;
+            let (is_current, live) = (self.catalog.is_current(), self.catalog.live_brokers().len());
+            // Without the coordinator, a peer that is still listed may have died.
+            let partitioned = if is_current { partitioned() } else { Vec::new() };
+            let is_minority = live > 2 && partitioned.len() + 1 >= live;
+            self.partitioned.store(Arc::new(partitioned));
+            let is_isolated = !is_current && !has_peers() && live > 1;
             isolated_checks =
                 if is_isolated { ISOLATED_CHECKS.min(isolated_checks + 1) } else { 0 };
             let mut closing = self.closing_token();
-            if isolated_checks == ISOLATED_CHECKS && !closing.is_cancelled() {
-                warn!(
-                    "this broker reaches neither the coordinator nor any peer; closing its AMQP connections"
-                );
+            if (is_minority || isolated_checks == ISOLATED_CHECKS) && !closing.is_cancelled() {
+                warn!("this broker reaches none of its peers; closing its AMQP connections");
                 closing.cancel();
-            } else if !is_isolated && closing.is_cancelled() {
+            } else if !is_minority && !is_isolated && closing.is_cancelled() {
                 *closing = self.shutdown.child_token();
             }
         }
+    }
+
+    /// Fails if a partition separates this broker from the leader of one of these queues, so that
+    /// the client tries another broker. Unreplicated queues do not count: they are down whenever
+    /// their broker is cut off, which must not disconnect the clients of healthy brokers.
+    pub(super) fn check_leaders_reachable(
+        &self,
+        mut queues: impl Iterator<Item = QueueId>,
+    ) -> Result<(), Exception> {
+        let partitioned = self.partitioned.load();
+        if partitioned.is_empty() {
+            return Ok(());
+        }
+        let unreachable = queues.find_map(|id| {
+            let Leadership::Led(leader) = self.catalog.leader(id) else { return None };
+            let is_cut_off = partitioned.contains(&leader.incarnation);
+            self.catalog.effective_queue(id).filter(|queue| is_cut_off && queue.replicas_wanted > 1)
+        });
+        unreachable.map_or(Ok(()), |queue| {
+            let text = format!(
+                "this broker cannot reach the leader of queue '{}'; connect to another broker",
+                queue.name
+            );
+            Err(Exception::new(ReplyCode::ConnectionForced, text))
+        })
     }
 
     /// Closes all connections, and waits briefly for their last publishes and acks. Call it while

@@ -75,6 +75,9 @@ pub(super) async fn keep_dialing(
             () = shared.shutdown.cancelled() => return,
         };
         unreachable.record(&target, dialed.as_ref().err(), Instant::now());
+        if let Err(error) = &dialed {
+            shared.outages.record_failed_dial(target.incarnation, error);
+        }
         match dialed {
             Ok((framed, theirs)) => {
                 resolve_suspicion(&shared, broker, &theirs).await;

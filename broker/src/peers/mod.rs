@@ -1,7 +1,7 @@
 //! Peer connections: one stream per ordered pair of brokers, multiplexing all their queues, plus
 //! one connection per snapshot and per relay. The dialer follows and forwards publishes, and the
 //! acceptor leads. Received frames go to the shards, and outgoing frames use two priority lanes.
-//! This module also detects that a peer's process has died.
+//! This module also detects that a peer's process has died, or that it stays unreachable.
 
 mod accept;
 mod demux;
@@ -13,6 +13,7 @@ mod lease;
 mod link;
 mod outbox;
 mod pending_handshakes;
+mod reachability;
 mod relay;
 mod snapshot_fetch;
 mod snapshot_serve;
@@ -48,6 +49,7 @@ pub use link::idle_timeout;
 use link::{Link, LinkEnd};
 use outbox::PushResult;
 use pending_handshakes::PendingHandshakes;
+use reachability::Outages;
 use relay::RelayHandler;
 pub use relay::RelayStream;
 use transport::Stream;
@@ -114,6 +116,7 @@ pub(crate) struct Shared {
     targets: Mutex<HashMap<BrokerId, watch::Sender<Option<Target>>>>,
     suspects: Mutex<HashMap<BrokerId, Suspect>>,
     resolver: Resolver,
+    outages: Outages,
     pacer: Arc<Pacer>,
     fetches: Semaphore,
     pending_handshakes: PendingHandshakes,
@@ -171,6 +174,7 @@ impl Peers {
             targets: Mutex::default(),
             suspects: Mutex::default(),
             resolver: Resolver::default(),
+            outages: Outages::default(),
             pacer,
             fetches: Semaphore::new(FETCHES_MAX),
             pending_handshakes: PendingHandshakes::default(),
@@ -178,6 +182,7 @@ impl Peers {
             relay_handler: OnceLock::new(),
         });
         shared.tracker.spawn(accept::accept(shared.clone(), listener));
+        shared.tracker.spawn(reachability::monitor(shared.clone()));
         Arc::new(Peers { shared })
     }
 

@@ -265,7 +265,9 @@ async fn serve(
         incarnations: incarnations.clone(),
     };
     let (sessions, links) = (amqp::Service::new(parts, stop.child_token()), peers.clone());
-    tracker.spawn(sessions.clone().watch_isolation(move || links.has_links()));
+    let (dialed, session_timeout) = (peers.clone(), config.timing.session_timeout);
+    let partitioned = move || dialed.partitioned(session_timeout);
+    tracker.spawn(sessions.clone().watch_isolation(move || links.has_links(), partitioned));
     let service = Service::new(
         catalog,
         Arc::new(shards.clone()),

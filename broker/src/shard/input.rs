@@ -311,6 +311,8 @@ pub enum PeerEvent {
     /// Proof that the peer is dead: after a reset, a new connection to its address was refused or
     /// was answered by another incarnation of the same store.
     Dead { peer: BrokerLife },
+    /// The peer is registered, but dialing it keeps failing. Repeated while that lasts.
+    Unreachable { peer: BrokerLife },
     /// Frames about queues of this shard, in order.
     Frames { peer: BrokerLife, side: Side, connection: ConnectionId, frames: Vec<PeerFrame> },
     /// The outbox to this follower has capacity again, so streaming can resume.

@@ -52,6 +52,8 @@ pub enum Trigger {
     ProcessGone,
     /// The leader's coordinator session expired.
     SessionExpired,
+    /// A majority of the replicas could not connect to the leader.
+    Unreachable,
     /// The leader resigned.
     Resigned,
     /// The leader's broker drained or stopped, and named its successor.
@@ -74,6 +76,7 @@ impl Trigger {
             Trigger::Declared => "declared",
             Trigger::ProcessGone => "process gone",
             Trigger::SessionExpired => "session expired",
+            Trigger::Unreachable => "unreachable",
             Trigger::Resigned => "resigned",
             Trigger::Drained => "drained",
             Trigger::Moved => "moved",
@@ -88,6 +91,7 @@ impl Trigger {
             Trigger::Declared,
             Trigger::ProcessGone,
             Trigger::SessionExpired,
+            Trigger::Unreachable,
             Trigger::Resigned,
             Trigger::Drained,
             Trigger::Moved,

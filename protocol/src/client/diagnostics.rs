@@ -192,8 +192,8 @@ pub struct ElectionReport {
     pub from: Option<BrokerLife>,
     /// The new leader.
     pub to: BrokerLife,
-    /// The cause: `declared`, `process gone`, `session expired`, `resigned`, `drained`, `moved`,
-    /// `forced`, `taint cleared` (not an election), or a value from a newer version.
+    /// The cause: `declared`, `process gone`, `session expired`, `unreachable`, `resigned`,
+    /// `drained`, `moved`, `forced`, `taint cleared` (not an election), or a newer version's value.
     pub trigger: String,
     /// The reason given by the leader that resigned.
     pub why: Option<String>,

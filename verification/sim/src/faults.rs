@@ -25,7 +25,8 @@ impl World {
         }
         match self.random.between(0, 116) {
             0..7 => self.kill_for_a_while(node),
-            7..15 => self.isolate_leader(),
+            7..12 => self.isolate_leader(),
+            12..15 => self.partition_leader(),
             15..18 => self.slow_down(node),
             18..24 => {
                 if let Some(leader) =
@@ -244,6 +245,17 @@ impl World {
                 self.blocked.insert((node, leader), until);
                 self.later(node, 3_000, Input::Dead(incarnation));
             }
+        }
+    }
+
+    /// The leader reaches the ensemble, but no other broker.
+    fn partition_leader(&mut self) {
+        let Some((incarnation, _)) = self.serving() else { return };
+        let Some(leader) = self.node_of(incarnation) else { return };
+        self.counts.fault(Fault::Isolated);
+        let until = self.schedule.now_us() + self.random.between(2_000_000, 4_000_000);
+        for other in (0..self.nodes.len()).filter(|other| *other != leader) {
+            self.partition(leader, other, until);
         }
     }
 

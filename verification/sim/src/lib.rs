@@ -26,6 +26,7 @@ pub mod lives;
 pub mod mode;
 pub mod network;
 pub mod nodes;
+mod partition;
 pub mod ports;
 pub mod process;
 pub mod random;

@@ -20,12 +20,13 @@ impl World {
         let now = self.schedule.now_us();
         self.connections.retain(|_, connection| !connection.cut || connection.open != [false; 2]);
         for dialer in 0..self.nodes.len() {
-            for acceptor in 0..self.nodes.len() {
+            for acceptor in (0..self.nodes.len()).filter(|acceptor| *acceptor != dialer) {
                 let blocked =
                     self.blocked.get(&(dialer, acceptor)).is_some_and(|until| *until > now);
-                if dialer != acceptor && !blocked {
+                if !blocked {
                     self.dial(dialer, acceptor);
                 }
+                self.report_unreachable(dialer, acceptor);
             }
         }
     }

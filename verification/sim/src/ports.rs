@@ -35,6 +35,7 @@ pub enum Input {
     },
     Gone(BrokerLife),
     Dead(BrokerLife),
+    Unreachable(BrokerLife),
     Up {
         peer: BrokerLife,
         side: Side,

@@ -140,6 +140,7 @@ impl Process {
             }
             Input::Gone(incarnation) => self.step(disk, Event::SessionExpired { incarnation }),
             Input::Dead(incarnation) => self.step(disk, Event::ProcessDead { incarnation }),
+            Input::Unreachable(peer) => self.step(disk, Event::PeerUnreachable { peer }),
             Input::Up { peer, side: Side::Dialed, .. } => {
                 self.step(disk, Event::OutboundUp { peer })
             }

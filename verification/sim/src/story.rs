@@ -350,6 +350,7 @@ fn told_of(input: &Input) -> Option<(bool, String)> {
         }
         Input::Gone(incarnation) => step(format!("knows that b{incarnation} is gone")),
         Input::Dead(incarnation) => step(format!("takes b{incarnation} for dead")),
+        Input::Unreachable(peer) => step(format!("cannot reach b{peer}")),
         Input::Down { peer, .. } => step(format!("loses its connection with b{peer}")),
         Input::Frame { peer, frame, .. } => {
             framed(frame).map(|(data, what)| (data, format!("hears from b{}: {what}", peer.broker)))

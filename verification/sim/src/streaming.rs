@@ -72,6 +72,9 @@ impl Process {
                     }
                 };
                 self.send(peer, side, frame);
+                if side == Side::Accepted {
+                    self.step(disk, Event::PositionRequested { from: peer });
+                }
             }
             PeerFrame::Positions(positions, without) => {
                 for position in positions {

@@ -61,6 +61,8 @@ pub struct World {
     pub(crate) frames: BTreeMap<(usize, usize), (u64, u64)>,
     /// Ordered pairs that cannot be dialed before a time.
     pub(crate) blocked: BTreeMap<(usize, usize), u64>,
+    /// For each ordered pair without a connection: the redial rounds since it had one.
+    pub(crate) unlinked_rounds: BTreeMap<(usize, usize), u32>,
     pub(crate) ensemble: Ensemble,
     pub(crate) ensemble_away: bool,
     /// Every change that was sent and names the present version: it may apply yet, whatever became of its author.
@@ -119,6 +121,7 @@ impl World {
             next_connection: 0,
             frames: BTreeMap::new(),
             blocked: BTreeMap::new(),
+            unlinked_rounds: BTreeMap::new(),
             ensemble: Ensemble::new(isr, min_isr, embedded),
             ensemble_away: false,
             under_way: Vec::new(),

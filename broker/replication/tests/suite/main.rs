@@ -8,6 +8,7 @@ mod going_on;
 mod guards;
 mod missed;
 mod moves;
+mod partitions;
 mod stalls;
 mod streams;
 

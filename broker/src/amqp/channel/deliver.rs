@@ -4,6 +4,7 @@ use std::ops::{Bound, Range};
 
 use bellwether_amqp::{Exception, Method, encode_content, encode_deliver, message};
 use bellwether_protocol::client::{DeliveredRun, Settlement};
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::Properties;
 use bytes::BytesMut;
 
@@ -73,6 +74,12 @@ impl Channel {
             cx.send(self.id, &Method::BasicCancel { consumer_tag: tag.clone(), nowait: true });
         }
         (consumer.role, consumer.reply_address) = (Role::Cancelled, None);
+    }
+
+    /// The queues that push messages to this channel.
+    pub fn consumed_queues(&self) -> impl Iterator<Item = QueueId> {
+        let consumers = self.consumers.by_slot.values();
+        consumers.filter(|one| matches!(one.role, Role::Active(_))).map(|one| one.queue)
     }
 
     /// Fails if the user may no longer read from a queue that this channel consumes.

@@ -1,5 +1,5 @@
-//! The periodic checks of a connection: heartbeats, a client that does not read, a changed user and
-//! lost exclusive queues.
+//! The periodic checks of a connection: heartbeats, a client that does not read, a changed user,
+//! unreachable leaders and lost exclusive queues.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,6 +20,8 @@ const UNREAD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 impl Connection {
     pub(super) fn check_health(&mut self) -> Result<(), Exception> {
         let (now, heartbeat) = (self.cx.now, self.heartbeat);
+        // Retries wake the connection, so stuck publishes need not wait for the next check.
+        self.cx.client.service.check_leaders_reachable(self.cx.outbound.queues_with_unsent())?;
         if now < self.next_check {
             return Ok(());
         }
@@ -30,6 +32,8 @@ impl Connection {
             self.cx.paused_at = now;
         }
         self.next_check = now + interval;
+        let consumed = self.channels.values().flat_map(|channel| channel.consumed_queues());
+        self.cx.client.service.check_leaders_reachable(consumed)?;
         let since = |at| now.saturating_duration_since(at);
         let forced = |text: String| Err(Exception::new(ReplyCode::ConnectionForced, text));
         if !heartbeat.is_zero() && since(self.socket.read_at.max(self.cx.paused_at)) > heartbeat * 2

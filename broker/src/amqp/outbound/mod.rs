@@ -278,6 +278,11 @@ impl Outbound {
         std::mem::take(&mut self.finished)
     }
 
+    /// The queues with batches that wait to be sent or resent.
+    pub fn queues_with_unsent(&self) -> impl Iterator<Item = QueueId> {
+        self.unsent.iter().copied()
+    }
+
     /// When the next retry is due.
     pub fn wake_at(&self) -> Option<Instant> {
         self.unsent.iter().filter_map(|queue| self.lanes.get(queue)?.retry_at()).min()

@@ -48,6 +48,24 @@ async fn a_broker_that_does_not_answer_is_not_dead() {
     }
 }
 
+/// A proxy accepts connections for a dead broker, and then closes them.
+#[tokio::test]
+async fn broker_behind_a_proxy_that_closes_connections_is_unreachable_but_not_dead() {
+    let mut broker = Broker::start(2).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    broker.dials(1, listener.local_addr().unwrap());
+    drop(Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await);
+    broker.hears_down(Side::Dialed).await;
+    let proxy = tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+    let unreachable = broker.hears(|_, input| match input {
+        ShardInput::Peer(PeerEvent::Unreachable { peer }) => Some(peer),
+        ShardInput::Peer(PeerEvent::Dead { .. }) => panic!("a closed connection proves nothing"),
+        _ => None,
+    });
+    assert_eq!(unreachable.await, life(1, 1));
+    proxy.abort();
+}
+
 #[tokio::test]
 async fn a_refused_connection_alone_proves_nothing() {
     let mut broker = Broker::start(2).await;

@@ -45,6 +45,14 @@ impl Shard {
                     queue.step(ctx, Event::ProcessDead { incarnation: peer })
                 });
             }
+            PeerEvent::Unreachable { peer } => {
+                self.stagger_elections(|leader| leader == peer);
+                self.for_each_queue(|queue, ctx| {
+                    if queue.replica.followed_leader().is_some_and(|(leader, _)| leader == peer) {
+                        queue.step(ctx, Event::PeerUnreachable { peer });
+                    }
+                });
+            }
             PeerEvent::OutboxDrained { peer } => {
                 self.for_each_queue(|queue, ctx| queue.on_peer_outbox_drained(ctx, peer))
             }
@@ -131,7 +139,14 @@ impl Shard {
                     queue.step(ctx, Event::SnapshotNeeded { from: peer, epoch });
                 }
             }),
-            PeerFrame::PositionAsk(ids) => self.send_positions(peer, side, &ids),
+            PeerFrame::PositionAsk(ids) => {
+                self.send_positions(peer, side, &ids);
+                for id in ids.into_iter().filter(|_| side == Side::Accepted) {
+                    self.with_queue(id, |queue, ctx| {
+                        queue.step(ctx, Event::PositionRequested { from: peer })
+                    });
+                }
+            }
             PeerFrame::Positions(positions, without) => {
                 for position in positions {
                     self.with_queue(position.queue, |queue, ctx| {

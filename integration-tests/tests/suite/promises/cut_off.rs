@@ -1,5 +1,7 @@
 //! Brokers that are cut off: their clients, who reach them as before, go to others.
 
+use std::time::Instant;
+
 use bellwether_integration_tests::cluster::Setup;
 use bellwether_integration_tests::driver::{Driver, Reach};
 use bellwether_integration_tests::eventually::eventually;
@@ -86,6 +88,36 @@ async fn clients_of_a_leader_that_is_cut_off_from_the_ensemble_alone_go_on_at_it
 
     story.mend();
     story.cluster.whole(&[QUEUE]).await.unwrap();
+    load.ends_well().await;
+}
+
+/// The leader keeps its session, so only the followers can tell that it must be replaced.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_that_reaches_only_the_ensemble_is_replaced_and_its_clients_go_on() {
+    let mut story = Story::set_up(Setup { network: true, servers: 1, ..Setup::default() }).await;
+    let load = story.under_load(QUEUE, 300).await;
+    for directions in [&[Direction::Out, Direction::In][..], &[Direction::Out], &[Direction::In]] {
+        let leader = story.cluster.leader_of(QUEUE).await.unwrap();
+        let its_client = story.client_of(leader).await;
+        let name = format!("cut-{directions:?}").replace(|c: char| !c.is_alphabetic(), "");
+        its_client.declare_queue(&name, 3, None).await.unwrap();
+        let sender = its_client.producer(&name, "", &name, 10).await.unwrap();
+
+        let (network, start) = (story.cluster.network().unwrap(), Instant::now());
+        load.watch();
+        for direction in directions {
+            let brokers = |other| matches!(other, Station::Broker(_));
+            network.change(leader, brokers, *direction, |lane| lane.held = true);
+        }
+        sender.send(body(0)).await.unwrap().outcome().await.unwrap();
+        println!("{directions:?}: its own client waited {:?}", start.elapsed());
+        story.led_by_another(QUEUE, leader).await;
+        load.goes_on(300).await;
+        felt("leader cut off from the other brokers", load.gaps());
+
+        story.mend();
+        story.cluster.whole(&[QUEUE]).await.unwrap();
+    }
     load.ends_well().await;
 }
 

@@ -249,6 +249,7 @@ impl Whole {
             }
             Input::State { state, version, synced } => self.state_read(state, version, synced),
             Input::Gone(incarnation) => self.is_gone(incarnation),
+            Input::Unreachable(peer) => self.peer(PeerEvent::Unreachable { peer }),
             Input::Dead(peer) => self.peer(PeerEvent::Dead { peer }),
             Input::Life(incarnation) => {
                 self.life = incarnation;

@@ -1,0 +1,113 @@
+//! Replacing a live leader that a majority of the replicas cannot reach.
+
+use std::time::Duration;
+
+use bellwether_coordinator::records::{QueueState, Trigger};
+use bellwether_protocol::ids::{BrokerId, Epoch};
+use bellwether_replication::{CasOutcome, Effect, Event, Guard};
+
+use crate::given::*;
+
+const ELECTION: Duration = Duration::from_millis(200);
+
+fn loses_leader(given: &mut Given) {
+    given.happens(Event::PeerUnreachable { peer: life(1) });
+}
+
+fn is_asked_by(given: &mut Given, broker: u32) {
+    given.happens(Event::PositionRequested { from: life(broker) });
+}
+
+fn campaigns(given: &mut Given) -> bool {
+    given.later(ELECTION);
+    given.cas().is_some()
+}
+
+/// G2 and G3: the old leader is alive, so the candidate fences it first and waits out its lease.
+#[test]
+fn majority_that_lost_the_leader_fences_and_replaces_it() {
+    let mut two = Given::follower_of_three(2);
+    loses_leader(&mut two);
+    assert_eq!(two.effects(), [Effect::RequestPositions { brokers: vec![BrokerId(3)] }]);
+    is_asked_by(&mut two, 3);
+    two.take_effects();
+    two.positions_agree(&[3]);
+    let (fenced_at, cas) = (two.now(), two.cas().expect("it campaigns"));
+    assert!(matches!(two.effects(), [Effect::Unsubscribe { .. }, Effect::Cas { .. }]));
+    assert_eq!(brokers(&cas.1.isr), [2, 3]);
+    assert_eq!(cas.1.history.elections.last().unwrap().trigger, Trigger::Unreachable);
+    two.answers(&cas, CasOutcome::Done { version: version(1) });
+    two.whole_at(Epoch(2), &[3]);
+    assert_eq!(two.deliver_from(), Some(fenced_at + Duration::from_millis(300)));
+}
+
+#[test]
+fn follower_that_alone_lost_the_leader_does_not_campaign() {
+    let mut two = Given::follower_of_three(2);
+    loses_leader(&mut two);
+    loses_leader(&mut two);
+    // Neither the leader nor a broker without a replica has a vote, and an answer is no vote.
+    is_asked_by(&mut two, 1);
+    is_asked_by(&mut two, 4);
+    two.positions_agree(&[3]);
+    assert!(!campaigns(&mut two));
+    assert!(two.held(Guard::LiveLeaderNeedsMajority) > 0);
+}
+
+#[test]
+fn follower_that_reaches_the_leader_does_not_campaign() {
+    let mut two = Given::follower_of_three(2);
+    two.happens(Event::PeerUnreachable { peer: life(3) });
+    is_asked_by(&mut two, 3);
+    assert!(!campaigns(&mut two));
+    loses_leader(&mut two);
+    two.happens(Event::OutboundUp { peer: life(1) });
+    is_asked_by(&mut two, 3);
+    assert!(!campaigns(&mut two), "it has reconnected");
+}
+
+#[test]
+fn old_pre_vote_does_not_count() {
+    let mut two = Given::follower_of_three(2);
+    is_asked_by(&mut two, 3);
+    two.later(Duration::from_secs(2));
+    loses_leader(&mut two);
+    assert!(!campaigns(&mut two));
+}
+
+/// G1: it may lack confirmed messages.
+#[test]
+fn replica_outside_the_isr_votes_but_does_not_campaign() {
+    let mut three = Given::follower(3, &[1, 2]);
+    is_asked_by(&mut three, 2);
+    loses_leader(&mut three);
+    assert!(!campaigns(&mut three));
+    assert_eq!(three.effects(), [Effect::RequestPositions { brokers: vec![BrokerId(2)] }]);
+}
+
+#[test]
+fn quorum_is_a_majority_and_at_least_min_isr() {
+    for (replicas, min_isr, voters, enough) in
+        [(2, 1, 2, false), (3, 3, 3, false), (5, 2, 3, false), (5, 2, 4, true), (5, 4, 4, false)]
+    {
+        let all: Vec<u32> = (1..=replicas).collect();
+        let mut two = Given::follower(2, &all);
+        let replicas = all.iter().copied().map(BrokerId).collect();
+        two.reads(QueueState { replicas, min_isr, ..state(1, Some(1), &all) }, 1);
+        loses_leader(&mut two);
+        (3..=voters).for_each(|voter| is_asked_by(&mut two, voter));
+        assert_eq!(campaigns(&mut two), enough, "{all:?}, min_isr {min_isr}, 2..={voters} vote");
+    }
+}
+
+#[test]
+fn successor_swaps_the_unreachable_leader_out_without_waiting_for_the_lag_limit() {
+    let mut two = Given::follower(2, &[1, 2]);
+    loses_leader(&mut two);
+    is_asked_by(&mut two, 3);
+    let cas = two.cas().expect("it campaigns");
+    assert_eq!(brokers(&cas.1.isr), [1, 2], "min_isr keeps the old leader");
+    two.answers(&cas, CasOutcome::Done { version: version(1) });
+    two.whole_at(Epoch(2), &[3]);
+    assert_eq!(brokers(&two.cas().expect("it swaps").1.isr), [2, 3]);
+}
