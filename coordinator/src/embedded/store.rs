@@ -64,7 +64,13 @@ impl Store {
             let path = path.to_owned();
             move |source| StoreError::Io { path, source }
         };
+        let new_levels = dir.ancestors().filter(|level| level.file_name().is_some());
+        let new_levels: Vec<_> = new_levels.take_while(|level| !level.exists()).collect();
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(at(dir))?;
+        // A new directory survives a power failure only once its parent is synced.
+        for parent in new_levels.into_iter().map(|level| level.join("..")) {
+            File::open(&parent).and_then(|parent| parent.sync_all()).map_err(at(&parent))?;
+        }
         let lock_path = dir.join(LOCK);
         let mut options = OpenOptions::new();
         let lock = options

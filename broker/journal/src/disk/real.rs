@@ -3,7 +3,9 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Read, Write};
 use std::num::NonZeroU64;
-use std::os::unix::fs::{DirBuilderExt as _, FileExt, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{
+    DirBuilderExt as _, FileExt, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
+};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -34,6 +36,10 @@ impl RealDisk {
     /// Any file system error.
     pub fn new(dir: &Path) -> io::Result<RealDisk> {
         std::fs::DirBuilder::new().recursive(true).mode(DIR_MODE).create(dir)?;
+        // An empty directory is new, whoever created it: an operator, or a start that was cut short.
+        if std::fs::read_dir(dir)?.next().is_none() {
+            sync_ancestors(dir, |ancestor| File::open(ancestor)?.sync_all())?;
+        }
         warn_if_world_accessible(dir)?;
         Ok(RealDisk { dir: dir.to_owned(), dir_handle: File::open(dir)? })
     }
@@ -100,6 +106,24 @@ impl Disk for RealDisk {
         writeln!(file, "process {}", std::process::id()).map_err(LockError::Io)?;
         Ok(Box::new(HeldLock { _file: file }))
     }
+}
+
+/// Makes the path to a new directory durable. Without it, a power failure could lose the directory
+/// with every confirmed message in it (G1). Any ancestor on the same file system may be new too.
+fn sync_ancestors(dir: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
+    let dir = dir.canonicalize()?;
+    let device = dir.metadata()?.dev();
+    for ancestor in dir.ancestors().skip(1) {
+        if ancestor.metadata()?.dev() != device {
+            break;
+        }
+        match sync(ancestor) {
+            // The broker can read every directory that it created.
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => break,
+            synced => synced?,
+        }
+    }
+    Ok(())
 }
 
 /// Warns if other users can access the directory. The mode of an existing directory is left alone,
@@ -213,6 +237,23 @@ mod tests {
         for file in ["file", "lock"] {
             assert_eq!(mode(&directory.join(file)), 0o600, "{file}");
         }
+    }
+
+    #[test]
+    fn every_new_level_above_a_data_directory_is_synced_and_a_failure_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let top = dir.path().canonicalize().unwrap();
+        let directory = top.join("a/b/data");
+        RealDisk::new(&directory).unwrap();
+        let mut synced = Vec::new();
+        let record = |ancestor: &Path| {
+            synced.push(ancestor.to_owned());
+            Ok(())
+        };
+        sync_ancestors(&directory, record).unwrap();
+        assert_eq!(synced[..3], [top.join("a/b"), top.join("a"), top]);
+        assert!(sync_ancestors(&directory, |_| Err(Errno::IO.into())).is_err());
+        assert!(sync_ancestors(&directory, |_| Err(Errno::ACCESS.into())).is_ok());
     }
 
     #[test]
