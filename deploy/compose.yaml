@@ -24,12 +24,15 @@ x-zookeeper-environment: &zookeeper-environment
   ZOO_TICK_TIME: "500"
   ZOO_INIT_LIMIT: "20"
   ZOO_SYNC_LIMIT: "10"
+  # By default ZooKeeper keeps every snapshot and transaction log until the disk is full. In hours.
+  ZOO_AUTOPURGE_PURGEINTERVAL: "1"
+  ZOO_AUTOPURGE_SNAPRETAINCOUNT: "3"
 
 x-broker: &broker
+  # No `image`: parallel builds of one tag collide. Each service gets its own tag from one build cache.
   build:
     context: ..
     dockerfile: deploy/Dockerfile
-  image: bellwether
   restart: unless-stopped
   networks: [ensemble, brokers]
   depends_on:

@@ -110,8 +110,11 @@ fn compose_names_only_what_there_is_and_publishes_the_ports_that_brokers_listen_
             assert!(volumes.contains_key(source), "{name}: volume {source}");
         }
         if name.starts_with("zk") {
+            let hours = service["environment"]["ZOO_AUTOPURGE_PURGEINTERVAL"].as_str();
+            assert!(hours.is_some_and(|hours| hours != "0"), "{name} never purges its logs");
             continue;
         }
+        assert!(service["image"].is_null(), "{name}: parallel builds of one tag collide");
         let context = root().join("deploy").join(service["build"]["context"].as_str().unwrap());
         assert!(context.join(service["build"]["dockerfile"].as_str().unwrap()).is_file());
         for (needed, _) in service["depends_on"].as_mapping().unwrap() {

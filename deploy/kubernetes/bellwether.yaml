@@ -153,16 +153,17 @@ spec:
             - { name: admin, containerPort: 7420 }
             - { name: amqp, containerPort: 5672 }
           # Not ready while it starts, hands over, or has no session: clients are sent elsewhere. Nor until its copies are in sync: an update
-          # goes on to the next broker when this one is ready.
+          # goes on to the next broker when this one is ready. Queues without a leader do not count, so they keep no broker out of the Service.
           readinessProbe:
             httpGet: { path: /readyz/copies, port: admin }
             periodSeconds: 2
             failureThreshold: 2
-          # Fails only when a restart or a person is needed: being without ZooKeeper is no reason to be killed.
+          # Fails only for a hung shard or a failed disk: being without ZooKeeper is no reason to be killed.
           livenessProbe:
             httpGet: { path: /healthz, port: admin }
             initialDelaySeconds: 30
             periodSeconds: 10
+            timeoutSeconds: 5
             failureThreshold: 3
           lifecycle:
             preStop:

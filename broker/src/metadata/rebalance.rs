@@ -66,7 +66,9 @@ impl Catalog {
         tree.queue(queue).map_or_else(String::new, |(definition, ..)| definition.name.to_string())
     }
 
-    /// The number of replicas that are assigned to this broker and are not in the ISR.
+    /// The number of replicas that are assigned to this broker and are not in the ISR. Ignores
+    /// queues without a live leader: their replicas cannot catch up, and restarting another broker
+    /// cannot interrupt them.
     #[must_use]
     pub fn replicas_out_of_sync(&self) -> usize {
         let (me, tree) = (self.me(), self.shared.tree());
@@ -75,7 +77,12 @@ impl Catalog {
         let states = tree.queues.keys().filter_map(|id| tree.queue(*id)).map(|(_, state, _)| state);
         let is_behind =
             |state: &&QueueState| state.replicas.contains(&me) && !state.isr.contains(&here);
-        states.filter(is_behind).count()
+        let is_led = |state: &&QueueState| {
+            state
+                .leader
+                .is_some_and(|leader| tree.brokers.values().any(|live| live.incarnation == leader))
+        };
+        states.filter(is_behind).filter(is_led).count()
     }
 
     /// Plans the next changes, at most one per queue. `given_up` selects the brokers that have been

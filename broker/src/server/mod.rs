@@ -240,7 +240,7 @@ async fn serve(
     ));
     let tuned =
         ReloadTargets { journal: thread.tuner(), shards: shards.clone(), peers: peers.clone() };
-    tracker.spawn(liveness::monitor(shards.clone(), live.liveness, stop.clone()));
+    tracker.spawn(liveness::monitor(shards.clone(), live.liveness, health.clone(), stop.clone()));
     tracker.spawn(reload::apply_reloads(live.config.clone(), tuned, stop.clone()));
     tracker.spawn(reload::watch_cluster_settings(
         incarnations.clone(),

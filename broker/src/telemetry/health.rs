@@ -24,12 +24,14 @@ pub enum HealthIssue {
     /// Journal writes and syncs are not returning. The broker resigns its leaderships until they
     /// do.
     DiskStalls,
+    /// A shard has stopped responding, so its queues serve no client.
+    ShardHung,
     /// A write or sync failed. The store is unusable until the disk is replaced.
     StoreFailed(String),
 }
 
 impl HealthIssue {
-    /// Whether the issue needs an operator, as opposed to clearing by itself.
+    /// Whether the issue needs a restart or an operator, as opposed to clearing by itself.
     fn is_permanent(&self) -> bool {
         match self {
             HealthIssue::Starting
@@ -38,7 +40,7 @@ impl HealthIssue {
             | HealthIssue::CoordinatorStateLost
             | HealthIssue::CatchingUp
             | HealthIssue::DiskStalls => false,
-            HealthIssue::StoreFailed(_) => true,
+            HealthIssue::ShardHung | HealthIssue::StoreFailed(_) => true,
         }
     }
 }
@@ -67,6 +69,7 @@ impl fmt::Display for HealthIssue {
             HealthIssue::DiskStalls => {
                 f.write_str("the disk is stalled: writes and syncs do not return; check the disk")
             }
+            HealthIssue::ShardHung => f.write_str("a shard is not responding: restart the broker"),
             HealthIssue::StoreFailed(why) => {
                 write!(f, "the store has failed and must be replaced: {why}")
             }

@@ -22,6 +22,7 @@ mod ephemeral;
 mod exchanges;
 mod large_writes;
 mod lifetimes;
+mod readiness;
 mod routing_keys;
 
 use super::test_support::*;

@@ -1,0 +1,25 @@
+//! Which replicas keep a restarted broker from reporting that it has caught up.
+
+use super::*;
+
+#[tokio::test]
+async fn a_replica_is_behind_only_while_its_queue_has_a_live_leader() {
+    let world = three_brokers().await;
+    let declared = world.catalog.declare_queue(&host(), &queue("logs"), options(3)).await;
+    let Ok(Response::Declared { queue, .. }) = declared else { panic!("{declared:?}") };
+    let path = paths::queue_state(queue.id);
+    // Broker 9 is not live.
+    for (leader, behind) in [(Some(life(2)), 1), (None, 0), (Some(life(2)), 1), (Some(life(9)), 0)]
+    {
+        let document = world.session.read(&path).await.unwrap().unwrap();
+        let mut state = QueueState::parse(&document.bytes).unwrap();
+        state.isr.retain(|member| member.broker != BrokerId(1));
+        state.isr[0].broker = leader.map_or(BrokerId(2), |leader| leader.broker);
+        state.isr.truncate(1);
+        (state.leader, state.epoch) = (leader, Epoch(state.epoch.0 + 1));
+        let (path, bytes, version) = (path.clone(), state.to_bytes(), document.version);
+        world.session.write(vec![Write::Set { path, bytes, version }]).await.unwrap();
+        let counted = |catalog: &Catalog| catalog.replicas_out_of_sync() == behind;
+        world.until(&format!("{behind} behind with leader {leader:?}"), counted).await;
+    }
+}
