@@ -42,6 +42,7 @@ mod client;
 mod cluster;
 mod config;
 mod consumer;
+mod dry_run;
 mod error;
 pub(crate) mod exclusive;
 mod link;
@@ -61,14 +62,14 @@ pub use bellwether_protocol::arguments::{
     Argument, Arguments, InvalidArguments, MatchMode, Real, X_MATCH,
 };
 pub use bellwether_protocol::client::{
-    AbsentBroker, AffectedQueues, AmqpDeclaration, Attention, Binding, BrokerStatus, ClusterStatus,
-    CommittedNote, CopyHealth, CopyRole, CopyStatus, DeadLetters, Destination, Drain,
-    ElectionReport, ExchangeKind, ExchangeOptions, ExchangeSummary, FollowerHealth, HealthReport,
-    Lifetime, LiveBroker, MoveKind, Moved, Number, NumberOf, Overflow, Permissions, PlannedMove,
-    Policy, PolicyOptions, QueueClass, QueueCondition, QueueCounts, QueueLimits, QueueOptions,
-    QueueSummary, QuotaKind, QuotaUsage, Recover, ReplicaDetail, ReplicaRole, ReplicaStatus,
-    Resigned, RetryDelays, StoppedCopy, StoppedReplica, Stuck, StuckQueues, TaintCleared,
-    TaintNote, Troubled, UserSummary, UserTag, Withheld,
+    AbsentBroker, AffectedQueues, AmqpDeclaration, Attention, Backlog, Binding, BrokerStatus,
+    ClusterStatus, CommittedNote, CopyHealth, CopyRole, CopyStatus, DeadLetters, Destination,
+    Drain, DryRun, ElectionReport, ExchangeKind, ExchangeOptions, ExchangeSummary, FollowerHealth,
+    HealthReport, Lifetime, LiveBroker, MoveKind, Moved, Number, NumberOf, Overflow, Permissions,
+    PlannedMove, Policy, PolicyOptions, QueueClass, QueueCondition, QueueCounts, QueueLimits,
+    QueueOptions, QueueSummary, QuotaKind, QuotaUsage, Recover, ReplicaDetail, ReplicaRole,
+    ReplicaStatus, Resigned, RetryDelays, StoppedCopy, StoppedReplica, Stuck, StuckQueues,
+    TaintCleared, TaintNote, Troubled, UserSummary, UserTag, Withheld,
 };
 pub use bellwether_protocol::error::BrokerAddress;
 pub use bellwether_protocol::headers::{HeaderValue, Headers};
@@ -83,6 +84,7 @@ pub use bellwether_protocol::scram::{Credentials, InvalidPassword, Password};
 pub use browse::{BrowsedMessage, Browser};
 pub use client::{Client, ClientBuilder, Declared, Described, EphemeralQueue};
 pub use consumer::{Consumer, ConsumerBuilder, Delivery, Mover, Puller, Settled};
+pub use dry_run::DryRunAnswer;
 pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,
     FlushError, InvalidName, MoveError, MoveFailure, Outcome, PolicyError, ProducerError,

@@ -13,6 +13,18 @@ pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// belongs in the body.
 pub const HEADERS_BYTES_MAX: usize = 64 * 1024;
 
+/// How far headers may take a message past a broker's size limit. Queues hold such messages, because
+/// dead-lettering adds headers and AMQP limits only the body, so it must be possible to publish them
+/// again. The rest of [`crate::frame::FRAME_OVERHEAD_BYTES`] is left for the frame's own fields.
+pub const HEADERS_ALLOWANCE_BYTES: usize = 60 * 1024;
+
+/// The lowest size limit under which a broker accepts a message of `bytes`, headers included, whose
+/// body has `body_bytes`.
+#[must_use]
+pub fn size_limit_needed(bytes: usize, body_bytes: usize) -> usize {
+    body_bytes.max(bytes.saturating_sub(HEADERS_ALLOWANCE_BYTES))
+}
+
 /// Deepest nesting of a message's headers, the map itself included.
 pub const HEADERS_DEPTH_MAX: usize = 8;
 
@@ -292,10 +304,26 @@ impl MessageBlock {
     /// # Errors
     /// [`ErrorCode::MessageTooLarge`], with both sizes.
     pub fn check_sizes(&self, bytes_max: usize) -> Result<(), ErrorBody> {
+        self.check_sizes_by(bytes_max, Message::size)
+    }
+
+    /// Like [`MessageBlock::check_sizes`], but allows for [`HEADERS_ALLOWANCE_BYTES`].
+    ///
+    /// # Errors
+    /// [`ErrorCode::MessageTooLarge`], with both sizes.
+    pub fn check_sizes_with_allowance(&self, bytes_max: usize) -> Result<(), ErrorBody> {
+        self.check_sizes_by(bytes_max, |one| size_limit_needed(one.size(), one.body.len()))
+    }
+
+    fn check_sizes_by(
+        &self,
+        bytes_max: usize,
+        needed: impl Fn(&Message) -> usize,
+    ) -> Result<(), ErrorBody> {
         if self.len() <= bytes_max {
             return Ok(());
         }
-        match self.iter().map(|message| message.size()).find(|size| *size > bytes_max) {
+        match self.iter().find(|message| needed(message) > bytes_max).map(|one| one.size()) {
             None => Ok(()),
             Some(size) => Err(ErrorBody::not_done(
                 ErrorCode::MessageTooLarge,

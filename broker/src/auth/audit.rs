@@ -100,6 +100,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::Amqp(_)
         | Request::ListSettings
         | Request::CountObjects
+        | Request::DryRun(_)
         | Request::QueueCondition { .. }
         | Request::ReplicaStatus { .. }
         | Request::Elections { .. }

@@ -3,7 +3,9 @@
 
 use bellwether_log::RemovalReason;
 use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
-use bellwether_protocol::message::{Message, MessageBlock, MessageBlockBuilder, Properties};
+use bellwether_protocol::message::{
+    MESSAGE_BYTES_MAX, Message, MessageBlock, MessageBlockBuilder, Properties, size_limit_needed,
+};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 
 use super::departure::Departure;
@@ -77,7 +79,11 @@ fn with_deaths(source: &SourceQueue, dead: &DeadMessages, time_ms: u64) -> Vec<M
     let (departure, messages) = (Departure::new(source, dead), &dead.messages);
     let (mut blocks, mut block) = (Vec::new(), MessageBlockBuilder::default());
     for (Message { headers, body }, asked) in messages.iter().zip(messages.properties()) {
-        let headers = departure.for_transfer(headers, asked.ttl_ms, time_ms);
+        let grown = departure.for_transfer(headers.clone(), asked.ttl_ms, time_ms);
+        // Leave out a history with which the message could be neither delivered nor restored.
+        let bytes = grown.as_ref().map_or(0, |headers| headers.len()) + body.len();
+        let fits = size_limit_needed(bytes, body.len()) <= MESSAGE_BYTES_MAX;
+        let headers = if fits { grown } else { headers };
         let bytes = headers.as_ref().map_or(0, |headers| headers.len()) + body.len();
         if !block.is_empty() && block.len() + bytes > OUTGOING_BYTES_MAX {
             blocks.push(block.finish());

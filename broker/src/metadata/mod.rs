@@ -49,7 +49,9 @@ use crate::telemetry::metrics::Counter;
 use cache::tree::Tree;
 use session::IncarnationSession;
 
+pub use declare::bindings::check_arguments as check_binding_arguments;
 pub use declare::exchanges::Unless;
+pub use declare::policies::POLICIES_MAX;
 pub use tombstones::ReplacedStores;
 
 /// Capacity of the watcher's command channel. Each declaration waits for its reply, so it has at

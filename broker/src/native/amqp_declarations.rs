@@ -84,7 +84,9 @@ fn from_record(record: &records::AmqpDeclaration) -> AmqpDeclaration {
     AmqpDeclaration { durable: record.durable, arguments }
 }
 
-fn to_record(declaration: &AmqpDeclaration) -> Result<records::AmqpDeclaration, ErrorBody> {
+pub(super) fn to_record(
+    declaration: &AmqpDeclaration,
+) -> Result<records::AmqpDeclaration, ErrorBody> {
     let invalid = |why: String| {
         ErrorBody::not_done(ErrorCode::InvalidOption, format!("the AMQP arguments are {why}"))
     };

@@ -14,6 +14,7 @@ mod accept;
 mod amqp_declarations;
 mod browse;
 mod consumer;
+mod dry_run;
 mod ephemeral;
 mod exclusive;
 mod frame_size;

@@ -492,6 +492,7 @@ pub(super) async fn execute(
         | Request::ListQueues { .. }
         | Request::ListDefinitions { .. }
         | Request::Amqp(AmqpRequest::ListDeclarations { .. })
+        | Request::DryRun(_)
         | Request::ListBindings { .. }
             if !catalog.is_complete() =>
         {
@@ -541,6 +542,7 @@ pub(super) async fn execute(
             Ok(Response::Definitions(catalog.definitions(host, after.as_ref(), limit)))
         }
         Request::Amqp(request) => super::amqp_declarations::execute(catalog, host, request).await,
+        Request::DryRun(dry_run) => super::dry_run::execute(service, host, dry_run).await,
         Request::CountObjects => Ok(Response::Counted(catalog.quota_usage())),
         Request::ListPolicies if !catalog.is_complete() => Err(catalog_not_loaded()),
         Request::ListPolicies => Ok(Response::Policies(catalog.policies(host))),

@@ -69,7 +69,7 @@ impl Producer {
         if let Some(broken) = self.gap.as_ref().filter(|broken| broken.invalidates(self.pass)) {
             return Err(broken.error());
         }
-        frame.messages.check_sizes(message_bytes_max)?;
+        frame.messages.check_sizes_with_allowance(message_bytes_max)?;
         // A queue passes on the priorities that it holds, which AMQP allows up to 255.
         match self.name.as_ref().is_some_and(|name| name.is_of_dead_letters() || name.is_of_moved())
         {

@@ -22,14 +22,14 @@ pub fn bellwether(arguments: &[&str], temporary: &Path) -> Command {
     command
 }
 
-async fn output(arguments: &[&str], temporary: &Path) -> Output {
+pub async fn output(arguments: &[&str], temporary: &Path) -> Output {
     tokio::time::timeout(PATIENCE, bellwether(arguments, temporary).output())
         .await
         .expect("it takes too long")
         .unwrap()
 }
 
-async fn done(arguments: &[&str], temporary: &Path) -> String {
+pub async fn done(arguments: &[&str], temporary: &Path) -> String {
     let output = output(arguments, temporary).await;
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{arguments:?}: {error}");

@@ -4,5 +4,6 @@ mod bad_input;
 mod local_cluster;
 mod notify;
 mod ordinary_input;
+mod restore;
 mod secrets;
 mod serve;

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::Withheld;
 use bellwether_protocol::ids::Seq;
+use bellwether_protocol::message::HEADERS_ALLOWANCE_BYTES;
 use bellwether_protocol::names::{ExchangeName, ProducerName, QueueName, RoutingKey};
 
 pub use receipt::Receipt;
@@ -43,6 +44,7 @@ pub struct ProducerBuilder {
     deadline: Duration,
     fail_fast: bool,
     mandatory: bool,
+    headers_allowance: usize,
 }
 
 impl ProducerBuilder {
@@ -56,6 +58,7 @@ impl ProducerBuilder {
             limits: WindowLimits { messages: WINDOW_MESSAGES, bytes: WINDOW_BYTES },
             fail_fast: false,
             mandatory: false,
+            headers_allowance: 0,
         }
     }
 
@@ -126,6 +129,14 @@ impl ProducerBuilder {
         self
     }
 
+    /// Lets headers take a message up to 60 KiB past the broker's size limit. Use it to republish
+    /// messages from a queue: a dead letter grows by its history, and AMQP limits only the body.
+    /// Brokers of release 0.1.0 refuse such messages.
+    pub fn allow_added_headers(mut self) -> Self {
+        self.headers_allowance = HEADERS_ALLOWANCE_BYTES;
+        self
+    }
+
     /// Starts the producer.
     ///
     /// # Errors
@@ -160,7 +171,7 @@ impl ProducerBuilder {
             mandatory,
         };
         let link = driver.start().await?;
-        let message_bytes_max = link.welcome().message_bytes_max as usize;
+        let message_bytes_max = link.welcome().message_bytes_max as usize + self.headers_allowance;
         self.cluster.track_producer(&pipe);
         tokio::spawn(driver.run(link));
         Ok(Producer { pipe, address, name, message_bytes_max })

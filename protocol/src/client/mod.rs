@@ -4,6 +4,7 @@ mod amqp;
 mod browse;
 mod consuming;
 mod diagnostics;
+mod dry_run;
 mod exchanges;
 mod frames;
 mod lifetime;
@@ -26,6 +27,7 @@ pub use diagnostics::{
     QueueCondition, Recover, ReplicaStatus, Resigned, StoppedCopy, TaintCleared, TaintNote,
     Troubled,
 };
+pub use dry_run::{Backlog, DryRun};
 pub use exchanges::{
     Binding, Destination, ExchangeKind, ExchangeOptions, ExchangeSummary, QueueBinding,
 };

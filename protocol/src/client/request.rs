@@ -1,7 +1,7 @@
 //! Client requests: topology, administration, and attaching producers and consumers.
 
 use super::{
-    AmqpRequest, AttachConsumerWith, Binding, Browse, Destination, ExchangeOptions, Extend,
+    AmqpRequest, AttachConsumerWith, Binding, Browse, Destination, DryRun, ExchangeOptions, Extend,
     Permissions, Policy, QueueOptions, Recover, RelayRequest, UserTag,
 };
 use crate::ids::{
@@ -297,6 +297,8 @@ pub enum Request {
     Relay(RelayRequest),
     /// Lists or recreates what AMQP clients have declared.
     Amqp(AmqpRequest),
+    /// Checks an operation without performing it.
+    DryRun(DryRun),
 }
 
 /// Deliveries from an earlier attachment that are unsettled, or whose settle is unconfirmed.

@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 
 use super::amqp::{put_amqp_request, take_amqp_request};
+use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
 use super::relay_codec::{put_relay_request, take_relay_request};
 use super::wire::{check_ranges, unknown};
 use super::{
@@ -188,6 +189,7 @@ impl Wire for Request {
                 put_variant(out, kind::DELETE_EPHEMERAL, &[queue])
             }
             Request::Amqp(request) => put_amqp_request(out, request),
+            Request::DryRun(dry_run) => put_dry_run(out, dry_run),
             Request::Relay(request) => put_relay_request(out, request),
             Request::SetPolicy(policy) => put_struct_variant(out, kind::SET_POLICY, policy),
             Request::DeletePolicy { policy } => put_variant(out, kind::DELETE_POLICY, &[policy]),
@@ -218,6 +220,7 @@ impl Wire for Request {
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
             kind @ 90..=95 => Request::Relay(take_relay_request(&mut items, kind)?),
             kind @ 96..=98 => Request::Amqp(take_amqp_request(&mut items, kind)?),
+            DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),
             kind => take_other_request(&mut items, kind)?,
         };
         items.end()?;

@@ -2,6 +2,8 @@
 //! does not reveal what exists. Publish permission is cached per address until the user's record
 //! changes.
 
+mod dry_run;
+
 use std::collections::HashSet;
 use std::sync::Arc;
 
@@ -121,6 +123,7 @@ impl Rights {
                 self.check_permission(Read, Resource::Exchange(exchange.as_str()))?;
                 self.check_permission(Write, Resource::Exchange(alternate.as_str()))
             }
+            Request::DryRun(dry_run) => self.check_dry_run(dry_run),
             Request::DeleteExchange { exchange, .. } => {
                 self.check_permission(Configure, Resource::Exchange(exchange.as_str()))
             }

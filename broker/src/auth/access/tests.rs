@@ -2,8 +2,8 @@
 
 use bellwether_coordinator::users::UserRecord;
 use bellwether_protocol::client::{
-    AmqpDeclaration, Binding, Browse, ConsumerTerms, Drain, ExchangeKind, ExchangeOptions, Extend,
-    Permissions, Policy, PolicyOptions, QueueOptions, Recover,
+    AmqpDeclaration, Backlog, Binding, Browse, ConsumerTerms, Drain, DryRun, ExchangeKind,
+    ExchangeOptions, Extend, Permissions, Policy, PolicyOptions, QueueOptions, Recover,
 };
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, Offset, ProducerHandle, Seq};
 use bellwether_protocol::names::PolicyName;
@@ -69,6 +69,11 @@ fn needs(request: &Request) -> Needs {
         | Request::Browse(_) => Patterns(["", "", "q"]),
         Request::Amqp(AmqpRequest::DeclareQueue { .. }) => Patterns(["q", "", ""]),
         Request::Amqp(AmqpRequest::DeclareExchange { .. }) => Patterns(["e", "", ""]),
+        Request::DryRun(DryRun::Publish(_)) => Patterns(["", "q", "q"]),
+        Request::DryRun(DryRun::DeclareQueue { .. }) => Patterns(["q", "", ""]),
+        Request::DryRun(DryRun::DeclareExchange { .. }) => Patterns(["e", "", ""]),
+        Request::DryRun(DryRun::Bind(_)) => Patterns(["", "q", "e"]),
+        Request::DryRun(DryRun::SetPolicy(_) | DryRun::ChangeSetting { .. }) => Administrator,
         Request::Bind(_) | Request::Unbind(_) => Patterns(["", "q", "e"]),
         Request::DescribeQueue { .. }
         | Request::QueueCondition { .. }
@@ -163,6 +168,19 @@ fn requests() -> Vec<Request> {
             options: ExchangeKind::Direct.into(),
             declaration,
         }),
+        Request::DryRun(DryRun::DeclareQueue {
+            queue: q(),
+            options: QueueOptions::default(),
+            amqp: None,
+        }),
+        Request::DryRun(DryRun::ChangeSetting { key: "k".to_owned() }),
+        Request::DryRun(DryRun::Publish(Backlog {
+            queue: q(),
+            messages: 1,
+            bytes: 1,
+            body_bytes: 1,
+            size_limit_needed: 1,
+        })),
         Request::ListSettings,
         Request::CountObjects,
         Request::DeclareExclusive,
@@ -235,7 +253,7 @@ fn requests() -> Vec<Request> {
 fn nothing_is_permitted_by_default_and_each_request_by_what_it_needs() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 52, "one of each: add what is missing, and count it");
+    assert_eq!(kinds.len(), 53, "one of each: add what is missing, and count it");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

@@ -106,19 +106,7 @@ impl Catalog {
     /// The source or destination does not exist or is the default exchange, both are the same, the
     /// arguments do not fit the exchange type, or the coordinator is unreachable.
     pub async fn bind(&self, host: &VirtualHost, binding: &Binding) -> Result<(), ErrorBody> {
-        reject_default(
-            &binding.exchange,
-            "every queue is bound to it by its own name, and no other binding can be added",
-        )?;
-        if let Destination::Exchange(destination) = &binding.destination {
-            reject_default(destination, "it cannot be bound to another exchange")?;
-            if *destination == binding.exchange {
-                let text = format!(
-                    "exchange {destination} cannot be bound to itself; bind it to another exchange or to a queue"
-                );
-                return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
-            }
-        }
+        check_ends(binding)?;
         match self.set_binding(host, binding, true).await {
             Err(error) if self.may_answer_from_cache(&error) && self.has_binding(host, binding) => {
                 Ok(())
@@ -429,8 +417,29 @@ async fn read_once(
     session.read(path).await
 }
 
-/// Rejects binding arguments unless the source is a headers exchange.
-fn check_arguments(binding: &Binding, kind: ExchangeKind) -> Result<(), ErrorBody> {
+/// Rejects a binding of the default exchange, or of an exchange to itself.
+pub(super) fn check_ends(binding: &Binding) -> Result<(), ErrorBody> {
+    reject_default(
+        &binding.exchange,
+        "every queue is bound to it by its own name, and no other binding can be added",
+    )?;
+    if let Destination::Exchange(destination) = &binding.destination {
+        reject_default(destination, "it cannot be bound to another exchange")?;
+        if *destination == binding.exchange {
+            let text = format!(
+                "exchange {destination} cannot be bound to itself; bind it to another exchange or to a queue"
+            );
+            return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+        }
+    }
+    Ok(())
+}
+
+/// Checks the arguments of a binding whose source is of this `kind`.
+///
+/// # Errors
+/// The binding has arguments, and the source is not a headers exchange.
+pub fn check_arguments(binding: &Binding, kind: ExchangeKind) -> Result<(), ErrorBody> {
     let Binding { exchange, arguments, .. } = binding;
     match kind {
         ExchangeKind::Headers => Ok(()),

@@ -207,7 +207,7 @@ impl Catalog {
 
 /// Validates the options of an AMQP declaration. Limits above what this broker can represent are
 /// lowered to its maximum, because RabbitMQ accepts them.
-fn checked_amqp(mut options: QueueOptions) -> Result<QueueOptions, ErrorBody> {
+pub(super) fn checked_amqp(mut options: QueueOptions) -> Result<QueueOptions, ErrorBody> {
     options.replicas = options.replicas.min(REPLICAS_MAX);
     check_options(&options)?;
     if options.lifetime.expires_ms == Some(0) {

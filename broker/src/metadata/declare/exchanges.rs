@@ -440,11 +440,14 @@ impl Catalog {
 }
 
 /// Whether every broker version supports these options.
-fn needs_no_feature_level(options: &ExchangeOptions) -> bool {
+pub(super) fn needs_no_feature_level(options: &ExchangeOptions) -> bool {
     options.is_plain() && matches!(options.kind, ExchangeKind::Direct | ExchangeKind::Fanout)
 }
 
-fn check_options(name: &ExchangeName, options: &ExchangeOptions) -> Result<(), ErrorBody> {
+pub(super) fn check_options(
+    name: &ExchangeName,
+    options: &ExchangeOptions,
+) -> Result<(), ErrorBody> {
     let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
     match &options.alternate {
         Some(alternate) if alternate.is_default() => invalid(

@@ -5,6 +5,7 @@ pub(super) mod auto_delete;
 pub(super) mod bindings;
 pub(super) mod create;
 pub(super) mod delete;
+mod dry_run;
 pub(super) mod ephemeral;
 mod ephemeral_space;
 pub(super) mod exchanges;

@@ -28,7 +28,7 @@ use crate::metadata::Catalog;
 
 /// Maximum number of policies per virtual host. A policy change matches every name against all of
 /// them.
-const POLICIES_MAX: usize = 100;
+pub const POLICIES_MAX: usize = 100;
 
 /// A policy with its compiled pattern.
 #[derive(Debug)]
@@ -171,7 +171,7 @@ fn smaller(one: Option<u64>, other: Option<u64>) -> Option<u64> {
 }
 
 /// Validates and normalizes a policy.
-fn checked(policy: Policy) -> Result<Policy, ErrorBody> {
+pub(super) fn checked(policy: Policy) -> Result<Policy, ErrorBody> {
     let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
     if let Err(error) = Pattern::new(&policy.pattern) {
         return invalid(format!("pattern: {error}"));

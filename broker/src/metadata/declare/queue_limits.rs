@@ -27,32 +27,8 @@ impl Catalog {
         options: &QueueOptions,
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
-        let limits = options.limits;
-        let QueueLimits {
-            message_ttl_ms,
-            delivery_limit,
-            max_length,
-            max_bytes,
-            overflow: _,
-            max_priority,
-            retries,
-        } = limits;
-        if max_priority.is_some() || retries.is_some() {
-            let what = "queues with priorities or delayed retries (max_priority, retries)";
-            return self.require_feature_level(FEATURE_LEVEL_PRIORITIES, what, deadline).await;
-        }
-        if options.dead_letters != DeadLetters::default() {
-            let what = "queues with a dead-letter exchange";
-            return self.require_feature_level(FEATURE_LEVEL_DEAD_LETTERS, what, deadline).await;
-        }
-        if max_length.is_some() || max_bytes.is_some() {
-            let what = "queues with a length limit (max_length, max_bytes)";
-            return self.require_feature_level(FEATURE_LEVEL_LENGTHS, what, deadline).await;
-        }
-        if message_ttl_ms.is_none() && delivery_limit.is_none() {
-            return Ok(());
-        }
-        self.require_feature_level(FEATURE_LEVEL_LIMITS, "queues with limits", deadline).await
+        let Some((level, what)) = feature_level(options) else { return Ok(()) };
+        self.require_feature_level(level, what, deadline).await
     }
 
     /// Checks that every current and future broker supports the per-message TTLs in `messages`.
@@ -94,6 +70,31 @@ impl Catalog {
 /// Default delivery limit of a queue with a dead-letter exchange, as in RabbitMQ. A poison message
 /// is then kept as a dead letter instead of crashing consumers forever.
 pub(crate) const DELIVERY_LIMIT_WITH_DEAD_LETTERS: u32 = 20;
+
+/// The feature level that the limits and dead-lettering options need, with the feature's name.
+pub(super) fn feature_level(options: &QueueOptions) -> Option<(u32, &'static str)> {
+    let QueueLimits {
+        message_ttl_ms,
+        delivery_limit,
+        max_length,
+        max_bytes,
+        overflow: _,
+        max_priority,
+        retries,
+    } = options.limits;
+    if max_priority.is_some() || retries.is_some() {
+        let what = "queues with priorities or delayed retries (max_priority, retries)";
+        return Some((FEATURE_LEVEL_PRIORITIES, what));
+    }
+    if options.dead_letters != DeadLetters::default() {
+        return Some((FEATURE_LEVEL_DEAD_LETTERS, "queues with a dead-letter exchange"));
+    }
+    if max_length.is_some() || max_bytes.is_some() {
+        return Some((FEATURE_LEVEL_LENGTHS, "queues with a length limit (max_length, max_bytes)"));
+    }
+    let has_limits = message_ttl_ms.is_some() || delivery_limit.is_some();
+    has_limits.then_some((FEATURE_LEVEL_LIMITS, "queues with limits"))
+}
 
 /// Validates the limits and dead-lettering options. Returns the limits with defaults applied.
 pub(crate) fn checked(options: &QueueOptions) -> Result<QueueLimits, ErrorBody> {

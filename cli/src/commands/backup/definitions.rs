@@ -2,9 +2,13 @@
 //! the cluster-wide settings and, optionally, the users.
 
 mod amqp;
+mod apply;
 mod document;
 mod plan;
 mod policies;
+mod preflight;
+mod settings;
+mod syntax;
 #[cfg(test)]
 mod tests;
 
@@ -12,12 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use bellwether_client::{Client, NumberOf, QueueName};
+use bellwether_client::Client;
 use serde_json::json;
 
 use super::users::{self, UserAction};
 use super::{BackupArgs, RestoreArgs};
-use crate::commands::quotas::check_fits;
 use crate::commands::table::{counted, print_json, print_line};
 use crate::outcome::Failure;
 
@@ -97,10 +100,10 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let found = read_cluster(&client, args.client.vhost.as_str()).await?;
     let mut plan = plan(&wanted, &found);
     if let Some(wanted) = wanted_users {
-        plan.users = users::plan(wanted, &users::read(&client).await?).map_err(in_file)?;
-        // Restore the current user last, because resetting its password closes this connection.
-        let me = args.client.login.user.as_ref();
-        plan.users.sort_by_key(|restored| Some(restored.user()) == me);
+        let found = users::read(&client).await?;
+        plan.users = users::plan(wanted, &found).map_err(in_file)?;
+        let ordered = users::order(&mut plan.users, &found, args.client.login.user.as_ref());
+        plan.differences.extend(ordered.err());
         if !args.replace {
             let differences = plan.users.iter().filter_map(UserAction::difference);
             plan.differences.extend(
@@ -112,12 +115,12 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     if !plan.differences.is_empty() {
         return Err(Failure::NotDone(conflict_message(&plan.differences)));
     }
-    check_quotas(&client, &plan).await?;
+    preflight::check(&client, &mut plan, &wanted, &found).await?;
     for remark in &plan.remarks {
         eprintln!("{remark}");
     }
     if !args.dry_run {
-        apply_plan(&client, &plan, &wanted.amqp).await?;
+        apply::apply(&client, &plan, &wanted.amqp).await?;
     }
     print_report(&plan, args.dry_run, args.client.json)
 }
@@ -155,9 +158,15 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
         client.policies().await?.into_iter().map(PolicyJson::of).collect();
     let exchanges: BTreeMap<String, Exchange> = exchanges.collect();
     let queues: BTreeMap<String, Options> = queues.collect();
-    // Exclusive queues have bindings but no definition, and end with their connection.
-    let lasts =
-        |bound: &BindingJson| bound.destination.is_some() || queues.contains_key(&bound.queue);
+    // Exclusive queues have bindings but no definition, and end with their connection. An object
+    // that was declared between the listings is missing too, and its bindings could not be restored.
+    let lasts = |bound: &BindingJson| {
+        let has_destination = match &bound.destination {
+            Some(name) => exchanges.contains_key(name),
+            None => queues.contains_key(&bound.queue),
+        };
+        has_destination && exchanges.contains_key(&bound.exchange)
+    };
     let bindings: BTreeSet<BindingJson> = bindings.filter(lasts).collect();
     let amqp = AmqpJson::read(client).await?;
     let format = match policies.is_empty() {
@@ -176,56 +185,6 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
         settings: client.settings().await?.into_iter().collect(),
         users: None,
     })
-}
-
-/// Checks the quotas up front to avoid a partial restore. A quota that the backup itself sets is
-/// left for the brokers to enforce once they have applied it.
-async fn check_quotas(client: &Client, plan: &Plan) -> Result<(), Failure> {
-    let more = [
-        (NumberOf::Exchanges, plan.exchanges.len()),
-        (NumberOf::Queues, plan.queues.len()),
-        (NumberOf::Bindings, plan.bindings.len()),
-    ];
-    let brings = |of: NumberOf| plan.settings.iter().any(|(key, _)| key == of.setting());
-    let more: Vec<_> = more.into_iter().filter(|(of, more)| *more > 0 && !brings(*of)).collect();
-    if more.is_empty() {
-        return Ok(());
-    }
-    check_fits(&client.count_objects().await?, &more)
-}
-
-/// Applies the plan in dependency order: settings first because they may raise quotas, and bindings
-/// after both of their ends. An interrupted restore can be rerun, since existing objects are left
-/// alone.
-async fn apply_plan(client: &Client, plan: &Plan, amqp: &AmqpJson) -> Result<(), Failure> {
-    for (key, value) in &plan.settings {
-        client.change_setting(key, Some(value)).await?;
-    }
-    for (name, kind) in &plan.exchanges {
-        let options = kind.options()?;
-        match amqp.exchanges.get(name) {
-            Some(amqp) => client.declare_amqp_exchange(name, options, amqp.declaration()).await?,
-            None => client.declare_exchange(name, options).await?,
-        }
-    }
-    for (name, policy) in &plan.policies {
-        client.set_policy(policy.policy(name)?).await?;
-    }
-    for (name, options) in &plan.queues {
-        let (queue, options) = (QueueName::new(name).map_err(Failure::usage)?, options.options()?);
-        if let Some(amqp) = amqp.queues.get(name) {
-            client.declare_amqp_queue(queue, options, amqp.declaration()).await?;
-        } else if let Some(warning) = client.declare_with(queue, options).await?.warning {
-            eprintln!("{warning}");
-        }
-    }
-    for bound in &plan.bindings {
-        client.bind_with(bound.binding()?).await?;
-    }
-    for user in &plan.users {
-        user.apply(client).await?;
-    }
-    Ok(())
 }
 
 fn print_report(plan: &Plan, dry_run: bool, json: bool) -> Result<(), Failure> {

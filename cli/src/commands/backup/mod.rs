@@ -85,6 +85,13 @@ fn warn_about_patterns(patterns: &[String]) {
     }
 }
 
+/// Warns that the broker could not check a restore in advance.
+fn warn_unchecked() {
+    eprintln!(
+        "warning: the broker is too old to check a restore in advance, so it may still refuse a part"
+    );
+}
+
 /// Whether `queue` matches one of `patterns`. An empty list selects every queue.
 fn is_selected(patterns: &[String], queue: &str) -> bool {
     patterns.is_empty() || patterns.iter().any(|pattern| WildMatch::new(pattern).matches(queue))

@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_client::{Client, UserName};
+use bellwether_client::{Client, UserName, UserTag};
 use bellwether_coordinator::records::UnknownFields;
-use bellwether_coordinator::users::UserRecord;
+use bellwether_coordinator::users::{Pattern, UserRecord};
 use serde_json::Value;
 
 use crate::outcome::Failure;
@@ -65,6 +65,8 @@ pub fn plan(
         let user = UserName::new(name).map_err(|error| unreadable(error.to_string()))?;
         let record = UserRecord::parse(json.to_string().as_bytes())
             .map_err(|error| unreadable(error.to_string()))?;
+        let before = plan.len();
+        let refusal = check_record(&record);
         match found.get(&user) {
             None => plan.push(UserAction::Create(user, record)),
             Some(there) if is_same(there, &record) => {}
@@ -75,8 +77,64 @@ pub fn plan(
                 plan.push(UserAction::Replace(user, Box::new(there.clone()), record));
             }
         }
+        if plan.len() > before {
+            refusal.map_err(|why| format!("cannot restore user {name}: {why}"))?;
+        }
     }
     Ok(plan)
+}
+
+/// Refuses what a broker would.
+fn check_record(record: &UserRecord) -> Result<(), String> {
+    if !record.credentials.has_default_parameters() {
+        return Err("its salt length or iteration count is not one that brokers accept".to_owned());
+    }
+    let patterns =
+        record.permissions.values().flat_map(|one| [&one.configure, &one.write, &one.read]);
+    patterns
+        .map(|pattern| Pattern::new(pattern))
+        .try_for_each(|parsed| parsed.map(drop))
+        .map_err(|error| error.to_string())
+}
+
+/// Sorts `actions` so that an administrator loses its tag only after others have gained theirs. The
+/// current user `me` comes last, because a new password closes its connection.
+///
+/// # Errors
+/// A broker would refuse an action in any order.
+pub fn order(
+    actions: &mut [UserAction],
+    found: &BTreeMap<UserName, UserRecord>,
+    me: Option<&UserName>,
+) -> Result<(), String> {
+    actions.sort_by_key(|action| (Some(action.user()) == me, action.demotes()));
+    let mut administrators: BTreeSet<&UserName> =
+        found.iter().filter(|(_, user)| is_administrator(user)).map(|(name, _)| name).collect();
+    for action in &*actions {
+        let (UserAction::Create(name, wanted)
+        | UserAction::GrantPermissions(name, wanted)
+        | UserAction::Replace(name, _, wanted)) = action;
+        if is_administrator(wanted) {
+            administrators.insert(name);
+        } else if administrators.remove(name) && administrators.is_empty() {
+            return Err(format!(
+                "user {name} is the last administrator, but is none in the backup"
+            ));
+        }
+        let resets_password =
+            found.get(name).is_some_and(|there| there.credentials != wanted.credentials);
+        if Some(name) == me && action.demotes() && resets_password {
+            return Err(format!(
+                "user {name} cannot replace both its own password and its administrator tag; \
+                 restore as another administrator"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn is_administrator(user: &UserRecord) -> bool {
+    user.tags.contains(&UserTag::Administrator)
 }
 
 fn is_same(one: &UserRecord, other: &UserRecord) -> bool {
@@ -124,27 +182,32 @@ impl UserAction {
                 for host in there.permissions.keys().filter(|host| !kept.contains(host)) {
                     client.set_permissions(name, host, None).await?;
                 }
-                if there.tags != wanted.tags {
-                    client.set_tags(name, tags(wanted), false).await?;
-                }
                 (name, wanted)
             }
         };
         for (host, permissions) in &wanted.permissions {
             client.set_permissions(name, host, Some(permissions.clone())).await?;
         }
-        // Change the password last: that closes the user's connections, possibly including this
-        // one.
-        if let UserAction::Replace(name, there, wanted) = self
-            && there.credentials != wanted.credentials
-        {
-            client.restore_password(name, wanted.credentials.clone()).await?;
+        // The tags and the password come last: for the current user, they may end its right to
+        // change users and close this connection.
+        if let UserAction::Replace(name, there, wanted) = self {
+            if there.tags != wanted.tags {
+                client.set_tags(name, tags(wanted), false).await?;
+            }
+            if there.credentials != wanted.credentials {
+                client.restore_password(name, wanted.credentials.clone()).await?;
+            }
         }
         Ok(())
     }
 
+    /// Whether the action takes the administrator tag away.
+    fn demotes(&self) -> bool {
+        matches!(self, UserAction::Replace(_, there, wanted) if is_administrator(there) && !is_administrator(wanted))
+    }
+
     /// The user that the action applies to.
-    pub fn user(&self) -> &UserName {
+    fn user(&self) -> &UserName {
         match self {
             UserAction::Create(name, _)
             | UserAction::GrantPermissions(name, _)
@@ -153,13 +216,13 @@ impl UserAction {
     }
 }
 
-fn tags(record: &UserRecord) -> Vec<bellwether_client::UserTag> {
+fn tags(record: &UserRecord) -> Vec<UserTag> {
     record.tags.iter().copied().collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use bellwether_client::{Credentials, Password, Permissions, UserTag, VirtualHost};
+    use bellwether_client::{Credentials, Password, Permissions, VirtualHost};
 
     use super::*;
 
@@ -219,6 +282,25 @@ mod tests {
         // With a permission that the backup does not know it is another one.
         let more = users(&[("a", record("one", "y"))]);
         assert!(plan_of(&more)[0].difference().is_some());
+    }
+
+    #[test]
+    fn an_administrator_is_demoted_after_its_successor_is_created_and_never_as_the_last() {
+        let plain = record("one", "x");
+        let administrator = UserRecord { tags: [UserTag::Administrator].into(), ..plain.clone() };
+        let found = users(&[("a", administrator.clone())]);
+        let ordered = |wanted: &[(&str, UserRecord)]| {
+            let mut actions = plan(&to_json(&users(wanted)).unwrap(), &found)?;
+            order(&mut actions, &found, None)?;
+            Ok::<_, String>(
+                actions.iter().map(|action| action.user().to_string()).collect::<Vec<_>>(),
+            )
+        };
+        assert_eq!(ordered(&[("a", plain.clone()), ("b", administrator)]).unwrap(), ["b", "a"]);
+        assert!(ordered(&[("a", plain)]).unwrap_err().contains("last administrator"));
+        assert!(
+            ordered(&[("b", record("one", "("))]).unwrap_err().contains("cannot restore user b")
+        );
     }
 
     #[test]

@@ -454,6 +454,7 @@ fn requests() -> Vec<(&'static str, Request)> {
                 more: true,
             }),
         ),
+        ("DryRun", Request::DryRun(DryRun::ChangeSetting { key: "k".to_owned() })),
         ("Attention", Request::Attention { limit: 10 }),
         ("Retire", Request::Retire { broker: BrokerId(2) }),
         ("ClearTaint", Request::ClearTaint { queue: name("orders"), epoch: Epoch(3) }),

@@ -2,6 +2,7 @@
 //! republishing.
 
 mod format;
+mod preflight;
 mod progress;
 mod read;
 mod restore;

@@ -133,6 +133,18 @@ impl Progress {
         format!("restore-{}-{}", self.restore, queue.id)
     }
 
+    /// Checks that the file can be created, without creating it.
+    pub fn check_writable(&self) -> Result<(), Failure> {
+        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty());
+        rustix::fs::access(dir.unwrap_or(Path::new(".")), rustix::fs::Access::WRITE_OK).map_err(|error| {
+            Failure::NotDone(format!(
+                "nothing was published: cannot write {}: {error}. Copy or link the backup into a \
+                 writable directory",
+                self.path.display()
+            ))
+        })
+    }
+
     /// Replaces the file atomically and syncs it, so that the restore can rely on it after a crash.
     pub fn save(&self) -> Result<(), Failure> {
         let failed =

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::format::{BackupMessage, Begin, QueueEnd};
 use super::now_ms;
+use super::preflight::{self, Totals};
 use super::progress::{Progress, QueueProgress};
 use super::read::{Part, Reader};
 use super::verify::{Verdict, verify};
@@ -47,6 +48,7 @@ pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
 struct BackupContents {
     begin: Begin,
     queues: BTreeMap<String, QueueEnd>,
+    totals: BTreeMap<String, Totals>,
 }
 
 /// Validates the whole file before anything is published.
@@ -62,10 +64,14 @@ fn inspect(args: &RestoreArgs) -> Result<BackupContents, Failure> {
         )));
     }
     let (mut queues, mut name) = (BTreeMap::new(), String::new());
+    let mut totals: BTreeMap<String, Totals> = BTreeMap::new();
     reader
         .check(|part| match part {
             Part::Queue(queue) => name.clone_from(&queue.name),
-            Part::Messages(_) => {}
+            Part::Messages(messages) => {
+                let totals = totals.entry(name.clone()).or_default();
+                messages.iter().for_each(|message| totals.add(message));
+            }
             Part::QueueEnd(end) if is_selected(&args.queues, &name) => {
                 queues.insert(name.clone(), end.clone());
             }
@@ -75,7 +81,7 @@ fn inspect(args: &RestoreArgs) -> Result<BackupContents, Failure> {
     if queues.is_empty() {
         return Err(in_file("the backup contains no matching queue".to_owned()));
     }
-    Ok(BackupContents { begin, queues })
+    Ok(BackupContents { begin, queues, totals })
 }
 
 async fn run(args: &RestoreArgs, found: BackupContents) -> Result<(), Failure> {
@@ -90,6 +96,7 @@ async fn run(args: &RestoreArgs, found: BackupContents) -> Result<(), Failure> {
     )?;
     let there = describe_targets(&client, &found).await?;
     check_targets(args, &there, &progress)?;
+    preflight::check(&client, &found.totals, &there, &progress).await?;
     if args.dry_run {
         return print_report(args, &found, &BTreeMap::new(), resumed, &[]);
     }
@@ -248,6 +255,7 @@ impl QueuePublisher {
             .producer()
             .to_queue(name.as_str())
             .named(producer, confirmed + 1)
+            .allow_added_headers()
             .window(WINDOW_MESSAGES)
             .deadline(NO_DEADLINE)
             .start()

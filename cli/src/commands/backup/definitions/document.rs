@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::amqp::AmqpJson;
 use super::policies::PolicyJson;
+use super::syntax;
 use crate::commands::backup::data;
 use crate::commands::backup::users::Users;
 use crate::commands::limits::retries_text;
@@ -36,8 +37,8 @@ pub const FORMAT_WITH_POLICIES: u32 = 7;
 pub const FORMAT_WITH_AMQP: u32 = 8;
 pub const FORMAT_NEWEST: u32 = FORMAT_WITH_AMQP;
 
-/// The backup document. Newer versions may add fields, and raise `format` only if this version
-/// could not restore correctly without them.
+/// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
+/// in `syntax.rs`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Definitions {
     pub format: u32,
@@ -105,7 +106,9 @@ impl Options {
     pub fn options(&self) -> Result<QueueOptions, Failure> {
         Ok(QueueOptions {
             replicas: self.replicas,
-            min_isr: Some(self.min_isr),
+            // A definition records the default like an explicit value. Only the default can be
+            // declared with fewer brokers than `min_isr`, as it may have been originally.
+            min_isr: Some(self.min_isr).filter(|min_isr| *min_isr != self.replicas / 2 + 1),
             class: self.class.into(),
             single_active_consumer: self.single_active_consumer,
             limits: self.limits.into(),
@@ -316,8 +319,16 @@ impl BindingJson {
         }
     }
 
+    /// Whether the destination is an exchange, and its name.
+    pub fn end(&self) -> (bool, &str) {
+        (self.destination.is_some(), self.destination.as_deref().unwrap_or(&self.queue))
+    }
+
     pub fn binding(&self) -> Result<Binding, Failure> {
         let destination = match &self.destination {
+            Some(_) if !self.queue.is_empty() => {
+                return Err(Failure::usage("set either \"queue\" or \"destination\", not both"));
+            }
             Some(name) => Destination::Exchange(ExchangeName::new(name).map_err(Failure::usage)?),
             None => Destination::Queue(QueueName::new(&self.queue).map_err(Failure::usage)?),
         };
@@ -330,24 +341,33 @@ impl BindingJson {
     }
 }
 
+impl std::fmt::Display for BindingJson {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (exchange, (_, destination), key) = (&self.exchange, self.end(), &self.routing_key);
+        write!(f, "binding from {exchange:?} to {destination:?} with key {key:?}")
+    }
+}
+
 pub fn parse(text: &[u8]) -> Result<Definitions, String> {
     if data::is_data(text) {
         return Err("this is a data backup: restore it with --data".to_owned());
     }
+    let text = &syntax::decode(text)?;
     // Parse the format version first, because a newer format may have a different schema.
     #[derive(Deserialize)]
     struct Versioned {
         format: u32,
     }
     let unreadable = |error: serde_json::Error| format!("not a definitions backup: {error}");
-    let Versioned { format } = serde_json::from_slice(text).map_err(unreadable)?;
+    let Versioned { format } = serde_json::from_str(text).map_err(unreadable)?;
     if format > FORMAT_NEWEST {
         return Err(format!(
             "the file has format {format}, but this version of Bellwether supports formats up to \
              {FORMAT_NEWEST}: restore it with a newer version"
         ));
     }
-    let mut wanted: Definitions = serde_json::from_slice(text).map_err(unreadable)?;
+    syntax::check_keys(text)?;
+    let mut wanted: Definitions = serde_json::from_str(text).map_err(unreadable)?;
     for options in wanted.queues.values_mut().filter(|one| one.dead_letter_exchange.is_none()) {
         // Without a dead-letter exchange, 0 and unset both mean unlimited. With one, unset means
         // 20.

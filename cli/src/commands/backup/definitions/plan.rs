@@ -1,7 +1,7 @@
 //! Restore planning: diffs a backup against the cluster to find missing objects and conflicts. Does
 //! no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{ExchangeKind, ExchangeOptions};
 
@@ -18,6 +18,8 @@ const DIFFERENCES_SHOWN: usize = 20;
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub exchanges: Vec<(String, Exchange)>,
+    /// Exchanges that are first declared without options, to break a cycle of alternates.
+    pub placeholders: BTreeSet<String>,
     pub queues: Vec<(String, Options)>,
     pub bindings: Vec<BindingJson>,
     pub policies: Vec<(String, PolicyJson)>,
@@ -61,26 +63,25 @@ fn recreate_deleted_alternates(plan: &mut Plan, wanted: &Definitions, found: &De
     plan.exchanges.extend(lost.into_iter().map(|alternate| (alternate, fanout())));
 }
 
-/// Sorts `exchanges` so that each follows its alternate. Removes and returns those blocked by a
-/// cycle, which deleting and redeclaring an exchange can create.
-fn alternates_first(
-    exchanges: &mut Vec<(String, Exchange)>,
-    amqp: &AmqpJson,
-) -> Vec<(String, Exchange)> {
-    let mut left = std::mem::take(exchanges);
-    loop {
-        let waits = |of: &[(String, Exchange)], name: Option<&str>| {
-            of.iter().any(|(other, _)| Some(other.as_str()) == name)
+/// Sorts the plan's exchanges so that each follows its alternate. Deleting and redeclaring an
+/// exchange can create a cycle of alternates, which is restored the same way, with a placeholder.
+fn alternates_first(plan: &mut Plan, amqp: &AmqpJson) {
+    let mut left: BTreeMap<String, Exchange> = plan.exchanges.drain(..).collect();
+    while let Some(first) = left.keys().next() {
+        let awaited = |name: &str| {
+            let alternate = required_alternate(name, left.get(name)?, amqp)?;
+            (left.contains_key(alternate) && !plan.placeholders.contains(alternate))
+                .then_some(alternate)
         };
-        let (later, now): (Vec<_>, Vec<_>) = left
-            .iter()
-            .cloned()
-            .partition(|(name, exchange)| waits(&left, required_alternate(name, exchange, amqp)));
-        if now.is_empty() {
-            return later;
+        let ready: Vec<String> =
+            left.keys().filter(|name| awaited(name).is_none()).cloned().collect();
+        if ready.is_empty() {
+            // Every exchange waits for another, so this many steps end inside a cycle.
+            let chain = std::iter::successors(Some(first.as_str()), |name| awaited(name));
+            let in_cycle = chain.take(left.len() + 1).last().map(str::to_owned);
+            plan.placeholders.extend(in_cycle);
         }
-        exchanges.extend(now);
-        left = later;
+        plan.exchanges.extend(ready.iter().filter_map(|name| left.remove_entry(name)));
     }
 }
 
@@ -97,12 +98,7 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
         }
     }
     recreate_deleted_alternates(&mut plan, wanted, found);
-    for (name, _) in alternates_first(&mut plan.exchanges, &wanted.amqp) {
-        plan.differences.push(format!(
-            "exchange {name} depends on a cycle of alternate exchanges, so none of them can be \
-             declared first; remove one of the alternates from the backup"
-        ));
-    }
+    alternates_first(&mut plan, &wanted.amqp);
     for (name, options) in &wanted.queues {
         match found.queues.get(name) {
             None => plan.queues.push((name.clone(), options.clone())),
@@ -136,17 +132,21 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
 }
 
 pub fn conflict_message(differences: &[String]) -> String {
-    let mut text =
-        "nothing was restored because the backup conflicts with existing definitions:".to_owned();
-    for difference in differences.iter().take(DIFFERENCES_SHOWN) {
+    let intro = "nothing was restored because the backup conflicts with existing definitions:";
+    let advice =
+        "Delete the conflicting definitions from the cluster, or remove them from the backup.";
+    format!("{}\n{advice}", bulleted(intro, differences))
+}
+
+/// `intro`, followed by the first of `items` on indented lines.
+pub fn bulleted(intro: &str, items: &[String]) -> String {
+    let mut text = intro.to_owned();
+    for item in items.iter().take(DIFFERENCES_SHOWN) {
         text.push_str("\n  ");
-        text.push_str(difference);
+        text.push_str(item);
     }
-    if let Some(more) = differences.len().checked_sub(DIFFERENCES_SHOWN).filter(|more| *more > 0) {
+    if let Some(more) = items.len().checked_sub(DIFFERENCES_SHOWN).filter(|more| *more > 0) {
         text.push_str(&format!("\n  and {more} more"));
     }
-    text.push_str(
-        "\nDelete the conflicting definitions from the cluster, or remove them from the backup.",
-    );
     text
 }

@@ -193,7 +193,8 @@ fn exchanges_and_bindings_of_every_kind_are_in_a_backup_and_come_back_alternates
     let closed =
         Exchange::With { kind: "headers".into(), internal: false, auto_delete: false, alternate };
     circle.exchanges.insert("c".into(), closed);
-    assert_eq!(plan(&circle, &nothing).differences.len(), 3, "each is named");
+    let made = plan(&circle, &nothing);
+    assert_eq!((made.exchanges.len(), made.placeholders.len()), (3, 1));
     assert_eq!(plan(&circle, &circle), Plan::default(), "what is there is left alone");
 }
 

@@ -1,0 +1,110 @@
+//! Dry runs of declarations: the checks of the real ones, against the cache and without a write.
+
+use bellwether_coordinator::records::{
+    FEATURE_LEVEL_AMQP, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_POLICIES,
+};
+use bellwether_protocol::client::{
+    Binding, ExchangeOptions, Lifetime, Number, NumberOf, Policy, QueueOptions,
+};
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use uuid::Uuid;
+
+use super::{bindings, create, ephemeral, exchanges, policies, queue_limits, queues};
+use crate::metadata::Catalog;
+
+impl Catalog {
+    /// Checks the declaration of a new queue.
+    pub(crate) fn dry_run_queue(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+        options: QueueOptions,
+        is_amqp: bool,
+    ) -> Result<(), ErrorBody> {
+        queues::reject_reserved(name)?;
+        let options = match is_amqp {
+            true => create::checked_amqp(options)?,
+            false => queues::checked_native(options)?,
+        };
+        if let Some(holder) = self.find_queue(host, name).filter(|queue| queue.owner.is_some()) {
+            return Err(ephemeral::held_exclusively(name, holder.queue));
+        }
+        let levels = [
+            is_amqp.then_some(FEATURE_LEVEL_AMQP),
+            options.single_active_consumer.then_some(FEATURE_LEVEL_EXCHANGES),
+            (options.lifetime != Lifetime::default()).then_some(FEATURE_LEVEL_POLICIES),
+            queue_limits::feature_level(&options).map(|(level, _)| level),
+        ];
+        if let Some(level) = levels.into_iter().flatten().max() {
+            self.check_live_feature_level(level, "queues with these options")?;
+        }
+        self.plan(QueueId(Uuid::nil()), host, name, &options).map(drop)
+    }
+
+    /// Checks the declaration of a new exchange. Its alternate need not exist.
+    pub(crate) fn dry_run_exchange(
+        &self,
+        name: &ExchangeName,
+        options: &ExchangeOptions,
+        is_amqp: bool,
+    ) -> Result<(), ErrorBody> {
+        exchanges::reject_default(name, "it always exists and cannot be declared")?;
+        if is_amqp {
+            return self.check_live_feature_level(FEATURE_LEVEL_AMQP, "AMQP");
+        }
+        exchanges::check_options(name, options)?;
+        if exchanges::needs_no_feature_level(options) {
+            return Ok(());
+        }
+        self.check_live_feature_level(FEATURE_LEVEL_EXCHANGES, "exchanges with these options")
+    }
+
+    /// Checks a binding whose ends need not exist. Returns the limit on the bindings of one
+    /// destination, with a usage of 0.
+    pub(crate) fn dry_run_binding(&self, binding: &Binding) -> Result<Number, ErrorBody> {
+        bindings::check_ends(binding)?;
+        if binding.destination.queue().is_none() {
+            let what = "exchange-to-exchange bindings";
+            self.check_live_feature_level(FEATURE_LEVEL_EXCHANGES, what)?;
+        }
+        let most = self.shared.settings.borrow().limits.quotas.bindings_per_queue_max as u64;
+        Ok(Number { of: NumberOf::BindingsOfQueue, used: 0, most })
+    }
+
+    /// Checks a policy.
+    pub(crate) fn dry_run_policy(&self, policy: Policy) -> Result<(), ErrorBody> {
+        policies::checked(policy)?;
+        self.check_live_feature_level(FEATURE_LEVEL_POLICIES, "policies")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_coordinator::records::BrokerRecord;
+    use bellwether_protocol::client::ExchangeKind;
+    use bellwether_protocol::error::ErrorCode;
+
+    use super::*;
+    use crate::metadata::test_support::*;
+
+    #[tokio::test]
+    async fn a_dry_run_refuses_what_an_older_broker_does_not_support() {
+        let broker = TestBroker::new().await;
+        let exchange = ExchangeName::new("e").unwrap();
+        let results = |catalog: &Catalog| {
+            [
+                catalog.dry_run_queue(&host(), &queue("q"), options(1), true),
+                catalog.dry_run_exchange(&exchange, &ExchangeKind::Direct.into(), true),
+            ]
+            .map(|result| result.map_err(|error| error.code))
+        };
+        assert_eq!(results(&broker.catalog), [Ok(()); 2]);
+        assert!(broker.catalog.find_queue(&host(), &queue("q")).is_none());
+        let older = BrokerRecord { feature_level: FEATURE_LEVEL_POLICIES, ..record(life(2)) };
+        register_with(&*broker.session, older).await;
+        let refused = |catalog: &Catalog| results(catalog) == [Err(ErrorCode::NotAllowed); 2];
+        broker.until("both are refused", refused).await;
+    }
+}

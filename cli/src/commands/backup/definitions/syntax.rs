@@ -1,0 +1,218 @@
+//! Checks of a definitions file that people may have edited: its text encoding and its keys. An
+//! unknown or repeated key is refused, because the parser would silently drop its value.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use serde_json::Value;
+
+use crate::serve::layers::suggestion;
+
+/// The keys that a part of the document may have.
+enum Shape {
+    /// A value without keys, or one whose keys the user chooses.
+    Any,
+    /// An object with these keys. Each group is a list of keys whose values share a shape.
+    Fields(&'static [(&'static [&'static str], &'static Shape)]),
+    /// A list, or an object with names as keys.
+    Each(&'static Shape),
+}
+
+use Shape::{Any, Each, Fields};
+
+const DOCUMENT: Shape = Fields(&[
+    (&["format", "virtual_host", "settings"], &Any),
+    (&["exchanges"], &Each(&EXCHANGE)),
+    (&["queues"], &Each(&QUEUE)),
+    (&["bindings"], &Each(&BINDING)),
+    (&["policies"], &Each(&POLICY)),
+    (&["amqp"], &Fields(&[(&["exchanges", "queues"], &Each(&AMQP_DECLARATION))])),
+    (&["users"], &Each(&USER)),
+]);
+const EXCHANGE: Shape = Fields(&[(&["kind", "internal", "auto_delete", "alternate"], &Any)]);
+const QUEUE: Shape = Fields(&[
+    (&["replicas", "min_isr", "class", "single_active_consumer", "auto_delete"], &Any),
+    (QUEUE_AND_POLICY_KEYS, &Any),
+    (&["retries"], &RETRIES),
+]);
+const POLICY: Shape = Fields(&[
+    (&["pattern", "priority", "alternate"], &Any),
+    (QUEUE_AND_POLICY_KEYS, &Any),
+    (&["retries"], &RETRIES),
+]);
+const QUEUE_AND_POLICY_KEYS: &[&str] = &[
+    "message_ttl_ms",
+    "delivery_limit",
+    "max_length",
+    "max_bytes",
+    "overflow",
+    "max_priority",
+    "dead_letter_exchange",
+    "dead_letter_routing_key",
+    "expires_ms",
+];
+const RETRIES: Shape =
+    Fields(&[(&["first_ms", "factor_percent", "jitter_percent", "most_ms"], &Any)]);
+const BINDING: Shape =
+    Fields(&[(&["exchange", "queue", "destination", "routing_key", "arguments"], &Any)]);
+const AMQP_DECLARATION: Shape = Fields(&[(&["durable", "arguments"], &Any)]);
+const USER: Shape = Fields(&[
+    (&["mechanism", "salt", "iterations", "stored_key", "server_key", "tags"], &Any),
+    (&["permissions"], &Each(&Fields(&[(&["configure", "write", "read"], &Any)]))),
+]);
+
+/// Decodes UTF-8 or UTF-16, with or without a byte-order mark.
+pub fn decode(bytes: &[u8]) -> Result<String, String> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let (pairs, rest) = bytes.as_chunks();
+        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+        String::from_utf16(&units).ok().filter(|text| rest.is_empty() && !text.contains('\0'))
+    };
+    // JSON starts with an ASCII character, so a zero byte there means UTF-16.
+    let text = match bytes {
+        [0xFF, 0xFE, ..] | [_, 0, ..] => utf16(u16::from_le_bytes),
+        [0xFE, 0xFF, ..] | [0, _, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8(bytes.to_vec()).ok(),
+    };
+    let text = text.ok_or("the file is neither UTF-8 nor UTF-16 text: save it as UTF-8")?;
+    Ok(text.trim_start_matches('\u{FEFF}').to_owned())
+}
+
+/// Refuses unknown and repeated keys at every level of the document.
+pub fn check_keys(text: &str) -> Result<(), String> {
+    serde_json::from_str::<UniqueKeys>(text).map_err(|error| error.to_string())?;
+    let document = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    check_shape(&document, &DOCUMENT, "")
+}
+
+/// `path` locates `value` for the error message. Values of the wrong type are left to the parser.
+fn check_shape(value: &Value, shape: &Shape, path: &str) -> Result<(), String> {
+    match (shape, value) {
+        (Each(shape), Value::Array(items)) => (items.iter().enumerate())
+            .try_for_each(|(at, item)| check_shape(item, shape, &format!("{path}[{at}]"))),
+        (Each(shape), Value::Object(named)) => (named.iter())
+            .try_for_each(|(name, item)| check_shape(item, shape, &format!("{path}[{name:?}]"))),
+        (Fields(groups), Value::Object(fields)) => {
+            for (key, value) in fields.iter().filter(|(key, _)| !is_comment(key)) {
+                let group = groups.iter().find(|(keys, _)| keys.contains(&key.as_str()));
+                let Some((_, shape)) = group else {
+                    let known = groups.iter().flat_map(|(keys, _)| keys.iter());
+                    let known: Vec<String> = known.map(|key| (*key).to_owned()).collect();
+                    let place = path.strip_prefix('.').unwrap_or("the document");
+                    let advice = suggestion(key, &known);
+                    return Err(format!("unknown key {key:?} in {place}{advice}"));
+                };
+                check_shape(value, shape, &format!("{path}.{key}"))?;
+            }
+            Ok(())
+        }
+        (Any | Each(_) | Fields(_), _) => Ok(()),
+    }
+}
+
+/// JSON has no comments, so people use keys such as `_comment`, `//` or `$schema`.
+fn is_comment(key: &str) -> bool {
+    key == "comment" || key.starts_with(['_', '/', '#', '$'])
+}
+
+/// Any JSON value in which no object has a key twice.
+struct UniqueKeys;
+
+impl<'de> Deserialize<'de> for UniqueKeys {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(UniqueKeys)
+    }
+}
+
+macro_rules! accept {
+    ($($method:ident($($value:ty)?)),*) => {
+        $(fn $method<E: Error>(self $(, _: $value)?) -> Result<Self, E> {
+            Ok(self)
+        })*
+    };
+}
+
+impl<'de> Visitor<'de> for UniqueKeys {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a JSON value")
+    }
+
+    accept!(visit_unit(), visit_bool(bool), visit_i64(i64), visit_u64(u64));
+    accept!(visit_f64(f64), visit_str(&str));
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Self, A::Error> {
+        while items.next_element::<UniqueKeys>()?.is_some() {}
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Self, A::Error> {
+        let mut keys = BTreeSet::new();
+        while let Some((key, UniqueKeys)) = entries.next_entry::<String, _>()? {
+            if let Some(key) = keys.replace(key).filter(|key| !is_comment(key)) {
+                return Err(A::Error::custom(format!("the key {key:?} appears twice")));
+            }
+        }
+        Ok(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::document::parse;
+
+    const FIXTURE: &str = include_str!("../../../../fixtures/definitions-format-8.json");
+
+    #[test]
+    fn a_file_is_read_in_utf8_and_utf16_with_or_without_a_byte_order_mark() {
+        let plain = FIXTURE.replace("instant", "größe");
+        let expected = parse(plain.as_bytes()).unwrap();
+        for text in [format!("\u{FEFF}{plain}"), plain] {
+            let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+            for bytes in
+                [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
+            {
+                assert_eq!(parse(&bytes).as_ref(), Ok(&expected));
+            }
+        }
+        assert!(parse(b"{\"gr\xF6\xDFe\": 1}").unwrap_err().contains("save it as UTF-8"));
+    }
+
+    #[test]
+    fn an_unknown_key_is_refused_at_every_level_with_a_suggestion() {
+        let mut valid: serde_json::Value = serde_json::from_str(FIXTURE).unwrap();
+        let retries =
+            json!({"first_ms": 1, "factor_percent": 100, "jitter_percent": 0, "most_ms": 1});
+        valid["policies"] = json!({"p": {"pattern": ".*", "retries": retries, "_comment": "x"}});
+        valid["users"] = json!({"u": {"permissions": {"v": {}}}});
+        parse(valid.to_string().as_bytes()).unwrap();
+        for (place, typed, meant) in [
+            ("", "polices", "policies"),
+            ("/exchanges/events", "auto-delete", "auto_delete"),
+            ("/queues/instant", "max-length", "max_length"),
+            ("/bindings/0", "routingKey", "routing_key"),
+            ("/policies/p", "max-bytes", "max_bytes"),
+            ("/policies/p/retries", "first", "first_ms"),
+            ("/amqp", "queue", "queues"),
+            ("/amqp/queues/instant", "argument", "arguments"),
+            ("/users/u", "tag", "tags"),
+            ("/users/u/permissions/v", "config", "configure"),
+        ] {
+            let mut document = valid.clone();
+            document.pointer_mut(place).unwrap()[typed] = json!(1);
+            let error = parse(document.to_string().as_bytes()).unwrap_err();
+            assert!(error.contains(&format!("unknown key {typed:?}")), "{error}");
+            assert!(error.contains(&format!("did you mean {meant:?}")), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_name_that_appears_twice_is_refused() {
+        let error = parse(FIXTURE.replace("\"loop\": {", "\"events\": {").as_bytes()).unwrap_err();
+        assert!(error.contains("\"events\" appears twice at line"), "{error}");
+    }
+}

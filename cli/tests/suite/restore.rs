@@ -1,0 +1,150 @@
+//! Whatever a backup holds restores, a dry run refuses whatever the real run would, and a refused
+//! restore changes nothing.
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::local_cluster::{Dev, done, output};
+
+/// A cluster of one broker, and a directory for backups.
+struct Cluster {
+    dev: Dev,
+    dir: TempDir,
+}
+
+impl Cluster {
+    async fn start() -> Cluster {
+        let dir = tempfile::tempdir().unwrap();
+        let start = ["dev", "--brokers", "1", "--base-port", "0", "--amqp-base-port", "0"];
+        Cluster { dev: Dev::start(&start, dir.path()).await, dir }
+    }
+
+    /// The words of `line`, with `FILE` replaced by the path of the backup.
+    fn arguments(&self, line: &str) -> Vec<String> {
+        let file = self.dir.path().join("backup");
+        let words = line.split(' ').chain(["--connect", &self.dev.addresses]);
+        words.map(|word| word.replace("FILE", file.to_str().unwrap())).collect()
+    }
+
+    async fn run(&self, line: &str) -> String {
+        let arguments = self.arguments(line);
+        done(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), self.dir.path()).await
+    }
+
+    /// Asserts that `line` fails for `reason`, with and without `--dry-run`.
+    async fn refuses(&self, line: &str, reason: &str) {
+        for line in [&format!("{line} --dry-run"), line] {
+            let arguments = self.arguments(line);
+            let arguments: Vec<_> = arguments.iter().map(String::as_str).collect();
+            let output = output(&arguments, self.dir.path()).await;
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(
+                !output.status.success() && error.contains(reason),
+                "{line}: {reason}: {error}"
+            );
+        }
+    }
+
+    fn write(&self, definitions: &Value) {
+        std::fs::write(self.dir.path().join("backup"), definitions.to_string()).unwrap();
+    }
+
+    async fn definitions(&self) -> Value {
+        self.run("backup FILE.json").await;
+        let path = self.dir.path().join("backup.json");
+        let definitions = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+        std::fs::remove_file(path).unwrap();
+        definitions
+    }
+
+    async fn ready(&self, queue: &str) -> u64 {
+        let described = self.run(&format!("queue describe {queue} --json")).await;
+        serde_json::from_str::<Value>(&described).unwrap()["counts"]["ready"].as_u64().unwrap()
+    }
+}
+
+fn bindings(count: usize, key_bytes: usize) -> Value {
+    let binding =
+        |at| json!({"exchange": "e", "queue": "q", "routing_key": format!("{at:0key_bytes$}")});
+    (0..count).map(binding).collect()
+}
+
+fn valid() -> Value {
+    json!({
+        "format": 7, "virtual_host": "/", "exchanges": {"e": "direct"}, "bindings": bindings(1, 1),
+        "queues": {"q": {"replicas": 3, "min_isr": 2, "class": "standard"}}, "settings": {},
+    })
+}
+
+#[tokio::test]
+async fn definitions_that_the_cluster_would_refuse_fail_a_dry_run_and_change_nothing() {
+    let cluster = Cluster::start().await;
+    cluster.run("cluster config set bindings-per-queue-max 5000").await;
+    let before = cluster.definitions().await;
+    let policy = |at| (format!("p{at}"), json!({"pattern": "x", "max_length": 1}));
+    let with_arguments =
+        json!({"exchange": "e", "queue": "q", "routing_key": "", "arguments": {"a": 1}});
+    for (part, value, reason) in [
+        ("bindings", bindings(5001, 4), "bindings-per-queue-max allows 5000"),
+        ("bindings", bindings(4000, 250), "900000 are allowed"),
+        ("bindings", json!([{"exchange": "e", "queue": "gone", "routing_key": ""}]), "neither"),
+        ("bindings", json!([with_arguments]), "only headers exchanges"),
+        ("queues", json!({"q": {"replicas": 3, "min_isr": 3}}), "min_isr 3 was requested"),
+        ("queues", json!({"q": {"replicas": 1, "min_isr": 1, "max_length": 0}}), "max_length is 0"),
+        ("exchanges", json!({"e": "direct", "z": "hash"}), "not supported"),
+        ("policies", json!({"p": {"pattern": "(", "max_length": 1}}), "pattern"),
+        ("policies", Value::Object((0..101).map(policy).collect()), "101 policies"),
+        ("settings", json!({"heartbeat": "20s", "queues-max": "many"}), "queues-max = many"),
+    ] {
+        let mut definitions = valid();
+        definitions[part] = value;
+        cluster.write(&definitions);
+        cluster.refuses("restore FILE", reason).await;
+        assert_eq!(cluster.definitions().await, before, "{reason}");
+    }
+    cluster.dev.stop().await;
+}
+
+/// A cluster reaches each of these states by ordinary commands, but not in the backup's order.
+#[tokio::test]
+async fn lowered_quotas_dependent_settings_and_cycles_of_alternates_are_restored() {
+    let cluster = Cluster::start().await;
+    let mut definitions = valid();
+    definitions["format"] = json!(3);
+    definitions["bindings"] = bindings(3, 1);
+    definitions["settings"] = json!({
+        "bindings-per-queue-max": "2", "frame-bytes-max": "2MiB", "message-bytes-max": "1MiB",
+    });
+    for (name, alternate) in [("a", "b"), ("b", "c"), ("c", "b")] {
+        definitions["exchanges"][name] = json!({"kind": "topic", "alternate": alternate});
+    }
+    cluster.write(&definitions);
+    cluster.run("restore FILE --dry-run").await;
+    cluster.run("restore FILE").await;
+    assert_eq!(cluster.definitions().await, definitions);
+    cluster.dev.stop().await;
+}
+
+#[tokio::test]
+async fn a_dead_letter_of_the_maximum_size_is_restored_and_what_does_not_fit_is_refused() {
+    let cluster = Cluster::start().await;
+    cluster.run("queue declare dead").await;
+    cluster.run("queue declare work --dead-letter-exchange= --dead-letter-routing-key dead").await;
+    cluster.run("publish --queue work small").await;
+    cluster.run("publish --queue work --count 1 --size 16MiB").await;
+    cluster.run("get work -n 2 --reject --wait 30s").await;
+    let arrived = async { while cluster.ready("dead").await < 2 {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), arrived).await.unwrap();
+    cluster.run("backup --data FILE --queue dead").await;
+    cluster.run("queue purge dead").await;
+    cluster.run("restore --data FILE").await;
+    assert_eq!(cluster.ready("dead").await, 2);
+
+    cluster.run("queue delete dead").await;
+    cluster.run("queue declare dead --max-length 1").await;
+    cluster.refuses("restore --data FILE", "max_length of 2").await;
+    cluster.run("cluster config set message-bytes-max 1MiB").await;
+    cluster.refuses("restore --data FILE", "message-bytes-max of 16777216").await;
+    assert_eq!(cluster.ready("dead").await, 0);
+    cluster.dev.stop().await;
+}
