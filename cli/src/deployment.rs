@@ -233,8 +233,11 @@ fn systemd_finds_nothing_wrong_with_the_unit() {
 fn everything_that_goes_into_the_package_is_there_and_its_scripts_are_shell() {
     let manifest: toml::Table = text("cli/Cargo.toml").parse().unwrap();
     let deb = &manifest["package"]["metadata"]["deb"];
+    let script = text("deploy/package.sh");
     for asset in deb["assets"].as_array().unwrap() {
-        let from = asset[0].as_str().unwrap();
+        let (from, to) = (asset[0].as_str().unwrap(), asset[1].as_str().unwrap());
+        let name = if to.ends_with('/') { from.rsplit('/').next().unwrap() } else { "" };
+        assert!(script.contains(&format!(" ./{to}{name}\n")), "package.sh does not expect {from}");
         if !from.starts_with("target/") {
             assert!(root().join("cli").join(from).is_file(), "{from}");
         }

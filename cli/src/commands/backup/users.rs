@@ -223,17 +223,18 @@ fn tags(record: &UserRecord) -> Vec<UserTag> {
 #[cfg(test)]
 mod tests {
     use bellwether_client::{Credentials, Password, Permissions, VirtualHost};
+    use bellwether_protocol::scram::{ITERATIONS, RANDOM_BYTES};
 
     use super::*;
 
     fn record(password: &str, write: &str) -> UserRecord {
-        let salt = *b"0123456789abcdef";
+        let salt = [7; RANDOM_BYTES];
         let salted = Password::new(password).unwrap().salted(&salt, 4096).unwrap();
         let permissions =
             Permissions { configure: String::new(), write: write.into(), read: String::new() };
         UserRecord {
             entry_fields: Default::default(),
-            credentials: Credentials::of(&salted, salt.to_vec(), 4096),
+            credentials: Credentials::of(&salted, salt.to_vec(), ITERATIONS),
             tags: [UserTag::Monitoring].into(),
             permissions: [(VirtualHost::default(), permissions)].into(),
             unknown: UnknownFields::new(),

@@ -215,7 +215,7 @@ fn an_alternate_that_was_deleted_before_the_backup_is_made_with_a_word_about_it(
     let made = plan(&wanted, &found);
     assert_eq!(made.differences, [""; 0]);
     let order: Vec<&str> = made.exchanges.iter().map(|(name, _)| name.as_str()).collect();
-    assert_eq!(order, ["there", "lost", "copies", "events"]);
+    assert_eq!(order, ["lost", "there", "copies", "events"]);
     let [remark] = &made.remarks[..] else { panic!("{:?}", made.remarks) };
     for part in ["exchange lost had been deleted", "alternate of copies, events"] {
         assert!(remark.contains(part), "{remark}");
