@@ -67,7 +67,10 @@ impl Restore<'_> {
         let is_recent = |at: Instant| at.elapsed() < SETTING_DELAY_MAX;
         loop {
             match step().await {
-                Err(Failure::NotDone(_)) if self.last_setting_at.is_some_and(is_recent) => {
+                // A refused setting is reported as a usage error.
+                Err(Failure::NotDone(_) | Failure::Usage(_))
+                    if self.last_setting_at.is_some_and(is_recent) =>
+                {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 result => return result,
