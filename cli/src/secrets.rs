@@ -51,7 +51,15 @@ pub fn toml_error(text: &str, error: &toml::de::Error) -> String {
     };
     let line = before.matches('\n').count() + 1;
     let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
-    format!("line {line}, column {column}: {message}")
+    // Text copied from a web page or a word processor has these, and they look like valid TOML.
+    let hint = match text.lines().nth(line - 1).unwrap_or_default() {
+        source if source.contains('\u{a0}') => "; the line has a non-breaking space",
+        source if source.contains(['“', '”', '‘', '’']) => {
+            "; the line has typographic quotes"
+        }
+        _ => "",
+    };
+    format!("line {line}, column {column}: {message}{hint}")
 }
 
 /// Removes what follows each key's BEGIN line, up to its END line or the end of `text`.
@@ -95,6 +103,15 @@ mod tests {
     fn other_text_is_kept() {
         let text = "a file with -----BEGIN PRIVATE KEY----- is expected by me@example.com\n";
         assert_eq!(redact(text), text);
+    }
+
+    #[test]
+    fn a_syntax_error_names_look_alike_characters() {
+        for (text, cause) in [("id =\u{a0}1", "non-breaking space"), ("rack = “a”", "typographic")]
+        {
+            let message = toml_error(text, &text.parse::<toml::Table>().unwrap_err());
+            assert!(message.contains(cause), "{message}");
+        }
     }
 
     #[test]
