@@ -1,5 +1,6 @@
 //! Tests of the queue state machine.
 
+mod boundaries;
 mod browsing;
 mod dead;
 mod delivery_window;

@@ -349,6 +349,11 @@ impl Given {
         })
     }
 
+    /// The state machine, for queries that have no shorthand here.
+    pub fn machine(&self) -> &Replica {
+        &self.replica
+    }
+
     pub fn effects(&self) -> &[Effect] {
         &self.effects
     }

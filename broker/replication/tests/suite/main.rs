@@ -1,5 +1,6 @@
 //! The rules of election, confirming, following and ISR changes, each as the history that would break a promise without it.
 
+mod boundaries;
 mod damage;
 mod elections;
 mod forced;
