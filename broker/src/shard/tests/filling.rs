@@ -156,7 +156,7 @@ async fn who_comes_while_clients_leave_much_unread_is_given_little_of_a_large_ba
         }
         world.shard.handle_input(ShardInput::Drained { queue: QUEUE, consumer: ConsumerKey(1) });
         world.shard.end_turn();
-        world.until(|_| given() > before).await;
+        world.in_time(|_| given() > before).await;
     }
     let runs = sink.0.lock().unwrap();
     let follows = |pair: &[DeliveredRun]| pair[0].first.plus(count(&pair[0])) == pair[1].first;
