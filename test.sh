@@ -82,6 +82,7 @@ fi
 if [ $# -eq 0 ] && [ "$tier" = full ]; then
     step "Rustdoc" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
     step "Doc tests" cargo test --workspace --locked --doc
+    step "Packaged client" verification/packaged-client.sh
     step "Instruction counts" bench/instructions.sh
     step "Mutant headers and guards" verification/mutants/run.sh --check
     step "Every mutant compiles" verification/mutants/run.sh --compile
