@@ -6,7 +6,7 @@ use bellwether_client::{BrowsedMessage, Client, QueueName};
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::consume::{header_json, hex};
+use super::consume::header_json;
 use super::table::{grouped, print_line, print_table, table};
 use super::waiting;
 use crate::outcome::Failure;
@@ -49,7 +49,10 @@ pub async fn run(client: &Client, args: &BrowseArgs, json: bool) -> Result<(), F
                 message.requeue_count().to_string(),
                 message.exchange().to_owned(),
                 message.routing_key().to_owned(),
-                body_preview(message.body()),
+                match super::body::decoded(message.body(), || message.decode()) {
+                    Some(value) => body_preview(value.to_string().as_bytes()),
+                    None => body_preview(message.body()),
+                },
             ]);
         }
     }
@@ -115,11 +118,7 @@ fn as_json(queue: &QueueName, message: &BrowsedMessage) -> Value {
         value["headers"] =
             headers.0.iter().map(|(name, header)| (name.clone(), header_json(header))).collect();
     }
-    // Hex-encode a body that is not UTF-8, because a JSON string would alter it.
-    match std::str::from_utf8(message.body()) {
-        Ok(text) => value["body"] = json!(text),
-        Err(_) => value["body_hex"] = json!(hex(message.body())),
-    }
+    super::body::add_to_json(&mut value, message.body(), || message.decode());
     value
 }
 

@@ -357,11 +357,7 @@ fn as_json(queue: &QueueName, delivery: &Delivery) -> Value {
         value["headers"] =
             headers.0.iter().map(|(name, header)| (name.clone(), header_json(header))).collect();
     }
-    // Hex-encode a body that is not UTF-8, because a JSON string would alter it.
-    match std::str::from_utf8(delivery.body()) {
-        Ok(text) => value["body"] = json!(text),
-        Err(_) => value["body_hex"] = json!(hex(delivery.body())),
-    }
+    super::body::add_to_json(&mut value, delivery.body(), || delivery.decode());
     value
 }
 

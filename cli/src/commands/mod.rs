@@ -7,6 +7,7 @@ pub mod bench;
 mod binding_args;
 mod blocked_moves;
 mod bodies;
+mod body;
 mod browse;
 pub mod certs;
 pub mod cluster;

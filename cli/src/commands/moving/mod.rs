@@ -55,7 +55,8 @@ pub struct MoveArgs {
 #[command(after_help = MOVE_AFTER_HELP)]
 pub struct RedriveArgs {
     /// Dead-letter queue to take the messages from
-    graveyard: QueueName,
+    #[arg(value_name = "QUEUE")]
+    source: QueueName,
     /// Redrive only messages dead-lettered for this reason
     #[arg(long, value_name = "REASON", value_parser = ["rejected", "expired", "delivery_limit", "maxlen"])]
     reason: Option<String>,
@@ -101,9 +102,9 @@ pub async fn run_redrive(client: &Client, args: &RedriveArgs, json: bool) -> Res
         let death = Death::of(headers, args.first)?;
         let is_wanted = args.reason.as_ref().is_none_or(|reason| *reason == death.reason)
             && args.died_in.as_ref().is_none_or(|queue| *queue == death.queue);
-        (is_wanted && death.queue != args.graveyard).then_some(death.queue)
+        (is_wanted && death.queue != args.source).then_some(death.queue)
     };
-    move_messages(client, &args.graveyard, &args.pace, json, to).await
+    move_messages(client, &args.source, &args.pace, json, to).await
 }
 
 /// One dead-lettering event, as recorded in a message's headers.
