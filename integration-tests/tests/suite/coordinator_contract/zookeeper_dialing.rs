@@ -13,6 +13,7 @@ use bellwether_net::Resolver;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::coordinator_contract::proxy::Proxy;
 use crate::coordinator_contract::world::*;
 
 fn config(ensemble: &str) -> ZooKeeperConfig {
@@ -42,8 +43,7 @@ async fn every_address_of_a_name_is_tried_and_kept_while_dns_is_silent() {
     let proxy = world.proxy().await;
     // Accepts connections and serves none, like a server outside the quorum.
     let outside = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addresses =
-        vec![outside.local_addr().unwrap(), proxy.address().to_string().parse().unwrap()];
+    let addresses = vec![outside.local_addr().unwrap(), proxy.address().parse().unwrap()];
     tokio::spawn(async move { while outside.accept().await.is_ok() {} });
     let (resolver, _silent) = answering_once(addresses);
     let connector = ZooKeeperConnector::new(config("zk.test/one-name")).with_resolver(resolver);
@@ -60,10 +60,11 @@ async fn tls_verifies_the_configured_name_and_reports_a_wrong_name_or_ca() {
         (Certificates::for_brokers(1).unwrap(), Certificates::for_brokers(1).unwrap());
     let files = (ours.path("zookeeper.pem"), ours.path("ca.crt"));
     let ensemble = Ensemble::start_with(1, Some(files)).await.unwrap();
+    let proxy = Proxy::start(ensemble.address(0)).await;
     let dial = async |host: &str, trusted: &Certificates| {
         let identity = Some((ours.path("test.crt"), ours.path("test.key")));
         let tls = ZooKeeperTls::open(trusted.path("ca.crt"), identity).unwrap();
-        let (resolver, _silent) = answering_once(vec![ensemble.address(0).parse().unwrap()]);
+        let (resolver, _silent) = answering_once(vec![proxy.address().parse().unwrap()]);
         let config = config(&format!("{host}/tls")).with_tls(tls);
         ZooKeeperConnector::new(config).with_resolver(resolver).connect().await
     };
@@ -77,8 +78,7 @@ async fn tls_verifies_the_configured_name_and_reports_a_wrong_name_or_ca() {
     done(&session, create("/large", &large)).await;
     assert_eq!(read(&session, "/large").await.unwrap().bytes.len(), large.len());
     let mut events = session.watch(&[]).await.unwrap();
-    ensemble.kill(0).unwrap();
-    ensemble.restart(0).await.unwrap();
+    proxy.cut();
     until_told(&mut events, &SessionEvent::Connected).await;
     session.close().await.unwrap();
 }
