@@ -21,7 +21,7 @@ use serde_json::json;
 
 use super::users::{self, UserAction};
 use super::{BackupArgs, RestoreArgs};
-use crate::commands::table::{counted, print_json, print_line};
+use crate::commands::table::{counted, print_json, print_line, print_notice};
 use crate::outcome::Failure;
 
 use amqp::AmqpJson;
@@ -34,6 +34,12 @@ use policies::PolicyJson;
 
 /// Owner-only file permissions, because password hashes allow offline guessing.
 const MODE: u32 = 0o600;
+
+/// Maximum size of a definitions file. The default quotas with the longest names take about half.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// Bytes that are read before the rest of a file, enough to recognize a data backup.
+const PREFIX_BYTES: u64 = 64;
 
 /// Runs `backup` for definitions.
 pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
@@ -76,7 +82,7 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
 /// Runs `restore` for definitions.
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let in_file = |why: String| Failure::Usage(format!("{}: {why}", args.file.display()));
-    let text = std::fs::read(&args.file).map_err(|error| in_file(error.to_string()))?;
+    let text = read_file(&args.file).map_err(|error| in_file(error.to_string()))?;
     let wanted = parse(&text).map_err(in_file)?;
     if wanted.virtual_host != args.client.vhost.as_str() {
         return Err(in_file(format!(
@@ -117,7 +123,7 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     }
     preflight::check(&client, &mut plan, &wanted, &found).await?;
     for remark in &plan.remarks {
-        eprintln!("{remark}");
+        print_notice(remark);
     }
     if !args.dry_run {
         apply::apply(&client, &plan, &wanted.amqp).await?;
@@ -132,6 +138,26 @@ pub fn check(text: &[u8]) -> Result<(), String> {
         Definitions { virtual_host: wanted.virtual_host.clone(), ..Definitions::default() };
     plan(&wanted, &nothing);
     users::plan(&wanted.users.unwrap_or_default(), &BTreeMap::new()).map(drop)
+}
+
+/// Reads a definitions file. Of a data backup, which may be huge, reads only enough to recognize it.
+fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
+    use std::io::Read as _;
+    let too_large = || std::io::Error::other("a definitions backup may have at most 1 GiB");
+    let (file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
+    (&file).take(PREFIX_BYTES).read_to_end(&mut bytes)?;
+    if super::data::is_data(&bytes) {
+        return Ok(bytes);
+    }
+    if file.metadata()?.len() > FILE_BYTES_MAX {
+        return Err(too_large());
+    }
+    // A pipe or a device has no length.
+    file.take(FILE_BYTES_MAX + 1 - bytes.len() as u64).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(too_large());
+    }
+    Ok(bytes)
 }
 
 /// Writes and syncs a new file. Never overwrites, because the older backup may still be needed.

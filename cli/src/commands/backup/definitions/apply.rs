@@ -8,6 +8,7 @@ use super::amqp::AmqpJson;
 use super::document::{Exchange, Options};
 use super::plan::Plan;
 use super::settings::{Setting, lowers_quota};
+use crate::commands::table::print_notice;
 use crate::outcome::Failure;
 
 /// How long brokers may take to apply a setting after it was recorded.
@@ -98,7 +99,7 @@ impl Restore<'_> {
         if let Some(amqp) = self.amqp.queues.get(name) {
             self.client.declare_amqp_queue(queue, options, amqp.declaration()).await?;
         } else if let Some(warning) = self.client.declare_with(queue, options).await?.warning {
-            eprintln!("{warning}");
+            print_notice(&warning);
         }
         Ok(())
     }

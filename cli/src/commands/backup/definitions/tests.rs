@@ -262,3 +262,16 @@ fn a_backup_of_data_is_recognised() {
     let error = parse(b"BELLDATA\0\0\0\x01").unwrap_err();
     assert!(error.contains("--data"), "{error}");
 }
+
+#[test]
+fn a_huge_file_is_refused_without_being_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("huge");
+    for (start, reason) in [("BELLDATA", "--data"), ("{", "at most 1 GiB")] {
+        std::fs::write(&path, start).unwrap();
+        let file = std::fs::OpenOptions::new().write(true).open(&path).unwrap();
+        file.set_len(FILE_BYTES_MAX + 1).unwrap();
+        let read = read_file(&path).map_err(|error| error.to_string());
+        assert!(read.and_then(|bytes| parse(&bytes)).unwrap_err().contains(reason), "{reason}");
+    }
+}
