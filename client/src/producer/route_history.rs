@@ -20,13 +20,28 @@ const LAST_STAMPS_MAX: usize = 64;
 /// rewind, so this bounds the cost of bindings that change constantly.
 const EXPECTATION_PAUSE: Duration = Duration::from_secs(2);
 
+/// An address whose stamp changes twice within this time gets no expected route for as long. Its
+/// stamp probably depends on the message: headers can decide which exchanges a message visits.
+const VARIATION_WINDOW: Duration = Duration::from_secs(60);
+
+/// The stamps reported for one address. Times are those at which the batches were opened.
+#[derive(Debug)]
+struct AddressStamps {
+    address: Address,
+    last: u64,
+    /// No expectation has proved wrong since `last` was reported.
+    is_current: bool,
+    changed_at: Option<Instant>,
+    varies_until: Option<Instant>,
+}
+
 /// Recent routing results reported by brokers.
 #[derive(Debug, Default)]
 pub(super) struct RouteHistory {
     /// The most recent runs, as first sequence number, last sequence number and queue count.
     runs: VecDeque<(u64, u64, u32)>,
     /// The most recent addresses, each with its last binding stamp.
-    last: VecDeque<(Address, u64)>,
+    last: VecDeque<AddressStamps>,
     /// Batches opened before this time state no expected route.
     expects_from: Option<Instant>,
 }
@@ -52,18 +67,33 @@ impl RouteHistory {
         run.map(|(_, _, queues)| *queues)
     }
 
-    /// Records the binding stamp for `address`.
-    pub(super) fn record_stamp(&mut self, address: &Address, stamp: u64) {
-        match self.last.iter_mut().find(|(told, _)| told == address) {
-            Some((_, last)) => *last = stamp,
-            None => self.last.push_front((address.clone(), stamp)),
+    /// Records the binding stamp of a batch for `address` that was opened at `opened`.
+    pub(super) fn record_stamp(&mut self, address: &Address, stamp: u64, opened: Instant) {
+        let Some(known) = self.last.iter_mut().find(|known| known.address == *address) else {
+            self.last.push_front(AddressStamps {
+                address: address.clone(),
+                last: stamp,
+                is_current: true,
+                changed_at: None,
+                varies_until: None,
+            });
+            self.last.truncate(LAST_STAMPS_MAX);
+            return;
+        };
+        if known.last != stamp {
+            if known.changed_at.is_some_and(|before| opened < before + VARIATION_WINDOW) {
+                known.varies_until = known.varies_until.max(Some(opened + VARIATION_WINDOW));
+            }
+            known.changed_at = known.changed_at.max(Some(opened));
         }
-        self.last.truncate(LAST_STAMPS_MAX);
+        (known.last, known.is_current) = (stamp, true);
     }
 
-    /// Forgets the stamps after one proved outdated, and expects none for [`EXPECTATION_PAUSE`].
+    /// Distrusts the stamps after one proved outdated, and expects none for [`EXPECTATION_PAUSE`].
     pub(super) fn suspend_expectations(&mut self, now: Instant) {
-        self.last.clear();
+        for known in &mut self.last {
+            known.is_current = false;
+        }
         self.expects_from = Some(now + EXPECTATION_PAUSE);
     }
 
@@ -72,7 +102,9 @@ impl RouteHistory {
         if self.expects_from.is_some_and(|from| opened < from) {
             return None;
         }
-        self.last.iter().find(|(told, _)| told == address).map(|(_, stamp)| *stamp)
+        let known = self.last.iter().find(|known| known.address == *address)?;
+        let varies = known.varies_until.is_some_and(|until| opened < until);
+        (known.is_current && !varies).then_some(known.last)
     }
 
     #[cfg(test)]

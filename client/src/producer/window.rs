@@ -419,7 +419,7 @@ impl Window {
         }
         let at = self.batches.partition_point(|batch| batch.end() <= first);
         if let Some(batch) = self.batches.get(at).filter(|batch| batch.first < end) {
-            self.routes.record_stamp(&batch.address, stamp);
+            self.routes.record_stamp(&batch.address, stamp, batch.opened);
         }
         self.routes.record_queue_count(first, end - 1, queues);
     }

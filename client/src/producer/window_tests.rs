@@ -277,6 +277,38 @@ fn expectations_pause_after_a_route_change() {
     }
 }
 
+/// A headers exchange with an alternate exchange gives matched and unmatched messages different
+/// stamps, although no binding changes.
+#[test]
+fn no_route_is_expected_while_the_stamp_of_an_address_varies() {
+    let (mut window, start) = (window(1000), Instant::now());
+    let exchange = ExchangeName::new("events").unwrap();
+    let address = Address { exchange, routing_key: RoutingKey::new("new").unwrap() };
+    let send = |window: &mut Window, seconds: u64| {
+        let now = || start + Duration::from_secs(seconds);
+        let seq = window.push(&address, None, b"", Properties::default(), now).0;
+        (range(seq, seq), window.next_chunk(PLENTY).unwrap().expected_route)
+    };
+    let mut refusals = 0;
+    for step in 0..100 {
+        let (seconds, stamp) = (step * 3, 7 + step % 2);
+        let (sent, expected) = send(&mut window, seconds);
+        if expected.is_some_and(|expected| expected != stamp) {
+            refusals += 1;
+            window.route_changed(start + Duration::from_secs(seconds));
+        }
+        window.routed(sent, 1, stamp);
+        window.resolve(sent, &PublishOutcome::Confirmed, &mut Vec::new());
+    }
+    assert_eq!(refusals, 2);
+
+    // A lost report leaves the route uncertain, so no queue confirms the resend falsely (G1).
+    assert_eq!(send(&mut window, 300).1, None);
+    window.detached();
+    assert_eq!(window.next_chunk(PLENTY).unwrap().route, Some(ROUTE_MIXED));
+    assert_eq!(send(&mut window, 400).1, Some(8), "the stamp has settled");
+}
+
 #[test]
 fn a_resend_states_its_age() {
     let (mut window, start) = (window(10), Instant::now());
