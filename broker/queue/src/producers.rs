@@ -163,8 +163,9 @@ impl Producers {
             }
             restored.record(name, known);
         }
-        // A recent eviction for size leaves the table nearly full.
-        if restored.has_forgotten() && restored.len() >= PRODUCERS_MAX / 2 {
+        // An eviction for size needs more than the maximum to have been tracked. The present size
+        // proves nothing, because the other producers may have expired since.
+        if forgotten.saturating_add(restored.len() as u64) > PRODUCERS_MAX as u64 {
             restored.displaced_until_ms = restored.iter().map(|(_, known)| known.time_ms).max();
         }
         Some(restored)

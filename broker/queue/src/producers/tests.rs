@@ -135,3 +135,14 @@ proptest! {
         }
     }
 }
+
+/// A displaced producer can be newer than most of the table, which then expires (G7).
+#[test]
+fn a_small_restored_table_allows_for_a_recent_eviction_for_size() {
+    let known = ProducerState { last_seq: Seq(1), last_offset: Offset(1), time_ms: 5 };
+    for (forgotten, expected) in [(super::PRODUCERS_MAX - 1, false), (super::PRODUCERS_MAX, true)] {
+        let survivor = (ProducerName::new("survivor").unwrap(), known);
+        let restored = Producers::restore(forgotten as u64, [survivor]).unwrap();
+        assert_eq!(restored.may_have_forgotten_within(0, 5), expected);
+    }
+}
