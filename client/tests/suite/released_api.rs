@@ -1,8 +1,9 @@
 //! Released API: a program written against the public API of the released client and protocol.
 //!
 //! This file stops compiling if a released item is removed or renamed, if a client method changes
-//! its signature, or if an exhaustive type gains a variant or a field. Fix the library in that
-//! case, not this file. Only the test at the end runs, and it needs no broker.
+//! its signature, or if an exhaustive type that the client exposes gains a variant or a field. Fix
+//! the library in that case, not this file. Frame types, such as `Request` and `Publish`, may grow,
+//! so only their names are checked. Only the test at the end runs, and it needs no broker.
 #![allow(deprecated, reason = "released names must keep compiling")]
 #![allow(dead_code, unused_imports, reason = "these items only have to compile")]
 
