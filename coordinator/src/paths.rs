@@ -153,6 +153,17 @@ pub fn drained(broker: BrokerId) -> Path {
     all_drained().child(&broker.to_string())
 }
 
+/// The directory of brokers whose retirement was cancelled. Its children are broker ids.
+#[must_use]
+pub fn all_reinstated() -> Path {
+    brokers().child("reinstated")
+}
+
+#[must_use]
+pub fn reinstated(broker: BrokerId) -> Path {
+    all_reinstated().child(&broker.to_string())
+}
+
 /// The directory of each broker's last store. Its children are broker ids.
 #[must_use]
 pub fn all_stores() -> Path {

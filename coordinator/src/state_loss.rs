@@ -71,8 +71,13 @@ pub async fn detect(
     if !is_ours || queues.is_empty() {
         return Ok(None);
     }
-    // A retired broker has no store record.
-    let of_broker = vec![paths::store(broker), paths::drained(broker), paths::loss_accepted()];
+    // A retired broker has no store record, even after its retirement is cancelled.
+    let of_broker = vec![
+        paths::store(broker),
+        paths::drained(broker),
+        paths::reinstated(broker),
+        paths::loss_accepted(),
+    ];
     let queues = queues.iter().take(QUEUES_CHECKED_MAX);
     let of_queues = queues.flat_map(|id| [paths::queue(*id), paths::deleted(*id)]).collect();
     for traces in [of_broker, of_queues] {

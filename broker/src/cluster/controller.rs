@@ -157,7 +157,8 @@ impl Controller {
         match catalog.is_fully_replicated(queue) {
             Some(false) if took < MOVE_TIMEOUT => return false,
             Some(false) => {
-                warn!(queue = name, queue.id = %queue, took_s = took.as_secs(), "a new replica is still not in sync; continuing with other moves. `bellwether queue describe` shows the missing replica");
+                let command = catalog.queue_command("describe", queue);
+                warn!(queue = name, queue.id = %queue, took_s = took.as_secs(), "a new replica is still not in sync; continuing with other moves. `{command}` shows the missing replica");
             }
             Some(true) => {
                 info!(queue = name, queue.id = %queue, took_ms = took.as_millis() as u64, "replica move finished")

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bellwether_coordinator::balance::{
     BrokerAvailability, BrokerView, Change, ChangeReason, ClusterView, QueueView, preview,
 };
-use bellwether_coordinator::coordinator::{Coordinator, Document, Path, Version, Write};
+use bellwether_coordinator::coordinator::{Coordinator, Document, Path, ReadError, Version, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{DrainRecord, QueueState, UnknownFields};
 use bellwether_coordinator::stuck::{StuckKind, active_brokers, stuck};
@@ -22,6 +22,7 @@ use super::declare::queues::{create, raced};
 use super::declare::writes::{Decision, REQUEST_TIMEOUT};
 use super::report::listings::PAGE_MAX;
 use crate::names::ephemeral;
+use crate::names::shell_quote::{quote_for_shell, vhost_flag};
 
 /// Maximum number of preferred-leader changes per round. Each costs a write and a handover.
 const LEADERS_MAX: usize = 256;
@@ -66,15 +67,27 @@ impl Catalog {
         tree.queue(queue).map_or_else(String::new, |(definition, ..)| definition.name.to_string())
     }
 
-    /// The number of replicas that are assigned to this broker and are not in the ISR. Ignores
+    /// The command `bellwether queue VERB` for this queue, quoted for a shell. If the queue no
+    /// longer exists, the command that lists the queues.
+    #[must_use]
+    pub fn queue_command(&self, verb: &str, queue: QueueId) -> String {
+        let tree = self.shared.tree();
+        let Some((definition, ..)) = tree.queue(queue) else {
+            return "bellwether queue list".to_owned();
+        };
+        let host = vhost_flag(&definition.virtual_host);
+        format!("bellwether queue {verb}{host} {}", quote_for_shell(definition.name.as_str()))
+    }
+
+    /// The queues with a replica that is assigned to this broker and is not in the ISR. Ignores
     /// queues without a live leader: their replicas cannot catch up, and restarting another broker
     /// cannot interrupt them.
     #[must_use]
-    pub fn replicas_out_of_sync(&self) -> usize {
+    pub fn replicas_out_of_sync(&self) -> Vec<QueueId> {
         let (me, tree) = (self.me(), self.shared.tree());
         // Match the store too: an ISR entry for a previous disk of this broker does not count.
         let here = Member { broker: me, store: self.shared.config.store };
-        let states = tree.queues.keys().filter_map(|id| tree.queue(*id)).map(|(_, state, _)| state);
+        let states = tree.queues.keys().filter_map(|id| Some((*id, tree.queue(*id)?.1)));
         let is_behind =
             |state: &&QueueState| state.replicas.contains(&me) && !state.isr.contains(&here);
         let is_led = |state: &&QueueState| {
@@ -82,7 +95,7 @@ impl Catalog {
                 .leader
                 .is_some_and(|leader| tree.brokers.values().any(|live| live.incarnation == leader))
         };
-        states.filter(is_behind).filter(is_led).count()
+        states.filter(|(_, state)| is_behind(state) && is_led(state)).map(|(id, _)| id).collect()
     }
 
     /// Plans the next changes, at most one per queue. `given_up` selects the brokers that have been
@@ -219,15 +232,24 @@ impl Catalog {
             async move {
                 // Another broker may have just written the opposite request.
                 session.sync().await?;
-                Ok(drain_write(&path, session.read(&path).await?.as_ref(), drain, retire))
+                let present = session.read(&path).await?;
+                let Some(write) = drain_write(&path, present.as_ref(), drain, retire) else {
+                    return Ok(None);
+                };
+                let mut writes = vec![write];
+                let record = present.and_then(|document| DrainRecord::parse(&document.bytes).ok());
+                if !retire && record.is_some_and(|record| record.retired) {
+                    writes.extend(reinstatement_writes(&*session, broker).await?);
+                }
+                Ok(Some(writes))
             }
         };
-        while let Some(write) = self.read_with_retry(deadline, next).await? {
+        while let Some(writes) = self.read_with_retry(deadline, next).await? {
             let done = |session: Arc<dyn Coordinator>| {
                 let next = next(session);
                 async move { Ok(next.await?.is_none()) }
             };
-            if self.decide(vec![write], deadline, done).await? == Decision::Done {
+            if self.decide(writes, deadline, done).await? == Decision::Done {
                 tracing::info!(
                     broker = broker.0,
                     ?drain,
@@ -264,6 +286,21 @@ impl Catalog {
             live.join(", ")
         ))
     }
+}
+
+/// Writes that leave a permanent trace of a broker whose retirement is cancelled. Its store record
+/// may be gone, and a broker that finds no trace of itself assumes that the state was lost.
+async fn reinstatement_writes(
+    session: &dyn Coordinator,
+    broker: BrokerId,
+) -> Result<Vec<Write>, ReadError> {
+    let mut writes = Vec::new();
+    for path in [paths::all_reinstated(), paths::reinstated(broker)] {
+        if session.read(&path).await?.is_none() {
+            writes.push(Write::Create { path, bytes: bytes::Bytes::new(), ephemeral: false });
+        }
+    }
+    Ok(writes)
 }
 
 /// Groups the stuck queues by what is stuck and by their requested replica count.

@@ -25,6 +25,12 @@ pub(crate) fn vhost_flag(host: &VirtualHost) -> String {
     }
 }
 
+/// The command that permits `user` everything in `host`.
+pub(crate) fn permit_all_command(user: &str, host: &VirtualHost) -> String {
+    let (host, user) = (vhost_flag(host), quote_for_shell(user));
+    format!("bellwether user permit{host} --configure '.*' --write '.*' --read '.*' {user}")
+}
+
 fn quote(word: &str) -> String {
     // Only NUL cannot be quoted, and names contain no control characters.
     shlex::try_quote(word).map_or_else(|_| format!("{word:?}"), String::from)
@@ -33,6 +39,14 @@ fn quote(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_permit_command_has_its_flags_before_the_user() {
+        assert_eq!(
+            permit_all_command("-u", &VirtualHost::new("eu").unwrap()),
+            "bellwether user permit --vhost eu --configure '.*' --write '.*' --read '.*' -- -u"
+        );
+    }
 
     #[test]
     fn a_name_is_one_word_to_a_shell_whatever_is_in_it() {

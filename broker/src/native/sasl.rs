@@ -18,7 +18,7 @@ use tracing::warn;
 use super::Service;
 use super::handshake::{HandshakeError, next_frame, send};
 use crate::auth::{Attempt, Origin, User, Users};
-use crate::names::shell_quote::vhost_flag;
+use crate::names::shell_quote::permit_all_command;
 
 /// The result of a successful login.
 pub(super) struct Authenticated {
@@ -54,10 +54,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
             self.service.metrics.access_refused.increment();
             let text = format!(
                 "user {} has no permission in virtual host {}; an administrator can grant \
-                 permissions with `bellwether user permit{}`",
+                 full access with `{}`",
                 user.name,
                 hello.virtual_host,
-                vhost_flag(&hello.virtual_host)
+                permit_all_command(user.name.as_str(), &hello.virtual_host)
             );
             return Err(HandshakeError::Rejected(ErrorBody::not_done(
                 ErrorCode::AccessRefused,

@@ -65,17 +65,21 @@ async fn catch_up(catalog: &Catalog, lag_limit: Duration) {
     loop {
         let now = every.tick().await;
         let behind = catalog.replicas_out_of_sync();
-        if behind > 0 {
+        if !behind.is_empty() {
             in_sync_since = None;
         } else if now - *in_sync_since.get_or_insert(now) >= lag_limit * 2 {
             return;
         }
-        if behind > 0 && !warned && began.elapsed() >= CATCH_UP_WARN_AFTER {
+        if let Some(first) = behind.first()
+            && !warned
+            && began.elapsed() >= CATCH_UP_WARN_AFTER
+        {
             warned = true;
+            let command = catalog.queue_command("explain", *first);
             warn!(
-                behind,
+                behind = behind.len(),
                 waited_s = CATCH_UP_WARN_AFTER.as_secs(),
-                "replicas on this broker are still not in sync: do not restart the next broker until /readyz/copies succeeds. `bellwether queue explain` shows the cause"
+                "replicas on this broker are still not in sync: do not restart the next broker until /readyz/copies succeeds. `{command}` shows the cause for one of them"
             );
         }
     }

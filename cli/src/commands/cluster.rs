@@ -342,9 +342,10 @@ async fn drain_broker(
             format!("after maintenance, run `bellwether cluster drain {broker} --undo`")
         }
         DrainGoal::Replicas => {
-            "it can be stopped permanently; run `bellwether cluster retire` for it if it will \
-             not return with this disk"
-                .to_owned()
+            format!(
+                "it can be stopped permanently; run `bellwether cluster retire {broker}` if it \
+                 will not return with this disk"
+            )
         }
         DrainGoal::Retired if status.brokers.iter().any(|one| one.address.broker.0 == broker) => {
             "it can be stopped permanently".to_owned()

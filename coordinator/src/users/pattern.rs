@@ -47,6 +47,12 @@ impl Pattern {
         Ok(Pattern { text: text.to_owned(), whole })
     }
 
+    /// The source text of the pattern that matches only `name`.
+    #[must_use]
+    pub fn escape(name: &str) -> String {
+        regex::escape(name)
+    }
+
     /// Whether the whole of `name` matches.
     #[must_use]
     pub fn permits(&self, name: &str) -> bool {

@@ -12,7 +12,7 @@ use super::wire::{Failure, Wire};
 use super::{Opened, Port};
 use crate::auth::Origin;
 use crate::config::BrokerConfig;
-use crate::names::shell_quote::vhost_flag;
+use crate::names::shell_quote::permit_all_command;
 
 /// One connection's handshake. The caller sets the time limit.
 pub(super) struct Handshake<'a> {
@@ -108,9 +108,9 @@ impl Handshake<'_> {
             metrics.access_refused.increment();
             let text = format!(
                 "access to vhost '{host}' refused for user '{}'; an administrator can grant \
-                 permissions with `bellwether user permit{}`",
+                 full access with `{}`",
                 identity.name,
-                vhost_flag(&host)
+                permit_all_command(identity.name.as_str(), &host)
             );
             return Err(Failure::close(ReplyCode::NotAllowed, text));
         }

@@ -17,7 +17,7 @@ use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, UserName, 
 use super::User;
 use super::users::PermissionPatterns;
 use crate::names::exclusive;
-use crate::names::shell_quote::{quote_for_shell, vhost_flag};
+use crate::names::shell_quote::{flag_for_shell, quote_for_shell, vhost_flag};
 
 /// Permitted addresses cached per connection. The cache is cleared when it is full.
 const PERMITTED_CACHE_MAX: usize = 4_096;
@@ -330,13 +330,13 @@ impl Rights {
         };
         let text = format!(
             "user {} may not {} {} {} in virtual host {}: {why}; an administrator can change this \
-             with `bellwether user permit{}`",
+             with `{}`",
             user.name,
             operation.name(),
             resource.kind(),
             resource.name(),
             self.host,
-            vhost_flag(&self.host),
+            permit_command(user, &self.host, operation, resource.name()),
         );
         Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
     }
@@ -356,6 +356,24 @@ impl Rights {
         );
         Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
     }
+}
+
+/// The command that also permits `wanted` on `name`. It repeats the user's present patterns, because
+/// `user permit` replaces all three.
+fn permit_command(user: &User, host: &VirtualHost, wanted: Operation, name: &str) -> String {
+    let mut words = vec![format!("bellwether user permit{}", vhost_flag(host))];
+    for operation in [Operation::Configure, Operation::Write, Operation::Read] {
+        // The name comes first, so that flags such as `(?i)` in the pattern do not apply to it.
+        let added = (operation == wanted).then(|| Pattern::escape(name));
+        let present = user.permitted(host).and_then(|permitted| operation.of(permitted));
+        let choices: Vec<&str> =
+            added.as_deref().into_iter().chain(present.map(Pattern::as_str)).collect();
+        if !choices.is_empty() {
+            words.push(flag_for_shell(operation.name(), &choices.join("|")));
+        }
+    }
+    words.push(quote_for_shell(user.name.as_str()));
+    words.join(" ")
 }
 
 /// The permissions of one connection, with a cache of its publish checks.

@@ -406,3 +406,11 @@ fn decisions_are_bounded() {
 fn a_pattern_that_cannot_be_read_permits_nothing() {
     assert!(access(user(&[], Some(["", "(", ""]))).may_publish(&exchange("("), &key("")).is_err());
 }
+
+#[test]
+fn the_suggested_permit_command_adds_the_name_and_keeps_the_other_permissions() {
+    let mut access = access(user(&[], Some(["", "a.*", "r"])));
+    let text = access.may_publish(&exchange(""), &key("b.c")).unwrap_err().message;
+    let words = shlex::split(text.split('`').nth(1).unwrap()).unwrap();
+    assert_eq!(words, ["bellwether", "user", "permit", "--write", r"b\.c|a.*", "--read", "r", "u"]);
+}

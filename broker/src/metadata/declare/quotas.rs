@@ -182,13 +182,20 @@ impl Catalog {
         self.shared.refused_by_quota.increment();
         let Number { of, used, most } = number;
         let text = match of {
-            NumberOf::DeletedQueues => format!(
-                "{used} deleted queues still have tombstones because {}; deleted-queues-max allows \
-                 {most}. Bring those brokers back, retire the ones that are permanently gone \
-                 (`bellwether cluster retire ID`), or raise the limit: \
-                 `bellwether cluster config set deleted-queues-max N`",
-                describe_pending_acks(&self.shared.tree())
-            ),
+            NumberOf::DeletedQueues => {
+                let tree = self.shared.tree();
+                let mut waited =
+                    tree.pending_tombstone_acks().into_iter().map(|(broker, _)| broker);
+                let offline = waited.find(|broker| tree.broker_by_id(*broker).is_none());
+                format!(
+                    "{used} deleted queues still have tombstones because {}; deleted-queues-max \
+                     allows {most}. Bring those brokers back, retire the ones that are permanently \
+                     gone (`bellwether cluster retire {}`), or raise the limit: \
+                     `bellwether cluster config set deleted-queues-max N`",
+                    describe_pending_acks(&tree),
+                    offline.map_or_else(|| "ID".to_owned(), |broker| broker.to_string())
+                )
+            }
             of => format!(
                 "there are {used} {} in the cluster; {} allows {most}. Delete unused ones, or raise \
                  the limit: `bellwether cluster config set {} N`",

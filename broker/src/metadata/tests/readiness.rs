@@ -19,7 +19,14 @@ async fn a_replica_is_behind_only_while_its_queue_has_a_live_leader() {
         (state.leader, state.epoch) = (leader, Epoch(state.epoch.0 + 1));
         let (path, bytes, version) = (path.clone(), state.to_bytes(), document.version);
         world.session.write(vec![Write::Set { path, bytes, version }]).await.unwrap();
-        let counted = |catalog: &Catalog| catalog.replicas_out_of_sync() == behind;
+        let counted = |catalog: &Catalog| catalog.replicas_out_of_sync().len() == behind;
         world.until(&format!("{behind} behind with leader {leader:?}"), counted).await;
     }
+}
+
+#[tokio::test]
+async fn a_logged_command_names_its_queue() {
+    let world = TestBroker::new().await;
+    let id = world.declare("two words").await;
+    assert_eq!(world.catalog.queue_command("explain", id), "bellwether queue explain 'two words'");
 }

@@ -4,8 +4,9 @@ use std::time::Instant;
 
 use bellwether_coordinator::coordinator::WriteError;
 use bellwether_coordinator::records::{
-    BrokerRecord, HoldingStore, QueueState, StoreRecord, UnknownFields,
+    BrokerRecord, ClusterRecord, HoldingStore, QueueState, StoreRecord, UnknownFields,
 };
+use bellwether_coordinator::state_loss::{StateLoss, detect};
 use bellwether_protocol::client::Drain;
 use bellwether_protocol::ids::{BrokerId, Epoch, StoreId};
 use tokio::task::JoinHandle;
@@ -530,4 +531,24 @@ async fn hundreds_of_deletions_are_struck_off_in_batches_by_all_brokers_at_once(
     };
     tokio::time::timeout(TEST_TIMEOUT * 3, all_gone).await.expect("all are struck off");
     assert!(locked(&one.catalog.shared.tombstones.told).is_empty(), "and nothing is kept of them");
+}
+
+#[tokio::test]
+async fn a_broker_whose_retirement_was_cancelled_does_not_assume_that_the_state_is_lost() {
+    let one = TestBroker::new().await;
+    let document = one.session.read(&paths::cluster()).await.unwrap().unwrap();
+    let cluster = ClusterRecord::parse(&document.bytes).unwrap().cluster;
+    let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
+    one.until("broker 2 is known", |catalog| catalog.status().brokers.len() == 2).await;
+    one.catalog.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
+    two.session.close().await.unwrap();
+    one.until("broker 2 is gone", |catalog| catalog.status().brokers.len() == 1).await;
+    attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
+    assert!(one.session.read(&paths::store(BrokerId(2))).await.unwrap().is_none());
+    one.catalog.drain(BrokerId(2), None, false).await.unwrap();
+
+    let deleted = [QueueId(Uuid::from_u128(7))];
+    for (broker, loss) in [(2, None), (3, Some(StateLoss::Forgotten))] {
+        assert_eq!(detect(&*one.session, cluster, BrokerId(broker), &deleted).await, Ok(loss));
+    }
 }

@@ -183,9 +183,10 @@ fn missing_destination_error(from: &QueueName, homeless: &BTreeMap<QueueName, u6
         .collect();
     Failure::NotDone(format!(
         "{} in queue {from} because the destination no longer exists: {}. Declare it again, or \
-         move them elsewhere with `bellwether queue move`",
+         move them elsewhere with `bellwether queue move {} DESTINATION`",
         counted(messages, "message remains", "messages remain"),
-        queues.join(", ")
+        queues.join(", "),
+        quote_for_shell(from.as_str())
     ))
 }
 
@@ -236,6 +237,14 @@ async fn wait_for_arrival(client: &Client, from: &QueueName) -> Result<(), Failu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_suggested_move_names_its_source() {
+        let from = QueueName::new("dead letters").unwrap();
+        let missing = BTreeMap::from([(QueueName::new("gone").unwrap(), 1)]);
+        let Failure::NotDone(text) = missing_destination_error(&from, &missing) else { panic!() };
+        assert!(text.ends_with("`bellwether queue move 'dead letters' DESTINATION`"), "{text}");
+    }
 
     fn text(text: &str) -> HeaderValue {
         HeaderValue::Text(text.to_owned())

@@ -177,7 +177,7 @@ async fn queues_that_come_and_go_while_a_broker_is_away_are_bounded_and_the_refu
     let write = Write::Create { path, bytes: tombstone.to_bytes(), ephemeral: false };
     world.session.write(vec![write]).await.unwrap();
     let refused = declares(&world, "one more").await;
-    let parts = ["1 deleted queues", "offline broker 9", "cluster retire", "allows 1"];
+    let parts = ["1 deleted queues", "offline broker 9", "cluster retire 9`", "allows 1"];
     expect_full(refused, &parts);
     let delete = Write::Delete { path: paths::deleted(id), version: None };
     world.session.write(vec![delete]).await.unwrap();
