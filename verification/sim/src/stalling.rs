@@ -161,7 +161,8 @@ impl World {
             return;
         }
         let is_slow = it.disk_slow_until_us > self.schedule.now_us();
-        let takes = if is_slow || self.random.chance(2) { 100_000 } else { 300 };
+        let takes =
+            if is_slow || self.random.chance(self.slow_syncs_percent) { 100_000 } else { 300 };
         self.later(node, takes, Input::Synced);
     }
 

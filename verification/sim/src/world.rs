@@ -81,6 +81,8 @@ pub struct World {
     pub counts: Counts,
     /// Faults are over: producers begin nothing new, consumers settle everything.
     pub(crate) quiet: bool,
+    /// Percent of syncs that are slow without any fault. A few of those last long enough to stall.
+    pub(crate) slow_syncs_percent: u64,
     /// What happened, if it is kept.
     pub(crate) story: Option<Vec<Line>>,
     pub happened: u64,
@@ -135,6 +137,7 @@ impl World {
             witness: Witness::default(),
             counts: Counts::default(),
             quiet: false,
+            slow_syncs_percent: 2,
             story: keep_story.then(Vec::new),
             happened: 0,
         };
