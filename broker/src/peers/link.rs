@@ -83,10 +83,24 @@ pub(super) enum LinkEnd {
     Reset,
     /// The link timed out.
     Silent,
-    /// This broker closed the link.
+    /// This broker closed the link, or the peer sent a `Goodbye`.
     Closed,
     /// The peer violated the protocol.
     Broken(ErrorBody),
+}
+
+impl LinkEnd {
+    /// What to tell the peer. In a one-way partition the peer still hears this broker, and without
+    /// a goodbye it might notice only after an idle timeout of its own.
+    fn goodbye(&self) -> Option<ErrorBody> {
+        match self {
+            LinkEnd::Broken(error) => Some(error.clone()),
+            LinkEnd::Silent => {
+                Some(ErrorBody::not_done(ErrorCode::TimedOut, "nothing arrives on this connection"))
+            }
+            LinkEnd::Reset | LinkEnd::Closed => None,
+        }
+    }
 }
 
 impl Link {
@@ -130,9 +144,10 @@ impl Link {
             demux: Demux::new(shared.shards.clone()),
             forward_origin: Arc::new(ForwardOrigin(self.outbox.clone())),
         };
+        let mut is_mid_write = false;
         let end = tokio::select! {
             end = reader.run(inbox) => end,
-            end = self.write(shared, &mut write_half) => end,
+            end = self.write(shared, &mut write_half, &mut is_mid_write) => end,
             () = self.request_lease_grants(shared) => LinkEnd::Closed,
             () = shared.incarnation_ended(self.local) => LinkEnd::Closed,
             () = self.cancel.cancelled() => LinkEnd::Closed,
@@ -141,8 +156,9 @@ impl Link {
         // End the lease first: nothing may be delivered on a grant from an unreachable peer.
         self.lease_grants.end();
         self.outbox.close();
-        if let LinkEnd::Broken(error) = &end {
-            send_goodbye(&mut write_half, error).await;
+        // After an interrupted write, the peer would read the goodbye as the rest of a frame.
+        if let Some(error) = end.goodbye().filter(|_| !is_mid_write) {
+            send_goodbye(&mut write_half, &error).await;
         }
         drop((reader, write_half));
         self.forwards.abandon();
@@ -152,7 +168,12 @@ impl Link {
         end
     }
 
-    async fn write<W: AsyncWrite + Unpin>(&self, shared: &Shared, socket: &mut W) -> LinkEnd {
+    async fn write<W: AsyncWrite + Unpin>(
+        &self,
+        shared: &Shared,
+        socket: &mut W,
+        is_mid_write: &mut bool,
+    ) -> LinkEnd {
         let mut out = BytesMut::new();
         loop {
             let outgoing = match tokio::time::timeout(HEARTBEAT_INTERVAL, self.outbox.next()).await
@@ -173,6 +194,7 @@ impl Link {
             }
             count_sent(shared, &outgoing.frames);
             drop(outgoing.frames);
+            *is_mid_write = true;
             // Flush, because TLS may buffer the end of the write.
             let written = match socket.write_all(&out).await {
                 Ok(()) => socket.flush().await,
@@ -181,6 +203,7 @@ impl Link {
             if let Err(error) = written {
                 return classify_error(&error);
             }
+            *is_mid_write = false;
             if outgoing.has_capacity {
                 self.notify_capacity(shared);
             }
@@ -332,6 +355,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             PeerFrame::Heartbeat => {}
             PeerFrame::Goodbye(error) => {
                 tracing::warn!(peer = %self.link.peer, reason = error.message, "the peer is closing the connection");
+                return Err(LinkEnd::Closed);
             }
             PeerFrame::PromiseAsk { number } => {
                 // Grant at once, independently of the shards. An incarnation that has ended grants

@@ -48,6 +48,26 @@ async fn a_broker_that_does_not_answer_is_not_dead() {
     }
 }
 
+/// In a one-way partition, the goodbye may be all that arrives.
+#[tokio::test]
+async fn silent_link_ends_with_a_goodbye_and_a_goodbye_ends_a_link() {
+    let mut broker = Broker::start(2).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    broker.dials(1, listener.local_addr().unwrap());
+    let mut silent = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
+    let goodbye = loop {
+        let frame = silent.framed.read().await.unwrap().expect("a goodbye precedes the close");
+        if matches!(frame, PeerFrame::Goodbye(_)) {
+            break frame;
+        }
+    };
+    let mut leaving = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
+    leaving.framed.write(&goodbye).await.unwrap();
+    while let Some(frame) = leaving.framed.read().await.unwrap() {
+        assert_eq!(frame, PeerFrame::Heartbeat, "the link must not wait for its idle timeout");
+    }
+}
+
 /// A proxy accepts connections for a dead broker, and then closes them.
 #[tokio::test]
 async fn broker_behind_a_proxy_that_closes_connections_is_unreachable_but_not_dead() {
