@@ -366,8 +366,8 @@ fn permit_command(user: &User, host: &VirtualHost, wanted: Operation, name: &str
         // The name comes first, so that flags such as `(?i)` in the pattern do not apply to it.
         let added = (operation == wanted).then(|| Pattern::escape(name));
         let present = user.permitted(host).and_then(|permitted| operation.of(permitted));
-        let choices: Vec<&str> =
-            added.as_deref().into_iter().chain(present.map(Pattern::as_str)).collect();
+        let present = present.map(Pattern::as_str).filter(|text| !text.is_empty());
+        let choices: Vec<&str> = added.as_deref().into_iter().chain(present).collect();
         if !choices.is_empty() {
             words.push(flag_for_shell(operation.name(), &choices.join("|")));
         }
