@@ -1,6 +1,6 @@
 //! TCP connects that try every address of a name, staggered as in RFC 8305 (Happy Eyeballs).
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ impl Resolver {
     /// address and excludes the look-up. The address that connects is tried first next time.
     ///
     /// # Errors
-    /// The name has never resolved, or no address accepts. The error then has the kind of the first
-    /// address's, so `ConnectionRefused` refers to the address that was last in use.
+    /// The name has never resolved, or no address accepts. `ConnectionRefused` means that the
+    /// address last in use refused, and that no other may hide a live server.
     pub async fn connect(&self, name: &str, limit: Duration) -> io::Result<TcpStream> {
         let addresses = self.resolve(name, LOOKUP_WAIT).await?;
         let mut untried = addresses.iter().enumerate();
@@ -45,15 +45,35 @@ impl Resolver {
             return Err(failures.remove(0).1);
         }
         let each = failures.iter().map(|(at, error)| format!("{}: {error}", addresses[*at]));
-        Err(io::Error::new(failures[0].1.kind(), each.collect::<Vec<_>>().join(", ")))
+        let kinds: Vec<ErrorKind> = failures.iter().map(|(_, error)| error.kind()).collect();
+        Err(io::Error::new(combined_kind(&kinds), each.collect::<Vec<_>>().join(", ")))
     }
 }
 
+/// The kind of the first failure, unless an address was silent. Brokers take a refusal as evidence
+/// of a dead process, which a silent address would leave in doubt.
+fn combined_kind(kinds: &[ErrorKind]) -> ErrorKind {
+    let is_silence = |kind: &_| matches!(kind, ErrorKind::TimedOut | ErrorKind::HostUnreachable);
+    kinds.iter().copied().find(is_silence).unwrap_or(kinds[0])
+}
+
 async fn attempt(address: SocketAddr, limit: Duration) -> io::Result<TcpStream> {
-    let silent =
-        |_| io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {limit:?}"));
+    let silent = |_| io::Error::new(ErrorKind::TimedOut, format!("no connection within {limit:?}"));
     let stream = timeout(limit, TcpStream::connect(address)).await.map_err(silent)??;
     // Nagle's algorithm would add 40 ms for a caller that awaits each response.
     stream.set_nodelay(true)?;
     Ok(stream)
+}
+
+#[cfg(test)]
+mod tests {
+    use ErrorKind::{AddrNotAvailable, ConnectionRefused, TimedOut};
+
+    use super::*;
+
+    #[test]
+    fn refusal_beside_a_silent_address_is_no_refusal() {
+        assert_eq!(combined_kind(&[ConnectionRefused, TimedOut]), TimedOut);
+        assert_eq!(combined_kind(&[ConnectionRefused, AddrNotAvailable]), ConnectionRefused);
+    }
 }
