@@ -104,6 +104,8 @@ pub(crate) struct Consumer {
     attach_order: u64,
     /// The number of its latest demotion, or 0.
     demoted: u64,
+    /// It missed an ack timeout as the single active consumer, and has not pulled since.
+    may_be_hung: bool,
     pub held: OffsetSet,
     /// The consumer gets no messages until it is resumed.
     paused: bool,
@@ -294,7 +296,7 @@ impl LeaderState {
         }
         self.demotions += 1;
         if let Some(consumer) = self.consumers.get_mut(&key) {
-            consumer.demoted = self.demotions;
+            (consumer.demoted, consumer.may_be_hung) = (self.demotions, true);
         }
         self.activate_next();
         if self.single_active() != Some(key) {
@@ -304,16 +306,20 @@ impl LeaderState {
         }
     }
 
+    fn activate_next(&mut self) {
+        if let Some(key) = self.next_active(|_| true) {
+            self.activate(key);
+        }
+    }
+
     /// Picks the next single active consumer: the highest priority, and then the earliest attached.
     /// Demoted consumers come last, in turn, so that hung ones cannot shut out a working one.
-    fn activate_next(&mut self) {
+    fn next_active(&self, is_eligible: impl Fn(&Consumer) -> bool) -> Option<u64> {
         let first = |(_, one): &(&u64, &Consumer)| {
             (one.demoted, std::cmp::Reverse(one.priority), one.attach_order)
         };
         let served = self.consumers.iter().filter(|(_, one)| !one.excluded && !one.passive);
-        if let Some(&key) = served.min_by_key(first).map(|(key, _)| key) {
-            self.activate(key);
-        }
+        served.filter(|(_, one)| is_eligible(one)).min_by_key(first).map(|(key, _)| *key)
     }
 
     /// Advances `cursor` to `to`. The unsettled messages that it passes stay ready, unless they are
@@ -362,6 +368,7 @@ impl LeaderState {
     pub fn grant(&mut self, key: u64, messages: u64) {
         if let Some(consumer) = self.consumers.get_mut(&key) {
             consumer.granted = Some(messages);
+            consumer.may_be_hung &= messages == 0;
             self.update_round_robin(key);
         }
     }
@@ -539,6 +546,21 @@ impl LeaderState {
                 self.round_robin.leave(ticket);
             }
             (true, Some(_)) | (false, None) => {}
+        }
+        self.replace_stalled_active();
+    }
+
+    /// Replaces a single active consumer that timed out and now takes no messages. It holds none, so
+    /// no further timeout would replace it.
+    fn replace_stalled_active(&mut self) {
+        let is_stalled =
+            |one: &Consumer| one.may_be_hung && one.held.is_empty() && one.capacity() == 0;
+        let active = self.single_active().and_then(|key| self.consumers.get(&key));
+        if active.is_some_and(is_stalled)
+            && let Some(key) = self.next_active(|one| one.capacity() > 0)
+        {
+            self.pending.iter().for_each(|run| _ = self.handing_over.insert(run));
+            self.activate(key);
         }
     }
 }

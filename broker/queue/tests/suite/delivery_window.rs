@@ -223,3 +223,16 @@ fn delivered_messages_stay_marked_in_random_histories() {
         }
     }
 }
+
+/// A queue with 100 messages and a window of 32.
+const CHECKPOINT_WITH_WINDOW: &[u8] = include_bytes!("../../fixtures/checkpoint-with-window");
+
+#[test]
+fn stored_checkpoint_keeps_its_window() {
+    let mut leader = Leader::new();
+    leader.publish(100, 0);
+    leader.commit(1);
+    assert_eq!(leader.queue.checkpoint(), CHECKPOINT_WITH_WINDOW);
+    leader.queue = Queue::restore(CHECKPOINT_WITH_WINDOW).unwrap();
+    assert_eq!(leader.fail_over(0), 32);
+}

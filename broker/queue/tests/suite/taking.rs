@@ -244,3 +244,23 @@ fn hung_consumers_of_higher_priority_do_not_shut_out_a_working_one() {
     assert_eq!(queue.hands_over(600), [again("c", 1, 2, 3)]);
     assert_eq!(queue.leaves("c").delivers(), [again("a", 1, 2, 4)]);
 }
+
+#[test]
+fn late_standby_replaces_a_timed_out_consumer_that_takes_nothing() {
+    let mut queue = single_active(2);
+    queue.joins("hung", 1).has_time("hung", 100).hands_over(0);
+    queue.pauses("hung").time_passes(200);
+    assert_eq!(queue.delivers(), []);
+    queue.joins("standby", 9);
+    assert_eq!(queue.delivers(), [again("standby", 1, 2, 1), fresh("standby", 2, 3)]);
+}
+
+#[test]
+fn one_timeout_does_not_hand_the_queue_back_to_a_consumer_that_takes_nothing() {
+    let mut queue = single_active(1);
+    queue.joins("hung", 1).has_time("hung", 100).hands_over(0);
+    queue.pauses("hung").joins("slow", 1).has_time("slow", 100).time_passes(200);
+    assert_eq!(queue.hands_over(200), [again("slow", 1, 2, 1)]);
+    queue.time_passes(400);
+    assert_eq!(queue.hands_over(400), [again("slow", 1, 2, 2)]);
+}
