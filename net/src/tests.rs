@@ -14,8 +14,8 @@ const NAME: &str = "broker.test:7400";
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// A resolver whose look-ups block until the test sends an answer, and fail once it stops.
-fn scripted() -> (Resolver, mpsc::Sender<Vec<SocketAddr>>) {
-    let (answer, answers) = mpsc::channel();
+fn scripted() -> (Resolver, mpsc::SyncSender<Vec<SocketAddr>>) {
+    let (answer, answers) = mpsc::sync_channel(16);
     let answers = Mutex::new(answers);
     let lookup = move |_: &str| answers.lock().unwrap().recv().map_err(io::Error::other);
     (Resolver::with_lookup(lookup), answer)

@@ -122,6 +122,7 @@ mod tests {
         let addresses = vec![frozen.local_addr().unwrap(), other.local_addr().unwrap()];
         let config = Config {
             resolver: Resolver::with_lookup(move |_| {
+                #[expect(clippy::disallowed_methods, reason = "the look-up must be slow")]
                 std::thread::sleep(TIMEOUT * 4);
                 Ok(addresses.clone())
             }),

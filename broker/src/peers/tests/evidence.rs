@@ -51,7 +51,7 @@ async fn a_broker_that_does_not_answer_is_not_dead() {
 /// In a one-way partition, the goodbye may be all that arrives.
 #[tokio::test]
 async fn silent_link_ends_with_a_goodbye_and_a_goodbye_ends_a_link() {
-    let mut broker = Broker::start(2).await;
+    let broker = Broker::start(2).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
     let mut silent = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;

@@ -29,8 +29,8 @@ fn refusal(connected: Result<Session, ConnectError>) -> String {
 }
 
 /// A name server that answers once and is then silent until the sender is dropped.
-fn answering_once(addresses: Vec<SocketAddr>) -> (Resolver, mpsc::Sender<Vec<SocketAddr>>) {
-    let (answer, answers) = mpsc::channel();
+fn answering_once(addresses: Vec<SocketAddr>) -> (Resolver, mpsc::SyncSender<Vec<SocketAddr>>) {
+    let (answer, answers) = mpsc::sync_channel(16);
     answer.send(addresses).unwrap();
     let answers = Mutex::new(answers);
     let lookup = move |_: &str| answers.lock().unwrap().recv().map_err(std::io::Error::other);
