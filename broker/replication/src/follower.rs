@@ -186,6 +186,7 @@ impl Replica {
         peer: BrokerLife,
         effects: &mut Vec<Effect>,
     ) {
+        self.unreachable.retain(|(broker, _)| *broker != peer.broker);
         match &self.role {
             Role::Follower(f) if f.leader == peer && f.phase != Phase::FetchingSnapshot => {
                 self.subscribe(now, effects);

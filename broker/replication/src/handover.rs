@@ -9,6 +9,7 @@ use bellwether_coordinator::records::Trigger;
 use bellwether_protocol::ids::BrokerId;
 
 use crate::leader::{Handover, LeaderState, PendingCas};
+use crate::partition::is_unreachable;
 use crate::progress::FollowerProgress;
 use crate::{Effect, Guard, Replica, Role};
 
@@ -70,6 +71,7 @@ impl Replica {
             leading.followers.iter().any(|follower| {
                 follower.member.broker == *broker
                     && !self.unready.contains(broker)
+                    && !is_unreachable(&self.unreachable, *broker, now)
                     && leading.is_eligible_successor(follower)
                     && !follower.has_failed(now, &self.timing, self.log.end)
                     && (is_unready || follower.in_sync_since.is_some_and(settled))
@@ -145,7 +147,8 @@ impl Replica {
             self.guards.held(Guard::SuccessorHoldsEverything);
         }
         let rank = |broker: BrokerId| {
-            seen.state.replicas.iter().position(|b| *b == broker).unwrap_or(usize::MAX)
+            let position = seen.state.replicas.iter().position(|b| *b == broker);
+            (is_unreachable(&self.unreachable, broker, now), position.unwrap_or(usize::MAX))
         };
         let successor = leading
             .followers

@@ -170,6 +170,8 @@ pub struct Replica {
     role: Role,
     /// Brokers that would decline to lead.
     unready: Vec<BrokerId>,
+    /// Brokers that this one fails to dial, each with the time of the latest report.
+    unreachable: Vec<(BrokerId, Instant)>,
     /// Extra wait per election rank, because many queues lost this leader at once.
     election_stagger: Option<(BrokerLife, Duration)>,
     /// A pending election: when it was triggered and which positions have arrived.
@@ -228,6 +230,7 @@ impl Replica {
             log,
             role: Role::Idle,
             unready: Vec::new(),
+            unreachable: Vec::new(),
             election_stagger: None,
             candidacy: None,
             deferred_subscriptions: Vec::new(),

@@ -18,7 +18,7 @@ use crate::{Effect, Guard, Replica, Role};
 /// How often the caller repeats [`crate::Event::PeerUnreachable`].
 pub const UNREACHABLE_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// How long a pre-vote counts: until two repetitions are missing.
+/// How long a pre-vote or a report counts: until two repetitions are missing.
 const PRE_VOTE_LIFETIME: Duration = UNREACHABLE_REPORT_INTERVAL.saturating_mul(3);
 
 /// The replicas that have lost the followed leader, as far as this one knows.
@@ -36,6 +36,9 @@ impl Replica {
         peer: BrokerLife,
         effects: &mut Vec<Effect>,
     ) {
+        self.unreachable
+            .retain(|(broker, at)| *broker != peer.broker && now < *at + PRE_VOTE_LIFETIME);
+        self.unreachable.push((peer.broker, now));
         let (Role::Follower(following), Some(seen)) = (&self.role, &self.metadata) else { return };
         if following.leader != peer {
             return;
@@ -87,6 +90,16 @@ impl Replica {
     pub(crate) fn is_leader_outvoted(&self) -> bool {
         matches!(&self.role, Role::Follower(following) if following.pre_votes.has_quorum)
     }
+}
+
+/// Whether `reports` holds a recent failure to dial `broker`. Followers dial their leader, so such
+/// a broker can follow this one but cannot lead it.
+pub(crate) fn is_unreachable(
+    reports: &[(BrokerId, Instant)],
+    broker: BrokerId,
+    now: Instant,
+) -> bool {
+    reports.iter().any(|(reported, at)| *reported == broker && now < *at + PRE_VOTE_LIFETIME)
 }
 
 /// The brokers whose pre-votes count: the replica set and the ISR, without the leader.

@@ -85,8 +85,8 @@ impl Service {
     }
 
     /// Closes and refuses connections while this broker reaches neither the coordinator nor any
-    /// peer, or is partitioned from all of two or more peers, so that clients move to another
-    /// broker. A cluster's only broker goes on serving.
+    /// peer, or is partitioned from all of two or more peers and leads no queue, so that clients
+    /// move to another broker. A cluster's only broker goes on serving.
     pub async fn watch_isolation(
         self: Arc<Self>,
         has_peers: impl Fn() -> bool,
@@ -102,16 +102,18 @@ impl Service {
             let (is_current, live) = (self.catalog.is_current(), self.catalog.live_brokers().len());
             // Without the coordinator, a peer that is still listed may have died.
             let partitioned = if is_current { partitioned() } else { Vec::new() };
-            let is_minority = live > 2 && partitioned.len() + 1 >= live;
+            // A queue that is still led here may confirm alone, and no other broker can serve it.
+            let is_stranded =
+                live > 2 && partitioned.len() + 1 >= live && !self.catalog.leads_any_queue();
             self.partitioned.store(Arc::new(partitioned));
             let is_isolated = !is_current && !has_peers() && live > 1;
             isolated_checks =
                 if is_isolated { ISOLATED_CHECKS.min(isolated_checks + 1) } else { 0 };
             let mut closing = self.closing_token();
-            if (is_minority || isolated_checks == ISOLATED_CHECKS) && !closing.is_cancelled() {
+            if (is_stranded || isolated_checks == ISOLATED_CHECKS) && !closing.is_cancelled() {
                 warn!("this broker reaches none of its peers; closing its AMQP connections");
                 closing.cancel();
-            } else if !is_minority && !is_isolated && closing.is_cancelled() {
+            } else if !is_stranded && !is_isolated && closing.is_cancelled() {
                 *closing = self.shutdown.child_token();
             }
         }

@@ -242,6 +242,12 @@ impl Catalog {
         self.shared.tree().routing.queue(host, name)
     }
 
+    /// Whether this broker leads any queue other than an exclusive one. Scans every queue.
+    #[must_use]
+    pub fn leads_any_queue(&self) -> bool {
+        self.shared.tree().leads_any_queue(self.me())
+    }
+
     /// The client address of a queue's leader, if it has a registered one.
     #[must_use]
     pub fn leader_address(&self, queue: QueueId) -> Option<BrokerAddress> {

@@ -91,6 +91,9 @@ pub(super) async fn keep_dialing(
                     );
                     let end = Arc::new(link).run_logged(&shared, framed).await;
                     backoff = BACKOFF_MIN;
+                    if matches!(end, LinkEnd::Silent) {
+                        shared.outages.record_silent_link(theirs.life);
+                    }
                     if matches!(end, LinkEnd::Reset) {
                         shared.suspect(
                             broker,

@@ -37,9 +37,16 @@ struct Outage {
     /// The peer's host did not answer the last dial. Its link then ended by the idle timeout, not
     /// because a process died.
     is_host_silent: bool,
+    /// The link ended by the idle timeout. Behind a proxy, dials do not show that.
+    has_timed_out: bool,
 }
 
 impl Outages {
+    /// Records that the link to `peer` ended by the idle timeout.
+    pub fn record_silent_link(&self, peer: BrokerLife) {
+        self.lock().entry(peer).or_default().has_timed_out = true;
+    }
+
     /// Records why a dial failed.
     pub fn record_failed_dial(&self, peer: BrokerLife, error: &DialError) {
         if let Some(outage) = self.lock().get_mut(&peer) {
@@ -63,7 +70,10 @@ impl Outages {
     /// The peers that have not been heard for `limit`.
     fn silent_for(&self, limit: Duration, idle_timeout: Duration) -> Vec<BrokerLife> {
         let silence = |outage: &Outage| {
-            let before = if outage.is_host_silent { idle_timeout } else { Duration::ZERO };
+            // A link also times out when this process was paused, and is then redialed at once.
+            let stays_down = outage.has_timed_out && outage.checks >= CHECKS_BEFORE_REPORT;
+            let before =
+                if outage.is_host_silent || stays_down { idle_timeout } else { Duration::ZERO };
             before + CHECK_INTERVAL * outage.checks
         };
         let outages = self.lock();
@@ -137,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_timeout_counts_as_silence_only_if_the_host_does_not_answer() {
+    fn idle_timeout_counts_as_silence_if_the_host_does_not_answer() {
         let (outages, second) = (Outages::default(), Duration::from_secs(1));
         reporting(&outages, 10);
         outages.record_failed_dial(PEER, &DialError::Refused);

@@ -111,3 +111,27 @@ fn successor_swaps_the_unreachable_leader_out_without_waiting_for_the_lag_limit(
     two.whole_at(Epoch(2), &[3]);
     assert_eq!(brokers(&two.cas().expect("it swaps").1.isr), [2, 3]);
 }
+
+/// Its followers could not dial it, and would depose it again.
+#[test]
+fn leadership_moves_to_the_preferred_leader_only_once_it_can_be_dialed() {
+    let mut one = Given::leader_of_three();
+    let replicas = [3, 1, 2].map(BrokerId).to_vec();
+    one.reads(QueueState { replicas, ..state(1, Some(1), &[1, 2, 3]) }, 1);
+    one.later(Duration::from_secs(6));
+    one.happens(Event::PeerUnreachable { peer: life(3) });
+    one.happens(Event::MoveLeadership);
+    assert_eq!(one.cas(), None);
+    one.happens(Event::OutboundUp { peer: life(3) });
+    one.happens(Event::MoveLeadership);
+    assert_eq!(one.cas().expect("it hands over").1.leader, Some(life(3)));
+}
+
+#[test]
+fn draining_leader_prefers_a_successor_that_it_can_dial() {
+    let mut one = Given::leader_of_three();
+    one.later(Duration::from_secs(6));
+    one.happens(Event::PeerUnreachable { peer: life(2) });
+    one.happens(Event::HandOver);
+    assert_eq!(one.cas().expect("it hands over").1.leader, Some(life(3)));
+}

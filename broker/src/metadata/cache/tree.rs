@@ -490,6 +490,12 @@ impl Tree {
         Some((entry.definition.as_ref()?, state, *version))
     }
 
+    /// Whether any queue's state names `broker` as leader.
+    pub fn leads_any_queue(&self, broker: BrokerId) -> bool {
+        let mut leaders = self.queues.values().filter_map(|entry| entry.state.as_ref()?.0.leader);
+        leaders.any(|leader| leader.broker == broker)
+    }
+
     /// The version of a queue's definition.
     pub fn definition_version(&self, id: QueueId) -> Version {
         self.queues.get(&id).map(|entry| entry.definition_version).unwrap_or_default()

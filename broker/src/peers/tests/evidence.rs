@@ -68,6 +68,23 @@ async fn silent_link_ends_with_a_goodbye_and_a_goodbye_ends_a_link() {
     }
 }
 
+/// The proxy goes on accepting connections, so no dial finds the host silent.
+#[tokio::test]
+async fn idle_timeout_counts_towards_a_partition_behind_a_proxy_that_forwards_nothing() {
+    let mut broker = Broker::start(2).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    broker.dials(1, listener.local_addr().unwrap());
+    let mut silent = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
+    while !matches!(silent.framed.read().await.unwrap(), None | Some(PeerFrame::Goodbye(_))) {}
+    broker.hears_down(Side::Dialed).await;
+    let unreachable = broker.hears(|_, input| {
+        matches!(input, ShardInput::Peer(PeerEvent::Unreachable { .. })).then_some(())
+    });
+    unreachable.await;
+    // The idle timeout of 5 s outlasts a session of 3 s.
+    assert_eq!(broker.peers.partitioned(Duration::from_secs(3)), [life(1, 1)]);
+}
+
 /// A proxy accepts connections for a dead broker, and then closes them.
 #[tokio::test]
 async fn broker_behind_a_proxy_that_closes_connections_is_unreachable_but_not_dead() {

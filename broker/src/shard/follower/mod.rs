@@ -47,11 +47,7 @@ impl Shard {
             }
             PeerEvent::Unreachable { peer } => {
                 self.stagger_elections(|leader| leader == peer);
-                self.for_each_queue(|queue, ctx| {
-                    if queue.replica.followed_leader().is_some_and(|(leader, _)| leader == peer) {
-                        queue.step(ctx, Event::PeerUnreachable { peer });
-                    }
-                });
+                self.for_each_queue(|queue, ctx| queue.step(ctx, Event::PeerUnreachable { peer }));
             }
             PeerEvent::OutboxDrained { peer } => {
                 self.for_each_queue(|queue, ctx| queue.on_peer_outbox_drained(ctx, peer))
