@@ -69,6 +69,8 @@ pub(super) struct Holds {
     held: BTreeMap<u64, Vec<Hold>>,
     /// It serves one consumer at a time.
     serves_one: bool,
+    /// A policy may give it retry delays, which reorder requeued messages.
+    may_get_delays: bool,
     suspicions: VecDeque<Suspicion>,
 }
 
@@ -316,6 +318,11 @@ impl Checker {
         Attachment { queue, number }
     }
 
+    /// A policy may give this queue retry delays, unless it has a single active consumer.
+    pub fn may_get_delays(&mut self, queue: QueueIndex) {
+        self.queues[queue.0].holds.may_get_delays = true;
+    }
+
     /// This queue serves one consumer at a time: never two that got something in one epoch and have it in hand.
     pub fn serves_one(&mut self, queue: QueueIndex) {
         self.queues[queue.0].holds.serves_one = true;
@@ -370,10 +377,12 @@ impl Checker {
         delivered: &Delivered,
     ) {
         let Delivered { offset, returns, .. } = *delivered;
-        let attached = self.queues[by.queue.0].holds.attached.get_mut(&by.number);
+        let holds = &mut self.queues[by.queue.0].holds;
+        let is_ordered = holds.serves_one || !holds.may_get_delays;
+        let attached = holds.attached.get_mut(&by.number);
         let after = attached.and_then(|one| one.order.as_mut()?.delivered(offset, returns));
         // A mover may hold a requeued message for a while without counting a requeue.
-        if let Some(after) = after.filter(|_| !self.is_wandered(by.queue)) {
+        if let Some(after) = after.filter(|_| is_ordered && !self.is_wandered(by.queue)) {
             let queue = self.name(by.queue);
             self.broken(Violation::RequeueOvertaken { queue, message, offset, after });
         }

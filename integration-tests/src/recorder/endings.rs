@@ -59,6 +59,11 @@ impl Recorder {
         self.state().checker.ruled(queue, shows, waiting, since)
     }
 
+    /// A policy may give this queue retry delays.
+    pub fn may_get_delays(&self, queue: QueueIndex) {
+        self.state().checker.may_get_delays(queue);
+    }
+
     /// This queue serves one consumer at a time.
     pub fn serves_one(&self, queue: QueueIndex) {
         self.state().checker.serves_one(queue);

@@ -20,6 +20,7 @@ impl Runner {
         let (name, index) = self.queues[queue].clone();
         let used: Vec<&str> = in_use.iter().map(|queue| self.queues[*queue].0.as_str()).collect();
         let patterns = [name.clone(), used.join("|")];
+        in_use.iter().for_each(|queue| self.recorder.may_get_delays(self.queues[*queue].1));
         while self.rest(LASTS_MS).await {
             let of_order = self.random.random_bool(0.5);
             let (policy, pattern) =
