@@ -224,6 +224,12 @@ impl Catalog {
         ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text)
     }
 
+    /// Whether the coordinator session is connected.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.shared.connected().is_some()
+    }
+
     /// Whether the first full read has finished.
     #[must_use]
     pub fn is_complete(&self) -> bool {

@@ -40,7 +40,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::client::Response;
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::QueueId;
 
 use crate::auth::Login;
@@ -196,6 +197,28 @@ impl Service {
         if let Some(relay) = &self.relay {
             relay.propagate().await;
         }
+    }
+
+    /// Awaits a declaration. Without the coordinator it can only succeed from the cache, and that
+    /// answer stands only if the other brokers cannot have changed anything.
+    async fn declare(
+        &self,
+        declaration: impl Future<Output = Result<Response, ErrorBody>>,
+    ) -> Result<Response, ErrorBody> {
+        let was_connected = self.catalog.is_connected();
+        let response = declaration.await?;
+        let outcome = match (was_connected, self.catalog.is_connected()) {
+            (true, true) => return Ok(response),
+            (false, false) => Outcome::NotDone,
+            (true, false) | (false, true) => Outcome::Unknown,
+        };
+        if let Some(relay) = &self.relay {
+            relay
+                .check_coordinator_is_down()
+                .await
+                .map_err(|error| ErrorBody { outcome, ..error })?;
+        }
+        Ok(response)
     }
 
     fn next_consumer(&self) -> ConsumerKey {

@@ -12,6 +12,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, QueueId, RequestId};
 use bellwether_protocol::names::{ProducerName, QueueName, VirtualHost};
+use futures::TryFutureExt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
@@ -480,7 +481,7 @@ pub(super) async fn execute(
     let done = |()| Response::Done;
     match request {
         Request::DeclareExchange { exchange, options } => {
-            catalog.declare_exchange(host, &exchange, options).await.map(done)
+            service.declare(catalog.declare_exchange(host, &exchange, options).map_ok(done)).await
         }
         Request::DeleteExchange { exchange, if_unused } => {
             let unless = if if_unused { Unless::Used } else { Unless::Nothing };
@@ -506,7 +507,7 @@ pub(super) async fn execute(
             Ok(Response::ExchangeSummaries(exchanges(catalog, host, rights)))
         }
         Request::DeclareQueue { queue, options } => {
-            catalog.declare_queue(host, &queue, options).await
+            service.declare(catalog.declare_queue(host, &queue, options)).await
         }
         Request::DeleteQueue { queue, if_unused, if_empty } => {
             find_led_queue(service, host, &queue).await?;
@@ -528,7 +529,7 @@ pub(super) async fn execute(
             let summary = catalog.summary(id).ok_or_else(|| catalog.not_leader(id, &queue))?;
             Ok(Response::Queue { summary: Box::new(summary), counts: Box::new(counts) })
         }
-        Request::Bind(binding) => catalog.bind(host, &binding).await.map(done),
+        Request::Bind(binding) => service.declare(catalog.bind(host, &binding).map_ok(done)).await,
         Request::Unbind(binding) => catalog.unbind(host, &binding).await.map(done),
         Request::ListAllBindings { destination } => {
             Ok(Response::AllBindings(bindings(catalog, host, rights, destination.as_ref())))

@@ -4,15 +4,21 @@
 use std::time::Duration;
 
 use bellwether_protocol::client::{RelayRequest, Request};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerLife;
 use bellwether_protocol::names::VirtualHost;
+use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 
 use super::Relay;
 use super::link::{Closure, REDIAL_DELAY};
 
 /// How long a silent broker may delay a declaration.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a broker has to show that it reaches the coordinator.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Attempts per broker. A link can break while its broker is healthy.
 const ATTEMPTS_MAX: u32 = 3;
@@ -40,6 +46,35 @@ impl Relay {
                 "not all brokers confirmed a declaration; they route without it until they load it"
             );
         }
+    }
+
+    /// Checks that a broker without the coordinator may answer an unchanged redeclare from its
+    /// cache. It may if the coordinator is down for the other brokers too. Otherwise they may have
+    /// deleted the object meanwhile, and the answer would be false (guarantee G11).
+    ///
+    /// # Errors
+    /// Another broker reaches the coordinator, or no other broker can be asked.
+    pub async fn check_coordinator_is_down(&self) -> Result<(), ErrorBody> {
+        let probe = |broker: BrokerLife| async move {
+            let link = self.inner.links.to(broker, &VirtualHost::default());
+            let call = link.call(Request::Relay(RelayRequest::CatchUp));
+            let caught_up = matches!(tokio::time::timeout(PROBE_TIMEOUT, call).await, Ok(Ok(_)));
+            (caught_up, link.closure().is_none())
+        };
+        let others = self.inner.leaders.cluster.other_brokers();
+        let mut probes: FuturesUnordered<_> = others.into_iter().map(probe).collect();
+        let mut is_down = probes.is_empty();
+        while let Some((caught_up, is_linked)) = probes.next().await {
+            is_down = !caught_up && (is_down || is_linked);
+            if caught_up {
+                break;
+            }
+        }
+        let text = "this broker is cut off from the coordinator, so its metadata may be out of \
+                    date; use another broker";
+        is_down
+            .then_some(())
+            .ok_or_else(|| ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text))
     }
 
     /// Asks one broker to catch up. The error is the reason why it may not have.

@@ -51,6 +51,8 @@ impl Client {
         let catalog = &self.service.catalog;
         if !catalog.has_binding(&self.host, &binding) {
             with_retries(|| catalog.bind(&self.host, &binding)).await.map_err(exception)?;
+        } else if !catalog.is_connected() {
+            return self.service.relay.check_coordinator_is_down().await.map_err(exception);
         }
         // Also for an existing binding: the client that created it may still be waiting for this.
         self.service.relay.propagate().await;

@@ -91,6 +91,25 @@ async fn clients_of_a_leader_that_is_cut_off_from_the_ensemble_alone_go_on_at_it
     load.ends_well().await;
 }
 
+/// The cut-off broker's cache still has the deleted queue (G11).
+#[tokio::test(flavor = "multi_thread")]
+async fn broker_cut_off_from_the_ensemble_does_not_answer_a_declare_with_a_deleted_queue() {
+    let mut story = Story::with_network().await;
+    let deleted = story.client_of(1).await.client().declare("renewed").await.unwrap().queue.id;
+    story.cluster.whole(&["renewed"]).await.unwrap();
+    let leader = story.cluster.leader_of("renewed").await.unwrap();
+    let cut_off = leader % 3 + 1;
+    let (at_leader, at_cut_off) = (story.client_of(leader).await, story.client_of(cut_off).await);
+    assert_eq!(at_cut_off.client().declare("renewed").await.unwrap().queue.id, deleted);
+
+    story.cut(cut_off, |other| matches!(other, Station::Server(_)));
+    at_leader.client().delete("renewed").await.unwrap();
+    let declared = eventually("a decided declare", PATIENCE, async || {
+        Ok(at_cut_off.client().declare("renewed").await?.queue.id)
+    });
+    assert_ne!(declared.await.unwrap(), deleted);
+}
+
 /// The leader keeps its session, so only the followers can tell that it must be replaced.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_reaches_only_the_ensemble_is_replaced_and_its_clients_go_on() {
