@@ -270,7 +270,8 @@ pub struct StorageSettings {
 pub struct LimitSettings {
     /// Maximum message size, including headers and body
     ///
-    /// Lower it to reject messages that consumers could not handle. The maximum is 16 MiB.
+    /// Lower it to reject messages that consumers could not handle. The maximum is 16 MiB. Headers
+    /// may exceed it by 60 KiB, which lets dead letters be restored.
     #[arg(long, value_name = "SIZE", env = "BELLWETHER_MESSAGE_BYTES_MAX", default_value_t = ByteSize(Limits::default().message_bytes_max))]
     pub message_bytes_max: ByteSize,
     /// Maximum frame size [default: message-bytes-max plus 64KiB]
