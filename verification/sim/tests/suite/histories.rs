@@ -45,9 +45,9 @@ fn every_promise_holds_through_crashes_and_cuts_4() {
 
 /// Their histories come by every guard, fault and mishap that the simulator can bring about: `sim-soak --cover` names such. Where a change
 /// of the simulator makes other histories of them, it names others.
-const COVER: [u64; 18] = [
-    26085, 25774, 25600, 25490, 25173, 25130, 25117, 25113, 25072, 25058, 25042, 25038, 25034,
-    25033, 25030, 25021, 25020, 25014,
+const COVER: [u64; 19] = [
+    28324, 26085, 25774, 25600, 25490, 25173, 25130, 25117, 25113, 25072, 25058, 25042, 25038,
+    25034, 25033, 25030, 25021, 25020, 25014,
 ];
 
 #[test]

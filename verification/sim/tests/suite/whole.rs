@@ -41,8 +41,10 @@ fn every_promise_holds_with_whole_brokers_4() {
 }
 
 /// Their histories come by every guard of the shards that the simulator can bring about: `sim-soak --whole --cover` names such.
-const COVER: [u64; 22] =
-    [2061, 1985, 625, 598, 461, 342, 288, 203, 164, 70, 68, 62, 60, 40, 37, 35, 32, 14, 9, 4, 3, 2];
+const COVER: [u64; 21] = [
+    25697, 25639, 25274, 25253, 25208, 25207, 25187, 25159, 25157, 25117, 25114, 25097, 25086,
+    25074, 25045, 25040, 25030, 25013, 25009, 25006, 25005,
+];
 
 #[test]
 fn each_guard_of_the_shards_is_reached() {
