@@ -24,7 +24,7 @@ use crate::local::dev::DevArgs;
 use crate::outcome::EXIT_CODES;
 use crate::serve::ServeArgs;
 use crate::serve::layers::{self, FileLayer};
-use crate::{paths, warnings};
+use crate::{paths, secrets, warnings};
 
 /// A replicated message broker with automatic leader failover.
 #[derive(Parser, Debug)]
@@ -99,7 +99,7 @@ pub fn parse_args_with_defaults(
     beneath: &BTreeMap<String, String>,
     arguments: &[OsString],
 ) -> Result<ParsedArgs, clap::Error> {
-    let command = paths::expand_home_in(CommandLine::command())
+    let command = paths::expand_home_in(secrets::hide_environment_in(CommandLine::command()))
         .mut_subcommand("serve", |serve| layers::beneath(serve, beneath.iter()));
     let mut matches = command.clone().try_get_matches_from(arguments)?;
     let mut file = FileLayer::empty();
@@ -119,7 +119,10 @@ pub fn parse_args_with_defaults(
         matches = layered.try_get_matches_from(arguments).map_err(refused)?;
     }
     let command = CommandLine::from_arg_matches(&matches)?.command;
-    let warnings = warnings::for_arguments(&CommandLine::command(), &matches);
+    let mut definition = CommandLine::command();
+    secrets::check_key_paths(&definition, &matches)
+        .map_err(|why| definition.error(clap::error::ErrorKind::ValueValidation, why))?;
+    let warnings = warnings::for_arguments(&definition, &matches);
     Ok(ParsedArgs { command, matches, file, arguments: arguments.to_vec(), warnings })
 }
 

@@ -21,7 +21,7 @@ pub fn is_path(arg: &Arg) -> bool {
     arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
 }
 
-/// Returns a warning if `path` starts with a `~` that is not expanded.
+/// Returns a warning if `path` has a `~` or a variable that is not expanded.
 pub fn warn_if_literal(path: &Path) -> Option<String> {
     let shown = path.display();
     if path.starts_with("~") {
@@ -34,6 +34,11 @@ pub fn warn_if_literal(path: &Path) -> Option<String> {
         });
     }
     let text = path.to_string_lossy();
+    if text.starts_with('$') || text.contains("/$") || text.contains("${") {
+        return Some(format!(
+            "{shown} is taken literally, because variables are not expanded; write the full path"
+        ));
+    }
     (text.starts_with('~') && text.contains('/')).then(|| {
         format!(
             "{shown} is a path in the working directory, because only ~/ stands for a home \

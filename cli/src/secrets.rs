@@ -3,14 +3,21 @@
 
 use std::fmt;
 use std::ops::Deref;
+use std::path::Path;
 
 use bellwether_net::mask_credentials;
+use clap::{Arg, ArgMatches, Command};
+
+use crate::paths;
 
 /// How the BEGIN and END lines of every kind of private key end.
 const KEY_MARKER: &str = "PRIVATE KEY-----";
 
 /// Shorter than a full line of PEM, and longer than a word.
 const KEY_LINE_MIN: usize = 32;
+
+/// The length of an Ed25519 key, the shortest kind, in base64.
+const ENCODED_KEY_MIN: usize = 64;
 
 /// The value of a setting that may hold a password.
 #[derive(Clone)]
@@ -40,6 +47,37 @@ impl fmt::Debug for Secret {
 pub fn redact(text: &str) -> String {
     let mask = |word: &str| if word.contains("://") { mask_credentials(word) } else { word.into() };
     without_keys(text).split_inclusive(char::is_whitespace).map(mask).collect()
+}
+
+/// Keeps the values of environment variables out of the help. The help is wrapped, so [`redact`]
+/// cannot recognize a key in it.
+pub fn hide_environment_in(command: Command) -> Command {
+    let hiding = |arg: Arg| if arg.get_env().is_some() { arg.hide_env_values(true) } else { arg };
+    command.mut_args(hiding).mut_subcommands(hide_environment_in)
+}
+
+/// Refuses a base64-encoded key in place of the path of its file, which later errors would quote.
+pub fn check_key_paths(command: &Command, matches: &ArgMatches) -> Result<(), String> {
+    for arg in command.get_arguments().filter(|arg| paths::is_path(arg)) {
+        let Some(flag) = arg.get_long().filter(|flag| flag.ends_with("-key")) else { continue };
+        let mut values = matches.get_raw(arg.get_id().as_str()).into_iter().flatten();
+        if values.any(|value| is_encoded_key(&value.to_string_lossy())) {
+            return Err(format!(
+                "{flag} must be the path of a PEM file, but its value looks like a key in base64; \
+                 decode it into a file and give that file's path"
+            ));
+        }
+    }
+    let Some((name, matches)) = matches.subcommand() else { return Ok(()) };
+    command.find_subcommand(name).map_or(Ok(()), |command| check_key_paths(command, matches))
+}
+
+fn is_encoded_key(value: &str) -> bool {
+    let is_base64 = |c: char| c.is_ascii_alphanumeric() || "+/= \r\n".contains(c);
+    value.len() >= ENCODED_KEY_MIN
+        && value.chars().all(is_base64)
+        && !value.starts_with('/')
+        && !Path::new(value).exists()
 }
 
 /// Describes a syntax error by its position. The parser's own message quotes the line, which may

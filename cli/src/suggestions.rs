@@ -9,6 +9,8 @@ use bellwether_broker::names::shell_quote::flag_for_shell;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
+use crate::commands::VHOST_VARIABLE;
+
 /// Flags that select the cluster and the virtual host.
 const TARGET_FLAGS: [&str; 6] = ["vhost", "connect", "tls", "tls-ca", "tls-crl", "tls-server-name"];
 /// Flags that select who logs in. They do not apply to a command that someone else has to run.
@@ -46,7 +48,8 @@ pub fn with_flags(text: &str) -> String {
 
 /// Whether a suggested command that names no virtual host gets one.
 pub fn adds_vhost() -> bool {
-    GIVEN.get().is_some_and(|flags| flags.0.iter().any(|(name, _)| *name == "vhost"))
+    std::env::var_os(VHOST_VARIABLE).is_some()
+        || GIVEN.get().is_some_and(|flags| flags.0.iter().any(|(name, _)| *name == "vhost"))
 }
 
 /// The flags that were typed, each with its name and its text for a shell. A suggested command

@@ -14,7 +14,7 @@ use super::table::{
 use super::{ClientArgs, blocked_moves, health};
 use crate::outcome::Failure;
 use crate::progress;
-use crate::serve::reconfigure::prepare_cluster_value;
+use crate::serve::reconfigure::{check_changeable, prepare_cluster_value};
 use crate::signals::Signals;
 
 /// How often drain progress is polled.
@@ -168,6 +168,10 @@ pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
 async fn configure(client: &Client, json: bool, command: ConfigCommand) -> Result<(), Failure> {
     match command {
         ConfigCommand::Set { key, value } => {
+            // A broker's audit log records the values that it refuses.
+            if value.contains([':', '@']) || key.ends_with("auth") || key.ends_with("key") {
+                check_changeable(&key).map_err(Failure::usage)?;
+            }
             let (value, warnings) = prepare_cluster_value(&key, &value);
             client.change_setting(&key, Some(&value)).await?;
             warnings.iter().for_each(|warning| print_warning(warning));

@@ -35,7 +35,7 @@ impl LoginArgs {
     /// The user name and password, or `None` if no user was given.
     pub fn credentials(&self) -> Result<Option<(String, String)>, Failure> {
         if self.external {
-            return match &self.user {
+            return match self.user.as_ref().map(masked) {
                 Some(user) => Err(Failure::usage(format!(
                     "--external logs in as the user named in the certificate: omit --user {user} \
                      (BELLWETHER_USER)"
@@ -57,18 +57,38 @@ impl LoginArgs {
             None => match std::env::var(PASSWORD_VARIABLE) {
                 Ok(password) => password,
                 Err(_) if std::io::stdin().is_terminal() => {
-                    prompt_password(&format!("Password for {user}: "))?
+                    prompt_password(&format!("Password for {}: ", masked(user)))?
                 }
                 Err(_) => {
-                    return Err(Failure::usage(format!(
+                    return Err(Failure::usage(self.without_password(format!(
                         "no password for user {user}: pass --password-file FILE, or set \
                          {PASSWORD_VARIABLE}"
-                    )));
+                    ))));
                 }
             },
         };
         Ok(Some((user.to_string(), password)))
     }
+
+    /// Masks the password in a login error if `--user` may have been given as `name:password`. It
+    /// cannot be refused, because a user name may contain a colon.
+    pub fn without_password(&self, error: String) -> String {
+        let Some(user) = &self.user else { return error };
+        let quoted = format!("{:?}", user.as_str());
+        let quoted = &quoted[1..quoted.len() - 1];
+        if !quoted.contains(':') || !(error.contains(user.as_str()) || error.contains(quoted)) {
+            return error;
+        }
+        let error = error.replace(quoted, &masked(user)).replace(user.as_str(), &masked(user));
+        format!("{error}; --user takes only a name, not name:password")
+    }
+}
+
+/// `user` with everything after its first colon masked.
+fn masked(user: &UserName) -> String {
+    user.as_str()
+        .split_once(':')
+        .map_or_else(|| user.to_string(), |(name, _)| format!("{name}:***"))
 }
 
 /// Reads a new password from `file`, else from a prompt with confirmation, else from the first line

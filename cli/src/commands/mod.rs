@@ -23,7 +23,7 @@ mod limits;
 pub mod login;
 mod moving;
 mod outage;
-mod patterns;
+pub mod patterns;
 pub mod policy;
 pub mod publish;
 pub mod queue;
@@ -42,6 +42,7 @@ use bellwether_client::{
     FlushError, MoveFailure, Outcome, PolicyError, ProducerError, PublishError, PurgeError,
     QueryError, RecoverError, SettingError, SettleError, UserError,
 };
+use bellwether_net::mask_credentials;
 use bellwether_protocol::names::VirtualHost;
 use clap::Args;
 
@@ -49,6 +50,9 @@ use crate::outcome::Failure;
 use crate::values::DurationArg;
 use login::LoginArgs;
 use tls::ClientTlsArgs;
+
+/// The environment variable that stands for `--vhost`.
+pub const VHOST_VARIABLE: &str = "BELLWETHER_VHOST";
 
 /// Connection and output flags shared by all client commands.
 #[derive(Args, Clone, Debug)]
@@ -67,7 +71,7 @@ pub struct ClientArgs {
     #[command(flatten)]
     pub tls: ClientTlsArgs,
     /// Virtual host to operate in
-    #[arg(long, global = true, value_name = "NAME", default_value = "/")]
+    #[arg(long, global = true, value_name = "NAME", env = VHOST_VARIABLE, default_value = "/")]
     pub vhost: VirtualHost,
     /// How long to keep retrying before giving up
     #[arg(long, global = true, value_name = "TIME", default_value = "30s")]
@@ -82,6 +86,14 @@ pub struct ClientArgs {
 impl ClientArgs {
     /// Connects to the cluster.
     pub async fn client(&self) -> Result<Client, Failure> {
+        // Check the whole list, because a comma in a password splits it over several addresses.
+        let addresses = self.connect.join(",");
+        if addresses.contains('@') {
+            return Err(Failure::usage(format!(
+                "--connect {} is not HOST:PORT; log in with --user and --password-file",
+                mask_credentials(&addresses)
+            )));
+        }
         let builder = Client::builder()
             .name("bellwether-cli")
             .virtual_host(self.vhost.as_str())
@@ -95,7 +107,10 @@ impl ClientArgs {
             None if self.login.external => builder.login_by_certificate(),
             None => builder,
         };
-        Ok(builder.connect(&self.connect).await?)
+        builder.connect(&self.connect).await.map_err(|error| match Failure::from(error) {
+            Failure::NotDone(why) => Failure::NotDone(self.login.without_password(why)),
+            other => other,
+        })
     }
 }
 

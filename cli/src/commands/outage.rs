@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_client::{BrokerAddress, Client, ConsumeError, QueueName};
+use bellwether_client::{BrokerAddress, Client, ConsumeError, PurgeError, QueueName};
 use indicatif::ProgressBar;
 
 use super::table::print_notice;
@@ -36,6 +36,30 @@ pub async fn explained<T>(
             Err(cause(client, queue).await.map_or_else(|| error.into(), Failure::NotDone))
         }
         result => Ok(result?),
+    }
+}
+
+/// Purges `queue`. If that times out during an outage, the error states the cause.
+pub async fn purge(client: &Client, queue: &QueueName) -> Result<u64, Failure> {
+    match client.purge(queue).await {
+        Err(error @ (PurgeError::Unavailable { .. } | PurgeError::Unknown { .. })) => {
+            Err(with_cause(client, queue, error.into(), "the purge was not confirmed").await)
+        }
+        result => Ok(result?),
+    }
+}
+
+/// During an outage, rewords `failure` as `summary` and the cause. Keeps the outcome (G11).
+pub async fn with_cause(
+    client: &Client,
+    queue: &QueueName,
+    failure: Failure,
+    summary: &str,
+) -> Failure {
+    match (cause(client, queue).await, failure) {
+        (Some(cause), Failure::NotDone(_)) => Failure::NotDone(format!("{summary}: {cause}")),
+        (Some(cause), Failure::Unknown(_)) => Failure::Unknown(format!("{summary}: {cause}")),
+        (_, failure) => failure,
     }
 }
 

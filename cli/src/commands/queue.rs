@@ -24,7 +24,7 @@ use super::moving::{self, MoveArgs, RedriveArgs};
 use super::table::{
     Table, grouped, listed, print_json, print_line, print_table, print_warning, table,
 };
-use super::unbind;
+use super::{outage, unbind};
 use crate::outcome::Failure;
 use crate::values::DurationArg;
 
@@ -177,7 +177,7 @@ pub async fn run(args: QueueArgs) -> Result<(), Failure> {
             )
         }
         QueueCommand::Purge { name } => {
-            let purged = client.purge(&name).await?;
+            let purged = outage::purge(&client, &name).await?;
             let text = match purged {
                 1 => format!("1 message was removed from queue {name}"),
                 many => format!("{} messages were removed from queue {name}", grouped(many)),

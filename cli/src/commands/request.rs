@@ -9,7 +9,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::table::print_json;
-use super::{ClientArgs, bodies};
+use super::{ClientArgs, bodies, outage};
 use crate::outcome::Failure;
 
 /// Flags of `request`.
@@ -45,7 +45,13 @@ pub async fn run(args: RequestArgs) -> Result<(), Failure> {
         None => Message::new(args.body.unwrap_or_default()),
     };
     let client = args.client.client().await?;
-    let reply = client.request(&args.queue, message, args.client.timeout.0).await?;
+    let reply = match client.request(&args.queue, message, args.client.timeout.0).await {
+        Err(error @ RequestError::NoReply { .. }) => {
+            let summary = error.to_string();
+            return Err(outage::with_cause(&client, &args.queue, error.into(), &summary).await);
+        }
+        reply => reply?,
+    };
     if args.client.json {
         return print_json(&match std::str::from_utf8(reply.body()) {
             Ok(text) => json!({ "reply": text }),

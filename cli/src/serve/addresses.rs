@@ -56,6 +56,8 @@ pub enum AddressError {
          address they should use with {advertise} HOST[:PORT]"
     )]
     WildcardUnadvertised { flag: &'static str, given: String, advertise: &'static str },
+    #[error("{first} and {second} both use port {port}; give each its own port")]
+    SamePort { first: &'static str, second: &'static str, port: u16 },
     #[error("cannot listen on {flag} {given}: {source}")]
     CannotBind { flag: &'static str, given: String, source: std::io::Error },
 }
@@ -235,6 +237,26 @@ pub struct Checked<'a> {
     peer: (SocketAddr, ListenerSpec<'a>),
     admin: Option<(SocketAddr, ListenerSpec<'a>)>,
     amqp: Vec<(SocketAddr, ListenerSpec<'a>)>,
+}
+
+impl Checked<'_> {
+    /// Refuses two listeners on one port, which a start finds out by binding them.
+    pub fn check_distinct(&self) -> Result<(), AddressError> {
+        let all: Vec<_> =
+            [&self.client, &self.peer].into_iter().chain(&self.admin).chain(&self.amqp).collect();
+        for (index, (address, second)) in all.iter().enumerate() {
+            let port = address.port();
+            let same = all[..index].iter().find(|(other, _)| port != 0 && other == address);
+            if let Some((_, first)) = same {
+                return Err(AddressError::SamePort {
+                    first: first.flag,
+                    second: second.flag,
+                    port,
+                });
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Validates all addresses without binding them.

@@ -46,6 +46,19 @@ pub fn connector(args: &ServeArgs) -> Result<Arc<dyn Connector>, Failure> {
     Ok(Arc::new(ZooKeeperConnector::new(with_auth_and_tls(config, auth, tls)?)))
 }
 
+/// Returns a warning if the chroot seems to include servers. Only ZooKeeper can tell whether a
+/// start would refuse it.
+pub fn warn_if_ambiguous(ensemble: &str) -> Option<String> {
+    let config = ZooKeeperConfig::new(ensemble, Duration::ZERO).ok()?;
+    let chroot = config.chroot();
+    (chroot.contains(',') || (chroot.contains(':') && chroot.contains([' ', ';']))).then(|| {
+        format!(
+            "zookeeper: a broker refuses the chroot {chroot:?} unless it already holds a cluster; \
+             separate the servers with commas, and give one chroot, at the end"
+        )
+    })
+}
+
 /// The error for requiring client logins while anyone could modify the user records in ZooKeeper.
 fn missing_auth_message(ensemble: &ZooKeeperConfig) -> String {
     format!(

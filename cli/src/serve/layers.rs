@@ -14,13 +14,14 @@ use crate::text_file;
 
 /// `BELLWETHER_` variables that are not broker settings, but belong to other commands or to launch
 /// scripts.
-const OTHER_VARIABLES: [&str; 11] = [
+const OTHER_VARIABLES: [&str; 12] = [
     "BELLWETHER_CONFIG",
     "BELLWETHER_CONNECT",
     "BELLWETHER_BIN",
     "BELLWETHER_CONNECT_TLS",
     "BELLWETHER_CONNECT_TLS_CA",
     "BELLWETHER_CONNECT_TLS_CERT",
+    "BELLWETHER_CONNECT_TLS_CRL",
     "BELLWETHER_CONNECT_TLS_KEY",
     "BELLWETHER_CONNECT_TLS_SERVER_NAME",
     "BELLWETHER_USER",
@@ -31,7 +32,9 @@ const OTHER_VARIABLES: [&str; 11] = [
 const SUGGESTION_THRESHOLD: f64 = 0.75;
 /// Settings whose values `--print-config` redacts.
 const SECRETS: [&str; 1] = ["zookeeper-auth"];
-/// Keyword values of those settings, which are safe to show.
+/// Settings that hold an address, which `--print-config` redacts if it includes a login.
+const ADDRESSES: [&str; 2] = ["zookeeper", "otlp-endpoint"];
+/// Keyword values of the settings in `SECRETS`, which are safe to show.
 const NON_SECRET_VALUES: [&str; 2] = ["certificate", "open"];
 
 /// Why the config file or the environment was rejected.
@@ -130,7 +133,9 @@ pub fn display_value(key: &str, value: Option<&String>) -> String {
 }
 
 fn is_secret(key: &str, value: &str) -> bool {
-    (SECRETS.contains(&key) && !NON_SECRET_VALUES.contains(&value)) || redact(value) != value
+    (SECRETS.contains(&key) && !NON_SECRET_VALUES.contains(&value))
+        || (ADDRESSES.contains(&key) && value.contains('@'))
+        || redact(value) != value
 }
 
 fn as_text(value: &toml::Value) -> Result<String, (&'static str, &'static str)> {
@@ -164,6 +169,30 @@ pub fn check_environment(names: impl Iterator<Item = String>) -> Result<(), Laye
         }
     }
     Ok(())
+}
+
+/// Returns a warning if `variable` is no setting but extends the name of one, as
+/// `BELLWETHER_DATA_DIR` and `BELLWETHER_NODE_ID` do. `known` are the variables of all settings.
+fn warn_if_ignored(variable: &str, known: &[String]) -> Option<String> {
+    let name = variable.strip_prefix("BELLWETHER")?;
+    let from_kubernetes = name.contains("_SERVICE_") || name.contains("_PORT");
+    if from_kubernetes || OTHER_VARIABLES.contains(&variable) {
+        return None;
+    }
+    let is_part = |known: &&String| {
+        let known = known.trim_start_matches("BELLWETHER");
+        name.starts_with(&format!("{known}_")) || name.ends_with(known)
+    };
+    let meant = known.iter().filter(is_part).max_by_key(|known| known.len())?;
+    (meant != variable)
+        .then(|| format!("ignoring unknown environment variable {variable}; did you mean {meant}?"))
+}
+
+/// The warnings for variables that [`check_environment`] allows but that were probably meant as
+/// settings.
+pub fn environment_warnings(names: impl Iterator<Item = String>) -> Vec<String> {
+    let known: Vec<String> = keys().iter().map(|key| variable_of(key)).collect();
+    names.filter_map(|variable| warn_if_ignored(&variable, &known)).collect()
 }
 
 pub fn variable_of(key: &str) -> String {
@@ -282,6 +311,21 @@ mod tests {
             "BELLWETHER_ID",
         ] {
             check(fine).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_variable_that_extends_the_name_of_a_setting_gets_a_warning() {
+        let warnings =
+            |name: &str| environment_warnings([format!("BELLWETHER_{name}")].into_iter());
+        for (given, meant) in
+            [("DATA_DIR", "DATA"), ("TLS_CERT_FILE", "TLS_CERT"), ("NODE_ID", "ID")]
+        {
+            assert!(warnings(given)[0].ends_with(&format!("BELLWETHER_{meant}?")), "{given}");
+        }
+        let others = ["ZOOKEEPER_SERVICE_HOST", "CONNECT_TLS_CRL", "VHOST"].map(str::to_owned);
+        for fine in keys().iter().map(|key| key.to_uppercase().replace('-', "_")).chain(others) {
+            assert!(warnings(&fine).is_empty(), "{fine}");
         }
     }
 

@@ -81,8 +81,9 @@ pub async fn run(
     arguments: Vec<OsString>,
     warnings: &[String],
 ) -> Result<(), Failure> {
-    layers::check_environment(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))
-        .map_err(Failure::usage)?;
+    let variables = || std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    layers::check_environment(variables()).map_err(Failure::usage)?;
+    let warnings = [warnings.to_vec(), layers::environment_warnings(variables())].concat();
     if args.print_config {
         std::io::stdout().write_all(layers::print(matches, file).as_bytes())?;
         warnings.iter().for_each(|warning| print_warning(warning));
@@ -118,8 +119,19 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
     let log = log.map_err(|why| Failure::usage(format!("--log {why}")))?;
     log.warnings.iter().for_each(|warning| print_warning(warning));
     check_values(settings)?;
-    match settings.zookeeper {
-        Some(_) => drop(coordination::connector(args)?),
+    if settings.data.exists() && !settings.data.is_dir() {
+        return Err(Failure::usage(format!(
+            "--data {} is not a directory",
+            settings.data.display()
+        )));
+    }
+    match &settings.zookeeper {
+        Some(ensemble) => {
+            drop(coordination::connector(args)?);
+            if let Some(warning) = coordination::warn_if_ambiguous(ensemble) {
+                print_warning(&warning);
+            }
+        }
         None => print_warning("zookeeper is not set; a broker needs it to start"),
     }
     if settings.id.is_none() {
@@ -131,7 +143,8 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
     }
     let tls = settings.tls.open(BrokerId(settings.id.unwrap_or_default()))?;
     settings.tls.cluster(&tls)?;
-    addresses::check(settings, &tls).map(drop).map_err(Failure::usage)
+    let listeners = addresses::check(settings, &tls).map_err(Failure::usage)?;
+    listeners.check_distinct().map_err(Failure::usage)
 }
 
 fn check_values(settings: &Settings) -> Result<(), Failure> {

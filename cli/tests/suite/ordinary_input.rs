@@ -96,9 +96,13 @@ async fn print_config_checks_what_a_start_checks() {
         ("--listen 7400", "write it like"),
         ("--tls-cert a.pem", "--tls-key"),
         ("--config wide.toml", "UTF-16"),
+        ("--data wide.toml", "not a directory"),
+        ("--listen 127.0.0.1:1 --peer-listen 127.0.0.1:1", "both use port 1"),
     ] {
         shell.refuses(&format!("serve --print-config {flags}"), cause).await;
     }
+    let ambiguous = shell.done("serve --print-config --zookeeper h1/a,h2/b --login off").await;
+    assert!(ambiguous.error.contains("one chroot"), "{ambiguous:?}");
     let warned = shell.done("serve --print-config --replace-after 1M --log verbose").await.error;
     assert!(
         warned.contains("1M means months") && warned.contains("\"verbose\" is not"),
@@ -137,6 +141,17 @@ async fn lines_and_files_arrive_as_they_were_meant() {
     let body = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["body"].take();
     let bodies: Vec<_> = received.lines().map(body).collect();
     assert_eq!(bodies, ["one", "two\r", "{\r\n}\n", "three\nfour", "-"]);
+    dev.stop().await;
+}
+
+#[tokio::test]
+async fn the_virtual_host_can_come_from_the_environment_and_a_dash_is_a_file() {
+    let (shell, dev) = Shell::with_cluster().await;
+    let mut purge =
+        bellwether(&["queue", "purge", "orders.eu", "--connect", &dev.addresses], shell.path());
+    let purged = purge.env("BELLWETHER_VHOST", "eu west").output().await.unwrap();
+    assert!(purged.status.success(), "{purged:?}");
+    assert!(shell.done("backup -").await.error.contains("a file named -"));
     dev.stop().await;
 }
 

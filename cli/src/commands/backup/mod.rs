@@ -64,6 +64,9 @@ pub struct RestoreArgs {
 /// Runs `backup`.
 pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     warn_about_patterns(&args.queues);
+    if args.file.as_os_str() == "-" {
+        eprintln!("warning: the backup goes to a file named -, not to standard output");
+    }
     match args.data {
         true => data::backup(&args).await,
         false => definitions::backup(args).await,
