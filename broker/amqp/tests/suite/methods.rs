@@ -40,6 +40,19 @@ fn every_method_decodes_and_encodes_as_in_rabbitmq() {
     }
 }
 
+/// Its `Debug` output hides the password, so the golden line cannot show the fields.
+#[test]
+fn start_ok_has_its_fields_in_order() {
+    let line = golden().find(|line| line.name == "connection.start-ok").unwrap();
+    let expected = Method::ConnectionStartOk {
+        client_properties: Table(vec![("k".to_owned(), Field::Bool(true))]),
+        mechanism: "b".to_owned(),
+        response: Bytes::from_static(b"c"),
+        locale: "d".to_owned(),
+    };
+    assert_eq!(Method::decode(payload(&line.frame)).unwrap(), expected);
+}
+
 #[test]
 fn ids_that_rabbitmq_does_not_know_are_invalid_commands() {
     let known: BTreeSet<_> =
