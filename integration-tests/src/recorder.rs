@@ -314,6 +314,12 @@ impl Recorder {
         flows.chain(&state.amqp_flows).all(|flow| flow.events() > 0)
     }
 
+    /// The violations found so far, oldest first.
+    #[must_use]
+    pub fn evidence(&self) -> Vec<String> {
+        self.state().checker.so_far().evidence
+    }
+
     /// How much has flowed.
     #[must_use]
     pub fn progress(&self) -> Progress {

@@ -15,6 +15,8 @@ const VIOLATIONS_ENOUGH: u64 = 1_000;
 pub struct Faults {
     begun: Instant,
     until: Duration,
+    /// The number of violations that have been printed.
+    printed: usize,
     pub table: Table,
     pub bands: Vec<Band>,
 }
@@ -22,7 +24,13 @@ pub struct Faults {
 impl Faults {
     /// None yet; no more are begun after so long.
     pub fn until(until: Duration) -> Faults {
-        Faults { begun: Instant::now(), until, table: Table::default(), bands: Vec::new() }
+        Faults {
+            begun: Instant::now(),
+            until,
+            printed: 0,
+            table: Table::default(),
+            bands: Vec::new(),
+        }
     }
 
     /// Whether there are to be no more.
@@ -32,6 +40,11 @@ impl Faults {
 
     /// One begins; says when.
     pub fn begin(&mut self, recorder: &Recorder, text: &str) -> Band {
+        // Print violations as they are found, because an interrupted run prints no verdict.
+        for evidence in recorder.evidence().iter().skip(self.printed) {
+            println!("{:10}violation: {evidence}", "");
+            self.printed += 1;
+        }
         let progress = recorder.progress();
         println!(
             "{:6.1} s  {text:<42} {:>8} confirmed {:>8} delivered {:>3} violations",
