@@ -289,7 +289,8 @@ impl Queue {
             requeue_counts: RequeueCounts::from_ranges(&returns)
                 .ok_or_else(|| malformed("requeue counts"))?,
             deadlines: decode_deadlines(&deadlines).ok_or_else(|| malformed("deadlines"))?,
-            producers: restore_producers(read.producers_forgotten, read.producers)?,
+            producers: restore_producers(read.producers_forgotten, read.producers)?
+                .with_estimated_jump(read.time_ms),
             enqueued: read.enqueued,
             settled: read.settled,
             purged: read.purged,

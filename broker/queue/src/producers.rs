@@ -24,6 +24,10 @@ pub const PRODUCERS_MAX: usize = 100_000;
 /// of successive leaders: 10 minutes.
 const AGE_MARGIN_MS: u64 = 10 * 60 * 1000;
 
+/// Added to the age of a resend for its time in transit, when it is compared with the time since a
+/// jump of the log clock: 5 s.
+const TRANSIT_MARGIN_MS: u64 = 5_000;
+
 /// The producers of one queue. Derived only from committed records, so identical on all replicas.
 ///
 /// *Invariant:* both maps hold the same producers.
@@ -40,11 +44,22 @@ pub(crate) struct Producers {
     /// No producer that was evicted for size was used after this record time. Checkpoints omit it
     /// and equality ignores it: a restored replica has a later estimate.
     displaced_until_ms: Option<u64>,
+    /// The record time right after the last jump that evicted producers. A new leader whose clock is
+    /// days ahead causes one, so those producers may have been active a moment before (G7).
+    /// Checkpoints omit it and equality ignores it.
+    jumped_to_ms: Option<u64>,
 }
 
 impl PartialEq for Producers {
     fn eq(&self, other: &Producers) -> bool {
-        let Producers { by_name, by_use, forgotten, shares: _, displaced_until_ms: _ } = self;
+        let Producers {
+            by_name,
+            by_use,
+            forgotten,
+            shares: _,
+            displaced_until_ms: _,
+            jumped_to_ms: _,
+        } = self;
         (by_name, by_use, forgotten) == (&other.by_name, &other.by_use, &other.forgotten)
     }
 }
@@ -78,10 +93,15 @@ impl Producers {
 
     /// Whether an evicted producer may have had a message stored within `age_ms` before `now_ms`.
     pub fn may_have_forgotten_within(&self, age_ms: u64, now_ms: u64) -> bool {
-        let age_ms = age_ms.saturating_add(AGE_MARGIN_MS);
-        let is_recent = |used_ms| now_ms.saturating_sub(used_ms) <= age_ms;
+        let covers = |at_ms: Option<u64>, margin_ms| {
+            at_ms.is_some_and(|at_ms| {
+                now_ms.saturating_sub(at_ms) <= age_ms.saturating_add(margin_ms)
+            })
+        };
         self.has_forgotten()
-            && (age_ms > PRODUCER_RETENTION_MS || self.displaced_until_ms.is_some_and(is_recent))
+            && (age_ms.saturating_add(AGE_MARGIN_MS) > PRODUCER_RETENTION_MS
+                || covers(self.displaced_until_ms, AGE_MARGIN_MS)
+                || covers(self.jumped_to_ms, TRANSIT_MARGIN_MS))
     }
 
     pub fn forgotten(&self) -> u64 {
@@ -115,8 +135,19 @@ impl Producers {
 
     /// Evicts the producers that are over the age or size limit. It depends only on record time and
     /// log order, so every replica evicts the same producers at the same record.
-    pub fn evict(&mut self, now_ms: u64) {
+    pub fn evict(&mut self, before_ms: u64, now_ms: u64) {
+        let forgotten = self.forgotten;
         self.evict_beyond(PRODUCERS_MAX, now_ms);
+        if self.forgotten > forgotten && now_ms - before_ms > PRODUCER_RETENTION_MS / 2 {
+            self.jumped_to_ms = Some(now_ms);
+        }
+    }
+
+    /// Estimates the last jump for a table that was restored at record time `now_ms`. A jump beyond
+    /// the retention evicts every producer, so it came before the oldest one's last use.
+    pub fn with_estimated_jump(self, now_ms: u64) -> Producers {
+        let oldest_ms = self.iter().next().map_or(now_ms, |(_, known)| known.time_ms);
+        Producers { jumped_to_ms: self.has_forgotten().then_some(oldest_ms), ..self }
     }
 
     pub fn evict_beyond(&mut self, max: usize, now_ms: u64) {

@@ -184,8 +184,9 @@ impl State {
     }
 
     fn advance_time(&mut self, time_ms: u64) {
-        self.time_ms = self.time_ms.max(time_ms);
-        self.producers.evict(self.time_ms);
+        let before_ms = self.time_ms;
+        self.time_ms = before_ms.max(time_ms);
+        self.producers.evict(before_ms, self.time_ms);
     }
 
     /// Removes the unsettled messages in `ranges` and returns their number.
