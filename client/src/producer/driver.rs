@@ -55,11 +55,13 @@ impl Driver {
 
     async fn keep_attached(&mut self, mut link: Arc<Link>) {
         let mut hops = Backoff::default();
+        let mut redirected_by = Vec::new();
         loop {
             let progress_count = self.pipe.progress_count();
             let work = self.run_attachment(&link).await;
             if self.pipe.progress_count() > progress_count {
                 hops.reset();
+                redirected_by.clear();
             }
             self.detach();
             if work == Work::Finished {
@@ -68,7 +70,7 @@ impl Driver {
             if self.pipe.take_forgotten() && !self.replace_name() {
                 return;
             }
-            match self.reattach(&mut hops).await {
+            match self.reattach(&mut hops, &mut redirected_by).await {
                 Some(new) => link = new,
                 None => return,
             }
@@ -119,14 +121,33 @@ impl Driver {
         true
     }
 
+    /// Where to go after broker `by` sent the producer away. `redirected_by` lists the brokers that
+    /// did so since the last progress. Two brokers that cannot reach each other may each lead one of
+    /// a message's queues, and only a third can serve it (guarantee G10).
+    fn after_redirect(&self, by: BrokerId, redirected_by: &mut Vec<BrokerId>) -> Target {
+        if !redirected_by.contains(&by) {
+            redirected_by.push(by);
+        }
+        match self.cluster.other_than(redirected_by) {
+            Some(untried) if redirected_by.len() > 1 => return Target::Broker(untried),
+            Some(_) => {}
+            None => redirected_by.clear(),
+        }
+        Target::Avoiding(by)
+    }
+
     /// Reattaches, retrying indefinitely while messages expire at their deadlines. Returns `None`
     /// if the producer is finished.
-    async fn reattach(&self, hops: &mut Backoff) -> Option<Arc<Link>> {
+    async fn reattach(
+        &self,
+        hops: &mut Backoff,
+        redirected_by: &mut Vec<BrokerId>,
+    ) -> Option<Arc<Link>> {
         let attaching = async {
             let mut at = Target::Anywhere;
             if let Some(away) = self.pipe.take_redirect() {
                 away.to.iter().for_each(|broker| self.cluster.learn(broker));
-                at = Target::Avoiding(away.by);
+                at = self.after_redirect(away.by, redirected_by);
                 // Back off, or brokers would redirect the producer in a loop while the queue has no
                 // leader.
                 tokio::time::sleep(hops.next()).await;
@@ -149,7 +170,7 @@ impl Driver {
                     // An older broker keeps the name reserved until it has responded to everything
                     // sent to it.
                     CallError::Refused(error)
-                        if matches!(at, Target::Avoiding(_))
+                        if !matches!(at, Target::Anywhere)
                             && error.code == ErrorCode::InvalidOption =>
                     {
                         self.pipe.set_stall_reason(&error.message);

@@ -91,6 +91,29 @@ async fn clients_of_a_leader_that_is_cut_off_from_the_ensemble_alone_go_on_at_it
     load.ends_well().await;
 }
 
+/// Each of the two leads a queue of the fanout, and redirects the producer for the other's queue.
+#[tokio::test(flavor = "multi_thread")]
+async fn producer_to_a_fanout_finds_the_broker_that_reaches_both_sides_of_a_partition() {
+    let mut story = Story::with_network().await;
+    let at_first = story.client_of(1).await;
+    let queues = ["a", "b", "c", "d", "e", "f"];
+    at_first.declare_fanout("all").await.unwrap();
+    for queue in queues {
+        at_first.client().declare(queue).await.unwrap();
+        at_first.bind("all", queue, "").await.unwrap();
+    }
+    story.cluster.whole(&queues).await.unwrap();
+    for queue in queues {
+        // Describing a queue opens a connection to its leader, so that every broker is a candidate.
+        at_first.describe(queue).await.unwrap();
+    }
+    let producer = at_first.client().producer().exchange("all").start().await.unwrap();
+
+    story.cut(1, |other| other == Station::Broker(2));
+    let confirmed = async { producer.send("across").await.unwrap().await };
+    tokio::time::timeout(PATIENCE, confirmed).await.unwrap().unwrap();
+}
+
 /// The cut-off broker's cache still has the deleted queue (G11).
 #[tokio::test(flavor = "multi_thread")]
 async fn broker_cut_off_from_the_ensemble_does_not_answer_a_declare_with_a_deleted_queue() {
