@@ -115,6 +115,12 @@ async fn a_recent_resend_of_a_new_producer_is_stored_by_a_queue_that_has_forgott
         }
     };
     world.outcome_of(1, 1, false, of("evicts the first", false, None)).await.unwrap();
+    // A resend from before the jump could belong to the evicted producer (G7).
+    let refused = world.outcome_of(1, 1, false, of("shop", true, Some(2_000))).await.unwrap_err();
+    assert_eq!(refused.code, ErrorCode::ProducerForgotten);
+    let queue = world.shard.queues.get_mut(&QUEUE).unwrap();
+    queue.clock.advance_to(Instant::now(), queue.machine.time_ms() + 60_000);
+    world.outcome_of(1, 1, false, of("a minute later", false, None)).await.unwrap();
     for age_ms in [None, Some(2 * WEEK_MS)] {
         let refused = world.outcome_of(1, 1, false, of("shop", true, age_ms)).await.unwrap_err();
         assert_eq!(refused.code, ErrorCode::ProducerForgotten);
@@ -122,5 +128,5 @@ async fn a_recent_resend_of_a_new_producer_is_stored_by_a_queue_that_has_forgott
     for _ in 0..2 {
         world.outcome_of(1, 1, false, of("new", true, Some(2_000))).await.unwrap();
     }
-    assert_eq!(world.stored(), 3);
+    assert_eq!(world.stored(), 4);
 }
