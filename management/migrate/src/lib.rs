@@ -1,0 +1,1 @@
+//! Moves messages from an AMQP 0-9-1 broker to Bellwether.
