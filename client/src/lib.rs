@@ -53,6 +53,7 @@ mod policies;
 mod producer;
 mod properties;
 mod rpc;
+pub mod stats;
 mod tls;
 mod topology;
 mod typed;

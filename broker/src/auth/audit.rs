@@ -98,6 +98,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::ClusterStatus
         | Request::ListDefinitions { .. }
         | Request::Amqp(_)
+        | Request::Stats(_)
         | Request::ListSettings
         | Request::CountObjects
         | Request::DryRun(_)

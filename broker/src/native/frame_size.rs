@@ -75,7 +75,7 @@ fn response_size(response: &Response) -> usize {
                 + size_of_val(cluster.absent.as_slice())
                 + size_of_val(cluster.tombstones.as_slice())
         }
-        Response::Exclusive { .. } => ENTRY,
+        Response::Exclusive { .. } | Response::Stats(_) => ENTRY,
         Response::Policies(list) => {
             list.iter().map(|one| entry_size([one.name.as_str(), &one.pattern])).sum()
         }

@@ -544,6 +544,9 @@ pub(super) async fn execute(
         }
         Request::Amqp(request) => super::amqp_declarations::execute(catalog, host, request).await,
         Request::DryRun(dry_run) => super::dry_run::execute(service, host, dry_run).await,
+        Request::Stats(_) => {
+            Err(ErrorBody::not_done(ErrorCode::NotAllowed, "statistics are not available"))
+        }
         Request::CountObjects => Ok(Response::Counted(catalog.quota_usage())),
         Request::ListPolicies if !catalog.is_complete() => Err(catalog_not_loaded()),
         Request::ListPolicies => Ok(Response::Policies(catalog.policies(host))),

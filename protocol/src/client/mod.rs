@@ -17,6 +17,7 @@ mod request;
 mod request_codec;
 mod response;
 mod response_codec;
+pub mod stats;
 mod wire;
 
 pub use amqp::{AmqpDeclaration, AmqpRequest};

@@ -1,5 +1,6 @@
 //! Client requests: topology, administration, and attaching producers and consumers.
 
+use super::stats::StatsRequest;
 use super::{
     AmqpRequest, AttachConsumerWith, Binding, Browse, Destination, DryRun, ExchangeOptions, Extend,
     Permissions, Policy, QueueOptions, Recover, RelayRequest, UserTag,
@@ -297,6 +298,8 @@ pub enum Request {
     Relay(RelayRequest),
     /// Lists or recreates what AMQP clients have declared.
     Amqp(AmqpRequest),
+    /// Reads cluster-wide statistics, or closes a connection.
+    Stats(StatsRequest),
     /// Checks an operation without performing it.
     DryRun(DryRun),
 }

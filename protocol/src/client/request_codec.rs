@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use super::amqp::{put_amqp_request, take_amqp_request};
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
 use super::relay_codec::{put_relay_request, take_relay_request};
+use super::stats::{put_stats_request, take_stats_request};
 use super::wire::{check_ranges, unknown};
 use super::{
     AttachConsumerWith, Binding, Claim, DeadLetters, Drain, ExchangeKind, Extend, Overflow,
@@ -190,6 +191,7 @@ impl Wire for Request {
             }
             Request::Amqp(request) => put_amqp_request(out, request),
             Request::DryRun(dry_run) => put_dry_run(out, dry_run),
+            Request::Stats(request) => put_stats_request(out, request),
             Request::Relay(request) => put_relay_request(out, request),
             Request::SetPolicy(policy) => put_struct_variant(out, kind::SET_POLICY, policy),
             Request::DeletePolicy { policy } => put_variant(out, kind::DELETE_POLICY, &[policy]),
@@ -218,6 +220,7 @@ impl Wire for Request {
             kind @ 18..=22 => take_diagnostic_request(&mut items, kind)?,
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
+            kind @ 112..=121 => Request::Stats(take_stats_request(&mut items, kind)?),
             kind @ 90..=95 => Request::Relay(take_relay_request(&mut items, kind)?),
             kind @ 96..=98 => Request::Amqp(take_amqp_request(&mut items, kind)?),
             DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),

@@ -1,5 +1,6 @@
 //! Broker responses, and the queue and broker descriptions that they carry.
 
+use super::stats::StatsResponse;
 use super::{
     AmqpDeclaration, Attention, Binding, Browsed, Destination, Drain, ElectionReport, ExchangeKind,
     ExchangeSummary, Lifetime, Number, Policy, QueueBinding, QueueCondition, RelayCounts,
@@ -107,6 +108,8 @@ pub enum Response {
     },
     /// The consumer is attached; deliveries follow.
     ConsumerAttached(ConsumerAttached),
+    /// Cluster-wide statistics.
+    Stats(StatsResponse),
     /// A queue's counts, for a relay connection.
     RelayCounts(RelayCounts),
     /// A page of the exchanges and queues that were declared over AMQP.

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 
+use super::stats::{put_stats_response, take_stats_response};
 use super::wire::unknown;
 use super::{
     AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, Moved, PlannedMove, QueueCounts,
@@ -127,6 +128,7 @@ impl Wire for Response {
             Response::Exclusive { queue } => put_variant(out, kind::EXCLUSIVE, &[queue]),
             Response::Policies(policies) => put_variant(out, kind::POLICIES, &[policies]),
             Response::AmqpDeclarations(page) => put_variant(out, kind::AMQP_DECLARATIONS, &[page]),
+            Response::Stats(response) => put_stats_response(out, response),
             Response::RelayCounts(counts) => put_struct_variant(out, kind::RELAY_COUNTS, counts),
             Response::Pulled { total } => put_variant(out, kind::PULLED, &[total]),
             Response::Taken { epoch, held } => put_variant(out, kind::TAKEN, &[epoch, held]),
@@ -186,6 +188,7 @@ impl Wire for Response {
             kind::AMQP_DECLARATIONS => {
                 Response::AmqpDeclarations(items.next("AmqpDeclarations.page")?)
             }
+            kind @ 112..=121 => Response::Stats(take_stats_response(&mut items, kind)?),
             kind::RELAY_COUNTS => Response::RelayCounts(items.fields()?),
             kind::PULLED => Response::Pulled { total: items.next("Pulled.total")? },
             kind::CONSUMER_ATTACHED => Response::ConsumerAttached(items.fields()?),

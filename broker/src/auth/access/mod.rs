@@ -213,6 +213,7 @@ impl Rights {
             | Request::DeclareEphemeral { queue: None, .. }
             | Request::DeleteEphemeral { .. }
             | Request::Relay(_)
+            | Request::Stats(_)
             | Request::ListExchanges
             | Request::DescribeExchanges
             | Request::ListQueues { .. }

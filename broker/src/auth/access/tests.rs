@@ -108,6 +108,7 @@ fn needs(request: &Request) -> Needs {
         | Request::DeclareEphemeral { queue: None, .. }
         | Request::DeleteEphemeral { .. }
         | Request::Relay(_)
+        | Request::Stats(_)
         | Request::ListExchanges
         | Request::DescribeExchanges
         | Request::ListQueues { .. }

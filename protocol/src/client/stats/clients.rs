@@ -1,0 +1,159 @@
+//! Client connections, AMQP channels and consumers.
+
+use crate::ids::{BrokerId, ConsumerHandle};
+use crate::names::{QueueName, UserName, VirtualHost};
+use crate::wire::wire_enum;
+
+/// The protocol of a client connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum ClientProtocol {
+    /// Bellwether's own protocol.
+    #[default]
+    Native,
+    /// AMQP 0-9-1.
+    Amqp,
+}
+
+impl ClientProtocol {
+    /// The protocol's name in tables and JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            ClientProtocol::Native => "Bellwether",
+            ClientProtocol::Amqp => "AMQP 0-9-1",
+        }
+    }
+}
+
+wire_enum!(ClientProtocol "protocol" { Native = 1, Amqp = 2 });
+
+record! {
+    /// A client connection that has logged in.
+    ConnectionStats {
+        /// The broker that it is connected to.
+        broker: BrokerId,
+        /// Its name, unique in the cluster: `PEER -> LOCAL`, with a suffix if that is taken.
+        name: String,
+    }
+    with_defaults {
+        /// Its protocol.
+        protocol: ClientProtocol,
+        /// Its user; `None` if it did not have to log in.
+        user: Option<UserName>,
+        /// Its virtual host.
+        virtual_host: VirtualHost,
+        /// The client's socket address.
+        peer: String,
+        /// The broker's socket address.
+        local: String,
+        /// Whether it uses TLS.
+        tls: bool,
+        /// The SASL mechanism, if it logged in.
+        auth_mechanism: Option<String>,
+        /// The name that the client gave it.
+        client_name: Option<String>,
+        /// The client's properties as a JSON object. Oversized values are omitted.
+        client_properties: String,
+        /// When it was opened, in Unix milliseconds.
+        connected_at_ms: u64,
+        /// The heartbeat interval in milliseconds; 0 if there is none.
+        heartbeat_ms: u32,
+        /// The maximum frame size in bytes.
+        frame_max: u32,
+        /// The highest channel number; 0 for the native protocol.
+        channel_max: u16,
+        /// The broker withholds publishing because memory or disk space is short.
+        blocked: bool,
+        /// Open AMQP channels.
+        channels: u32,
+        /// Consumers.
+        consumers: u32,
+        /// Bytes received from the client, if they are counted.
+        received_bytes: Option<u64>,
+        /// Bytes sent to the client, if they are counted.
+        sent_bytes: Option<u64>,
+    }
+}
+
+record! {
+    /// An AMQP channel.
+    ChannelStats {
+        /// The broker of its connection.
+        broker: BrokerId,
+        /// The name of its connection.
+        connection: String,
+        /// The channel number.
+        number: u16,
+    }
+    with_defaults {
+        /// The connection's user.
+        user: Option<UserName>,
+        /// The connection's virtual host.
+        virtual_host: VirtualHost,
+        /// The client's socket address.
+        peer: String,
+        /// The prefetch of new consumers; 0 means unlimited.
+        prefetch: u32,
+        /// Publisher confirms are on.
+        confirm: bool,
+        /// The channel uses transactions.
+        transactional: bool,
+        /// Consumers.
+        consumers: u32,
+        /// Deliveries that the client has not acknowledged.
+        unacked: u64,
+        /// Publishes that the broker has not confirmed.
+        unconfirmed: u64,
+        /// Publishes in the open transaction.
+        uncommitted: u64,
+    }
+}
+
+impl ChannelStats {
+    /// The channel's name, as RabbitMQ forms it: `CONNECTION (NUMBER)`.
+    #[must_use]
+    pub fn name(&self) -> String {
+        format!("{} ({})", self.connection, self.number)
+    }
+}
+
+record! {
+    /// A consumer of either protocol.
+    ConsumerStats {
+        /// The broker of its connection.
+        broker: BrokerId,
+        /// The name of its connection.
+        connection: String,
+        /// The queue that it consumes from.
+        queue: QueueName,
+    }
+    with_defaults {
+        /// The connection's protocol.
+        protocol: ClientProtocol,
+        /// The connection's user.
+        user: Option<UserName>,
+        /// The connection's virtual host.
+        virtual_host: VirtualHost,
+        /// The client's socket address.
+        peer: String,
+        /// The AMQP channel number; `None` for the native protocol.
+        channel: Option<u16>,
+        /// The AMQP consumer tag, or `consumer-HANDLE` for the native protocol.
+        tag: String,
+        /// Its handle at the queue's leader; `None` while it is not attached.
+        handle: Option<ConsumerHandle>,
+        /// The maximum of unacked messages; 0 means unlimited.
+        prefetch: u32,
+        /// False if messages are acknowledged automatically.
+        ack_required: bool,
+        /// It must be the queue's only consumer.
+        exclusive: bool,
+        /// False if it waits behind a single active consumer.
+        active: bool,
+        /// Its priority.
+        priority: i16,
+        /// Messages that it holds; `None` if unknown.
+        unacked: Option<u64>,
+    }
+}

@@ -1,0 +1,98 @@
+//! Encoding of statistics requests and responses. A response has the kind of its request.
+
+use bytes::BytesMut;
+
+use super::{ReportRequest, StatsRequest, StatsResponse};
+use crate::client::wire::unknown;
+use crate::frame::FrameError;
+use crate::wire::{Items, put_variant};
+
+const QUEUES: u8 = 112;
+const QUEUE: u8 = 113;
+const OVERVIEW: u8 = 114;
+const CONNECTIONS: u8 = 115;
+const CHANNELS: u8 = 116;
+const CONSUMERS: u8 = 117;
+const CLOSE_CONNECTION: u8 = 118;
+const BROKER_REPORT: u8 = 119;
+const QUEUE_REPORT: u8 = 120;
+const CLIENT_REPORT: u8 = 121;
+
+pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
+    match request {
+        StatsRequest::Queues(query) => put_variant(out, QUEUES, &[query]),
+        StatsRequest::Queue { queue } => put_variant(out, QUEUE, &[queue]),
+        StatsRequest::Overview { virtual_host } => put_variant(out, OVERVIEW, &[virtual_host]),
+        StatsRequest::Connections(query) => put_variant(out, CONNECTIONS, &[query]),
+        StatsRequest::Channels(query) => put_variant(out, CHANNELS, &[query]),
+        StatsRequest::Consumers(query) => put_variant(out, CONSUMERS, &[query]),
+        StatsRequest::CloseConnection { name, reason } => {
+            put_variant(out, CLOSE_CONNECTION, &[name, reason]);
+        }
+        StatsRequest::Report(ReportRequest::Broker) => put_variant(out, BROKER_REPORT, &[]),
+        StatsRequest::Report(ReportRequest::Queue(id)) => put_variant(out, QUEUE_REPORT, &[id]),
+        StatsRequest::Report(ReportRequest::Clients { kind, query, from }) => {
+            put_variant(out, CLIENT_REPORT, &[kind, query, from]);
+        }
+    }
+}
+
+pub(crate) fn take_stats_request(
+    items: &mut Items<'_>,
+    kind: u8,
+) -> Result<StatsRequest, FrameError> {
+    Ok(match kind {
+        QUEUES => StatsRequest::Queues(items.next("QueuePage.query")?),
+        QUEUE => StatsRequest::Queue { queue: items.next("QueueDetail.queue")? },
+        OVERVIEW => StatsRequest::Overview { virtual_host: items.next("Overview.virtual_host")? },
+        CONNECTIONS => StatsRequest::Connections(items.next("ConnectionPage.query")?),
+        CHANNELS => StatsRequest::Channels(items.next("ChannelPage.query")?),
+        CONSUMERS => StatsRequest::Consumers(items.next("ConsumerPage.query")?),
+        CLOSE_CONNECTION => StatsRequest::CloseConnection {
+            name: items.next("CloseConnection.name")?,
+            reason: items.next("CloseConnection.reason")?,
+        },
+        BROKER_REPORT => StatsRequest::Report(ReportRequest::Broker),
+        QUEUE_REPORT => StatsRequest::Report(ReportRequest::Queue(items.next("QueueReport.id")?)),
+        CLIENT_REPORT => StatsRequest::Report(ReportRequest::Clients {
+            kind: items.next("ClientReport.kind")?,
+            query: items.next("ClientReport.query")?,
+            from: items.next("ClientReport.from")?,
+        }),
+        kind => return Err(unknown("request", kind)),
+    })
+}
+
+pub(crate) fn put_stats_response(out: &mut BytesMut, response: &StatsResponse) {
+    match response {
+        StatsResponse::Queues(page) => put_variant(out, QUEUES, &[page]),
+        StatsResponse::Queue(detail) => put_variant(out, QUEUE, &[detail]),
+        StatsResponse::Overview(overview) => put_variant(out, OVERVIEW, &[overview]),
+        StatsResponse::Connections(page) => put_variant(out, CONNECTIONS, &[page]),
+        StatsResponse::Channels(page) => put_variant(out, CHANNELS, &[page]),
+        StatsResponse::Consumers(page) => put_variant(out, CONSUMERS, &[page]),
+        StatsResponse::Closed(existed) => put_variant(out, CLOSE_CONNECTION, &[existed]),
+        StatsResponse::BrokerReport(report) => put_variant(out, BROKER_REPORT, &[report]),
+        StatsResponse::QueueReport(report) => put_variant(out, QUEUE_REPORT, &[report]),
+        StatsResponse::ClientReport(report) => put_variant(out, CLIENT_REPORT, &[report]),
+    }
+}
+
+pub(crate) fn take_stats_response(
+    items: &mut Items<'_>,
+    kind: u8,
+) -> Result<StatsResponse, FrameError> {
+    Ok(match kind {
+        QUEUES => StatsResponse::Queues(items.next("QueuePage")?),
+        QUEUE => StatsResponse::Queue(items.next("QueueDetail")?),
+        OVERVIEW => StatsResponse::Overview(items.next("Overview")?),
+        CONNECTIONS => StatsResponse::Connections(items.next("ConnectionPage")?),
+        CHANNELS => StatsResponse::Channels(items.next("ChannelPage")?),
+        CONSUMERS => StatsResponse::Consumers(items.next("ConsumerPage")?),
+        CLOSE_CONNECTION => StatsResponse::Closed(items.next("ConnectionClosed")?),
+        BROKER_REPORT => StatsResponse::BrokerReport(items.next("BrokerReport")?),
+        QUEUE_REPORT => StatsResponse::QueueReport(items.next("QueueReport")?),
+        CLIENT_REPORT => StatsResponse::ClientReport(items.next("ClientReport")?),
+        kind => return Err(unknown("response", kind)),
+    })
+}

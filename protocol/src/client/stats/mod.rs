@@ -1,0 +1,120 @@
+//! Cluster-wide statistics: queues, brokers, connections, channels and consumers. Any broker
+//! answers for the whole cluster. The request and response kinds are 112 to 121.
+//!
+//! A figure that a broker did not supply is `None`, never 0.
+
+/// Defines a struct that later versions may extend, with its encoding. The fields of an optional
+/// second block start with their defaults, and `new` takes those of the first.
+macro_rules! record {
+    ($(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $field:ident: $type:ty,)* }) => {
+        $(#[$meta])*
+        #[derive(Clone, Debug, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub struct $name {
+            $($(#[$doc])* pub $field: $type,)*
+        }
+
+        $crate::wire::wire_struct!($name { $($field),* });
+    };
+    (
+        $(#[$meta:meta])* $name:ident { $($(#[$doc:meta])* $field:ident: $type:ty,)* }
+        with_defaults { $($(#[$other_doc:meta])* $other:ident: $other_type:ty,)* }
+    ) => {
+        record! {
+            $(#[$meta])* $name {
+                $($(#[$doc])* $field: $type,)*
+                $($(#[$other_doc])* $other: $other_type,)*
+            }
+        }
+
+        impl $name {
+            /// Creates a value whose other fields have their defaults.
+            #[must_use]
+            pub fn new($($field: $type),*) -> $name {
+                $name { $($field,)* $($other: Default::default(),)* }
+            }
+        }
+    };
+}
+
+mod clients;
+mod codec;
+mod overview;
+mod query;
+mod queues;
+mod reports;
+mod traffic;
+
+pub use clients::{ChannelStats, ClientProtocol, ConnectionStats, ConsumerStats};
+pub(super) use codec::{put_stats_request, put_stats_response};
+pub(super) use codec::{take_stats_request, take_stats_response};
+pub use overview::{BrokerFacts, BrokerStats, Churn, Meter, Overview, Totals, VirtualHostStats};
+pub use query::{ClientQuery, ClientSort, NameFilter, Page, QueueQuery, QueueSort};
+pub use queues::{QueueActivity, QueueDetail, QueueState, QueueStats, ReplicaLag};
+pub use reports::{BrokerReport, ClientKind, ClientReport, HostReport, QueueReport, ReportRequest};
+pub use traffic::{HistoryPoint, Rate, Rates, Traffic};
+
+use crate::names::{QueueName, VirtualHost};
+
+/// The interval between two points of a history, in milliseconds.
+pub const HISTORY_STEP_MS: u64 = 5_000;
+
+/// The maximum number of points in a history: ten minutes.
+pub const HISTORY_POINTS_MAX: usize = 120;
+
+/// A request for statistics. Older brokers reject these.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StatsRequest {
+    /// Lists queues.
+    Queues(QueueQuery),
+    /// Reads one queue of the connection's virtual host from its leader.
+    Queue {
+        /// The queue's name.
+        queue: QueueName,
+    },
+    /// Reads the totals and the brokers.
+    Overview {
+        /// Restricts the totals and the history to one virtual host.
+        virtual_host: Option<VirtualHost>,
+    },
+    /// Lists client connections.
+    Connections(ClientQuery),
+    /// Lists AMQP channels.
+    Channels(ClientQuery),
+    /// Lists consumers.
+    Consumers(ClientQuery),
+    /// Closes a client connection on any broker.
+    CloseConnection {
+        /// The connection's name.
+        name: String,
+        /// The text for the client, at most 200 bytes.
+        reason: String,
+    },
+    /// Asks one broker for its own part. Accepted only on a relay connection.
+    Report(ReportRequest),
+}
+
+/// The response to a [`StatsRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum StatsResponse {
+    /// A page of queues.
+    Queues(Page<QueueStats>),
+    /// One queue.
+    Queue(Box<QueueDetail>),
+    /// The totals and the brokers.
+    Overview(Box<Overview>),
+    /// A page of connections.
+    Connections(Page<ConnectionStats>),
+    /// A page of channels.
+    Channels(Page<ChannelStats>),
+    /// A page of consumers.
+    Consumers(Page<ConsumerStats>),
+    /// Whether the connection existed.
+    Closed(bool),
+    /// One broker's facts and the queues that it leads.
+    BrokerReport(Box<BrokerReport>),
+    /// One queue, or `None` if the broker does not lead it.
+    QueueReport(Option<Box<QueueReport>>),
+    /// Some of one broker's connections, channels or consumers.
+    ClientReport(Box<ClientReport>),
+}

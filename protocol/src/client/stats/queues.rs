@@ -1,0 +1,130 @@
+//! The statistics of a queue.
+
+use super::{HistoryPoint, Rates, Traffic};
+use crate::client::{AmqpDeclaration, QueueOptions, QueueSummary};
+use crate::ids::BrokerId;
+use crate::names::VirtualHost;
+use crate::wire::wire_enum;
+
+record! {
+    /// One row of a queue listing.
+    QueueStats {
+        /// The queue's virtual host.
+        virtual_host: VirtualHost,
+        /// Its name, id, leader, replicas and policy, and the options in effect.
+        summary: QueueSummary,
+    }
+    with_defaults {
+        /// The options as declared, without the policy.
+        declared: QueueOptions,
+        /// Set if an AMQP client declared the queue.
+        amqp: Option<AmqpDeclaration>,
+        /// The queue belongs to one connection and is deleted with it.
+        exclusive: bool,
+        /// The name of that connection, if known and if the user may see it.
+        owner: Option<String>,
+        /// The queue's health.
+        state: QueueState,
+        /// The leader's figures; `None` if there is no leader or it did not answer.
+        activity: Option<QueueActivity>,
+    }
+}
+
+/// A queue's health, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum QueueState {
+    /// The leader serves, and every replica is in sync.
+    Running,
+    /// The leader serves with fewer in-sync replicas than were declared.
+    UnderReplicated,
+    /// Too few replicas are in sync to confirm a publish.
+    BelowMinIsr,
+    /// The leader did not answer, or does not serve yet.
+    #[default]
+    Unknown,
+    /// The queue has no leader.
+    NoLeader,
+}
+
+impl QueueState {
+    /// The state's name in tables and JSON.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            QueueState::Running => "running",
+            QueueState::UnderReplicated => "under-replicated",
+            QueueState::BelowMinIsr => "below-min-isr",
+            QueueState::Unknown => "unknown",
+            QueueState::NoLeader => "no-leader",
+        }
+    }
+}
+
+wire_enum!(QueueState "queue state" {
+    Running = 1, UnderReplicated = 2, BelowMinIsr = 3, Unknown = 4, NoLeader = 5,
+});
+
+record! {
+    /// The figures that only a queue's leader knows.
+    #[derive(Copy, Default)]
+    QueueActivity {
+        /// Messages waiting for a consumer, including `delayed` ones.
+        ready: u64,
+        /// Messages held by consumers.
+        unacked: u64,
+        /// Requeued messages that wait for their retry delay.
+        delayed: u64,
+        /// Dead letters that their target queues have not stored yet.
+        dead_letters_waiting: u64,
+        /// Attached consumers.
+        consumers: u32,
+        /// The size of the ready and unacked messages. It is an estimate unless the queue has a
+        /// byte limit.
+        bytes: u64,
+        /// When the oldest ready or unacked message arrived, in Unix milliseconds. `None` if the
+        /// queue is empty or the time is not known yet.
+        oldest_at_ms: Option<u64>,
+        /// Messages counted by the current leader.
+        traffic: Traffic,
+        /// The current rates.
+        rates: Rates,
+    }
+}
+
+impl QueueActivity {
+    /// Ready plus unacked messages.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        self.ready.saturating_add(self.unacked)
+    }
+}
+
+record! {
+    /// One queue, read from its leader for this response.
+    QueueDetail {
+        /// The queue's row.
+        stats: QueueStats,
+    }
+    with_defaults {
+        /// Up to ten minutes under the current leader, oldest first.
+        history: Vec<HistoryPoint>,
+        /// The followers; empty if the leader did not answer.
+        followers: Vec<ReplicaLag>,
+    }
+}
+
+record! {
+    /// How far a follower is behind its leader.
+    #[derive(Copy)]
+    ReplicaLag {
+        /// The follower.
+        broker: BrokerId,
+    }
+    with_defaults {
+        /// Log records that it lacks; `None` if it has not reported to this leader.
+        records: Option<u64>,
+        /// For how long it has been behind, in milliseconds.
+        behind_ms: u64,
+    }
+}

@@ -1,0 +1,103 @@
+//! Reports: the part of the statistics that one broker gives another over a relay connection.
+
+use super::{
+    BrokerFacts, ChannelStats, ClientQuery, ConnectionStats, ConsumerStats, HistoryPoint,
+    QueueActivity, ReplicaLag,
+};
+use crate::ids::{BrokerId, ConsumerHandle, QueueId};
+use crate::names::{QueueName, UserName, VirtualHost};
+use crate::wire::{wire_enum, wire_struct};
+
+/// A request for one broker's own part. The asking broker checks permissions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReportRequest {
+    /// Answered with [`BrokerReport`].
+    Broker,
+    /// Answered with [`QueueReport`].
+    Queue(QueueId),
+    /// Answered with [`ClientReport`].
+    Clients {
+        /// What to list.
+        kind: ClientKind,
+        /// The filters. Sorting and paging are left to the asking broker.
+        query: ClientQuery,
+        /// The previous report's `next`, or 0.
+        from: u64,
+    },
+}
+
+/// What a [`ClientReport`] lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum ClientKind {
+    /// Connections.
+    Connections,
+    /// AMQP channels.
+    Channels,
+    /// Consumers.
+    Consumers,
+}
+
+wire_enum!(ClientKind "kind of listing" { Connections = 1, Channels = 2, Consumers = 3 });
+
+/// A broker's facts and the queues that it leads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BrokerReport {
+    /// The broker itself.
+    pub facts: BrokerFacts,
+    /// The queues that it serves as leader.
+    pub queues: Vec<(QueueId, QueueActivity)>,
+    /// Its part of each virtual host.
+    pub hosts: Vec<HostReport>,
+    /// Its exclusive queues, each with the name and the user of the owning connection.
+    pub owners: Vec<(QueueId, String, Option<UserName>)>,
+}
+
+wire_struct!(BrokerReport { facts, queues, hosts, owners });
+
+/// One broker's part of a virtual host.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostReport {
+    /// The virtual host.
+    pub name: VirtualHost,
+    /// For each user, the number of connections and of channels.
+    pub clients: Vec<(Option<UserName>, u64, u64)>,
+    /// The sums over the queues that the broker led, oldest first.
+    pub history: Vec<HistoryPoint>,
+}
+
+wire_struct!(HostReport { name, clients, history });
+
+/// One queue, from its leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QueueReport {
+    /// The current figures.
+    pub activity: QueueActivity,
+    /// The history, oldest first.
+    pub history: Vec<HistoryPoint>,
+    /// The followers.
+    pub followers: Vec<ReplicaLag>,
+    /// The name and the user of the connection that owns an exclusive queue.
+    pub owner: Option<(String, Option<UserName>)>,
+}
+
+wire_struct!(QueueReport { activity, history, followers, owner });
+
+/// Some of a broker's clients. Only the requested list has rows.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClientReport {
+    /// Connections.
+    pub connections: Vec<ConnectionStats>,
+    /// AMQP channels.
+    pub channels: Vec<ChannelStats>,
+    /// Consumers.
+    pub consumers: Vec<ConsumerStats>,
+    /// The rows in this report plus those that the name filter removed.
+    pub total: u64,
+    /// Relayed consumers that wait behind a single active consumer at this broker: their queue, the
+    /// broker of their connection and their handle.
+    pub waiting: Vec<((VirtualHost, QueueName), BrokerId, ConsumerHandle)>,
+    /// Where the next report starts; `None` after the last one.
+    pub next: Option<u64>,
+}
+
+wire_struct!(ClientReport { connections, channels, consumers, total, waiting, next });
