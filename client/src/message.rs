@@ -118,6 +118,14 @@ impl Message {
         Ok(self)
     }
 
+    /// Like [`Message::with_priority`], for AMQP's range of 0 to 255. Brokers accept more than 9
+    /// only from a producer with [`import_into`](crate::ProducerBuilder::import_into).
+    #[must_use]
+    pub fn with_amqp_priority(mut self, priority: u8) -> Message {
+        self.properties.priority = priority;
+        self
+    }
+
     /// Overrides the producer's exchange for this message.
     ///
     /// # Errors

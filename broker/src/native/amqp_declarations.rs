@@ -40,6 +40,10 @@ pub(super) async fn execute(
                 catalog.create_exchange(host, &exchange, options.clone(), wanted.clone()).await?;
             (format!("exchange {exchange}"), found_options == options && found == Some(wanted))
         }
+        AmqpRequest::AttachImporter { .. } => {
+            let text = "internal error: an importer must be attached by its connection";
+            return Err(ErrorBody::not_done(ErrorCode::Internal, text));
+        }
     };
     if same {
         return Ok(Response::Done);

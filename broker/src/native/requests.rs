@@ -4,14 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_coordinator::records::FEATURE_LEVEL_AMQP;
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
     AmqpRequest, AttachConsumerWith, Binding, BrokerFrame, ConsumerTerms, Destination, Drain,
     ExchangeSummary, QueueBinding, Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::ids::{ConsumerHandle, QueueId, RequestId};
-use bellwether_protocol::names::{ProducerName, QueueName, VirtualHost};
+use bellwether_protocol::ids::{ConsumerHandle, ProducerHandle, QueueId, RequestId};
+use bellwether_protocol::names::{ProducerName, QueueName, RoutingKey, VirtualHost};
 use futures::TryFutureExt;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
@@ -48,22 +49,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.answer(id, Err(relay::not_for_relays()));
             }
             Request::AttachProducer { producer, name, next: _, routes } => {
-                // Scope the producer name to the user. Otherwise anyone who may publish to a queue
-                // could use another user's producer name with very high sequence numbers, and that
-                // producer's later messages would be confirmed as duplicates without being stored.
-                let attached = check_producer_name(name.as_ref())
-                    .and_then(|()| self.check_producer_limit())
-                    .and_then(|()| {
-                        let name = match self.access.user() {
-                            Some(user) => name.map(|name| name.owned_by(&user.name)),
-                            None => name,
-                        };
-                        self.publisher.attach(producer, name, routes)
-                    });
-                if attached.is_ok() {
-                    self.service.metrics.producers.add(1);
-                }
-                self.answer(id, attached.map(|()| Response::ProducerAttached { routes }));
+                let attached = self.attach_producer(producer, name, routes);
+                self.answer(id, attached);
+            }
+            Request::Amqp(AmqpRequest::AttachImporter { producer, name, queue }) => {
+                let attached = self.attach_importer(producer, name, &queue);
+                self.answer(id, attached);
             }
             Request::DetachProducer { producer } => {
                 let detached = self.publisher.detach(producer);
@@ -207,6 +198,39 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 
     fn answer(&self, id: RequestId, result: Result<Response, ErrorBody>) {
         self.outbox.push(answer(id, result));
+    }
+
+    fn attach_producer(
+        &mut self,
+        producer: ProducerHandle,
+        name: Option<ProducerName>,
+        routes: bool,
+    ) -> Result<Response, ErrorBody> {
+        check_producer_name(name.as_ref())?;
+        self.check_producer_limit()?;
+        // Scope the producer name to the user. Otherwise anyone who may publish to a queue could
+        // use another user's producer name with very high sequence numbers, and that producer's
+        // later messages would be confirmed as duplicates without being stored.
+        let name = match self.access.user() {
+            Some(user) => name.map(|name| name.owned_by(&user.name)),
+            None => name,
+        };
+        self.publisher.attach(producer, name, routes)?;
+        self.service.metrics.producers.add(1);
+        Ok(Response::ProducerAttached { routes })
+    }
+
+    fn attach_importer(
+        &mut self,
+        producer: ProducerHandle,
+        name: ProducerName,
+        queue: &QueueName,
+    ) -> Result<Response, ErrorBody> {
+        self.service.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, "importing messages")?;
+        let key = RoutingKey::new(queue).expect("a queue name is a valid routing key");
+        let attached = self.attach_producer(producer, Some(name), false)?;
+        self.publisher.import_into(producer, key);
+        Ok(attached)
     }
 
     /// Checks the broker-wide producer limit. Each producer may use its full credit in memory.

@@ -3,7 +3,7 @@
 use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Seq, SeqRange};
-use bellwether_protocol::names::ProducerName;
+use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_routing::Targets;
 
 use super::credit::Credit;
@@ -30,6 +30,8 @@ pub(super) struct Producer {
     pub wants_routes: bool,
     /// The last pass in which a frame did not have its expected route.
     pub rerouted_pass: Option<u64>,
+    /// For an importer, the address of its queue. It routes every frame, whatever the frame says.
+    pub import_address: Option<(ExchangeName, RoutingKey)>,
 }
 
 impl Producer {
@@ -46,6 +48,7 @@ impl Producer {
             notified_withheld: false,
             wants_routes,
             rerouted_pass: None,
+            import_address: None,
         }
     }
 
@@ -71,8 +74,8 @@ impl Producer {
         }
         frame.messages.check_sizes_with_allowance(message_bytes_max)?;
         // A queue passes on the priorities that it holds, which AMQP allows up to 255.
-        match self.name.as_ref().is_some_and(|name| name.is_of_dead_letters() || name.is_of_moved())
-        {
+        let is_queue = |name: &ProducerName| name.is_of_dead_letters() || name.is_of_moved();
+        match self.import_address.is_some() || self.name.as_ref().is_some_and(is_queue) {
             true => frame.messages.check_properties_up_to(u8::MAX),
             false => frame.messages.check_properties(),
         }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bellwether_protocol::client::{BrokerFrame, Publish, Withheld};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ProducerHandle, Seq, SeqRange};
-use bellwether_protocol::names::ProducerName;
+use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_routing::Targets;
 use rustc_hash::FxHashMap;
 
@@ -152,6 +152,23 @@ impl Publisher {
         let producer = Producer::new(name, credit, routes);
         self.producers.insert(handle, producer);
         Ok(())
+    }
+
+    /// Makes an attached producer an importer, whose frames all go to the queue named `queue`.
+    pub fn import_into(&mut self, handle: ProducerHandle, queue: RoutingKey) {
+        if let Some(producer) = self.producers.get_mut(&handle) {
+            producer.import_address = Some((ExchangeName::default(), queue));
+        }
+    }
+
+    /// The exchange and routing key by which `frame` must be routed.
+    #[must_use]
+    pub fn address_of<'a>(&'a self, frame: &'a Publish) -> (&'a ExchangeName, &'a RoutingKey) {
+        let producer = self.producers.get(&frame.producer);
+        match producer.and_then(|producer| producer.import_address.as_ref()) {
+            Some((exchange, key)) => (exchange, key),
+            None => (&frame.exchange, &frame.routing_key),
+        }
     }
 
     /// Detaches a producer. Its frames in flight are still answered.
@@ -345,10 +362,10 @@ impl Publisher {
             if self.lanes.needs_eviction_for(&pair) {
                 self.evict_idle_lanes();
             }
-            let Producer { name, pass, gap, .. } =
+            let Producer { name, pass, gap, import_address, .. } =
                 self.producers.get(&producer).expect("the producer has a frame in flight");
             let mut part = Part::new(id, *pass, &frame, unsure, now);
-            part.by_name = by_name && name.is_some();
+            part.by_name = (by_name || import_address.is_some()) && name.is_some();
             let answer = self.lanes.push(pair, name, gap, part);
             self.part_outcomes.extend(answer);
         }

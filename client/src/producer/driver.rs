@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::client::{Request, Response};
+use bellwether_protocol::client::{AmqpRequest, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, ProducerHandle};
 use bellwether_protocol::names::{ProducerName, QueueName};
@@ -26,6 +26,8 @@ pub(super) struct Driver {
     pub(super) deadline: Duration,
     /// The default target queue. Publishing at its leader saves a hop.
     pub(super) home: Option<QueueName>,
+    /// The queue that stores every message without routing, if any.
+    pub(super) import_queue: Option<QueueName>,
     /// If set, nothing is sent to a broker that does not support mandatory publishing.
     pub(super) mandatory: bool,
 }
@@ -273,8 +275,11 @@ impl PrepareRequest for Attach<'_> {
         let producer = link.register_producer(Arc::clone(pipe));
         self.handle = Some(producer);
         pipe.attach(link, producer);
-        let name = Some(self.driver.name.clone());
-        Request::AttachProducer { producer, name, next: pipe.lowest(), routes: true }
+        let name = self.driver.name.clone();
+        if let Some(queue) = self.driver.import_queue.clone() {
+            return Request::Amqp(AmqpRequest::AttachImporter { producer, name, queue });
+        }
+        Request::AttachProducer { producer, name: Some(name), next: pipe.lowest(), routes: true }
     }
 
     fn cancel(&mut self, link: &Arc<Link>, unanswered: bool) {

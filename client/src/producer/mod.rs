@@ -45,6 +45,7 @@ pub struct ProducerBuilder {
     fail_fast: bool,
     mandatory: bool,
     headers_allowance: usize,
+    import_queue: Option<String>,
 }
 
 impl ProducerBuilder {
@@ -59,6 +60,7 @@ impl ProducerBuilder {
             fail_fast: false,
             mandatory: false,
             headers_allowance: 0,
+            import_queue: None,
         }
     }
 
@@ -137,6 +139,14 @@ impl ProducerBuilder {
         self
     }
 
+    /// Stores every message in `queue` without routing it. Consumers see the exchange and routing
+    /// key that the message names, which need not exist. Use it to copy messages from another
+    /// broker. Requires the administrator tag, and brokers newer than release 0.1.0.
+    pub fn import_into(mut self, queue: impl Into<String>) -> Self {
+        self.import_queue = Some(queue.into());
+        self
+    }
+
     /// Starts the producer.
     ///
     /// # Errors
@@ -146,7 +156,9 @@ impl ProducerBuilder {
             exchange: ExchangeName::new(&self.exchange)?,
             routing_key: RoutingKey::new(&self.routing_key)?,
         };
-        let mandatory = self.mandatory;
+        let import_queue = self.import_queue.map(QueueName::new).transpose()?;
+        // An imported message is never unroutable.
+        let mandatory = self.mandatory && import_queue.is_none();
         let named = self.name.is_some();
         let (name, next) = match self.name {
             Some((name, next)) => (ProducerName::new(name)?, next),
@@ -167,7 +179,8 @@ impl ProducerBuilder {
             name: name.clone(),
             named,
             deadline: self.deadline,
-            home,
+            home: import_queue.clone().or(home),
+            import_queue,
             mandatory,
         };
         let link = driver.start().await?;
@@ -312,6 +325,12 @@ impl Producer {
     #[must_use]
     pub fn obstacle(&self) -> Option<String> {
         self.stall_reason()
+    }
+
+    /// The largest [`Message::size`] that [`Producer::send`] accepts.
+    #[must_use]
+    pub fn message_bytes_max(&self) -> usize {
+        self.message_bytes_max
     }
 
     /// Whether the producer has stopped accepting messages.

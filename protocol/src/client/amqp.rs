@@ -1,17 +1,19 @@
-//! Requests that read and recreate what AMQP clients have declared, for backups. They use the
-//! request kinds 96 to 98.
+//! Requests that read and recreate what AMQP clients have declared and published, for backups and
+//! migrations. They use the request kinds 96 to 99.
 
 use bytes::BytesMut;
 
 use super::wire::unknown;
 use super::{Destination, ExchangeOptions, QueueOptions};
 use crate::frame::FrameError;
-use crate::names::{ExchangeName, QueueName};
+use crate::ids::ProducerHandle;
+use crate::names::{ExchangeName, ProducerName, QueueName};
 use crate::wire::{Items, put_variant, wire_struct};
 
 const LIST_DECLARATIONS: u8 = 96;
 const DECLARE_QUEUE: u8 = 97;
 const DECLARE_EXCHANGE: u8 = 98;
+const ATTACH_IMPORTER: u8 = 99;
 
 /// What an AMQP client stated when it declared a queue or an exchange, beyond its options. Later
 /// AMQP declarations of the same name are compared with it.
@@ -25,7 +27,7 @@ pub struct AmqpDeclaration {
 
 wire_struct!(AmqpDeclaration { durable, arguments });
 
-/// A request about AMQP declarations. Older brokers reject these.
+/// A request about AMQP declarations and messages. Older brokers reject these.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AmqpRequest {
     /// Lists a page of declarations: exchanges by name, then queues by name. Exclusive queues are
@@ -54,6 +56,16 @@ pub enum AmqpRequest {
         /// What to store with the exchange.
         declaration: AmqpDeclaration,
     },
+    /// Attaches a producer whose messages are not routed: they all go to `queue`, and keep the
+    /// exchange and routing key of their frames. Their priorities may be up to 255.
+    AttachImporter {
+        /// The handle, chosen by the client.
+        producer: ProducerHandle,
+        /// The name under which the queue deduplicates.
+        name: ProducerName,
+        /// The queue that stores the messages.
+        queue: QueueName,
+    },
 }
 
 pub(super) fn put_amqp_request(out: &mut BytesMut, request: &AmqpRequest) {
@@ -64,6 +76,9 @@ pub(super) fn put_amqp_request(out: &mut BytesMut, request: &AmqpRequest) {
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
             put_variant(out, DECLARE_EXCHANGE, &[exchange, options, declaration]);
+        }
+        AmqpRequest::AttachImporter { producer, name, queue } => {
+            put_variant(out, ATTACH_IMPORTER, &[producer, name, queue]);
         }
     }
 }
@@ -85,6 +100,11 @@ pub(super) fn take_amqp_request(
             exchange: items.next("DeclareAmqpExchange.exchange")?,
             options: items.next("DeclareAmqpExchange.options")?,
             declaration: items.next("DeclareAmqpExchange.declaration")?,
+        },
+        ATTACH_IMPORTER => AmqpRequest::AttachImporter {
+            producer: items.next("AttachImporter.producer")?,
+            name: items.next("AttachImporter.name")?,
+            queue: items.next("AttachImporter.queue")?,
         },
         kind => return Err(unknown("request", kind)),
     })

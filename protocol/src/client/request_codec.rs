@@ -222,7 +222,7 @@ impl Wire for Request {
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
             kind @ 112..=121 => Request::Stats(take_stats_request(&mut items, kind)?),
             kind @ 90..=95 => Request::Relay(take_relay_request(&mut items, kind)?),
-            kind @ 96..=98 => Request::Amqp(take_amqp_request(&mut items, kind)?),
+            kind @ 96..=99 => Request::Amqp(take_amqp_request(&mut items, kind)?),
             DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),
             kind => take_other_request(&mut items, kind)?,
         };

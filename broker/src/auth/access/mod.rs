@@ -166,6 +166,10 @@ impl Rights {
             Request::Recover(_) | Request::ClearTaint { .. } => {
                 self.require_tag(&[UserTag::Administrator], "recover queues with data loss")
             }
+            // An importer chooses any routing key, and dead letters are routed by that key.
+            Request::Amqp(AmqpRequest::AttachImporter { .. }) => {
+                self.require_tag(&[UserTag::Administrator], "import messages")
+            }
             Request::ChangeSetting { .. } => {
                 self.require_tag(&[UserTag::Administrator], "change cluster settings")
             }

@@ -69,6 +69,7 @@ fn needs(request: &Request) -> Needs {
         | Request::Browse(_) => Patterns(["", "", "q"]),
         Request::Amqp(AmqpRequest::DeclareQueue { .. }) => Patterns(["q", "", ""]),
         Request::Amqp(AmqpRequest::DeclareExchange { .. }) => Patterns(["e", "", ""]),
+        Request::Amqp(AmqpRequest::AttachImporter { .. }) => Administrator,
         Request::DryRun(DryRun::Publish(_)) => Patterns(["", "q", "q"]),
         Request::DryRun(DryRun::DeclareQueue { .. }) => Patterns(["q", "", ""]),
         Request::DryRun(DryRun::DeclareExchange { .. }) => Patterns(["e", "", ""]),
@@ -159,6 +160,11 @@ fn requests() -> Vec<Request> {
         Request::ClearTaint { queue: q(), epoch: Epoch(1) },
         Request::ListDefinitions { after: None, limit: 1 },
         Request::Amqp(AmqpRequest::ListDeclarations { after: None }),
+        Request::Amqp(AmqpRequest::AttachImporter {
+            producer,
+            name: "p".parse().unwrap(),
+            queue: q(),
+        }),
         Request::Amqp(AmqpRequest::DeclareQueue {
             queue: q(),
             options: QueueOptions::default(),

@@ -89,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     pub(super) fn publish(&mut self, publish: Publish) {
         if self.publishing.parked.is_empty() {
             let version = self.service.catalog.routing_version();
-            let Publish { exchange, routing_key, messages, .. } = &publish;
+            let (exchange, routing_key) = self.publisher.address_of(&publish);
             if let Err(refused) = self.access.may_publish(exchange, routing_key) {
                 self.service.metrics.access_refused.increment();
                 self.publisher.publish(Instant::now(), publish, Err(refused));
@@ -99,7 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             match self.publishing.routes.route(version, exchange, routing_key, || {
                 catalog.route_with_limit(host, exchange, routing_key)
             }) {
-                Ok(route) if !catalog.needs_ttl_activation(messages) => {
+                Ok(route) if !catalog.needs_ttl_activation(&publish.messages) => {
                     return self.publish_routed(publish, Ok(route));
                 }
                 Ok(_) | Err(_) => self.refresh_catalog(),
@@ -176,7 +176,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         self.publishing.parked_bytes = 0;
         let version = self.service.catalog.routing_version();
         for publish in std::mem::take(&mut self.publishing.parked) {
-            let Publish { exchange, routing_key, .. } = &publish;
+            let (exchange, routing_key) = self.publisher.address_of(&publish);
             let (catalog, host) = (&self.service.catalog, &self.host);
             let permitted = self.access.may_publish(exchange, routing_key);
             let route = permitted.and_then(|()| {

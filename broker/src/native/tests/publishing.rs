@@ -1,5 +1,7 @@
 //! Publishes, their credit and their confirms.
 
+use bellwether_protocol::client::AmqpRequest;
+
 use super::*;
 
 #[tokio::test]
@@ -12,6 +14,21 @@ async fn a_publish_goes_to_the_queues_shard_and_is_confirmed_when_that_says_so()
     publishes[0].origin.outcomes(vec![(publishes[0].token, Ok(()))]);
     let ranges = vec![SeqRange { first: Seq(1), last: Seq(1) }];
     assert_eq!(world.answer().await, BrokerFrame::Confirmed { producer: PRODUCER, ranges });
+}
+
+#[tokio::test]
+async fn an_importer_publishes_to_its_queue_and_keeps_the_address_of_the_frame() {
+    let mut world = World::new().await;
+    let (name, queue) = ("import".parse().unwrap(), "orders".parse().unwrap());
+    let attach = AmqpRequest::AttachImporter { producer: PRODUCER, name, queue };
+    world.done(Request::Amqp(attach)).await;
+    let ClientFrame::Publish(publish) = one_message(1, "eu.new") else { unreachable!() };
+    let exchange = ExchangeName::new("missing").unwrap();
+    world.send(ClientFrame::Publish(Publish { exchange, ..publish })).await;
+    let publishes = world.shard_takes_publishes().await;
+    let [QueuePublish { queue, exchange, routing_key, .. }] = &publishes[..] else { panic!() };
+    assert_eq!(*queue, world.orders);
+    assert_eq!((exchange.as_str(), routing_key.as_str()), ("missing", "eu.new"));
 }
 
 #[tokio::test]

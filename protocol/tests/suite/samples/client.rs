@@ -474,10 +474,13 @@ fn amqp_requests() -> Vec<(&'static str, AmqpRequest)> {
         options: ExchangeKind::Direct.into(),
         declaration: declaration(),
     };
+    let producer = ProducerHandle(1);
+    let importer = AmqpRequest::AttachImporter { producer, name: name("p"), queue: name("q") };
     vec![
         ("ListAmqpDeclarations", AmqpRequest::ListDeclarations { after }),
         ("DeclareAmqpQueue", queue),
         ("DeclareAmqpExchange", exchange),
+        ("AttachImporter", importer),
     ]
 }
 
