@@ -1,0 +1,96 @@
+//! Reads request bodies within limits on size, time and total memory.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, HttpBody};
+use axum::http::StatusCode;
+use bytes::Bytes;
+use http_body_util::{BodyExt, LengthLimitError, Limited};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::error::ApiError;
+
+const KIB: usize = 1024;
+
+/// The limit for most routes.
+const ORDINARY: Limit = Limit { bytes: 256 * KIB, time: Duration::from_secs(15) };
+
+/// The limit for definitions and messages.
+const LARGE: Limit = Limit { bytes: 32 * KIB * KIB, time: Duration::from_secs(120) };
+
+/// The limit before login.
+pub(super) const LOGIN: Limit = Limit { bytes: 8 * KIB, time: Duration::from_secs(15) };
+
+/// The total size of the bodies over the ordinary limit that may be in memory at once.
+const LARGE_TOTAL_BYTES: usize = 2 * LARGE.bytes;
+
+#[derive(Clone, Copy)]
+pub(super) struct Limit {
+    bytes: usize,
+    time: Duration,
+}
+
+pub(super) struct BodyReader {
+    memory: Arc<Semaphore>,
+}
+
+impl Default for BodyReader {
+    fn default() -> BodyReader {
+        BodyReader { memory: Arc::new(Semaphore::new(LARGE_TOTAL_BYTES)) }
+    }
+}
+
+impl BodyReader {
+    /// Reads the body of an authenticated request. Hold the permit while the body is in use.
+    pub async fn read(
+        &self,
+        path: &str,
+        body: Body,
+    ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), ApiError> {
+        let is_large = path.starts_with("/api/definitions") || path.ends_with("/publish");
+        let limit = if is_large { LARGE } else { ORDINARY };
+        let expected = limit.expected_bytes(&body)?;
+        let permit = match expected > ORDINARY.bytes {
+            true => Some(self.reserve(expected).await?),
+            false => None,
+        };
+        Ok((limit.read(body).await?, permit))
+    }
+
+    async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, ApiError> {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let reserving = Arc::clone(&self.memory).acquire_many_owned(bytes);
+        match tokio::time::timeout(ORDINARY.time, reserving).await {
+            Ok(Ok(permit)) => Ok(permit),
+            _ => Err(ApiError::unavailable("other large requests are in progress; try again")),
+        }
+    }
+}
+
+impl Limit {
+    pub async fn read(self, body: Body) -> Result<Bytes, ApiError> {
+        self.expected_bytes(&body)?;
+        match tokio::time::timeout(self.time, Limited::new(body, self.bytes).collect()).await {
+            Ok(Ok(body)) => Ok(body.to_bytes()),
+            Ok(Err(error)) if error.is::<LengthLimitError>() => Err(self.too_large()),
+            Ok(Err(error)) => Err(ApiError::bad_request(format!("unreadable body: {error}"))),
+            Err(_) => {
+                let reason = format!("the body did not arrive within {:?}", self.time);
+                Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, "request_timeout", reason))
+            }
+        }
+    }
+
+    /// The announced length, or the limit for a chunked body.
+    fn expected_bytes(self, body: &Body) -> Result<usize, ApiError> {
+        let Some(announced) = body.size_hint().exact() else { return Ok(self.bytes) };
+        let allowed = usize::try_from(announced).ok().filter(|bytes| *bytes <= self.bytes);
+        allowed.ok_or_else(|| self.too_large())
+    }
+
+    fn too_large(self) -> ApiError {
+        let reason = format!("the body is over this route's limit of {} bytes", self.bytes);
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "payload_too_large", reason)
+    }
+}

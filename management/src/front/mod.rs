@@ -1,0 +1,135 @@
+//! The front of the port: what every request passes before it reaches a route. In order: the rate
+//! limit, the cross-site check, the login, the tag check and the body limit.
+
+mod body;
+mod browser;
+mod credentials;
+mod rate;
+mod session_routes;
+mod sessions;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{DefaultBodyLimit, Request};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
+use axum::response::{IntoResponse, Response};
+use tokio::sync::Semaphore;
+use tower::ServiceExt;
+
+use crate::assets::Assets;
+use crate::caller::Caller;
+use crate::error::ApiError;
+use crate::gateway::{Gateway, Peer};
+use crate::pool::Pool;
+use crate::server::Options;
+use body::BodyReader;
+use credentials::Authenticator;
+use rate::RateLimiter;
+
+/// The most requests that may run at once, including those whose client has left.
+const REQUESTS_MAX: usize = 256;
+
+pub(crate) struct Front {
+    assets: Assets,
+    rate: RateLimiter,
+    authenticator: Authenticator,
+    bodies: BodyReader,
+    running: Arc<Semaphore>,
+    pool: Arc<Pool>,
+    routes: Router,
+}
+
+impl Front {
+    pub fn new(gateway: Arc<dyn Gateway>, options: Options) -> Front {
+        let routes = crate::api::router()
+            .fallback(async || ApiError::not_found())
+            .method_not_allowed_fallback(async || ApiError::method_not_allowed())
+            .layer(DefaultBodyLimit::disable());
+        Front {
+            assets: options.assets,
+            rate: RateLimiter::new(options.requests_per_second),
+            authenticator: Authenticator::new(Arc::clone(&gateway)),
+            bodies: BodyReader::default(),
+            running: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            pool: Pool::start(gateway),
+            routes,
+        }
+    }
+
+    pub async fn respond(&self, request: Request, peer: Peer) -> Response {
+        let (mut parts, body) = request.into_parts();
+        trim_trailing_slash(&mut parts.uri);
+        let from_ui = credentials::is_from_ui(&parts);
+        let mut response = self.dispatch(parts, body, peer).await.into_response();
+        // The challenge makes a browser show its own login dialog.
+        if response.status() == StatusCode::UNAUTHORIZED && !from_ui {
+            let challenge = HeaderValue::from_static("Basic realm=\"Bellwether\"");
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        browser::add_security_headers(response.headers_mut());
+        response
+    }
+
+    async fn dispatch(&self, parts: Parts, body: Body, peer: Peer) -> Result<Response, ApiError> {
+        self.rate.admit(peer.address, Instant::now())?;
+        let path = parts.uri.path();
+        if path != "/api" && !path.starts_with("/api/") {
+            return match parts.method {
+                Method::GET | Method::HEAD => self.assets.get(path, &parts.headers).await,
+                _ => Err(ApiError::method_not_allowed()),
+            };
+        }
+        browser::check_same_origin(&parts.headers)?;
+        credentials::check_transport(peer)?;
+        if path == session_routes::PATH {
+            return session_routes::respond(&self.authenticator, &parts, body, peer).await;
+        }
+        let identity = self.authenticator.authenticate(&parts, peer).await?;
+        let from_ui = credentials::is_from_ui(&parts);
+        let caller = Caller::new(identity, peer, Arc::clone(&self.pool));
+        let mut response = self.route(parts, body, caller).await?;
+        // For the UI, 401 means only that the session has ended.
+        if from_ui && response.status() == StatusCode::UNAUTHORIZED {
+            *response.status_mut() = StatusCode::FORBIDDEN;
+        }
+        Ok(response)
+    }
+
+    async fn route(
+        &self,
+        mut parts: Parts,
+        body: Body,
+        caller: Caller,
+    ) -> Result<Response, ApiError> {
+        let (body, memory) = self.bodies.read(parts.uri.path(), body).await?;
+        let running = Arc::clone(&self.running).try_acquire_owned().map_err(|_| {
+            ApiError::unavailable(format!("{REQUESTS_MAX} requests are in progress; try again"))
+        })?;
+        parts.extensions.insert(caller);
+        let responding = self.routes.clone().oneshot(Request::from_parts(parts, Body::from(body)));
+        // In a task of its own, a change of several steps completes even if the client leaves.
+        let task = tokio::spawn(async move {
+            let _permits = (memory, running);
+            responding.await.into_response()
+        });
+        task.await.map_err(|error| {
+            tracing::error!(%error, "an HTTP request failed");
+            ApiError::internal("the request failed and may have taken effect; see the broker's log")
+        })
+    }
+}
+
+/// RabbitMQ treats `/api/queues/` as `/api/queues`.
+fn trim_trailing_slash(uri: &mut Uri) {
+    let Some(path) = uri.path().strip_suffix('/').filter(|path| path.starts_with("/api")) else {
+        return;
+    };
+    let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
+    if let Ok(trimmed) = format!("{path}{query}").parse() {
+        *uri = trimmed;
+    }
+}

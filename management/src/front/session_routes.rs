@@ -1,0 +1,80 @@
+//! `/api/session`: logging in and out of the web UI.
+
+use std::time::Instant;
+
+use axum::Json;
+use axum::body::Body;
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::credentials::{Authenticator, Cookie};
+use super::sessions::Session;
+use crate::error::ApiError;
+use crate::gateway::Peer;
+
+pub(super) const PATH: &str = "/api/session";
+
+#[derive(Deserialize)]
+struct Login {
+    username: String,
+    password: String,
+}
+
+pub(super) async fn respond(
+    authenticator: &Authenticator,
+    parts: &Parts,
+    body: Body,
+    peer: Peer,
+) -> Result<Response, ApiError> {
+    let cookie = Cookie::of(&parts.headers, peer);
+    let end_present_session = || {
+        if let Some(value) = cookie.value(&parts.headers) {
+            authenticator.sessions.end(value);
+        }
+    };
+    match parts.method {
+        Method::GET => Ok(describe(&authenticator.resume(parts, peer).await?).into_response()),
+        Method::POST => {
+            let Login { username, password } = read_login(body).await?;
+            let identity = authenticator.log_in(&username, &password, &parts.headers, peer).await?;
+            end_present_session();
+            let (value, session) = authenticator.sessions.start(identity, Instant::now());
+            Ok(([(header::SET_COOKIE, cookie.set(&value))], describe(&session)).into_response())
+        }
+        Method::DELETE => {
+            authenticator.resume(parts, peer).await?;
+            end_present_session();
+            Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie.clear())]).into_response())
+        }
+        _ => Err(ApiError::method_not_allowed()),
+    }
+}
+
+/// The parser's message is left out, because it can quote the password.
+async fn read_login(body: Body) -> Result<Login, ApiError> {
+    serde_json::from_slice(&super::body::LOGIN.read(body).await?).map_err(|_| {
+        ApiError::bad_request("the body must be a JSON object with a username and a password")
+    })
+}
+
+fn describe(session: &Session) -> Json<Value> {
+    let identity = &session.identity;
+    let permissions = identity.permissions.iter().map(|(host, permissions)| {
+        json!({
+            "vhost": host.as_str(),
+            "configure": permissions.configure,
+            "write": permissions.write,
+            "read": permissions.read,
+        })
+    });
+    Json(json!({
+        "name": identity.name.as_str(),
+        "tags": identity.tags.iter().map(|tag| tag.name()).collect::<Vec<_>>(),
+        "permissions": permissions.collect::<Vec<_>>(),
+        "unrestricted": identity.unrestricted,
+        "csrf_token": session.csrf_token,
+    }))
+}

@@ -1,0 +1,137 @@
+//! The gateway: what the HTTP API needs from the broker that it runs in.
+
+use std::net::{IpAddr, SocketAddr};
+
+use async_trait::async_trait;
+use bellwether_client::{BrokerId, Client, ConnectError, Permissions, UserName, VirtualHost};
+
+/// Logins and clients for HTTP callers.
+#[async_trait]
+pub trait Gateway: Send + Sync {
+    /// Checks a password. It is called for every request with Basic credentials.
+    async fn login(&self, user: &str, password: &str, peer: Peer) -> Result<Identity, LoginError>;
+
+    /// The present tags and permissions of a user who logged in earlier. Fails with
+    /// [`LoginError::Refused`] if the user was deleted or the password has changed.
+    async fn refresh(&self, identity: &Identity, peer: Peer) -> Result<Identity, LoginError>;
+
+    /// Opens a client that acts as this user in `host`.
+    async fn connect(
+        &self,
+        identity: &Identity,
+        host: &VirtualHost,
+        peer: Peer,
+    ) -> Result<Client, ConnectError>;
+
+    /// The broker that serves the port.
+    fn node(&self) -> Node;
+}
+
+/// The other end of an HTTP connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Peer {
+    pub address: IpAddr,
+    pub tls: bool,
+    /// Whether the client is on this machine, and not behind a proxy on another one.
+    pub local: bool,
+    /// Whether the port accepts passwords on this connection.
+    pub may_log_in: bool,
+}
+
+/// A user who has logged in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Identity {
+    pub name: UserName,
+    /// Sorted.
+    pub tags: Vec<Tag>,
+    /// Sorted by virtual host.
+    pub permissions: Vec<(VirtualHost, Permissions)>,
+    /// Whether this is the built-in guest of a development cluster, who has no user record and may
+    /// do everything in every virtual host.
+    pub unrestricted: bool,
+    /// Identifies the stored credentials, and changes with them.
+    pub credentials_id: [u8; 32],
+}
+
+/// A user's role, with RabbitMQ's meaning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tag {
+    Administrator,
+    Monitoring,
+    Policymaker,
+    Management,
+}
+
+/// Why a login failed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LoginError {
+    /// The credentials are wrong, or no longer valid.
+    #[error("{0}")]
+    Refused(String),
+    /// The address has failed too often. The password was not checked.
+    #[error("too many failed logins from this address; try again in a few seconds")]
+    Throttled,
+    /// The broker cannot check passwords now.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// The broker that serves the port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Node {
+    pub broker: BrokerId,
+    pub listeners: Vec<Listener>,
+}
+
+/// A port of a broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listener {
+    /// RabbitMQ's name for the protocol, such as `amqp`, `amqp/ssl`, `http` or `https`.
+    pub protocol: &'static str,
+    pub address: SocketAddr,
+}
+
+impl Identity {
+    /// Whether one of the user's tags includes `tag`.
+    #[must_use]
+    pub fn has(&self, tag: Tag) -> bool {
+        self.tags.iter().any(|own| own.includes(tag))
+    }
+
+    /// Whether the user has permissions in `host`, even if they match no name.
+    #[must_use]
+    pub fn is_member_of(&self, host: &VirtualHost) -> bool {
+        self.unrestricted || self.permissions.iter().any(|(own, _)| own == host)
+    }
+
+    /// Whether the user may list the objects of `host`.
+    #[must_use]
+    pub fn can_see(&self, host: &VirtualHost) -> bool {
+        self.has(Tag::Monitoring) || self.is_member_of(host)
+    }
+}
+
+impl Tag {
+    pub const ALL: [Tag; 4] =
+        [Tag::Administrator, Tag::Monitoring, Tag::Policymaker, Tag::Management];
+
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Tag::Administrator => "administrator",
+            Tag::Monitoring => "monitoring",
+            Tag::Policymaker => "policymaker",
+            Tag::Management => "management",
+        }
+    }
+
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Tag> {
+        Tag::ALL.into_iter().find(|tag| tag.name() == name)
+    }
+
+    /// An administrator has every role, and every role includes `management`.
+    fn includes(self, other: Tag) -> bool {
+        self == other || self == Tag::Administrator || other == Tag::Management
+    }
+}

@@ -1,0 +1,95 @@
+//! The pool of clients: one per user, virtual host and HTTP peer, so that the audit log names the
+//! address that a request came from.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::{Duration, Instant};
+
+use bellwether_client::{Client, ConnectError, UserName, VirtualHost};
+use tokio::sync::OnceCell;
+
+use crate::gateway::{Gateway, Identity, Peer};
+
+/// Each client may hold a connection to every broker. At the limit, the least recently used one
+/// leaves the pool, and closes when its last request ends.
+const CLIENTS_MAX: usize = 128;
+
+/// Longer than the usual polling interval of monitoring tools.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Key {
+    user: UserName,
+    credentials_id: [u8; 32],
+    host: VirtualHost,
+    address: IpAddr,
+}
+
+struct Entry {
+    /// Concurrent requests share one attempt to connect.
+    client: Arc<OnceCell<Client>>,
+    last_used: Instant,
+}
+
+pub(crate) struct Pool {
+    gateway: Arc<dyn Gateway>,
+    entries: Mutex<HashMap<Key, Entry>>,
+}
+
+impl Pool {
+    /// Starts a task that closes idle clients until the pool is dropped.
+    pub fn start(gateway: Arc<dyn Gateway>) -> Arc<Pool> {
+        let pool = Arc::new(Pool { gateway, entries: Mutex::default() });
+        tokio::spawn(expire_idle(Arc::downgrade(&pool)));
+        pool
+    }
+
+    pub fn gateway(&self) -> &dyn Gateway {
+        &*self.gateway
+    }
+
+    pub async fn client(
+        &self,
+        identity: &Identity,
+        host: &VirtualHost,
+        peer: Peer,
+    ) -> Result<Client, ConnectError> {
+        let key = Key {
+            user: identity.name.clone(),
+            credentials_id: identity.credentials_id,
+            host: host.clone(),
+            address: peer.address,
+        };
+        let cell = self.cell(key);
+        cell.get_or_try_init(|| self.gateway.connect(identity, host, peer)).await.cloned()
+    }
+
+    fn cell(&self, key: Key) -> Arc<OnceCell<Client>> {
+        let mut entries = self.entries();
+        if entries.len() >= CLIENTS_MAX && !entries.contains_key(&key) {
+            // Failed attempts go first, so that they cannot push out working clients.
+            let rank = |entry: &Entry| (entry.client.initialized(), entry.last_used);
+            let evicted = entries.iter().min_by_key(|(_, entry)| rank(entry));
+            if let Some(evicted) = evicted.map(|(key, _)| key.clone()) {
+                entries.remove(&evicted);
+            }
+        }
+        let last_used = Instant::now();
+        let entry = entries.entry(key).or_insert(Entry { client: Arc::default(), last_used });
+        entry.last_used = last_used;
+        Arc::clone(&entry.client)
+    }
+
+    fn entries(&self) -> MutexGuard<'_, HashMap<Key, Entry>> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn expire_idle(pool: Weak<Pool>) {
+    loop {
+        tokio::time::sleep(IDLE_TIMEOUT / 6).await;
+        let Some(pool) = pool.upgrade() else { return };
+        pool.entries().retain(|_, entry| entry.last_used.elapsed() < IDLE_TIMEOUT);
+    }
+}

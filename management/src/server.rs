@@ -1,0 +1,92 @@
+//! Serves HTTP connections, with limits on header size and on slow clients.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::sync::CancellationToken;
+
+use crate::assets::Assets;
+use crate::front::Front;
+use crate::gateway::{Gateway, Peer};
+
+/// The limit for the request line and the headers together.
+const HEADER_BYTES_MAX: usize = 32 * 1024;
+
+/// How long a connection may take to send a request's headers, including idle time before it.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// After this time a connection is closed between two requests.
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(600);
+
+/// How long the last request of a connection may take. It also ends a client that does not read.
+const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Settings of the port.
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub assets: Assets,
+    /// The sustained rate allowed to one address. Zero means no limit.
+    pub requests_per_second: u32,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        Options { assets: Assets::Embedded, requests_per_second: 500 }
+    }
+}
+
+/// The HTTP API and the web UI. Clones share the sessions and the limits.
+#[derive(Clone)]
+pub struct Management {
+    front: Arc<Front>,
+}
+
+impl Management {
+    /// Must be called within a Tokio runtime.
+    #[must_use]
+    pub fn new(gateway: Arc<dyn Gateway>, options: Options) -> Management {
+        Management { front: Arc::new(Front::new(gateway, options)) }
+    }
+
+    /// Serves one connection until it closes. Once `closing` is cancelled, the request in progress
+    /// is the last.
+    pub async fn serve<S>(&self, stream: S, peer: Peer, closing: CancellationToken)
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        let front = Arc::clone(&self.front);
+        let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
+            let front = Arc::clone(&front);
+            async move { Ok::<_, Infallible>(front.respond(request.map(Body::new), peer).await) }
+        });
+        let mut connection = pin!(
+            http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(HEADER_TIMEOUT)
+                .max_buf_size(HEADER_BYTES_MAX)
+                .serve_connection(TokioIo::new(stream), service)
+        );
+        let serving = tokio::time::timeout(CONNECTION_LIFETIME, connection.as_mut());
+        let served = match closing.run_until_cancelled(serving).await {
+            Some(Ok(served)) => Ok(served),
+            Some(Err(_)) | None => {
+                connection.as_mut().graceful_shutdown();
+                tokio::time::timeout(LAST_REQUEST_TIMEOUT, connection).await
+            }
+        };
+        match served {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                tracing::debug!(from = %peer.address, %error, "HTTP connection failed")
+            }
+            Err(_) => tracing::debug!(from = %peer.address, "HTTP connection timed out"),
+        }
+    }
+}
