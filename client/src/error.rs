@@ -202,6 +202,26 @@ operation_error! {
 }
 
 operation_error! {
+    /// Why [`Client::put`](crate::Client::put) or another operation on accounts, virtual hosts or
+    /// policy details failed.
+    ManageError {
+        /// The user does not exist. Not done.
+        NoSuchUser = NoSuchUser;
+        /// A pattern, a tag, a password or an option is invalid. Not done.
+        Invalid = InvalidOption;
+        /// The change would remove the last administrator or the default virtual host, or the
+        /// virtual host is being deleted. Not done.
+        NotAllowed = NotAllowed;
+        /// A limit, which the message names, was reached. Not done.
+        LimitReached = LimitReached;
+        /// The user lacks a tag. Not done.
+        AccessRefused = AccessRefused;
+        /// The broker is too old for the request. Not done.
+        Unsupported = MalformedFrame;
+    }
+}
+
+operation_error! {
     /// Why [`Client::add_user`](crate::Client::add_user) or another user management operation
     /// failed.
     UserError {

@@ -34,6 +34,7 @@
 //! ```
 #![warn(missing_docs)]
 
+mod accounts;
 mod admin;
 mod amqp;
 mod backoff;
@@ -72,6 +73,10 @@ pub use bellwether_protocol::client::{
     ReplicaStatus, Resigned, RetryDelays, StoppedCopy, StoppedReplica, Stuck, StuckQueues,
     TaintCleared, TaintNote, Troubled, UserSummary, UserTag, Withheld,
 };
+pub use bellwether_protocol::client::{
+    Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, Put, PutOutcome, VirtualHostOptions,
+    VirtualHostSummary, tag,
+};
 pub use bellwether_protocol::error::BrokerAddress;
 pub use bellwether_protocol::headers::{HeaderValue, Headers};
 pub use bellwether_protocol::ids::{
@@ -82,14 +87,16 @@ pub use bellwether_protocol::names::{
     ExchangeName, PolicyName, QueueName, RoutingKey, UserName, VirtualHost,
 };
 pub use bellwether_protocol::scram::{Credentials, InvalidPassword, Password};
+pub use bellwether_protocol::secret::{HashAlgorithm, InvalidSecret, PasswordHash, Secret};
 pub use browse::{BrowsedMessage, Browser};
 pub use client::{Client, ClientBuilder, Declared, Described, EphemeralQueue};
 pub use consumer::{Consumer, ConsumerBuilder, Delivery, Mover, Puller, Settled};
 pub use dry_run::DryRunAnswer;
 pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,
-    FlushError, InvalidName, MoveError, MoveFailure, Outcome, PolicyError, ProducerError,
-    PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError, UserError,
+    FlushError, InvalidName, ManageError, MoveError, MoveFailure, Outcome, PolicyError,
+    ProducerError, PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError,
+    UserError,
 };
 pub use message::{InvalidMessage, Message};
 pub use producer::{Producer, ProducerBuilder, Receipt};

@@ -14,6 +14,7 @@ pub mod names;
 mod owned_producer;
 pub mod peer;
 pub mod scram;
+pub mod secret;
 mod wire;
 
 pub use codec::{CodecError, FrameCodec};

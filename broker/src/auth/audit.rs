@@ -107,6 +107,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::Elections { .. }
         | Request::Attention { .. }
         | Request::ListUsers
+        | Request::Accounts(_)
         | Request::Browse(_)
         | Request::AttachProducer { .. }
         | Request::DetachProducer { .. }

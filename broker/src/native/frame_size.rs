@@ -1,6 +1,8 @@
 //! Frame size estimation: the approximate memory of a frame that is queued for a client.
 
-use bellwether_protocol::client::{BrokerFrame, QueueSummary, Response, UserSummary};
+use bellwether_protocol::client::{
+    Account, AccountResponse, BrokerFrame, Permissions, QueueSummary, Response, UserSummary,
+};
 use bellwether_protocol::error::ErrorBody;
 
 /// Fixed size of every frame.
@@ -22,6 +24,41 @@ pub(super) fn estimated_size(frame: &BrokerFrame) -> usize {
             BrokerFrame::TakenBack { ranges, .. } => size_of_val(ranges.as_slice()),
             _ => 0,
         }
+}
+
+fn accounts_size(response: &AccountResponse) -> usize {
+    match response {
+        AccountResponse::Accounts(list) => list.iter().map(account_size).sum(),
+        AccountResponse::VirtualHosts(list) => list
+            .iter()
+            .map(|one| {
+                entry_size([one.name.as_str(), &one.options.description])
+                    + tags_size(&one.options.tags)
+            })
+            .sum(),
+        AccountResponse::PolicyDetails(list) => list
+            .iter()
+            .map(|one| {
+                let source = one.source.as_deref().unwrap_or_default();
+                entry_size([one.policy.name.as_str(), &one.policy.pattern, source])
+            })
+            .sum(),
+        AccountResponse::Outcome(_) | AccountResponse::Deletion { .. } => 0,
+    }
+}
+
+pub(super) fn account_size(account: &Account) -> usize {
+    let patterns = |of: &Permissions| of.configure.len() + of.write.len() + of.read.len();
+    let grants = account.grants.iter().map(|grant| {
+        entry_size([grant.virtual_host.as_str()])
+            + patterns(&grant.permissions)
+            + grant.rabbitmq.as_ref().map_or(0, patterns)
+    });
+    ENTRY + entry_size([account.user.as_str()]) + tags_size(&account.tags) + grants.sum::<usize>()
+}
+
+fn tags_size(tags: &[String]) -> usize {
+    tags.iter().map(|tag| size_of::<String>() + tag.len()).sum()
 }
 
 fn response_size(response: &Response) -> usize {
@@ -82,6 +119,7 @@ fn response_size(response: &Response) -> usize {
         Response::Settings(list) => {
             list.iter().map(|(key, value)| entry_size([&**key, value])).sum()
         }
+        Response::Accounts(response) => accounts_size(response),
         Response::Users(list) => list.iter().map(user).sum(),
         Response::Elections(list) => list
             .iter()

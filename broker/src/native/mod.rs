@@ -11,6 +11,7 @@
 //! heartbeats never wait behind publishes; no delivery is written while its lease is invalid.
 
 mod accept;
+mod accounts;
 mod amqp_declarations;
 mod browse;
 mod consumer;

@@ -567,6 +567,7 @@ pub(super) async fn execute(
             Ok(Response::Definitions(catalog.definitions(host, after.as_ref(), limit)))
         }
         Request::Amqp(request) => super::amqp_declarations::execute(catalog, host, request).await,
+        Request::Accounts(request) => super::accounts::execute(&request),
         Request::DryRun(dry_run) => super::dry_run::execute(service, host, dry_run).await,
         Request::Stats(_) => {
             Err(ErrorBody::not_done(ErrorCode::NotAllowed, "statistics are not available"))

@@ -1,5 +1,7 @@
 //! The client protocol: frames, requests and responses. See docs/protocol.md for the byte layout.
 
+mod account_requests;
+mod accounts;
 mod amqp;
 mod browse;
 mod consuming;
@@ -20,6 +22,11 @@ mod response_codec;
 pub mod stats;
 mod wire;
 
+pub use account_requests::{AccountRequest, AccountResponse, Put};
+pub use accounts::{
+    Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, PutOutcome, VirtualHostOptions,
+    VirtualHostSummary, tag,
+};
 pub use amqp::{AmqpDeclaration, AmqpRequest};
 pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed};
 pub use consuming::{ACK_TIMEOUT_MS, AttachConsumerWith, ConsumerTerms, Extend, MOVE_MESSAGES_MAX};

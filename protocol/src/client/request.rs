@@ -2,8 +2,8 @@
 
 use super::stats::StatsRequest;
 use super::{
-    AmqpRequest, AttachConsumerWith, Binding, Browse, Destination, DryRun, ExchangeOptions, Extend,
-    Permissions, Policy, QueueOptions, Recover, RelayRequest, UserTag,
+    AccountRequest, AmqpRequest, AttachConsumerWith, Binding, Browse, Destination, DryRun,
+    ExchangeOptions, Extend, Permissions, Policy, QueueOptions, Recover, RelayRequest, UserTag,
 };
 use crate::ids::{
     BrokerId, ConsumerHandle, Epoch, Offset, OffsetRange, ProducerHandle, QueueId, Seq,
@@ -300,6 +300,8 @@ pub enum Request {
     Amqp(AmqpRequest),
     /// Reads cluster-wide statistics, or closes a connection.
     Stats(StatsRequest),
+    /// Reads or changes accounts, virtual hosts or policy details.
+    Accounts(AccountRequest),
     /// Checks an operation without performing it.
     DryRun(DryRun),
 }

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 
+use super::account_requests::{put_account_request, take_account_request};
 use super::amqp::{put_amqp_request, take_amqp_request};
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
 use super::relay_codec::{put_relay_request, take_relay_request};
@@ -189,6 +190,7 @@ impl Wire for Request {
             Request::DeleteEphemeral { queue } => {
                 put_variant(out, kind::DELETE_EPHEMERAL, &[queue])
             }
+            Request::Accounts(request) => put_account_request(out, request),
             Request::Amqp(request) => put_amqp_request(out, request),
             Request::DryRun(dry_run) => put_dry_run(out, dry_run),
             Request::Stats(request) => put_stats_request(out, request),
@@ -223,6 +225,7 @@ impl Wire for Request {
             kind @ 112..=121 => Request::Stats(take_stats_request(&mut items, kind)?),
             kind @ 90..=95 => Request::Relay(take_relay_request(&mut items, kind)?),
             kind @ 96..=99 => Request::Amqp(take_amqp_request(&mut items, kind)?),
+            kind @ 100..=106 => Request::Accounts(take_account_request(&mut items, kind)?),
             DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),
             kind => take_other_request(&mut items, kind)?,
         };

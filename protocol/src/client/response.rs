@@ -2,9 +2,9 @@
 
 use super::stats::StatsResponse;
 use super::{
-    AmqpDeclaration, Attention, Binding, Browsed, Destination, Drain, ElectionReport, ExchangeKind,
-    ExchangeSummary, Lifetime, Number, Policy, QueueBinding, QueueCondition, RelayCounts,
-    ReplicaStatus, Troubled, UserSummary,
+    AccountResponse, AmqpDeclaration, Attention, Binding, Browsed, Destination, Drain,
+    ElectionReport, ExchangeKind, ExchangeSummary, Lifetime, Number, Policy, QueueBinding,
+    QueueCondition, RelayCounts, ReplicaStatus, Troubled, UserSummary,
 };
 use crate::error::BrokerAddress;
 use crate::ids::{BrokerId, ClusterId, Epoch, Offset, OffsetRange, QueueId};
@@ -110,6 +110,8 @@ pub enum Response {
     ConsumerAttached(ConsumerAttached),
     /// Cluster-wide statistics.
     Stats(StatsResponse),
+    /// The response to a request about accounts, virtual hosts or policy details.
+    Accounts(AccountResponse),
     /// A queue's counts, for a relay connection.
     RelayCounts(RelayCounts),
     /// A page of the exchanges and queues that were declared over AMQP.

@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 
+use super::account_requests::{put_account_response, take_account_response};
 use super::stats::{put_stats_response, take_stats_response};
 use super::wire::unknown;
 use super::{
@@ -109,6 +110,7 @@ impl Wire for Response {
             Response::Attention(attention) => {
                 put_struct_variant(out, kind::ATTENTION, &**attention);
             }
+            Response::Accounts(response) => put_account_response(out, response),
             Response::Users(users) => put_variant(out, kind::USERS, &[users]),
             Response::Credentials(users) => put_variant(out, kind::CREDENTIALS, &[users]),
             Response::Counted(numbers) => put_variant(out, kind::COUNTED, &[numbers]),
@@ -164,6 +166,7 @@ impl Wire for Response {
             kind::ELECTIONS => Response::Elections(items.next("Elections.elections")?),
             kind::RECOVERED => Response::Recovered(items.next("Recovered.queue")?),
             kind::ATTENTION => Response::Attention(Box::new(items.fields()?)),
+            kind @ 100..=104 => Response::Accounts(take_account_response(&mut items, kind)?),
             kind::USERS => Response::Users(items.next("Users.users")?),
             kind::CREDENTIALS => Response::Credentials(items.next("Credentials.users")?),
             kind::COUNTED => Response::Counted(items.next("Counted.numbers")?),

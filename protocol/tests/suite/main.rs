@@ -5,3 +5,4 @@ mod golden;
 mod hostile;
 mod roundtrip;
 mod samples;
+mod secrets;

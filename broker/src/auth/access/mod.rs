@@ -204,6 +204,7 @@ impl Rights {
             | Request::SetPassword { .. }
             | Request::DeleteUser { .. }
             | Request::ListUsers
+            | Request::Accounts(_)
             | Request::SetTags { .. }
             | Request::ListCredentials
             | Request::SetPermissions { .. } => {

@@ -91,6 +91,7 @@ fn needs(request: &Request) -> Needs {
         | Request::SetPassword { .. }
         | Request::DeleteUser { .. }
         | Request::ListUsers
+        | Request::Accounts(_)
         | Request::ListCredentials
         | Request::SetTags { .. }
         | Request::SetPermissions { .. } => Administrator,

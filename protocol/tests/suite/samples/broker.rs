@@ -173,6 +173,8 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
         ("Heartbeat", BrokerFrame::Heartbeat),
         ("Goodbye", BrokerFrame::Goodbye(ErrorBody::not_done(ErrorCode::ShuttingDown, "stopping"))),
     ];
+    let accounts = super::accounts::responses().into_iter();
+    frames.extend(accounts.map(|(name, answer)| (name, response(answer))));
     frames.extend(responses().into_iter().map(|(name, answer)| (name, response(answer))));
     frames
 }

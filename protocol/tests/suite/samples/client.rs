@@ -156,6 +156,8 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
     ];
     let relayed = relay_requests().into_iter();
     frames.extend(relayed.map(|(name, asked)| (name, request(Request::Relay(asked)))));
+    let accounts = super::accounts::requests().into_iter();
+    frames.extend(accounts.map(|(name, asked)| (name, request(asked))));
     let amqp = amqp_requests().into_iter();
     frames.extend(amqp.map(|(name, asked)| (name, request(Request::Amqp(asked)))));
     frames.extend(requests().into_iter().map(|(name, asked)| (name, request(asked))));

@@ -1,5 +1,6 @@
 //! One frame of each kind, request and answer, by the name under which golden.txt and docs/protocol.md show it.
 
+mod accounts;
 mod broker;
 mod client;
 mod peer;

@@ -1,0 +1,191 @@
+//! Requests about accounts, virtual hosts and policy details, and their responses. They use the
+//! request kinds 100 to 106 and the response kinds 100 to 104.
+
+use bytes::BytesMut;
+
+use super::wire::unknown;
+use super::{
+    Account, AccountUpdate, Grant, PolicyDetails, PutOutcome, VirtualHostOptions,
+    VirtualHostSummary,
+};
+use crate::frame::FrameError;
+use crate::names::{UserName, VirtualHost};
+use crate::wire::{Items, put_variant};
+
+const LIST_ACCOUNTS: u8 = 100;
+const GET_ACCOUNT: u8 = 101;
+const PUT: u8 = 102;
+const LIST_VIRTUAL_HOSTS: u8 = 103;
+const DELETE_VIRTUAL_HOST: u8 = 104;
+const LIST_POLICY_DETAILS: u8 = 105;
+const GET_VIRTUAL_HOST: u8 = 106;
+
+const ACCOUNTS: u8 = 100;
+const OUTCOME: u8 = 101;
+const VIRTUAL_HOSTS: u8 = 102;
+const DELETION: u8 = 103;
+const POLICY_DETAILS: u8 = 104;
+
+/// An object to create or update.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Put {
+    /// A user.
+    Account(AccountUpdate),
+    /// A user's permissions in one virtual host.
+    Grant(UserName, Grant),
+    /// A virtual host. Without options, one that exists keeps those that it has.
+    VirtualHost(VirtualHost, Option<VirtualHostOptions>),
+    /// A policy in the connection's virtual host.
+    Policy(PolicyDetails),
+}
+
+/// A request about accounts, virtual hosts or policy details. Older brokers reject these.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccountRequest {
+    /// Lists a page of accounts by name. An empty page marks the end.
+    ListAccounts {
+        /// The last name of the previous page.
+        after: Option<UserName>,
+        /// Include the password verifiers.
+        secrets: bool,
+    },
+    /// Lists one account, or none if it does not exist.
+    GetAccount {
+        /// The name. `None` is the connection's own user.
+        user: Option<UserName>,
+        /// Include the password verifiers.
+        secrets: bool,
+    },
+    /// Creates or updates an object.
+    Put {
+        /// The object.
+        put: Box<Put>,
+        /// Only report what would happen. The user of a grant need not exist.
+        dry_run: bool,
+    },
+    /// Lists a page of the virtual hosts that the user may see, by name. An empty page marks the
+    /// end.
+    ListVirtualHosts {
+        /// The last name of the previous page.
+        after: Option<VirtualHost>,
+    },
+    /// Lists one virtual host, or none if it does not exist or the user may not see it.
+    GetVirtualHost(VirtualHost),
+    /// Begins or continues to delete a virtual host with everything in it.
+    DeleteVirtualHost(VirtualHost),
+    /// Lists the policies of the connection's virtual host, by name.
+    ListPolicyDetails,
+}
+
+/// The response to an [`AccountRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccountResponse {
+    /// Accounts, sorted by name.
+    Accounts(Vec<Account>),
+    /// What a put did.
+    Outcome(PutOutcome),
+    /// Virtual hosts, sorted by name.
+    VirtualHosts(Vec<VirtualHostSummary>),
+    /// The progress of a virtual host's deletion.
+    Deletion {
+        /// Whether the virtual host existed when the request arrived.
+        existed: bool,
+        /// If false, repeat the request.
+        finished: bool,
+    },
+    /// Policies, sorted by name.
+    PolicyDetails(Vec<PolicyDetails>),
+}
+
+pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) {
+    match request {
+        AccountRequest::ListAccounts { after, secrets } => {
+            put_variant(out, LIST_ACCOUNTS, &[after, secrets]);
+        }
+        AccountRequest::GetAccount { user, secrets } => {
+            put_variant(out, GET_ACCOUNT, &[user, secrets]);
+        }
+        AccountRequest::Put { put, dry_run } => match &**put {
+            Put::Account(update) => put_variant(out, PUT, &[dry_run, &1u8, update]),
+            Put::Grant(user, grant) => put_variant(out, PUT, &[dry_run, &2u8, user, grant]),
+            Put::VirtualHost(name, options) => {
+                put_variant(out, PUT, &[dry_run, &3u8, name, options]);
+            }
+            Put::Policy(policy) => put_variant(out, PUT, &[dry_run, &4u8, policy]),
+        },
+        AccountRequest::ListVirtualHosts { after } => {
+            put_variant(out, LIST_VIRTUAL_HOSTS, &[after]);
+        }
+        AccountRequest::GetVirtualHost(name) => put_variant(out, GET_VIRTUAL_HOST, &[name]),
+        AccountRequest::DeleteVirtualHost(name) => put_variant(out, DELETE_VIRTUAL_HOST, &[name]),
+        AccountRequest::ListPolicyDetails => put_variant(out, LIST_POLICY_DETAILS, &[]),
+    }
+}
+
+pub(super) fn take_account_request(
+    items: &mut Items<'_>,
+    kind: u8,
+) -> Result<AccountRequest, FrameError> {
+    Ok(match kind {
+        LIST_ACCOUNTS => AccountRequest::ListAccounts {
+            after: items.next("ListAccounts.after")?,
+            secrets: items.next("ListAccounts.secrets")?,
+        },
+        GET_ACCOUNT => AccountRequest::GetAccount {
+            user: items.next("GetAccount.user")?,
+            secrets: items.next("GetAccount.secrets")?,
+        },
+        PUT => {
+            let dry_run = items.next("Put.dry_run")?;
+            AccountRequest::Put { put: Box::new(take_put(items)?), dry_run }
+        }
+        LIST_VIRTUAL_HOSTS => {
+            AccountRequest::ListVirtualHosts { after: items.next("ListVirtualHosts.after")? }
+        }
+        GET_VIRTUAL_HOST => AccountRequest::GetVirtualHost(items.next("GetVirtualHost.name")?),
+        DELETE_VIRTUAL_HOST => {
+            AccountRequest::DeleteVirtualHost(items.next("DeleteVirtualHost.name")?)
+        }
+        LIST_POLICY_DETAILS => AccountRequest::ListPolicyDetails,
+        kind => return Err(unknown("request", kind)),
+    })
+}
+
+fn take_put(items: &mut Items<'_>) -> Result<Put, FrameError> {
+    Ok(match items.next("Put.object")? {
+        1 => Put::Account(items.next("Put.account")?),
+        2 => Put::Grant(items.next("Put.user")?, items.next("Put.grant")?),
+        3 => Put::VirtualHost(items.next("Put.virtual_host")?, items.next("Put.options")?),
+        4 => Put::Policy(items.next("Put.policy")?),
+        object => return Err(unknown("object to put", object)),
+    })
+}
+
+pub(super) fn put_account_response(out: &mut BytesMut, response: &AccountResponse) {
+    match response {
+        AccountResponse::Accounts(accounts) => put_variant(out, ACCOUNTS, &[accounts]),
+        AccountResponse::Outcome(outcome) => put_variant(out, OUTCOME, &[outcome]),
+        AccountResponse::VirtualHosts(hosts) => put_variant(out, VIRTUAL_HOSTS, &[hosts]),
+        AccountResponse::Deletion { existed, finished } => {
+            put_variant(out, DELETION, &[existed, finished]);
+        }
+        AccountResponse::PolicyDetails(policies) => put_variant(out, POLICY_DETAILS, &[policies]),
+    }
+}
+
+pub(super) fn take_account_response(
+    items: &mut Items<'_>,
+    kind: u8,
+) -> Result<AccountResponse, FrameError> {
+    Ok(match kind {
+        ACCOUNTS => AccountResponse::Accounts(items.next("Accounts.accounts")?),
+        OUTCOME => AccountResponse::Outcome(items.next("PutOutcome.outcome")?),
+        VIRTUAL_HOSTS => AccountResponse::VirtualHosts(items.next("VirtualHosts.hosts")?),
+        DELETION => AccountResponse::Deletion {
+            existed: items.next("VirtualHostDeletion.existed")?,
+            finished: items.next("VirtualHostDeletion.finished")?,
+        },
+        POLICY_DETAILS => AccountResponse::PolicyDetails(items.next("PolicyDetails.policies")?),
+        kind => return Err(unknown("response", kind)),
+    })
+}

@@ -1,0 +1,240 @@
+//! Accounts, grants, virtual hosts and policies, with everything that RabbitMQ's management API
+//! stores about them.
+
+use super::{Permissions, Policy};
+use crate::names::{UserName, VirtualHost};
+use crate::secret::Secret;
+use crate::wire::{wire_enum, wire_struct};
+
+/// The tags that have a meaning. Any other tag is stored and grants nothing.
+pub mod tag {
+    /// May do everything that a tag can allow, except set another user's `user_id`.
+    pub const ADMINISTRATOR: &str = "administrator";
+    /// May inspect the cluster and all virtual hosts.
+    pub const MONITORING: &str = "monitoring";
+    /// May change the policies of the virtual hosts in which it has permissions.
+    pub const POLICYMAKER: &str = "policymaker";
+    /// May use the HTTP API and the web UI. The three tags above include this one.
+    pub const MANAGEMENT: &str = "management";
+    /// May publish over AMQP with any `user_id` property.
+    pub const IMPERSONATOR: &str = "impersonator";
+
+    /// The tags that allow a login on the HTTP port.
+    pub const HTTP: [&str; 4] = [ADMINISTRATOR, MONITORING, POLICYMAKER, MANAGEMENT];
+    /// Every tag that has a meaning.
+    pub const ALL: [&str; 5] = [ADMINISTRATOR, MONITORING, POLICYMAKER, MANAGEMENT, IMPERSONATOR];
+}
+
+/// A user with all its tags and permissions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Account {
+    /// The name.
+    pub user: UserName,
+    /// The tags, in the order in which they were given. See [`tag`].
+    pub tags: Vec<String>,
+    /// Whether the user may log in only from the broker's own machine.
+    pub loopback_only: bool,
+    /// The permissions, sorted by virtual host.
+    pub grants: Vec<Grant>,
+    /// Whether the user has a password.
+    pub has_password: bool,
+    /// The stored password verifiers, if they were requested.
+    pub secret: Option<Secret>,
+}
+
+impl Account {
+    /// An account without tags, permissions or password.
+    #[must_use]
+    pub fn new(user: UserName) -> Account {
+        let (tags, grants) = (Vec::new(), Vec::new());
+        Account { user, tags, loopback_only: false, grants, has_password: false, secret: None }
+    }
+
+    /// Whether the user has at least one of `tags`.
+    #[must_use]
+    pub fn has_any_tag(&self, tags: &[&str]) -> bool {
+        self.tags.iter().any(|tag| tags.contains(&tag.as_str()))
+    }
+
+    /// The user's permissions in a virtual host.
+    #[must_use]
+    pub fn grant(&self, host: &VirtualHost) -> Option<&Grant> {
+        self.grants.iter().find(|grant| grant.virtual_host == *host)
+    }
+}
+
+/// Creates or updates a user. A field that is `None` keeps its value, or for a new user has its
+/// default: no password, no tags, and logins from anywhere. Permissions are never changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AccountUpdate {
+    /// The name.
+    pub user: UserName,
+    /// The password. A change closes the user's connections.
+    pub secret: Option<Secret>,
+    /// Replaces all tags.
+    pub tags: Option<Vec<String>>,
+    /// Whether the user may log in only from the broker's own machine.
+    pub loopback_only: Option<bool>,
+    /// Allows leaving the cluster without an administrator.
+    pub force: bool,
+    /// Fails with `NoSuchUser` instead of creating the user.
+    pub must_exist: bool,
+}
+
+impl AccountUpdate {
+    /// An update that changes nothing in an existing user.
+    #[must_use]
+    pub fn new(user: UserName) -> AccountUpdate {
+        let (secret, tags, loopback_only) = (None, None, None);
+        AccountUpdate { user, secret, tags, loopback_only, force: false, must_exist: false }
+    }
+}
+
+/// A user's permissions in one virtual host.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Grant {
+    /// The virtual host.
+    pub virtual_host: VirtualHost,
+    /// The patterns in effect. They match whole names.
+    pub permissions: Permissions,
+    /// The patterns in RabbitMQ's syntax from which `permissions` were converted. If they are set,
+    /// RabbitMQ's rule for the default exchange applies: publishing to it needs write permission on
+    /// `amq.default`, not on the queue.
+    pub rabbitmq: Option<Permissions>,
+}
+
+impl Grant {
+    /// Permissions with Bellwether's own rules.
+    #[must_use]
+    pub fn new(virtual_host: VirtualHost, permissions: Permissions) -> Grant {
+        Grant { virtual_host, permissions, rabbitmq: None }
+    }
+
+    /// Permissions that were converted from RabbitMQ's `original` patterns.
+    #[must_use]
+    pub fn converted(host: VirtualHost, permissions: Permissions, original: Permissions) -> Grant {
+        Grant { virtual_host: host, permissions, rabbitmq: Some(original) }
+    }
+}
+
+/// What is stored about a virtual host besides its name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VirtualHostOptions {
+    /// Free text.
+    pub description: String,
+    /// Free labels.
+    pub tags: Vec<String>,
+    /// `classic`, `quorum` or `stream`: the type of queues that declare none. It only decides which
+    /// policies apply to them. `None` means `classic`.
+    pub default_queue_type: Option<String>,
+}
+
+/// A virtual host that was added, or that a queue, an exchange, a policy or a permission names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VirtualHostSummary {
+    /// The name.
+    pub name: VirtualHost,
+    /// The description, tags and default queue type.
+    pub options: VirtualHostOptions,
+    /// The number of queues that the user may see.
+    pub queues: u64,
+    /// Whether its deletion has begun and not finished.
+    pub deleting: bool,
+}
+
+impl VirtualHostSummary {
+    /// An empty virtual host.
+    #[must_use]
+    pub fn new(name: VirtualHost, options: VirtualHostOptions) -> VirtualHostSummary {
+        VirtualHostSummary { name, options, queues: 0, deleting: false }
+    }
+}
+
+/// The objects that a policy applies to. A queue's type is its `x-queue-type` argument, or else the
+/// default queue type of its virtual host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum ApplyTo {
+    /// Queues and exchanges.
+    All,
+    /// Queues of any type.
+    Queues,
+    /// Exchanges.
+    Exchanges,
+    /// Queues of type `classic`.
+    ClassicQueues,
+    /// Queues of type `quorum`.
+    QuorumQueues,
+    /// Queues of type `stream`.
+    Streams,
+}
+
+impl ApplyTo {
+    /// RabbitMQ's value of `apply-to`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            ApplyTo::All => "all",
+            ApplyTo::Queues => "queues",
+            ApplyTo::Exchanges => "exchanges",
+            ApplyTo::ClassicQueues => "classic_queues",
+            ApplyTo::QuorumQueues => "quorum_queues",
+            ApplyTo::Streams => "streams",
+        }
+    }
+
+    /// The inverse of [`ApplyTo::name`].
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<ApplyTo> {
+        use ApplyTo::{All, ClassicQueues, Exchanges, Queues, QuorumQueues, Streams};
+        let all = [All, Queues, Exchanges, ClassicQueues, QuorumQueues, Streams];
+        all.into_iter().find(|one| one.name() == name)
+    }
+}
+
+/// A policy with what RabbitMQ stores beyond [`Policy`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PolicyDetails {
+    /// The policy in effect.
+    pub policy: Policy,
+    /// `None` applies the policy to the kinds of object for which it has options. Otherwise it may
+    /// have no options, and still takes precedence over policies of lower priority.
+    pub apply_to: Option<ApplyTo>,
+    /// The JSON from which the policy was converted. Brokers store it and do not read it.
+    pub source: Option<String>,
+}
+
+impl From<Policy> for PolicyDetails {
+    fn from(policy: Policy) -> PolicyDetails {
+        PolicyDetails { policy, apply_to: None, source: None }
+    }
+}
+
+/// What a put did, or in a dry run would do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PutOutcome {
+    /// The object did not exist.
+    Created,
+    /// The object existed and was different.
+    Updated,
+    /// The object already was as requested. A retry after a lost response also reports this.
+    Unchanged,
+}
+
+wire_struct!(Account { user, tags, loopback_only, grants, has_password, secret });
+wire_struct!(AccountUpdate { user, secret, tags, loopback_only, force, must_exist });
+wire_struct!(Grant { virtual_host, permissions, rabbitmq });
+wire_struct!(VirtualHostOptions { description, tags, default_queue_type });
+wire_struct!(VirtualHostSummary { name, options, queues, deleting });
+wire_struct!(PolicyDetails { policy, apply_to, source });
+wire_enum!(PutOutcome "outcome of a put" { Created = 1, Updated = 2, Unchanged = 3 });
+wire_enum!(ApplyTo "target of a policy" {
+    All = 1, Queues = 2, Exchanges = 3, ClassicQueues = 4, QuorumQueues = 5, Streams = 6,
+});

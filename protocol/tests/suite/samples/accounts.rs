@@ -1,0 +1,65 @@
+//! Requests and responses about accounts, virtual hosts and policy details.
+
+use bellwether_protocol::client::*;
+use bellwether_protocol::secret::{HashAlgorithm, PasswordHash, Secret};
+
+use super::{name, permissions, policy};
+
+fn secret() -> Secret {
+    PasswordHash::of(HashAlgorithm::Md5, *b"salt", "pencil").into()
+}
+
+fn grant() -> Grant {
+    Grant::converted(name("/"), permissions(), permissions())
+}
+
+fn options() -> VirtualHostOptions {
+    let mut options = VirtualHostOptions::default();
+    options.description = "d".into();
+    options.tags = vec!["t".into()];
+    options.default_queue_type = Some("quorum".into());
+    options
+}
+
+fn details() -> PolicyDetails {
+    let mut details = PolicyDetails::from(policy());
+    details.apply_to = Some(ApplyTo::Queues);
+    details.source = Some("{}".into());
+    details
+}
+
+pub fn requests() -> Vec<(&'static str, Request)> {
+    let put = |put| AccountRequest::Put { put: Box::new(put), dry_run: false };
+    let mut update = AccountUpdate::new(name("ann"));
+    update.secret = Some(secret());
+    update.tags = Some(vec![tag::MANAGEMENT.into()]);
+    let requests = [
+        ("ListAccounts", AccountRequest::ListAccounts { after: Some(name("ann")), secrets: true }),
+        ("GetAccount", AccountRequest::GetAccount { user: None, secrets: false }),
+        ("PutAccount", put(Put::Account(update))),
+        ("PutGrant", put(Put::Grant(name("ann"), grant()))),
+        ("PutVirtualHost", put(Put::VirtualHost(name("v"), Some(options())))),
+        ("PutPolicy", put(Put::Policy(details()))),
+        ("ListVirtualHosts", AccountRequest::ListVirtualHosts { after: None }),
+        ("DeleteVirtualHost", AccountRequest::DeleteVirtualHost(name("v"))),
+        ("ListPolicyDetails", AccountRequest::ListPolicyDetails),
+        ("GetVirtualHost", AccountRequest::GetVirtualHost(name("v"))),
+    ];
+    requests.map(|(name, request)| (name, Request::Accounts(request))).into()
+}
+
+pub fn responses() -> Vec<(&'static str, Response)> {
+    let mut account = Account::new(name("ann"));
+    account.grants = vec![grant()];
+    account.has_password = true;
+    account.secret = Some(secret());
+    let host = VirtualHostSummary::new(name("v"), options());
+    let responses = [
+        ("Accounts", AccountResponse::Accounts(vec![account])),
+        ("PutOutcome", AccountResponse::Outcome(PutOutcome::Updated)),
+        ("VirtualHosts", AccountResponse::VirtualHosts(vec![host])),
+        ("VirtualHostDeletion", AccountResponse::Deletion { existed: true, finished: false }),
+        ("PolicyDetails", AccountResponse::PolicyDetails(vec![details()])),
+    ];
+    responses.map(|(name, response)| (name, Response::Accounts(response))).into()
+}
