@@ -1,12 +1,14 @@
 //! Queue browsing: reads a queue's messages without consuming them.
 
+use std::time::Duration;
+
 use bellwether_protocol::client::{
     BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed, DeliveredRun, Request, Response,
 };
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
 use bellwether_protocol::headers::{Headers, InvalidHeaders};
 use bellwether_protocol::ids::{Offset, QueueId};
-use bellwether_protocol::message::Message;
+use bellwether_protocol::message::{Message, Properties};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 use bytes::Bytes;
 
@@ -25,6 +27,7 @@ pub struct BrowsedMessage {
     exchange: ExchangeName,
     routing_key: RoutingKey,
     message: Message,
+    ttl_and_priority: Properties,
 }
 
 impl std::fmt::Debug for BrowsedMessage {
@@ -65,6 +68,18 @@ impl BrowsedMessage {
     #[must_use]
     pub fn encoded_headers(&self) -> Option<&Bytes> {
         self.message.headers.as_ref()
+    }
+
+    /// The message's own time to live, counted from [`Self::time_ms`].
+    #[must_use]
+    pub fn ttl(&self) -> Option<Duration> {
+        self.ttl_and_priority.ttl_ms.map(Duration::from_millis)
+    }
+
+    /// The message's priority; 0 if it has none.
+    #[must_use]
+    pub fn priority(&self) -> u8 {
+        self.ttl_and_priority.priority
     }
 
     /// The message's offset in the queue.
@@ -271,7 +286,8 @@ impl Browser {
 fn messages_of(run: DeliveredRun) -> impl Iterator<Item = BrowsedMessage> {
     let DeliveredRun { first, redelivered, returns, time_ms, exchange, routing_key, messages } =
         run;
-    messages.iter().zip(first.0..).map(move |(message, offset)| BrowsedMessage {
+    let all = messages.iter().zip(messages.properties()).zip(first.0..);
+    all.map(move |((message, ttl_and_priority), offset)| BrowsedMessage {
         offset,
         redelivered,
         returns,
@@ -279,5 +295,6 @@ fn messages_of(run: DeliveredRun) -> impl Iterator<Item = BrowsedMessage> {
         exchange: exchange.clone(),
         routing_key: routing_key.clone(),
         message,
+        ttl_and_priority,
     })
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bellwether_protocol::client::Settlement;
 use bellwether_protocol::headers::{Headers, InvalidHeaders};
 use bellwether_protocol::ids::{Epoch, Offset};
-use bellwether_protocol::message::Message;
+use bellwether_protocol::message::{Message, MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bytes::Bytes;
 use tokio::time::Sleep;
@@ -33,6 +33,8 @@ pub(crate) struct RunMetadata {
     pub(super) time_ms: u64,
     pub(super) exchange: ExchangeName,
     pub(super) routing_key: RoutingKey,
+    /// The run's first offset and its messages, if any of them has a TTL or a priority.
+    pub(super) with_properties: Option<(Offset, MessageBlock)>,
 }
 
 /// A delivered message, held until it is settled: acknowledged, rejected or requeued. Dropping it
@@ -88,8 +90,28 @@ impl Delivery {
         MessageProperties::read(self.message.headers.as_ref())
     }
 
-    pub(crate) fn encoded_headers(&self) -> Option<&Bytes> {
+    /// The headers and properties as stored, for [`crate::Message::with_encoded_headers`].
+    #[must_use]
+    pub fn encoded_headers(&self) -> Option<&Bytes> {
         self.message.headers.as_ref()
+    }
+
+    /// The message's own time to live, counted from [`Self::time_ms`].
+    #[must_use]
+    pub fn ttl(&self) -> Option<Duration> {
+        self.ttl_and_priority().ttl_ms.map(Duration::from_millis)
+    }
+
+    /// The message's priority; 0 if it has none.
+    #[must_use]
+    pub fn priority(&self) -> u8 {
+        self.ttl_and_priority().priority
+    }
+
+    /// Decoded on demand, so that consumers that never ask pay nothing per message.
+    fn ttl_and_priority(&self) -> Properties {
+        let Some((first, run)) = &self.origin.with_properties else { return Properties::default() };
+        run.properties().nth((self.offset.0 - first.0) as usize).unwrap_or_default()
     }
 
     pub(crate) fn rpc(&self) -> Option<&(Arc<dyn Responder>, Arc<Cluster>)> {

@@ -6,7 +6,7 @@ use bellwether_protocol::amqp_properties::{
     CORRELATION_ID, ENVELOPE, Envelope, REPLY_TO, SHORT_STRING_BYTES_MAX,
 };
 use bellwether_protocol::headers::{HeaderValue, Headers};
-use bellwether_protocol::message::Properties;
+use bellwether_protocol::message::{PRIORITY_MAX, Properties};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::copies::{amqp_header, copies, is_same};
@@ -36,8 +36,10 @@ pub fn export(
     let native = headers.and_then(|headers| Headers::decode(headers).ok()).unwrap_or_default();
     let mut merged = merge(native);
     // Zero means that none was given. A message restored from a backup has only its headers, and
-    // keeps the property that its publisher sent.
-    if properties.priority != 0 {
+    // keeps the property that its publisher sent. So does one whose priority the native protocol
+    // capped, as when it is published over HTTP.
+    let is_capped = properties.priority == PRIORITY_MAX && merged.priority > Some(PRIORITY_MAX);
+    if properties.priority != 0 && !is_capped {
         merged.priority = Some(properties.priority);
     }
     if merged.expiration.as_deref().and_then(ttl_of) != properties.ttl_ms {

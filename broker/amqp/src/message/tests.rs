@@ -189,6 +189,13 @@ fn message_restored_from_its_headers_keeps_the_priority_property() {
 }
 
 #[test]
+fn priority_that_the_native_protocol_capped_keeps_its_property() {
+    let sent = BasicProperties { priority: Some(200), ..BasicProperties::default() };
+    let headers = native(&import(&encoded(&sent), None).unwrap());
+    assert_eq!(decoded_export(&headers, Properties { ttl_ms: None, priority: 9 }), sent);
+}
+
+#[test]
 fn redelivery_carries_the_delivery_count() {
     let imported = import(&encoded(&with_headers([("n", Field::I8(1))])), None).unwrap();
     let expected = with_headers([("n", Field::I8(1)), ("x-delivery-count", Field::I64(2))]);

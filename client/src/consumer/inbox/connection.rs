@@ -72,6 +72,7 @@ impl Inbox {
                 time_ms: run.time_ms,
                 exchange: run.exchange,
                 routing_key: run.routing_key,
+                with_properties: (!run.messages.is_plain()).then_some((run.first, run.messages)),
             }),
         }
     }
