@@ -1,8 +1,14 @@
 //! Permission and policy patterns: regular expressions anchored to the whole name.
 
-use std::fmt;
+mod lookaround;
 
-use regex::{Regex, RegexBuilder};
+use std::fmt;
+use std::sync::Arc;
+
+use regex::bytes::{Regex, RegexBuilder};
+use regex_syntax::ast::Ast;
+
+use self::lookaround::{Marked, Program};
 
 /// Longest pattern, in bytes.
 pub const PATTERN_BYTES_MAX: usize = 1_024;
@@ -21,13 +27,27 @@ pub struct InvalidPattern {
     reason: String,
 }
 
+impl InvalidPattern {
+    /// The mistake, without the pattern and the advice.
+    #[must_use]
+    pub fn reason(&self) -> &str {
+        &self.reason
+    }
+}
+
 /// A regular expression matched against a whole name: `orders` permits `orders` but not
-/// `orders-eu`. The empty pattern permits only the empty name. Matching is linear in the name's
-/// length for any pattern.
+/// `orders-eu`. The empty pattern permits only the empty name. The syntax is that of the `regex`
+/// crate, with look-around added. Matching never backtracks.
 #[derive(Clone)]
 pub struct Pattern {
     text: String,
-    whole: Regex,
+    matcher: Matcher,
+}
+
+#[derive(Clone)]
+enum Matcher {
+    Plain(Regex),
+    WithLookaround(Arc<Program>),
 }
 
 impl Pattern {
@@ -42,9 +62,29 @@ impl Pattern {
         }
         // Compile it alone first: `a)|(b` is invalid, but inside the group below it would compile
         // and escape the anchors.
-        compile(text).map_err(&invalid)?;
-        let whole = compile(&format!(r"\A(?:{text})\z")).map_err(&invalid)?;
-        Ok(Pattern { text: text.to_owned(), whole })
+        let marked = Marked::parse(text).map_err(&invalid)?;
+        compile(&marked.text).map_err(&invalid)?;
+        let whole = compile(&format!(r"\A(?:{})\z", marked.text)).map_err(&invalid)?;
+        let matcher = match marked.has_lookaround() {
+            true => Matcher::WithLookaround(Arc::new(Program::new(&marked).map_err(&invalid)?)),
+            false => Matcher::Plain(whole),
+        };
+        Ok(Pattern { text: text.to_owned(), matcher })
+    }
+
+    /// The syntax tree of a pattern. Each look-around appears as a named group.
+    ///
+    /// # Errors
+    /// A description of the mistake.
+    pub fn syntax(text: &str) -> Result<Ast, String> {
+        Marked::parse(text).map(|marked| marked.ast)
+    }
+
+    /// Whether release 0.1.0 cannot compile the pattern, because it uses look-around or matches
+    /// single bytes.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        regex_syntax::parse(&self.text).is_err()
     }
 
     /// The source text of the pattern that matches only `name`.
@@ -56,7 +96,10 @@ impl Pattern {
     /// Whether the whole of `name` matches.
     #[must_use]
     pub fn permits(&self, name: &str) -> bool {
-        self.whole.is_match(name)
+        match &self.matcher {
+            Matcher::Plain(whole) => whole.is_match(name.as_bytes()),
+            Matcher::WithLookaround(program) => program.matches(name),
+        }
     }
 
     /// The source text.
@@ -121,6 +164,36 @@ mod tests {
     fn a_pattern_that_would_take_much_memory_or_is_long_is_refused() {
         for wrong in [r"\w{1000}", "(a{100}){100}", &"a".repeat(PATTERN_BYTES_MAX + 1)] {
             assert!(Pattern::new(wrong).is_err(), "{}", &wrong[..6]);
+        }
+    }
+
+    #[test]
+    fn lookaround_restricts_a_match() {
+        for (pattern, yes, no) in [
+            (r"(?!amq\.).*", "my.amq.x", "amq.gen"),
+            (r"((?!dlq).)*", "orders.dl", "a.dlq.b"),
+            (r".*(?<!\.dlq)", "a.dlq.b", "a.dlq"),
+            (r"(?i)app\.(?!Admin$)[a-z]+", "APP.admins", "app.ADMIN"),
+            (r"(?=.*a)(?=.*b).{2,3}", "büa", "baaa"),
+            (r"x|.+(?<=(?<!a)b)", "cb", "ab"),
+            (r"(?-u)[(?!]+(?!\b)", "(?!", "a"),
+        ] {
+            assert!(permits(pattern, yes) && !permits(pattern, no), "{pattern}");
+        }
+        assert!(permits("(?!b)(a*)*", &"a".repeat(255)));
+    }
+
+    #[test]
+    fn only_lookaround_and_single_bytes_are_extensions() {
+        let is_extended = |text| Pattern::new(text).unwrap().is_extended();
+        assert!(is_extended("(?!a).*") && is_extended("(?-u)a.b"));
+        assert!(!is_extended(r"\(?!a.*") && !is_extended(r"(?-u)\w+"));
+    }
+
+    #[test]
+    fn a_lookaround_pattern_that_would_be_slow_is_refused() {
+        for wrong in ["(?!b)((a*)*)*", &"(?!a)".repeat(17)] {
+            assert!(Pattern::new(wrong).is_err(), "{wrong}");
         }
     }
 
