@@ -15,8 +15,8 @@ mod table;
 mod wire;
 
 pub use arguments::{
-    ARGUMENTS_JSON_BYTES_MAX, arguments_json, binding_arguments, consumer_priority,
-    exchange_options, queue_options,
+    ARGUMENTS_JSON_BYTES_MAX, STANDARD_EXCHANGES, arguments_json, binding_arguments,
+    consumer_priority, exchange_options, queue_options,
 };
 pub use exception::{Exception, ReplyCode};
 pub use frame::{

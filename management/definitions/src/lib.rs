@@ -1,1 +1,13 @@
-//! Import and export of RabbitMQ's definitions format.
+//! RabbitMQ's definitions format: conversion of single objects, which the HTTP API shares, and
+//! import and export of whole documents.
+
+pub mod binding;
+mod exchange;
+mod json;
+pub mod pattern;
+pub mod policy;
+mod queue;
+
+pub use exchange::Exchange;
+pub use json::{Difference, Invalid, table};
+pub use queue::Queue;

@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 
 pub use self::json::{ARGUMENTS_JSON_BYTES_MAX, arguments_json};
 pub use self::queue::queue_options;
-pub use self::routing::{binding_arguments, exchange_options};
+pub use self::routing::{STANDARD_EXCHANGES, binding_arguments, exchange_options};
 use crate::{Exception, Field, ReplyCode, Table};
 
 /// The priority of a consumer, from `x-priority`, clamped to the range of `i16`.

@@ -8,6 +8,17 @@ use bellwether_protocol::names::ExchangeName;
 use super::{Lookup, decimal, precondition_failed};
 use crate::{Exception, Field, Table};
 
+/// The exchanges that every virtual host has: name, kind and whether it is internal. Each is
+/// created when it is first used.
+pub const STANDARD_EXCHANGES: [(&str, ExchangeKind, bool); 6] = [
+    ("amq.direct", ExchangeKind::Direct, false),
+    ("amq.fanout", ExchangeKind::Fanout, false),
+    ("amq.topic", ExchangeKind::Topic, false),
+    ("amq.headers", ExchangeKind::Headers, false),
+    ("amq.match", ExchangeKind::Headers, false),
+    ("amq.rabbitmq.trace", ExchangeKind::Topic, true),
+];
+
 /// The options of an `exchange.declare`.
 pub fn exchange_options(
     kind: &str,

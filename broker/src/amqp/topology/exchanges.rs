@@ -1,8 +1,8 @@
 //! `exchange.declare` and `exchange.delete`, and the standard `amq.*` exchanges.
 
-use bellwether_amqp::{Exception, ReplyCode, Table, arguments_json};
+use bellwether_amqp::{Exception, ReplyCode, STANDARD_EXCHANGES, Table, arguments_json};
 use bellwether_coordinator::records::AmqpDeclaration;
-use bellwether_protocol::client::{ExchangeKind, ExchangeOptions, Request};
+use bellwether_protocol::client::{ExchangeOptions, Request};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::names::ExchangeName;
 
@@ -12,16 +12,6 @@ use crate::metadata::Unless;
 
 /// Only the broker creates queues and exchanges whose names begin with this.
 pub(super) const RESERVED_PREFIX: &str = "amq.";
-
-/// The exchanges that every virtual host has. Each is created when it is first used.
-const STANDARD: [(&str, ExchangeKind, bool); 6] = [
-    ("amq.direct", ExchangeKind::Direct, false),
-    ("amq.fanout", ExchangeKind::Fanout, false),
-    ("amq.topic", ExchangeKind::Topic, false),
-    ("amq.headers", ExchangeKind::Headers, false),
-    ("amq.match", ExchangeKind::Headers, false),
-    ("amq.rabbitmq.trace", ExchangeKind::Topic, true),
-];
 
 type Found = (ExchangeOptions, Option<AmqpDeclaration>);
 
@@ -142,7 +132,7 @@ impl Client {
 
 /// The options of a standard exchange.
 pub(in crate::amqp) fn standard_exchange(name: &ExchangeName) -> Option<ExchangeOptions> {
-    let (_, kind, internal) = STANDARD.into_iter().find(|one| one.0 == name.as_str())?;
+    let (_, kind, internal) = STANDARD_EXCHANGES.into_iter().find(|one| one.0 == name.as_str())?;
     Some(ExchangeOptions { internal, ..kind.into() })
 }
 

@@ -1,0 +1,126 @@
+//! Exchanges in RabbitMQ's JSON form.
+
+use bellwether_amqp::{STANDARD_EXCHANGES, arguments_json, exchange_options};
+use bellwether_client::{
+    AmqpDeclaration, Client, DeclareError, DryRun, ExchangeName, ExchangeOptions, VirtualHost,
+};
+use serde_json::{Map, Value, json};
+
+use crate::json::{Difference, Fields, Invalid, first_difference, present, table};
+
+/// An exchange's declaration.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Exchange {
+    pub name: ExchangeName,
+    pub durable: bool,
+    /// As declared over AMQP, or the equivalent of a native exchange's options.
+    pub arguments: Map<String, Value>,
+    /// The declared options, without the effect of a policy.
+    pub options: ExchangeOptions,
+}
+
+impl Exchange {
+    /// Reads `type`, `durable`, `auto_delete`, `internal` and `arguments`.
+    ///
+    /// # Errors
+    /// [`Invalid`] for whatever `exchange.declare` would refuse, except a reserved name.
+    pub fn parse(name: &str, body: &Value) -> Result<Exchange, Invalid> {
+        let fields = Fields::of(body)?;
+        let arguments = table(&fields.object("arguments")?);
+        let options = exchange_options(
+            fields.text("type")?.unwrap_or("direct"),
+            fields.flag("internal")?.unwrap_or(false),
+            fields.flag("auto_delete")?.unwrap_or(false),
+            &arguments,
+        )?;
+        Ok(Exchange {
+            name: ExchangeName::new(name)?,
+            durable: fields.flag("durable")?.unwrap_or(true),
+            arguments: arguments_json(&arguments)?,
+            options,
+        })
+    }
+
+    /// An exchange of the cluster, with its AMQP declaration if it has one.
+    #[must_use]
+    pub fn existing(
+        name: ExchangeName,
+        options: ExchangeOptions,
+        declaration: Option<&AmqpDeclaration>,
+    ) -> Exchange {
+        let declared = declaration.and_then(|found| serde_json::from_str(&found.arguments).ok());
+        let arguments = declared.unwrap_or_else(|| equivalent_arguments(&options));
+        let durable = declaration.is_none_or(|found| found.durable);
+        Exchange { name, durable, arguments, options }
+    }
+
+    /// The `amq.*` exchanges that every virtual host has. Each is stored only from its first use,
+    /// so declare it before binding to it or publishing to it.
+    pub fn all_standard() -> impl Iterator<Item = Exchange> {
+        STANDARD_EXCHANGES.into_iter().map(|(name, kind, internal)| {
+            let name = ExchangeName::new(name).expect("the standard names are valid");
+            Exchange::existing(name, ExchangeOptions { internal, ..kind.into() }, None)
+        })
+    }
+
+    /// The standard exchange of this name.
+    #[must_use]
+    pub fn standard(name: &str) -> Option<Exchange> {
+        Exchange::all_standard().find(|exchange| exchange.name.as_str() == name)
+    }
+
+    /// What would make an AMQP declare of this exchange fail if `current` exists.
+    #[must_use]
+    pub fn difference(&self, current: &Exchange) -> Option<Difference> {
+        first_difference(&self.compared(), &current.compared())
+    }
+
+    fn compared(&self) -> Map<String, Value> {
+        let mut values = equivalent_arguments(&self.options);
+        values.extend(present([
+            ("type", self.options.kind.name().into()),
+            ("durable", self.durable.into()),
+            ("auto_delete", self.options.auto_delete.into()),
+            ("internal", self.options.internal.into()),
+        ]));
+        values
+    }
+
+    /// Creates the exchange.
+    ///
+    /// # Errors
+    /// [`DeclareError::OptionsDiffer`] if it exists with other arguments, even equivalent ones.
+    /// [`Exchange::difference`] then tells whether that matters.
+    pub async fn declare(&self, client: &Client) -> Result<(), DeclareError> {
+        client.declare_amqp_exchange(&self.name, self.options.clone(), self.declaration()).await
+    }
+
+    /// The check of [`Exchange::declare`].
+    #[must_use]
+    pub fn dry_run(&self) -> DryRun {
+        let (exchange, options) = (self.name.clone(), self.options.clone());
+        DryRun::DeclareExchange { exchange, options, amqp: Some(self.declaration()) }
+    }
+
+    fn declaration(&self) -> AmqpDeclaration {
+        AmqpDeclaration { durable: self.durable, arguments: json!(self.arguments).to_string() }
+    }
+
+    /// The exchange as in a definitions file.
+    #[must_use]
+    pub fn to_json(&self, host: &VirtualHost) -> Value {
+        json!({
+            "name": self.name.as_str(),
+            "vhost": host.as_str(),
+            "type": self.options.kind.name(),
+            "durable": self.durable,
+            "auto_delete": self.options.auto_delete,
+            "internal": self.options.internal,
+            "arguments": self.arguments,
+        })
+    }
+}
+
+fn equivalent_arguments(options: &ExchangeOptions) -> Map<String, Value> {
+    present([("alternate-exchange", options.alternate.as_ref().map(ExchangeName::as_str).into())])
+}

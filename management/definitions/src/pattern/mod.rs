@@ -1,0 +1,110 @@
+//! Conversion between RabbitMQ's patterns and Bellwether's.
+//!
+//! RabbitMQ searches the bytes of a name with PCRE. Bellwether matches the characters of the whole
+//! name. The conversion only adds text around a pattern, so the original can be recovered:
+//!
+//! | RabbitMQ | Bellwether | Why |
+//! |---|---|---|
+//! | `^orders\..*` | `^orders\..*` | It covers the whole name already |
+//! | `orders` | `.*(?:orders).*` | It is a search |
+//! | `^a.b$` | `(?-u)^a.b$` | `.` is one byte |
+//! | `^(?:orders)$` | `orders` | A native pattern, exported |
+//! | `(*UTF)(*UCP)^(?:a.b)$` | `a.b` | The same, and `.` is one character |
+//!
+//! One difference remains: Erlang counts the bytes of Latin-1 letters as word characters, and
+//! `(?-u)` counts only ASCII.
+
+mod dialect;
+#[cfg(test)]
+mod tests;
+
+use bellwether_client::Permissions;
+use bellwether_coordinator::users::Pattern;
+use serde_json::{Value, json};
+
+use self::dialect::Traits;
+use crate::json::{Fields, Invalid};
+
+const BYTES: &str = "(?-u)";
+const CHARACTERS: &str = "(*UTF)(*UCP)";
+
+/// The native pattern that matches the names in which RabbitMQ finds `pattern`.
+///
+/// # Errors
+/// [`Invalid`] if the pattern is malformed, or uses PCRE syntax that has no exact equivalent.
+pub fn to_native(pattern: &str) -> Result<String, Invalid> {
+    let exported = pattern.strip_prefix(CHARACTERS).unwrap_or(pattern);
+    let native = match between(exported, "^(?:", ")$") {
+        Some(native) if Traits::of(native).is_ok() && from_native(native) == pattern => {
+            Ok(native.to_owned())
+        }
+        _ => convert(pattern),
+    };
+    let compiled = native.and_then(|native| match Pattern::new(&native) {
+        Ok(_) => Ok(native),
+        Err(error) => Err(error.reason().to_owned()),
+    });
+    compiled.map_err(|why| Invalid(format!("the pattern {pattern:?} is not supported: {why}")))
+}
+
+/// The RabbitMQ pattern with the meaning of `native`. If [`to_native`] produced `native`, this is
+/// its original text.
+#[must_use]
+pub fn from_native(native: &str) -> String {
+    let bare = native.strip_prefix(BYTES).unwrap_or(native);
+    let original = unwrapped(bare).unwrap_or(bare);
+    if convert(original).is_ok_and(|converted| converted == native) {
+        return original.to_owned();
+    }
+    match Traits::of(native) {
+        Ok(traits) if traits.counts_bytes => format!("{CHARACTERS}^(?:{native})$"),
+        Ok(_) => format!("^(?:{native})$"),
+        Err(_) => match dialect::spelled_out(native) {
+            Some(plain) => format!("{CHARACTERS}^(?:{plain})$"),
+            // Rather no access than access that the pattern did not give.
+            None => "(?!)".to_owned(),
+        },
+    }
+}
+
+/// Reads `configure`, `write` and `read`. An empty pattern permits nothing in either broker.
+///
+/// # Errors
+/// [`Invalid`] if one is missing or cannot be converted.
+pub fn permissions_to_native(body: &Value) -> Result<Permissions, Invalid> {
+    let fields = Fields::of(body)?;
+    let [configure, write, read] =
+        ["configure", "write", "read"].map(|name| permission_to_native(fields.required(name)?));
+    Ok(Permissions { configure: configure?, write: write?, read: read? })
+}
+
+/// An object with `configure`, `write` and `read`.
+#[must_use]
+pub fn permissions_from_native(permissions: &Permissions) -> Value {
+    let Permissions { configure, write, read } = permissions;
+    let [configure, write, read] = [configure, write, read]
+        .map(|native| if native.is_empty() { String::new() } else { from_native(native) });
+    json!({ "configure": configure, "write": write, "read": read })
+}
+
+pub(crate) fn permission_to_native(pattern: &str) -> Result<String, Invalid> {
+    if pattern.is_empty() { Ok(String::new()) } else { to_native(pattern) }
+}
+
+fn convert(pattern: &str) -> Result<String, String> {
+    let traits = Traits::of(pattern)?;
+    let mode = if traits.counts_bytes { BYTES } else { "" };
+    // A pattern that looks converted is wrapped too, or it would be unwrapped on the way back.
+    Ok(match traits.covers_whole_name && unwrapped(pattern).is_none() {
+        true => format!("{mode}{pattern}"),
+        false => format!("{mode}.*(?:{pattern}).*"),
+    })
+}
+
+fn unwrapped(native: &str) -> Option<&str> {
+    between(native, ".*(?:", ").*")
+}
+
+fn between<'a>(text: &'a str, prefix: &str, suffix: &str) -> Option<&'a str> {
+    text.strip_prefix(prefix)?.strip_suffix(suffix)
+}

@@ -1,0 +1,232 @@
+//! Policies in RabbitMQ's JSON form.
+
+use bellwether_client::{
+    ExchangeName, Overflow, Policy, PolicyName, PolicyOptions, RoutingKey, VirtualHost,
+};
+use bellwether_protocol::ids::POSITION_MAX;
+use bellwether_protocol::message::TTL_MS_MAX;
+use serde_json::{Map, Value, json};
+
+use crate::json::{Fields, Invalid, present};
+use crate::pattern;
+
+/// The objects that a RabbitMQ policy applies to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApplyTo {
+    All,
+    Exchanges,
+    Queues,
+    ClassicQueues,
+    QuorumQueues,
+    Streams,
+}
+
+/// A converted policy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ParsedPolicy {
+    /// The policy. It cannot be stored unless [`ParsedPolicy::has_effect`].
+    pub policy: Policy,
+    /// Bellwether has one type of queue, so `policy` also covers the queues of other types.
+    pub apply_to: ApplyTo,
+    /// One sentence for each key that was left out or changed.
+    pub remarks: Vec<String>,
+}
+
+impl ParsedPolicy {
+    /// Whether any key of the definition has an equivalent.
+    #[must_use]
+    pub fn has_effect(&self) -> bool {
+        self.policy.options != PolicyOptions::default()
+    }
+}
+
+/// Reads `pattern`, `definition`, `priority` and `apply-to`.
+///
+/// # Errors
+/// [`Invalid`] if a field is malformed or the pattern cannot be converted.
+pub fn parse(name: &str, body: &Value) -> Result<ParsedPolicy, Invalid> {
+    let fields = Fields::of(body)?;
+    let pattern = pattern::to_native(fields.required("pattern")?)?;
+    let apply_to = apply_to(fields)?;
+    let definition = fields.object("definition")?;
+    let mut reader = Reader { fields: Fields(&definition), remarks: Vec::new() };
+    let options = reader.options(apply_to).map_err(|error| error.at("\"definition\""))?;
+    let asked = fields.integer("priority")?.unwrap_or(0);
+    let priority = asked.clamp(i16::MIN.into(), i16::MAX.into()) as i16;
+    if i64::from(priority) != asked {
+        reader.remarks.push(format!("priority {asked} is out of range and becomes {priority}"));
+    }
+    let policy = Policy { name: PolicyName::new(name)?, pattern, priority, options };
+    Ok(ParsedPolicy { policy, apply_to, remarks: reader.remarks })
+}
+
+/// The policy as in a definitions file. Options that RabbitMQ's policies lack (priorities and retry
+/// delays) are left out, so the definition can be empty.
+#[must_use]
+pub fn to_json(policy: &Policy, host: &VirtualHost) -> Value {
+    let options = &policy.options;
+    json!({
+        "vhost": host.as_str(),
+        "name": policy.name.as_str(),
+        "pattern": pattern::from_native(&policy.pattern),
+        "apply-to": match (options.concerns_queues(), options.concerns_exchanges()) {
+            (true, true) => "all",
+            (false, true) => "exchanges",
+            (_, false) => "queues",
+        },
+        "definition": definition(options),
+        "priority": policy.priority,
+    })
+}
+
+/// A policy's options under RabbitMQ's keys.
+#[must_use]
+pub fn definition(options: &PolicyOptions) -> Map<String, Value> {
+    let PolicyOptions { limits, dead_letters, expires_ms, alternate } = options;
+    let overflow = Some(limits.overflow).filter(|overflow| *overflow != Overflow::default());
+    let delivery_limit = limits.delivery_limit.map(|n| if n == 0 { -1 } else { i64::from(n) });
+    present([
+        ("message-ttl", limits.message_ttl_ms.into()),
+        ("expires", (*expires_ms).into()),
+        ("max-length", limits.max_length.into()),
+        ("max-length-bytes", limits.max_bytes.into()),
+        ("overflow", overflow.map(Overflow::name).into()),
+        ("delivery-limit", delivery_limit.into()),
+        ("dead-letter-exchange", dead_letters.exchange.as_ref().map(ExchangeName::as_str).into()),
+        (
+            "dead-letter-routing-key",
+            dead_letters.routing_key.as_ref().map(RoutingKey::as_str).into(),
+        ),
+        ("alternate-exchange", alternate.as_ref().map(ExchangeName::as_str).into()),
+    ])
+}
+
+fn apply_to(fields: Fields<'_>) -> Result<ApplyTo, Invalid> {
+    Ok(match fields.text("apply-to")?.or(fields.text("apply_to")?).unwrap_or("all") {
+        "all" => ApplyTo::All,
+        "exchanges" => ApplyTo::Exchanges,
+        "queues" => ApplyTo::Queues,
+        "classic_queues" => ApplyTo::ClassicQueues,
+        "quorum_queues" => ApplyTo::QuorumQueues,
+        "streams" => ApplyTo::Streams,
+        other => {
+            return Err(Invalid(format!(
+                "\"apply-to\" is {other:?}; use all, exchanges, queues, classic_queues, \
+                 quorum_queues or streams"
+            )));
+        }
+    })
+}
+
+const QUEUE_KEYS: [&str; 8] = [
+    "message-ttl",
+    "expires",
+    "max-length",
+    "max-length-bytes",
+    "overflow",
+    "delivery-limit",
+    "dead-letter-exchange",
+    "dead-letter-routing-key",
+];
+
+struct Reader<'a> {
+    fields: Fields<'a>,
+    remarks: Vec<String>,
+}
+
+impl Reader<'_> {
+    fn options(&mut self, apply_to: ApplyTo) -> Result<PolicyOptions, Invalid> {
+        let for_exchanges = matches!(apply_to, ApplyTo::All | ApplyTo::Exchanges);
+        let for_queues = !matches!(apply_to, ApplyTo::Exchanges | ApplyTo::Streams);
+        for key in self.fields.0.keys().map(String::as_str) {
+            let why = match key {
+                "alternate-exchange" if for_exchanges => continue,
+                _ if QUEUE_KEYS.contains(&key) && for_queues => continue,
+                _ if apply_to == ApplyTo::Streams => "streams are not supported",
+                "alternate-exchange" => "the policy does not apply to exchanges",
+                _ if QUEUE_KEYS.contains(&key) => "the policy does not apply to queues",
+                _ if key.starts_with("ha-") => "queues are always replicated",
+                _ if key.starts_with("federation-") => "federation is not supported",
+                "queue-mode" | "queue-version" => "all queues are stored on disk in one format",
+                _ => "it has no equivalent",
+            };
+            self.ignore(key, why);
+        }
+        let mut options = PolicyOptions::default();
+        if for_queues {
+            self.read_dead_letters(&mut options)?;
+            self.read_limits(&mut options)?;
+        }
+        if for_exchanges {
+            let alternate = self.fields.text("alternate-exchange")?.filter(|name| !name.is_empty());
+            options.alternate = alternate.map(ExchangeName::new).transpose()?;
+        }
+        Ok(options)
+    }
+
+    fn read_dead_letters(&mut self, options: &mut PolicyOptions) -> Result<(), Invalid> {
+        let key = self.fields.text("dead-letter-routing-key")?;
+        match (self.fields.text("dead-letter-exchange")?, key) {
+            (None, None) => {}
+            (None, Some(_)) => {
+                self.ignore("dead-letter-routing-key", "the policy has no dead-letter-exchange");
+            }
+            (Some(""), None) => self.ignore(
+                "dead-letter-exchange",
+                "in a policy, the default exchange needs a dead-letter-routing-key",
+            ),
+            (Some(exchange), key) => {
+                options.dead_letters.exchange = Some(ExchangeName::new(exchange)?);
+                options.dead_letters.routing_key = key.map(RoutingKey::new).transpose()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_limits(&mut self, options: &mut PolicyOptions) -> Result<(), Invalid> {
+        options.expires_ms = self.positive("expires", TTL_MS_MAX)?;
+        let limits = &mut options.limits;
+        limits.message_ttl_ms = self.positive("message-ttl", TTL_MS_MAX)?;
+        limits.max_length = self.positive("max-length", POSITION_MAX)?;
+        limits.max_bytes = self.positive("max-length-bytes", POSITION_MAX)?;
+        limits.delivery_limit = match self.fields.integer("delivery-limit")? {
+            // Unlimited, which is the default without a dead-letter exchange.
+            Some(..0) => options.dead_letters.exchange.is_some().then_some(0),
+            _ => self.positive("delivery-limit", u32::MAX.into())?.map(|limit| limit as u32),
+        };
+        let has_length = limits.max_length.is_some() || limits.max_bytes.is_some();
+        match self.fields.text("overflow")? {
+            None | Some("drop-head") => {}
+            Some("reject-publish" | "reject-publish-dlx") if !has_length => {
+                self.ignore("overflow", "the policy has no max-length or max-length-bytes");
+            }
+            Some("reject-publish") => limits.overflow = Overflow::RejectPublish,
+            Some("reject-publish-dlx") => {
+                limits.overflow = Overflow::RejectPublish;
+                self.remarks.push("overflow reject-publish-dlx becomes reject-publish".to_owned());
+            }
+            Some(other) => {
+                return Err(Invalid(format!(
+                    "\"overflow\" is {other:?}; use drop-head, reject-publish or reject-publish-dlx"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// A limit from 1 to `max`. RabbitMQ also allows 0 and larger values.
+    fn positive(&mut self, key: &str, max: u64) -> Result<Option<u64>, Invalid> {
+        let Some(asked) = self.fields.integer(key)? else { return Ok(None) };
+        let asked = u64::try_from(asked)
+            .map_err(|_| Invalid(format!("{key:?} is {asked}; it may not be negative")))?;
+        let value = asked.clamp(1, max);
+        if value != asked {
+            self.remarks.push(format!("{key} {asked} is out of range and becomes {value}"));
+        }
+        Ok(Some(value))
+    }
+
+    fn ignore(&mut self, key: &str, why: &str) {
+        self.remarks.push(format!("{key} is left out: {why}"));
+    }
+}

@@ -1,0 +1,168 @@
+//! Queues in RabbitMQ's JSON form. A queue is created as an AMQP client would create it, so an
+//! application's later declare with the same arguments succeeds.
+
+use bellwether_amqp::{arguments_json, queue_options};
+use bellwether_client::{
+    AmqpDeclaration, Client, DeclareError, DryRun, Overflow, QueueName, QueueOptions, VirtualHost,
+};
+use serde_json::{Map, Value, json};
+
+use crate::json::{self, Difference, Fields, Invalid, first_difference, present, table};
+
+const TYPE: &str = "x-queue-type";
+
+/// The delivery limit that a dead-letter exchange implies.
+const DELIVERY_LIMIT_WITH_DEAD_LETTERS: u32 = 20;
+
+/// Arguments that hand-written files often give as strings.
+const INTEGER_ARGUMENTS: [&str; 7] = [
+    "x-message-ttl",
+    "x-expires",
+    "x-max-length",
+    "x-max-length-bytes",
+    "x-max-priority",
+    "x-delivery-limit",
+    "x-quorum-initial-group-size",
+];
+
+/// A queue's declaration.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Queue {
+    pub name: QueueName,
+    pub durable: bool,
+    /// As declared over AMQP, or the equivalent of a native queue's options.
+    pub arguments: Map<String, Value>,
+    /// The declared options, without the effect of a policy.
+    pub options: QueueOptions,
+}
+
+impl Queue {
+    /// Reads `durable`, `auto_delete`, `type` and `arguments`.
+    ///
+    /// # Errors
+    /// [`Invalid`] for whatever `queue.declare` would refuse, except a reserved name.
+    pub fn parse(name: &str, host: &VirtualHost, body: &Value) -> Result<Queue, Invalid> {
+        let fields = Fields::of(body)?;
+        let mut arguments = fields.object("arguments")?;
+        normalize(&mut arguments);
+        if let Some(kind) = fields.text("type")?.filter(|kind| *kind != "classic") {
+            arguments.entry(TYPE).or_insert_with(|| kind.into());
+        }
+        let arguments = table(&arguments);
+        let auto_delete = fields.flag("auto_delete")?.unwrap_or(false);
+        Ok(Queue {
+            name: QueueName::new(name)?,
+            durable: fields.flag("durable")?.unwrap_or(true),
+            options: queue_options(name, host, auto_delete, &arguments)?,
+            arguments: arguments_json(&arguments)?,
+        })
+    }
+
+    /// A queue of the cluster, with its AMQP declaration if it has one.
+    #[must_use]
+    pub fn existing(
+        name: QueueName,
+        options: QueueOptions,
+        declaration: Option<&AmqpDeclaration>,
+    ) -> Queue {
+        let declared = declaration.and_then(|found| serde_json::from_str(&found.arguments).ok());
+        let arguments = declared.unwrap_or_else(|| equivalent_arguments(&options));
+        Queue { name, durable: declaration.is_none_or(|found| found.durable), arguments, options }
+    }
+
+    /// `classic` or `quorum`, as declared. Both are the same replicated queue.
+    #[must_use]
+    pub fn kind(&self) -> &str {
+        self.arguments.get(TYPE).and_then(Value::as_str).unwrap_or("classic")
+    }
+
+    /// What would make an AMQP declare of this queue fail if `current` exists.
+    #[must_use]
+    pub fn difference(&self, current: &Queue) -> Option<Difference> {
+        first_difference(&self.compared(), &current.compared())
+    }
+
+    fn compared(&self) -> Map<String, Value> {
+        let mut values = equivalent_arguments(&self.options);
+        values.insert("durable".to_owned(), self.durable.into());
+        values.insert("auto_delete".to_owned(), self.options.lifetime.auto_delete.into());
+        values
+    }
+
+    /// Creates the queue.
+    ///
+    /// # Errors
+    /// [`DeclareError::OptionsDiffer`] if it exists with other arguments, even equivalent ones.
+    /// [`Queue::difference`] then tells whether that matters.
+    pub async fn declare(&self, client: &Client) -> Result<(), DeclareError> {
+        client.declare_amqp_queue(&self.name, self.options.clone(), self.declaration()).await
+    }
+
+    /// The check of [`Queue::declare`].
+    #[must_use]
+    pub fn dry_run(&self) -> DryRun {
+        let (queue, options) = (self.name.clone(), self.options.clone());
+        DryRun::DeclareQueue { queue, options, amqp: Some(self.declaration()) }
+    }
+
+    fn declaration(&self) -> AmqpDeclaration {
+        AmqpDeclaration { durable: self.durable, arguments: json!(self.arguments).to_string() }
+    }
+
+    /// The queue as in a definitions file.
+    #[must_use]
+    pub fn to_json(&self, host: &VirtualHost) -> Value {
+        json!({
+            "name": self.name.as_str(),
+            "vhost": host.as_str(),
+            "type": self.kind(),
+            "durable": self.durable,
+            "auto_delete": self.options.lifetime.auto_delete,
+            "arguments": self.arguments,
+        })
+    }
+}
+
+fn normalize(arguments: &mut Map<String, Value>) {
+    // Some 3.13 and 4.0 releases export this for a queue that was declared without a type.
+    if arguments.get(TYPE).is_some_and(|kind| kind == "undefined") {
+        arguments.remove(TYPE);
+    }
+    for (name, value) in arguments {
+        let typed = match name.as_str() {
+            "x-single-active-consumer" => json::boolean(value).map(Value::from),
+            name if INTEGER_ARGUMENTS.contains(&name) => json::integer(value).map(Value::from),
+            _ => None,
+        };
+        if let Some(typed) = typed {
+            *value = typed;
+        }
+    }
+}
+
+/// The arguments from which `queue.declare` derives these options. Options that RabbitMQ lacks,
+/// such as retry delays, are left out.
+fn equivalent_arguments(options: &QueueOptions) -> Map<String, Value> {
+    let QueueOptions { limits, dead_letters, lifetime, .. } = options;
+    let overflow = Some(limits.overflow).filter(|overflow| *overflow != Overflow::default());
+    let delivery_limit = match (limits.delivery_limit, dead_letters.exchange.is_some()) {
+        (None, _) | (Some(0), false) | (Some(DELIVERY_LIMIT_WITH_DEAD_LETTERS), true) => None,
+        (Some(0), true) => Some(-1),
+        (Some(limit), _) => Some(i64::from(limit)),
+    };
+    present([
+        ("x-message-ttl", limits.message_ttl_ms.into()),
+        ("x-expires", lifetime.expires_ms.into()),
+        ("x-max-length", limits.max_length.into()),
+        ("x-max-length-bytes", limits.max_bytes.into()),
+        ("x-overflow", overflow.map(Overflow::name).into()),
+        ("x-max-priority", limits.max_priority.into()),
+        ("x-delivery-limit", delivery_limit.into()),
+        ("x-dead-letter-exchange", dead_letters.exchange.as_ref().map(|name| name.as_str()).into()),
+        (
+            "x-dead-letter-routing-key",
+            dead_letters.routing_key.as_ref().map(|key| key.as_str()).into(),
+        ),
+        ("x-single-active-consumer", options.single_active_consumer.then_some(true).into()),
+    ])
+}
