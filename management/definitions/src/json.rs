@@ -1,5 +1,7 @@
 //! Reading JSON as leniently as RabbitMQ does, and converting it to AMQP tables.
 
+use std::collections::HashSet;
+
 use bellwether_amqp::{Exception, Field, Table};
 use bellwether_client::InvalidName;
 use serde_json::{Map, Value};
@@ -56,6 +58,19 @@ impl<'a> Fields<'a> {
 
     pub fn integer(self, name: &str) -> Result<Option<i64>, Invalid> {
         self.typed(name, "an integer", integer)
+    }
+
+    /// Tags, as a list or as one string with commas.
+    pub fn tags(self) -> Result<Option<Vec<String>>, Invalid> {
+        let listed = self.typed("tags", "a string or a list of strings", |value| match value {
+            Value::Array(items) => items.iter().map(Value::as_str).collect(),
+            value => value.as_str().map(|text| vec![text]),
+        })?;
+        Ok(listed.map(|listed: Vec<&str>| {
+            let tags = listed.iter().flat_map(|text| text.split(',')).map(str::trim);
+            let mut seen = HashSet::new();
+            tags.filter(|tag| !tag.is_empty() && seen.insert(*tag)).map(str::to_owned).collect()
+        }))
     }
 
     /// An object. Erlang writes an empty one as `[]`.

@@ -3,10 +3,13 @@
 
 pub mod binding;
 mod exchange;
+pub mod grant;
 mod json;
 pub mod pattern;
 pub mod policy;
 mod queue;
+pub mod user;
+pub mod vhost;
 
 pub use exchange::Exchange;
 pub use json::{Difference, Invalid, table};

@@ -1,7 +1,8 @@
 //! Policies in RabbitMQ's JSON form.
 
 use bellwether_client::{
-    ExchangeName, Overflow, Policy, PolicyName, PolicyOptions, RoutingKey, VirtualHost,
+    ApplyTo, ExchangeName, Overflow, Policy, PolicyDetails, PolicyName, PolicyOptions, RoutingKey,
+    VirtualHost,
 };
 use bellwether_protocol::ids::POSITION_MAX;
 use bellwether_protocol::message::TTL_MS_MAX;
@@ -10,34 +11,14 @@ use serde_json::{Map, Value, json};
 use crate::json::{Fields, Invalid, present};
 use crate::pattern;
 
-/// The objects that a RabbitMQ policy applies to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ApplyTo {
-    All,
-    Exchanges,
-    Queues,
-    ClassicQueues,
-    QuorumQueues,
-    Streams,
-}
-
 /// A converted policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParsedPolicy {
-    /// The policy. It cannot be stored unless [`ParsedPolicy::has_effect`].
-    pub policy: Policy,
-    /// Bellwether has one type of queue, so `policy` also covers the queues of other types.
-    pub apply_to: ApplyTo,
-    /// One sentence for each key that was left out or changed.
+    /// What to put. A policy without options is stored too, because it hides those of lower
+    /// priority.
+    pub details: PolicyDetails,
+    /// One sentence for each key that has no effect or a different one.
     pub remarks: Vec<String>,
-}
-
-impl ParsedPolicy {
-    /// Whether any key of the definition has an equivalent.
-    #[must_use]
-    pub fn has_effect(&self) -> bool {
-        self.policy.options != PolicyOptions::default()
-    }
 }
 
 /// Reads `pattern`, `definition`, `priority` and `apply-to`.
@@ -57,26 +38,40 @@ pub fn parse(name: &str, body: &Value) -> Result<ParsedPolicy, Invalid> {
         reader.remarks.push(format!("priority {asked} is out of range and becomes {priority}"));
     }
     let policy = Policy { name: PolicyName::new(name)?, pattern, priority, options };
-    Ok(ParsedPolicy { policy, apply_to, remarks: reader.remarks })
+    let mut details = PolicyDetails::from(policy);
+    details.apply_to = Some(apply_to);
+    let source =
+        json!({ "pattern": fields.get("pattern"), "definition": definition, "priority": asked });
+    details.source = Some(source.to_string());
+    Ok(ParsedPolicy { details, remarks: reader.remarks })
 }
 
-/// The policy as in a definitions file. Options that RabbitMQ's policies lack (priorities and retry
-/// delays) are left out, so the definition can be empty.
+/// The policy as in a definitions file. A converted policy is shown as it was given. Of a native
+/// one, the options that RabbitMQ's policies lack (priorities and retry delays) are left out.
 #[must_use]
-pub fn to_json(policy: &Policy, host: &VirtualHost) -> Value {
+pub fn to_json(details: &PolicyDetails, host: &VirtualHost) -> Value {
+    let PolicyDetails { policy, apply_to, source, .. } = details;
     let options = &policy.options;
-    json!({
-        "vhost": host.as_str(),
-        "name": policy.name.as_str(),
-        "pattern": pattern::from_native(&policy.pattern),
-        "apply-to": match (options.concerns_queues(), options.concerns_exchanges()) {
-            (true, true) => "all",
-            (false, true) => "exchanges",
-            (_, false) => "queues",
-        },
-        "definition": definition(options),
-        "priority": policy.priority,
-    })
+    let apply_to =
+        apply_to.unwrap_or(match (options.concerns_queues(), options.concerns_exchanges()) {
+            (true, true) => ApplyTo::All,
+            (false, true) => ApplyTo::Exchanges,
+            (_, false) => ApplyTo::Queues,
+        });
+    let source = source.as_deref().and_then(|source| serde_json::from_str(source).ok());
+    let mut shown: Map<String, Value> = source.unwrap_or_else(|| {
+        present([
+            ("pattern", pattern::from_native(&policy.pattern).into()),
+            ("definition", definition(options).into()),
+            ("priority", policy.priority.into()),
+        ])
+    });
+    shown.extend(present([
+        ("vhost", host.as_str().into()),
+        ("name", policy.name.as_str().into()),
+        ("apply-to", apply_to.name().into()),
+    ]));
+    shown.into()
 }
 
 /// A policy's options under RabbitMQ's keys.
@@ -102,19 +97,12 @@ pub fn definition(options: &PolicyOptions) -> Map<String, Value> {
 }
 
 fn apply_to(fields: Fields<'_>) -> Result<ApplyTo, Invalid> {
-    Ok(match fields.text("apply-to")?.or(fields.text("apply_to")?).unwrap_or("all") {
-        "all" => ApplyTo::All,
-        "exchanges" => ApplyTo::Exchanges,
-        "queues" => ApplyTo::Queues,
-        "classic_queues" => ApplyTo::ClassicQueues,
-        "quorum_queues" => ApplyTo::QuorumQueues,
-        "streams" => ApplyTo::Streams,
-        other => {
-            return Err(Invalid(format!(
-                "\"apply-to\" is {other:?}; use all, exchanges, queues, classic_queues, \
-                 quorum_queues or streams"
-            )));
-        }
+    let name = fields.text("apply-to")?.or(fields.text("apply_to")?).unwrap_or("all");
+    ApplyTo::from_name(name).ok_or_else(|| {
+        Invalid(format!(
+            "\"apply-to\" is {name:?}; use all, exchanges, queues, classic_queues, quorum_queues or \
+             streams"
+        ))
     })
 }
 
@@ -227,6 +215,6 @@ impl Reader<'_> {
     }
 
     fn ignore(&mut self, key: &str, why: &str) {
-        self.remarks.push(format!("{key} is left out: {why}"));
+        self.remarks.push(format!("{key} has no effect: {why}"));
     }
 }

@@ -18,12 +18,10 @@ mod dialect;
 #[cfg(test)]
 mod tests;
 
-use bellwether_client::Permissions;
 use bellwether_coordinator::users::Pattern;
-use serde_json::{Value, json};
 
 use self::dialect::Traits;
-use crate::json::{Fields, Invalid};
+use crate::json::Invalid;
 
 const BYTES: &str = "(?-u)";
 const CHARACTERS: &str = "(*UTF)(*UCP)";
@@ -65,30 +63,6 @@ pub fn from_native(native: &str) -> String {
             None => "(?!)".to_owned(),
         },
     }
-}
-
-/// Reads `configure`, `write` and `read`. An empty pattern permits nothing in either broker.
-///
-/// # Errors
-/// [`Invalid`] if one is missing or cannot be converted.
-pub fn permissions_to_native(body: &Value) -> Result<Permissions, Invalid> {
-    let fields = Fields::of(body)?;
-    let [configure, write, read] =
-        ["configure", "write", "read"].map(|name| permission_to_native(fields.required(name)?));
-    Ok(Permissions { configure: configure?, write: write?, read: read? })
-}
-
-/// An object with `configure`, `write` and `read`.
-#[must_use]
-pub fn permissions_from_native(permissions: &Permissions) -> Value {
-    let Permissions { configure, write, read } = permissions;
-    let [configure, write, read] = [configure, write, read]
-        .map(|native| if native.is_empty() { String::new() } else { from_native(native) });
-    json!({ "configure": configure, "write": write, "read": read })
-}
-
-pub(crate) fn permission_to_native(pattern: &str) -> Result<String, Invalid> {
-    if pattern.is_empty() { Ok(String::new()) } else { to_native(pattern) }
 }
 
 fn convert(pattern: &str) -> Result<String, String> {
