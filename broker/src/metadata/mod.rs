@@ -111,8 +111,10 @@ struct Shared {
     /// Likewise for AMQP and ephemeral queues.
     amqp_allowed: AtomicBool,
     ephemeral_deletes: declare::ephemeral::EphemeralDeletes,
+    deferred_creates: declare::deferred_create::DeferredCreates,
+    deferred_deletes: declare::deferred_delete::DeferredDeletes,
     /// The path bytes of the ephemeral queues that this broker is creating.
-    ephemeral_bytes_in_flight: AtomicUsize,
+    ephemeral_bytes_in_flight: Arc<AtomicUsize>,
 }
 
 /// A request from a declaration to the watcher.
@@ -160,7 +162,9 @@ impl Catalog {
             moves_allowed: AtomicBool::new(false),
             amqp_allowed: AtomicBool::new(false),
             ephemeral_deletes: declare::ephemeral::EphemeralDeletes::default(),
-            ephemeral_bytes_in_flight: AtomicUsize::new(0),
+            deferred_creates: Default::default(),
+            deferred_deletes: Default::default(),
+            ephemeral_bytes_in_flight: Arc::default(),
             config,
         });
         let watcher = cache::watcher::Watcher::new(Arc::clone(&shared), inbox);

@@ -37,6 +37,16 @@ pub(crate) fn broker(queue: QueueId) -> BrokerId {
     BrokerId((queue.0.as_u128() >> BROKER_SHIFT) as u32)
 }
 
+/// The name of a server-named AMQP queue. It contains the id, so that any broker can tell the owner.
+pub(crate) fn name(queue: QueueId) -> String {
+    format!("{NAME_PREFIX}{}", queue.0.simple())
+}
+
+/// The id in a name that [`name`] built.
+pub(crate) fn named(name: &str) -> Option<QueueId> {
+    Uuid::try_parse(name.strip_prefix(NAME_PREFIX)?).ok().map(QueueId).filter(|queue| is(*queue))
+}
+
 #[cfg(test)]
 mod tests {
     use bellwether_protocol::names::VirtualHost;
@@ -52,6 +62,8 @@ mod tests {
             assert_eq!(broker(queue), BrokerId(number));
             assert!(!is(exclusive::id(BrokerId(number), &VirtualHost::default(), random)));
             assert!(!is(QueueId(Uuid::new_v4())));
+            assert_eq!(named(&name(queue)), Some(queue));
+            assert_eq!(named(&name(QueueId(Uuid::new_v4()))), None);
         }
     }
 }

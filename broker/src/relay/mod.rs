@@ -4,11 +4,12 @@
 //!
 //! - `link` is one connection to a broker, shared by everything in one virtual host.
 //! - `leaders` wakes those who wait for a queue's leader to change.
-//! - `requests` and `propagate` send single requests.
+//! - `requests`, `propagate` and `flush` send single requests.
 //! - `subscription` keeps a consumer attached, and `state` is its pure state machine.
 //!
 //! *Invariant:* no lock of this module is held while another is taken or a callback runs.
 
+mod flush;
 mod leaders;
 mod link;
 mod propagate;

@@ -43,6 +43,9 @@ pub enum RelayRequest {
     },
     /// Loads every declaration that the coordinator has committed. Answered with `Done`.
     CatchUp,
+    /// Writes the deferred creates and deletes of the receiving broker's server-named queues to the
+    /// coordinator. Answered with `Done`.
+    Flush,
 }
 
 /// Attaches a consumer on behalf of an AMQP client.

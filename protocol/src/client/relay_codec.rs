@@ -1,4 +1,4 @@
-//! Encoding of relay requests. They use the request kinds 90 to 95.
+//! Encoding of relay requests. They use the request kinds 90 to 95 and 109.
 
 use bytes::BytesMut;
 
@@ -19,6 +19,7 @@ mod kind {
     pub(super) const PURGE: u8 = 93;
     pub(super) const DELETE: u8 = 94;
     pub(super) const CATCH_UP: u8 = 95;
+    pub(super) const FLUSH: u8 = 109;
 }
 
 pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
@@ -35,6 +36,7 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
             put_variant(out, kind::DELETE, &[queue, if_unused, if_empty]);
         }
         RelayRequest::CatchUp => put_variant(out, kind::CATCH_UP, &[]),
+        RelayRequest::Flush => put_variant(out, kind::FLUSH, &[]),
     }
 }
 
@@ -64,6 +66,7 @@ pub(super) fn take_relay_request(
             if_empty: items.next("RelayDelete.if_empty")?,
         },
         kind::CATCH_UP => RelayRequest::CatchUp,
+        kind::FLUSH => RelayRequest::Flush,
         kind => return Err(unknown("request", kind)),
     })
 }

@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use bellwether_amqp::{Exception, Frame, Method, ReplyCode};
+use bellwether_protocol::ids::QueueId;
 use bytes::Bytes;
 use futures::FutureExt;
 
@@ -82,6 +83,8 @@ pub(super) struct Channel {
     caught_up_frames: usize,
     /// The frame being handled was one of those.
     is_caught_up: bool,
+    /// The server-named queue whose owner was flushed before the last catch-up.
+    flushed: Option<QueueId>,
     /// `channel.close` has arrived. The client discards deliveries from then on.
     close_requested: bool,
     /// The class and method being handled, for exceptions.
@@ -104,6 +107,7 @@ impl Channel {
             backlog: VecDeque::new(),
             caught_up_frames: 0,
             is_caught_up: false,
+            flushed: None,
             close_requested: false,
             method: (0, 0),
             last_queue: None,

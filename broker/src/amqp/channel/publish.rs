@@ -10,7 +10,7 @@ use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bytes::Bytes;
 
 use super::Channel;
-use super::routes::{Address, Lookup};
+use super::routes::{Address, Lookup, Refreshed};
 use crate::amqp::connection::Context;
 use crate::amqp::errors::precondition;
 use crate::amqp::outbound::{Message, Receipt, Route};
@@ -133,13 +133,15 @@ impl Channel {
             self.retry_after(frame(payload), cx, check_memory_later());
             return Ok(());
         }
-        match cx.routes.look_up(&payload, self.is_caught_up, (&cx.client, &mut cx.access))? {
+        let refreshed = Refreshed { is_caught_up: self.is_caught_up, flushed: self.flushed };
+        match cx.routes.look_up(&payload, refreshed, (&cx.client, &mut cx.access))? {
             Lookup::Found(address) => self.incoming.expected = Expected::Header(address),
-            Lookup::Unknown(exchange) => {
+            Lookup::Unknown(exchange, server_named) => {
+                self.flushed = server_named;
                 let client = cx.client.clone();
                 self.retry_after(frame(payload), cx, async move {
                     match exchange.is_default() {
-                        true => client.catch_up().await,
+                        true => client.catch_up_on_queue(server_named).await,
                         false => drop(client.find_exchange(&exchange).await?),
                     }
                     Ok(())

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bellwether_amqp::message::Imported;
 use bellwether_amqp::{Exception, Method, ReplyCode};
 use bellwether_protocol::error::ErrorCode;
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_routing::Targets;
 use bytes::Bytes;
@@ -14,6 +15,7 @@ use crate::amqp::errors::{self, exception, not_found};
 use crate::amqp::outbound::Route;
 use crate::amqp::topology::{Client, standard_exchange};
 use crate::auth::Access;
+use crate::names::ephemeral;
 
 /// Maximum cached addresses. The cache is cleared when it is full.
 const ADDRESSES_MAX: usize = 4_096;
@@ -31,8 +33,23 @@ pub(super) struct Address {
 /// The result of looking up an address.
 pub(super) enum Lookup {
     Found(Arc<Address>),
-    /// The catalog lacks this exchange or, for the default exchange, the queue.
-    Unknown(ExchangeName),
+    /// The catalog lacks this exchange or, for the default exchange, the queue. The id is that of
+    /// a server-named queue.
+    Unknown(ExchangeName, Option<QueueId>),
+}
+
+/// What a channel has done to make sure that a name which the catalog lacks does not exist.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Refreshed {
+    pub is_caught_up: bool,
+    /// The server-named queue whose owner was flushed before the catch-up.
+    pub flushed: Option<QueueId>,
+}
+
+impl Refreshed {
+    fn covers(self, server_named: Option<QueueId>) -> bool {
+        self.is_caught_up && (server_named.is_none() || server_named == self.flushed)
+    }
 }
 
 /// The addresses of one connection, for one version of the topology.
@@ -48,11 +65,11 @@ impl Routes {
         self.addresses = HashMap::new();
     }
 
-    /// Looks up a publish. With `caught_up`, a name that the catalog lacks does not exist.
+    /// Looks up a publish.
     pub(super) fn look_up(
         &mut self,
         payload: &Bytes,
-        caught_up: bool,
+        refreshed: Refreshed,
         (client, access): (&Client, &mut Access),
     ) -> Result<Lookup, Exception> {
         let catalog = &client.service.catalog;
@@ -68,6 +85,7 @@ impl Routes {
         let (exchange, key, mandatory) = parse(payload)?;
         client.permit(access.may_publish(&exchange, &key))?;
         let found = catalog.route(&client.host, &exchange, &key);
+        let server_named = || ephemeral::named(key.as_str()).filter(|_| exchange.is_default());
         let (targets, by_headers) = match &found {
             Ok(bellwether_routing::Route::To(targets)) => (targets.clone(), false),
             Ok(bellwether_routing::Route::ByHeaders) => (Targets::default(), true),
@@ -78,8 +96,10 @@ impl Routes {
                 );
                 return Err(Exception::new(ReplyCode::AccessRefused, text));
             }
-            Err(_) if !caught_up || standard_exchange(&exchange).is_some() => {
-                return Ok(Lookup::Unknown(exchange));
+            Err(_)
+                if !refreshed.covers(server_named()) || standard_exchange(&exchange).is_some() =>
+            {
+                return Ok(Lookup::Unknown(exchange.clone(), server_named()));
             }
             Err(_) if exchange.is_default() => (Targets::default(), false),
             Err(error) if error.code == ErrorCode::NoSuchExchange => {

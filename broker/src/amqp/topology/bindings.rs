@@ -49,6 +49,10 @@ impl Client {
     async fn bind(&self, binding: Binding, arguments: &Table) -> Result<(), Exception> {
         let Some(binding) = self.resolve(binding, arguments).await? else { return Ok(()) };
         let catalog = &self.service.catalog;
+        if let Some(queue) = binding.destination.queue().and_then(|name| self.deferred_queue(name))
+        {
+            self.finish_create(queue, Some(&binding)).await;
+        }
         if !catalog.has_binding(&self.host, &binding) {
             with_retries(|| catalog.bind(&self.host, &binding)).await.map_err(exception)?;
         } else if !catalog.is_connected() {
@@ -85,6 +89,8 @@ impl Client {
         let source = self.find_exchange(&binding.exchange).await?;
         let (source, _) = source.ok_or_else(|| missing(binding.exchange.as_str()))?;
         match &binding.destination {
+            // The bind writes such a queue together with its binding.
+            Destination::Queue(name) if self.deferred_queue(name).is_some() => {}
             Destination::Queue(name) => drop(self.usable_queue(name).await?),
             Destination::Exchange(name) if *name == binding.exchange => return Ok(None),
             Destination::Exchange(name) => {

@@ -111,6 +111,11 @@ impl Client {
         }
         let request = Request::DeleteExchange { exchange: name.clone(), if_unused };
         self.permit(self.rights.check(&request))?;
+        if if_unused {
+            // The bindings of a server-named queue outlive it until its delete is written.
+            self.service.relay.flush_others().await;
+        }
+        self.flush_deferred().await;
         let unless = if if_unused { Unless::Used } else { Unless::Nothing };
         let deleted =
             with_retries(|| self.service.catalog.delete_exchange(&self.host, &name, unless)).await;

@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellwether_amqp::{Exception, Method, ReplyCode};
-use bellwether_protocol::client::{Request, Response};
+use bellwether_protocol::client::{Binding, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, QueueId};
-use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::names::{QueueName, VirtualHost};
 use tokio::time::Instant;
 
 pub(super) use exchanges::standard_exchange;
@@ -23,6 +23,7 @@ pub(super) use exchanges::standard_exchange;
 use super::Service;
 use super::errors::exception;
 use crate::auth::{AuditLimiter, Rights, audit_event_for};
+use crate::names::ephemeral;
 use crate::publish::LeaderLookup;
 
 /// How long one attempt to catch up with the coordinator may take.
@@ -115,6 +116,35 @@ impl Client {
         };
         if let Err(error) = with_retries(attempt).await {
             tracing::warn!(error = %error.message, "the metadata cache did not catch up; a new name may be reported as missing");
+        }
+    }
+
+    /// Like [`Client::catch_up`], for a queue name. The owner of a server-named queue may not have
+    /// written it to the coordinator yet.
+    pub async fn catch_up_on_queue(&self, server_named: Option<QueueId>) {
+        if let Some(queue) = server_named {
+            self.finish_create(queue, None).await;
+            self.service.relay.flush_owner(queue).await;
+        }
+        self.catch_up().await;
+    }
+
+    /// Waits for the deferred create of a queue on this broker.
+    async fn finish_create(&self, queue: QueueId, binding: Option<&Binding>) {
+        self.service.catalog.finish_create(queue, binding, Instant::now() + COORDINATOR_WAIT).await;
+    }
+
+    /// The id of this connection's server-named queue, if its create is still deferred.
+    fn deferred_queue(&self, name: &QueueName) -> Option<QueueId> {
+        let queue = ephemeral::named(name.as_str())?;
+        let is_owned = self.owned().contains_key(&queue);
+        (is_owned && self.service.catalog.is_create_deferred(queue)).then_some(queue)
+    }
+
+    /// Writes this broker's deferred creates and deletes, which the next change may depend on.
+    async fn flush_deferred(&self) {
+        if !self.service.catalog.flush_deferred(Instant::now() + CATCH_UP_TIMEOUT).await {
+            tracing::debug!("the deferred writes of server-named queues are not done yet");
         }
     }
 

@@ -17,7 +17,7 @@ use super::exchanges::{RESERVED_PREFIX, reserved};
 use super::{Client, with_retries};
 use crate::amqp::errors::{exception, not_found, precondition, queue_name};
 use crate::amqp::generated_name;
-use crate::names::ephemeral::NAME_PREFIX;
+use crate::names::ephemeral::{self, NAME_PREFIX};
 use crate::names::exclusive;
 
 /// Attempts at a declaration. Each further one means that the queue was deleted meanwhile.
@@ -27,8 +27,11 @@ impl Client {
     /// Looks up a queue that this connection may use.
     pub async fn usable_queue(&self, name: &QueueName) -> Result<Arc<QueueDefinition>, Exception> {
         let find = || self.service.catalog.find_queue(&self.host, name);
+        if let Some(queue) = self.deferred_queue(name) {
+            self.finish_create(queue, None).await;
+        }
         if find().is_none_or(|queue| self.is_foreign(&queue)) {
-            self.catch_up().await;
+            self.catch_up_on_queue(ephemeral::named(name.as_str())).await;
         }
         match find() {
             Some(queue) if self.is_foreign(&queue) => Err(self.locked(name)),
@@ -86,8 +89,7 @@ impl Client {
             return self.check_queue(name).await;
         }
         let is_generated = name.is_empty();
-        let name =
-            if is_generated { queue_name(&generated_name(NAME_PREFIX)) } else { queue_name(name) }?;
+        let name = self.declared_name(name, flags).await?;
         let options = queue_options(name.as_str(), &self.host, flags.auto_delete, arguments)?;
         self.permit(self.rights.may_declare_queue(&name, &options.dead_letters))?;
         let _one_at_a_time = match flags.exclusive && !is_generated {
@@ -102,7 +104,7 @@ impl Client {
             let queue = match catalog.find_queue(&self.host, &name).filter(matches) {
                 Some(queue) => queue,
                 None if name.as_str().starts_with(RESERVED_PREFIX) && !is_generated => {
-                    self.catch_up().await;
+                    self.catch_up_on_queue(ephemeral::named(name.as_str())).await;
                     let found = catalog.find_queue(&self.host, &name);
                     found.ok_or_else(|| reserved("queue", name.as_str()))?
                 }
@@ -126,6 +128,17 @@ impl Client {
             }
         }
         Err(precondition(format!("queue '{name}' is deleted as fast as it is declared")))
+    }
+
+    /// The name that the client chose, or a generated one.
+    async fn declared_name(&self, name: &str, flags: QueueFlags) -> Result<QueueName, Exception> {
+        if name.is_empty() && flags.exclusive {
+            let id = ephemeral::id(self.service.catalog.me(), rand::random());
+            return queue_name(&ephemeral::name(id));
+        }
+        // The queue may dead-letter to a server-named queue that this client has just declared.
+        self.flush_deferred().await;
+        if name.is_empty() { queue_name(&generated_name(NAME_PREFIX)) } else { queue_name(name) }
     }
 
     async fn create_queue(
@@ -170,7 +183,10 @@ impl Client {
         let (mut owned, max) = (self.owned(), self.shared.owned_max);
         if owned.len() >= max {
             // Queues that expired or deleted themselves are still listed.
-            owned.retain(|queue, _| self.service.catalog.effective_queue(*queue).is_some());
+            let catalog = &self.service.catalog;
+            owned.retain(|queue, _| {
+                catalog.is_create_deferred(*queue) || catalog.effective_queue(*queue).is_some()
+            });
         }
         match owned.len() < max {
             true => Ok(()),

@@ -8,22 +8,27 @@ use super::tree::{Changes, Tree};
 /// The documents that a write leaves behind. Create it before the write is sent.
 #[derive(Debug)]
 pub(crate) struct OwnWrite {
-    /// [`Tree::updates`] before the write.
-    updates_before: u64,
+    /// [`Tree::updates`] before the write. `None` if no update can be newer.
+    updates_before: Option<u64>,
     /// `None` for a deleted document.
     documents: Vec<(Path, Option<Document>)>,
 }
 
 impl OwnWrite {
     pub fn new(tree: &Tree, documents: Vec<(Path, Option<Document>)>) -> OwnWrite {
-        OwnWrite { updates_before: tree.updates, documents }
+        OwnWrite { updates_before: Some(tree.updates), documents }
+    }
+
+    /// The deletion of a document that every later read reports as missing.
+    pub fn hidden(path: Path) -> OwnWrite {
+        OwnWrite { updates_before: None, documents: vec![(path, None)] }
     }
 
     /// Applies the committed write, unless the cache has been updated since before the write. That
     /// update may be newer, and the cache must not move backwards (G8), so the caller then has to
     /// read the returned paths.
     pub(super) fn apply(self, tree: &mut Tree, changes: &mut Changes) -> Result<(), Vec<Path>> {
-        if tree.updates != self.updates_before {
+        if self.updates_before.is_some_and(|before| before != tree.updates) {
             return Err(self.documents.into_iter().map(|(path, _)| path).collect());
         }
         for (path, document) in &self.documents {

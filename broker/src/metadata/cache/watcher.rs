@@ -279,6 +279,7 @@ impl Watcher {
             session.sync().await?;
             documents = session.read_many(paths).await?;
         }
+        self.shared.deferred_deletes.hide(paths, &mut documents);
         debug!(documents = documents.len(), synced, took = ?begun.elapsed(), "read metadata documents");
         let mut changes = Changes::default();
         {
@@ -300,7 +301,8 @@ impl Watcher {
         missing.filter_map(|(path, _)| paths::parse(path)).any(|kind| {
             matches!(kind, PathKind::Queue(id) if ephemeral::is(id)
                 && self.feed.local().contains(&id)
-                && !self.shared.ephemeral_deletes.contains(id))
+                && !self.shared.ephemeral_deletes.contains(id)
+                && !self.shared.deferred_deletes.contains(id))
         })
     }
 

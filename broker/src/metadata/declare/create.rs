@@ -168,11 +168,14 @@ impl Catalog {
                 return Ok((existing, false));
             }
             self.require_amqp(deadline).await?;
-            let _reservation = match self.reserve_quota(kind, deadline).await {
+            let reservation = match self.reserve_quota(kind, deadline).await {
                 // The cache has caught up by now. An existing queue needs no quota.
                 Err(_) if self.find_queue(host, name).is_some() => continue,
                 reserved => reserved?,
             };
+            if let Some(id) = self.deferrable_id(wanted).filter(|_| exclusive) {
+                return Ok((self.defer_create((id, wanted), reservation, deadline).await?, true));
+            }
             let created = match exclusive {
                 true => self.try_create_ephemeral(wanted, deadline).await?,
                 false => self.try_create_durable(wanted, options, deadline, in_doubt).await?,

@@ -90,7 +90,11 @@ impl Catalog {
         match prepared.await.unwrap_or_else(|_| Err(shutting_down(&name))) {
             // Nothing can refuse this delete, so the leader stays stopped until it is done.
             Ok(_) if ephemeral::is(queue) => {
-                let _gone = result_tx.send(self.delete_ephemeral(queue).await);
+                let deleted = match self.try_defer_delete(queue).await {
+                    true => Ok(()),
+                    false => self.delete_ephemeral(queue).await,
+                };
+                let _gone = result_tx.send(deleted);
             }
             Ok(deletable) => self.execute_delete(tombstone, deletable, result_tx).await,
             Err(error) => {

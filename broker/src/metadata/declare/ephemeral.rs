@@ -1,6 +1,7 @@
 //! Ephemeral queues: one-replica queues that belong to a client connection. The name, the
 //! definition and the bindings are ephemeral documents of the owning broker's session. One write
-//! creates all three and one write deletes them, and they also end with the session.
+//! creates all three and one write deletes them, and they also end with the session. For a
+//! server-named AMQP queue, `deferred_create` and `deferred_delete` postpone these writes.
 //!
 //! *Invariants:*
 //! - The definition is never rewritten, and an id is never created twice. A definition that is
@@ -75,10 +76,12 @@ impl Catalog {
             let text = format!("queue {id} is not an exclusive queue of this broker");
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
         }
-        let definition = self.shared.tree().as_declared(id).cloned();
+        // In this order, because a deferred create enters the cache before it ends.
+        let deferred = self.shared.deferred_creates.definition(id);
+        let definition = deferred.or_else(|| self.shared.tree().as_declared(id).cloned());
         let Some(definition) = definition else { return Ok(()) };
         let ended = self.start_ephemeral_delete(definition);
-        if self.wait_for_delete(&ended, Instant::now() + REQUEST_TIMEOUT).await {
+        if self.wait_for_write(&ended, Instant::now() + REQUEST_TIMEOUT).await {
             return Ok(());
         }
         let text = "the coordinator cannot be reached; the queue will be deleted when it is back";
@@ -93,7 +96,7 @@ impl Catalog {
     ) -> Result<(), ErrorBody> {
         let ended = self.shared.ephemeral_deletes.lock().get(&id).cloned();
         match ended {
-            Some(ended) if !self.wait_for_delete(&ended, deadline).await => Err(unavailable()),
+            Some(ended) if !self.wait_for_write(&ended, deadline).await => Err(unavailable()),
             Some(_) | None => Ok(()),
         }
     }
@@ -106,17 +109,12 @@ impl Catalog {
         deadline: Instant,
     ) -> Result<Option<Arc<QueueDefinition>>, ErrorBody> {
         let incarnation = self.registered_incarnation(deadline).await?;
-        let definition = Arc::new(QueueDefinition {
-            queue: ephemeral::id(self.me(), rand::random()),
-            replicas_wanted: 1,
-            min_isr: 1,
-            owner: Some(incarnation.id),
-            ..definition.clone()
-        });
+        let id = ephemeral::id(self.me(), rand::random());
+        let definition = owned_by(incarnation.id, id, definition);
         let _reservation = self.reserve_paths(&definition)?;
         let documents = document_paths(&definition);
         let mut undo = UndoCreate { catalog: self, definition: Some(Arc::clone(&definition)) };
-        let (writes, created) = self.prepare_create(&definition);
+        let (writes, created) = self.prepare_create(&definition, &BindingsRecord::default());
         let written = incarnation.coordinator.write(writes);
         match tokio::time::timeout_at(deadline, written).await.map_err(|_| unavailable())? {
             Ok(_) => {}
@@ -150,12 +148,15 @@ impl Catalog {
         Ok(Some(definition))
     }
 
-    /// The bindings document is created empty. Binding and unbinding then only replace it, which
-    /// keeps it ephemeral.
-    fn prepare_create(&self, definition: &QueueDefinition) -> (Vec<Write>, OwnWrite) {
+    /// The bindings document is created even if it is empty. Binding and unbinding then only
+    /// replace it, which keeps it ephemeral.
+    pub(super) fn prepare_create(
+        &self,
+        definition: &QueueDefinition,
+        bindings: &BindingsRecord,
+    ) -> (Vec<Write>, OwnWrite) {
         let name = NameRecord { queue: definition.queue, unknown: UnknownFields::new() };
-        let contents =
-            [definition.to_bytes(), BindingsRecord::default().to_bytes(), name.to_bytes()];
+        let contents = [definition.to_bytes(), bindings.to_bytes(), name.to_bytes()];
         let created = document_paths(definition).into_iter().zip(contents).map(|(path, bytes)| {
             let document =
                 Document { bytes: bytes.clone(), version: Version(0), own_ephemeral: true };
@@ -166,7 +167,7 @@ impl Catalog {
     }
 
     /// The current incarnation, once its registration is in the cache.
-    async fn registered_incarnation(
+    pub(super) async fn registered_incarnation(
         &self,
         deadline: Instant,
     ) -> Result<IncarnationSession, ErrorBody> {
@@ -193,8 +194,12 @@ impl Catalog {
         ended
     }
 
-    /// Whether the delete ended before the deadline and before the coordinator became unreachable.
-    async fn wait_for_delete(&self, ended: &CancellationToken, deadline: Instant) -> bool {
+    /// Whether a write ended before the deadline and before the coordinator became unreachable.
+    pub(super) async fn wait_for_write(
+        &self,
+        ended: &CancellationToken,
+        deadline: Instant,
+    ) -> bool {
         let mut incarnations = self.shared.incarnations.clone();
         let disconnected =
             incarnations.wait_for(|now| now.as_ref().is_some_and(|now| !now.connected));
@@ -208,32 +213,45 @@ impl Catalog {
 
     async fn run_ephemeral_delete(&self, definition: &QueueDefinition) {
         let id = definition.queue;
-        let sources = self.shared.tree().binding_sources(id);
-        // The write is atomic. While the definition exists the name is this queue's, so a retry
-        // cannot delete the name of a later queue.
-        let writes = document_paths(definition).map(|path| Write::Delete { path, version: None });
-        let deleted = OwnWrite::new(&self.shared.tree(), vec![(paths::queue(id), None)]);
-        loop {
-            let Some(session) = self.connected_session_of(definition.owner).await else { return };
-            match session.write(writes.to_vec()).await {
-                Ok(_) | Err(WriteError::Refused { index: 0, conflict: Conflict::Missing }) => break,
-                Err(WriteError::SessionOver) => return,
-                Err(WriteError::Undecided(_)) => tokio::time::sleep(RETRY_DELAY).await,
-                Err(error @ (WriteError::Refused { .. } | WriteError::Invalid(_))) => {
-                    error!(queue = %definition.name, queue.id = %id, %error, "cannot delete an exclusive queue; it remains until this broker's coordinator session ends");
-                    return;
-                }
-            }
+        if let Some(created) = self.shared.deferred_creates.start(id, None) {
+            created.cancelled().await;
         }
-        debug!(queue = %definition.name, queue.id = %id, "ephemeral queue deleted");
+        let sources = self.shared.tree().binding_sources(id);
+        let deleted = OwnWrite::new(&self.shared.tree(), vec![(paths::queue(id), None)]);
+        if !self.delete_documents(definition).await {
+            return;
+        }
         if !self.cache_own_write(deleted, Instant::now() + REQUEST_TIMEOUT).await {
             debug!(queue.id = %id, "the deletion is not in the cache yet; the watch will load it");
         }
         self.delete_unbound(&definition.virtual_host, sources).await;
     }
 
+    /// Deletes a queue's documents. Returns `false` if they are left to the end of the session.
+    pub(super) async fn delete_documents(&self, definition: &QueueDefinition) -> bool {
+        let id = definition.queue;
+        // The write is atomic. While the definition exists the name is this queue's, so a retry
+        // cannot delete the name of a later queue.
+        let writes = document_paths(definition).map(|path| Write::Delete { path, version: None });
+        while let Some(session) = self.connected_session_of(definition.owner).await {
+            match session.write(writes.to_vec()).await {
+                Ok(_) | Err(WriteError::Refused { index: 0, conflict: Conflict::Missing }) => {
+                    debug!(queue = %definition.name, queue.id = %id, "ephemeral queue deleted");
+                    return true;
+                }
+                Err(WriteError::SessionOver) => break,
+                Err(WriteError::Undecided(_)) => tokio::time::sleep(RETRY_DELAY).await,
+                Err(error @ (WriteError::Refused { .. } | WriteError::Invalid(_))) => {
+                    error!(queue = %definition.name, queue.id = %id, %error, "cannot delete an exclusive queue; it remains until this broker's coordinator session ends");
+                    break;
+                }
+            }
+        }
+        false
+    }
+
     /// Waits until the owner's session is connected. `None` once that session has ended.
-    async fn connected_session_of(
+    pub(super) async fn connected_session_of(
         &self,
         owner: Option<BrokerLife>,
     ) -> Option<Arc<dyn Coordinator>> {
@@ -244,6 +262,16 @@ impl Catalog {
         let now = decided.await.ok()?;
         now.as_ref().filter(is_owner).map(|now| Arc::clone(&now.coordinator))
     }
+}
+
+/// The definition of an ephemeral queue with the name and options of `wanted`.
+pub(super) fn owned_by(
+    owner: BrokerLife,
+    queue: QueueId,
+    wanted: &QueueDefinition,
+) -> Arc<QueueDefinition> {
+    let owner = Some(owner);
+    Arc::new(QueueDefinition { queue, replicas_wanted: 1, min_isr: 1, owner, ..wanted.clone() })
 }
 
 /// The error for using an ephemeral queue as if it were not exclusive.

@@ -6,6 +6,7 @@
 //! default) stops the ensemble and prevents its restart (ZOOKEEPER-4306).
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bellwether_coordinator::coordinator::{Coordinator, Path};
@@ -24,12 +25,12 @@ use crate::metadata::cache::tree::path_cost;
 const PATH_BYTES_MAX: usize = 1_900_000;
 
 /// Path bytes reserved for a queue that is being created. Hold it until the queue is in the cache.
-pub(super) struct PathReservation<'a> {
-    in_flight: &'a AtomicUsize,
+pub(super) struct PathReservation {
+    in_flight: Arc<AtomicUsize>,
     bytes: usize,
 }
 
-impl Drop for PathReservation<'_> {
+impl Drop for PathReservation {
     fn drop(&mut self) {
         self.in_flight.fetch_sub(self.bytes, Ordering::AcqRel);
     }
@@ -40,10 +41,10 @@ impl Catalog {
     pub(super) fn reserve_paths(
         &self,
         definition: &QueueDefinition,
-    ) -> Result<PathReservation<'_>, ErrorBody> {
+    ) -> Result<PathReservation, ErrorBody> {
         let (in_flight, bytes) = (&self.shared.ephemeral_bytes_in_flight, path_cost(definition));
         let reserved = in_flight.fetch_add(bytes, Ordering::AcqRel) + bytes;
-        let reservation = PathReservation { in_flight, bytes };
+        let reservation = PathReservation { in_flight: Arc::clone(in_flight), bytes };
         if self.shared.tree().ephemeral_path_bytes(self.me()) + reserved <= PATH_BYTES_MAX {
             return Ok(reservation);
         }

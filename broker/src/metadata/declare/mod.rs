@@ -4,6 +4,8 @@
 pub(super) mod auto_delete;
 pub(super) mod bindings;
 pub(super) mod create;
+pub(super) mod deferred_create;
+pub(super) mod deferred_delete;
 pub(super) mod delete;
 mod dry_run;
 pub(super) mod ephemeral;

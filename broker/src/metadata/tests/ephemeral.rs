@@ -16,11 +16,11 @@ async fn try_exclusive(world: &TestBroker, name: &str) -> Result<Arc<QueueDefini
     Ok(definition)
 }
 
-async fn exclusive(world: &TestBroker, name: &str) -> QueueId {
+pub(super) async fn exclusive(world: &TestBroker, name: &str) -> QueueId {
     try_exclusive(world, name).await.unwrap().queue
 }
 
-async fn fanout(world: &TestBroker, name: &str, auto_delete: bool) {
+pub(super) async fn fanout(world: &TestBroker, name: &str, auto_delete: bool) {
     let options = ExchangeOptions { auto_delete, ..ExchangeKind::Fanout.into() };
     world.catalog.declare_exchange(&host(), &exchange(name), options).await.unwrap();
 }
@@ -33,7 +33,7 @@ async fn next_update<T>(world: &TestBroker, pick: impl Fn(&QueueUpdate) -> Optio
     picked.await
 }
 
-async fn shard_deletes(world: &TestBroker, id: QueueId) {
+pub(super) async fn shard_deletes(world: &TestBroker, id: QueueId) {
     next_update(world, |update| {
         matches!(update, QueueUpdate::Deleted(q) if *q == id).then_some(())
     })
@@ -53,7 +53,7 @@ async fn all_paths(world: &TestBroker) -> Vec<Path> {
     found
 }
 
-async fn stored_queues(world: &TestBroker) -> usize {
+pub(super) async fn stored_queues(world: &TestBroker) -> usize {
     let is_queue = |path: &&Path| matches!(paths::parse(path), Some(paths::PathKind::Queue(_)));
     all_paths(world).await.iter().filter(is_queue).count()
 }

@@ -16,6 +16,7 @@ use bellwether_routing::Route;
 use uuid::Uuid;
 
 mod create;
+mod deferred;
 mod deleting;
 mod drained;
 mod ephemeral;

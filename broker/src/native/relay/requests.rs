@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::client::{ConsumerTerms, Flow, RelayAttach, RelayRequest, Response};
-use bellwether_protocol::error::Outcome;
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, QueueId, RequestId};
 use bellwether_protocol::names::QueueName;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -59,6 +59,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             RelayRequest::CatchUp => self.answer_later(id, async move {
                 service.catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await?;
                 Ok(Response::Done)
+            }),
+            RelayRequest::Flush => self.answer_later(id, async move {
+                let is_written = service.catalog.flush_deferred(Instant::now() + CATCH_UP_TIMEOUT);
+                let text = "the coordinator cannot be reached";
+                let unwritten = || ErrorBody::unknown(ErrorCode::CoordinatorUnavailable, text);
+                is_written.await.then_some(Response::Done).ok_or_else(unwritten)
             }),
         }
     }

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use bellwether_protocol::client::BrokerFrame;
 use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::Offset;
+use bellwether_protocol::ids::{Offset, QueueId};
 use opentelemetry::KeyValue;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{CATALOG_REFRESH_TIMEOUT, Finished, Session};
+use crate::names::ephemeral;
 use crate::native::Service;
 use crate::publish::{
     CachedRoute, CreditPolicy, Dispatch, Dispatcher, RouteCache, Stalled, TracedPublish,
@@ -102,7 +103,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 Ok(route) if !catalog.needs_ttl_activation(&publish.messages) => {
                     return self.publish_routed(publish, Ok(route));
                 }
-                Ok(_) | Err(_) => self.refresh_catalog(),
+                Ok(_) | Err(_) => self.refresh_catalog(ephemeral::named(routing_key.as_str())),
             }
         }
         self.publishing.parked_bytes += publish.messages.len();
@@ -145,10 +146,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         self.publishing.parked_bytes >= PARKED_BYTES_MAX
     }
 
-    fn refresh_catalog(&mut self) {
-        let (catalog, inbox) = (self.service.catalog.clone(), Arc::clone(&self.inbox));
+    fn refresh_catalog(&mut self, server_named: Option<QueueId>) {
+        let (service, inbox) = (Arc::clone(&self.service), Arc::clone(&self.inbox));
         self.requests.spawn(async move {
-            catalog.try_catch_up(CATALOG_REFRESH_TIMEOUT).await;
+            if let (Some(queue), Some(relay)) = (server_named, &service.relay) {
+                let deadline = tokio::time::Instant::now() + CATALOG_REFRESH_TIMEOUT;
+                service.catalog.finish_create(queue, None, deadline).await;
+                relay.flush_owner(queue).await;
+            }
+            service.catalog.try_catch_up(CATALOG_REFRESH_TIMEOUT).await;
             inbox.add(|events| events.catalog_refreshed = true);
             Finished::Other
         });

@@ -78,3 +78,28 @@ async fn exclusive_queues_leave_no_znodes() -> Result<()> {
     })
     .await
 }
+
+/// The owner answers before it writes the queue to ZooKeeper, and sends nothing that would start
+/// the write, so the other broker has to ask for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn server_named_queue_is_visible_everywhere_once_declared_and_gone_once_deleted() -> Result<()>
+{
+    let mut cluster = start().await?;
+    let mut owner = connect(&mut cluster, 1).await?;
+    let mut others = [connect(&mut cluster, 1).await?, connect(&mut cluster, 2).await?];
+    for round in 0..40 {
+        let other = &mut others[round % 2];
+        let queue = owner.declare_exclusive("").await?.name;
+        if round % 4 < 2 {
+            publish(other, "", &queue, "reply").await?;
+            assert_eq!(get(&mut owner, &queue).await?.as_deref(), Some("reply"), "round {round}");
+        } else {
+            assert_eq!(closed(other.queue_status(&queue).await), RESOURCE_LOCKED);
+            other.open_channel().await?;
+        }
+        owner.delete_queue(&queue).await?;
+        assert_eq!(closed(other.queue_status(&queue).await), NOT_FOUND, "round {round}");
+        other.open_channel().await?;
+    }
+    Ok(())
+}

@@ -505,6 +505,7 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
         ("RelayPurge", RelayRequest::Purge { queue }),
         ("RelayDelete", RelayRequest::Delete { queue, if_unused: true, if_empty: false }),
         ("RelayCatchUp", RelayRequest::CatchUp),
+        ("RelayFlush", RelayRequest::Flush),
     ]
 }
 
