@@ -16,6 +16,7 @@ pub mod publish;
 pub mod relay;
 mod server;
 pub mod shard;
+pub mod stats;
 pub mod telemetry;
 
 pub use server::{BrokerError, run};

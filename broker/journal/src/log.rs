@@ -227,6 +227,11 @@ impl Log {
         unplaced.or_else(placed).unwrap_or(offset)
     }
 
+    /// The stored bytes of the unsettled messages.
+    pub fn live_bytes(&self) -> u64 {
+        self.usage.values().map(|usage| usage.live_bytes).sum()
+    }
+
     /// Subtracts these settled messages from the live bytes.
     pub fn mark_settled(&mut self, range: OffsetRange) {
         let mut next = range.first;

@@ -99,7 +99,7 @@ pub(crate) struct LeaderState {
 #[derive(Debug, Default)]
 pub(crate) struct Consumer {
     pub prefetch: u64,
-    priority: i16,
+    pub priority: i16,
     /// Its position in the order of attachment.
     attach_order: u64,
     /// The number of its latest demotion, or 0.

@@ -22,6 +22,7 @@ use crate::metadata::Catalog;
 use crate::metadata::session::IncarnationSession;
 use crate::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use crate::relay::Relay;
+use crate::stats::Registry;
 use crate::telemetry::log_rate_limit::SharedLogRateLimiter;
 use crate::telemetry::metrics::Metrics;
 
@@ -41,6 +42,7 @@ pub struct Parts {
     pub shards: Arc<dyn ShardPort>,
     pub peers: Arc<dyn PeerPort>,
     pub relay: Relay,
+    pub registry: Arc<Registry>,
     pub metrics: Arc<Metrics>,
     pub incarnations: watch::Receiver<Option<IncarnationSession>>,
 }
@@ -51,6 +53,7 @@ pub struct Service {
     pub(super) shards: Arc<dyn ShardPort>,
     pub(super) peers: Arc<dyn PeerPort>,
     pub(super) relay: Relay,
+    pub(super) registry: Arc<Registry>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) producers: Arc<ProducerPool>,
     incarnations: watch::Receiver<Option<IncarnationSession>>,
@@ -67,12 +70,13 @@ impl Service {
     /// Connections are closed at `shutdown`.
     #[must_use]
     pub fn new(parts: Parts, shutdown: CancellationToken) -> Arc<Service> {
-        let Parts { catalog, shards, peers, relay, metrics, incarnations } = parts;
+        let Parts { catalog, shards, peers, relay, registry, metrics, incarnations } = parts;
         Arc::new(Service {
             catalog,
             shards,
             peers,
             relay,
+            registry,
             metrics,
             producers: Arc::default(),
             incarnations,

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{Drain, Request, Response, UserTag};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::UserName;
@@ -78,6 +79,11 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             "set policy",
             format!("{} for {:?}: {:?}", policy.name, policy.pattern, policy.options),
         ),
+        // Neither text has been validated yet, so both are cut short and escaped.
+        Request::Stats(StatsRequest::CloseConnection { name, reason }) => {
+            let [name, reason] = [name, reason].map(|text| format!("{text:.255}"));
+            event("close connection", format!("{name:?}: {reason:?}"))
+        }
         Request::DeletePolicy { policy } => event("delete policy", policy.to_string()),
         // The relaying broker knows the user, so it audits relayed deletions and purges.
         Request::Relay(_)

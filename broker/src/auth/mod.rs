@@ -11,7 +11,7 @@ mod password_cache;
 mod throttle;
 mod users;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -45,6 +45,8 @@ pub struct Origin {
     pub tls: bool,
     /// The identity in the client certificate that TLS has verified.
     pub certificate: Option<CertificateIdentity>,
+    /// The client's and the broker's socket address. Only connections that have them are listed.
+    pub sockets: Option<(SocketAddr, SocketAddr)>,
 }
 
 impl Origin {
@@ -52,13 +54,13 @@ impl Origin {
     #[must_use]
     pub fn plain(address: IpAddr) -> Origin {
         let secured = address.is_loopback();
-        Origin { address: Some(address), secured, tls: false, certificate: None }
+        Origin { address: Some(address), secured, tls: false, certificate: None, sockets: None }
     }
 
     /// A TLS connection, with the client's certificate if it presented one.
     #[must_use]
     pub fn tls(address: IpAddr, certificate: Option<CertificateIdentity>) -> Origin {
-        Origin { address: Some(address), secured: true, tls: true, certificate }
+        Origin { address: Some(address), secured: true, tls: true, certificate, sockets: None }
     }
 }
 

@@ -52,6 +52,8 @@ use session::IncarnationSession;
 pub use declare::bindings::check_arguments as check_binding_arguments;
 pub use declare::exchanges::Unless;
 pub use declare::policies::POLICIES_MAX;
+pub use report::inventory::QueueRecord;
+pub(crate) use report::listings::declared_options;
 pub use tombstones::ReplacedStores;
 
 /// Capacity of the watcher's command channel. Each declaration waits for its reply, so it has at

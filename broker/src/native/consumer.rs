@@ -8,7 +8,7 @@ use bellwether_protocol::client::{
     BrokerFrame, ConsumerAttached, ConsumerTerms, DeliveredRun, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{ConsumerHandle, Epoch, OffsetRange, QueueId, RequestId};
+use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, OffsetRange, QueueId, RequestId};
 use bellwether_protocol::names::QueueName;
 
 use super::Service;
@@ -133,6 +133,10 @@ fn closed_failure(id: RequestId) -> BrokerFrame {
 }
 
 impl ConsumerSink for ClientConsumer {
+    fn relayed_by(&self) -> Option<(BrokerId, ConsumerHandle)> {
+        self.service.relay_origin.map(|broker| (broker, self.handle))
+    }
+
     fn attached(&self, attached: ConsumerAttached) {
         if let Some(id) = self.take_attach_request() {
             let response = Response::ConsumerAttached(attached);

@@ -75,6 +75,11 @@ impl EphemeralQueues {
         Ok(Response::Done)
     }
 
+    /// The queues that this connection owns.
+    pub fn ids(&self) -> Vec<QueueId> {
+        self.owned().keys().copied().collect()
+    }
+
     /// Refuses to bind, unbind, purge or delete another connection's ephemeral queue.
     pub fn check_request(&self, request: &Request) -> Result<(), ErrorBody> {
         let name = match request {

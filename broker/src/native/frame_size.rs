@@ -112,7 +112,8 @@ fn response_size(response: &Response) -> usize {
                 + size_of_val(cluster.absent.as_slice())
                 + size_of_val(cluster.tombstones.as_slice())
         }
-        Response::Exclusive { .. } | Response::Stats(_) => ENTRY,
+        Response::Exclusive { .. } => ENTRY,
+        Response::Stats(response) => ENTRY + crate::stats::response_size(response),
         Response::Policies(list) => {
             list.iter().map(|one| entry_size([one.name.as_str(), &one.pattern])).sum()
         }

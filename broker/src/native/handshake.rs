@@ -53,6 +53,8 @@ pub(super) struct Handshake {
     pub from: Option<IpAddr>,
     /// Whether the connection is safe from eavesdropping (TLS or loopback).
     pub secured: bool,
+    /// Where a client connects from. `None` for another broker.
+    pub origin: Option<Origin>,
 }
 
 impl Handshake {
@@ -161,7 +163,16 @@ async fn perform_handshake<S: AsyncRead + AsyncWrite + Unpin>(
     codec.set_limits(service.frame_limits());
     let certificate = origin.certificate.clone();
     let (from, secured) = (origin.address, origin.secured);
-    Ok(Handshake { hello, certificate, codec, read_buffer, user, from, secured })
+    Ok(Handshake {
+        hello,
+        certificate,
+        codec,
+        read_buffer,
+        user,
+        from,
+        secured,
+        origin: Some(origin.clone()),
+    })
 }
 
 /// The handshake of a relay connection, which has no login.
@@ -181,6 +192,7 @@ pub(super) async fn perform_relay_handshake<S: AsyncRead + AsyncWrite + Unpin>(
         user: None,
         from: None,
         secured: false,
+        origin: None,
     })
 }
 

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{AmqpRequest, Request};
 use bellwether_protocol::ids::RequestId;
 use bellwether_protocol::names::VirtualHost;
@@ -40,6 +41,15 @@ const SHARD_LOOKUPS_MAX: usize = 4;
 /// requests allowed in flight to it, which elections and ISR changes also need.
 const COORDINATOR_LOOKUPS_MAX: usize = 8;
 
+/// Concurrent statistics requests, across all clients. Each may wait for other brokers.
+const STATISTICS_MAX: usize = 16;
+
+/// Sustained rate of statistics requests for one queue, with a burst of a quarter of this.
+const STATISTICS_PER_SECOND: u32 = 2_000;
+
+/// The extra tokens for statistics that visit all queues or all connections.
+const STATISTICS_LISTING_COST: usize = 19;
+
 /// Where a lookup's answer comes from. Each source is limited separately, so a slow one does not
 /// block the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +57,7 @@ enum Source {
     Memory,
     Shards,
     Coordinator,
+    Statistics,
 }
 
 /// Broker-wide limits on lookups. Waiters are served in FIFO order.
@@ -54,6 +65,8 @@ pub(super) struct LookupLimiter {
     memory: Mutex<TokenBucket>,
     shards: Semaphore,
     coordinator: Semaphore,
+    statistics: Semaphore,
+    statistics_pace: Mutex<TokenBucket>,
     /// Held by the one lookup that is waiting for response memory.
     room: Mutex<()>,
 }
@@ -64,6 +77,8 @@ impl Default for LookupLimiter {
             memory: Mutex::new(TokenBucket::new(LOOKUPS_PER_SECOND)),
             shards: Semaphore::new(SHARD_LOOKUPS_MAX),
             coordinator: Semaphore::new(COORDINATOR_LOOKUPS_MAX),
+            statistics: Semaphore::new(STATISTICS_MAX),
+            statistics_pace: Mutex::new(TokenBucket::new(STATISTICS_PER_SECOND)),
             room: Mutex::default(),
         }
     }
@@ -134,6 +149,10 @@ impl Lookup {
             Some(Source::Coordinator) => {
                 self.answer_with_permit(&turns.coordinator, service, host, outbox).await
             }
+            Some(Source::Statistics) => {
+                turns.pace_statistics(&self.request).await;
+                self.answer_with_permit(&turns.statistics, service, host, outbox).await
+            }
             Some(Source::Memory) | None => self.answer_from_memory(service, host, outbox).await,
         }
     }
@@ -172,6 +191,17 @@ impl Lookup {
 }
 
 impl LookupLimiter {
+    /// Waits until the rate limit allows this statistics request.
+    async fn pace_statistics(&self, request: &Request) {
+        let mut pace = self.statistics_pace.lock().await;
+        if let Some(at) = pace.acquire() {
+            tokio::time::sleep_until(at).await;
+        }
+        if !matches!(request, Request::Stats(StatsRequest::Queue { .. })) {
+            pace.charge(STATISTICS_LISTING_COST);
+        }
+    }
+
     /// Waits until the response pool has capacity.
     async fn room(&self, service: &Service) {
         let _only_one_waits = self.room.lock().await;
@@ -193,6 +223,9 @@ fn source(request: &Request) -> Option<Source> {
         | Request::ListPolicies
         | Request::Elections { .. }
         | Request::ClusterStatus => Some(Source::Memory),
+        // A close is audited, which lookups are not.
+        Request::Stats(StatsRequest::CloseConnection { .. }) => None,
+        Request::Stats(_) => Some(Source::Statistics),
         Request::Browse(_) | Request::Attention { .. } => Some(Source::Shards),
         Request::QueueCondition { .. } | Request::ListSettings | Request::Plan => {
             Some(Source::Coordinator)

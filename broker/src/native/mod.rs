@@ -21,6 +21,7 @@ mod exclusive;
 mod frame_size;
 mod handshake;
 mod inbox;
+mod listing;
 mod lookups;
 mod operator_requests;
 mod outbox;
@@ -43,7 +44,7 @@ use std::time::Duration;
 
 use bellwether_protocol::client::Response;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{BrokerId, QueueId};
 
 use crate::auth::Login;
 use crate::config::reload::{ClusterSettings, NoClusterSettings};
@@ -54,6 +55,7 @@ use crate::metadata::Catalog;
 use crate::publish::{PeerPort, PublishLimits, ShardPort};
 use crate::relay::Relay;
 use crate::shard::input::{ConsumerKey, ShardInput};
+use crate::stats::Statistics;
 use crate::telemetry::memory::Pool;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Traces;
@@ -115,6 +117,9 @@ pub struct Service {
     relay: Option<Relay>,
     /// Whether this copy serves a relay connection instead of clients.
     serves_relay: bool,
+    /// The broker at the other end of that relay connection.
+    relay_origin: Option<BrokerId>,
+    statistics: Option<Arc<Statistics>>,
 }
 
 impl Service {
@@ -148,6 +153,8 @@ impl Service {
             consumers: Arc::new(AtomicU64::new(1)),
             relay: None,
             serves_relay: false,
+            relay_origin: None,
+            statistics: None,
         }
     }
 
@@ -191,6 +198,17 @@ impl Service {
     #[must_use]
     pub fn with_relay(self, relay: Relay) -> Service {
         Service { relay: Some(relay), ..self }
+    }
+
+    /// Lists the connections, and answers statistics requests.
+    #[must_use]
+    pub fn with_statistics(self, statistics: Arc<Statistics>) -> Service {
+        Service { statistics: Some(statistics), ..self }
+    }
+
+    fn statistics(&self) -> Result<&Statistics, ErrorBody> {
+        let missing = || ErrorBody::not_done(ErrorCode::NotAllowed, "statistics are not enabled");
+        self.statistics.as_deref().ok_or_else(missing)
     }
 
     /// Waits until the other brokers route by everything that was declared before this call.

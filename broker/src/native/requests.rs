@@ -90,6 +90,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 let queues = Arc::clone(&self.ephemeral);
                 self.answer_later(id, async move { queues.delete(queue).await });
             }
+            Request::Stats(request) if self.service.serves_relay => {
+                let service = Arc::clone(&self.service);
+                self.answer_later(id, async move {
+                    service.statistics()?.answer_broker(request).await.map(Response::Stats)
+                });
+            }
             Request::Relay(request) => self.handle_relay_request(id, request).await,
             Request::AttachConsumer {
                 consumer,
@@ -339,7 +345,13 @@ fn changes_routing(request: &Request) -> bool {
 }
 
 fn is_for_relays(request: &Request) -> bool {
-    matches!(request, Request::Relay(_) | Request::Pull { .. } | Request::DetachConsumer { .. })
+    matches!(
+        request,
+        Request::Relay(_)
+            | Request::Stats(_)
+            | Request::Pull { .. }
+            | Request::DetachConsumer { .. }
+    )
 }
 
 pub(super) fn check_prefetch(prefetch: u32) -> Result<(), ErrorBody> {
@@ -569,8 +581,10 @@ pub(super) async fn execute(
         Request::Amqp(request) => super::amqp_declarations::execute(catalog, host, request).await,
         Request::Accounts(request) => super::accounts::execute(&request),
         Request::DryRun(dry_run) => super::dry_run::execute(service, host, dry_run).await,
-        Request::Stats(_) => {
-            Err(ErrorBody::not_done(ErrorCode::NotAllowed, "statistics are not available"))
+        Request::Stats(_) if !catalog.is_complete() => Err(catalog_not_loaded()),
+        Request::Stats(request) => {
+            let answer = service.statistics()?.answer_client(host, rights, request);
+            Box::pin(answer).await.map(Response::Stats)
         }
         Request::CountObjects => Ok(Response::Counted(catalog.quota_usage())),
         Request::ListPolicies if !catalog.is_complete() => Err(catalog_not_loaded()),

@@ -30,12 +30,17 @@ pub(super) async fn serve_socket(
 ) {
     let deadline = Instant::now() + service.handshake_timeout;
     let transport = service.transport();
+    let sockets = socket.peer_addr().ok().zip(socket.local_addr().ok());
     let established = tokio::select! {
         biased;
         established = transport.establish(socket, deadline, &service.metrics) => established,
         () = shutdown.cancelled() => return,
     };
-    let arrival = |origin| AcceptedConnection { origin, deadline, permit: Some(permit) };
+    let arrival = |origin| AcceptedConnection {
+        origin: Origin { sockets, ..origin },
+        deadline,
+        permit: Some(permit),
+    };
     match established {
         Ok(Established::Plain(socket)) => {
             serve_accepted(socket, arrival(Origin::plain(from)), service, shutdown).await;

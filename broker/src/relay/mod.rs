@@ -4,11 +4,12 @@
 //!
 //! - `link` is one connection to a broker, shared by everything in one virtual host.
 //! - `leaders` wakes those who wait for a queue's leader to change.
-//! - `requests`, `propagate` and `flush` send single requests.
+//! - `requests`, `propagate`, `flush` and `direct` send single requests.
 //! - `subscription` keeps a consumer attached, and `state` is its pure state machine.
 //!
 //! *Invariant:* no lock of this module is held while another is taken or a callback runs.
 
+mod direct;
 mod flush;
 mod leaders;
 mod link;
@@ -25,7 +26,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bellwether_protocol::client::DeliveredRun;
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::{BrokerId, BrokerLife};
 use tokio_util::sync::CancellationToken;
 
 use crate::listener::Duplex;
@@ -35,6 +36,7 @@ use crate::telemetry::metrics::Metrics;
 use leaders::{ClusterView, Leaders};
 use link::Links;
 
+pub use direct::link_origin;
 pub use subscription::Subscription;
 
 /// Opens relay connections.
@@ -43,6 +45,11 @@ pub trait RelayDialer: Send + Sync {
     /// Connects to this incarnation of a broker, which may be the local one. The stream carries the
     /// native client protocol, starting with `Hello`.
     async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>>;
+
+    /// The broker that dials. A link tells it to the other end, for the statistics.
+    fn origin(&self) -> Option<BrokerId> {
+        None
+    }
 }
 
 /// Handle to this broker's relay. Clones share its links.

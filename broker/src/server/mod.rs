@@ -9,6 +9,7 @@ pub(crate) mod liveness;
 mod relay;
 mod reload;
 mod shutdown;
+mod statistics;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -39,6 +40,7 @@ use crate::relay::Relay;
 use crate::shard::input::Leases;
 use crate::shard::ports::SystemClockAndIds;
 use crate::shard::{Environment, IoHandles, Shards};
+use crate::stats::{self, Statistics};
 use crate::telemetry::memory;
 use crate::telemetry::memory::PoolLimits;
 use crate::telemetry::metrics::Metrics;
@@ -95,6 +97,7 @@ async fn serve(
     let mut config = BrokerConfig::clone(&live.config.borrow());
     config.limits.connections_max = fd_limit::fit_connections(config.limits.connections_max);
     let config = config;
+    let bound = statistics::listeners(&listeners);
     let metrics = Arc::new(Metrics::default());
     set_memory_limits(&config, &metrics);
     metrics.coordinator_open.set(u64::from(config.coordinator_open));
@@ -256,7 +259,20 @@ async fn serve(
     ));
     let dialer = relay::Dialer::new(config.id, peers.clone());
     let relay = Relay::new(catalog.clone(), dialer.clone(), metrics.clone(), stop.clone());
+    let sources = stats::Sources {
+        catalog: catalog.clone(),
+        shards: Arc::new(shards.clone()),
+        registry: Arc::new(statistics::registry(&config)),
+        metrics: metrics.clone(),
+        health: health.clone(),
+        config: live.config.clone(),
+        listeners: bound,
+        started,
+    };
+    let statistics = Statistics::new(sources, relay.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(statistics.clone().keep_history()));
     let parts = amqp::Parts {
+        registry: statistics.registry().clone(),
         catalog: catalog.clone(),
         shards: Arc::new(shards.clone()),
         peers: peers.clone(),
@@ -278,6 +294,7 @@ async fn serve(
     )
     .with_settings(live.settings.clone())
     .with_traces(traces)
+    .with_statistics(statistics)
     .with_relay(relay)
     .with_tls(listeners.tls.client(), listeners.tls.accepts_plain_clients())
     .with_login(config.login_required);

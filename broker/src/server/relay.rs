@@ -54,6 +54,10 @@ impl Dialer {
 
 #[async_trait]
 impl RelayDialer for Dialer {
+    fn origin(&self) -> Option<BrokerId> {
+        Some(self.me)
+    }
+
     async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>> {
         if to.broker != self.me {
             return self.peers.dial_relay(to).await;

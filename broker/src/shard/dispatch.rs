@@ -183,6 +183,7 @@ impl Shard {
                 };
                 send_reply(reply, more);
             }
+            ShardInput::Statistics(query) => self.answer_statistics(query),
             ShardInput::Sample { wanted, reply } => send_reply(reply, self.sample(&wanted)),
             ShardInput::ReplicaStatus { queue, reply } => {
                 let status = self

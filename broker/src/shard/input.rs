@@ -12,7 +12,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, Epoch, Offset, OffsetRange, QueueId, Seq, StoreId,
+    BrokerId, BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId, Seq, StoreId,
 };
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
@@ -21,6 +21,7 @@ use bellwether_replication::{ForceError, ForceRequest};
 use tokio::sync::oneshot;
 
 use super::dead_letter_port::TransferResult;
+use super::statistics::StatisticsQuery;
 use crate::telemetry::metrics::queues::{QueueSelection, ShardSample};
 
 pub use super::features::ack_timeout::ConsumerExtend;
@@ -131,6 +132,8 @@ pub enum ShardInput {
     Ping { reply: oneshot::Sender<()> },
     /// Samples the queues led here, for metrics.
     Sample { wanted: Arc<QueueSelection>, reply: oneshot::Sender<ShardSample> },
+    /// Reads the queues led here, for the cluster's statistics.
+    Statistics(StatisticsQuery),
     /// Replies with the local replica's status and the applied offset that its counts refer to, or
     /// `None` without a replica.
     ReplicaStatus { queue: QueueId, reply: oneshot::Sender<Option<(CopyStatus, Offset)>> },
@@ -258,6 +261,11 @@ pub struct AttachConsumer {
 /// Receives a consumer's deliveries and settle outcomes. Never blocks: the shard pauses when
 /// [`ConsumerSink::deliver`] returns `false`.
 pub trait ConsumerSink: Send + Sync {
+    /// For a relayed consumer, the broker of its connection and its handle.
+    fn relayed_by(&self) -> Option<(BrokerId, ConsumerHandle)> {
+        None
+    }
+
     /// Reports that the consumer is attached. Called before any other method.
     fn attached(&self, attached: ConsumerAttached);
     /// Queues runs for the client. They are written in order while `lease` is valid, held while it

@@ -32,6 +32,7 @@ mod queue;
 mod reads;
 mod removal_log;
 mod sample;
+pub mod statistics;
 mod status;
 mod task;
 mod timers;

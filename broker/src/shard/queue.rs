@@ -110,7 +110,8 @@ impl LocalQueue {
         std::mem::take(&mut self.trigger).count(&ctx.environment.metrics);
         ctx.environment.metrics.queues_led.add(1);
         self.clock.start_leading(ctx.now, ctx.time_ms);
-        self.leader = Some(Box::new(Leader::new(epoch, ctx.now)));
+        let leader = Leader { counters_before: self.counters, ..Leader::new(epoch, ctx.now) };
+        self.leader = Some(Box::new(leader));
     }
 
     /// Starts serving once the inherited log is committed, and processes the held requests.

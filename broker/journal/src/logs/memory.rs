@@ -27,6 +27,13 @@ impl Logs {
         self.logs.get(&queue).map_or(0, |log| log.index_bytes())
     }
 
+    /// The disk space of this queue's unsettled messages, with their share of the batch headers.
+    /// The messages of one batch count as equal in size.
+    #[must_use]
+    pub fn live_bytes(&self, queue: QueueId) -> u64 {
+        self.logs.get(&queue).map_or(0, |log| log.live_bytes())
+    }
+
     /// Updates the gauge of cache memory.
     pub(super) fn report_cache_bytes(&mut self) {
         update_gauge(

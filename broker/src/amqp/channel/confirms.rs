@@ -47,6 +47,11 @@ impl Confirms {
         })
     }
 
+    /// The publishes in confirm mode that have no outcome yet.
+    pub fn unconfirmed(&self) -> u64 {
+        if self.enabled { self.unfinished } else { 0 }
+    }
+
     pub fn finish(&mut self, receipt: &Receipt, stored: bool) {
         self.unfinished -= receipt.messages;
         for tag in receipt.tags.iter().cloned().flatten() {

@@ -215,6 +215,8 @@ async fn subscribe(
         role,
         no_ack: false,
         prefetch: 0,
+        priority: options.priority,
+        exclusive: options.exclusive,
         held: 0,
         reply_address,
     })

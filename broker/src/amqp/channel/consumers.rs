@@ -35,6 +35,8 @@ pub(in crate::amqp) struct Consumer {
     pub(super) no_ack: bool,
     /// Its own limit. 0: none.
     pub(super) prefetch: u16,
+    pub(super) priority: i16,
+    pub(super) exclusive: bool,
     /// Deliveries that the client has not settled.
     pub(super) held: u64,
     /// For direct reply-to, the address of its in-memory queue.

@@ -5,6 +5,7 @@ mod confirms;
 mod consume;
 mod consumers;
 mod deliver;
+mod inspect;
 mod methods;
 mod publish;
 mod routes;

@@ -33,6 +33,10 @@ impl Transaction {
         }
     }
 
+    pub fn publish_count(&self) -> u64 {
+        self.publishes.len() as u64
+    }
+
     pub fn add_publish(
         &mut self,
         publish: Publish,

@@ -7,6 +7,7 @@
 mod close;
 mod context;
 mod health;
+mod listing;
 mod publishing;
 mod socket;
 
@@ -35,6 +36,7 @@ use super::outbound::Outbound;
 use super::topology::Client;
 use crate::auth::Access;
 use crate::listener::Duplex;
+use crate::stats::Registration;
 use crate::telemetry::memory::{MemoryCharge, Pool};
 
 /// Bytes in the channels' backlogs at which reading pauses.
@@ -49,6 +51,8 @@ const READS_MAX: usize = 8;
 pub(super) struct Connection {
     cx: Context,
     socket: Socket,
+    /// Set while the connection is listed in the statistics.
+    registration: Option<Registration>,
     /// Bounded by `channel_max`.
     channels: FxHashMap<u16, Box<Channel>>,
     channel_max: u16,
@@ -79,6 +83,7 @@ pub(super) struct Connection {
 
 impl Connection {
     pub fn new(service: Arc<Service>, stream: Box<dyn Duplex>, opened: Opened) -> Connection {
+        let stats = listing::describe(&service.registry, &opened);
         let Opened { user, login, host, origin, frame_max, config, .. } = opened;
         let (now, access) = (Instant::now(), Access::new(user, host.clone()));
         let (rights, owned_max) =
@@ -107,6 +112,7 @@ impl Connection {
             last_opening: 0,
         };
         Connection {
+            registration: stats.map(|stats| listing::register(stats, &cx)),
             cx,
             socket: Socket::new(stream, opened.read_buffer, now),
             channels: FxHashMap::default(),
@@ -143,6 +149,7 @@ impl Connection {
                 stepped = self.wait(reads) => stepped,
             };
         };
+        self.registration = None;
         // Boxed, so that an open connection does not carry the memory of its close.
         Box::pin(self.close(ending)).await;
     }
@@ -248,6 +255,7 @@ impl Connection {
         }
         self.channels.entry(number).or_insert_with(|| {
             self.cx.client.service.metrics.amqp_channels.add(1);
+            self.registration.iter().for_each(Registration::channel_opened);
             Box::new(Channel::new(self.cx.new_channel_id(number)))
         });
         self.touched.insert(number);
@@ -275,6 +283,7 @@ impl Connection {
         self.apply_user_changes()?;
         self.advance_work()?;
         self.notify_blocked();
+        self.handle_commands()?;
         self.check_health()?;
         self.input_memory.set((self.socket.input.capacity() + self.cx.backlog_bytes) as u64);
         self.output_memory.set(self.cx.output.capacity() as u64);
@@ -321,6 +330,7 @@ impl Connection {
             if channel.is_closed() {
                 self.channels.remove(&number);
                 self.cx.client.service.metrics.amqp_channels.subtract(1);
+                self.registration.iter().for_each(Registration::channel_closed);
             }
         }
         Ok(())

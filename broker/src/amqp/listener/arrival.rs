@@ -1,7 +1,7 @@
 //! The way of an accepted socket to an open connection: the PROXY header, TLS and the handshake
 //! under one deadline, and the report of a failure in any of them.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use bellwether_amqp::{Exception, ReplyCode};
 use tokio::net::TcpStream;
@@ -28,6 +28,7 @@ pub(super) async fn open(
     let timeout = config.timing.handshake_timeout;
     let deadline = Instant::now() + timeout;
     let peer = peer.to_canonical();
+    let sockets = socket.peer_addr().ok().zip(socket.local_addr().ok());
     let establishing = async {
         let (socket, client) = match config.amqp.proxy_protocol {
             true => read_proxy_header(socket, peer, permit, deadline, port).await?,
@@ -36,6 +37,7 @@ pub(super) async fn open(
         let (socket, mut origin) = establish(socket, client, deadline, port).await?;
         // A header from another machine cannot make a connection local.
         origin.secured &= origin.tls || peer.is_loopback();
+        origin.sockets = sockets.map(|(from, to)| (SocketAddr::new(client, from.port()), to));
         Some((socket, origin, client))
     };
     let (socket, origin, client) = port.shutdown.run_until_cancelled(establishing).await??;

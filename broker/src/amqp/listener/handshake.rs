@@ -42,6 +42,7 @@ impl Handshake<'_> {
         Ok(Opened {
             user: identity.user,
             login: identity.name.to_string(),
+            mechanism: start.mechanism,
             host,
             origin: self.origin,
             frame_max,

@@ -43,6 +43,8 @@ pub struct Opened {
     pub user: Option<Arc<User>>,
     /// The name that the client logged in with.
     pub login: String,
+    /// The SASL mechanism.
+    pub mechanism: String,
     pub host: VirtualHost,
     pub origin: Origin,
     /// The largest frame in either direction, including its overhead. Never zero.

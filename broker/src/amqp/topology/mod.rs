@@ -69,6 +69,11 @@ impl Client {
         Client { service, host, rights, shared: Arc::new(shared) }
     }
 
+    /// The exclusive queues that this connection owns.
+    pub fn exclusive_queues(&self) -> Vec<QueueId> {
+        self.owned().keys().copied().collect()
+    }
+
     /// Executes an exchange or queue method, and returns the reply.
     pub async fn execute(&self, method: Method) -> Result<Method, Exception> {
         match method {

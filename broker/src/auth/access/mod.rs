@@ -3,11 +3,13 @@
 //! changes.
 
 mod dry_run;
+mod statistics;
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use bellwether_coordinator::users::Pattern;
+use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
     AmqpRequest, AttachConsumerWith, Browse, DeadLetters, Destination, Request, UserTag,
 };
@@ -158,6 +160,7 @@ impl Rights {
             // Diagnostics for one queue need only access to that queue. Cluster-wide ones need a
             // tag.
             Request::QueueCondition { queue }
+            | Request::Stats(StatsRequest::Queue { queue })
             | Request::ReplicaStatus { queue, count: false, .. }
             | Request::Elections { queue: Some(queue), .. } => match self.can_see(queue.as_str()) {
                 true => Ok(()),

@@ -21,7 +21,7 @@ use crate::names::ephemeral;
 pub const PAGE_MAX: usize = 1_000;
 
 /// Maximum number of names scanned per acquisition of the cache lock: a fraction of a millisecond.
-const SCAN_CHUNK_MAX: usize = 1_000;
+pub(super) const SCAN_CHUNK_MAX: usize = 1_000;
 
 impl Catalog {
     /// All exchanges of a virtual host, the default exchange first.
@@ -116,17 +116,7 @@ impl Catalog {
         let known = |(name, id): (&QueueName, &QueueId)| {
             tree.queue(*id)?;
             let definition = tree.as_declared(*id).filter(|_| !ephemeral::is(*id))?;
-            let options = QueueOptions {
-                replicas: definition.replicas_wanted,
-                min_isr: Some(definition.min_isr),
-                strict: false,
-                class: definition.class,
-                single_active_consumer: definition.single_active_consumer,
-                limits: definition.limits,
-                dead_letters: definition.dead_letters.clone(),
-                lifetime: definition.lifetime,
-            };
-            Some((name.clone(), options))
+            Some((name.clone(), declared_options(definition)))
         };
         names.range((from, Bound::Unbounded)).filter_map(known).take(limit).collect()
     }
@@ -205,7 +195,7 @@ impl Catalog {
 }
 
 /// Summarizes a queue with its policy. A leader that is no longer live is reported as no leader.
-fn current_summary(
+pub(super) fn current_summary(
     tree: &Tree,
     (definition, state, _): (&Arc<QueueDefinition>, &QueueState, Version),
 ) -> QueueSummary {
@@ -232,5 +222,19 @@ pub(crate) fn summary(definition: &QueueDefinition, state: &QueueState) -> Queue
         dead_letters: definition.dead_letters.clone(),
         lifetime: definition.lifetime,
         policy: None,
+    }
+}
+
+/// The options that would declare this queue again.
+pub(crate) fn declared_options(definition: &QueueDefinition) -> QueueOptions {
+    QueueOptions {
+        replicas: definition.replicas_wanted,
+        min_isr: Some(definition.min_isr),
+        strict: false,
+        class: definition.class,
+        single_active_consumer: definition.single_active_consumer,
+        limits: definition.limits,
+        dead_letters: definition.dead_letters.clone(),
+        lifetime: definition.lifetime,
     }
 }

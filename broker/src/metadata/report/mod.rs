@@ -2,5 +2,6 @@
 //! an operator can order from them.
 
 pub(super) mod explain;
+pub(super) mod inventory;
 pub(super) mod listings;
 pub(super) mod unclean_election;

@@ -21,6 +21,7 @@ use super::handshake::{HandshakeError, perform_relay_handshake, send};
 use super::session::Session;
 use crate::config::Limits;
 use crate::listener::Duplex;
+use crate::relay::link_origin;
 
 /// Open requests allowed beyond two per consumer, for counts, purges, deletes and catch-ups.
 const SPARE_REQUESTS: usize = 65_536;
@@ -32,11 +33,15 @@ pub async fn serve_relay(
     service: Arc<Service>,
     shutdown: CancellationToken,
 ) {
-    let service = Arc::new(service.for_relay());
+    let service = service.for_relay();
     let greeting = perform_relay_handshake(&mut stream, &service);
     let greeting = tokio::time::timeout(service.handshake_timeout, greeting);
     match shutdown.run_until_cancelled(greeting).await {
-        Some(Ok(Ok(greeted))) => Session::serve(stream, greeted, service, shutdown).await,
+        Some(Ok(Ok(greeted))) => {
+            let relay_origin = link_origin(&greeted.hello.client_name);
+            let service = Arc::new(Service { relay_origin, ..service });
+            Session::serve(stream, greeted, service, shutdown).await;
+        }
         Some(Ok(Err(HandshakeError::Rejected(error)))) => {
             debug!(reason = %error.message, "rejected a relay connection");
             if let Err(error) = send(&mut stream, &BrokerFrame::Goodbye(error)).await {

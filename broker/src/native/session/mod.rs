@@ -30,6 +30,7 @@ use super::consumer::ClientConsumer;
 use super::ephemeral::EphemeralQueues;
 use super::handshake::Handshake;
 use super::inbox::{Inbox, InboxEvents};
+use super::listing;
 use super::lookups::LookupQueue;
 use super::outbox::Outbox;
 use super::read_limiter::ReadLimiter;
@@ -38,6 +39,7 @@ use super::{LINGER, Service, shutting_down};
 use crate::auth::{Access, AuditLimiter};
 use crate::publish::{Dispatcher, Publisher};
 use crate::shard::input::{ConsumerSettle, PublishOrigin, ShardInput};
+use crate::stats::Registration;
 use crate::telemetry::memory::Pool;
 
 use publish::PublishState;
@@ -96,6 +98,8 @@ pub(super) struct Session<S> {
     /// The exclusive queues that this connection owns.
     pub exclusive: HashSet<QueueId>,
     pub ephemeral: Arc<EphemeralQueues>,
+    /// Set while the connection is listed in the statistics.
+    pub registration: Option<Registration>,
     /// Settles not yet sent, by shard.
     settles: Vec<Vec<ConsumerSettle>>,
     pub requests: JoinSet<Finished>,
@@ -123,7 +127,7 @@ enum CloseReason {
     Disconnected,
     /// The broker closes the connection and sends this error.
     Error(ErrorBody),
-    /// The login is no longer valid.
+    /// The login is no longer valid, or an operator has closed the connection.
     LoggedOut(ErrorBody),
 }
 
@@ -159,7 +163,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         );
         let ephemeral =
             EphemeralQueues::new(Arc::clone(&service), greeted.hello.virtual_host.clone());
+        let ephemeral = Arc::new(ephemeral);
         let session = Session {
+            registration: listing::register(&service, &greeted, &inbox, &ephemeral),
             access: Access::new(greeted.user, greeted.hello.virtual_host.clone()),
             from: greeted.from,
             audit_limiter: Arc::default(),
@@ -184,7 +190,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             publishing: PublishState::new(dispatcher),
             consumers: HashMap::new(),
             exclusive: HashSet::new(),
-            ephemeral: Arc::new(ephemeral),
+            ephemeral,
             settles: (0..service.shards.shards()).map(|_| Vec::new()).collect(),
             requests: JoinSet::new(),
             lookups: LookupQueue::default(),
@@ -205,6 +211,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 
     async fn run(mut self, shutdown: CancellationToken) {
         let end = self.event_loop(&shutdown).await;
+        self.registration = None;
         // Dispatch the publishes that were received before the close.
         self.dispatch();
         if matches!(end, CloseReason::LoggedOut(_)) {
@@ -291,6 +298,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 return CloseReason::Disconnected;
             }
             self.handle_events(events).await;
+            // The connection may be closing itself, and that request must still be answered.
+            if let Err(error) = self.handle_commands() {
+                return CloseReason::LoggedOut(error);
+            }
             if self.reading_paused && !self.must_pause_reading() {
                 // Handle the frames that stayed in the buffer during the pause.
                 self.reading_paused = false;

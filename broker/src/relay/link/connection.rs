@@ -18,6 +18,7 @@ use tokio_util::codec::Decoder;
 
 use super::{Item, Link, Pending};
 use crate::listener::Duplex;
+use crate::relay::direct::LINK_NAME_PREFIX;
 use crate::relay::state::{Event, Output};
 use crate::relay::{RelayDialer, retry};
 
@@ -66,15 +67,21 @@ impl Connection {
         to: BrokerLife,
         host: &VirtualHost,
     ) -> io::Result<Connection> {
-        let connect = async { Connection::handshake(dialer.dial(to).await?, host).await };
+        let name =
+            dialer.origin().map_or("relay".to_owned(), |me| format!("{LINK_NAME_PREFIX}{me}"));
+        let connect = async { Connection::handshake(dialer.dial(to).await?, name, host).await };
         timeout(CONNECT_TIMEOUT, connect).await?
     }
 
-    async fn handshake(mut stream: Box<dyn Duplex>, host: &VirtualHost) -> io::Result<Connection> {
+    async fn handshake(
+        mut stream: Box<dyn Duplex>,
+        client_name: String,
+        host: &VirtualHost,
+    ) -> io::Result<Connection> {
         let hello = Hello {
             version_min: *VERSIONS.start(),
             version_max: *VERSIONS.end(),
-            client_name: "relay".to_owned(),
+            client_name,
             heartbeat_ms: HEARTBEAT_MS,
             virtual_host: host.clone(),
             login: None,

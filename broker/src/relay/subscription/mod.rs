@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bellwether_protocol::client::Settlement;
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{ConsumerHandle, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -95,6 +95,12 @@ impl Subscription {
     #[must_use]
     pub fn ended(&self) -> Option<ErrorBody> {
         self.shared().read(|state| state.ended().cloned())
+    }
+
+    /// Its handle at the queue's leader, or `None` while it is not attached.
+    #[must_use]
+    pub fn handle(&self) -> Option<ConsumerHandle> {
+        self.shared().route().map(|route| route.consumer)
     }
 
     /// Whether any settle is not known to be committed.

@@ -379,6 +379,9 @@ impl LocalQueue {
         let bytes = runs.iter().map(|run| run.messages.len() as u64).sum::<u64>();
         self.counters.delivered_messages += messages;
         self.counters.delivered_bytes += bytes;
+        let again = runs.iter().filter(|run| run.redelivered);
+        self.counters.redelivered_messages +=
+            again.map(|run| u64::from(run.messages.count())).sum::<u64>();
         consumer.held_messages += messages;
         consumer.held_bytes += bytes;
         if let Some(pulls) = &mut consumer.pulls {

@@ -35,6 +35,7 @@ use super::features::message_move::PendingMoves;
 use super::input::{
     AttachConsumer, ConsumerKey, ConsumerSettle, Lease, PublishOrigin, QueuePublish,
 };
+use super::sample::QueueCounters;
 use barrier::Barriers;
 use delete::HeldDelete;
 use deliver::Consumer;
@@ -59,6 +60,8 @@ pub(crate) struct Leader {
     pub epoch: Epoch,
     /// When this leader term began.
     pub since: Instant,
+    /// The queue's counters at that time.
+    pub counters_before: QueueCounters,
     /// Set once everything in the log at the start of the term is committed and applied.
     pub serving: bool,
     /// Set once the epoch start is committed: the epoch, `deliver_from`, and the offset to apply
@@ -156,6 +159,7 @@ impl Leader {
         Leader {
             epoch,
             since: now,
+            counters_before: QueueCounters::default(),
             serving: false,
             serve_at: None,
             deliver_from: now,

@@ -143,6 +143,7 @@ impl LocalQueue {
             format!("queue {} was deleted", self.definition.name),
         );
         if let Some(leader) = &mut self.leader {
+            ctx.environment.metrics.queues_deleted.increment();
             for consumer in std::mem::take(&mut leader.consumers).into_values() {
                 consumer.sink.closed(error.clone());
             }

@@ -235,6 +235,7 @@ metrics! {
     Gauge publish_bytes_in_flight "bellwether_publish_bytes_in_flight" "Bytes of publishes received and not yet confirmed or refused.";
     Gauge memory_above_limit "bellwether_memory_above_limit" "1 while producers get no credit because the memory limit is exceeded.";
     Gauge queues_led "bellwether_queues_led" "Queues led by this broker.";
+    Counter queues_deleted "bellwether_queues_deleted_total" "Queues that were deleted while this broker led them.";
     Gauge queues_stopped "bellwether_queues_stopped" "Queues that this broker stopped serving to avoid breaking a guarantee. Investigate any value above 0.";
     Gauge queues "bellwether_queues" "Queues in the cluster, as seen by this broker.";
     Gauge queues_without_leader "bellwether_queues_without_leader" "Queues in the cluster without a live leader, as seen by this broker.";

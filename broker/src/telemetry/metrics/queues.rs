@@ -40,6 +40,7 @@ pub struct QueueCounters {
     pub published_bytes: u64,
     pub delivered_messages: u64,
     pub delivered_bytes: u64,
+    pub redelivered_messages: u64,
     pub acked_messages: u64,
     pub rejected_messages: u64,
     pub requeued_messages: u64,

@@ -1,0 +1,34 @@
+//! Requests to one given broker, as opposed to a queue's leader.
+
+use bellwether_protocol::client::{Request, Response};
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::names::VirtualHost;
+
+use super::Relay;
+use super::link::Closure;
+
+/// The start of a link's client name. The id of the broker that opened it follows.
+pub(super) const LINK_NAME_PREFIX: &str = "relay of broker ";
+
+/// The broker that opened a relay link, from the client name in its `Hello`.
+#[must_use]
+pub fn link_origin(client_name: &str) -> Option<BrokerId> {
+    client_name.strip_prefix(LINK_NAME_PREFIX)?.parse().ok().map(BrokerId)
+}
+
+impl Relay {
+    /// Sends a request that is safe to repeat. The caller sets the time limit.
+    ///
+    /// # Errors
+    /// The broker cannot be reached, or refuses the request.
+    pub async fn ask(&self, broker: BrokerLife, request: Request) -> Result<Response, ErrorBody> {
+        let link = || self.inner.links.to(broker, &VirtualHost::default());
+        let first = link();
+        match first.call(request.clone()).await {
+            // An idle link may close just as it is used.
+            Err(_) if first.closure() == Some(Closure::Broken) => link().call(request).await,
+            answer => answer,
+        }
+    }
+}

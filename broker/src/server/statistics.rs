@@ -1,0 +1,30 @@
+//! The facts about this broker that the statistics need from its startup.
+
+use std::net::SocketAddr;
+
+use tokio::net::TcpListener;
+
+use crate::config::{BrokerConfig, Listeners};
+use crate::stats::Registry;
+
+/// The protocol and the address of each listener.
+pub(super) fn listeners(listeners: &Listeners) -> Vec<(String, String)> {
+    let native = if listeners.tls.client().is_some() { "native/tls" } else { "native" };
+    let mut all: Vec<(&str, &TcpListener)> = vec![(native, &listeners.client)];
+    for amqp in &listeners.amqp {
+        all.push((if amqp.tls { "amqp/tls" } else { "amqp" }, &amqp.socket));
+    }
+    all.push(("peer", &listeners.peer));
+    all.extend(listeners.admin.as_ref().map(|admin| ("metrics", admin)));
+    let bound = |(protocol, socket): (&str, &TcpListener)| {
+        Some((protocol.to_owned(), socket.local_addr().ok()?.to_string()))
+    };
+    all.into_iter().filter_map(bound).collect()
+}
+
+/// An empty registry of connections. A broker whose peers reach it over loopback shares their host.
+pub(super) fn registry(config: &BrokerConfig) -> Registry {
+    let peer = &config.addresses.peer;
+    let is_loopback = peer.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
+    Registry::new(config.id, is_loopback || peer.starts_with("localhost:"))
+}

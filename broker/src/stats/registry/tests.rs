@@ -1,0 +1,89 @@
+//! Tests of the connection registry.
+
+use super::*;
+
+#[derive(Default)]
+struct Idle {
+    wakes: Counter,
+}
+
+impl ListedConnection for Idle {
+    fn wake(&self) {
+        self.wakes.increment();
+    }
+
+    fn exclusive_queues(&self) -> Vec<QueueId> {
+        Vec::new()
+    }
+}
+
+fn origin(local: &str) -> Origin {
+    let sockets = ("[::ffff:127.0.0.9]:5000".parse().unwrap(), local.parse().unwrap());
+    Origin { sockets: Some(sockets), ..Origin::default() }
+}
+
+fn connect(registry: &Arc<Registry>) -> (Registration, Arc<Idle>) {
+    let (stats, idle) = (registry.describe(&origin("127.0.0.1:5672")), Arc::<Idle>::default());
+    (registry.register(stats.unwrap(), idle.clone()), idle)
+}
+
+fn registry() -> Arc<Registry> {
+    Arc::new(Registry::new(BrokerId(2), true))
+}
+
+fn names(registry: &Registry) -> Vec<String> {
+    registry.entries(0).iter().map(|entry| entry.stats.name.clone()).collect()
+}
+
+#[test]
+fn names_are_unique_on_a_broker_and_across_hosts() {
+    let registry = registry();
+    let _open = [connect(&registry), connect(&registry)];
+    let name = "127.0.0.9:5000 -> 127.0.0.1:5672";
+    assert_eq!(names(&registry), [name.to_owned(), format!("{name} #2")]);
+    let elsewhere = Registry::new(BrokerId(2), false);
+    let name_at = |local| elsewhere.describe(&origin(local)).unwrap().name;
+    assert_eq!(name_at("127.0.0.1:5672"), format!("{name} on broker 2"));
+    assert_eq!(name_at("192.0.2.1:5672"), "127.0.0.9:5000 -> 192.0.2.1:5672");
+    assert_eq!(registry.describe(&Origin::default()), None);
+}
+
+#[test]
+fn a_closed_connection_is_woken_once_and_leaves_the_listing_at_once() {
+    let registry = registry();
+    let (registration, idle) = connect(&registry);
+    let name = names(&registry).remove(0);
+    assert!(registry.close(&name, "bye".to_owned()));
+    assert!(!registry.close(&name, "again".to_owned()));
+    assert_eq!((names(&registry).len(), idle.wakes.get()), (0, 1));
+    assert!(matches!(&registration.take_commands()[..], [Command::Close(why)] if why == "bye"));
+    // The name is free for a new connection, which the end of the old one must not unlist.
+    let _next = connect(&registry);
+    drop(registration);
+    assert_eq!(names(&registry), [name]);
+}
+
+#[test]
+fn abandoned_inspections_do_not_pile_up_and_an_ended_connection_fails_the_rest() {
+    let registry = registry();
+    let (registration, _) = connect(&registry);
+    let entry = registry.entries(0).remove(0);
+    (0..100).for_each(|_| drop(entry.inspect(ClientKind::Channels)));
+    assert_eq!(registration.take_commands().len(), 1);
+    let mut waiting = entry.inspect(ClientKind::Channels);
+    drop(registration);
+    assert_eq!(waiting.try_recv().unwrap_err(), oneshot::error::TryRecvError::Closed);
+}
+
+#[test]
+fn the_channels_of_an_ended_connection_count_as_closed() {
+    let registry = registry();
+    let (registration, _) = connect(&registry);
+    (0..3).for_each(|_| registration.channel_opened());
+    registration.channel_closed();
+    assert_eq!(registry.census().clients.into_values().collect::<Vec<_>>(), [(1, 2)]);
+    drop(registration);
+    let churn = registry.churn();
+    assert_eq!((churn.channels_opened.total, churn.channels_closed.total), (3, 3));
+    assert_eq!((churn.connections_opened.total, churn.connections_closed.total), (1, 1));
+}

@@ -1,0 +1,135 @@
+//! Size estimates, which keep responses below the frame limit and count them in the outbox.
+
+use bellwether_protocol::client::stats::{
+    BrokerReport, ChannelStats, ClientReport, ConnectionStats, ConsumerStats, Overview, Page,
+    QueueStats, StatsResponse,
+};
+use bellwether_protocol::names::{NAME_BYTES_MAX, QueueName, VirtualHost};
+
+/// A page or a report ends with the row that takes it beyond this size.
+pub(super) const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// An allowance for a row's shared names, such as its user and virtual host.
+const NAMES: usize = NAME_BYTES_MAX;
+
+/// The approximate memory of a value.
+pub(super) trait Size {
+    fn size(&self) -> usize;
+}
+
+/// The approximate memory of a response.
+#[must_use]
+pub fn response_size(response: &StatsResponse) -> usize {
+    match response {
+        StatsResponse::Queues(page) => page.size(),
+        StatsResponse::Queue(queue) => queue.stats.size() + size_of_val(&*queue.history),
+        StatsResponse::Overview(overview) => overview.size(),
+        StatsResponse::Connections(page) => page.size(),
+        StatsResponse::Channels(page) => page.size(),
+        StatsResponse::Consumers(page) => page.size(),
+        StatsResponse::Closed(_) | StatsResponse::QueueReport(None) => 0,
+        StatsResponse::BrokerReport(report) => report.size(),
+        StatsResponse::QueueReport(Some(report)) => NAMES + size_of_val(&*report.history),
+        StatsResponse::ClientReport(report) => report.size(),
+    }
+}
+
+/// Applies a query's offset and limit, converts the rows, and stops at [`PAGE_BYTES_MAX`].
+pub(super) fn window<R, T: Size>(
+    rows: impl IntoIterator<Item = R>,
+    (offset, limit): (u32, Option<u32>),
+    convert: impl FnMut(R) -> T,
+) -> Vec<T> {
+    let mut bytes = 0;
+    let rows = rows.into_iter().skip(offset as usize).take(limit.unwrap_or(u32::MAX) as usize);
+    let fits = |row: &T| {
+        let before = bytes;
+        bytes += row.size();
+        before < PAGE_BYTES_MAX
+    };
+    rows.map(convert).take_while(fits).collect()
+}
+
+impl<T: Size> Size for [T] {
+    fn size(&self) -> usize {
+        self.iter().map(Size::size).sum()
+    }
+}
+
+impl<T: Size> Size for Page<T> {
+    fn size(&self) -> usize {
+        self.items.size()
+    }
+}
+
+impl Size for QueueStats {
+    fn size(&self) -> usize {
+        size_of::<Self>() + NAMES + self.amqp.as_ref().map_or(0, |amqp| amqp.arguments.len())
+    }
+}
+
+impl Size for ConnectionStats {
+    fn size(&self) -> usize {
+        size_of::<Self>() + 2 * NAMES + self.client_properties.len()
+    }
+}
+
+impl Size for ChannelStats {
+    fn size(&self) -> usize {
+        size_of::<Self>() + NAMES
+    }
+}
+
+impl Size for ConsumerStats {
+    fn size(&self) -> usize {
+        size_of::<Self>() + NAMES + self.tag.len()
+    }
+}
+
+impl Size for (VirtualHost, QueueName) {
+    fn size(&self) -> usize {
+        size_of::<Self>() + self.0.as_str().len() + self.1.as_str().len()
+    }
+}
+
+impl Size for Overview {
+    fn size(&self) -> usize {
+        size_of_val(&*self.history)
+            + size_of_val(&*self.virtual_hosts)
+            + size_of_val(&*self.brokers)
+    }
+}
+
+impl Size for BrokerReport {
+    fn size(&self) -> usize {
+        let hosts = self.hosts.iter();
+        let hosts = hosts.map(|host| size_of_val(&*host.history) + size_of_val(&*host.clients));
+        size_of_val(&*self.queues) + hosts.sum::<usize>() + self.owners.len() * NAMES
+    }
+}
+
+impl Size for ClientReport {
+    fn size(&self) -> usize {
+        let rows = self.connections.size() + self.channels.size() + self.consumers.size();
+        rows + size_of_val(&*self.waiting)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    impl Size for usize {
+        fn size(&self) -> usize {
+            *self
+        }
+    }
+
+    #[test]
+    fn a_window_honours_offset_and_limit_and_always_has_room_for_one_row() {
+        assert_eq!(window(1..10_usize, (2, Some(3)), |row| row), [3, 4, 5]);
+        assert_eq!(window(1..10_usize, (7, None), |row| row), [8, 9]);
+        assert!(window(1..10_usize, (u32::MAX, Some(u32::MAX)), |row| row).is_empty());
+        assert_eq!(window([PAGE_BYTES_MAX * 2, 1], (0, None), |row| row), [PAGE_BYTES_MAX * 2]);
+    }
+}
