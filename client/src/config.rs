@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_net::Resolver;
+use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::names::VirtualHost;
 
+use crate::dialer::{self, Dialer};
 use crate::login::Login;
 use crate::tls::TlsContext;
 
@@ -25,4 +27,15 @@ pub(crate) struct Config {
     pub(crate) heartbeat: Duration,
     pub(crate) tls: Option<Arc<TlsContext>>,
     pub(crate) login: Option<Login>,
+    pub(crate) dialer: Option<Arc<dyn Dialer>>,
+}
+
+impl Config {
+    /// The address at which this client reaches a broker that advertises `broker`.
+    pub(crate) fn address_of(&self, broker: &BrokerAddress) -> BrokerAddress {
+        match self.dialer {
+            Some(_) => dialer::address_of(broker.broker),
+            None => broker.clone(),
+        }
+    }
 }

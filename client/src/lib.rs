@@ -43,6 +43,8 @@ mod client;
 mod cluster;
 mod config;
 mod consumer;
+#[doc(hidden)]
+pub mod dialer;
 mod dry_run;
 mod error;
 pub(crate) mod exclusive;

@@ -12,6 +12,7 @@ use bellwether_tls::TlsError;
 
 use super::Client;
 use crate::config::Config;
+use crate::dialer::{self, Dialer};
 use crate::error::ConnectError;
 use crate::login::{Login, PasswordLogin};
 use crate::tls::TlsOptions;
@@ -154,6 +155,22 @@ impl ClientBuilder {
         self,
         brokers: impl IntoIterator<Item = A>,
     ) -> Result<Client, ConnectError> {
+        let config = self.into_config()?;
+        let addresses = brokers
+            .into_iter()
+            .map(|address| validate_address(address.as_ref()))
+            .collect::<Result<Vec<String>, ConnectError>>()?;
+        Client::start(config, addresses).await
+    }
+
+    /// Connects through a custom dialer. This is not part of the supported API.
+    #[doc(hidden)]
+    pub async fn connect_through(self, dialer: Arc<dyn Dialer>) -> Result<Client, ConnectError> {
+        let home = dialer::address_of(dialer.home()).address;
+        Client::start(Config { dialer: Some(dialer), ..self.into_config()? }, vec![home]).await
+    }
+
+    fn into_config(self) -> Result<Config, ConnectError> {
         let login = match self.login {
             Some(LoginMethod::Password(user, password)) => {
                 let (user, password) = (UserName::new(user)?, Password::new(&password)?);
@@ -168,7 +185,8 @@ impl ClientBuilder {
             }
             None => None,
         };
-        let config = Config {
+        Ok(Config {
+            dialer: None,
             resolver: Resolver::default(),
             login,
             name: self.name,
@@ -179,12 +197,7 @@ impl ClientBuilder {
                 Some(tls) => Some(Arc::new(tls.open().map_err(invalid_tls)?)),
                 None => None,
             },
-        };
-        let addresses = brokers
-            .into_iter()
-            .map(|address| validate_address(address.as_ref()))
-            .collect::<Result<Vec<String>, ConnectError>>()?;
-        Client::start(config, addresses).await
+        })
     }
 }
 

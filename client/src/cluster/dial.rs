@@ -91,8 +91,10 @@ impl Cluster {
     /// is kept instead.
     fn register_link(&self, link: Arc<Link>) -> Arc<Link> {
         {
+            let brokers = link.welcome().brokers.iter();
+            let brokers: Vec<_> = brokers.map(|broker| self.config.address_of(broker)).collect();
             let mut addresses = self.addresses.lock();
-            addresses.refresh(&link.welcome().brokers);
+            addresses.refresh(&brokers);
             addresses.clear_suspect(link.address());
         }
         let mut links = self.links.lock();

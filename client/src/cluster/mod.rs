@@ -141,6 +141,7 @@ impl Cluster {
         if let Some(link) = self.live(broker.broker) {
             return Ok(link);
         }
+        let broker = &self.config.address_of(broker);
         self.addresses.lock().learn(broker);
         // An open connection under this name leads to another broker, through an outdated address.
         self.dial_anew(&broker.address).await
@@ -148,7 +149,7 @@ impl Cluster {
 
     /// Records a broker address received in a hint.
     pub(crate) fn learn(&self, broker: &BrokerAddress) {
-        self.addresses.lock().learn(broker);
+        self.addresses.lock().learn(&self.config.address_of(broker));
     }
 
     /// A known broker that is not in `these`.
@@ -158,6 +159,13 @@ impl Cluster {
 
     /// Connects to any broker. `avoid` has just failed and is used only as a last resort.
     pub(crate) async fn connect_any(&self, avoid: Option<BrokerId>) -> DialResult {
+        // One broker sees its own writes at once, and the others a moment later.
+        let home = self.config.dialer.as_ref().map(|dialer| dialer.home());
+        if let Some(home) = home.filter(|home| Some(*home) != avoid)
+            && let Ok(link) = self.connect_to(&crate::dialer::address_of(home)).await
+        {
+            return Ok(link);
+        }
         if let Some(link) = self.any_live(avoid) {
             return Ok(link);
         }

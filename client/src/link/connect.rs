@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::handshake::handshake;
 use super::{Link, reader, writer};
 use crate::config::{ADDRESSES_MAX, Config};
+use crate::dialer::{self, Dialed, Dialer};
 use crate::tls::{TlsFailure, classify_io_error};
 
 /// Why a connection attempt failed.
@@ -42,9 +43,13 @@ pub(crate) async fn connect(
     closing: &CancellationToken,
 ) -> Result<Arc<Link>, ConnectFailure> {
     let socket = |error| failed(address, error);
+    let silent = |_| Err(ConnectFailure::TimedOut { address: address.to_owned(), waited: timeout });
+    if let Some(dialer) = &config.dialer {
+        let opening = open_through(&**dialer, address, config, closing);
+        return tokio::time::timeout(timeout, opening).await.unwrap_or_else(silent);
+    }
     let stream = config.resolver.connect(address, timeout).await.map_err(socket)?;
     let peer = stream.peer_addr().map_err(socket)?;
-    let silent = |_| Err(ConnectFailure::TimedOut { address: address.to_owned(), waited: timeout });
     let opened = tokio::time::timeout(timeout, open(address, stream, config, closing)).await;
     // Another address of the same name may lead to a broker that works.
     let link =
@@ -64,12 +69,25 @@ async fn open(
     closing: &CancellationToken,
 ) -> Result<Arc<Link>, ConnectFailure> {
     let Some(tls) = &config.tls else {
-        let greeted = handshake(address, &mut stream, config).await?;
+        let greeted = handshake(address, &mut stream, config, None).await?;
         return Ok(spawn_tasks(address, config, closing, greeted, stream.into_split()));
     };
     let secured = tls.connect(address, stream).await;
     let mut stream = secured.map_err(|error| insecure(address, error))?;
-    let greeted = handshake(address, &mut stream, config).await?;
+    let greeted = handshake(address, &mut stream, config, None).await?;
+    Ok(spawn_tasks(address, config, closing, greeted, tokio::io::split(stream)))
+}
+
+async fn open_through(
+    dialer: &dyn Dialer,
+    address: &str,
+    config: &Config,
+    closing: &CancellationToken,
+) -> Result<Arc<Link>, ConnectFailure> {
+    let socket = |error| ConnectFailure::Socket { address: address.to_owned(), error };
+    let broker = dialer::broker_at(address).map_err(socket)?;
+    let Dialed { mut stream, login } = dialer.dial(broker).await.map_err(socket)?;
+    let greeted = handshake(address, &mut stream, config, Some(login)).await?;
     Ok(spawn_tasks(address, config, closing, greeted, tokio::io::split(stream)))
 }
 
@@ -127,6 +145,7 @@ mod tests {
                 Ok(addresses.clone())
             }),
             login: None,
+            dialer: None,
             name: "test".to_owned(),
             virtual_host: VirtualHost::new("/").unwrap(),
             deadline: TIMEOUT,

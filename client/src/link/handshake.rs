@@ -23,11 +23,12 @@ use crate::login::{Login, PasswordLogin};
 const WELCOME_BYTES_MAX: usize = 64 * 1024;
 
 /// Performs the handshake on a stream connected to `address`. Returns any bytes read past the
-/// welcome, and the welcome.
+/// welcome, and the welcome. `dialed` is the login that a custom dialer supplied.
 pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     address: &str,
     stream: &mut S,
     config: &Config,
+    dialed: Option<LoginStart>,
 ) -> Result<(BytesMut, Welcome), ConnectFailure> {
     let mut shaking = Handshake {
         address,
@@ -35,7 +36,7 @@ pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         codec: FrameCodec::new(Limits { frame_bytes_max: WELCOME_BYTES_MAX }),
         arrived: BytesMut::new(),
     };
-    let welcome = shaking.run(config).await?;
+    let welcome = shaking.run(config, dialed).await?;
     Ok((shaking.arrived, welcome))
 }
 
@@ -47,7 +48,11 @@ struct Handshake<'a, S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Handshake<'_, S> {
-    async fn run(&mut self, config: &Config) -> Result<Welcome, ConnectFailure> {
+    async fn run(
+        &mut self,
+        config: &Config,
+        dialed: Option<LoginStart>,
+    ) -> Result<Welcome, ConnectFailure> {
         let scram = match &config.login {
             Some(Login::Password(login)) => {
                 Some((ClientFirst::new(login.user(), rand::random()), login))
@@ -66,10 +71,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Handshake<'_, S> {
             client_name: config.name.clone(),
             heartbeat_ms: u32::try_from(config.heartbeat.as_millis()).unwrap_or(u32::MAX),
             virtual_host: config.virtual_host.clone(),
-            login: login.map(|(mechanism, initial_response)| LoginStart {
-                mechanism: mechanism.to_owned(),
-                initial_response,
-            }),
+            login: login
+                .map(|(mechanism, initial_response)| LoginStart {
+                    mechanism: mechanism.to_owned(),
+                    initial_response,
+                })
+                .or(dialed),
         });
         self.send(&hello).await?;
         let expected = match scram {
