@@ -45,7 +45,7 @@ for crate in "${crates[@]}"; do
 done
 (cd "$work/program" && cargo build --quiet --target-dir "$target/packaged-client")
 
-"$binary" dev --brokers 1 --base-port 0 --amqp-base-port 0 >"$work/dev.log" &
+"$binary" dev --brokers 1 --base-port 0 --amqp-base-port 0 --http-base-port 0 >"$work/dev.log" &
 cluster=$!
 address=
 while [ -z "$address" ]; do

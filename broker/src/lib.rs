@@ -6,6 +6,7 @@ pub mod auth;
 pub mod cluster;
 pub mod config;
 pub mod dead_letter;
+pub mod gateway;
 pub mod http;
 mod listener;
 pub mod metadata;

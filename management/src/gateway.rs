@@ -28,11 +28,11 @@ pub trait Gateway: Send + Sync {
 }
 
 /// The other end of an HTTP connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Peer {
     pub address: IpAddr,
     pub tls: bool,
-    /// Whether the client is on this machine, and not behind a proxy on another one.
+    /// Whether the client is on this machine, and not behind a proxy that is.
     pub local: bool,
     /// Whether the port accepts passwords on this connection.
     pub may_log_in: bool,

@@ -2,7 +2,6 @@
 //! address that a request came from.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -23,7 +22,7 @@ struct Key {
     user: UserName,
     credentials_id: [u8; 32],
     host: VirtualHost,
-    address: IpAddr,
+    peer: Peer,
 }
 
 struct Entry {
@@ -59,7 +58,7 @@ impl Pool {
             user: identity.name.clone(),
             credentials_id: identity.credentials_id,
             host: host.clone(),
-            address: peer.address,
+            peer,
         };
         let cell = self.cell(key);
         cell.get_or_try_init(|| self.gateway.connect(identity, host, peer)).await.cloned()

@@ -6,6 +6,7 @@
 
 mod access;
 mod audit;
+mod delegation;
 mod password;
 mod password_cache;
 mod throttle;
@@ -21,6 +22,7 @@ use tokio::sync::Semaphore;
 
 pub use access::{Access, ResourceKind, Rights};
 pub(crate) use audit::{AuditLimiter, audit_event_for, log_user_changes};
+pub(crate) use delegation::Delegation;
 pub(crate) use password::PasswordError;
 pub use users::{User, Users};
 

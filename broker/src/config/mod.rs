@@ -15,6 +15,7 @@ use tls::Tls;
 
 mod amqp;
 mod bounds;
+mod http;
 mod quotas;
 pub mod reload;
 pub(crate) mod telemetry;
@@ -22,6 +23,7 @@ pub mod tls;
 
 pub use amqp::{AmqpConfig, AmqpListener};
 pub use bounds::Bounds;
+pub use http::HttpListener;
 pub use quotas::Quotas;
 
 const KIB: u64 = 1024;
@@ -92,6 +94,8 @@ pub struct Listeners {
     pub client: TcpListener,
     /// For AMQP clients. Empty if AMQP is disabled.
     pub amqp: Vec<AmqpListener>,
+    /// For the management API and the web UI. Empty if they are disabled.
+    pub http: Vec<HttpListener>,
     /// For other brokers.
     pub peer: TcpListener,
     /// For `/metrics`, `/healthz` and `/readyz`, if enabled.

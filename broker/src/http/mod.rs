@@ -25,6 +25,17 @@ pub use scrape::Scraper;
 /// Content type of the Prometheus text exposition format.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
+const INDEX: &str = "\
+This is the metrics port of a Bellwether broker.
+
+/metrics        Prometheus metrics
+/healthz        liveness probe
+/readyz         readiness probe
+/readyz/copies  whether this broker's replicas have caught up
+
+The web UI and the management API are on the port of --http-listen.
+";
+
 #[derive(Clone)]
 struct HttpState {
     scraper: Arc<Scraper>,
@@ -42,6 +53,7 @@ pub async fn serve(
     shutdown: CancellationToken,
 ) -> io::Result<()> {
     let routes = Router::new()
+        .route("/", get(INDEX))
         .route("/metrics", get(metrics_page))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
@@ -116,6 +128,7 @@ mod tests {
         let shutdown = CancellationToken::new();
         let server = tokio::spawn(serve(listener, scraper, health.clone(), shutdown.clone()));
 
+        assert!(ask(address, "/").await.contains("/metrics"));
         assert!(ask(address, "/healthz").await.starts_with("HTTP/1.1 200"));
         let starting = ask(address, "/readyz").await;
         assert!(

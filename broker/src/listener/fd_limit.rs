@@ -32,6 +32,15 @@ pub(crate) fn fit_connections(wanted: usize) -> usize {
     fit
 }
 
+/// How many management connections fit, at most `wanted`. They use half of the reserve, so that an
+/// operator can still connect when clients have taken all that they may.
+#[must_use]
+pub(crate) fn fit_management_connections(wanted: usize) -> usize {
+    let limit = raise_open_files_limit();
+    let reserved = limit.saturating_sub(connections_within(limit));
+    usize::try_from(reserved / 2).map_or(wanted, |fit| fit.clamp(1, wanted))
+}
+
 /// Raises the soft limit to the hard limit and returns the limit in effect.
 fn raise_open_files_limit() -> u64 {
     let mut limit = getrlimit(Resource::Nofile);

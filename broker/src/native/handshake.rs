@@ -16,6 +16,7 @@ use tokio_util::codec::Decoder;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use super::relay::delegated;
 use super::sasl::{Authenticated, Authenticator};
 use super::session::Session;
 use super::tls_accept::tls_unexpected;
@@ -175,23 +176,30 @@ async fn perform_handshake<S: AsyncRead + AsyncWrite + Unpin>(
     })
 }
 
-/// The handshake of a relay connection, which has no login.
+/// The handshake of a relay connection, which has a login only if it serves an HTTP caller.
 pub(super) async fn perform_relay_handshake<S: AsyncRead + AsyncWrite + Unpin>(
     socket: &mut S,
     service: &Service,
 ) -> Result<Handshake, HandshakeError> {
     let Greeting { hello, version, mut codec, read_buffer } = read_hello(socket, service).await?;
+    let (user, origin) = match &hello.login {
+        Some(login) => delegated::authenticate(service, login, &hello.virtual_host)
+            .await
+            .map_err(HandshakeError::Rejected)?,
+        None => (None, Origin::default()),
+    };
     let welcome = BrokerFrame::Welcome(welcome(service, version, None));
     send(socket, &welcome).await.map_err(|_| HandshakeError::Disconnected)?;
     codec.set_limits(service.frame_limits());
+    let (from, secured) = (origin.address, origin.secured);
     Ok(Handshake {
         hello,
         certificate: None,
         codec,
         read_buffer,
-        user: None,
-        from: None,
-        secured: false,
+        user,
+        from,
+        secured,
         origin: None,
     })
 }

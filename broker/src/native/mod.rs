@@ -120,6 +120,8 @@ pub struct Service {
     /// The broker at the other end of that relay connection.
     relay_origin: Option<BrokerId>,
     statistics: Option<Arc<Statistics>>,
+    /// Whether other brokers may open sessions for the guest of a development cluster.
+    admits_guest: bool,
 }
 
 impl Service {
@@ -155,6 +157,7 @@ impl Service {
             serves_relay: false,
             relay_origin: None,
             statistics: None,
+            admits_guest: false,
         }
     }
 
@@ -192,6 +195,12 @@ impl Service {
     #[must_use]
     pub fn with_login(self, required: bool) -> Service {
         Service { login: Arc::new(Login::new(required)), ..self }
+    }
+
+    /// Sets whether this is a development cluster, whose guest has full access over HTTP.
+    #[must_use]
+    pub fn with_guest(self, admits_guest: bool) -> Service {
+        Service { admits_guest, ..self }
     }
 
     /// Makes declarations wait until the other brokers have loaded them.

@@ -31,6 +31,7 @@ use crate::cluster::session::{LossGuard, Registration, SessionError, Timed};
 use crate::config::reload::LiveConfig;
 use crate::config::{BrokerConfig, Listeners};
 use crate::dead_letter;
+use crate::gateway::{self, Gateway, StartHttp};
 use crate::http::{Health, HealthIssue, Scraper};
 use crate::listener::fd_limit;
 use crate::metadata::{Catalog, CatalogConfig};
@@ -78,18 +79,20 @@ pub fn run(
     live: LiveConfig,
     connector: Arc<dyn Connector>,
     listeners: Listeners,
+    start_http: StartHttp,
     health: Arc<Health>,
     shutdown: CancellationToken,
 ) -> futures::future::LocalBoxFuture<'static, Result<(), BrokerError>> {
     // The compiler generates an async function's code in the crate that polls it. Boxing the future
     // keeps the broker's tasks in this crate, where they are optimised fully and compiled once.
-    Box::pin(serve(live, connector, listeners, health, shutdown))
+    Box::pin(serve(live, connector, listeners, start_http, health, shutdown))
 }
 
 async fn serve(
     live: LiveConfig,
     connector: Arc<dyn Connector>,
     listeners: Listeners,
+    start_http: StartHttp,
     health: Arc<Health>,
     shutdown: CancellationToken,
 ) -> Result<(), BrokerError> {
@@ -297,8 +300,20 @@ async fn serve(
     .with_statistics(statistics)
     .with_relay(relay)
     .with_tls(listeners.tls.client(), listeners.tls.accepts_plain_clients())
+    .with_guest(config.amqp.guest)
     .with_login(config.login_required);
     let _relay_service = dialer.serve(service.clone(), &tracker, &stop);
+    if !listeners.http.is_empty() {
+        let gateway = Gateway {
+            catalog: service.catalog.clone(),
+            login: service.login.clone(),
+            dialer: dialer.clone(),
+            metrics: service.metrics.clone(),
+            admits_guest: config.amqp.guest,
+        };
+        let (http, transport) = (start_http(gateway.clone()), service.transport());
+        tracker.spawn(gateway::serve(listeners.http, transport, gateway, http, stop.clone()));
+    }
     let server = client_ports::serve(
         listeners.client,
         listeners.amqp,

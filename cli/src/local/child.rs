@@ -33,6 +33,8 @@ pub struct BrokerSpec {
     pub admin_listen: String,
     /// The AMQP address, which accepts guest/guest. `None` disables AMQP.
     pub amqp_listen: Option<String>,
+    /// The management address, which accepts guest/guest. `None` disables it.
+    pub http_listen: Option<String>,
     pub data: PathBuf,
     pub log: PathBuf,
     pub coordinator: String,
@@ -153,6 +155,9 @@ fn command(spec: &BrokerSpec, log: File) -> std::io::Result<Command> {
         .kill_on_drop(true);
     if let Some(address) = &spec.amqp_listen {
         command.args(["--amqp-guest", "--amqp-listen", address]);
+    }
+    if let Some(address) = &spec.http_listen {
+        command.args(["--http-listen", address]);
     }
     Ok(command)
 }

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use super::counters::Count;
 use super::tracker::{STAMP_BYTES, Tracker};
-use super::{AmqpPorts, LocalArgs, LocalCluster, with_cluster};
+use super::{LocalArgs, LocalCluster, OptionalPorts, with_cluster};
 use crate::commands::confirms::{Confirms, Outcomes};
 use crate::commands::table::{counted, grouped, listed, print_json};
 use crate::outcome::Failure;
@@ -55,7 +55,7 @@ pub async fn run(args: DemoArgs) -> Result<(), Failure> {
         counted(u64::from(args.brokers), "broker", "brokers")
     ))?;
     let began = Instant::now();
-    with_cluster(args.brokers, &args.local, AmqpPorts::Disabled, async |cluster| {
+    with_cluster(args.brokers, &args.local, OptionalPorts::DISABLED, async |cluster| {
         console.print(&format!("Ready after {:.1} s.", began.elapsed().as_secs_f64()))?;
         run_scenario(cluster, &args, &console).await
     })

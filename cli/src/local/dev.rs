@@ -6,8 +6,9 @@ use std::path::Path;
 
 use bellwether_broker::names::shell_quote::quote_for_shell;
 use clap::Args;
+use serde_json::json;
 
-use super::amqp_ports::{AmqpPorts, STANDARD_PORT};
+use super::ports::{OptionalPorts, Ports, first_port_in_use};
 use super::{LocalArgs, LocalCluster, with_cluster};
 use crate::outcome::Failure;
 
@@ -24,6 +25,13 @@ pub struct DevArgs {
     /// available]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=65_500))]
     pub amqp_base_port: Option<u16>,
+    /// First port of a range with one port per broker for the web UI and the HTTP API; 0 picks free
+    /// ports [default: 15672 if available]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=65_500))]
+    pub http_base_port: Option<u16>,
+    /// Print the brokers as one line of JSON, and again after each restart
+    #[arg(long)]
+    pub json: bool,
     #[command(flatten)]
     pub local: LocalArgs,
 }
@@ -43,15 +51,21 @@ pub async fn run(args: DevArgs) -> Result<(), Failure> {
     if let Some(text) = &elsewhere {
         eprintln!("{text}");
     }
-    let amqp = choose_amqp_ports(args.amqp_base_port, args.brokers);
+    let ports = OptionalPorts {
+        amqp: Ports::choose("AMQP", 5672, args.amqp_base_port, args.brokers),
+        http: Ports::choose("HTTP", 15672, args.http_base_port, args.brokers),
+    };
     match args.brokers {
         1 => eprintln!("Starting 1 broker …"),
         many => eprintln!("Starting {many} brokers …"),
     }
     let kept = local.data.clone();
-    let ended = with_cluster(args.brokers, &local, amqp, async |cluster| {
-        print_banner(cluster, kept.as_deref())?;
-        supervise(cluster).await
+    let ended = with_cluster(args.brokers, &local, ports, async |cluster| {
+        match args.json {
+            true => print_json(cluster)?,
+            false => print_banner(cluster, kept.as_deref())?,
+        }
+        supervise(cluster, args.json).await
     });
     match ended.await {
         // A signal is the normal way to exit.
@@ -61,28 +75,6 @@ pub async fn run(args: DevArgs) -> Result<(), Failure> {
         }
         ended => ended,
     }
-}
-
-fn choose_amqp_ports(base_port: Option<u16>, brokers: u16) -> AmqpPorts {
-    match base_port {
-        Some(0) => AmqpPorts::Any,
-        Some(first) => AmqpPorts::From(first),
-        None => match first_port_in_use(STANDARD_PORT, STANDARD_PORT + brokers - 1) {
-            None => AmqpPorts::Standard,
-            Some(taken) => {
-                eprintln!(
-                    "Port {taken} is in use, so this cluster uses free ports for AMQP. Use \
-                     --amqp-base-port PORT to choose them."
-                );
-                AmqpPorts::Any
-            }
-        },
-    }
-}
-
-/// The first port in `first..=last` that cannot be bound.
-fn first_port_in_use(first: u16, last: u16) -> Option<u16> {
-    (first..=last).find(|port| std::net::TcpListener::bind(("127.0.0.1", *port)).is_err())
 }
 
 /// Warns that client commands with default flags would reach another cluster, or none.
@@ -97,7 +89,7 @@ fn port_fallback_notice(taken: u16, last: u16) -> String {
 
 /// Restarts brokers that exit, as a service manager would, so that users can kill one and watch it
 /// recover.
-async fn supervise(cluster: &mut LocalCluster) -> Result<(), Failure> {
+async fn supervise(cluster: &mut LocalCluster, json: bool) -> Result<(), Failure> {
     loop {
         let (id, how) = cluster.wait_for_any_exit().await;
         eprintln!("Broker {id} exited ({how}); restarting it …");
@@ -105,7 +97,27 @@ async fn supervise(cluster: &mut LocalCluster) -> Result<(), Failure> {
         let pid =
             cluster.running().find(|(running, ..)| *running == id).map_or(0, |(_, pid, ..)| pid);
         eprintln!("Broker {id} restarted as process {pid}.");
+        if json {
+            print_json(cluster)?;
+        }
     }
+}
+
+fn print_json(cluster: &LocalCluster) -> Result<(), Failure> {
+    let brokers = cluster.brokers().map(|(spec, pid)| {
+        json!({
+            "id": spec.id,
+            "pid": pid,
+            "address": spec.listen,
+            "amqp_url": spec.amqp_listen.as_ref().map(|at| format!("amqp://guest:guest@{at}")),
+            "http_url": spec.http_listen.as_ref().map(|at| format!("http://{at}")),
+            "metrics_url": format!("http://{}/metrics", spec.admin_listen),
+            "log": spec.log.to_string_lossy(),
+        })
+    });
+    let mut out = std::io::stdout().lock();
+    writeln!(out, "{}", json!({ "brokers": brokers.collect::<Vec<_>>() }))?;
+    Ok(out.flush()?)
 }
 
 fn print_banner(cluster: &LocalCluster, kept: Option<&Path>) -> Result<(), Failure> {
@@ -117,6 +129,10 @@ fn print_banner(cluster: &LocalCluster, kept: Option<&Path>) -> Result<(), Failu
     writeln!(out, "\nAMQP 0-9-1 clients can connect to any broker:\n")?;
     for address in cluster.amqp_addresses() {
         writeln!(out, "  amqp://guest:guest@{address}")?;
+    }
+    writeln!(out, "\nThe web UI and the HTTP API are on every broker (log in as guest/guest):\n")?;
+    for address in cluster.brokers().filter_map(|(spec, _)| spec.http_listen.as_ref()) {
+        writeln!(out, "  http://{address}")?;
     }
     let dir = cluster.folder().display();
     match kept {

@@ -1,12 +1,12 @@
 //! Local cluster for `dev` and `demo`. Each broker is a child process of this binary with its own
 //! directory and loopback ports. The embedded coordinator runs in this process.
 
-mod amqp_ports;
 pub mod child;
 mod counters;
 mod data_dir;
 pub mod demo;
 pub mod dev;
+mod ports;
 mod tracker;
 
 use std::path::{Path, PathBuf};
@@ -18,9 +18,9 @@ use tokio::net::TcpListener;
 
 use crate::outcome::Failure;
 use crate::signals::Signals;
-use amqp_ports::AmqpPorts;
 use child::{BrokerProcess, BrokerSpec};
 use data_dir::DataDir;
+use ports::{OptionalPorts, Ports};
 
 /// Bounds the failover time of a hung broker. A killed broker is detected sooner.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,8 +49,8 @@ pub struct LocalCluster {
 struct LocalBroker {
     spec: BrokerSpec,
     process: Option<BrokerProcess>,
-    /// Whether to use any free AMQP port if the one in `spec` is taken.
-    amqp_fallback: bool,
+    /// How the optional ports in `spec` were chosen, until the first start.
+    chosen: Option<OptionalPorts>,
 }
 
 /// Starts `count` brokers and runs `work`. Then stops them and removes temporary data, even if
@@ -58,12 +58,12 @@ struct LocalBroker {
 pub async fn with_cluster(
     count: u16,
     args: &LocalArgs,
-    amqp: AmqpPorts,
+    ports: OptionalPorts,
     work: impl AsyncFnOnce(&mut LocalCluster) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let dir = DataDir::open(args.data.as_deref())?;
-    let mut cluster = LocalCluster::prepare(count, args, amqp, dir.path()).await?;
+    let mut cluster = LocalCluster::prepare(count, args, ports, dir.path()).await?;
     let worked = tokio::select! {
         worked = async {
             cluster.start().await?;
@@ -86,15 +86,16 @@ impl LocalCluster {
     async fn prepare(
         count: u16,
         args: &LocalArgs,
-        amqp: AmqpPorts,
+        ports: OptionalPorts,
         dir: &Path,
     ) -> Result<LocalCluster, Failure> {
         let coordinator = coordinator(dir).await?;
         let address = coordinator.address().to_string();
         let brokers = (0..count).map(|index| {
             let mut spec = spec(index, count, args.base_port, dir, &address)?;
-            spec.amqp_listen = amqp.address(index);
-            Ok(LocalBroker { spec, process: None, amqp_fallback: amqp == AmqpPorts::Standard })
+            spec.amqp_listen = ports.amqp.address(index);
+            spec.http_listen = ports.http.address(index);
+            Ok(LocalBroker { spec, process: None, chosen: Some(ports) })
         });
         let brokers = brokers.collect::<Result<_, Failure>>()?;
         Ok(LocalCluster { brokers, folder: dir.to_owned(), _coordinator: coordinator })
@@ -120,6 +121,13 @@ impl LocalCluster {
     /// The AMQP addresses of all brokers, running or not.
     pub fn amqp_addresses(&self) -> impl Iterator<Item = &str> {
         self.brokers.iter().filter_map(|broker| broker.spec.amqp_listen.as_deref())
+    }
+
+    /// Each broker's parameters, and its process id if it is running.
+    pub fn brokers(&self) -> impl Iterator<Item = (&BrokerSpec, Option<u32>)> {
+        self.brokers
+            .iter()
+            .map(|broker| (&broker.spec, broker.process.as_ref().and_then(BrokerProcess::pid)))
     }
 
     /// The id, process id, client address and admin address of each running broker.
@@ -171,14 +179,21 @@ impl LocalCluster {
 
 impl LocalBroker {
     async fn start(&mut self) -> Result<(), Failure> {
-        let fallback = std::mem::take(&mut self.amqp_fallback);
-        match self.start_process().await {
-            // Another program took the port after it was found free.
-            Err(Failure::NotDone(why)) if fallback && why.contains("listen on --amqp-listen") => {
-                self.spec.amqp_listen = AmqpPorts::Any.address(0);
-                self.start_process().await
+        let Some(OptionalPorts { mut amqp, mut http }) = self.chosen.take() else {
+            return self.start_process().await;
+        };
+        loop {
+            let started = self.start_process().await;
+            let Err(Failure::NotDone(why)) = &started else { return started };
+            // Another program took a standard port after it was found free.
+            if matches!(amqp, Ports::Standard(_)) && why.contains("listen on --amqp-listen") {
+                (amqp, self.spec.amqp_listen) = (Ports::Any, Ports::Any.address(0));
+            } else if matches!(http, Ports::Standard(_)) && why.contains("listen on --http-listen")
+            {
+                (http, self.spec.http_listen) = (Ports::Any, Ports::Any.address(0));
+            } else {
+                return started;
             }
-            started => started,
         }
     }
 
@@ -189,6 +204,7 @@ impl LocalBroker {
         self.spec.listen = ready.clients;
         self.spec.peer_listen = ready.brokers;
         self.spec.amqp_listen = ready.amqp;
+        self.spec.http_listen = ready.http;
         if let Some(admin) = ready.admin {
             self.spec.admin_listen = admin;
         }
@@ -233,6 +249,7 @@ fn spec(
         peer_listen: format!("127.0.0.1:{}", port(1)?),
         admin_listen: format!("127.0.0.1:{}", port(2)?),
         amqp_listen: None,
+        http_listen: None,
         data: dir.join(format!("broker-{id}")),
         log: dir.join(format!("broker-{id}.log")),
         coordinator: coordinator.to_owned(),

@@ -1,13 +1,15 @@
-//! Listen and advertised addresses: validates and binds the client, AMQP, peer and admin ports.
+//! Listen and advertised addresses: validates and binds the client, AMQP, HTTP, peer and admin
+//! ports.
 //!
 //! Rejects two common mistakes: advertising a wildcard address, and exposing a port to other
 //! machines without TLS and authentication. The operator can allow the latter with `--insecure`, or
-//! `--admin-insecure` for the admin port and `--amqp-plaintext-login` for the AMQP ports.
+//! `--admin-insecure` for the admin port, `--amqp-plaintext-login` for the AMQP ports and
+//! `--http-plaintext-login` for the management ports.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 use bellwether_broker::config::tls::Tls;
-use bellwether_broker::config::{Addresses, AmqpListener, Listeners};
+use bellwether_broker::config::{Addresses, AmqpListener, HttpListener, Listeners};
 use bellwether_tls::ClientCertificates;
 use tokio::net::TcpListener;
 
@@ -51,6 +53,12 @@ pub enum AddressError {
          --tls-key FILE), pass --amqp-plaintext-login on a trusted network, or listen on 127.0.0.1"
     )]
     AmqpPlaintext { flag: &'static str, given: String },
+    #[error(
+        "{flag} {given} is reachable from other machines but has no TLS, and HTTP clients send \
+         their passwords in cleartext. Use --http-listen with a certificate (--tls-cert FILE and \
+         --tls-key FILE), pass --http-plaintext-login on a trusted network, or listen on 127.0.0.1"
+    )]
+    HttpPlaintext { flag: &'static str, given: String },
     #[error(
         "{flag} {given} is a wildcard address, which other machines cannot connect to: set the \
          address they should use with {advertise} HOST[:PORT]"
@@ -102,6 +110,10 @@ enum PortKind {
     Amqp {
         plaintext: bool,
     },
+    /// The management ports follow the rules of the AMQP ports.
+    Http {
+        plaintext: bool,
+    },
 }
 
 impl ListenerSpec<'_> {
@@ -134,7 +146,8 @@ impl ListenerSpec<'_> {
             PortKind::Brokers { insecure: true, clients_guarded: true } => {
                 Err(AddressError::PeerPortUnprotected { given })
             }
-            PortKind::Amqp { plaintext: true } => Ok(()),
+            PortKind::Amqp { plaintext: true } | PortKind::Http { plaintext: true } => Ok(()),
+            PortKind::Http { plaintext: false } => Err(AddressError::HttpPlaintext { flag, given }),
             PortKind::Amqp { plaintext: false } => Err(AddressError::AmqpPlaintext { flag, given }),
             PortKind::Admin { insecure: false } => Err(AddressError::AdminOpen { given }),
             PortKind::Clients { insecure: false } if tls => {
@@ -218,11 +231,33 @@ fn check_amqp(
         ("--amqp-listen", &amqp.amqp_listen, tls),
         ("--amqp-plaintext-listen", &amqp.amqp_plaintext_listen, false),
     ];
+    check_password_ports(ports, open)
+}
+
+/// Validates the management addresses. `tls` says whether the client port has a certificate.
+fn check_http(
+    settings: &Settings,
+    tls: bool,
+) -> Result<Vec<(SocketAddr, ListenerSpec<'_>)>, AddressError> {
+    let http = &settings.http;
+    let open = PortKind::Http { plaintext: http.http_plaintext_login || settings.network.insecure };
+    let ports = [
+        ("--http-listen", &http.http_listen, tls),
+        ("--http-plaintext-listen", &http.http_plaintext_listen, false),
+    ];
+    check_password_ports(ports, open)
+}
+
+/// Validates ports whose clients always log in, each given as its flag, address and use of TLS.
+fn check_password_ports<'a>(
+    ports: [(&'static str, &'a Option<String>, bool); 2],
+    open: PortKind,
+) -> Result<Vec<(SocketAddr, ListenerSpec<'a>)>, AddressError> {
     let specs = ports.into_iter().filter_map(|(flag, listen, tls)| {
         Some(ListenerSpec {
             flag,
             listen: listen.as_deref()?,
-            // An AMQP address is never advertised, so a wildcard is allowed.
+            // The address is never advertised, so a wildcard is allowed.
             advertise_flag: flag,
             advertise: Some("localhost"),
             guard: Protection { tls, authenticated: true, open },
@@ -237,13 +272,14 @@ pub struct Checked<'a> {
     peer: (SocketAddr, ListenerSpec<'a>),
     admin: Option<(SocketAddr, ListenerSpec<'a>)>,
     amqp: Vec<(SocketAddr, ListenerSpec<'a>)>,
+    http: Vec<(SocketAddr, ListenerSpec<'a>)>,
 }
 
 impl Checked<'_> {
     /// Refuses two listeners on one port, which a start finds out by binding them.
     pub fn check_distinct(&self) -> Result<(), AddressError> {
-        let all: Vec<_> =
-            [&self.client, &self.peer].into_iter().chain(&self.admin).chain(&self.amqp).collect();
+        let optional = self.admin.iter().chain(&self.amqp).chain(&self.http);
+        let all: Vec<_> = [&self.client, &self.peer].into_iter().chain(optional).collect();
         for (index, (address, second)) in all.iter().enumerate() {
             let port = address.port();
             let same = all[..index].iter().find(|(other, _)| port != 0 && other == address);
@@ -265,6 +301,7 @@ pub fn check<'a>(settings: &'a Settings, tls: &Tls) -> Result<Checked<'a>, Addre
     let secure = tls.client().is_some() && !tls.accepts_plain_clients();
     let login = settings.is_login_required();
     let amqp_specs = check_amqp(settings, tls.client().is_some())?;
+    let http = check_http(settings, tls.client().is_some())?;
     let settings = &settings.network;
     let insecure = settings.insecure;
     let authenticated = login || certificates == ClientCertificates::Required;
@@ -310,12 +347,13 @@ pub fn check<'a>(settings: &'a Settings, tls: &Tls) -> Result<Checked<'a>, Addre
         Some(door) => Some((door.check()?, door)),
         None => None,
     };
-    Ok(Checked { client, peer, admin, amqp: amqp_specs })
+    Ok(Checked { client, peer, admin, amqp: amqp_specs, http })
 }
 
 /// Validates all addresses, then binds them.
 pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses), AddressError> {
-    let Checked { client, peer, admin, amqp: amqp_specs } = check(settings, &tls)?;
+    let Checked { client, peer, admin, amqp: amqp_specs, http: http_specs } =
+        check(settings, &tls)?;
     let (client, client_told) = client.1.bind(client.0).await?;
     let (peer, peer_told) = peer.1.bind(peer.0).await?;
     let admin = match admin {
@@ -326,8 +364,13 @@ pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses
     for (address, spec) in amqp_specs {
         amqp.push(AmqpListener { socket: spec.bind(address).await?.0, tls: spec.guard.tls });
     }
+    let (mut http, plaintext_login) = (Vec::new(), settings.http.http_plaintext_login);
+    for (address, spec) in http_specs {
+        let socket = spec.bind(address).await?.0;
+        http.push(HttpListener { socket, tls: spec.guard.tls, plaintext_login });
+    }
     let addresses = Addresses { client: client_told, peer: peer_told };
-    Ok((Listeners { client, amqp, peer, admin, tls }, addresses))
+    Ok((Listeners { client, amqp, http, peer, admin, tls }, addresses))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 pub mod addresses;
 pub mod coordination;
+mod gateway;
 pub mod layers;
 mod log_filter;
 pub mod logs;
@@ -65,7 +66,7 @@ pub struct ServeArgs {
     /// Use the embedded coordinator of `dev` or `demo` at this address instead of ZooKeeper
     #[arg(long, value_name = "HOST:PORT", hide = true, conflicts_with = "zookeeper")]
     pub embedded_coordinator: Option<String>,
-    /// Give the AMQP login guest/guest full access from loopback, as `dev` does
+    /// Give the AMQP and HTTP login guest/guest full access from loopback, as `dev` does
     #[arg(long, hide = true, requires = "embedded_coordinator", conflicts_with = "zookeeper")]
     pub amqp_guest: bool,
     /// Exit immediately when standard input closes
@@ -217,8 +218,9 @@ async fn start(
     });
     let (liveness, beats) = watch::channel(0);
     let live = LiveConfig { config, settings: reconfigurer.clone(), liveness };
+    let http = gateway::http_service(&settings.http, &listeners);
     let broker =
-        bellwether_broker::run(live, connector, listeners, health.clone(), shutdown.clone());
+        bellwether_broker::run(live, connector, listeners, http, health.clone(), shutdown.clone());
     let notify = Notify::new(beats);
     Ok(Started { broker, health, shutdown, ready, reconfigurer, reloads, notify })
 }
@@ -283,6 +285,8 @@ fn announce(ready: &Ready) {
         admin = ready.admin,
         amqp = ready.amqp,
         amqps = ready.amqps,
+        http = ready.http,
+        https = ready.https,
         "ready"
     );
     let mut out = std::io::stdout().lock();

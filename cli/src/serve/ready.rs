@@ -18,6 +18,10 @@ pub struct Ready {
     pub amqp: Option<String>,
     /// The AMQP port with TLS.
     pub amqps: Option<String>,
+    /// The first management port without TLS.
+    pub http: Option<String>,
+    /// The management port with TLS.
+    pub https: Option<String>,
 }
 
 impl Ready {
@@ -27,6 +31,10 @@ impl Ready {
             let listener = listeners.amqp.iter().find(|listener| listener.tls == tls)?;
             bound(&listener.socket)
         };
+        let http = |tls| {
+            let listener = listeners.http.iter().find(|listener| listener.tls == tls)?;
+            bound(&listener.socket)
+        };
         Ready {
             id: config.id.0,
             clients: config.addresses.client.clone(),
@@ -34,6 +42,8 @@ impl Ready {
             admin: listeners.admin.as_ref().and_then(bound),
             amqp: amqp(false),
             amqps: amqp(true),
+            http: http(false),
+            https: http(true),
         }
     }
 }
@@ -45,9 +55,13 @@ impl fmt::Display for Ready {
             "broker {} is ready: clients {}, brokers {}",
             self.id, self.clients, self.brokers
         )?;
-        for (name, address) in
-            [("admin", &self.admin), ("amqp", &self.amqp), ("amqps", &self.amqps)]
-        {
+        for (name, address) in [
+            ("admin", &self.admin),
+            ("amqp", &self.amqp),
+            ("amqps", &self.amqps),
+            ("http", &self.http),
+            ("https", &self.https),
+        ] {
             if let Some(address) = address {
                 write!(f, ", {name} {address}")?;
             }
@@ -75,6 +89,8 @@ impl FromStr for Ready {
             admin: find("admin "),
             amqp: find("amqp "),
             amqps: find("amqps "),
+            http: find("http "),
+            https: find("https "),
         })
     }
 }
@@ -85,7 +101,7 @@ mod tests {
 
     #[test]
     fn what_a_broker_prints_can_be_read_back() {
-        for present in 0..8 {
+        for present in 0..32 {
             let port = |bit: u8| (present & bit != 0).then(|| format!("127.0.0.1:1{bit}"));
             let ready = Ready {
                 id: 7,
@@ -94,6 +110,8 @@ mod tests {
                 admin: port(1),
                 amqp: port(2),
                 amqps: port(4),
+                http: port(8),
+                https: port(16),
             };
             assert_eq!(ready.to_string().parse(), Ok(ready));
         }

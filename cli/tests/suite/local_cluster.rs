@@ -135,8 +135,17 @@ async fn the_demo_loses_nothing_and_leaves_nothing_behind() {
 async fn with_a_data_folder_everything_is_there_again_after_a_restart() {
     let temporary = tempfile::tempdir().unwrap();
     let data = temporary.path().join("kept");
-    let start =
-        ["dev", "--base-port", "0", "--amqp-base-port", "0", "--data", data.to_str().unwrap()];
+    let start = [
+        "dev",
+        "--base-port",
+        "0",
+        "--amqp-base-port",
+        "0",
+        "--http-base-port",
+        "0",
+        "--data",
+        data.to_str().unwrap(),
+    ];
 
     let dev = Dev::start(&start, temporary.path()).await;
     let connect = dev.addresses.clone();
@@ -172,7 +181,7 @@ async fn with_a_data_folder_everything_is_there_again_after_a_restart() {
 #[tokio::test]
 async fn amqp_declarations_survive_a_restore_and_a_backup() {
     let temporary = tempfile::tempdir().unwrap();
-    let start = ["dev", "--base-port", "0", "--amqp-base-port", "0"];
+    let start = ["dev", "--base-port", "0", "--amqp-base-port", "0", "--http-base-port", "0"];
     let dev = Dev::start(&start, temporary.path()).await;
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/definitions-format-8.json");
     let copy = temporary.path().join("copy.json");
@@ -192,7 +201,17 @@ async fn amqp_declarations_survive_a_restore_and_a_backup() {
 async fn backups_leave_out_exclusive_queues_and_their_bindings() {
     let dir = tempfile::tempdir().unwrap();
     let temporary = dir.path();
-    let start = ["dev", "--brokers", "1", "--base-port", "0", "--amqp-base-port", "0"];
+    let start = [
+        "dev",
+        "--brokers",
+        "1",
+        "--base-port",
+        "0",
+        "--amqp-base-port",
+        "0",
+        "--http-base-port",
+        "0",
+    ];
     let dev = Dev::start(&start, temporary).await;
     let at = dev.addresses.as_str();
     done(&["exchange", "declare", "shop", "--kind", "fanout", "--connect", at], temporary).await;
@@ -218,7 +237,17 @@ async fn brokers_die_with_the_process_that_started_them_even_when_it_is_killed()
     let temporary = tempfile::tempdir().unwrap();
     let data = temporary.path().join("kept");
     let mut dev = Dev::start(
-        &["dev", "--base-port", "0", "--amqp-base-port", "0", "--data", data.to_str().unwrap()],
+        &[
+            "dev",
+            "--base-port",
+            "0",
+            "--amqp-base-port",
+            "0",
+            "--http-base-port",
+            "0",
+            "--data",
+            data.to_str().unwrap(),
+        ],
         temporary.path(),
     )
     .await;
@@ -229,8 +258,11 @@ async fn brokers_die_with_the_process_that_started_them_even_when_it_is_killed()
 #[tokio::test]
 async fn a_killed_broker_of_dev_is_started_again_and_nothing_is_lost() {
     let temporary = tempfile::tempdir().unwrap();
-    let dev =
-        Dev::start(&["dev", "--base-port", "0", "--amqp-base-port", "0"], temporary.path()).await;
+    let dev = Dev::start(
+        &["dev", "--base-port", "0", "--amqp-base-port", "0", "--http-base-port", "0"],
+        temporary.path(),
+    )
+    .await;
     let connect = dev.addresses.clone();
     done(&["queue", "declare", "orders", "--connect", &connect], temporary.path()).await;
     done(
@@ -253,8 +285,10 @@ async fn a_killed_broker_of_dev_is_started_again_and_nothing_is_lost() {
 #[tokio::test]
 async fn a_subscription_receives_matching_messages_from_every_broker_and_leaves_no_queue() {
     let temporary = tempfile::tempdir().unwrap();
-    let (temporary, dev) =
-        (temporary.path(), Dev::start(&["dev", "--base-port", "0"], temporary.path()).await);
+    let (temporary, dev) = (
+        temporary.path(),
+        Dev::start(&["dev", "--base-port", "0", "--http-base-port", "0"], temporary.path()).await,
+    );
     let at = dev.addresses.as_str();
     done(&["exchange", "declare", "events", "--kind", "topic", "--connect", at], temporary).await;
     let consume =
@@ -285,7 +319,7 @@ async fn a_subscription_receives_matching_messages_from_every_broker_and_leaves_
 #[tokio::test]
 async fn consume_exec_acks_only_what_its_command_has_processed() {
     let temporary = tempfile::tempdir().unwrap();
-    let start = ["dev", "--base-port", "0", "--amqp-base-port", "0"];
+    let start = ["dev", "--base-port", "0", "--amqp-base-port", "0", "--http-base-port", "0"];
     let dev = Dev::start(&start, temporary.path()).await;
     let connect = ["--connect", dev.addresses.as_str()];
     let run = async |arguments: &[&str]| {
@@ -312,7 +346,7 @@ async fn consume_exec_acks_only_what_its_command_has_processed() {
 #[tokio::test]
 async fn consume_and_get_name_the_missing_replicas_of_a_queue_below_min_isr() {
     let temporary = tempfile::tempdir().unwrap();
-    let start = ["dev", "--base-port", "0", "--amqp-base-port", "0"];
+    let start = ["dev", "--base-port", "0", "--amqp-base-port", "0", "--http-base-port", "0"];
     let dev = Dev::start(&start, temporary.path()).await;
     let connect = ["--connect", dev.addresses.as_str()];
     let run =

@@ -29,7 +29,17 @@ impl Shell {
     /// A shell for the virtual host `eu west` of a new cluster, which has the queue `orders.eu`.
     async fn with_cluster() -> (Shell, Dev) {
         let mut shell = Shell::new();
-        let start = ["dev", "--brokers", "1", "--base-port", "0", "--amqp-base-port", "0"];
+        let start = [
+            "dev",
+            "--brokers",
+            "1",
+            "--base-port",
+            "0",
+            "--amqp-base-port",
+            "0",
+            "--http-base-port",
+            "0",
+        ];
         let dev = Dev::start(&start, shell.path()).await;
         shell.flags = format!("--connect {} --vhost 'eu west'", dev.addresses);
         shell.done("queue declare orders.eu --replicas 1").await;

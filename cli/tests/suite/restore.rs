@@ -15,7 +15,17 @@ struct Cluster {
 impl Cluster {
     async fn start() -> Cluster {
         let dir = tempfile::tempdir().unwrap();
-        let start = ["dev", "--brokers", "1", "--base-port", "0", "--amqp-base-port", "0"];
+        let start = [
+            "dev",
+            "--brokers",
+            "1",
+            "--base-port",
+            "0",
+            "--amqp-base-port",
+            "0",
+            "--http-base-port",
+            "0",
+        ];
         Cluster { dev: Dev::start(&start, dir.path()).await, dir }
     }
 

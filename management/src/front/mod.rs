@@ -33,6 +33,10 @@ use rate::RateLimiter;
 /// The most requests that may run at once, including those whose client has left.
 const REQUESTS_MAX: usize = 256;
 
+/// Headers by which a proxy says that the client is elsewhere. Anyone can send them, so they only
+/// ever reduce what a request may do.
+const PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
+
 pub(crate) struct Front {
     assets: Assets,
     rate: RateLimiter,
@@ -60,8 +64,9 @@ impl Front {
         }
     }
 
-    pub async fn respond(&self, request: Request, peer: Peer) -> Response {
+    pub async fn respond(&self, request: Request, mut peer: Peer) -> Response {
         let (mut parts, body) = request.into_parts();
+        peer.local &= !PROXY_HEADERS.iter().any(|name| parts.headers.contains_key(*name));
         trim_trailing_slash(&mut parts.uri);
         let from_ui = credentials::is_from_ui(&parts);
         let mut response = self.dispatch(parts, body, peer).await.into_response();

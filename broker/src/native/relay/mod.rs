@@ -6,6 +6,7 @@
 //! order with the connection's settles, pulls and detaches. Only their replies are awaited in
 //! tasks.
 
+pub(super) mod delegated;
 mod delete;
 mod requests;
 
@@ -27,19 +28,24 @@ use crate::relay::link_origin;
 const SPARE_REQUESTS: usize = 65_536;
 
 /// Serves a relay connection until it closes. The caller has established that the other end is a
-/// broker of this cluster, so there is no login and no admission control.
+/// broker of this cluster, so there is no admission control. With a delegated login, the
+/// connection is an ordinary session of that user instead.
 pub async fn serve_relay(
     mut stream: Box<dyn Duplex>,
     service: Arc<Service>,
     shutdown: CancellationToken,
 ) {
-    let service = service.for_relay();
     let greeting = perform_relay_handshake(&mut stream, &service);
     let greeting = tokio::time::timeout(service.handshake_timeout, greeting);
     match shutdown.run_until_cancelled(greeting).await {
         Some(Ok(Ok(greeted))) => {
-            let relay_origin = link_origin(&greeted.hello.client_name);
-            let service = Arc::new(Service { relay_origin, ..service });
+            let service = match greeted.hello.login {
+                Some(_) => service,
+                None => {
+                    let relay_origin = link_origin(&greeted.hello.client_name);
+                    Arc::new(Service { relay_origin, ..service.for_relay() })
+                }
+            };
             Session::serve(stream, greeted, service, shutdown).await;
         }
         Some(Ok(Err(HandshakeError::Rejected(error)))) => {

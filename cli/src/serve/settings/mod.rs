@@ -5,6 +5,7 @@ pub mod docs;
 
 mod amqp;
 mod bounds;
+pub(super) mod http;
 mod login;
 mod monitoring;
 mod quotas;
@@ -93,6 +94,8 @@ pub struct Settings {
     pub network: NetworkSettings,
     #[command(flatten)]
     pub amqp: amqp::AmqpSettings,
+    #[command(flatten)]
+    pub http: http::HttpSettings,
     #[command(flatten)]
     pub tls: TlsSettings,
     #[command(flatten)]

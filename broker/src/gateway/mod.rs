@@ -1,0 +1,180 @@
+//! The gateway: the broker's side of the management HTTP ports. The broker accepts connections,
+//! checks passwords and opens sessions for the callers. The HTTP service itself is a client of the
+//! cluster, and lives outside this crate.
+
+mod listener;
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bellwether_protocol::client::LoginStart;
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation};
+use bellwether_protocol::names::UserName;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use crate::auth::{Delegation, Login, PasswordError, User};
+pub use crate::listener::Duplex;
+use crate::metadata::Catalog;
+use crate::relay::RelayDialer;
+use crate::telemetry::metrics::Metrics;
+pub(crate) use listener::serve;
+
+/// The name and the password of a development cluster's built-in user.
+const GUEST: &str = "guest";
+
+/// Serves the connections of the management ports.
+#[async_trait]
+pub trait HttpService: Send + Sync {
+    /// Serves one connection. It must finish its request and return once `closing` is cancelled.
+    async fn serve(&self, stream: Box<dyn Duplex>, peer: HttpPeer, closing: CancellationToken);
+}
+
+/// Creates the HTTP service. It is called once, if the broker has a management port.
+pub type StartHttp = Box<dyn FnOnce(Gateway) -> Arc<dyn HttpService>>;
+
+/// The other end of an HTTP connection.
+#[derive(Clone, Copy, Debug)]
+pub struct HttpPeer {
+    pub address: IpAddr,
+    pub tls: bool,
+    /// Whether the client is on this machine, and not behind a proxy that is.
+    pub local: bool,
+    /// Whether the port accepts passwords on this connection.
+    pub may_log_in: bool,
+}
+
+/// Why a login failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LoginError {
+    /// The credentials are wrong, or no longer valid.
+    Refused(&'static str),
+    /// The address has failed too often. The password was not checked.
+    Throttled,
+    /// The broker cannot check passwords now.
+    Unavailable(String),
+}
+
+/// Logins and sessions for HTTP callers. Where a user is `None`, it is the guest of a development
+/// cluster, who has full access.
+#[derive(Clone)]
+pub struct Gateway {
+    pub(crate) catalog: Catalog,
+    pub(crate) login: Arc<Login>,
+    pub(crate) dialer: Arc<dyn RelayDialer>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) admits_guest: bool,
+}
+
+impl Gateway {
+    /// This broker's id.
+    #[must_use]
+    pub fn broker(&self) -> BrokerId {
+        self.catalog.me()
+    }
+
+    /// Checks a password, with the throttle and the cache of the AMQP ports.
+    ///
+    /// # Errors
+    /// The same error for an unknown user and a wrong password.
+    pub async fn log_in(
+        &self,
+        name: &str,
+        password: &str,
+        peer: HttpPeer,
+    ) -> Result<(UserName, Option<Arc<User>>), LoginError> {
+        let users = self.catalog.users().map_err(|error| LoginError::Unavailable(error.message))?;
+        let name = UserName::new(name).map_err(|_| self.refuse(None, peer))?;
+        let checked = match self.is_guest(&name, peer) && users.get(&name).is_none() {
+            // This password is public, so there is nothing to throttle.
+            true if password == GUEST => Ok(None),
+            true => Err(PasswordError::Refused),
+            false => {
+                let address = Some(peer.address);
+                self.login.check_password(&users, address, &name, password).await.map(Some)
+            }
+        };
+        match checked {
+            Ok(user) => Ok((name, user)),
+            Err(PasswordError::Refused) => Err(self.refuse(Some(&name), peer)),
+            Err(PasswordError::Throttled) => {
+                self.metrics.logins_failed.increment();
+                Err(LoginError::Throttled)
+            }
+            Err(PasswordError::Unavailable) => Err(LoginError::Unavailable(
+                "the password could not be verified; try again".to_owned(),
+            )),
+        }
+    }
+
+    /// The present record of a user who logged in with [`User::credentials_id`].
+    ///
+    /// # Errors
+    /// The login is no longer valid, or the broker has not loaded the users.
+    pub fn resume(
+        &self,
+        name: &UserName,
+        credentials_id: Option<&[u8; 32]>,
+        peer: HttpPeer,
+    ) -> Result<Option<Arc<User>>, LoginError> {
+        let users = self.catalog.users().map_err(|error| LoginError::Unavailable(error.message))?;
+        match (users.get(name), credentials_id) {
+            (Some(user), Some(id)) if user.has_credentials(id) => Ok(Some(Arc::clone(user))),
+            (None, None) if self.is_guest(name, peer) => Ok(None),
+            _ => Err(LoginError::Refused("the user was deleted or changed; log in again")),
+        }
+    }
+
+    /// Connects to a broker, which may be this one. The stream carries the client protocol, and a
+    /// hello with the returned login makes it an ordinary session of the user.
+    ///
+    /// # Errors
+    /// The broker is not live or cannot be reached.
+    pub async fn dial(
+        &self,
+        broker: BrokerId,
+        name: &UserName,
+        credentials_id: Option<[u8; 32]>,
+        peer: HttpPeer,
+    ) -> io::Result<(Box<dyn Duplex>, LoginStart)> {
+        let live = self.catalog.live_brokers();
+        let record = live.iter().find(|record| record.incarnation.broker == broker);
+        let (to, link_is_secured) = match record {
+            // The pipe to this broker works in any incarnation, and while it is unregistered.
+            _ if broker == self.broker() => {
+                (BrokerLife { broker, incarnation: Incarnation(0) }, true)
+            }
+            Some(record) => (record.incarnation, record.peer_tls),
+            None => return Err(io::Error::other("the broker is not live")),
+        };
+        let stream = self.dialer.dial(to).await?;
+        let delegation = Delegation {
+            user: name.as_str().to_owned(),
+            credentials_id,
+            from: peer.address,
+            secured: link_is_secured && (peer.tls || peer.address.is_loopback()),
+        };
+        Ok((stream, delegation.to_login()))
+    }
+
+    fn is_guest(&self, name: &UserName, peer: HttpPeer) -> bool {
+        self.admits_guest && peer.local && name.as_str() == GUEST
+    }
+
+    fn refuse(&self, user: Option<&UserName>, peer: HttpPeer) -> LoginError {
+        self.metrics.logins_failed.increment();
+        if let Some(times) = self.login.login_failure_log.record() {
+            warn!(user = user.map(UserName::as_str), from = ?Some(peer.address), times, "login failed");
+        }
+        // An operator who has not turned logins on may not know that this port needs a user.
+        LoginError::Refused(match self.login.required || self.admits_guest {
+            true => "unknown user or wrong password",
+            false => {
+                "unknown user or wrong password. There is no default user: create one with \
+                 `bellwether user add NAME --tag administrator`"
+            }
+        })
+    }
+}

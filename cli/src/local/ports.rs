@@ -1,0 +1,62 @@
+//! The choice of AMQP and HTTP ports for a local cluster.
+
+/// The ports that `dev` opens and `demo` does not.
+#[derive(Clone, Copy, Debug)]
+pub struct OptionalPorts {
+    pub amqp: Ports,
+    pub http: Ports,
+}
+
+/// Where the brokers listen for one protocol, with one port each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ports {
+    Disabled,
+    /// From the protocol's standard port upwards. A broker whose port turns out to be taken uses a
+    /// free one.
+    Standard(u16),
+    /// From this port upwards.
+    From(u16),
+    /// Free ports, picked by the OS.
+    Any,
+}
+
+impl OptionalPorts {
+    pub const DISABLED: OptionalPorts =
+        OptionalPorts { amqp: Ports::Disabled, http: Ports::Disabled };
+}
+
+impl Ports {
+    /// Follows `base_port`, or else takes the standard ports if all of them are free.
+    pub fn choose(protocol: &str, standard: u16, base_port: Option<u16>, brokers: u16) -> Ports {
+        match base_port {
+            Some(0) => Ports::Any,
+            Some(first) => Ports::From(first),
+            None => match first_port_in_use(standard, standard + brokers - 1) {
+                None => Ports::Standard(standard),
+                Some(taken) => {
+                    eprintln!(
+                        "Port {taken} is in use, so this cluster uses free ports for {protocol}. \
+                         Use --{}-base-port PORT to choose them.",
+                        protocol.to_lowercase()
+                    );
+                    Ports::Any
+                }
+            },
+        }
+    }
+
+    /// The listen address of broker `index`, counted from 0.
+    pub fn address(self, index: u16) -> Option<String> {
+        let port = match self {
+            Ports::Disabled => return None,
+            Ports::Standard(first) | Ports::From(first) => first + index,
+            Ports::Any => 0,
+        };
+        Some(format!("127.0.0.1:{port}"))
+    }
+}
+
+/// The first port in `first..=last` that cannot be bound.
+pub fn first_port_in_use(first: u16, last: u16) -> Option<u16> {
+    (first..=last).find(|port| std::net::TcpListener::bind(("127.0.0.1", *port)).is_err())
+}
