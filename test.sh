@@ -76,6 +76,7 @@ fi
 step "Test build" "${tests[@]}" --no-run --quiet
 step "Tests" "${tests[@]}" -- "$@"
 if [ $# -eq 0 ] && [ "$tier" != quick ]; then
+    step "HTTP API and web UI" integration-tests/management/run.sh
     step "Chaos" "$target/debug/chaos" --seed 1 --minutes 0.3 --faults kill,pause,term,zk-kill
     step "Demo" "$BELLWETHER_BIN" demo --json
 fi
