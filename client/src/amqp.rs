@@ -1,5 +1,7 @@
 //! Reading and recreating what AMQP clients have declared, as a backup and its restore do.
 
+use std::collections::BTreeMap;
+
 use bellwether_protocol::client::{
     AmqpDeclaration, AmqpRequest, Destination, ExchangeOptions, QueueOptions, Request, Response,
 };
@@ -20,13 +22,46 @@ impl Client {
         let mut all: Vec<(Destination, AmqpDeclaration)> = Vec::new();
         loop {
             let after = all.last().map(|(name, _)| name.clone());
-            let request = Request::Amqp(AmqpRequest::ListDeclarations { after });
-            match self.call_if_supported(request).await? {
-                Some(Response::AmqpDeclarations(page)) if !page.is_empty() => all.extend(page),
-                // Nothing can be declared over AMQP while an older broker is in the cluster.
-                Some(Response::AmqpDeclarations(_)) | None => return Ok(all),
-                Some(other) => return Err(unexpected(&other).into()),
+            let page = self.amqp_declarations_after(after).await?;
+            if page.is_empty() {
+                return Ok(all);
             }
+            all.extend(page);
+        }
+    }
+
+    /// Like [`Client::amqp_declarations`], for the exchanges only.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`].
+    pub async fn amqp_exchange_declarations(
+        &self,
+    ) -> Result<BTreeMap<ExchangeName, AmqpDeclaration>, QueryError> {
+        let mut all: BTreeMap<ExchangeName, AmqpDeclaration> = BTreeMap::new();
+        loop {
+            let after = all.last_key_value().map(|(name, _)| Destination::Exchange(name.clone()));
+            let page = self.amqp_declarations_after(after).await?;
+            if page.is_empty() {
+                return Ok(all);
+            }
+            for (name, declaration) in page {
+                // Queues follow the last exchange.
+                let Destination::Exchange(name) = name else { return Ok(all) };
+                all.insert(name, declaration);
+            }
+        }
+    }
+
+    async fn amqp_declarations_after(
+        &self,
+        after: Option<Destination>,
+    ) -> Result<Vec<(Destination, AmqpDeclaration)>, QueryError> {
+        let request = Request::Amqp(AmqpRequest::ListDeclarations { after });
+        match self.call_if_supported(request).await? {
+            Some(Response::AmqpDeclarations(page)) => Ok(page),
+            Some(other) => Err(unexpected(&other).into()),
+            // Nothing can be declared over AMQP while an older broker is in the cluster.
+            None => Ok(Vec::new()),
         }
     }
 

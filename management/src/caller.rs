@@ -8,7 +8,7 @@ use bellwether_client::{Client, VirtualHost};
 
 use crate::error::ApiError;
 use crate::gateway::{Identity, Node, Peer, Tag};
-use crate::pool::Pool;
+use crate::pool::{IdleProducers, Pool};
 
 /// An extractor for the user who made the request. The user has at least one tag.
 #[derive(Clone)]
@@ -51,6 +51,11 @@ impl Caller {
     /// The user may not use the virtual host, or no broker can be reached.
     pub async fn client(&self, host: &VirtualHost) -> Result<Client, ApiError> {
         Ok(self.pool.client(&self.identity, host, self.peer).await?)
+    }
+
+    /// The unused producers of [`Caller::client`].
+    pub(crate) fn idle_producers(&self, host: &VirtualHost) -> IdleProducers {
+        self.pool.producers(&self.identity, host, self.peer)
     }
 
     /// A client for requests that concern no particular virtual host.

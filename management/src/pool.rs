@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-use bellwether_client::{Client, ConnectError, UserName, VirtualHost};
+use bellwether_client::{Client, ConnectError, Producer, UserName, VirtualHost};
 use tokio::sync::OnceCell;
 
 use crate::gateway::{Gateway, Identity, Peer};
@@ -17,6 +17,9 @@ const CLIENTS_MAX: usize = 128;
 /// Longer than the usual polling interval of monitoring tools.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 
+/// Producers kept per client. Requests beyond this many at once start their own.
+const IDLE_PRODUCERS_MAX: usize = 8;
+
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key {
     user: UserName,
@@ -25,10 +28,29 @@ struct Key {
     peer: Peer,
 }
 
+#[derive(Clone)]
 struct Entry {
     /// Concurrent requests share one attempt to connect.
     client: Arc<OnceCell<Client>>,
+    producers: IdleProducers,
     last_used: Instant,
+}
+
+/// The producers of one client that no request is using.
+#[derive(Clone, Default)]
+pub(crate) struct IdleProducers(Arc<Mutex<Vec<Producer>>>);
+
+impl IdleProducers {
+    pub fn take(&self) -> Option<Producer> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).pop()
+    }
+
+    pub fn put(&self, producer: Producer) {
+        let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if idle.len() < IDLE_PRODUCERS_MAX {
+            idle.push(producer);
+        }
+    }
 }
 
 pub(crate) struct Pool {
@@ -54,17 +76,21 @@ impl Pool {
         host: &VirtualHost,
         peer: Peer,
     ) -> Result<Client, ConnectError> {
+        let cell = self.entry(identity, host, peer).client;
+        cell.get_or_try_init(|| self.gateway.connect(identity, host, peer)).await.cloned()
+    }
+
+    pub fn producers(&self, identity: &Identity, host: &VirtualHost, peer: Peer) -> IdleProducers {
+        self.entry(identity, host, peer).producers
+    }
+
+    fn entry(&self, identity: &Identity, host: &VirtualHost, peer: Peer) -> Entry {
         let key = Key {
             user: identity.name.clone(),
             credentials_id: identity.credentials_id,
             host: host.clone(),
             peer,
         };
-        let cell = self.cell(key);
-        cell.get_or_try_init(|| self.gateway.connect(identity, host, peer)).await.cloned()
-    }
-
-    fn cell(&self, key: Key) -> Arc<OnceCell<Client>> {
         let mut entries = self.entries();
         if entries.len() >= CLIENTS_MAX && !entries.contains_key(&key) {
             // Failed attempts go first, so that they cannot push out working clients.
@@ -75,9 +101,10 @@ impl Pool {
             }
         }
         let last_used = Instant::now();
-        let entry = entries.entry(key).or_insert(Entry { client: Arc::default(), last_used });
+        let (client, producers) = Default::default();
+        let entry = entries.entry(key).or_insert(Entry { client, producers, last_used });
         entry.last_used = last_used;
-        Arc::clone(&entry.client)
+        entry.clone()
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<Key, Entry>> {

@@ -16,7 +16,7 @@ mod wire;
 
 pub use arguments::{
     ARGUMENTS_JSON_BYTES_MAX, STANDARD_EXCHANGES, arguments_json, binding_arguments,
-    consumer_priority, exchange_options, queue_options,
+    consumer_priority, exchange_options, field_json, queue_options,
 };
 pub use exception::{Exception, ReplyCode};
 pub use frame::{

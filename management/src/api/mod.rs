@@ -1,19 +1,79 @@
 //! RabbitMQ's management HTTP API, and the list of all routes.
+//!
+//! Handlers translate between RabbitMQ's JSON and the caller's clients. The broker checks the
+//! permissions; a handler checks a tag only where RabbitMQ demands more than the broker does.
 
+mod absent;
+mod bindings;
+mod clients;
+mod exchanges;
+mod figures;
+mod health;
+mod input;
+mod listing;
+mod messages;
+mod nodes;
 mod openapi;
+mod overview;
+mod policies;
+mod queues;
 mod route;
+mod scope;
+mod users;
+mod vhosts;
 
-use axum::Router;
+use axum::http::StatusCode;
+use axum::{Json, Router};
+use serde_json::Value;
 
 pub(crate) use route::Route;
 
+use crate::ApiError;
+
+/// Only the broker creates queues and exchanges whose names begin with this.
+const RESERVED_PREFIX: &str = "amq.";
+
+type Answer = Result<Json<Value>, ApiError>;
+type Status = Result<StatusCode, ApiError>;
+
 /// Every route under `/api`, except the web UI's login, which `front` handles.
 fn all_routes() -> Vec<Route> {
-    let groups = [openapi::routes()];
+    let groups = [
+        openapi::routes(),
+        overview::routes(),
+        nodes::routes(),
+        health::routes(),
+        vhosts::routes(),
+        queues::routes(),
+        exchanges::routes(),
+        bindings::routes(),
+        messages::routes(),
+        policies::routes(),
+        users::routes(),
+        clients::routes(),
+        absent::routes(),
+    ];
     groups.into_iter().flatten().collect()
 }
 
 pub(crate) fn router() -> Router {
     let add = |router: Router, route: Route| router.route(route.doc.path, route.handler);
     all_routes().into_iter().fold(Router::new(), add)
+}
+
+fn put_status(created: bool) -> StatusCode {
+    if created { StatusCode::CREATED } else { StatusCode::NO_CONTENT }
+}
+
+fn reserved(kind: &str, name: &str) -> ApiError {
+    let reason = format!("{kind} name '{name}' contains reserved prefix '{RESERVED_PREFIX}*'");
+    ApiError::not_authorised(reason)
+}
+
+/// `object` with the fields of `more`, which may be null.
+fn merge(mut object: Value, more: Value) -> Value {
+    if let (Some(fields), Value::Object(more)) = (object.as_object_mut(), more) {
+        fields.extend(more);
+    }
+    object
 }

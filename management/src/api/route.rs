@@ -76,6 +76,16 @@ impl Route {
         self
     }
 
+    /// Documents the answers of a `PUT`.
+    pub(super) fn creates(self) -> Route {
+        self.status(201, "Created").status(204, "It existed, and is now as requested")
+    }
+
+    /// Documents the answer of a request that returns nothing.
+    pub(super) fn done(self) -> Route {
+        self.status(204, "Done")
+    }
+
     /// Documents a status code. The errors that any route can return need no call.
     pub fn status(mut self, code: u16, meaning: &'static str) -> Route {
         self.doc.statuses.push((code, meaning));

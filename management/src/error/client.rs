@@ -3,10 +3,11 @@
 
 use bellwether_client::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,
-    FlushError, InvalidArguments, InvalidMessage, InvalidName, InvalidPassword, MoveError,
-    MoveFailure, Outcome, PolicyError, ProducerError, PublishError, PurgeError, QueryError,
-    RecoverError, SettingError, SettleError, UserError,
+    FlushError, InvalidArguments, InvalidMessage, InvalidName, InvalidPassword, ManageError,
+    MoveError, MoveFailure, Outcome, PolicyError, ProducerError, PublishError, PurgeError,
+    QueryError, RecoverError, SettingError, SettleError, UserError,
 };
+use bellwether_definitions::Invalid;
 
 use super::ApiError;
 
@@ -56,6 +57,11 @@ from_operation_errors! {
     }
     DeleteError { NotFound => not_found_because, InvalidName | InUse | NotAllowed => bad_request }
     DrainError { NoSuchBroker => not_found_because, InvalidName => bad_request }
+    ManageError {
+        NoSuchUser => not_found_because,
+        AccessRefused => not_authorised,
+        InvalidName | Invalid | NotAllowed | LimitReached => bad_request
+    }
     MoveFailure { NoSuchQueue => not_found_because, InvalidName | NotAllowed => bad_request }
     PolicyError { InvalidName | InvalidOption | NotAllowed | LimitReached => bad_request }
     ProducerError { InvalidName => bad_request }
@@ -88,7 +94,7 @@ macro_rules! from_invalid_input {
     )*};
 }
 
-from_invalid_input!(InvalidArguments, InvalidMessage, InvalidName, InvalidPassword);
+from_invalid_input!(Invalid, InvalidArguments, InvalidMessage, InvalidName, InvalidPassword);
 
 impl From<FlushError> for ApiError {
     fn from(error: FlushError) -> ApiError {

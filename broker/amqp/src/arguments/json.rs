@@ -26,13 +26,14 @@ pub fn arguments_json(arguments: &Table) -> Result<Map<String, Value>, Exception
 fn object(table: &Table) -> Map<String, Value> {
     let mut object = Map::new();
     for (name, field) in &table.0 {
-        object.entry(name).or_insert_with(|| value(field));
+        object.entry(name).or_insert_with(|| field_json(field));
     }
     object
 }
 
-/// Recurses once per level, and decoding limits the number of levels.
-fn value(field: &Field) -> Value {
+/// Converts one value as [`arguments_json`] does. Recurses once per level, and decoding limits the
+/// number of levels.
+pub fn field_json(field: &Field) -> Value {
     match field {
         Field::Bool(value) => (*value).into(),
         Field::I8(_)
@@ -46,7 +47,7 @@ fn value(field: &Field) -> Value {
         Field::F64(value) => (*value).into(),
         Field::Decimal { scale, value } => decimal(*scale, *value).into(),
         Field::LongString(bytes) | Field::Bytes(bytes) => String::from_utf8_lossy(bytes).into(),
-        Field::Array(fields) => fields.iter().map(value).collect(),
+        Field::Array(fields) => fields.iter().map(field_json).collect(),
         Field::Timestamp(seconds) => (*seconds).into(),
         Field::Table(table) => object(table).into(),
         Field::Void => Value::Null,

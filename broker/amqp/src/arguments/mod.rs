@@ -10,7 +10,7 @@ mod routing;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-pub use self::json::{ARGUMENTS_JSON_BYTES_MAX, arguments_json};
+pub use self::json::{ARGUMENTS_JSON_BYTES_MAX, arguments_json, field_json};
 pub use self::queue::queue_options;
 pub use self::routing::{STANDARD_EXCHANGES, binding_arguments, exchange_options};
 use crate::{Exception, Field, ReplyCode, Table};

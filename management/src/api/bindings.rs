@@ -1,0 +1,196 @@
+//! Bindings: `/api/bindings`, and the bindings of one queue or exchange.
+
+use axum::http::{HeaderName, StatusCode, header};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bellwether_client::{
+    Binding, Client, Destination, ExchangeKind, ExchangeName, QueueName, RoutingKey, VirtualHost,
+};
+use bellwether_definitions::binding;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+use super::exchanges::{create_if_standard, exchange_name, named_exchange};
+use super::input::{Fields, Segments};
+use super::listing::Listing;
+use super::{Answer, Route, Status, scope};
+use crate::{ApiError, Caller};
+
+/// The characters that RabbitMQ escapes in a properties key.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'_');
+
+/// The paths of the bindings between two ends, and of one of them.
+const BETWEEN: [(&str, &str); 2] = [
+    (
+        "/api/bindings/{vhost}/e/{source}/q/{queue}",
+        "/api/bindings/{vhost}/e/{source}/q/{queue}/{properties_key}",
+    ),
+    (
+        "/api/bindings/{vhost}/e/{source}/e/{exchange}",
+        "/api/bindings/{vhost}/e/{source}/e/{exchange}/{properties_key}",
+    ),
+];
+
+pub(super) fn routes() -> Vec<Route> {
+    let example = json!({
+        "source": "events", "vhost": "/", "destination": "orders", "destination_type": "queue",
+        "routing_key": "order.#", "arguments": {}, "properties_key": "order.%23",
+    });
+    let lists = [
+        Route::get("/api/bindings", list, "The bindings of all virtual hosts"),
+        Route::get("/api/bindings/{vhost}", list, "The bindings of a virtual host"),
+        Route::get("/api/queues/{vhost}/{name}/bindings", to_queue, "The bindings to a queue"),
+        Route::get("/api/exchanges/{vhost}/{name}/bindings/source", from, "Outgoing bindings"),
+        Route::get("/api/exchanges/{vhost}/{name}/bindings/destination", to, "Incoming bindings"),
+    ];
+    let between = BETWEEN.into_iter().flat_map(|(all, one)| {
+        [
+            Route::get(all, list_between, "The bindings between two ends").lists(example.clone()),
+            Route::post(all, bind, "Create a binding")
+                .body(json!({ "routing_key": "order.#", "arguments": {} }), &[])
+                .status(201, "The binding exists, at the path in the Location header"),
+            Route::get(one, show, "A binding").shows(example.clone()),
+            Route::delete(one, unbind, "Delete a binding").done(),
+        ]
+    });
+    lists.into_iter().map(|route| route.lists(example.clone())).chain(between).collect()
+}
+
+async fn list(caller: Caller, path: Segments, listing: Listing) -> Answer {
+    let mut all = Vec::new();
+    for host in scope::hosts(&caller, &path).await? {
+        let client = caller.client(&host).await?;
+        let (implicit, stored) = (implicit_bindings(&client).await?, client.bindings(None).await?);
+        all.extend(implicit.iter().chain(&stored).map(|one| to_json(one, &host)));
+    }
+    listing.all(all)
+}
+
+async fn to_queue(caller: Caller, path: Segments, listing: Listing) -> Answer {
+    let (client, queue) = (scope::client(&caller, &path).await?, QueueName::new(path.get("name"))?);
+    // Fails if the queue does not exist.
+    client.queue_condition(&queue).await?;
+    let stored = client.bindings(Some(queue.as_str())).await?;
+    answer(&listing, &client, [implicit_binding(queue)?].into_iter().chain(stored))
+}
+
+async fn from(caller: Caller, path: Segments, listing: Listing) -> Answer {
+    let (client, source) = (scope::client(&caller, &path).await?, exchange_name(path.get("name"))?);
+    let all = match source.is_default() {
+        true => implicit_bindings(&client).await?,
+        false => client.bindings(None).await?,
+    };
+    answer(&listing, &client, all.into_iter().filter(|one| one.exchange == source))
+}
+
+async fn to(caller: Caller, path: Segments, listing: Listing) -> Answer {
+    let (client, name) = (scope::client(&caller, &path).await?, exchange_name(path.get("name"))?);
+    answer(&listing, &client, client.bindings_to(Some(Destination::Exchange(name))).await?)
+}
+
+async fn list_between(caller: Caller, path: Segments, listing: Listing) -> Answer {
+    let client = scope::client(&caller, &path).await?;
+    answer(&listing, &client, between(&client, &path).await?)
+}
+
+async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
+    let client = scope::client(&caller, &path).await?;
+    listing.one(to_json(&find(&client, &path).await?, client.virtual_host()))
+}
+
+async fn bind(
+    caller: Caller,
+    path: Segments,
+    body: Fields,
+) -> Result<(StatusCode, [(HeaderName, String); 1]), ApiError> {
+    let client = scope::client(&caller, &path).await?;
+    let (source, destination) = (named_exchange(path.get("source"))?, destination(&path)?);
+    let kind = kind_of(&client, &source).await?;
+    let Some(binding) = binding::parse(source, kind, destination, body.json())? else {
+        let reason = "this binding could route no message: it leads back to its source, or \
+                      x-match is 'any' and there is no header to match";
+        return Err(ApiError::bad_request(reason));
+    };
+    if let Destination::Exchange(name) = &binding.destination {
+        create_if_standard(&client, name).await?;
+    }
+    let escape = |text: &str| utf8_percent_encode(text, ESCAPED).to_string();
+    let key = properties_key(&binding).split('~').map(escape).collect::<Vec<_>>().join("~");
+    let location = format!("{}/{key}", escape(binding.destination.name()));
+    client.bind_with(binding).await?;
+    Ok((StatusCode::CREATED, [(header::LOCATION, location)]))
+}
+
+async fn unbind(caller: Caller, path: Segments) -> Status {
+    let client = scope::client(&caller, &path).await?;
+    named_exchange(path.get("source"))?;
+    client.unbind_with(find(&client, &path).await?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+async fn kind_of(client: &Client, name: &ExchangeName) -> Result<ExchangeKind, ApiError> {
+    if let Some(found) = client.exchanges().await?.iter().find(|one| one.name == *name) {
+        return Ok(found.options.kind);
+    }
+    create_if_standard(client, name).await?.ok_or_else(|| {
+        let host = client.virtual_host();
+        ApiError::not_found_because(format!("no exchange '{name}' in vhost '{host}'"))
+    })
+}
+
+fn destination(path: &Segments) -> Result<Destination, ApiError> {
+    Ok(match path.optional("queue") {
+        Some(queue) => Destination::Queue(QueueName::new(queue)?),
+        None => Destination::Exchange(named_exchange(path.get("exchange"))?),
+    })
+}
+
+async fn between(client: &Client, path: &Segments) -> Result<Vec<Binding>, ApiError> {
+    let source = exchange_name(path.get("source"))?;
+    let mut bindings = client.bindings_to(Some(destination(path)?)).await?;
+    bindings.retain(|binding| binding.exchange == source);
+    Ok(bindings)
+}
+
+async fn find(client: &Client, path: &Segments) -> Result<Binding, ApiError> {
+    let key = path.get("properties_key");
+    // Some tools put the key into the path as it is, so that it is decoded once too often.
+    let mut bindings = between(client, path).await?;
+    let exact = bindings.iter().position(|one| properties_key(one) == key);
+    let is_decoded = |one: &Binding| one.arguments.is_empty() && one.routing_key.as_str() == key;
+    let found = exact.or_else(|| bindings.iter().position(is_decoded));
+    Ok(bindings.swap_remove(found.ok_or_else(ApiError::not_found)?))
+}
+
+/// The bindings of the default exchange, which are not stored.
+async fn implicit_bindings(client: &Client) -> Result<Vec<Binding>, ApiError> {
+    client.queues().await?.into_iter().map(|queue| implicit_binding(queue.name)).collect()
+}
+
+fn implicit_binding(queue: QueueName) -> Result<Binding, ApiError> {
+    let key = RoutingKey::new(&queue)?;
+    Ok(Binding::of_queue(ExchangeName::default(), queue, key))
+}
+
+fn answer(listing: &Listing, client: &Client, all: impl IntoIterator<Item = Binding>) -> Answer {
+    listing.all(all.into_iter().map(|one| to_json(&one, client.virtual_host())))
+}
+
+fn to_json(one: &Binding, host: &VirtualHost) -> Value {
+    let mut shown = binding::to_json(one, host);
+    shown["properties_key"] = properties_key(one).into();
+    shown
+}
+
+/// Tells apart the bindings between two ends: the escaped routing key and, after `~`, a hash of the
+/// arguments. Without arguments it equals RabbitMQ's key.
+fn properties_key(one: &Binding) -> String {
+    let key = utf8_percent_encode(one.routing_key.as_str(), ESCAPED).to_string();
+    let key = key.replace("%20", "+");
+    if one.arguments.is_empty() {
+        return if key.is_empty() { "~".to_owned() } else { key };
+    }
+    let arguments = binding::to_json(one, &VirtualHost::default())["arguments"].to_string();
+    format!("{key}~{}", URL_SAFE_NO_PAD.encode(&Sha256::digest(arguments)[..9]))
+}

@@ -1,0 +1,138 @@
+//! `/api/exchanges`: listing, declaring and deleting exchanges.
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use bellwether_client::{Client, DeclareError, ExchangeKind, ExchangeName, PolicyName};
+use bellwether_definitions::Exchange;
+use serde_json::{Value, json};
+
+use super::input::{Fields, Parameters, Segments};
+use super::listing::Listing;
+use super::{Answer, RESERVED_PREFIX, Route, Status, merge, put_status, reserved, scope};
+use crate::{ApiError, Caller};
+
+const ONE: &str = "/api/exchanges/{vhost}/{name}";
+
+pub(super) fn routes() -> Vec<Route> {
+    let body = json!({
+        "type": "topic", "durable": true, "auto_delete": false, "internal": false, "arguments": {},
+    });
+    let example = merge(body.clone(), json!({ "name": "events", "vhost": "/", "policy": "ae" }));
+    vec![
+        Route::get("/api/exchanges", list, "The exchanges of all virtual hosts")
+            .lists(example.clone()),
+        Route::get("/api/exchanges/{vhost}", list, "The exchanges of a virtual host")
+            .lists(example.clone()),
+        Route::get(ONE, show, "An exchange; amq.default names the default one").shows(example),
+        Route::put(ONE, declare, "Declare an exchange, as over AMQP").body(body, &[]).creates(),
+        Route::delete(ONE, delete, "Delete an exchange and its bindings")
+            .query("if-unused", json!(false), "Fail if it is the source of a binding.")
+            .done(),
+    ]
+}
+
+/// The exchange that a path segment names.
+pub(super) fn exchange_name(segment: &str) -> Result<ExchangeName, ApiError> {
+    Ok(ExchangeName::new(if segment == "amq.default" { "" } else { segment })?)
+}
+
+/// Like [`exchange_name`], for an operation that the default exchange does not permit.
+pub(super) fn named_exchange(segment: &str) -> Result<ExchangeName, ApiError> {
+    let refusal = || ApiError::not_authorised("operation not permitted on the default exchange");
+    Some(exchange_name(segment)?).filter(|name| !name.is_default()).ok_or_else(refusal)
+}
+
+/// Creates `name` if it is a standard exchange, because those are stored only from their first use.
+/// Returns its kind if so.
+pub(super) async fn create_if_standard(
+    client: &Client,
+    name: &ExchangeName,
+) -> Result<Option<ExchangeKind>, ApiError> {
+    let Some(standard) = Exchange::standard(name.as_str()) else { return Ok(None) };
+    match standard.declare(client).await {
+        // A native client has declared it, perhaps with other options.
+        Err(DeclareError::OptionsDiffer { .. }) => Ok(None),
+        declared => Ok(declared.map(|()| Some(standard.options.kind))?),
+    }
+}
+
+struct Found {
+    exchange: Exchange,
+    policy: Option<PolicyName>,
+    /// It was declared with the native protocol, which has no `durable` flag.
+    is_native: bool,
+}
+
+impl Found {
+    fn to_json(&self, client: &Client) -> Value {
+        let policy = self.policy.as_ref().map(|name| json!({ "policy": name.as_str() }));
+        merge(self.exchange.to_json(client.virtual_host()), policy.unwrap_or_default())
+    }
+}
+
+/// The exchanges of the client's virtual host, with the standard ones that are not stored yet.
+async fn load(client: &Client) -> Result<BTreeMap<ExchangeName, Found>, ApiError> {
+    let default = Exchange::existing(ExchangeName::default(), ExchangeKind::Direct.into(), None);
+    let unstored = |exchange: Exchange| {
+        (exchange.name.clone(), Found { exchange, policy: None, is_native: false })
+    };
+    let mut all: BTreeMap<_, _> = Exchange::all_standard().chain([default]).map(unstored).collect();
+    let stored = client.exchanges().await?;
+    let declarations = client.amqp_exchange_declarations().await?;
+    for summary in stored {
+        let declaration = declarations.get(&summary.name);
+        let exchange = Exchange::existing(summary.name.clone(), summary.options, declaration);
+        let is_native = declaration.is_none();
+        all.insert(summary.name, Found { exchange, policy: summary.policy, is_native });
+    }
+    Ok(all)
+}
+
+async fn list(caller: Caller, path: Segments, listing: Listing) -> Answer {
+    let mut all = Vec::new();
+    for host in scope::hosts(&caller, &path).await? {
+        let client = caller.client(&host).await?;
+        all.extend(load(&client).await?.values().map(|found| found.to_json(&client)));
+    }
+    listing.all(all)
+}
+
+async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
+    let (client, name) = (scope::client(&caller, &path).await?, exchange_name(path.get("name"))?);
+    listing.one(load(&client).await?.get(&name).ok_or_else(ApiError::not_found)?.to_json(&client))
+}
+
+async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
+    let (client, name) = (scope::client(&caller, &path).await?, named_exchange(path.get("name"))?);
+    let wanted = Exchange::parse(name.as_str(), body.with_default("durable", false).json())?;
+    let before = load(&client).await?.remove(&name);
+    let current = if name.as_str().starts_with(RESERVED_PREFIX) {
+        before.ok_or_else(|| reserved("exchange", name.as_str()))?
+    } else {
+        match wanted.declare(&client).await {
+            Ok(()) => return Ok(put_status(before.is_none())),
+            // The broker compares the arguments themselves, and AMQP compares what they mean.
+            Err(error @ DeclareError::OptionsDiffer { .. }) => {
+                load(&client).await?.remove(&name).ok_or(error)?
+            }
+            Err(error) => return Err(error.into()),
+        }
+    };
+    let durable = if current.is_native { wanted.durable } else { current.exchange.durable };
+    let Some(difference) = wanted.difference(&Exchange { durable, ..current.exchange }) else {
+        return Ok(StatusCode::NO_CONTENT);
+    };
+    let what = format!("exchange '{name}' in vhost '{}'", client.virtual_host());
+    Err(ApiError::bad_request(difference.inequivalent(&what)))
+}
+
+async fn delete(caller: Caller, path: Segments, parameters: Parameters) -> Status {
+    let (client, name) = (scope::client(&caller, &path).await?, named_exchange(path.get("name"))?);
+    if name.as_str().starts_with(RESERVED_PREFIX) {
+        let reason = format!("deletion of system exchange '{name}' not allowed");
+        return Err(ApiError::not_authorised(reason));
+    }
+    client.delete_exchange_with(&name, parameters.flag("if-unused")?).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,202 @@
+//! Message counts and rates in RabbitMQ's form: each figure `X` has an `X_details` object with its
+//! rate and, on request, its samples.
+
+use bellwether_client::stats::{HistoryPoint, Rate, Rates, Totals, Traffic};
+use serde_json::{Value, json};
+
+use super::input::Parameters;
+use super::{Route, merge};
+use crate::ApiError;
+
+/// The history of a queue or of a total, and the parts of it that the caller wants.
+#[derive(Clone, Copy, Default)]
+pub(super) struct History<'a> {
+    /// Oldest first.
+    points: &'a [HistoryPoint],
+    lengths: Option<Range>,
+    rates: Option<Range>,
+}
+
+#[derive(Clone, Copy)]
+struct Range {
+    age_ms: u64,
+    step_ms: u64,
+}
+
+struct Sample {
+    at_ms: u64,
+    value: f64,
+    /// For a counter, its rate at that time.
+    rate: Option<f64>,
+}
+
+impl<'a> History<'a> {
+    pub fn new(points: &'a [HistoryPoint], query: &Parameters) -> Result<History<'a>, ApiError> {
+        let range = |age, step| -> Result<_, ApiError> {
+            let step_ms = query.number(step)?.unwrap_or(1).max(1).saturating_mul(1000);
+            Ok(query.number(age)?.map(|age| Range { age_ms: age.saturating_mul(1000), step_ms }))
+        };
+        let lengths = range("lengths_age", "lengths_incr")?;
+        Ok(History { points, lengths, rates: range("msg_rates_age", "msg_rates_incr")? })
+    }
+
+    /// `messages`, `messages_ready` and `messages_unacknowledged`, with their details.
+    pub fn lengths(self, ready: u64, unacked: u64) -> Value {
+        let mut lengths = counts(ready, unacked);
+        let mut add = |name: &str, length: fn(&HistoryPoint) -> u64| {
+            let sample = |point: &HistoryPoint| Sample {
+                at_ms: point.at_ms,
+                value: length(point) as f64,
+                rate: None,
+            };
+            let samples: Vec<Sample> = self.points.iter().rev().map(sample).collect();
+            let rate = samples.get(1).map_or(0.0, |previous| change(previous, &samples[0]));
+            lengths[format!("{name}_details")] = details(rate, samples, self.lengths);
+        };
+        add("messages", |point| point.ready.saturating_add(point.unacked));
+        add("messages_ready", |point| point.ready);
+        add("messages_unacknowledged", |point| point.unacked);
+        lengths
+    }
+
+    /// The `message_stats` object.
+    pub fn message_stats(self, traffic: Traffic, rates: Rates) -> Value {
+        let mut stats = json!({});
+        let mut add = |name: &str, count: u64, rate: fn(&Rates) -> Rate| {
+            let samples = self.rates.map(|_| self.counter_samples(count, rate));
+            let details =
+                details(rate(&rates).per_second(), samples.unwrap_or_default(), self.rates);
+            stats[name] = count.into();
+            stats[format!("{name}_details")] = details;
+        };
+        add("publish", traffic.published, |rates| rates.publish);
+        add("deliver_get", traffic.delivered, |rates| rates.deliver);
+        add("deliver", traffic.delivered, |rates| rates.deliver);
+        add("ack", traffic.acked, |rates| rates.ack);
+        add("redeliver", traffic.redelivered, |rates| rates.redeliver);
+        stats
+    }
+
+    /// The sums over the queues whose figures are known. If some are unknown and the others are
+    /// empty, the lengths are left out, so that they cannot be read as zero.
+    pub fn totals(self, totals: &Totals) -> Value {
+        let unknown = json!({ "queues_unknown": totals.queues_unknown });
+        if totals.queues_unknown > 0 && totals.ready == 0 && totals.unacked == 0 {
+            return unknown;
+        }
+        merge(self.lengths(totals.ready, totals.unacked), unknown)
+    }
+
+    /// RabbitMQ samples counters, and Bellwether samples rates, so this counts back from the
+    /// present `count`.
+    fn counter_samples(self, count: u64, rate_of: fn(&Rates) -> Rate) -> Vec<Sample> {
+        let mut samples: Vec<Sample> = Vec::new();
+        for point in self.points.iter().rev() {
+            let value = samples.last().map_or(count as f64, |later| {
+                later.value - later.rate.unwrap_or(0.0) * seconds(point.at_ms, later.at_ms)
+            });
+            let rate = Some(rate_of(&point.rates).per_second());
+            samples.push(Sample { at_ms: point.at_ms, value: value.max(0.0), rate });
+        }
+        samples
+    }
+}
+
+/// The three lengths without details.
+pub(super) fn counts(ready: u64, unacked: u64) -> Value {
+    json!({
+        "messages": ready.saturating_add(unacked),
+        "messages_ready": ready,
+        "messages_unacknowledged": unacked,
+    })
+}
+
+impl Route {
+    /// Documents the parameters of [`History::new`].
+    pub(super) fn with_samples(self) -> Route {
+        let step = "Seconds between the samples. The finest step is 5.";
+        self.query("lengths_age", json!(600), "Add this many seconds of samples to the lengths.")
+            .query("lengths_incr", json!(5), step)
+            .query("msg_rates_age", json!(600), "Add this many seconds of samples to the rates.")
+            .query("msg_rates_incr", json!(5), step)
+    }
+}
+
+/// `samples` are newest first.
+fn details(rate: f64, mut samples: Vec<Sample>, range: Option<Range>) -> Value {
+    let mut details = json!({ "rate": rate });
+    let Some(Range { age_ms, step_ms }) = range else { return details };
+    let newest_ms = samples.first().map_or(0, |newest| newest.at_ms);
+    samples.retain(|one| one.at_ms % step_ms == 0 && newest_ms.abs_diff(one.at_ms) <= age_ms);
+    if let [newest, .., oldest] = &samples[..] {
+        let sum: f64 = samples.iter().map(|one| one.value).sum();
+        details["avg"] = (sum / samples.len() as f64).into();
+        details["avg_rate"] = change(oldest, newest).into();
+    }
+    let to_json = |Sample { at_ms, value, rate }| {
+        let sample = json!({ "timestamp": at_ms, "sample": value.round() as u64 });
+        merge(sample, rate.map(|rate| json!({ "rate": rate })).unwrap_or_default())
+    };
+    details["samples"] = samples.into_iter().map(to_json).collect();
+    details
+}
+
+/// The change per second.
+fn change(from: &Sample, to: &Sample) -> f64 {
+    (to.value - from.value) / seconds(from.at_ms, to.at_ms)
+}
+
+fn seconds(from_ms: u64, to_ms: u64) -> f64 {
+    to_ms.saturating_sub(from_ms).max(1) as f64 / 1000.0
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn point(at_ms: u64, ready: u64, published_per_second: u64) -> HistoryPoint {
+        let mut point = HistoryPoint::default();
+        (point.at_ms, point.ready) = (at_ms, ready);
+        point.rates.publish = Rate::of(published_per_second, Duration::from_secs(1));
+        point
+    }
+
+    fn history<'a>(points: &'a [HistoryPoint], query: &str) -> History<'a> {
+        History::new(points, &Parameters::of(&query.parse().unwrap()).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn counter_samples_are_cumulative_and_newest_first() {
+        let points = [point(5_000, 0, 1), point(10_000, 0, 2), point(15_000, 0, 4)];
+        let mut traffic = Traffic::default();
+        traffic.published = 35;
+        let stats = history(&points, "/?msg_rates_age=60").message_stats(traffic, points[2].rates);
+        let samples = json!([
+            { "timestamp": 15_000, "sample": 35, "rate": 4.0 },
+            { "timestamp": 10_000, "sample": 15, "rate": 2.0 },
+            { "timestamp": 5_000, "sample": 5, "rate": 1.0 },
+        ]);
+        assert_eq!(stats["publish_details"]["samples"], samples);
+        assert_eq!(stats["publish_details"]["avg_rate"], 3.0);
+    }
+
+    #[test]
+    fn length_samples_keep_to_the_age_and_the_step() {
+        let points: Vec<_> = (0..=6).map(|step| point(step * 5_000, step * 10, 0)).collect();
+        let lengths = history(&points, "/?lengths_age=15&lengths_incr=10").lengths(60, 0);
+        let samples =
+            json!([{ "timestamp": 30_000, "sample": 60 }, { "timestamp": 20_000, "sample": 40 }]);
+        let expected = json!({ "rate": 2.0, "avg": 50.0, "avg_rate": 2.0, "samples": samples });
+        assert_eq!(lengths["messages_ready_details"], expected);
+    }
+
+    #[test]
+    fn total_with_unknown_queues_is_never_zero() {
+        let mut totals = Totals::default();
+        assert_eq!(History::default().totals(&totals)["messages"], 0);
+        totals.queues_unknown = 1;
+        assert_eq!(History::default().totals(&totals), json!({ "queues_unknown": 1 }));
+    }
+}

@@ -1,0 +1,164 @@
+//! Path segments, query parameters and JSON bodies, read as leniently as RabbitMQ reads them. Tools
+//! send booleans and numbers as strings, omit the content type, and write an empty object as `[]`.
+
+use std::collections::HashMap;
+
+use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
+use axum::http::Uri;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use serde_json::{Map, Value};
+
+use crate::ApiError;
+
+/// The decoded parameters in the path.
+pub(super) struct Segments(HashMap<String, String>);
+
+impl<S: Send + Sync> FromRequestParts<S> for Segments {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Segments, ApiError> {
+        let path = Path::from_request_parts(parts, state).await;
+        path.map(|Path(all)| Segments(all)).map_err(|why| ApiError::bad_request(why.body_text()))
+    }
+}
+
+impl Segments {
+    /// The parameter `name`, if the route has it.
+    pub fn optional(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    /// The parameter `name`, or the empty string if the route lacks it.
+    pub fn get(&self, name: &str) -> &str {
+        self.optional(name).unwrap_or_default()
+    }
+}
+
+/// The query string.
+pub(super) struct Parameters(HashMap<String, String>);
+
+impl<S: Send + Sync> FromRequestParts<S> for Parameters {
+    type Rejection = ApiError;
+
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Parameters, ApiError> {
+        Parameters::of(&parts.uri)
+    }
+}
+
+impl Parameters {
+    pub fn of(uri: &Uri) -> Result<Parameters, ApiError> {
+        let query = Query::try_from_uri(uri);
+        query
+            .map(|Query(all)| Parameters(all))
+            .map_err(|why| ApiError::bad_request(why.body_text()))
+    }
+
+    /// An empty parameter counts as absent.
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str).filter(|text| !text.is_empty())
+    }
+
+    pub fn flag(&self, name: &str) -> Result<bool, ApiError> {
+        self.text(name).map_or(Ok(false), |text| parse_flag(text).ok_or_else(|| not_a_flag(name)))
+    }
+
+    pub fn number(&self, name: &str) -> Result<Option<u64>, ApiError> {
+        self.text(name).map(|text| text.parse().map_err(|_| not_a_number(name))).transpose()
+    }
+}
+
+/// A request body. An empty body is an empty object, and a null field counts as absent.
+pub(super) struct Fields(Value);
+
+impl<S: Send + Sync> FromRequest<S> for Fields {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Fields, ApiError> {
+        let body = Bytes::from_request(request, state).await;
+        let body =
+            body.map_err(|why| ApiError::new(why.status(), "bad_request", why.body_text()))?;
+        if body.is_empty() {
+            return Ok(Fields(Map::new().into()));
+        }
+        // The parser's message could quote a password, so only the position is reported.
+        let object = serde_json::from_slice(&body).map(Value::Object);
+        object.map(Fields).map_err(|error| {
+            let (line, column) = (error.line(), error.column());
+            ApiError::bad_request(format!("not a JSON object (line {line}, column {column})"))
+        })
+    }
+}
+
+impl Fields {
+    /// The whole object.
+    pub fn json(&self) -> &Value {
+        &self.0
+    }
+
+    /// Gives an absent field a value.
+    pub fn with_default(mut self, name: &str, value: impl Into<Value>) -> Fields {
+        if self.get(name).is_none() {
+            self.0[name] = value.into();
+        }
+        self
+    }
+
+    pub fn get(&self, name: &str) -> Option<&Value> {
+        self.0.get(name).filter(|value| !value.is_null())
+    }
+
+    pub fn text(&self, name: &str) -> Result<Option<&str>, ApiError> {
+        self.get(name).map(|value| value.as_str().ok_or_else(|| not_a("string", name))).transpose()
+    }
+
+    pub fn required_text(&self, name: &str) -> Result<&str, ApiError> {
+        self.text(name)?.ok_or_else(|| missing(name))
+    }
+
+    pub fn number(&self, name: &str) -> Result<Option<u64>, ApiError> {
+        let number = |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok());
+        self.get(name).map(|value| number(value).ok_or_else(|| not_a_number(name))).transpose()
+    }
+
+    pub fn object(&self, name: &str) -> Result<Option<Fields>, ApiError> {
+        match self.get(name) {
+            None => Ok(None),
+            Some(object @ Value::Object(_)) => Ok(Some(Fields(object.clone()))),
+            Some(Value::Array(items)) if items.is_empty() => Ok(Some(Fields(Map::new().into()))),
+            Some(_) => Err(not_a("JSON object", name)),
+        }
+    }
+
+    /// A list of strings, given as an array or as one string with commas.
+    pub fn list(&self, name: &str) -> Result<Option<Vec<String>>, ApiError> {
+        let items: Option<Vec<&str>> = match self.get(name) {
+            None => return Ok(None),
+            Some(Value::String(text)) => Some(text.split(',').map(str::trim).collect()),
+            Some(Value::Array(items)) => items.iter().map(Value::as_str).collect(),
+            Some(_) => None,
+        };
+        let items = items.ok_or_else(|| not_a("list of strings", name))?;
+        Ok(Some(items.into_iter().filter(|item| !item.is_empty()).map(str::to_owned).collect()))
+    }
+}
+
+pub(super) fn missing(name: &str) -> ApiError {
+    ApiError::bad_request(format!("the field '{name}' is required"))
+}
+
+fn parse_flag(text: &str) -> Option<bool> {
+    text.to_ascii_lowercase().parse().ok()
+}
+
+fn not_a_flag(name: &str) -> ApiError {
+    not_a("boolean: true or false", name)
+}
+
+fn not_a_number(name: &str) -> ApiError {
+    not_a("whole number that is not negative", name)
+}
+
+fn not_a(kind: &str, name: &str) -> ApiError {
+    ApiError::bad_request(format!("'{name}' must be a {kind}"))
+}

@@ -1,0 +1,191 @@
+//! Publishing and getting messages.
+
+mod json;
+
+use std::time::Duration;
+
+use axum::Json;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bellwether_client::{Client, ErrorCode, Message, PublishError};
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+pub(crate) use self::json::{payload_json, properties_json};
+use super::exchanges::{create_if_standard, exchange_name};
+use super::input::{Fields, Segments, missing};
+use super::{Answer, Route, merge, scope};
+use crate::{ApiError, Caller};
+
+/// The most messages that one `get` returns.
+const GET_MESSAGES_MAX: u32 = 1000;
+
+/// A `get` returns no further message once it has this many bytes.
+const GET_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+pub(super) fn routes() -> Vec<Route> {
+    let message = json!({
+        "routing_key": "orders", "payload": "42 apples", "payload_encoding": "string",
+        "properties": { "content_type": "text/plain", "delivery_mode": 2, "headers": {} },
+    });
+    let received =
+        json!({ "exchange": "", "payload_bytes": 9, "redelivered": false, "message_count": 0 });
+    let request = json!({ "count": 5, "ackmode": "ack_requeue_true", "encoding": "auto", "truncate": 50_000 });
+    let publishing = "Publish a message, and wait for its confirm";
+    vec![
+        Route::post("/api/exchanges/{vhost}/{name}/publish", publish, publishing)
+            .body(message.clone(), &["routing_key", "payload"])
+            .returns(json!({ "routed": true })),
+        Route::post("/api/queues/{vhost}/{name}/get", get, "Read or consume messages")
+            .body(request, &["count", "ackmode"])
+            .returns(json!([merge(message, received)])),
+    ]
+}
+
+async fn publish(caller: Caller, path: Segments, body: Fields) -> Answer {
+    let (client, name) = (scope::client(&caller, &path).await?, exchange_name(path.get("name"))?);
+    let message = Message::new(payload(&body)?).to_exchange(&name)?;
+    let mut message = message.with_key(body.required_text("routing_key")?)?;
+    if let Some(properties) = body.object("properties")? {
+        message = json::with_properties(message, &properties, &caller)?;
+    }
+    let mut sent = send(&caller, &client, message.clone()).await?;
+    if matches!(sent, Err(PublishError::NoSuchExchange { .. }))
+        && create_if_standard(&client, &name).await?.is_some()
+    {
+        sent = send(&caller, &client, message).await?;
+    }
+    let routed = match sent {
+        Ok(()) => true,
+        Err(PublishError::Unroutable { .. } | PublishError::NoSuchQueue { .. }) => false,
+        // The queue rejects publishes at its limit, which RabbitMQ reports like this.
+        Err(PublishError::Refused { code: ErrorCode::QueueFull, message }) => {
+            return Err(ApiError::bad_request(message));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    Ok(Json(json!({ "routed": routed })))
+}
+
+fn payload(body: &Fields) -> Result<Bytes, ApiError> {
+    let payload = body.required_text("payload")?;
+    match body.text("payload_encoding")? {
+        None | Some("string") => Ok(Bytes::copy_from_slice(payload.as_bytes())),
+        Some("base64") => {
+            let compact: Vec<u8> = payload.bytes().filter(|b| !b.is_ascii_whitespace()).collect();
+            let invalid = |_| ApiError::bad_request("the payload is not valid base64");
+            STANDARD.decode(compact).map(Bytes::from).map_err(invalid)
+        }
+        Some(_) => Err(ApiError::bad_request("'payload_encoding' must be string or base64")),
+    }
+}
+
+/// Producers are reused, because a queue remembers the name of each one for deduplication.
+async fn send(
+    caller: &Caller,
+    client: &Client,
+    message: Message,
+) -> Result<Result<(), PublishError>, ApiError> {
+    let idle = caller.idle_producers(client.virtual_host());
+    let producer = match idle.take() {
+        Some(producer) => producer,
+        None => client.producer().mandatory().fail_fast().start().await?,
+    };
+    let sent = producer.send_and_confirm(message).await;
+    if sent.is_ok() {
+        idle.put(producer);
+    }
+    Ok(sent)
+}
+
+/// How the messages of a `get` are shown.
+struct Format {
+    always_base64: bool,
+    truncate: Option<usize>,
+}
+
+/// The JSON of a browsed or a delivered message, which have the same methods.
+macro_rules! message_json {
+    ($message:expr, $format:expr) => {{
+        let (message, Format { always_base64, truncate }) = ($message, $format);
+        let (headers, ttl) = (message.encoded_headers(), message.ttl());
+        let shown = json!({
+            "exchange": message.exchange(),
+            "routing_key": message.routing_key(),
+            "redelivered": message.redelivered(),
+            "properties": properties_json(headers, ttl, message.priority(), message.requeue_count()),
+        });
+        merge(shown, payload_json(message.body(), *always_base64, *truncate))
+    }};
+}
+
+async fn get(caller: Caller, path: Segments, body: Fields) -> Answer {
+    let count = body.number("count")?.ok_or_else(|| missing("count"))?;
+    let count = count.min(GET_MESSAGES_MAX.into()) as u32;
+    let always_base64 = match body.text("encoding")? {
+        None | Some("auto") => false,
+        Some("base64") => true,
+        Some(_) => return Err(ApiError::bad_request("'encoding' must be auto or base64")),
+    };
+    let truncate = body.number("truncate")?.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
+    let format = Format { always_base64, truncate };
+    let (client, queue) = (scope::client(&caller, &path).await?, path.get("name"));
+    let mode = body.required_text("ackmode")?;
+    let counts = client.describe(queue).await?.counts;
+    let (mut messages, available) = match mode {
+        "ack_requeue_true" | "reject_requeue_true" => {
+            (browse(&client, queue, count, &format).await?, counts.ready + counts.delivered)
+        }
+        "ack_requeue_false" | "reject_requeue_false" => {
+            let rejects = mode.starts_with("reject");
+            (consume(&client, queue, count, rejects, &format).await?, counts.ready)
+        }
+        _ => {
+            let reason = "'ackmode' must be ack_requeue_true, reject_requeue_true, \
+                          ack_requeue_false or reject_requeue_false";
+            return Err(ApiError::bad_request(reason));
+        }
+    };
+    for (message, read) in messages.iter_mut().zip(1..) {
+        message["message_count"] = available.saturating_sub(read).into();
+    }
+    Ok(Json(messages.into()))
+}
+
+/// Reads without delivering. A requeue would count towards the delivery limit, and could
+/// dead-letter the very messages that the caller wants to look at.
+async fn browse(
+    client: &Client,
+    queue: &str,
+    count: u32,
+    format: &Format,
+) -> Result<Vec<Value>, ApiError> {
+    let mut browser = client.browse(queue)?.page_messages(count);
+    let (mut shown, mut bytes) = (Vec::new(), 0);
+    while shown.len() < count as usize && bytes < GET_BYTES_MAX {
+        let Some(page) = browser.next_page().await? else { break };
+        for message in page.iter().take(count as usize - shown.len()) {
+            bytes += message.body().len() + message.encoded_headers().map_or(0, Bytes::len);
+            shown.push(message_json!(message, format));
+        }
+    }
+    Ok(shown)
+}
+
+/// Answers only after the settles are confirmed, so a message that is shown is gone.
+async fn consume(
+    client: &Client,
+    queue: &str,
+    count: u32,
+    rejects: bool,
+    format: &Format,
+) -> Result<Vec<Value>, ApiError> {
+    let mut puller = client.consumer(queue).prefetch_bytes(GET_BYTES_MAX as u64).puller().await?;
+    let deliveries = puller.get(count, Duration::ZERO).await?;
+    let shown = deliveries.iter().map(|delivery| message_json!(delivery, format)).collect();
+    let settled = if rejects { puller.reject_all(deliveries) } else { puller.ack_all(deliveries) };
+    // Some of the settles may have been applied, so no failure means "not done".
+    settled.await.map_err(|error| ApiError::outcome_unknown(error.to_string()))?;
+    puller.close().await;
+    Ok(shown)
+}

@@ -1,0 +1,121 @@
+//! `/api/nodes`: the brokers, under names like RabbitMQ's.
+
+use bellwether_client::stats::{BrokerFacts, BrokerStats, Churn, Meter};
+use bellwether_client::{BrokerId, Drain};
+use serde_json::{Value, json};
+
+use super::input::Segments;
+use super::listing::Listing;
+use super::{Answer, Route, merge};
+use crate::{ApiError, Caller, Tag};
+
+pub(super) fn routes() -> Vec<Route> {
+    let mut example = BrokerStats::new(BrokerId(1));
+    (example.live, example.facts) = (true, Some(BrokerFacts::default()));
+    vec![
+        Route::get("/api/nodes", list, "The brokers").lists(to_json(&example)),
+        Route::get("/api/nodes/{name}", show, "A broker").shows(to_json(&example)),
+        Route::get("/api/nodes/{name}/memory", memory, "A broker's memory, without a breakdown")
+            .returns(json!({ "memory": "not_available" })),
+    ]
+}
+
+pub(super) fn node_name(broker: BrokerId) -> String {
+    format!("bellwether@{broker}")
+}
+
+pub(super) fn node_names(brokers: &[BrokerId]) -> Vec<String> {
+    brokers.iter().copied().map(node_name).collect()
+}
+
+/// The live and the expected brokers. Only a monitoring user may see them.
+pub(super) async fn brokers(caller: &Caller) -> Result<Vec<BrokerStats>, ApiError> {
+    caller.require(Tag::Monitoring)?;
+    Ok(caller.any_client().await?.overview(None).await?.brokers)
+}
+
+async fn list(caller: Caller, listing: Listing) -> Answer {
+    listing.all(brokers(&caller).await?.iter().map(to_json))
+}
+
+async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
+    listing.one(to_json(&find(&caller, &path).await?))
+}
+
+/// RabbitMQ's answer when it has no breakdown. Its categories are those of the Erlang runtime.
+async fn memory(caller: Caller, path: Segments) -> Answer {
+    find(&caller, &path).await.map(|_| json!({ "memory": "not_available" }).into())
+}
+
+async fn find(caller: &Caller, path: &Segments) -> Result<BrokerStats, ApiError> {
+    let mut all = brokers(caller).await?.into_iter();
+    all.find(|broker| node_name(broker.id) == path.get("name")).ok_or_else(ApiError::not_found)
+}
+
+fn to_json(broker: &BrokerStats) -> Value {
+    let drain = broker.drain.map(|drain| match drain {
+        Drain::Leaderships => "leaderships",
+        Drain::Copies => "replicas",
+    });
+    let shown = json!({
+        "name": node_name(broker.id),
+        "broker_id": broker.id.0,
+        "type": "disc",
+        "running": broker.facts.is_some(),
+        "registered": broker.live,
+        "being_drained": drain.is_some(),
+        "drain": drain,
+        "host": broker.host,
+        "address": broker.address,
+        "product_version": broker.version,
+        "leaderships": broker.leaderships,
+        "replicas": broker.replicas,
+    });
+    merge(shown, broker.facts.as_ref().map(facts_json).unwrap_or_default())
+}
+
+fn facts_json(facts: &BrokerFacts) -> Value {
+    let mut shown = json!({
+        "uptime": facts.uptime_ms,
+        "os_pid": facts.pid.to_string(),
+        "processors": facts.processors,
+        "mem_limit": facts.memory_limit,
+        "mem_alarm": facts.memory_alarm,
+        "disk_free": facts.disk_free,
+        "disk_free_limit": facts.disk_free_limit,
+        "disk_free_alarm": facts.disk_alarm,
+        "connections": facts.connections,
+        "channels": facts.channels,
+        "issues": facts.issues,
+        "rates_mode": "basic",
+        "enabled_plugins": [],
+        "partitions": [],
+    });
+    let optional = [
+        ("mem_used", facts.memory_used),
+        ("fd_used", facts.fds_used),
+        ("fd_total", facts.fds_limit),
+    ];
+    for (name, value) in optional.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+        shown[name] = value.into();
+    }
+    merge(shown, churn_json(&facts.churn))
+}
+
+/// Redeclarations are not counted, so `queue_declared` equals `queue_created`.
+pub(super) fn churn_json(churn: &Churn) -> Value {
+    let mut shown = json!({});
+    for (name, Meter { total, rate, .. }) in [
+        ("connection_created", churn.connections_opened),
+        ("connection_closed", churn.connections_closed),
+        ("channel_created", churn.channels_opened),
+        ("channel_closed", churn.channels_closed),
+        ("queue_declared", churn.queues_created),
+        ("queue_created", churn.queues_created),
+        ("queue_deleted", churn.queues_deleted),
+    ] {
+        shown[name] = total.into();
+        shown[format!("{name}_details")] = json!({ "rate": rate.per_second() });
+    }
+    shown
+}

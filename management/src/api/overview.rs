@@ -1,0 +1,129 @@
+//! `/api/overview`, and the small routes that say who is talking to whom.
+
+use std::net::SocketAddr;
+
+use bellwether_client::stats::{Overview, Totals};
+use bellwether_client::{BrokerId, ClusterId, ExchangeKind};
+use serde_json::{Value, json};
+
+use super::figures::History;
+use super::input::Parameters;
+use super::listing::Listing;
+use super::nodes::{churn_json, node_name, node_names};
+use super::{Answer, Route, merge};
+use crate::{Caller, Tag};
+
+/// The release of RabbitMQ whose API this one follows. Tools compare it to choose their requests.
+const RABBITMQ_VERSION: &str = "4.2.0";
+
+pub(super) fn routes() -> Vec<Route> {
+    let example = Overview::new(ClusterId(Default::default()), BrokerId(1));
+    let example = merge(to_json(&example, History::default()), for_monitoring(&example, None));
+    let version = async || axum::Json(RABBITMQ_VERSION);
+    vec![
+        Route::get("/api/overview", show, "Versions, totals and rates")
+            .shows(example)
+            .with_samples(),
+        Route::get("/api/cluster-name", cluster_name, "The cluster's name")
+            .returns(json!({ "name": "bellwether-6f1c" })),
+        Route::get("/api/version", version, "The RabbitMQ release whose API is followed")
+            .returns(json!(RABBITMQ_VERSION)),
+        Route::get("/api/whoami", whoami, "The user who is logged in")
+            .returns(json!({ "name": "ada", "tags": ["management"], "is_internal_user": true })),
+    ]
+}
+
+async fn show(caller: Caller, parameters: Parameters, listing: Listing) -> Answer {
+    let overview = caller.any_client().await?.overview(None).await?;
+    let shown = to_json(&overview, History::new(&overview.history, &parameters)?);
+    let is_monitoring = caller.identity().has(Tag::Monitoring);
+    let more = is_monitoring.then(|| for_monitoring(&overview, Some(&caller)));
+    listing.one(merge(shown, more.unwrap_or_default()))
+}
+
+async fn cluster_name(caller: Caller) -> Answer {
+    let cluster = caller.any_client().await?.cluster_id().await?;
+    Ok(json!({ "name": name_of(cluster) }).into())
+}
+
+async fn whoami(caller: Caller) -> Answer {
+    let identity = caller.identity();
+    let tags: Vec<&str> = identity.tags.iter().map(|tag| tag.name()).collect();
+    Ok(json!({ "name": identity.name.as_str(), "tags": tags, "is_internal_user": true }).into())
+}
+
+fn name_of(cluster: ClusterId) -> String {
+    format!("bellwether-{cluster}")
+}
+
+fn to_json(overview: &Overview, history: History<'_>) -> Value {
+    let exchange_type = |kind: ExchangeKind| json!({ "name": kind.name(), "description": format!("AMQP {kind} exchange"), "enabled": true });
+    json!({
+        "product_name": "Bellwether",
+        "product_version": overview.version,
+        "rabbitmq_version": RABBITMQ_VERSION,
+        "management_version": RABBITMQ_VERSION,
+        // Strict clients require these three, which have no meaning here.
+        "erlang_version": "none",
+        "erlang_full_version": "none",
+        "statistics_db_event_queue": 0,
+        "cluster_name": name_of(overview.cluster),
+        "cluster_tags": {},
+        "node_tags": {},
+        "node": node_name(overview.broker),
+        "rates_mode": "basic",
+        "disable_stats": false,
+        "default_queue_type": "classic",
+        "exchange_types": ExchangeKind::EVERY.map(exchange_type),
+        "queue_totals": history.totals(&overview.totals),
+        "message_stats": history.message_stats(overview.totals.traffic, overview.totals.rates),
+        "object_totals": object_totals(&overview.totals),
+        "unanswered_nodes": node_names(&overview.unanswered),
+    })
+}
+
+pub(super) fn object_totals(totals: &Totals) -> Value {
+    json!({
+        "queues": totals.queues,
+        "exchanges": totals.exchanges,
+        "connections": totals.connections,
+        "channels": totals.channels,
+        "consumers": totals.consumers,
+    })
+}
+
+fn for_monitoring(overview: &Overview, caller: Option<&Caller>) -> Value {
+    let mut listeners = Vec::new();
+    for broker in &overview.brokers {
+        for (protocol, address) in broker.facts.iter().flat_map(|facts| &facts.listeners) {
+            let address = address.parse().ok();
+            listeners.extend(address.map(|at| listener(broker.id, protocol_name(protocol), at)));
+        }
+    }
+    if let Some(node) = caller.map(Caller::node) {
+        let own = node.listeners.iter().map(|one| listener(node.broker, one.protocol, one.address));
+        let place = |one: &Value| (one["node"].clone(), one["port"].clone());
+        let known: Vec<_> = listeners.iter().map(place).collect();
+        listeners.extend(own.filter(|one| !known.contains(&place(one))));
+    }
+    json!({ "listeners": listeners, "churn_rates": churn_json(&overview.churn) })
+}
+
+/// RabbitMQ's name for a broker's protocol, if it has one.
+fn protocol_name(protocol: &str) -> &str {
+    match protocol {
+        "amqp/tls" => "amqp/ssl",
+        "peer" => "clustering",
+        "metrics" => "http/prometheus",
+        other => other,
+    }
+}
+
+fn listener(broker: BrokerId, protocol: &str, address: SocketAddr) -> Value {
+    json!({
+        "node": node_name(broker),
+        "protocol": protocol,
+        "ip_address": address.ip().to_string(),
+        "port": address.port(),
+    })
+}
