@@ -10,7 +10,7 @@ use super::{
     permissions, policy, queue, unconfirmed,
 };
 
-fn summary() -> QueueSummary {
+pub(super) fn summary() -> QueueSummary {
     QueueSummary {
         name: name("orders"),
         id: queue(),
@@ -175,6 +175,8 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
     ];
     let accounts = super::accounts::responses().into_iter();
     frames.extend(accounts.map(|(name, answer)| (name, response(answer))));
+    let stats = super::stats::responses().into_iter();
+    frames.extend(stats.map(|(name, answer)| (name, response(answer))));
     frames.extend(responses().into_iter().map(|(name, answer)| (name, response(answer))));
     frames
 }

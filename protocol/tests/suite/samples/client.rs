@@ -160,6 +160,8 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
     frames.extend(accounts.map(|(name, asked)| (name, request(asked))));
     let amqp = amqp_requests().into_iter();
     frames.extend(amqp.map(|(name, asked)| (name, request(Request::Amqp(asked)))));
+    let stats = super::stats::requests().into_iter();
+    frames.extend(stats.map(|(name, asked)| (name, request(asked))));
     frames.extend(requests().into_iter().map(|(name, asked)| (name, request(asked))));
     frames
 }

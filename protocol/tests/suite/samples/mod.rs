@@ -4,6 +4,7 @@ mod accounts;
 mod broker;
 mod client;
 mod peer;
+mod stats;
 
 use std::sync::LazyLock;
 

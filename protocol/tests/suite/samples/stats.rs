@@ -1,0 +1,88 @@
+//! Statistics requests and their responses.
+
+use std::time::Duration;
+
+use bellwether_protocol::client::stats::*;
+use bellwether_protocol::client::{Request, Response};
+use bellwether_protocol::ids::{BrokerId, ConsumerHandle};
+
+use super::broker::summary;
+use super::{cluster, name, queue};
+
+const BROKER: BrokerId = BrokerId(1);
+
+pub fn requests() -> Vec<(&'static str, Request)> {
+    let mut queues = QueueQuery::default();
+    (queues.name, queues.sort, queues.limit) =
+        (NameFilter::regex("^a"), QueueSort::Ready, Some(50));
+    let mut clients = ClientQuery::default();
+    (clients.user, clients.offset) = (Some(name("u")), 10);
+    let report =
+        ReportRequest::Clients { kind: ClientKind::Consumers, query: clients.clone(), from: 7 };
+    let requests = [
+        ("QueuePage", StatsRequest::Queues(queues)),
+        ("QueueDetail", StatsRequest::Queue { queue: name("q") }),
+        ("Overview", StatsRequest::Overview { virtual_host: Some(name("/")) }),
+        ("ConnectionPage", StatsRequest::Connections(clients.clone())),
+        ("ChannelPage", StatsRequest::Channels(clients.clone())),
+        ("ConsumerPage", StatsRequest::Consumers(clients)),
+        ("CloseConnection", StatsRequest::CloseConnection { name: "c".into(), reason: "r".into() }),
+        ("BrokerReport", StatsRequest::Report(ReportRequest::Broker)),
+        ("QueueReport", StatsRequest::Report(ReportRequest::Queue(queue()))),
+        ("ClientReport", StatsRequest::Report(report)),
+    ];
+    requests.map(|(name, request)| (name, Request::Stats(request))).into()
+}
+
+pub fn responses() -> Vec<(&'static str, Response)> {
+    let mut stats = QueueStats::new(name("/"), summary());
+    (stats.state, stats.activity) = (QueueState::UnderReplicated, Some(activity()));
+    let mut detail = QueueDetail::new(stats.clone());
+    (detail.history, detail.followers) = (history(), vec![ReplicaLag::new(BrokerId(2))]);
+    let mut overview = Overview::new(cluster(), BROKER);
+    overview.virtual_hosts.push(VirtualHostStats::new(name("/")));
+    overview.brokers.push(BrokerStats::new(BROKER));
+    let hosts =
+        vec![HostReport { name: name("/"), clients: vec![(None, 2, 3)], history: history() }];
+    let broker = BrokerReport { queues: vec![(queue(), activity())], hosts, ..Default::default() };
+    let led = QueueReport { activity: activity(), ..Default::default() };
+    let waiting = vec![((name("/"), name("q")), BROKER, ConsumerHandle(4))];
+    let clients = ClientReport { waiting, next: Some(8), ..Default::default() };
+    let consumer = ConsumerStats::new(BROKER, "c".into(), name("q"));
+    let responses = [
+        ("QueuePage", StatsResponse::Queues(page(stats))),
+        ("QueueDetail", StatsResponse::Queue(Box::new(detail))),
+        ("Overview", StatsResponse::Overview(Box::new(overview))),
+        (
+            "ConnectionPage",
+            StatsResponse::Connections(page(ConnectionStats::new(BROKER, "c".into()))),
+        ),
+        ("ChannelPage", StatsResponse::Channels(page(ChannelStats::new(BROKER, "c".into(), 5)))),
+        ("ConsumerPage", StatsResponse::Consumers(page(consumer))),
+        ("ConnectionClosed", StatsResponse::Closed(true)),
+        ("BrokerReport", StatsResponse::BrokerReport(Box::new(broker))),
+        ("QueueReport", StatsResponse::QueueReport(Some(Box::new(led)))),
+        ("ClientReport", StatsResponse::ClientReport(Box::new(clients))),
+    ];
+    responses.map(|(name, response)| (name, Response::Stats(response))).into()
+}
+
+fn page<T>(row: T) -> Page<T> {
+    let mut page = Page::default();
+    (page.items, page.total, page.filtered, page.unanswered) = (vec![row], 9, 1, vec![BrokerId(3)]);
+    page
+}
+
+fn activity() -> QueueActivity {
+    let mut activity = QueueActivity::default();
+    (activity.ready, activity.unacked, activity.consumers) = (12, 3, 1);
+    (activity.traffic.published, activity.traffic.delivered) = (20, 8);
+    activity.rates = activity.traffic.rates(Duration::from_secs(5));
+    activity
+}
+
+fn history() -> Vec<HistoryPoint> {
+    let mut point = HistoryPoint::default();
+    (point.at_ms, point.ready) = (1_700_000_000_000, 12);
+    vec![point]
+}
