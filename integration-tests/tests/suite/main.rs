@@ -5,3 +5,4 @@ mod coordinator_contract;
 mod preload;
 mod promises;
 mod python_client;
+mod statistics;

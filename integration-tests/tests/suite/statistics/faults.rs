@@ -1,0 +1,98 @@
+//! Statistics while a broker is dead, frozen or restarted.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use bellwether_client::stats::{ClientQuery, Page, QueueState, QueueStats};
+use bellwether_client::{BrokerId, Client, QueueOptions};
+use bellwether_integration_tests::cluster::Cluster;
+
+use super::{activity, all_queues, connect, fill, ready, start, until};
+
+/// Declares a queue with one replica and two messages. Returns its broker and a client of another.
+async fn lone_queue(cluster: &mut Cluster) -> Result<(u32, Client)> {
+    let client = connect(cluster, 1).await?;
+    client.declare_with("lone", QueueOptions { replicas: 1, ..QueueOptions::default() }).await?;
+    let producer = client.producer().to_queue("lone").start().await?;
+    for _ in 0..2 {
+        producer.send_and_confirm("x").await?;
+    }
+    let leader = cluster.leader_of("lone").await?;
+    Ok((leader, connect(cluster, leader % 3 + 1).await?))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frozen_broker_is_unknown_until_it_resumes() -> Result<()> {
+    // The session outlasts the pause, so only the time limit of the statistics can end the wait.
+    let mut cluster = start(Duration::from_secs(30)).await?;
+    let (frozen, client) = lone_queue(&mut cluster).await?;
+    let is_known = |page: &Page<QueueStats>| ready(page) == [Some(2)] && page.unanswered.is_empty();
+    until("the count", async || all_queues(&client).await, is_known).await?;
+
+    cluster.broker(frozen).pause()?;
+    let is_unknown = |page: &Page<QueueStats>| page.unanswered == [BrokerId(frozen)];
+    let page = until("an unknown count", async || all_queues(&client).await, is_unknown).await?;
+    assert_eq!((ready(&page), page.items[0].state), (vec![None], QueueState::Unknown));
+    // If each of these waited for the time limit, the session would expire meanwhile.
+    for _ in 0..30 {
+        let detail = client.queue_detail("lone").await?;
+        assert_eq!((detail.stats.activity, detail.stats.state), (None, QueueState::Unknown));
+    }
+    assert!(
+        client.connections(&ClientQuery::default()).await?.unanswered.contains(&BrokerId(frozen))
+    );
+    let overview = client.overview(None).await?;
+    let broker = &overview.brokers[frozen as usize - 1];
+    assert_eq!((broker.live, &broker.facts, overview.totals.queues_unknown), (true, &None, 1));
+
+    cluster.broker(frozen).resume()?;
+    until("the count again", async || all_queues(&client).await, is_known).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_killed_broker_is_unknown_and_its_restart_finds_the_oldest_message() -> Result<()> {
+    let mut cluster = start(Duration::from_secs(4)).await?;
+    let (killed, client) = lone_queue(&mut cluster).await?;
+    let oldest = async || anyhow::Ok(activity(&client, "lone").await?.oldest_at_ms);
+    let detail = async || client.queue_detail("lone").await;
+    until("an age", detail, |queue| queue.stats.activity.is_some_and(|a| a.oldest_at_ms.is_some()))
+        .await?;
+    let arrived = oldest().await?;
+
+    cluster.broker(killed).kill()?;
+    let has_no_leader = |page: &Page<QueueStats>| page.items[0].state == QueueState::NoLeader;
+    let page = until("no leader", async || all_queues(&client).await, has_no_leader).await?;
+    assert_eq!((ready(&page), page.unanswered), (vec![None], vec![BrokerId(killed)]));
+    let broker = client.overview(None).await?.brokers.remove(killed as usize - 1);
+    assert_eq!((broker.id.0, broker.live, broker.facts), (killed, false, None));
+
+    cluster.broker(killed).start()?;
+    until("the backlog from disk", detail, |queue| {
+        let figures = queue.stats.activity.unwrap_or_default();
+        (figures.ready, figures.oldest_at_ms) == (2, arrived) && figures.bytes > 0
+    })
+    .await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_keeps_the_counts_and_does_not_repeat_the_traffic() -> Result<()> {
+    let mut cluster = start(Duration::from_secs(4)).await?;
+    fill(&connect(&mut cluster, 1).await?, "q", 50).await?;
+    cluster.whole(&["q"]).await?;
+    let killed = cluster.kill_leader_of("q").await?;
+    let client = connect(&mut cluster, killed % 3 + 1).await?;
+    let detail = async || client.queue_detail("q").await;
+    let seen = until("a history at the new leader", detail, |queue| {
+        !queue.history.is_empty() && queue.stats.state == QueueState::UnderReplicated
+    })
+    .await?;
+    let figures = seen.stats.activity.context("unknown")?;
+    assert_eq!((figures.ready, figures.rates), (50, Default::default()));
+    assert!((50_000..60_000).contains(&figures.bytes), "{figures:?}");
+    assert!(
+        seen.history.iter().all(|point| (point.ready, point.rates) == (50, Default::default()))
+    );
+    Ok(())
+}
