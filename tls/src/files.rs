@@ -111,11 +111,16 @@ impl Files {
     }
 
     /// Whether the key file grants any permission to other users. `false` if that cannot be
-    /// determined.
+    /// determined, as on Windows.
     #[must_use]
     pub fn key_is_open(&self) -> bool {
-        use std::os::unix::fs::PermissionsExt as _;
-        std::fs::metadata(&self.key).is_ok_and(|about| about.permissions().mode() & 0o007 != 0)
+        #[cfg(unix)]
+        {
+            use std::os::unix::fs::PermissionsExt as _;
+            std::fs::metadata(&self.key).is_ok_and(|about| about.permissions().mode() & 0o007 != 0)
+        }
+        #[cfg(not(unix))]
+        false
     }
 
     pub(crate) fn bytes(&self) -> Result<Bytes, TlsError> {

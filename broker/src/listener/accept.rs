@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::ErrorBody;
-use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
@@ -27,6 +26,7 @@ const CONCURRENT_REJECTIONS_MAX: usize = 64;
 /// `TCP_NOTSENT_LOWAT`: the unsent bytes that the kernel buffers per client. Otherwise a client
 /// that does not read could accumulate megabytes of responses in memory that no pool counts. Bytes
 /// in flight do not count towards this limit.
+#[cfg(target_os = "linux")]
 const NOT_SENT_BYTES: u32 = 256 * 1024;
 
 /// A listening socket and the connections accepted on it.
@@ -114,12 +114,13 @@ impl Acceptor {
     }
 }
 
-/// Disables Nagle's algorithm and limits the kernel's buffer of unsent data.
+/// Disables Nagle's algorithm and, on Linux, limits the kernel's buffer of unsent data.
 fn configure_socket(socket: &TcpStream) {
     if let Err(error) = socket.set_nodelay(true) {
         debug!(%error, "could not set TCP_NODELAY on a client socket");
     }
-    if let Err(error) = SockRef::from(socket).set_tcp_notsent_lowat(NOT_SENT_BYTES) {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = socket2::SockRef::from(socket).set_tcp_notsent_lowat(NOT_SENT_BYTES) {
         debug!(%error, "could not set TCP_NOTSENT_LOWAT on a client socket");
     }
 }

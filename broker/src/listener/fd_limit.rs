@@ -14,6 +14,9 @@ const RESERVED_MAX: u64 = 4_096;
 /// Between those bounds, a quarter of the limit is reserved.
 const RESERVED_DIVISOR: u64 = 4;
 
+/// macOS reports no hard limit by default, but may refuse a soft limit above `OPEN_MAX`.
+const MACOS_OPEN_MAX: u64 = 10_240;
+
 /// Raises the limit and returns how many connections fit, at most `wanted`.
 #[must_use]
 pub(crate) fn fit_connections(wanted: usize) -> usize {
@@ -44,11 +47,15 @@ pub(crate) fn fit_management_connections(wanted: usize) -> usize {
 /// Raises the soft limit to the hard limit and returns the limit in effect.
 fn raise_open_files_limit() -> u64 {
     let mut limit = getrlimit(Resource::Nofile);
-    if limit.current == limit.maximum {
+    let target = match cfg!(target_vendor = "apple") {
+        true => Some(limit.maximum.map_or(MACOS_OPEN_MAX, |hard| hard.min(MACOS_OPEN_MAX))),
+        false => limit.maximum,
+    };
+    if limit.current.unwrap_or(u64::MAX) >= target.unwrap_or(u64::MAX) {
         return limit.current.unwrap_or(u64::MAX);
     }
     let before = limit.current;
-    limit.current = limit.maximum;
+    limit.current = target;
     match setrlimit(Resource::Nofile, limit) {
         Ok(()) => {
             info!(?before, now = ?limit.current, "raised the open file limit");

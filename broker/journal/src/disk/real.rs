@@ -2,20 +2,22 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, Read, Write};
-use std::num::NonZeroU64;
 use std::os::unix::fs::{
     DirBuilderExt as _, FileExt, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
 };
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation};
+use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::Errno;
 
 use super::{Disk, DiskFile, Lock, LockError};
 
-/// Maximum buffers in one pwritev on Linux (IOV_MAX).
+/// Maximum buffers in one pwritev on Linux and macOS (IOV_MAX).
 const PARTS_MAX: usize = 1024;
+
+/// The errors of a file system that lacks a call. The first two differ only on macOS.
+const UNSUPPORTED: [Errno; 3] = [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS];
 
 /// The directory holds messages, so only the broker's user may read or list its files.
 const DIR_MODE: u32 = 0o700;
@@ -79,7 +81,8 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        Ok(rustix::fs::fsync(&self.dir_handle)?)
+        // The standard library calls fsync on Linux and F_FULLFSYNC on macOS.
+        self.dir_handle.sync_all()
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
@@ -168,8 +171,17 @@ impl DiskFile for RealFile {
         self.file.read_exact_at(into, position)
     }
 
+    /// macOS cannot evict a range from the page cache, so a scrub may read cached data there.
+    #[cfg(not(target_os = "linux"))]
     fn read_uncached(&self, into: &mut [u8], position: u64) -> io::Result<()> {
-        let length = NonZeroU64::new(into.len() as u64);
+        self.read_at(into, position)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_uncached(&self, into: &mut [u8], position: u64) -> io::Result<()> {
+        use rustix::fs::Advice;
+
+        let length = std::num::NonZeroU64::new(into.len() as u64);
         let forget = || rustix::fs::fadvise(&self.file, position, length, Advice::DontNeed);
         // This is only advice. If the file system rejects it, read through the page cache.
         let takes_advice = forget().is_ok();
@@ -202,6 +214,13 @@ impl DiskFile for RealFile {
         Ok(())
     }
 
+    /// On macOS, fsync leaves the data in the drive's cache. Only F_FULLFSYNC flushes it (G1).
+    #[cfg(target_vendor = "apple")]
+    fn sync(&self) -> io::Result<()> {
+        Ok(rustix::fs::fcntl_fullfsync(&self.file)?)
+    }
+
+    #[cfg(not(target_vendor = "apple"))]
     fn sync(&self) -> io::Result<()> {
         Ok(rustix::fs::fdatasync(&self.file)?)
     }
@@ -215,7 +234,7 @@ impl DiskFile for RealFile {
             Ok(()) => Ok(()),
             // Some file systems lack fallocate. There a full disk shows up at the write, and is
             // fatal.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(rustix::fs::ftruncate(&self.file, length)?),
+            Err(error) if UNSUPPORTED.contains(&error) => self.truncate(length),
             Err(error) => Err(error.into()),
         }
     }

@@ -16,7 +16,11 @@ const BAD_PAGES_MAX: usize = 16;
 /// Whether a read failed because the data is lost: a bad sector, or corrupt file system metadata.
 pub fn is_media_error(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
-    matches!(errno, Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN))
+    #[cfg(target_os = "linux")]
+    if errno == Some(Errno::UCLEAN) {
+        return true;
+    }
+    matches!(errno, Some(Errno::IO | Errno::BADMSG))
 }
 
 /// Fills `into` using `read`, starting at `position`. Returns the unreadable ranges, which are

@@ -1,7 +1,5 @@
 //! The standard Prometheus process metrics, and build information.
 
-use procfs::process::{LimitValue, Process};
-
 use super::{Family, Kind};
 
 const fn process_family(name: &'static str, kind: Kind, help: &'static str) -> Family {
@@ -31,9 +29,19 @@ pub const FAMILIES: [Family; 7] = [
     ),
 ];
 
-/// The current values, in the order of [`FAMILIES`]. `None` where the system does not report one.
+/// Only Linux reports these values.
+#[cfg(not(target_os = "linux"))]
 #[must_use]
 pub fn read() -> [Option<f64>; FAMILIES.len()] {
+    [None; FAMILIES.len()]
+}
+
+/// The current values, in the order of [`FAMILIES`]. `None` where the system does not report one.
+#[cfg(target_os = "linux")]
+#[must_use]
+pub fn read() -> [Option<f64>; FAMILIES.len()] {
+    use procfs::process::{LimitValue, Process};
+
     let Ok(process) = Process::myself() else { return [None; FAMILIES.len()] };
     let ticks = procfs::ticks_per_second() as f64;
     let stat = process.stat().ok();
@@ -56,7 +64,7 @@ pub fn read() -> [Option<f64>; FAMILIES.len()] {
     ]
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
 
