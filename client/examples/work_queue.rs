@@ -1,9 +1,9 @@
-//! Takes jobs from one queue and publishes their results to another. A job is acknowledged only when its result is
-//! confirmed, so that no failover loses one; a job that fails goes back for another worker.
+//! Takes jobs from one queue and publishes their results to another, until Ctrl-C. A job is
+//! acknowledged only after its result is confirmed, so that no failover loses one.
 //!
 //! `cargo run -p bellwether-client --example work_queue -- 127.0.0.1:7400 jobs results`
 
-use bellwether_client::Client;
+use bellwether_client::{Client, Verdict};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -15,21 +15,28 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     client.declare(jobs).await?;
     client.declare(results).await?;
     let producer = client.producer().to_queue(results).start().await?;
-    // One job at a time: whoever is free takes the next.
-    let mut consumer = client.consumer(jobs).prefetch(1).start().await?;
-    while let Some(job) = consumer.next().await.transpose()? {
-        let Some(result) = work(job.body()) else {
-            eprintln!("returned job {} for the {}th time", job.offset(), job.requeue_count() + 1);
-            drop(job); // back to its place in the queue
-            continue;
-        };
-        // Stored once, however often a failover makes the client send it again.
-        producer.send_and_confirm(result).await?;
-        if let Err(error) = job.ack().await {
-            eprintln!("the job may come again: {error}");
-        }
-    }
-    Ok(())
+    let consumer = client.consumer(jobs).start().await?;
+    consumer
+        .worker()
+        // Each handler waits for a confirm, so run many at once.
+        .concurrency(256)
+        .until(tokio::signal::ctrl_c())
+        .on_settle_error(|offset, error| eprintln!("job {offset} may come again: {error}"))
+        .run(async |job| {
+            let Some(result) = work(job.body()) else {
+                eprintln!("rejecting job {}: it is not UTF-8", job.offset());
+                return Verdict::Reject;
+            };
+            match producer.send_and_confirm(result).await {
+                Ok(_) => Verdict::Ack,
+                Err(error) => {
+                    eprintln!("requeueing job {}: {error}", job.offset());
+                    Verdict::Requeue
+                }
+            }
+        })
+        .await?;
+    Ok(client.close().await?)
 }
 
 fn work(job: &[u8]) -> Option<String> {

@@ -1,9 +1,9 @@
 //! The Rust client for Bellwether, a highly available message broker.
 //!
 //! [`Client`] connects to any broker in a cluster and discovers the others. [`Producer`] publishes
-//! messages, and [`Consumer`] is a stream of [`Delivery`]s. All of them handle failover
-//! automatically: they find the new leader and resend whatever was unconfirmed. Brokers deduplicate
-//! resent messages. Delivery to consumers is at-least-once.
+//! messages, [`Consumer`] is a stream of [`Delivery`]s, and [`Worker`] runs a handler for each of
+//! them. All of them handle failover automatically: they find the new leader and resend whatever
+//! was unconfirmed. Brokers deduplicate resent messages. Delivery to consumers is at-least-once.
 //!
 //! Every operation has one of three outcomes:
 //!
@@ -14,7 +14,7 @@
 //! An error's `outcome()` method distinguishes the last two.
 //!
 //! ```no_run
-//! use bellwether_client::Client;
+//! use bellwether_client::{Client, Verdict};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -24,11 +24,14 @@
 //! let producer = client.producer().to_queue("orders").start().await?;
 //! producer.send_and_confirm("42 apples").await?;
 //!
-//! let mut consumer = client.consumer("orders").start().await?;
-//! if let Some(delivery) = consumer.next().await.transpose()? {
-//!     println!("{:?}", delivery.body());
-//!     delivery.ack().await?;
-//! }
+//! let consumer = client.consumer("orders").start().await?;
+//! let worker = consumer.worker().concurrency(16).until(tokio::signal::ctrl_c());
+//! worker
+//!     .run(async |delivery| {
+//!         println!("{:?}", delivery.body());
+//!         Verdict::Ack
+//!     })
+//!     .await?;
 //! client.close().await?;
 //! # Ok(()) }
 //! ```
@@ -92,7 +95,9 @@ pub use bellwether_protocol::scram::{Credentials, InvalidPassword, Password};
 pub use bellwether_protocol::secret::{HashAlgorithm, InvalidSecret, PasswordHash, Secret};
 pub use browse::{BrowsedMessage, Browser};
 pub use client::{Client, ClientBuilder, Declared, Described, EphemeralQueue};
-pub use consumer::{Consumer, ConsumerBuilder, Delivery, Mover, Puller, Settled};
+pub use consumer::{
+    Consumer, ConsumerBuilder, Delivery, Mover, Puller, Settled, Verdict, Worker, WorkerSummary,
+};
 pub use dry_run::DryRunAnswer;
 pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,

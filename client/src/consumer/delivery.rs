@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -48,7 +49,8 @@ pub struct Delivery {
     origin: Arc<RunMetadata>,
     offset: Offset,
     message: Message,
-    settled: bool,
+    /// Atomic because a worker settles a delivery that its handler may still share.
+    settled: AtomicBool,
 }
 
 impl std::fmt::Debug for Delivery {
@@ -65,7 +67,7 @@ impl std::fmt::Debug for Delivery {
 
 impl Delivery {
     pub(super) fn new(origin: Arc<RunMetadata>, offset: Offset, message: Message) -> Delivery {
-        Delivery { origin, offset, message, settled: false }
+        Delivery { origin, offset, message, settled: AtomicBool::new(false) }
     }
 
     /// The message body.
@@ -201,8 +203,8 @@ impl Delivery {
         self.origin.inbox.extend(vec![self.key()], time).await
     }
 
-    fn settle(mut self, settlement: Settlement) -> Settled {
-        self.settled = true;
+    pub(super) fn settle(&self, settlement: Settlement) -> Settled {
+        self.settled.store(true, Ordering::Relaxed);
         let inbox = Arc::clone(&self.origin.inbox);
         match inbox.settle(self.origin.serial, settlement, self.offset) {
             Some(ticket) => Settled::new(inbox, Some(ticket), 0),
@@ -222,14 +224,14 @@ impl Delivery {
 
     /// Consumes the delivery for a batch settle, without requeuing it on drop.
     pub(super) fn into_key(mut self) -> (Generation, Offset) {
-        self.settled = true;
+        *self.settled.get_mut() = true;
         self.key()
     }
 }
 
 impl Drop for Delivery {
     fn drop(&mut self) {
-        if !self.settled {
+        if !*self.settled.get_mut() {
             self.origin.inbox.requeue_dropped(self.origin.serial, self.offset);
         }
     }

@@ -10,6 +10,7 @@ mod ranges;
 mod responder;
 mod settles;
 mod unsettled;
+mod worker;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ pub use delivery::{Delivery, Settled};
 pub use mover::Mover;
 pub use puller::Puller;
 pub(crate) use responder::Responder;
+pub use worker::{Verdict, Worker, WorkerSummary};
 
 use crate::cluster::Cluster;
 use crate::error::{ConsumeError, InvalidName, SettleError};
@@ -184,16 +186,22 @@ impl ConsumerBuilder {
 /// A [`Stream`] of deliveries from one queue. It reattaches to the new leader after a failover, and
 /// ends with an error if the queue is deleted or stops.
 ///
+/// [`run`](Self::run) and [`worker`](Self::worker) call a handler for each delivery, and suit most
+/// applications. [`next`](Self::next) leaves settling to you. A loop that awaits each ack handles
+/// only one message per commit, so await acks later or in batches.
+///
 /// Dropping the consumer requeues its unsettled messages.
 ///
 /// ```no_run
-/// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {
-/// let mut consumer = client.consumer("orders").prefetch(100).start().await?;
-/// while let Some(delivery) = consumer.next().await {
-///     let delivery = delivery?;
-///     println!("{:?}", delivery.body());
-///     delivery.ack().await?; // or drop the future: the ack is still sent
-/// }
+/// # use bellwether_client::{Client, Verdict};
+/// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+/// let consumer = client.consumer("orders").start().await?;
+/// consumer
+///     .run(async |delivery| {
+///         println!("{:?}", delivery.body());
+///         Verdict::Ack
+///     })
+///     .await?;
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
@@ -203,6 +211,24 @@ pub struct Consumer {
 }
 
 impl Consumer {
+    /// Calls `handler` for each delivery in order, and settles the delivery as it decides. The next
+    /// call does not wait for that settle's confirm. [`Consumer::worker`] adds concurrency, clean
+    /// shutdown and a callback for failed settles, which are otherwise logged.
+    ///
+    /// # Errors
+    /// Returns the error that ended the consumer, such as the deletion of its queue.
+    pub async fn run<F: Future<Output = Verdict>>(
+        self,
+        handler: impl FnMut(Arc<Delivery>) -> F,
+    ) -> Result<WorkerSummary, ConsumeError> {
+        self.worker().run(handler).await
+    }
+
+    /// Configures a [`Worker`], which calls a handler for each delivery.
+    pub fn worker<'a>(self) -> Worker<'a> {
+        Worker::new(self)
+    }
+
     /// Waits for the next delivery, or returns `None` once the stream has ended. Equivalent to
     /// `next` from [`futures::StreamExt`], without the import.
     pub async fn next(&mut self) -> Option<Result<Delivery, ConsumeError>> {

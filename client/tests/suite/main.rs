@@ -10,3 +10,4 @@ mod publishing;
 mod released_api;
 mod support;
 mod taking;
+mod worker;

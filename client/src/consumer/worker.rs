@@ -1,0 +1,234 @@
+//! Workers: run a handler for each delivery, with bounded concurrency and pipelined settles.
+//!
+//! A settle is confirmed only after it is replicated and synced, so a loop that awaits each ack
+//! handles one message per commit. A worker starts the next handler at once, and collects the
+//! confirms as they arrive.
+
+use std::collections::VecDeque;
+use std::future::{Future, pending, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bellwether_protocol::client::Settlement;
+use futures::StreamExt as _;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+
+use super::{Consumer, Delivery, Settled};
+use crate::error::{ConsumeError, SettleError};
+
+/// With this many settles unconfirmed, a worker starts no more handlers.
+const UNCONFIRMED_MAX: usize = 65_536;
+
+/// A handler's decision on a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// The message was processed. Removes it from the queue.
+    Ack,
+    /// The message should be tried again. It counts toward the queue's delivery limit, and comes
+    /// back at once unless the queue has a retry delay.
+    Requeue,
+    /// The message cannot be processed. Dead-letters or drops it.
+    Reject,
+}
+
+/// What a [`Worker`] did. Every message that a handler finished is in exactly one count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WorkerSummary {
+    /// Confirmed acks.
+    pub acked: u64,
+    /// Confirmed requeues.
+    pub requeued: u64,
+    /// Confirmed rejects.
+    pub rejected: u64,
+    /// Settles that failed or whose outcome is unknown. Their messages may be redelivered.
+    pub unconfirmed: u64,
+}
+
+type SettleErrorCallback<'a> = Box<dyn FnMut(u64, SettleError) + Send + 'a>;
+
+/// Runs a handler for each delivery of a [`Consumer`]. Created by [`Consumer::worker`].
+///
+/// ```no_run
+/// # use bellwether_client::{Client, Verdict};
+/// # async fn store(order: &[u8]) -> std::io::Result<()> { Ok(()) }
+/// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+/// let consumer = client.consumer("orders").start().await?;
+/// let summary = consumer
+///     .worker()
+///     .concurrency(16)
+///     .until(tokio::signal::ctrl_c())
+///     .on_settle_error(|offset, error| eprintln!("message {offset} may come again: {error}"))
+///     .run(async |delivery| match store(delivery.body()).await {
+///         Ok(()) => Verdict::Ack,
+///         Err(_) => Verdict::Requeue,
+///     })
+///     .await?;
+/// println!("{} orders stored", summary.acked);
+/// # Ok(()) }
+/// ```
+#[must_use = "a worker does nothing until `run` is called"]
+pub struct Worker<'a> {
+    consumer: Consumer,
+    concurrency: usize,
+    stop: BoxFuture<'a, ()>,
+    on_settle_error: SettleErrorCallback<'a>,
+}
+
+impl std::fmt::Debug for Worker<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Worker")
+            .field("queue", &self.consumer.queue())
+            .field("concurrency", &self.concurrency)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<'a> Worker<'a> {
+    pub(super) fn new(consumer: Consumer) -> Worker<'a> {
+        let queue = consumer.queue.clone();
+        let log = move |offset, error: SettleError| {
+            tracing::warn!(queue.name = %queue, offset, %error, "a settle was not confirmed");
+        };
+        Worker {
+            consumer,
+            concurrency: 1,
+            stop: Box::pin(pending()),
+            on_settle_error: Box::new(log),
+        }
+    }
+
+    /// Sets how many handlers may run at once. The consumer's
+    /// [prefetch](crate::ConsumerBuilder::prefetch) limits this too. Default: 1, which handles
+    /// messages in delivery order.
+    ///
+    /// Handlers share the task that awaits [`run`](Self::run), so they overlap only while they
+    /// wait. Move CPU-bound work to [`tokio::task::spawn_blocking`].
+    pub fn concurrency(mut self, handlers: usize) -> Self {
+        self.concurrency = handlers.max(1);
+        self
+    }
+
+    /// Shuts down when `stop` completes: running handlers finish, their settles are confirmed, and
+    /// messages that no handler has started are requeued.
+    pub fn until(mut self, stop: impl Future + Send + 'a) -> Self {
+        self.stop = Box::pin(async move {
+            stop.await;
+        });
+        self
+    }
+
+    /// Calls `report` with the offset of each message whose settle was not confirmed, for example
+    /// after a failover. Such a message may be redelivered, and the worker goes on. Default: log a
+    /// warning with `tracing`.
+    pub fn on_settle_error(mut self, report: impl FnMut(u64, SettleError) + Send + 'a) -> Self {
+        self.on_settle_error = Box::new(report);
+        self
+    }
+
+    /// Calls `handler` for each delivery and settles it as the handler decides, until the future
+    /// given to [`until`](Self::until) completes. Then closes the consumer, and waits up to the
+    /// client's deadline for the remaining confirms.
+    ///
+    /// The handler may borrow from its surroundings, as in `async |delivery| { … }`. To give it
+    /// owned state, clone that for each call: `move |delivery| { let db = db.clone(); async move
+    /// { … } }`.
+    ///
+    /// If a handler panics or this future is dropped, the messages without a verdict are requeued.
+    ///
+    /// # Errors
+    /// Returns the error that ended the consumer, such as the deletion of its queue. Running
+    /// handlers finish first, and failed settles are still reported.
+    // Not `AsyncFn(&Delivery)`: rustc cannot prove such a closure `Send` once it borrows anything,
+    // so the worker could not run inside `tokio::spawn`.
+    pub async fn run<F: Future<Output = Verdict>>(
+        self,
+        mut handler: impl FnMut(Arc<Delivery>) -> F,
+    ) -> Result<WorkerSummary, ConsumeError> {
+        let Worker { mut consumer, concurrency, mut stop, on_settle_error } = self;
+        let mut confirms = Confirms::new(on_settle_error);
+        let mut running = FuturesUnordered::new();
+        let mut ended = None;
+        while ended.is_none() || !running.is_empty() {
+            let has_room = running.len() < concurrency && confirms.pending.len() < UNCONFIRMED_MAX;
+            tokio::select! {
+                biased;
+                Some((delivery, verdict)) = running.next() => confirms.settle(delivery, verdict),
+                () = &mut stop, if ended.is_none() => ended = Some(Ok(())),
+                () = confirms.next(), if !confirms.pending.is_empty() => {}
+                next = consumer.next(), if ended.is_none() && has_room => match next {
+                    Some(Ok(delivery)) => {
+                        let delivery = Arc::new(delivery);
+                        running.push(with_delivery(handler(Arc::clone(&delivery)), delivery));
+                    }
+                    Some(Err(error)) => ended = Some(Err(error)),
+                    None => ended = Some(Ok(())),
+                },
+            }
+            // A handler that never waits must not starve the task that sends the settles.
+            tokio::task::coop::consume_budget().await;
+        }
+        // Closing resolves every settle within one deadline. Awaiting them first could take one
+        // deadline each.
+        consumer.close().await;
+        while !confirms.pending.is_empty() {
+            confirms.next().await;
+        }
+        ended.unwrap_or(Ok(())).map(|()| confirms.summary)
+    }
+}
+
+async fn with_delivery(
+    verdict: impl Future<Output = Verdict>,
+    delivery: Arc<Delivery>,
+) -> (Arc<Delivery>, Verdict) {
+    (delivery, verdict.await)
+}
+
+/// The settles that await their confirm, and the counts of those that are resolved.
+struct Confirms<'a> {
+    /// Oldest first, which is the order in which the leader confirms them.
+    pending: VecDeque<(u64, Verdict, Settled)>,
+    summary: WorkerSummary,
+    on_error: SettleErrorCallback<'a>,
+}
+
+impl<'a> Confirms<'a> {
+    fn new(on_error: SettleErrorCallback<'a>) -> Confirms<'a> {
+        Confirms { pending: VecDeque::new(), summary: WorkerSummary::default(), on_error }
+    }
+
+    fn settle(&mut self, delivery: Arc<Delivery>, verdict: Verdict) {
+        let settled = delivery.settle(match verdict {
+            Verdict::Ack => Settlement::Ack,
+            Verdict::Requeue => Settlement::Return,
+            Verdict::Reject => Settlement::Reject,
+        });
+        self.pending.push_back((delivery.offset(), verdict, settled));
+    }
+
+    /// Waits for the outcome of the oldest settle, and records it. Cancel safe.
+    async fn next(&mut self) {
+        poll_fn(|context| self.poll_oldest(context)).await;
+    }
+
+    fn poll_oldest(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some((offset, verdict, settled)) = self.pending.front_mut() else {
+            return Poll::Ready(());
+        };
+        match (ready!(Pin::new(settled).poll(context)), verdict) {
+            (Ok(()), Verdict::Ack) => self.summary.acked += 1,
+            (Ok(()), Verdict::Requeue) => self.summary.requeued += 1,
+            (Ok(()), Verdict::Reject) => self.summary.rejected += 1,
+            (Err(error), _) => {
+                self.summary.unconfirmed += 1;
+                (self.on_error)(*offset, error);
+            }
+        }
+        self.pending.pop_front();
+        Poll::Ready(())
+    }
+}

@@ -1,0 +1,165 @@
+//! Workers, against a broker that the test plays.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bellwether_client::{Client, ClientBuilder, Consumer, Outcome, Verdict};
+use bellwether_protocol::client::{BrokerFrame, Settlement};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::ConsumerHandle;
+use futures::FutureExt as _;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+
+use crate::support::{Session, brokers, patient, soon};
+
+/// The leader's end of a consumer.
+struct Leader {
+    client: Client,
+    session: Session,
+    handle: ConsumerHandle,
+}
+
+impl Leader {
+    /// Starts a consumer and delivers `bodies` from offset 100.
+    async fn delivering(builder: ClientBuilder, bodies: &[&'static str]) -> (Leader, Consumer) {
+        let [broker] = brokers().await;
+        let connecting = builder.connect([broker.socket().to_string()]);
+        let (client, mut session) = tokio::join!(connecting, broker.accept());
+        let client = client.unwrap();
+        let (consumer, handle) =
+            tokio::join!(client.consumer("orders").start(), session.attach_consumer(1));
+        session.deliver(handle, 1, 100, bodies).await;
+        (Leader { client, session, handle }, consumer.unwrap())
+    }
+
+    /// Reads the settles of `count` messages. Returns them by offset, and the last frame's number.
+    async fn settles(&mut self, count: usize) -> (Vec<(u64, Settlement)>, u64) {
+        let (mut settles, mut number) = (Vec::new(), 0);
+        while settles.len() < count {
+            let settle = self.session.settle().await;
+            let offsets = settle.ranges.iter().flat_map(|range| range.first.0..range.end.0);
+            settles.extend(offsets.map(|offset| (offset, settle.settlement)));
+            number = settle.number;
+        }
+        settles.sort_by_key(|(offset, _)| *offset);
+        (settles, number)
+    }
+}
+
+#[tokio::test]
+async fn verdicts_are_sent_without_waiting_for_confirms_and_shutdown_waits_for_them() {
+    let (mut leader, consumer) = Leader::delivering(patient(), &["ok", "again", "bad", "ok"]).await;
+    let (stop, stopped) = oneshot::channel::<()>();
+    let mut worker =
+        tokio::spawn(consumer.worker().until(stopped).run(
+            async |delivery| match &delivery.body()[..] {
+                b"ok" => Verdict::Ack,
+                b"again" => Verdict::Requeue,
+                _ => Verdict::Reject,
+            },
+        ));
+    let (settles, last) = leader.settles(4).await;
+    let (ack, requeue, reject) = (Settlement::Ack, Settlement::Return, Settlement::Reject);
+    assert_eq!(settles, [(100, ack), (101, requeue), (102, reject), (103, ack)]);
+    stop.send(()).unwrap();
+    tokio::task::yield_now().await;
+    assert!((&mut worker).now_or_never().is_none(), "it stopped before the confirms");
+    leader.session.settled(leader.handle, last).await;
+    let summary = soon("the shutdown", worker).await.unwrap().unwrap();
+    assert_eq!(
+        (summary.acked, summary.requeued, summary.rejected, summary.unconfirmed),
+        (2, 1, 1, 0)
+    );
+}
+
+#[tokio::test]
+async fn concurrency_is_bounded_and_shutdown_finishes_only_the_running_handlers() {
+    let (mut leader, consumer) = Leader::delivering(patient(), &["a"; 8]).await;
+    let (stop, stopped) = oneshot::channel::<()>();
+    let (started, mut starts) = mpsc::channel(8);
+    let permits = Arc::new(Semaphore::new(0));
+    let gate = Arc::clone(&permits);
+    // The handler borrows from the task, which must still be `Send`.
+    let worker = tokio::spawn(async move {
+        let worker = consumer.worker().concurrency(3).until(stopped);
+        worker
+            .run(async |delivery| {
+                started.send(delivery.offset()).await.unwrap();
+                gate.acquire().await.unwrap().forget();
+                Verdict::Ack
+            })
+            .await
+    });
+    for offset in 100..103 {
+        assert_eq!(soon("a handler", starts.recv()).await, Some(offset));
+    }
+    assert!(starts.try_recv().is_err(), "a fourth handler started");
+    permits.add_permits(1);
+    assert_eq!(soon("the next handler", starts.recv()).await, Some(103));
+    stop.send(()).unwrap();
+    permits.add_permits(8);
+    let (settles, last) = leader.settles(4).await;
+    assert_eq!(settles, [100, 101, 102, 103].map(|offset| (offset, Settlement::Ack)));
+    leader.session.settled(leader.handle, last).await;
+    assert_eq!(soon("the shutdown", worker).await.unwrap().unwrap().acked, 4);
+    assert_eq!(starts.recv().await, None);
+}
+
+#[tokio::test]
+async fn a_failed_settle_is_reported_and_the_worker_goes_on() {
+    let (mut leader, consumer) = Leader::delivering(patient(), &["a"]).await;
+    let (stop, stopped) = oneshot::channel::<()>();
+    let (failed, mut failures) = mpsc::channel(1);
+    let worker = consumer
+        .worker()
+        .until(stopped)
+        .on_settle_error(move |offset, error| failed.try_send((offset, error.outcome())).unwrap());
+    let worker = tokio::spawn(worker.run(async |_| Verdict::Ack));
+    let (_, number) = leader.settles(1).await;
+    let error = ErrorBody::not_done(ErrorCode::Stale, "not held");
+    leader.session.send(BrokerFrame::SettleFailed { consumer: leader.handle, number, error }).await;
+    assert_eq!(soon("the report", failures.recv()).await, Some((100, Outcome::NotDone)));
+    leader.session.deliver(leader.handle, 1, 101, &["b"]).await;
+    let (_, number) = leader.settles(1).await;
+    leader.session.settled(leader.handle, number).await;
+    stop.send(()).unwrap();
+    let summary = soon("the shutdown", worker).await.unwrap().unwrap();
+    assert_eq!((summary.acked, summary.unconfirmed), (1, 1));
+}
+
+#[tokio::test]
+async fn shutdown_gives_up_on_all_missing_confirms_after_one_deadline() {
+    // One deadline for each settle would exceed the patience of `soon`.
+    let builder = patient().deadline(Duration::from_secs(1));
+    let (mut leader, consumer) = Leader::delivering(builder, &["a"; 100]).await;
+    let (stop, stopped) = oneshot::channel::<()>();
+    let unknown = AtomicUsize::new(0);
+    let worker = consumer.worker().until(stopped).on_settle_error(|_, error| {
+        unknown.fetch_add(usize::from(error.outcome() == Outcome::Unknown), Ordering::Relaxed);
+    });
+    let (summary, ()) = tokio::join!(soon("the end", worker.run(async |_| Verdict::Ack)), async {
+        leader.settles(100).await;
+        stop.send(()).unwrap();
+    });
+    assert_eq!((summary.unwrap().unconfirmed, unknown.into_inner()), (100, 100));
+}
+
+#[tokio::test]
+async fn the_error_that_ends_the_consumer_is_returned() {
+    let (mut leader, consumer) = Leader::delivering(patient(), &["a"]).await;
+    let worker = tokio::spawn(consumer.run(async |_| Verdict::Ack));
+    let (_, number) = leader.settles(1).await;
+    leader.session.settled(leader.handle, number).await;
+    soon("the close", leader.client.close()).await.unwrap();
+    let ended = soon("the end", worker).await.unwrap();
+    assert_eq!(ended, Err(bellwether_client::ConsumeError::Closed));
+}
+
+#[tokio::test]
+async fn a_panicking_handler_acks_nothing() {
+    let (mut leader, consumer) = Leader::delivering(patient(), &["a"]).await;
+    let worker = tokio::spawn(consumer.run(async |_| panic!("the handler has a bug")));
+    assert!(soon("the panic", worker).await.unwrap_err().is_panic());
+    assert_eq!(leader.settles(1).await.0, [(100, Settlement::Return)]);
+}
