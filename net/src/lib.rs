@@ -15,7 +15,8 @@ pub use resolver::{FRESH_WAIT, LOOKUP_WAIT, Resolver};
 pub fn mask_credentials(address: &str) -> String {
     let Some((credentials, host)) = address.rsplit_once('@') else { return address.to_owned() };
     match credentials.split_once("://") {
-        Some((scheme, _)) => format!("{scheme}://***@{host}"),
-        None => format!("***@{host}"),
+        // With a colon, the supposed scheme is a user and the start of a password.
+        Some((scheme, _)) if !scheme.contains(':') => format!("{scheme}://***@{host}"),
+        _ => format!("***@{host}"),
     }
 }

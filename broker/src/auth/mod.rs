@@ -9,6 +9,7 @@ mod audit;
 mod delegation;
 mod password;
 mod password_cache;
+mod refused_name;
 mod throttle;
 mod users;
 
@@ -24,6 +25,7 @@ pub use access::{Access, ResourceKind, Rights};
 pub(crate) use audit::{AuditLimiter, audit_event_for, log_user_changes};
 pub(crate) use delegation::Delegation;
 pub(crate) use password::PasswordError;
+pub(crate) use refused_name::loggable_name;
 pub use users::{User, Users};
 
 use crate::telemetry::log_rate_limit::SharedLogRateLimiter;

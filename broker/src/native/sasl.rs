@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::Service;
 use super::handshake::{HandshakeError, next_frame, send};
-use crate::auth::{Attempt, Origin, User, Users};
+use crate::auth::{Attempt, Origin, User, Users, loggable_name};
 use crate::names::shell_quote::permit_all_command;
 
 /// The result of a successful login.
@@ -191,6 +191,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
     fn reject(&self, user: &UserName) -> HandshakeError {
         self.service.metrics.logins_failed.increment();
         if let Some(times) = self.service.login.login_failure_log.record() {
+            let user = loggable_name(user.as_str());
             warn!(%user, from = ?self.origin.address, times, "login failed");
         }
         HandshakeError::Rejected(login_refused())

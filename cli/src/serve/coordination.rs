@@ -51,7 +51,9 @@ pub fn connector(args: &ServeArgs) -> Result<Arc<dyn Connector>, Failure> {
 pub fn warn_if_ambiguous(ensemble: &str) -> Option<String> {
     let config = ZooKeeperConfig::new(ensemble, Duration::ZERO).ok()?;
     let chroot = config.chroot();
-    (chroot.contains(',') || (chroot.contains(':') && chroot.contains([' ', ';']))).then(|| {
+    let is_odd = chroot.contains(',') || (chroot.contains(':') && chroot.contains([' ', ';']));
+    // With an `@`, the text may be part of a password.
+    (is_odd && !chroot.contains('@')).then(|| {
         format!(
             "zookeeper: a broker refuses the chroot {chroot:?} unless it already holds a cluster; \
              separate the servers with commas, and give one chroot, at the end"

@@ -9,6 +9,8 @@ use bellwether_net::mask_credentials;
 /// The default port.
 const PORT: u16 = 2181;
 
+const NOT_A_URL: &str = "it is not a URL; a login belongs in --zookeeper-auth";
+
 /// An invalid ZooKeeper connect string.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -39,11 +41,14 @@ pub(super) struct OddChroot {
 
 impl ConnectString {
     pub(super) fn parse(given: &str) -> Result<ConnectString, InvalidEnsemble> {
-        let invalid = |reason| InvalidEnsemble { given: mask_credentials(given), reason };
+        let invalid = |reason| InvalidEnsemble {
+            given: mask_credentials(given),
+            // Other reasons quote a part of the string, which may be part of a password.
+            reason: if given.contains('@') { NOT_A_URL.to_owned() } else { reason },
+        };
         let (servers, literal) = split_chroot(given);
-        if servers.contains('@') || given.contains("://") {
-            let reason = "it is not a URL; a login belongs in --zookeeper-auth";
-            return Err(invalid(reason.to_owned()));
+        if servers.contains('@') || given.contains("://") || has_server_after_login(given) {
+            return Err(invalid(NOT_A_URL.to_owned()));
         }
         let servers = servers.split(',').map(parse_server).collect::<Result<_, _>>();
         let (servers, path) = (servers.map_err(invalid)?, parse_chroot(literal).map_err(invalid)?);
@@ -58,6 +63,15 @@ impl ConnectString {
             }
         })
     }
+}
+
+/// Whether `given` looks like `user:12/34@host:2181`. The slash in that password would otherwise
+/// start a chroot, which may contain an `@`.
+fn has_server_after_login(given: &str) -> bool {
+    let Some((login, rest)) = given.rsplit_once('@') else { return false };
+    let server = rest.split([',', '/']).next().unwrap_or(rest);
+    let port = server.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
+    login.contains(':') && matches!(port, Some(Ok(_)))
 }
 
 /// The servers and the chroot, ignoring padding and allowing the chroot after every server.
@@ -145,9 +159,17 @@ mod tests {
 
     #[test]
     fn a_login_in_the_string_is_refused_and_not_shown() {
-        for given in ["u:hunter2@h1:2181/a", "zk://u:hunter2@h1/a"] {
+        for given in [
+            "u:hunter2@h1:2181/a",
+            "zk://u:hunter2@h1/a",
+            "u:hunter2/x@h1/a",
+            "u:1/hunter2@h1:2181/a",
+            "u:1//hunter2@h1",
+            "u:hunter2://x@h1",
+        ] {
             let text = ConnectString::parse(given).unwrap_err().to_string();
             assert!(text.contains("--zookeeper-auth") && !text.contains("hunter2"), "{text}");
         }
+        assert_eq!(ConnectString::parse("h1:2181/team@eu").unwrap().chroot, "/team@eu");
     }
 }

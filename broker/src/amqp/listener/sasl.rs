@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::Gate;
-use crate::auth::{Origin, PasswordError, User, Users};
+use crate::auth::{Origin, PasswordError, User, Users, loggable_name};
 use crate::config::AmqpConfig;
 
 /// The user name and password that AMQP clients use by default.
@@ -135,7 +135,7 @@ impl Authenticator<'_> {
     fn refuse(&self, user: Option<&UserName>, why: &str) -> LoginError {
         self.gate.metrics.logins_failed.increment();
         if let Some(times) = self.gate.login.login_failure_log.record() {
-            let user = user.map(UserName::as_str);
+            let user = user.map(|user| loggable_name(user.as_str()));
             warn!(user, from = ?self.origin.address, times, "login failed");
         }
         let text = format!("Login was refused: {why}");
