@@ -21,6 +21,7 @@ use crate::commands::request::RequestArgs;
 use crate::commands::user::UserArgs;
 use crate::local::demo::DemoArgs;
 use crate::local::dev::DevArgs;
+use crate::manual::{CompletionsArgs, ManArgs};
 use crate::outcome::EXIT_CODES;
 use crate::serve::ServeArgs;
 use crate::serve::layers::{self, FileLayer};
@@ -72,6 +73,10 @@ pub enum Command {
     Certs(CertsArgs),
     /// Benchmark end-to-end throughput and latency with one producer and one consumer
     Bench(BenchArgs),
+    /// Print a shell completion script
+    Completions(CompletionsArgs),
+    /// Print a man page, or write all man pages to a directory
+    Man(ManArgs),
 }
 
 /// A parsed command line.

@@ -11,6 +11,7 @@ mod deployment;
 mod documentation;
 mod escape;
 mod local;
+mod manual;
 mod outcome;
 #[doc(hidden)]
 pub mod outside;
@@ -19,6 +20,7 @@ mod progress;
 mod secrets;
 mod serve;
 mod signals;
+mod stdout;
 mod suggestions;
 mod text_file;
 mod values;
@@ -27,7 +29,8 @@ mod warnings;
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use args::{Command, ParsedArgs};
+use args::{Command, CommandLine, ParsedArgs};
+use clap::CommandFactory as _;
 use commands::table::print_warning;
 use outcome::{Failure, report};
 
@@ -96,5 +99,7 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
         Command::Recover(args) => commands::recover::run(args).await,
         Command::Certs(args) => commands::certs::run(&args),
         Command::Bench(args) => commands::bench::run(args).await,
+        Command::Completions(args) => manual::completions(&args, CommandLine::command()),
+        Command::Man(args) => manual::man(&args, CommandLine::command()),
     }
 }

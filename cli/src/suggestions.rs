@@ -28,7 +28,7 @@ const ZOOKEEPER_FLAGS: [&str; 7] = [
 /// Flags without a value.
 const SWITCHES: [&str; 3] = ["tls", "external", "found"];
 /// Subcommands that connect to no cluster.
-const LOCAL_COMMANDS: [&str; 4] = ["serve", "dev", "demo", "certs"];
+const LOCAL_COMMANDS: [&str; 6] = ["serve", "dev", "demo", "certs", "completions", "man"];
 /// The words with which a broker's refusal introduces a command for an administrator.
 const FOR_AN_ADMINISTRATOR: &str = "an administrator can";
 const OPENING: &str = "`bellwether ";
