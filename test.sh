@@ -4,7 +4,7 @@
 #
 #   ./test.sh --quick      formatting, clippy and the tests that need no ZooKeeper
 #   ./test.sh              adds script lints, tests on real brokers and ZooKeeper, chaos and the demo
-#   ./test.sh --full       adds rustdoc, doc tests, instruction counts and the mutant check
+#   ./test.sh --full       adds rustdoc, doc tests, packages, instruction counts and the mutant check
 #   ./test.sh PATTERN      only the tests whose names contain PATTERN
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
@@ -84,6 +84,7 @@ if [ $# -eq 0 ] && [ "$tier" = full ]; then
     step "Rustdoc" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
     step "Doc tests" cargo test --workspace --locked --doc
     step "Packaged client" verification/packaged-client.sh
+    step "Debian package" deploy/package.sh --no-build --fast
     step "Instruction counts" bench/instructions.sh
     step "Mutant headers and guards" verification/mutants/run.sh --check
     step "Every mutant compiles" verification/mutants/run.sh --compile

@@ -13,6 +13,7 @@ set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 root="$(cd "$here/.." && pwd)"
 target="${CARGO_TARGET_DIR:-$root/target}"
+generated="$target/release/generated"
 cargo_deb=3.8.0
 
 usage() {
@@ -70,24 +71,33 @@ expected() {
 -rwxr-xr-x 0/0 ./usr/bin/bellwether
 -rw-r--r-- 0/0 ./usr/lib/debug/.build-id/…
 -rw-r--r-- 0/0 ./usr/lib/systemd/system/bellwether.service
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/amqp.md
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/backups.md
+-rw-r--r-- 0/0 ./usr/share/bash-completion/completions/bellwether
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/changelog.Debian.gz
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/CHANGELOG.md
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/configuration.md
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/copyright
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/deployment.md
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/examples/alerts.yml
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/examples/grafana.json
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/messaging.md
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/metrics.md
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/monitoring.md
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/performance.md
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/protocol.md
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/runbooks.md
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/security.md
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/upgrades.md
+-rw-r--r-- 0/0 ./usr/share/fish/vendor_completions.d/bellwether.fish
+-rw-r--r-- 0/0 ./usr/share/zsh/vendor-completions/_bellwether
 END
+    local file
+    for file in "$root"/docs/*.md; do
+        echo "-rw-r--r-- 0/0 ./usr/share/doc/bellwether/${file##*/}"
+    done
+    for file in "$generated"/man/*.1.gz; do
+        echo "-rw-r--r-- 0/0 ./usr/share/man/man1/${file##*/}"
+    done
+}
+
+# Man pages and shell completions. cargo-deb compresses nothing that it takes from target/release.
+generate() {
+    local shell
+    rm -rf "$generated"
+    "$target/release/bellwether" man --out "$generated/man"
+    gzip -9n "$generated"/man/*.1
+    for shell in bash fish zsh; do
+        "$target/release/bellwether" completions "$shell" >"$generated/$shell"
+    done
 }
 
 check() {
@@ -104,13 +114,14 @@ check() {
     done
     # An upgrade of the package on all machines at once must not restart, or end, all brokers at once.
     ! grep -qE 'try-restart|deb-systemd-invoke (re)?start' "$control/postinst" || { echo "package.sh: the package would restart the broker" >&2; return 1; }
-    # Warnings are shown and let pass: there is no manual page, the symbols are in the same package, and the configuration is not for everybody.
+    # Warnings are shown and let pass: the symbols are in the same package, and the configuration is not for everybody.
     lintian --fail-on error --tag-display-limit 0 "$1"
 }
 
 install_tools
 cd "$root"
 [ "$build" = no ] || CARGO_PROFILE_RELEASE_DEBUG=line-tables-only cargo build --release --locked -p bellwether-cli
+generate
 package="$(PATH="$target/tools/bin:$PATH" cargo deb --quiet --no-build --locked "${speed[@]}" -p bellwether-cli | tail -n 1)"
 [ -f "$package" ] || { echo "package.sh: cargo deb has left no package" >&2; exit 1; }
 check "$package"
