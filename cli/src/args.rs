@@ -7,6 +7,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use crate::commands::backup::{BackupArgs, RestoreArgs};
 use crate::commands::bench::BenchArgs;
+use crate::commands::binding::BindingArgs;
 use crate::commands::certs::CertsArgs;
 use crate::commands::cluster::ClusterArgs;
 use crate::commands::consume::ConsumeArgs;
@@ -18,6 +19,9 @@ use crate::commands::publish::PublishArgs;
 use crate::commands::queue::QueueArgs;
 use crate::commands::recover::RecoverArgs;
 use crate::commands::request::RequestArgs;
+use crate::commands::stats::connections::ConnectionArgs;
+use crate::commands::stats::consumers::ConsumerArgs;
+use crate::commands::top::TopArgs;
 use crate::commands::user::UserArgs;
 use crate::local::demo::DemoArgs;
 use crate::local::dev::DevArgs;
@@ -53,6 +57,14 @@ pub enum Command {
     Exchange(ExchangeArgs),
     /// Declare, delete, purge, list, inspect and bind queues, and move messages
     Queue(QueueArgs),
+    /// List bindings
+    Binding(BindingArgs),
+    /// List and close client connections
+    Connection(ConnectionArgs),
+    /// List consumers
+    Consumer(ConsumerArgs),
+    /// Watch rates, backlog, health, queues and clients live in the terminal
+    Top(TopArgs),
     /// Manage policies, which apply options to queues and exchanges by name pattern
     Policy(PolicyArgs),
     /// Send a request to a queue and write the reply to standard output

@@ -4,6 +4,7 @@
 mod accept_empty;
 pub mod backup;
 pub mod bench;
+pub mod binding;
 mod binding_args;
 mod blocked_moves;
 mod bodies;
@@ -31,8 +32,10 @@ mod quotas;
 mod rebalance;
 pub mod recover;
 pub mod request;
+pub mod stats;
 pub mod table;
 mod tls;
+pub mod top;
 mod unbind;
 pub mod user;
 mod waiting;

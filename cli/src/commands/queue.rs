@@ -21,9 +21,8 @@ use super::explain::cleared_json;
 use super::explain::diagnosis::time;
 use super::limits::{LimitArgs, retries_json, retries_text};
 use super::moving::{self, MoveArgs, RedriveArgs};
-use super::table::{
-    Table, grouped, listed, print_json, print_line, print_table, print_warning, table,
-};
+use super::stats::queues;
+use super::table::{Table, grouped, listed, print_json, print_line, print_table, print_warning};
 use super::{outage, unbind};
 use crate::outcome::Failure;
 use crate::values::DurationArg;
@@ -63,8 +62,8 @@ enum QueueCommand {
     Move(MoveArgs),
     /// Move dead letters back to their original queues
     Redrive(RedriveArgs),
-    /// List the queues that the user has any permission on, with their leaders and in-sync replicas
-    List,
+    /// List the queues that the user has any permission on, with their message counts and rates
+    List(queues::ListArgs),
     /// Show a queue's replicas, options, message counts and bindings
     Describe {
         /// Queue name
@@ -187,10 +186,7 @@ pub async fn run(args: QueueArgs) -> Result<(), Failure> {
         QueueCommand::Browse(args) => browse::run(&client, &args, json).await,
         QueueCommand::Move(args) => moving::run_move(&client, &args, json).await,
         QueueCommand::Redrive(args) => moving::run_redrive(&client, &args, json).await,
-        QueueCommand::List => {
-            let queues = client.queues().await?;
-            list(&queues, json)
-        }
+        QueueCommand::List(list) => queues::list(&client, &list, &args.client).await,
         QueueCommand::Describe { name } => {
             let condition = client.queue_condition(&name).await?;
             let counted = counts_of(&client, &name).await;
@@ -245,7 +241,8 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
     ))
 }
 
-fn summary_json(queue: &QueueSummary) -> Value {
+/// The name, placement and options of a queue as JSON.
+pub fn summary_json(queue: &QueueSummary) -> Value {
     let numbers = |brokers: &[bellwether_client::BrokerId]| {
         brokers.iter().map(|broker| broker.0).collect::<Vec<_>>()
     };
@@ -272,30 +269,6 @@ fn summary_json(queue: &QueueSummary) -> Value {
         "leader": queue.leader.map(|leader| leader.0),
         "epoch": queue.epoch.0,
     })
-}
-
-fn list(queues: &[QueueSummary], json: bool) -> Result<(), Failure> {
-    if json {
-        let with_taint = |queue: &QueueSummary| {
-            let mut value = summary_json(queue);
-            value["tainted"] = queue.tainted.into();
-            value
-        };
-        return print_json(&queues.iter().map(with_taint).collect());
-    }
-    let mut rows = table(&["queue", "leader", "in sync", "replicas", "min-isr", "epoch"]);
-    for queue in queues {
-        let mark = if queue.tainted { " (tainted)" } else { "" };
-        rows.add_row([
-            format!("{}{mark}", queue.name),
-            listed(queue.leader),
-            listed(&queue.in_sync),
-            listed(&queue.replicas),
-            queue.min_isr.to_string(),
-            queue.epoch.to_string(),
-        ]);
-    }
-    print_table(&rows)
 }
 
 fn consumer_mode(single_active_consumer: bool) -> &'static str {

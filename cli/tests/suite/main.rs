@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod local_cluster;
+mod manual;
 mod notify;
 mod ordinary_input;
 mod restore;

@@ -1,0 +1,78 @@
+//! `bellwether binding`: lists the bindings of a virtual host.
+
+use bellwether_client::{Binding, Client, Destination, ExchangeName, QueueName};
+use clap::{Args, Subcommand};
+
+use super::ClientArgs;
+use super::exchange::binding_json;
+use super::table::{print_json, print_table, table};
+use crate::outcome::Failure;
+
+/// Flags of `binding`.
+#[derive(Args, Debug)]
+pub struct BindingArgs {
+    #[command(subcommand)]
+    command: BindingCommand,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Subcommand, Debug)]
+enum BindingCommand {
+    /// List bindings, without the implicit ones of the default exchange
+    #[command(after_help = "To change bindings, use bind and unbind of `bellwether queue` and \
+        `bellwether exchange`.")]
+    List(ListArgs),
+}
+
+#[derive(Args, Debug)]
+struct ListArgs {
+    /// Show only bindings from this exchange
+    #[arg(long, value_name = "NAME")]
+    exchange: Option<ExchangeName>,
+    /// Show only bindings to this queue
+    #[arg(long, value_name = "NAME")]
+    queue: Option<QueueName>,
+    /// Show only bindings whose exchange, destination or key contains this text, ignoring case
+    #[arg(long, value_name = "TEXT")]
+    filter: Option<String>,
+}
+
+/// Runs a `binding` subcommand.
+pub async fn run(args: BindingArgs) -> Result<(), Failure> {
+    let BindingCommand::List(list) = args.command;
+    let bindings = select(&args.client.client().await?, list).await?;
+    if args.client.json {
+        return print_json(&bindings.iter().map(binding_json).collect());
+    }
+    let mut rows = table(&["exchange", "destination", "type", "key", "arguments"]);
+    for Binding { exchange, destination, routing_key, arguments } in &bindings {
+        let kind = match destination {
+            Destination::Queue(_) => "queue",
+            Destination::Exchange(_) => "exchange",
+        };
+        let arguments = if arguments.is_empty() { String::new() } else { arguments.to_string() };
+        let (exchange, key) = (exchange.as_str(), routing_key.as_str());
+        rows.add_row([exchange, destination.name(), kind, key, &arguments]);
+    }
+    print_table(&rows)
+}
+
+async fn select(client: &Client, args: ListArgs) -> Result<Vec<Binding>, Failure> {
+    // A misspelled name must not look like an exchange without bindings.
+    if let Some(name) = &args.exchange
+        && !client.exchanges().await?.iter().any(|one| one.name == *name)
+    {
+        return Err(Failure::NotDone(format!(
+            "there is no exchange {name}; see `bellwether exchange list`"
+        )));
+    }
+    let mut bindings = client.bindings_to(args.queue.map(Destination::Queue)).await?;
+    let text = args.filter.unwrap_or_default().to_lowercase();
+    bindings.retain(|one| {
+        let names = [one.exchange.as_str(), one.destination.name(), one.routing_key.as_str()];
+        args.exchange.as_ref().is_none_or(|name| one.exchange == *name)
+            && names.iter().any(|name| name.to_lowercase().contains(&text))
+    });
+    Ok(bindings)
+}

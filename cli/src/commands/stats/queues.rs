@@ -1,0 +1,242 @@
+//! `queue list`: queues with their message counts, rates and health.
+
+use bellwether_client::stats::{
+    Page, QueueActivity, QueueQuery, QueueSort, QueueState, QueueStats,
+};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueSummary, VirtualHost};
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::figures::{NONE, age, ms_since, or_none, or_unknown, rate, size};
+use super::grid::{Column, WIDE};
+use super::{ListingArgs, Order, warn_if_unanswered};
+use crate::commands::ClientArgs;
+use crate::commands::queue::summary_json;
+use crate::commands::table::{grouped, listed, print_warning};
+use crate::outcome::Failure;
+
+pub const ORDERS: [Order<QueueSort>; 11] = [
+    Order::ascending("name", "QUEUE", QueueSort::Name),
+    Order::descending("ready", "READY", QueueSort::Ready),
+    Order::descending("unacked", "UNACKED", QueueSort::Unacked),
+    Order::descending("consumers", "CONS", QueueSort::Consumers),
+    Order::descending("bytes", "BYTES", QueueSort::Bytes),
+    Order::descending("oldest", "OLDEST", QueueSort::Age),
+    Order::descending("in", "IN/S", QueueSort::PublishRate),
+    Order::descending("out", "OUT/S", QueueSort::DeliverRate),
+    Order::descending("ack", "ACK/S", QueueSort::AckRate),
+    Order::ascending("leader", "LEADER", QueueSort::Leader),
+    Order::descending("state", "STATE", QueueSort::State),
+];
+
+type QueueColumn = Column<QueueStats>;
+
+pub const COLUMNS: [QueueColumn; 17] = [
+    QueueColumn::text("QUEUE", 0, |queue| queue.summary.name.to_string()),
+    QueueColumn::figure("READY", 1, |queue| figure(queue, |now| grouped(now.ready))),
+    QueueColumn::figure("UNACKED", 3, |queue| figure(queue, |now| grouped(now.unacked))),
+    QueueColumn::figure("CONS", 3, |queue| figure(queue, |now| grouped(now.consumers.into()))),
+    QueueColumn::figure("BYTES", 6, |queue| figure(queue, |now| size(now.bytes))),
+    QueueColumn::figure("OLDEST", 5, |queue| figure(queue, oldest)),
+    QueueColumn::figure("IN/S", 4, |queue| figure(queue, |now| rate(now.rates.publish))),
+    QueueColumn::figure("OUT/S", 4, |queue| figure(queue, |now| rate(now.rates.deliver))),
+    QueueColumn::figure("ACK/S", 7, |queue| figure(queue, |now| rate(now.rates.ack))),
+    QueueColumn::figure("LEADER", 8, |queue| or_none(queue.summary.leader)),
+    QueueColumn::text("STATE", 2, state).unless_all("running"),
+    QueueColumn::text("VHOST", 2, |queue| queue.virtual_host.to_string()).unless_all("/"),
+    QueueColumn::text("IN SYNC", WIDE, |queue| listed(&queue.summary.in_sync)),
+    QueueColumn::text("REPLICAS", WIDE, |queue| listed(&queue.summary.replicas)),
+    QueueColumn::figure("MIN-ISR", WIDE, |queue| queue.summary.min_isr.to_string()),
+    QueueColumn::figure("EPOCH", WIDE, |queue| queue.summary.epoch.to_string()),
+    QueueColumn::text("POLICY", WIDE, |queue| or_none(queue.summary.policy.as_ref())),
+];
+
+/// Flags of `queue list`.
+#[derive(Args, Debug)]
+#[command(
+    after_help = "CONS is the number of consumers, and OLDEST the age of the oldest message.\n\
+    IN/S, OUT/S and ACK/S are messages published, delivered and acknowledged per second.\n\
+    A figure is ? (null in JSON) if the queue's leader did not report it.\n\
+    --wide adds the in-sync replicas, replicas, min-isr, epoch and policy."
+)]
+pub struct ListArgs {
+    /// Column to sort by; figures start with the highest
+    #[arg(long, value_name = "COLUMN", default_value = "name", value_parser = Order::parser(&ORDERS))]
+    sort: Order<QueueSort>,
+    #[command(flatten)]
+    listing: ListingArgs,
+    /// Show only queues that lack a leader or an in-sync replica, or whose leader does not answer
+    #[arg(long)]
+    unhealthy: bool,
+    /// Show only queues that this broker leads
+    #[arg(long, value_name = "BROKER")]
+    leader: Option<u32>,
+    /// List the queues of all virtual hosts
+    #[arg(long)]
+    all_vhosts: bool,
+}
+
+/// Runs `queue list`.
+pub async fn list(client: &Client, args: &ListArgs, flags: &ClientArgs) -> Result<(), Failure> {
+    let mut query = QueueQuery::default();
+    query.virtual_host = (!args.all_vhosts).then(|| flags.vhost.clone());
+    (query.name, query.limit) = (args.listing.name_filter(), args.listing.limit);
+    (query.leader, query.unhealthy) = (args.leader.map(BrokerId), args.unhealthy);
+    (query.sort, query.descending) = (args.sort.key, args.sort.descending != args.listing.reverse);
+    let page = match client.queue_stats(&query).await {
+        Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. })
+            if !args.all_vhosts =>
+        {
+            print_warning("the broker is too old to report counts and rates, so they are unknown");
+            without_figures(client.queues().await?, &flags.vhost, &query)
+        }
+        answer => answer?,
+    };
+    // A leader is the only source of a queue's figures, so other silent brokers do not matter.
+    let lacks_figures = page.items.iter().any(|queue| queue.activity.is_none());
+    let is_partial = page.filtered > page.items.len() as u64;
+    args.listing.print(&page, &COLUMNS, flags.json.then_some(to_json))?;
+    if lacks_figures || is_partial {
+        warn_if_unanswered(&page.unanswered, "the figures of the queues led there are unknown");
+    }
+    Ok(())
+}
+
+/// Answers `query` from the plain list of a broker that has no statistics.
+fn without_figures(
+    queues: Vec<QueueSummary>,
+    host: &VirtualHost,
+    query: &QueueQuery,
+) -> Page<QueueStats> {
+    let mut page = Page::<QueueStats>::default();
+    page.total = queues.len() as u64;
+    let text = query.name.text.to_lowercase();
+    for summary in queues {
+        let mut queue = QueueStats::new(host.clone(), summary);
+        queue.state = state_from_metadata(&queue.summary);
+        if queue.summary.name.as_str().to_lowercase().contains(&text)
+            && query.leader.is_none_or(|leader| queue.summary.leader == Some(leader))
+            && !(query.unhealthy && queue.state == QueueState::Running)
+        {
+            page.items.push(queue);
+        }
+    }
+    page.items.sort_by(|a, b| {
+        let order = match query.sort {
+            QueueSort::Name => a.summary.name.cmp(&b.summary.name),
+            QueueSort::Leader => a.summary.leader.cmp(&b.summary.leader),
+            QueueSort::State => a.state.cmp(&b.state),
+            _ => std::cmp::Ordering::Equal,
+        };
+        if query.descending { order.reverse() } else { order }
+    });
+    page.filtered = page.items.len() as u64;
+    page.items.truncate(query.limit.map_or(usize::MAX, |limit| limit as usize));
+    page
+}
+
+fn state_from_metadata(queue: &QueueSummary) -> QueueState {
+    match queue.in_sync.len() {
+        _ if queue.leader.is_none() => QueueState::NoLeader,
+        in_sync if in_sync < usize::from(queue.min_isr) => QueueState::BelowMinIsr,
+        in_sync if in_sync < queue.replicas.len() => QueueState::UnderReplicated,
+        _ => QueueState::Running,
+    }
+}
+
+fn figure(queue: &QueueStats, cell: fn(&QueueActivity) -> String) -> String {
+    or_unknown(queue.activity.as_ref().map(cell))
+}
+
+fn oldest(now: &QueueActivity) -> String {
+    match now.messages() {
+        0 => NONE.to_owned(),
+        _ => or_unknown(now.oldest_at_ms.map(ms_since).map(age)),
+    }
+}
+
+fn state(queue: &QueueStats) -> String {
+    format!("{}{}", queue.state.name(), if queue.summary.tainted { " (tainted)" } else { "" })
+}
+
+fn to_json(queue: &QueueStats) -> Value {
+    let mut value = summary_json(&queue.summary);
+    let now = queue.activity.as_ref();
+    for (key, field) in [
+        ("tainted", json!(queue.summary.tainted)),
+        ("vhost", json!(queue.virtual_host.as_str())),
+        ("state", json!(queue.state.name())),
+        ("ready", json!(now.map(|now| now.ready))),
+        ("unacked", json!(now.map(|now| now.unacked))),
+        ("consumers", json!(now.map(|now| now.consumers))),
+        ("bytes", json!(now.map(|now| now.bytes))),
+        ("oldest_age_ms", json!(now.and_then(|now| now.oldest_at_ms).map(ms_since))),
+        ("publish_rate", json!(now.map(|now| now.rates.publish.per_second()))),
+        ("deliver_rate", json!(now.map(|now| now.rates.deliver.per_second()))),
+        ("ack_rate", json!(now.map(|now| now.rates.ack.per_second()))),
+    ] {
+        value[key] = field;
+    }
+    value
+}
+
+#[cfg(test)]
+pub mod tests {
+    use bellwether_client::{Epoch, QueueId, QueueName};
+
+    use super::super::grid::Grid;
+    use super::*;
+
+    /// A healthy queue on three brokers, without figures.
+    pub fn queue(name: &str) -> QueueStats {
+        let brokers = [1, 2, 3].map(BrokerId).to_vec();
+        let summary = QueueSummary {
+            name: QueueName::new(name).unwrap(),
+            id: QueueId(uuid::Uuid::nil()),
+            replicas: brokers.clone(),
+            in_sync: brokers,
+            min_isr: 2,
+            leader: Some(BrokerId(1)),
+            epoch: Epoch(1),
+            class: Default::default(),
+            single_active_consumer: false,
+            limits: Default::default(),
+            dead_letters: Default::default(),
+            tainted: false,
+            lifetime: Default::default(),
+            policy: None,
+        };
+        QueueStats::new(VirtualHost::default(), summary)
+    }
+
+    #[test]
+    fn unknown_figures_are_never_zero() {
+        let (unknown, mut empty) = (queue("a"), queue("b"));
+        empty.activity = Some(QueueActivity::default());
+        for key in ["ready", "unacked", "consumers", "bytes", "publish_rate", "ack_rate"] {
+            assert_eq!(to_json(&unknown).get(key), Some(&Value::Null), "{key}");
+            assert_eq!(to_json(&empty)[key].as_f64(), Some(0.0), "{key}");
+        }
+        let grid = Grid::new(&COLUMNS, &[unknown, empty]);
+        assert_eq!(grid.rows[0][1..9], ["?"; 8]);
+        assert_eq!(grid.rows[1][1..9], ["0", "0", "0", "0B", "-", "0", "0", "0"]);
+    }
+
+    #[test]
+    fn the_list_of_an_old_broker_is_filtered_sorted_and_limited() {
+        let mut queues = ["EU-1", "eu-2", "eu-3", "us-1"].map(|name| queue(name).summary);
+        queues[1].in_sync.pop();
+        queues[2].leader = None;
+        let names = |query: &QueueQuery| {
+            let page = without_figures(queues.to_vec(), &VirtualHost::default(), query);
+            listed(page.items.iter().map(|queue| &queue.summary.name))
+        };
+        let mut query = QueueQuery::default();
+        query.name.text = "Eu".to_owned();
+        assert_eq!(names(&query), "EU-1,eu-2,eu-3");
+        (query.sort, query.descending, query.limit) = (QueueSort::State, true, Some(2));
+        assert_eq!(names(&query), "eu-3,eu-2");
+        (query.unhealthy, query.leader) = (true, Some(BrokerId(1)));
+        assert_eq!(names(&query), "eu-2");
+    }
+}
