@@ -38,6 +38,8 @@ pub struct BrokerOptions {
     pub detours: bool,
     /// Whether it listens for AMQP clients. Release 0.1.0 does not know the flag.
     pub amqp: bool,
+    /// Whether it serves the management API. Release 0.1.0 does not know the flag.
+    pub http: bool,
     /// The binary; none: the one under test.
     pub binary: Option<PathBuf>,
     /// The folder of the control group that it is to run in.
@@ -58,6 +60,7 @@ impl Default for BrokerOptions {
             wrong_clock: false,
             detours: false,
             amqp: false,
+            http: false,
             binary: None,
             control_group: None,
             arguments: Vec::new(),
@@ -92,6 +95,7 @@ pub struct Broker {
     peer: Port,
     admin: Port,
     amqp: Port,
+    http: Port,
     zookeeper: String,
     options: BrokerOptions,
     process: Option<Process>,
@@ -111,6 +115,7 @@ impl Broker {
             peer: Port::take()?,
             admin: Port::take()?,
             amqp: Port::take()?,
+            http: Port::take()?,
             zookeeper: zookeeper.to_owned(),
             options,
             process: None,
@@ -134,6 +139,12 @@ impl Broker {
     #[must_use]
     pub fn amqp_endpoint(&self) -> Endpoint {
         Endpoint::new(&self.amqp.address(), amqp::USER, amqp::PASSWORD)
+    }
+
+    /// The address of its management API.
+    #[must_use]
+    pub fn http_address(&self) -> String {
+        self.http.address()
     }
 
     /// The port where other brokers reach it.
@@ -241,6 +252,9 @@ impl Broker {
             .env_remove("BELLWETHER_OLD_BIN");
         if self.options.amqp {
             command.args(["--amqp-listen", &self.amqp.address()]);
+        }
+        if self.options.http {
+            command.args(["--http-listen", &self.http.address()]);
         }
         let mut shims = Vec::new();
         if self.options.slow_disk {

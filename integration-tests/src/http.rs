@@ -1,18 +1,31 @@
-//! Asks a broker's admin endpoint: a GET over a socket, no more.
+//! A minimal HTTP client for a broker's metrics port and management API.
 
 use anyhow::{Context, Result};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// Status and body of `GET path`.
 pub async fn get(address: &str, path: &str) -> Result<(u16, String)> {
+    request(address, path, "").await
+}
+
+/// Like [`get`], with Basic authentication.
+pub async fn get_as(
+    address: &str,
+    path: &str,
+    user: &str,
+    password: &str,
+) -> Result<(u16, String)> {
+    let login = BASE64_STANDARD.encode(format!("{user}:{password}"));
+    request(address, path, &format!("authorization: Basic {login}\r\n")).await
+}
+
+async fn request(address: &str, path: &str, headers: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(address).await?;
-    stream
-        .write_all(
-            format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n")
-                .as_bytes(),
-        )
-        .await?;
+    let head =
+        format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{headers}\r\n");
+    stream.write_all(head.as_bytes()).await?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).await?;
     let status =

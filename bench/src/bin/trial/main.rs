@@ -7,6 +7,7 @@ mod bit_flips;
 mod expiry;
 mod failover;
 mod goal;
+mod management;
 mod many;
 mod outage;
 mod prices;
@@ -71,6 +72,8 @@ enum Trial {
     AmqpFailover(amqp::FailoverOptions),
     /// Memory and znodes during many short-lived AMQP connections and exclusive queues
     AmqpLongChurn(amqp::ChurnOptions),
+    /// The time of a queue list page among thousands of queues, and the cost of an open web UI
+    Management(management::Options),
 }
 
 fn main() -> Result<ExitCode> {
@@ -100,6 +103,7 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         setup.options.arguments.extend(bit_flips::BROKER_FLAGS.map(str::to_owned));
     }
     setup.options.amqp = matches!(trial, Trial::AmqpFailover(_) | Trial::AmqpLongChurn(_));
+    setup.options.http = matches!(trial, Trial::Management(_));
     let cluster = Cluster::start_with(setup).await?;
     let recorder =
         Arc::new(Recorder::new(dir.as_ref().map(|dir| dir.join("history.txt")).as_deref())?);
@@ -128,5 +132,6 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::Churn(options) => backlog::churn(cluster, &options).await,
         Trial::AmqpFailover(options) => amqp::failover(cluster, &options).await,
         Trial::AmqpLongChurn(options) => amqp::churn(cluster, &options).await,
+        Trial::Management(options) => management::run(cluster, &options).await,
     }
 }

@@ -175,7 +175,7 @@ async fn cpu_percent_of(cluster: &mut Cluster, time: Duration) -> Result<Vec<f64
     Ok(spent.map(|spent| 100.0 * spent.as_secs_f64() / time.as_secs_f64()).collect())
 }
 
-async fn declare(driver: &Driver, queues: u32) -> Result<()> {
+pub async fn declare(driver: &Driver, queues: u32) -> Result<()> {
     let places = Arc::new(Semaphore::new(AT_ONCE));
     let mut declaring = JoinSet::new();
     for queue in 0..queues {
