@@ -23,6 +23,7 @@ use crate::commands::stats::connections::ConnectionArgs;
 use crate::commands::stats::consumers::ConsumerArgs;
 use crate::commands::top::TopArgs;
 use crate::commands::user::UserArgs;
+use crate::commands::vhost::VhostArgs;
 use crate::local::demo::DemoArgs;
 use crate::local::dev::DevArgs;
 use crate::manual::{CompletionsArgs, ManArgs};
@@ -71,6 +72,8 @@ pub enum Command {
     Request(RequestArgs),
     /// Manage users and permissions
     User(UserArgs),
+    /// List, add and delete virtual hosts
+    Vhost(VhostArgs),
     /// Show cluster status, drain or retire brokers, and change cluster-wide settings
     Cluster(ClusterArgs),
     /// Back up a virtual host's definitions, or with --data its messages, to a file

@@ -96,6 +96,7 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
         Command::Policy(args) => commands::policy::run(args).await,
         Command::Request(args) => commands::request::run(args).await,
         Command::User(args) => commands::user::run(args).await,
+        Command::Vhost(args) => commands::vhost::run(args).await,
         Command::Cluster(args) => commands::cluster::run(args).await,
         Command::Backup(args) => commands::backup::backup(args).await,
         Command::Restore(args) => commands::backup::restore(args).await,

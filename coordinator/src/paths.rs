@@ -14,6 +14,8 @@
 //! /exchanges/<vhost>/<hh>/<name>   kind
 //! /bindings/<hh>/<uuid>            all bindings of one queue
 //! /policies/<vhost>                all policies of a virtual host
+//! /vhosts/<vhost>                  description and tags of an added virtual host
+//! /vhost-deletions/<vhost>         empty; the virtual host is being deleted
 //! /deleted/<hh>/<uuid>             tombstones
 //! /controller                      ephemeral; background duties
 //! /config                          cluster-wide settings
@@ -95,6 +97,8 @@ pub enum PathKind {
     Exchange(VirtualHost, ExchangeName),
     Bindings(QueueId),
     Policies(VirtualHost),
+    VirtualHost(VirtualHost),
+    VirtualHostDeletion(VirtualHost),
     Deleted(QueueId),
     Controller,
     Settings,
@@ -263,6 +267,28 @@ pub fn policies(host: &VirtualHost) -> Path {
     all_policies().child(&encode(host.as_str()))
 }
 
+/// The directory of added virtual hosts.
+#[must_use]
+pub fn virtual_hosts() -> Path {
+    root("vhosts")
+}
+
+#[must_use]
+pub fn virtual_host(host: &VirtualHost) -> Path {
+    virtual_hosts().child(&encode(host.as_str()))
+}
+
+/// The directory of the virtual hosts that are being deleted.
+#[must_use]
+pub fn virtual_host_deletions() -> Path {
+    root("vhost-deletions")
+}
+
+#[must_use]
+pub fn virtual_host_deletion(host: &VirtualHost) -> Path {
+    virtual_host_deletions().child(&encode(host.as_str()))
+}
+
 /// The directory of tombstones. Its children are buckets.
 #[must_use]
 pub fn all_deleted() -> Path {
@@ -303,6 +329,8 @@ pub fn directories() -> Vec<Path> {
         exchanges(),
         all_bindings(),
         all_policies(),
+        virtual_hosts(),
+        virtual_host_deletions(),
         all_deleted(),
         users(),
     ]
@@ -332,6 +360,8 @@ pub fn parse(path: &Path) -> Option<PathKind> {
             PathKind::Exchange(parse_host(host)?, ExchangeName::new(decode(name)?).ok()?)
         }
         ["policies", host] => PathKind::Policies(parse_host(host)?),
+        ["vhosts", host] => PathKind::VirtualHost(parse_host(host)?),
+        ["vhost-deletions", host] => PathKind::VirtualHostDeletion(parse_host(host)?),
         ["bindings", _, uuid] => PathKind::Bindings(parse_queue(uuid)?),
         ["deleted", _, uuid] => PathKind::Deleted(parse_queue(uuid)?),
         _ => return None,
@@ -462,6 +492,8 @@ mod tests {
             (cluster(), PathKind::Cluster),
             (controller(), PathKind::Controller),
             (login(), PathKind::Login),
+            (virtual_host(&host("a/b")), PathKind::VirtualHost(host("a/b"))),
+            (virtual_host_deletion(&host("a/b")), PathKind::VirtualHostDeletion(host("a/b"))),
             (user(&UserName::new("a/b").unwrap()), PathKind::User(UserName::new("a/b").unwrap())),
             (broker_id(BrokerId(7)), PathKind::BrokerId(BrokerId(7))),
             (live_broker(incarnation), PathKind::LiveBroker(incarnation)),

@@ -18,7 +18,8 @@ use std::collections::BTreeMap;
 
 use bellwether_protocol::arguments::Arguments;
 use bellwether_protocol::client::{
-    DeadLetters, Drain, ExchangeOptions, Lifetime, Policy, QueueClass, QueueLimits,
+    DeadLetters, Drain, ExchangeOptions, Lifetime, PolicyDetails, QueueClass, QueueLimits,
+    VirtualHostOptions,
 };
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, Member, QueueId, StoreId};
@@ -259,9 +260,16 @@ pub struct BindingsRecord {
 /// change atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PoliciesRecord {
-    pub policies: Vec<Policy>,
+    pub policies: Vec<PolicyDetails>,
     /// Unknown fields inside individual policies.
-    pub entry_fields: UnknownEntryFields<Policy>,
+    pub entry_fields: UnknownEntryFields<PolicyDetails>,
+    pub unknown: UnknownFields,
+}
+
+/// `/vhosts/<vhost>`: a virtual host that was added.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VirtualHostRecord {
+    pub options: VirtualHostOptions,
     pub unknown: UnknownFields,
 }
 

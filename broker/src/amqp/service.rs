@@ -220,7 +220,7 @@ impl Sessions for Service {
             let text = "this broker has just started and has not loaded its metadata; try again";
             return Err(Exception::new(ReplyCode::ConnectionForced, text));
         }
-        if !catalog.virtual_host_exists(host) {
+        if !catalog.virtual_host_exists(host) || catalog.is_being_deleted(host) {
             return Err(Exception::new(ReplyCode::NotAllowed, format!("vhost {host} not found")));
         }
         catalog

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bellwether_protocol::client::stats::StatsRequest;
-use bellwether_protocol::client::{Drain, Request, Response, UserTag};
+use bellwether_protocol::client::{AccountRequest, Drain, Put, Request, Response, UserTag};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::UserName;
 
@@ -85,6 +85,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             event("close connection", format!("{name:?}: {reason:?}"))
         }
         Request::DeletePolicy { policy } => event("delete policy", policy.to_string()),
+        Request::Accounts(request) => account_event(request),
         // The relaying broker knows the user, so it audits relayed deletions and purges.
         Request::Relay(_)
         | Request::DeclareExclusive
@@ -113,7 +114,6 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::Elections { .. }
         | Request::Attention { .. }
         | Request::ListUsers
-        | Request::Accounts(_)
         | Request::Browse(_)
         | Request::AttachProducer { .. }
         | Request::DetachProducer { .. }
@@ -126,6 +126,57 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::Plan
         | Request::Stuck { .. } => None,
     }
+}
+
+fn account_event(request: &AccountRequest) -> Option<AuditEvent> {
+    let event = |what, with: String| Some(AuditEvent { what, with });
+    match request {
+        AccountRequest::ListAccounts { secrets: true, after } => {
+            let after = after.as_ref().map(|name| format!("after {name}"));
+            event("read the credentials of all users", after.unwrap_or_default())
+        }
+        AccountRequest::GetAccount { secrets: true, user } => event(
+            "read the credentials of",
+            user.as_ref().map_or("itself", UserName::as_str).into(),
+        ),
+        AccountRequest::Put { put, dry_run: false } => Some(put_event(put)),
+        AccountRequest::DeleteVirtualHost(host) => event("delete virtual host", host.to_string()),
+        AccountRequest::ListAccounts { secrets: false, .. }
+        | AccountRequest::GetAccount { secrets: false, .. }
+        | AccountRequest::Put { dry_run: true, .. }
+        | AccountRequest::ListVirtualHosts { .. }
+        | AccountRequest::GetVirtualHost(_)
+        | AccountRequest::ListPolicyDetails => None,
+    }
+}
+
+fn put_event(put: &Put) -> AuditEvent {
+    let (what, with) = match put {
+        Put::Account(update) => {
+            let parts = [
+                Some(update.user.to_string()),
+                update.secret.as_ref().map(|_| "password".to_owned()),
+                update.tags.as_ref().map(|tags| format!("tags {tags:?}")),
+                update.loopback_only.map(|only| format!("loopback only {only}")),
+            ];
+            ("put user", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+        }
+        Put::Grant(user, grant) => {
+            let (host, may) = (&grant.virtual_host, &grant.permissions);
+            let (configure, write, read) = (&may.configure, &may.write, &may.read);
+            let patterns = format!("configure {configure:?}, write {write:?}, read {read:?}");
+            ("permit", format!("{user} in {host}: {patterns}"))
+        }
+        Put::VirtualHost(host, _) => ("put virtual host", host.to_string()),
+        Put::Policy(details) => {
+            let policy = &details.policy;
+            (
+                "set policy",
+                format!("{} for {:?}: {:?}", policy.name, policy.pattern, policy.options),
+            )
+        }
+    };
+    AuditEvent { what, with }
 }
 
 impl AuditEvent {
@@ -222,9 +273,10 @@ fn changes(before: &Users, now: &Users) -> Vec<(UserName, String)> {
         (Some(before), Some(now)) => {
             let (before, now) = (&before.record, &now.record);
             let parts = [
-                (before.credentials != now.credentials, "password"),
+                (!before.secret.is_same_password(&now.secret), "password"),
+                (before.loopback_only != now.loopback_only, "loopback only"),
                 (before.tags != now.tags, "tags"),
-                (before.permissions != now.permissions, "permissions"),
+                (before.grants != now.grants, "permissions"),
             ];
             let parts: Vec<&str> =
                 parts.into_iter().filter(|(other, _)| *other).map(|(_, part)| part).collect();
@@ -237,7 +289,7 @@ fn changes(before: &Users, now: &Users) -> Vec<(UserName, String)> {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::{BTreeMap, BTreeSet, HashMap};
+    use std::collections::HashMap;
 
     use bellwether_coordinator::users::UserRecord;
     use bellwether_protocol::names::QueueName;
@@ -299,11 +351,9 @@ mod tests {
     fn what_became_of_users_is_told_whoever_did_it() {
         let user = |name: &str, tags: &[UserTag], password: &[u8]| {
             let record = UserRecord {
-                credentials: Credentials::decoy(password, name),
-                tags: tags.iter().copied().collect::<BTreeSet<_>>(),
-                permissions: BTreeMap::new(),
-                entry_fields: Default::default(),
-                unknown: Default::default(),
+                secret: Credentials::decoy(password, name).into(),
+                tags: tags.iter().map(|tag| tag.name().to_owned()).collect(),
+                ..UserRecord::default()
             };
             let name = UserName::new(name).unwrap();
             Arc::new(crate::auth::User::new(name, record))

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use bellwether_protocol::client::LoginStart;
 use bellwether_protocol::names::UserName;
+use bellwether_protocol::secret::Secret;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -43,14 +44,17 @@ impl Delegation {
 }
 
 impl User {
-    /// Identifies the user's credentials, and changes when the password does.
+    /// Identifies the user's credentials, and changes when the password does. SCRAM keys that are
+    /// added to an imported hash leave it as it is.
     #[must_use]
     pub fn credentials_id(&self) -> [u8; 32] {
-        Sha256::digest(self.record.credentials.stored_key).into()
+        Sha256::digest(self.record.secret.export().1).into()
     }
 
     /// Compares hashes of the ids, so that the time taken reveals nothing about the right one.
     pub(crate) fn has_credentials(&self, id: &[u8; 32]) -> bool {
-        Sha256::digest(self.credentials_id()) == Sha256::digest(id)
+        // Anyone can compute the id of a user without a password.
+        self.record.secret != Secret::default()
+            && Sha256::digest(self.credentials_id()) == Sha256::digest(id)
     }
 }

@@ -7,6 +7,7 @@
 mod access;
 mod audit;
 mod delegation;
+mod deletions;
 mod password;
 mod password_cache;
 mod refused_name;
@@ -24,7 +25,8 @@ use tokio::sync::Semaphore;
 pub use access::{Access, ResourceKind, Rights};
 pub(crate) use audit::{AuditLimiter, audit_event_for, log_user_changes};
 pub(crate) use delegation::Delegation;
-pub(crate) use password::PasswordError;
+pub use deletions::{Deletions, being_deleted};
+pub(crate) use password::{PasswordError, VerifiedPassword};
 pub(crate) use refused_name::loggable_name;
 pub use users::{User, Users};
 
@@ -80,6 +82,8 @@ pub struct Login {
     pub(crate) login_failure_log: SharedLogRateLimiter,
     /// Rate-limits the log of failed TLS handshakes.
     pub(crate) handshake_failure_log: SharedLogRateLimiter,
+    /// Rate-limits the log of remote logins of loopback-only users.
+    loopback_log: SharedLogRateLimiter,
 }
 
 impl Login {
@@ -94,6 +98,7 @@ impl Login {
             derivations,
             login_failure_log,
             handshake_failure_log,
+            loopback_log: SharedLogRateLimiter::default(),
         }
     }
 

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::{Credentials, Password};
+use bellwether_protocol::secret::PasswordHash;
 use tokio::sync::OwnedSemaphorePermit;
-use tracing::error;
+use tracing::{error, warn};
 
 use super::{Login, User, Users};
 
@@ -19,6 +20,14 @@ pub(crate) enum PasswordError {
     Throttled,
     /// The key derivation did not run.
     Unavailable,
+}
+
+/// A password that matched the RabbitMQ hash of a user without SCRAM keys.
+#[derive(Debug)]
+pub(crate) struct VerifiedPassword {
+    pub user: Arc<User>,
+    pub hash: PasswordHash,
+    pub password: Password,
 }
 
 /// Records a failed login when dropped, unless `failed` was cleared.
@@ -42,21 +51,34 @@ impl Login {
         // throttle, and an attempt that is cancelled after a miss counts as a failure.
         let _attempt = self.begin_attempt(address, name).await.ok_or(PasswordError::Throttled)?;
         let mut verdict = Verdict { login: self, address, user: name, failed: true };
-        let (user, credentials) = users.credentials(name);
-        let matches = self.verify_cached(name, credentials, password).await?;
-        let user = user.filter(|_| matches).ok_or(PasswordError::Refused)?;
+        self.log_loopback_refusal(users, name, address);
+        let user = match verify_hash(users, address, name, password) {
+            Some(user) => user,
+            // A hash is checked in a microsecond. Deriving a key after a mismatch too keeps the time
+            // of a refusal from revealing that the user exists.
+            None => {
+                let (user, credentials) = users.credentials(name, address);
+                let matches = self.verify_cached(name, credentials, password).await?;
+                user.filter(|_| matches).ok_or(PasswordError::Refused)?
+            }
+        };
         verdict.failed = false;
         self.record_success(address, name);
         Ok(user)
     }
 
-    /// Derives the key on a blocking thread, with limited concurrency, and compares it.
-    pub(crate) async fn verify_password(
+    /// Tells the operator what the client is not told.
+    pub(crate) fn log_loopback_refusal(
         &self,
-        credentials: Credentials,
-        password: Password,
-    ) -> Result<bool, PasswordError> {
-        Ok(derive(self.derivation_permit().await?, credentials, password).await?.0)
+        users: &Users,
+        name: &UserName,
+        address: Option<IpAddr>,
+    ) {
+        if users.is_loopback_refusal(name, address)
+            && let Some(times) = self.loopback_log.record()
+        {
+            warn!(user = %name, from = ?address, times, "this user may log in only from loopback; `bellwether user loopback NAME off` lifts that");
+        }
     }
 
     async fn verify_cached(
@@ -85,6 +107,26 @@ impl Login {
     async fn derivation_permit(&self) -> Result<OwnedSemaphorePermit, PasswordError> {
         Arc::clone(&self.derivations).acquire_owned().await.map_err(|_| PasswordError::Unavailable)
     }
+}
+
+/// The user, if `password` matches its RabbitMQ hash.
+fn verify_hash(
+    users: &Users,
+    address: Option<IpAddr>,
+    name: &UserName,
+    password: &str,
+) -> Option<Arc<User>> {
+    let user = users.for_login(name, address)?;
+    let secret = &user.record.secret;
+    let hash = secret.hash.as_ref().filter(|hash| hash.verify_password(password))?;
+    // A password that SCRAM forbids keeps working without keys.
+    if secret.scram.is_none()
+        && let Ok(password) = Password::new(password)
+    {
+        let (user, hash) = (Arc::clone(user), hash.clone());
+        users.offer_password(VerifiedPassword { user, hash, password });
+    }
+    Some(Arc::clone(user))
 }
 
 /// The blocking task holds the permit. A handshake timeout does not stop the derivation, so an

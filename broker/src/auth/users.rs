@@ -1,13 +1,18 @@
 //! The cluster's users as known to this broker: an immutable snapshot that is replaced as a whole.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellwether_coordinator::users::{Pattern, UserRecord};
-use bellwether_protocol::client::{Permissions, UserSummary, UserTag};
+use bellwether_protocol::client::{Account, Permissions, UserSummary, UserTag};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::Credentials;
+use tokio::sync::mpsc;
 use tracing::warn;
+
+use super::{Deletions, VerifiedPassword};
 
 /// One user. The `Arc` stays the same until the user changes.
 #[derive(Debug)]
@@ -15,6 +20,8 @@ pub struct User {
     pub name: UserName,
     pub record: UserRecord,
     permitted: HashMap<VirtualHost, PermissionPatterns>,
+    /// Whether a login has passed the password on, so that SCRAM keys are derived from it.
+    password_offered: AtomicBool,
 }
 
 /// Compiled permission patterns. An invalid pattern is `None` and permits nothing.
@@ -23,6 +30,8 @@ pub(super) struct PermissionPatterns {
     pub configure: Option<Pattern>,
     pub write: Option<Pattern>,
     pub read: Option<Pattern>,
+    /// Whether the patterns came from RabbitMQ, whose rule for the default exchange then applies.
+    pub from_rabbitmq: bool,
 }
 
 impl User {
@@ -35,17 +44,18 @@ impl User {
                 None
             }
         };
-        let permitted = record.permissions.iter().map(|(host, permissions)| {
-            let Permissions { configure, write, read } = permissions;
+        let permitted = record.grants.iter().map(|(host, grant)| {
+            let Permissions { configure, write, read } = &grant.permissions;
             let permitted = PermissionPatterns {
                 configure: compile("configure", host, configure),
                 write: compile("write", host, write),
                 read: compile("read", host, read),
+                from_rabbitmq: grant.rabbitmq.is_some(),
             };
             (host.clone(), permitted)
         });
         let permitted = permitted.collect();
-        User { name, record, permitted }
+        User { name, record, permitted, password_offered: AtomicBool::new(false) }
     }
 
     pub(super) fn permitted(&self, host: &VirtualHost) -> Option<&PermissionPatterns> {
@@ -53,29 +63,57 @@ impl User {
     }
 
     pub(super) fn has_tag(&self, tag: UserTag) -> bool {
-        self.record.tags.contains(&tag)
+        self.record.has_tag(tag.name())
     }
 
-    /// Whether the user may connect to a virtual host: it has permissions there, or has a tag.
+    /// Whether the user has at least one of `tags`.
+    #[must_use]
+    pub fn has_any_tag(&self, tags: &[&str]) -> bool {
+        tags.iter().any(|tag| self.record.has_tag(tag))
+    }
+
+    /// Whether the user may inspect every virtual host: it is an administrator or a monitoring user.
+    #[must_use]
+    pub fn sees_everything(&self) -> bool {
+        self.has_tag(UserTag::Administrator) || self.has_tag(UserTag::Monitoring)
+    }
+
+    /// Whether the user may connect to a virtual host.
     #[must_use]
     pub fn may_access_vhost(&self, host: &VirtualHost) -> bool {
-        self.permitted.contains_key(host) || !self.record.tags.is_empty()
+        self.permitted.contains_key(host) || self.sees_everything()
     }
 
-    /// Whether `other` is the same user with the same credentials. Salts are random, so a user that
-    /// was deleted and recreated with the same password does not match.
+    /// Whether a login of `other` is also valid for this user. Salts are random, so a user that was
+    /// deleted and recreated with the same password does not match.
     #[must_use]
     pub fn is_same_login(&self, other: &User) -> bool {
-        self.name == other.name && self.record.credentials == other.record.credentials
+        self.name == other.name
+            && self.record.secret.is_same_password(&other.record.secret)
+            && self.record.loopback_only == other.record.loopback_only
+    }
+
+    /// The user as clients see it, with the password verifiers if `secret` is set.
+    #[must_use]
+    pub fn account(&self, secret: bool) -> Account {
+        self.record.account(&self.name, secret)
     }
 
     #[must_use]
     pub fn summary(&self) -> UserSummary {
+        let grants = self.record.grants.iter();
         UserSummary {
             user: self.name.clone(),
-            tags: self.record.tags.iter().copied().collect(),
-            permissions: self.record.permissions.clone().into_iter().collect(),
+            tags: UserTag::ALL.into_iter().filter(|tag| self.has_tag(*tag)).collect(),
+            permissions: grants
+                .map(|(host, one)| (host.clone(), one.permissions.clone()))
+                .collect(),
         }
+    }
+
+    /// Lets the next login offer the password again.
+    pub(crate) fn forget_offered_password(&self) {
+        self.password_offered.store(false, Ordering::Release);
     }
 }
 
@@ -86,12 +124,49 @@ pub struct Users {
     pub version: u64,
     by_name: HashMap<UserName, Arc<User>>,
     decoys: [u8; 32],
+    /// The deletions of virtual hosts. They change `version` too, so that connections notice them.
+    pub deletions: Deletions,
+    /// Where passwords go that matched a hash without SCRAM keys.
+    verified: Option<mpsc::Sender<VerifiedPassword>>,
 }
 
 impl Users {
     #[must_use]
     pub fn new(version: u64, by_name: HashMap<UserName, Arc<User>>, decoys: [u8; 32]) -> Users {
-        Users { version, by_name, decoys }
+        Users { version, by_name, decoys, deletions: Deletions::default(), verified: None }
+    }
+
+    /// Adds the deletions, and the receiver of passwords from which to derive SCRAM keys.
+    pub(crate) fn with(
+        self,
+        deletions: Deletions,
+        verified: mpsc::Sender<VerifiedPassword>,
+    ) -> Users {
+        Users { deletions, verified: Some(verified), ..self }
+    }
+
+    /// Looks up a user that may log in from `address`. From elsewhere, a loopback-only user is
+    /// indistinguishable from an unknown one.
+    #[must_use]
+    pub fn for_login(&self, name: &UserName, address: Option<IpAddr>) -> Option<&Arc<User>> {
+        let is_local = address.is_some_and(|address| address.to_canonical().is_loopback());
+        self.get(name).filter(|user| is_local || !user.record.loopback_only)
+    }
+
+    /// Whether the user exists, but may not log in from `address`. Only for the broker's log.
+    #[must_use]
+    pub fn is_loopback_refusal(&self, name: &UserName, address: Option<IpAddr>) -> bool {
+        self.get(name).is_some() && self.for_login(name, address).is_none()
+    }
+
+    /// Passes a password on for the derivation of SCRAM keys, once per user.
+    pub(super) fn offer_password(&self, login: VerifiedPassword) {
+        let user = Arc::clone(&login.user);
+        if !user.password_offered.swap(true, Ordering::AcqRel)
+            && self.verified.as_ref().is_none_or(|verified| verified.try_send(login).is_err())
+        {
+            user.forget_offered_password();
+        }
     }
 
     /// Looks up a user by name.
@@ -100,23 +175,28 @@ impl Users {
         self.by_name.get(name)
     }
 
-    /// The user and its credentials. An unknown user gets decoy credentials that match no password,
-    /// so the exchange looks the same to the client.
+    /// The user and its SCRAM keys. A user that is unknown, has no keys or may not log in from
+    /// `address` gets decoy keys that match no password, so the exchange looks the same.
     #[must_use]
-    pub fn credentials(&self, name: &UserName) -> (Option<Arc<User>>, Credentials) {
+    pub fn credentials(
+        &self,
+        name: &UserName,
+        address: Option<IpAddr>,
+    ) -> (Option<Arc<User>>, Credentials) {
         // Compute the decoy in both cases so that they take the same time.
         let decoy = Credentials::decoy(&self.decoys, name.as_str());
-        match self.get(name) {
-            Some(user) => (Some(Arc::clone(user)), user.record.credentials.clone()),
+        let user = self.for_login(name, address);
+        match user.and_then(|user| user.record.secret.scram.clone()) {
+            Some(keys) => (user.cloned(), keys),
             None => (None, decoy),
         }
     }
 
-    /// The stored credentials of all users, sorted by name. Used for backups.
+    /// The SCRAM keys of all users that have some, sorted by name. Used for backups.
     #[must_use]
     pub fn all_credentials(&self) -> Vec<(UserName, Credentials)> {
-        let of = |user: &Arc<User>| (user.name.clone(), user.record.credentials.clone());
-        let mut all: Vec<_> = self.by_name.values().map(of).collect();
+        let of = |user: &Arc<User>| Some((user.name.clone(), user.record.secret.scram.clone()?));
+        let mut all: Vec<_> = self.by_name.values().filter_map(of).collect();
         all.sort_by(|one, two| one.0.cmp(&two.0));
         all
     }

@@ -121,7 +121,12 @@ impl Gateway {
     ) -> Result<Option<Arc<User>>, LoginError> {
         let users = self.catalog.users().map_err(|error| LoginError::Unavailable(error.message))?;
         match (users.get(name), credentials_id) {
-            (Some(user), Some(id)) if user.has_credentials(id) => Ok(Some(Arc::clone(user))),
+            (Some(user), Some(id))
+                if user.has_credentials(id)
+                    && !users.is_loopback_refusal(name, Some(peer.address)) =>
+            {
+                Ok(Some(Arc::clone(user)))
+            }
             (None, None) if self.is_guest(name, peer) => Ok(None),
             _ => Err(LoginError::Refused("the user was deleted or changed; log in again")),
         }

@@ -17,16 +17,18 @@ impl Catalog {
         self.shared.tree().queues.keys().chain(&self.shared.config.local_queues).copied().collect()
     }
 
-    /// Whether this is the default virtual host, or one that a queue, an exchange, a policy or a
-    /// user's permissions name.
+    /// Whether this is the default virtual host, one that was added or is being deleted, or one
+    /// that a queue, an exchange, a policy or a user's permissions name.
     #[must_use]
     pub fn virtual_host_exists(&self, host: &VirtualHost) -> bool {
         let tree = self.shared.tree();
         *host == VirtualHost::default()
+            || tree.virtual_hosts.contains_key(host)
             || tree.names.contains_key(host)
             || tree.routing.exchanges(host).next().is_some()
             || tree.policies.has_any(host)
-            || tree.users.any_has_permissions(host)
+            || tree.users.deletions.is_running(host)
+            || tree.users.with_permissions(host).next().is_some()
     }
 
     /// The named queue's definition as declared. Omits an ephemeral queue that this broker is

@@ -40,7 +40,7 @@ use bellwether_routing::{RouteError, RoutingTable};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::auth::Users;
+use crate::auth::{Users, VerifiedPassword};
 use crate::config::BrokerConfig;
 use crate::names::{ephemeral, exclusive};
 use crate::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
@@ -52,6 +52,7 @@ use session::IncarnationSession;
 pub use declare::bindings::check_arguments as check_binding_arguments;
 pub use declare::exchanges::Unless;
 pub use declare::policies::POLICIES_MAX;
+pub use declare::virtual_host_deletion::DeletionStep;
 pub use report::inventory::QueueRecord;
 pub(crate) use report::listings::declared_options;
 pub use tombstones::ReplacedStores;
@@ -87,6 +88,8 @@ struct Shared {
     tree: RwLock<Tree>,
     /// Lock-free snapshot of the tree's users.
     users: ArcSwap<Users>,
+    /// Passwords from which to derive SCRAM keys.
+    verified_passwords: mpsc::Sender<VerifiedPassword>,
     /// Set after the first full read. From then on, an object missing from the tree did not exist.
     complete: AtomicBool,
     /// No watch event can have been missed since the last full read.
@@ -142,7 +145,9 @@ impl Catalog {
     ) -> (Catalog, impl Future<Output = ()> + Send + use<>) {
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
         let (changed, _) = watch::channel(0);
+        let (verified_passwords, passwords) = mpsc::channel(declare::scram_keys::WAITING_MAX);
         let shared = Arc::new(Shared {
+            verified_passwords,
             users: ArcSwap::from_pointee(declare::users::empty_users()),
             tree: RwLock::new(Tree::default()),
             complete: AtomicBool::new(false),
@@ -171,10 +176,12 @@ impl Catalog {
         });
         let watcher = cache::watcher::Watcher::new(Arc::clone(&shared), inbox);
         let strikes = tombstone_ack::run(Arc::clone(&shared));
+        let keys = declare::scram_keys::run(Catalog { shared: Arc::clone(&shared) }, passwords);
         let run = async move {
             tokio::select! {
                 () = watcher.run() => {}
                 () = strikes => {}
+                () = keys => {}
                 () = shutdown.cancelled() => {}
             }
         };

@@ -7,6 +7,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
 use serde_json::{Map, Value};
 
+use crate::auth::Rights;
 use crate::metadata::Catalog;
 
 /// Declarations per page: 1 MiB if all have the largest arguments.
@@ -22,11 +23,12 @@ const ARGUMENTS_DEPTH_MAX: usize = 100;
 pub(super) async fn execute(
     catalog: &Catalog,
     host: &VirtualHost,
+    rights: &Rights,
     request: AmqpRequest,
 ) -> Result<Response, ErrorBody> {
     let (name, same) = match request {
         AmqpRequest::ListDeclarations { after } => {
-            return Ok(Response::AmqpDeclarations(page(catalog, host, after.as_ref())));
+            return Ok(Response::AmqpDeclarations(page(catalog, host, rights, after.as_ref())));
         }
         AmqpRequest::DeclareQueue { queue, options, declaration } => {
             let wanted = Some(to_record(&declaration)?);
@@ -56,6 +58,7 @@ pub(super) async fn execute(
 fn page(
     catalog: &Catalog,
     host: &VirtualHost,
+    rights: &Rights,
     after: Option<&Destination>,
 ) -> Vec<(Destination, AmqpDeclaration)> {
     let mut page = Vec::new();
@@ -63,14 +66,15 @@ fn page(
     if last_queue.is_none() {
         let names = catalog.exchanges(host).into_iter().map(|exchange| exchange.name);
         let names = names.filter(|name| after.is_none_or(|after| name.as_str() > after.name()));
-        let declared = names.filter_map(|name| {
+        let declared = names.filter(|name| rights.can_see(name.as_str())).filter_map(|name| {
             let record = catalog.find_exchange(host, &name)?.1?;
             Some((Destination::Exchange(name), from_record(&record)))
         });
         page.extend(declared.take(PAGE_ENTRIES));
     }
     while page.len() < PAGE_ENTRIES {
-        let queues = catalog.definitions(host, last_queue.as_ref(), SCAN_QUEUES);
+        let queues = catalog
+            .definitions(host, last_queue.as_ref(), SCAN_QUEUES, |name| rights.can_see(name));
         let Some((last, _)) = queues.last() else { break };
         last_queue = Some(last.clone());
         let declared = queues.into_iter().filter_map(|(name, _)| {
@@ -122,6 +126,10 @@ mod tests {
     use super::*;
     use crate::metadata::test_support::{TestBroker, host, queue};
 
+    fn anonymous() -> std::sync::Arc<Rights> {
+        crate::auth::Access::new(None, host()).rights().clone()
+    }
+
     fn declaration(arguments: &str) -> AmqpDeclaration {
         AmqpDeclaration { durable: false, arguments: arguments.to_owned() }
     }
@@ -133,7 +141,7 @@ mod tests {
     ) -> Result<(), ErrorCode> {
         let (options, declaration) = (QueueOptions::default(), declaration(arguments));
         let request = AmqpRequest::DeclareQueue { queue: queue(name), options, declaration };
-        execute(catalog, &host(), request).await.map(drop).map_err(|error| error.code)
+        execute(catalog, &host(), &anonymous(), request).await.map(drop).map_err(|error| error.code)
     }
 
     #[tokio::test]
@@ -146,7 +154,7 @@ mod tests {
             expected.push((Destination::Exchange(exchange.clone()), declaration("{}")));
             let (options, declaration) = (ExchangeKind::Topic.into(), declaration("{}"));
             let request = AmqpRequest::DeclareExchange { exchange, options, declaration };
-            execute(&broker.catalog, &host(), request).await.unwrap();
+            execute(&broker.catalog, &host(), &anonymous(), request).await.unwrap();
         }
         for index in 0..PAGE_ENTRIES {
             let (name, arguments) = (format!("q{index:03}"), r#"{"a":[1]}"#);
@@ -155,7 +163,8 @@ mod tests {
         }
         let mut listed: Vec<(Destination, AmqpDeclaration)> = Vec::new();
         for size in [PAGE_ENTRIES, PAGE_ENTRIES, 3, 0] {
-            let next = page(&broker.catalog, &host(), listed.last().map(|(name, _)| name));
+            let next =
+                page(&broker.catalog, &host(), &anonymous(), listed.last().map(|(name, _)| name));
             assert_eq!(next.len(), size);
             listed.extend(next);
         }

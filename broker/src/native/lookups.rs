@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bellwether_protocol::client::stats::StatsRequest;
-use bellwether_protocol::client::{AmqpRequest, Request};
+use bellwether_protocol::client::{AccountRequest, AmqpRequest, Request};
 use bellwether_protocol::ids::RequestId;
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{Mutex, Semaphore};
@@ -209,7 +209,8 @@ impl LookupLimiter {
     }
 }
 
-/// The source that answers `request`, or `None` if it is not a lookup.
+/// The source that answers `request`, or `None` if it is not a lookup. Lookups are not audited, so
+/// a read of secrets is none.
 fn source(request: &Request) -> Option<Source> {
     match request {
         Request::ListExchanges
@@ -220,6 +221,13 @@ fn source(request: &Request) -> Option<Source> {
         | Request::ListDefinitions { .. }
         | Request::Amqp(AmqpRequest::ListDeclarations { .. })
         | Request::ListUsers
+        | Request::Accounts(
+            AccountRequest::ListAccounts { secrets: false, .. }
+            | AccountRequest::GetAccount { secrets: false, .. }
+            | AccountRequest::ListVirtualHosts { .. }
+            | AccountRequest::GetVirtualHost(_)
+            | AccountRequest::ListPolicyDetails,
+        )
         | Request::ListPolicies
         | Request::Elections { .. }
         | Request::ClusterStatus => Some(Source::Memory),

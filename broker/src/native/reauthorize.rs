@@ -1,5 +1,5 @@
-//! Reauthorization of open connections. A connection closes when its user is deleted or changes
-//! password, and a consumer closes when its user loses read permission.
+//! Reauthorization of open connections. A connection closes when its user or its virtual host is
+//! deleted or the password changes, and a consumer closes when its user loses read permission.
 
 use std::sync::Arc;
 
@@ -19,12 +19,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         if version == self.users_version {
             return Ok(());
         }
-        let Some(before) = self.access.user().map(Arc::clone) else {
-            self.users_version = version;
-            return Ok(());
-        };
+        let since = std::mem::replace(&mut self.users_version, version);
+        // A relay connection carries the deletes of the virtual host's queues.
+        if !self.service.serves_relay && self.service.catalog.was_deleted_since(&self.host, since) {
+            let text = format!("virtual host {} is deleted", self.host);
+            return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
+        }
+        let Some(before) = self.access.user().map(Arc::clone) else { return Ok(()) };
         let users = self.service.catalog.users()?;
-        self.users_version = users.version;
         let now = users.get(&before.name).filter(|now| now.is_same_login(&before));
         let Some(now) = now.filter(|now| now.may_access_vhost(&self.host)).map(Arc::clone) else {
             return Err(logged_out(

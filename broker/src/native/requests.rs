@@ -7,8 +7,8 @@ use std::time::Duration;
 use bellwether_coordinator::records::FEATURE_LEVEL_AMQP;
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
-    AmqpRequest, AttachConsumerWith, Binding, BrokerFrame, ConsumerTerms, Destination, Drain,
-    ExchangeSummary, QueueBinding, Request, Response,
+    AccountRequest, AmqpRequest, AttachConsumerWith, Binding, BrokerFrame, ConsumerTerms,
+    Destination, Drain, ExchangeSummary, QueueBinding, Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, ProducerHandle, QueueId, RequestId};
@@ -71,7 +71,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 let declared = self.declare_exclusive().await;
                 self.answer(id, declared);
             }
-            Request::ListCredentials if !self.secured => {
+            Request::ListCredentials
+            | Request::Accounts(
+                AccountRequest::ListAccounts { secrets: true, .. }
+                | AccountRequest::GetAccount { secrets: true, .. },
+            ) if !self.secured => {
                 self.answer(id, Err(credentials_need_tls()));
             }
             _ if self.open_requests() >= self.service.limits.requests_in_flight_max => {
@@ -575,11 +579,17 @@ pub(super) async fn execute(
             let plain = bindings(catalog, host, rights, queue.as_ref()).into_iter();
             Ok(Response::Bindings(plain.filter_map(queue_binding).collect()))
         }
-        Request::ListDefinitions { after, limit } => {
-            Ok(Response::Definitions(catalog.definitions(host, after.as_ref(), limit)))
+        Request::ListDefinitions { after, limit } => Ok(Response::Definitions(
+            catalog.definitions(host, after.as_ref(), limit, |name| rights.can_see(name)),
+        )),
+        Request::Amqp(request) => {
+            super::amqp_declarations::execute(catalog, host, rights, request).await
         }
-        Request::Amqp(request) => super::amqp_declarations::execute(catalog, host, request).await,
-        Request::Accounts(request) => super::accounts::execute(&request),
+        Request::Accounts(request) => {
+            Box::pin(super::accounts::execute(service, host, rights, request))
+                .await
+                .map(Response::Accounts)
+        }
         Request::DryRun(dry_run) => super::dry_run::execute(service, host, dry_run).await,
         Request::Stats(_) if !catalog.is_complete() => Err(catalog_not_loaded()),
         Request::Stats(request) => {

@@ -17,7 +17,7 @@ use tracing::warn;
 
 use super::Service;
 use super::handshake::{HandshakeError, next_frame, send};
-use crate::auth::{Attempt, Origin, User, Users, loggable_name};
+use crate::auth::{Attempt, Origin, PasswordError, User, Users, being_deleted, loggable_name};
 use crate::names::shell_quote::permit_all_command;
 
 /// The result of a successful login.
@@ -40,6 +40,15 @@ pub(super) struct Authenticator<'a, S> {
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
     /// Authenticates the client and checks its access to the virtual host.
     pub async fn authenticate(&mut self, hello: &Hello) -> Result<Authenticated, HandshakeError> {
+        let admitted = self.log_in(hello).await?;
+        let host = &hello.virtual_host;
+        if self.service.catalog.is_being_deleted(host) {
+            return Err(HandshakeError::Rejected(being_deleted(host, ErrorCode::AccessRefused)));
+        }
+        Ok(admitted)
+    }
+
+    async fn log_in(&mut self, hello: &Hello) -> Result<Authenticated, HandshakeError> {
         let Some(start) = &hello.login else {
             return match self.service.login.required {
                 true => Err(login_required("this broker requires a login")),
@@ -95,7 +104,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         let asked = Asked::read(first).map_err(malformed_login)?;
         let name = asked.user.clone();
         let _attempt = self.wait_for_throttle(&name).await?;
-        let (user, credentials) = users.credentials(&name);
+        self.service.login.log_loopback_refusal(users, &name, self.origin.address);
+        let (user, credentials) = users.credentials(&name, self.origin.address);
         let (challenge, pending) = asked.challenge(credentials, rand::random());
         let challenge = BrokerFrame::Challenge(challenge.into());
         send(self.socket, &challenge).await.map_err(|_| HandshakeError::Disconnected)?;
@@ -125,20 +135,17 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         users: &Users,
         message: &[u8],
     ) -> Result<Authenticated, HandshakeError> {
-        let (name, password) = read_plain(message).map_err(malformed_login)?;
-        let _attempt = self.wait_for_throttle(&name).await?;
-        let (user, credentials) = users.credentials(&name);
-        let fits =
-            self.service.login.verify_password(credentials, password).await.map_err(|_| {
-                let text = "the password could not be verified; try again";
-                HandshakeError::Rejected(ErrorBody::not_done(ErrorCode::LoginUnavailable, text))
-            })?;
-        match user.filter(|_| fits) {
-            Some(user) => {
-                self.service.login.record_success(self.origin.address, &name);
-                Ok(Authenticated { user: Some(user), proof: None })
+        let (name, _) = read_plain(message).map_err(malformed_login)?;
+        // A RabbitMQ hash is of the password as it was typed, not of its normalized form.
+        let password = message.rsplit(|byte| *byte == 0).next().unwrap_or_default();
+        let (login, password) = (&self.service.login, String::from_utf8_lossy(password));
+        match login.check_password(users, self.origin.address, &name, &password).await {
+            Ok(user) => Ok(Authenticated { user: Some(user), proof: None }),
+            Err(PasswordError::Refused) => Err(self.reject(&name)),
+            Err(PasswordError::Throttled) => Err(self.throttled()),
+            Err(PasswordError::Unavailable) => {
+                Err(try_again("the password could not be verified; try again"))
             }
-            None => Err(self.record_failure(&name)),
         }
     }
 
@@ -161,7 +168,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         // Skip the throttle: a certificate holder is not guessing passwords, and should not wait
         // behind clients that are.
         let meant = message.is_empty() || message == name.as_str().as_bytes();
-        match users.get(&name).filter(|_| meant) {
+        match users.for_login(&name, self.origin.address).filter(|_| meant) {
             Some(user) => Ok(Authenticated { user: Some(Arc::clone(user)), proof: None }),
             None => Err(self.reject(&name)),
         }
@@ -170,17 +177,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
     /// Waits for the delay that the throttle imposes after earlier failures.
     async fn wait_for_throttle(&self, user: &UserName) -> Result<Attempt<'a>, HandshakeError> {
         let service = self.service;
-        match service.login.begin_attempt(self.origin.address, user).await {
-            Some(attempt) => Ok(attempt),
-            None => {
-                self.service.metrics.logins_failed.increment();
-                let text = "too many failed logins from this address; try again in a few seconds";
-                Err(HandshakeError::Rejected(ErrorBody::not_done(
-                    ErrorCode::LoginUnavailable,
-                    text,
-                )))
-            }
-        }
+        service.login.begin_attempt(self.origin.address, user).await.ok_or_else(|| self.throttled())
+    }
+
+    fn throttled(&self) -> HandshakeError {
+        self.service.metrics.logins_failed.increment();
+        try_again("too many failed logins from this address; try again in a few seconds")
     }
 
     fn record_failure(&self, user: &UserName) -> HandshakeError {
@@ -198,6 +200,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
     }
 }
 
+fn try_again(text: &str) -> HandshakeError {
+    HandshakeError::Rejected(ErrorBody::not_done(ErrorCode::LoginUnavailable, text))
+}
+
 fn malformed_login(error: ScramError) -> HandshakeError {
     HandshakeError::Rejected(ErrorBody::not_done(ErrorCode::LoginRefused, error.to_string()))
 }
@@ -212,6 +218,7 @@ fn login_required(why: &str) -> HandshakeError {
 
 /// The same error for an unknown user and a wrong password.
 fn login_refused() -> ErrorBody {
-    let text = "the login was refused: unknown user or wrong password";
+    let text = "the login was refused: unknown user or wrong password (a user imported from \
+                RabbitMQ must first log in once over AMQP or HTTP)";
     ErrorBody::not_done(ErrorCode::LoginRefused, text)
 }

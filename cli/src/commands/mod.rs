@@ -38,12 +38,13 @@ mod tls;
 pub mod top;
 mod unbind;
 pub mod user;
+pub mod vhost;
 mod waiting;
 
 use bellwether_client::{
     BindError, Client, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError,
-    FlushError, MoveFailure, Outcome, PolicyError, ProducerError, PublishError, PurgeError,
-    QueryError, RecoverError, SettingError, SettleError, UserError,
+    FlushError, ManageError, MoveFailure, Outcome, PolicyError, ProducerError, PublishError,
+    PurgeError, QueryError, RecoverError, SettingError, SettleError, UserError,
 };
 use bellwether_net::mask_credentials;
 use bellwether_protocol::names::VirtualHost;
@@ -182,6 +183,7 @@ macro_rules! judged_failures {
 }
 judged_failures!(
     DeclareError InvalidOption | InvalidName;
+    ManageError Invalid | InvalidName;
     PolicyError InvalidOption | InvalidName;
     SettingError Unsuitable;
     UserError InvalidPattern | InvalidName;

@@ -29,6 +29,8 @@ fn round_trip(place: &PathKind, document: &[u8]) -> Vec<u8> {
         PathKind::Controller => again!(ControllerRecord),
         PathKind::Settings => again!(SettingsRecord),
         PathKind::Policies(_) => again!(PoliciesRecord),
+        PathKind::VirtualHost(_) => again!(VirtualHostRecord),
+        PathKind::VirtualHostDeletion(_) => document.to_vec(),
         PathKind::User(_) => again!(UserRecord),
         PathKind::Login => again!(LoginRecord),
     }
@@ -73,10 +75,25 @@ fn every_document_of_format_8_is_written_back_as_it_was() {
     }
 }
 
+/// Imported users and policies, and added virtual hosts.
+const FORMAT_8_ACCOUNTS: &str = include_str!("../../fixtures/tree-format-8-accounts.json");
+
+#[test]
+fn accounts_virtual_hosts_and_policy_details_are_written_back_as_they_were() {
+    let documents = documents(FORMAT_8_ACCOUNTS);
+    assert_eq!(documents.len(), 5);
+    for (place, document) in documents {
+        let again = round_trip(&place, document.to_string().as_bytes());
+        assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{place:?}");
+    }
+}
+
 /// A record that dropped unknown fields would erase newer versions' data during a rolling upgrade.
 #[test]
 fn fields_of_a_later_version_survive_in_every_document() {
-    for (place, mut document) in FORMAT_1.into_iter().chain([FORMAT_8]).flat_map(documents) {
+    for (place, mut document) in
+        FORMAT_1.into_iter().chain([FORMAT_8, FORMAT_8_ACCOUNTS]).flat_map(documents)
+    {
         let fields = document.as_object_mut().unwrap();
         fields.insert("later".to_owned(), serde_json::json!({ "nested": [1, { "deep": null }] }));
         let again = round_trip(&place, document.to_string().as_bytes());

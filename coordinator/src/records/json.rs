@@ -14,6 +14,7 @@ mod state;
 mod tests;
 mod tombstone;
 mod topology;
+mod virtual_host;
 
 pub use arguments::{arguments_from_json, arguments_to_json};
 pub use limits::{LimitsJson, OverflowJson};

@@ -1,20 +1,26 @@
 //! User administration: turns a requested change and the user's current document into a versioned
 //! write.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bellwether_protocol::client::{Permissions, UserTag};
-use bellwether_protocol::names::{UserName, VirtualHost};
+use bellwether_protocol::client::{AccountUpdate, Grant, Permissions, PutOutcome, UserTag};
+use bellwether_protocol::names::{NAME_BYTES_MAX, UserName, VirtualHost};
 use bellwether_protocol::scram::Credentials;
+use bellwether_protocol::secret::PasswordHash;
 
-use super::{InvalidPattern, Pattern, UserRecord};
+use super::{InvalidPattern, PATTERN_BYTES_MAX, Pattern, UserRecord};
 use crate::coordinator::{Conflict, Coordinator, Document, ReadError, Write, WriteError};
 use crate::paths;
-use crate::records::{RecordError, UnknownEntryFields, UnknownFields};
+use crate::records::RecordError;
 
-/// Maximum virtual hosts in one user's permissions, which keeps the document far below the
-/// coordinator's size limit.
-const HOSTS_MAX: usize = 100;
+/// Maximum virtual hosts in one user's permissions.
+const HOSTS_MAX: usize = 1_000;
+
+/// Maximum size of a user's document, well below the coordinator's limit.
+const RECORD_BYTES_MAX: usize = 700_000;
+
+/// Maximum tags of a user or a virtual host.
+const TAGS_MAX: usize = 32;
 
 /// Maximum attempts of [`apply`] when the same user is changed concurrently.
 const CAS_ATTEMPTS_MAX: usize = 20;
@@ -32,6 +38,16 @@ pub enum UserChange {
     Delete,
     /// `None` revokes all permissions in the virtual host.
     SetPermissions(VirtualHost, Option<Permissions>),
+    /// Creates or updates the user.
+    Put(AccountUpdate),
+    /// Replaces the permissions in one virtual host.
+    Grant(Grant),
+    /// Adds SCRAM keys for the password behind `hash`. Changes nothing if the user has keys or
+    /// another password by now.
+    AddScramKeys {
+        hash: PasswordHash,
+        keys: Credentials,
+    },
 }
 
 /// Why a user was not changed.
@@ -60,35 +76,81 @@ impl UserChange {
     /// # Errors
     /// If a pattern is invalid or the credentials are out of bounds.
     pub fn check(&self) -> Result<(), UserError> {
-        match self {
-            UserChange::Add { credentials, .. } | UserChange::SetPassword(credentials) => {
-                credentials.check().map_err(|error| UserError::Invalid(error.to_string()))
-            }
-            UserChange::SetPermissions(_, Some(Permissions { configure, write, read })) => {
-                for pattern in [configure, write, read] {
-                    Pattern::new(pattern)?;
-                }
-                Ok(())
-            }
-            UserChange::SetPermissions(_, None) | UserChange::SetTags(_) | UserChange::Delete => {
-                Ok(())
-            }
+        if let Some(keys) = self.scram_keys() {
+            keys.check().map_err(|error| UserError::Invalid(error.to_string()))?;
         }
+        match self {
+            UserChange::SetPermissions(_, Some(permissions)) => check_patterns(permissions),
+            UserChange::Grant(grant) => {
+                let mut originals = grant.rabbitmq.iter().flat_map(patterns);
+                if originals.any(|pattern| pattern.len() > PATTERN_BYTES_MAX) {
+                    let text = format!("a pattern is longer than {PATTERN_BYTES_MAX} bytes");
+                    return Err(UserError::Invalid(text));
+                }
+                check_patterns(&grant.permissions)
+            }
+            UserChange::Put(update) => {
+                check_tags(update.tags.as_deref().unwrap_or_default()).map_err(UserError::Invalid)
+            }
+            UserChange::Add { .. }
+            | UserChange::SetPassword(_)
+            | UserChange::AddScramKeys { .. }
+            | UserChange::SetPermissions(_, None)
+            | UserChange::SetTags(_)
+            | UserChange::Delete => Ok(()),
+        }
+    }
+
+    /// The SCRAM keys that the change stores.
+    #[must_use]
+    pub fn scram_keys(&self) -> Option<&Credentials> {
+        match self {
+            UserChange::Add { credentials: keys, .. }
+            | UserChange::SetPassword(keys)
+            | UserChange::AddScramKeys { keys, .. } => Some(keys),
+            UserChange::Put(update) => update.secret.as_ref()?.scram.as_ref(),
+            UserChange::SetPermissions(..)
+            | UserChange::Grant(_)
+            | UserChange::SetTags(_)
+            | UserChange::Delete => None,
+        }
+    }
+
+    /// Whether the change stores a pattern that release 0.1.0 cannot compile.
+    #[must_use]
+    pub fn has_extended_pattern(&self) -> bool {
+        let (UserChange::SetPermissions(_, Some(permissions))
+        | UserChange::Grant(Grant { permissions, .. })) = self
+        else {
+            return false;
+        };
+        let mut compiled = patterns(permissions).into_iter().flat_map(|text| Pattern::new(text));
+        compiled.any(|pattern| pattern.is_extended())
     }
 
     /// Whether the change deletes an administrator or removes its tag.
     #[must_use]
     pub fn removes_administrator(&self, present: Option<&Document>) -> bool {
         let record = present.and_then(|document| UserRecord::parse(&document.bytes).ok());
-        let is_one = record.is_some_and(|record| record.tags.contains(&UserTag::Administrator));
-        let stays = match self {
-            UserChange::Delete => false,
-            UserChange::SetTags(tags) => tags.contains(&UserTag::Administrator),
-            UserChange::Add { .. }
-            | UserChange::SetPassword(_)
-            | UserChange::SetPermissions(..) => true,
-        };
-        is_one && !stays
+        record.is_some_and(|record| self.demotes(&record))
+    }
+
+    /// Whether the change deletes this administrator or removes its tag.
+    #[must_use]
+    pub fn demotes(&self, record: &UserRecord) -> bool {
+        record.is_administrator()
+            && (*self == UserChange::Delete || !self.applied_to(record.clone()).is_administrator())
+    }
+
+    /// What a change that needs a write does to the user, or to its grant.
+    #[must_use]
+    pub fn outcome(&self, present: Option<&Document>) -> PutOutcome {
+        let record = present.and_then(|document| UserRecord::parse(&document.bytes).ok());
+        let exists = record.is_some_and(|record| match self {
+            UserChange::Grant(grant) => record.grants.contains_key(&grant.virtual_host),
+            _ => true,
+        });
+        if exists { PutOutcome::Updated } else { PutOutcome::Created }
     }
 
     /// The write that applies this change to `present`, or `None` if it is already applied.
@@ -102,46 +164,100 @@ impl UserChange {
     ) -> Result<Option<Write>, UserError> {
         let path = paths::user(user);
         let Some(document) = present else {
-            return match self {
-                UserChange::Add { credentials, tags } => {
-                    let (credentials, tags) = (credentials.clone(), tags.clone());
-                    let (permissions, unknown) = (BTreeMap::new(), UnknownFields::new());
-                    let entry_fields = UnknownEntryFields::default();
-                    let record =
-                        UserRecord { credentials, tags, permissions, entry_fields, unknown };
-                    let bytes = record.to_bytes();
-                    Ok(Some(Write::Create { path, bytes, ephemeral: false }))
-                }
-                _ => Err(UserError::NoSuchUser(user.clone())),
-            };
+            let creates = matches!(
+                self,
+                UserChange::Add { .. } | UserChange::Put(AccountUpdate { must_exist: false, .. })
+            );
+            if !creates {
+                return Err(UserError::NoSuchUser(user.clone()));
+            }
+            let bytes = self.applied_to(UserRecord::default()).to_bytes();
+            return Ok(Some(Write::Create { path, bytes, ephemeral: false }));
         };
         if *self == UserChange::Delete {
             // Delete before parsing, so that an unreadable user can be deleted.
             return Ok(Some(Write::Delete { path, version: Some(document.version) }));
         }
         let before = UserRecord::parse(&document.bytes)?;
-        let mut record = before.clone();
-        match self {
+        if let UserChange::Add { credentials, .. } = self {
             // Salts are random, so equal credentials mean that this is a retry of the same change.
-            UserChange::Add { credentials, .. } if before.credentials == *credentials => {}
-            UserChange::Add { .. } => return Err(UserError::Exists(user.clone())),
-            UserChange::SetPassword(credentials) => record.credentials = credentials.clone(),
-            UserChange::SetTags(tags) => record.tags = tags.clone(),
-            UserChange::SetPermissions(host, Some(permissions)) => {
-                record.permissions.insert(host.clone(), permissions.clone());
+            let is_retry = before.secret.scram.as_ref() == Some(credentials);
+            return if is_retry { Ok(None) } else { Err(UserError::Exists(user.clone())) };
+        }
+        let record = self.applied_to(before.clone());
+        let bytes = record.to_bytes();
+        let grows = bytes.len() > document.bytes.len();
+        if record.grants.len() > HOSTS_MAX || (grows && bytes.len() > RECORD_BYTES_MAX) {
+            return Err(UserError::Invalid(format!(
+                "a user may have permissions in at most {HOSTS_MAX} virtual hosts, with at most \
+                 {RECORD_BYTES_MAX} bytes in all"
+            )));
+        }
+        Ok((record != before).then_some(Write::Set { path, bytes, version: document.version }))
+    }
+
+    fn applied_to(&self, mut record: UserRecord) -> UserRecord {
+        let names = |tags: &BTreeSet<UserTag>| tags.iter().map(|tag| tag.name().into()).collect();
+        match self {
+            UserChange::Add { credentials, tags } => {
+                (record.secret, record.tags) = (credentials.clone().into(), names(tags));
             }
-            UserChange::SetPermissions(host, None) => {
-                record.permissions.remove(host);
+            UserChange::SetPassword(credentials) => record.secret = credentials.clone().into(),
+            UserChange::SetTags(tags) => record.tags = names(tags),
+            UserChange::SetPermissions(host, Some(permissions)) => {
+                record.grants.insert(host.clone(), Grant::new(host.clone(), permissions.clone()));
+            }
+            UserChange::SetPermissions(host, None) => drop(record.grants.remove(host)),
+            UserChange::Grant(grant) => {
+                record.grants.insert(grant.virtual_host.clone(), grant.clone());
+            }
+            UserChange::Put(update) => update_account(&mut record, update),
+            UserChange::AddScramKeys { hash, keys } => {
+                if record.secret.hash.as_ref() == Some(hash) {
+                    record.secret.scram.get_or_insert_with(|| keys.clone());
+                }
             }
             UserChange::Delete => {}
         }
-        if record.permissions.len() > HOSTS_MAX {
-            let text = format!("a user may have permissions in {HOSTS_MAX} virtual hosts at most");
-            return Err(UserError::Invalid(text));
-        }
-        let set = Write::Set { path, bytes: record.to_bytes(), version: document.version };
-        Ok((record != before).then_some(set))
+        record
     }
+}
+
+fn update_account(record: &mut UserRecord, update: &AccountUpdate) {
+    // A second import of the same hash keeps the SCRAM keys that were derived since the first.
+    if let Some(secret) = update.secret.as_ref().filter(|new| !new.is_same_password(&record.secret))
+    {
+        record.secret = secret.clone();
+    }
+    if let Some(tags) = &update.tags {
+        let mut seen = BTreeSet::new();
+        record.tags = tags.iter().filter(|tag| seen.insert(*tag)).cloned().collect();
+    }
+    record.loopback_only = update.loopback_only.unwrap_or(record.loopback_only);
+}
+
+fn patterns(permissions: &Permissions) -> [&String; 3] {
+    [&permissions.configure, &permissions.write, &permissions.read]
+}
+
+fn check_patterns(permissions: &Permissions) -> Result<(), UserError> {
+    Ok(patterns(permissions).into_iter().try_for_each(|text| Pattern::new(text).map(drop))?)
+}
+
+/// Validates the tags of a user or a virtual host.
+///
+/// # Errors
+/// There are too many, or one is empty, too long or has control characters.
+pub fn check_tags(tags: &[String]) -> Result<(), String> {
+    let is_valid =
+        |tag: &String| (1..=NAME_BYTES_MAX).contains(&tag.len()) && !tag.contains(char::is_control);
+    if tags.len() <= TAGS_MAX && tags.iter().all(is_valid) {
+        return Ok(());
+    }
+    Err(format!(
+        "at most {TAGS_MAX} tags are allowed, each with 1 to {NAME_BYTES_MAX} bytes and no control \
+         characters"
+    ))
 }
 
 /// Why a change made directly on the ensemble failed.
@@ -190,68 +306,4 @@ pub async fn apply(
 }
 
 #[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use bellwether_protocol::scram::Password;
-
-    use super::*;
-    use crate::coordinator::Connector;
-    use crate::embedded::{Embedded, EmbeddedConfig};
-
-    fn credentials(password: &str) -> Credentials {
-        let salted = Password::new(password).unwrap().salted(b"salt", 4096).unwrap();
-        Credentials::of(&salted, b"salt".to_vec(), 4096)
-    }
-
-    fn add(password: &str) -> UserChange {
-        UserChange::Add { credentials: credentials(password), tags: BTreeSet::new() }
-    }
-
-    fn permit(write: &str) -> UserChange {
-        let permissions =
-            Permissions { configure: String::new(), write: write.to_owned(), read: String::new() };
-        UserChange::SetPermissions(VirtualHost::default(), Some(permissions))
-    }
-
-    #[tokio::test]
-    async fn a_user_is_added_changed_and_deleted_and_each_step_is_done_once() {
-        let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
-        let session = embedded.connector(Duration::from_secs(5)).connect().await.unwrap();
-        let user = UserName::new("bill, =ing/").unwrap();
-        let read = || async {
-            let document = session.read(&paths::user(&user)).await.unwrap()?;
-            Some((UserRecord::parse(&document.bytes).unwrap(), document.version.0))
-        };
-        let apply = |change: UserChange| {
-            let (session, user) = (&session, &user);
-            async move { apply(&**session, user, &change).await }
-        };
-        let unknown = ApplyError::User(UserError::NoSuchUser(user.clone()));
-        assert_eq!(apply(permit(".*")).await, Err(unknown.clone()));
-        assert_eq!(apply(UserChange::SetTags(BTreeSet::new())).await, Err(unknown.clone()));
-        apply(add("one")).await.unwrap();
-        apply(add("one")).await.expect("it is what was asked for");
-        let exists = ApplyError::User(UserError::Exists(user.clone()));
-        assert_eq!(apply(add("two")).await, Err(exists));
-        apply(permit("orders")).await.unwrap();
-        apply(permit("orders")).await.unwrap();
-        assert_eq!(read().await.unwrap().1, 1, "written once for the permission");
-        apply(UserChange::SetPassword(credentials("two"))).await.unwrap();
-        let (record, _) = read().await.unwrap();
-        assert_eq!(record.credentials, credentials("two"));
-        assert_eq!(record.permissions.len(), 1, "a new password leaves the permissions");
-        assert!(matches!(apply(permit("(")).await, Err(ApplyError::User(UserError::Pattern(_)))));
-        let tags = UserChange::SetTags([UserTag::Monitoring].into());
-        apply(tags).await.unwrap();
-        let (record, _) = read().await.unwrap();
-        assert_eq!(record.tags, [UserTag::Monitoring].into());
-        assert_eq!((record.permissions.len(), record.credentials), (1, credentials("two")));
-        apply(UserChange::SetTags(BTreeSet::new())).await.unwrap();
-        assert!(read().await.unwrap().0.tags.is_empty());
-        apply(UserChange::SetPermissions(VirtualHost::default(), None)).await.unwrap();
-        assert!(read().await.unwrap().0.permissions.is_empty());
-        apply(UserChange::Delete).await.unwrap();
-        assert_eq!(apply(UserChange::Delete).await, Err(unknown));
-    }
-}
+mod tests;

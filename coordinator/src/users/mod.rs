@@ -3,9 +3,10 @@
 //! to the ensemble.
 
 mod change;
+mod json;
 mod pattern;
 mod record;
 
-pub use change::{ApplyError, UserChange, UserError, apply};
+pub use change::{ApplyError, UserChange, UserError, apply, check_tags};
 pub use pattern::{InvalidPattern, PATTERN_BYTES_MAX, Pattern};
 pub use record::{LoginRecord, UserRecord};

@@ -1,27 +1,29 @@
-//! The `/users/<name>` and `/login` documents. They hold salted keys, never a password or anything
-//! that yields one.
+//! The `/users/<name>` and `/login` documents. They hold salted keys and hashes, never a password.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bellwether_protocol::client::{Permissions, UserTag};
-use bellwether_protocol::names::VirtualHost;
-use bellwether_protocol::scram::Credentials;
+use bellwether_protocol::client::{Account, Grant, UserTag, tag};
+use bellwether_protocol::names::{UserName, VirtualHost};
+use bellwether_protocol::secret::Secret;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::json::{UserJson, key};
 use crate::records::{RecordError, UnknownEntryFields, UnknownFields};
 
 /// `/users/<name>`
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserRecord {
-    pub credentials: Credentials,
-    pub tags: BTreeSet<UserTag>,
+    pub secret: Secret,
+    pub tags: Vec<String>,
+    /// Whether the user may log in only from the broker's own machine.
+    pub loopback_only: bool,
     /// Permissions per virtual host. The user has none in unlisted hosts.
-    pub permissions: BTreeMap<VirtualHost, Permissions>,
+    pub grants: BTreeMap<VirtualHost, Grant>,
     /// Unknown fields inside individual permissions.
-    pub entry_fields: UnknownEntryFields<(VirtualHost, Permissions)>,
+    pub entry_fields: UnknownEntryFields<Grant>,
     pub unknown: UnknownFields,
 }
 
@@ -31,30 +33,6 @@ pub struct LoginRecord {
     /// The seed of the decoy salts for users that do not exist.
     pub decoys: [u8; 32],
     pub unknown: UnknownFields,
-}
-
-#[derive(Serialize, Deserialize)]
-struct UserJson {
-    mechanism: String,
-    salt: String,
-    iterations: u32,
-    stored_key: String,
-    server_key: String,
-    #[serde(default)]
-    tags: Vec<String>,
-    #[serde(default)]
-    permissions: BTreeMap<String, PermissionsJson>,
-    #[serde(flatten)]
-    unknown: UnknownFields,
-}
-
-#[derive(Serialize, Deserialize)]
-struct PermissionsJson {
-    configure: String,
-    write: String,
-    read: String,
-    #[serde(flatten)]
-    unknown: UnknownFields,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -68,21 +46,7 @@ impl UserRecord {
     /// Serializes the record for the coordinator.
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
-        let permissions = self.permissions.iter().map(|(host, permissions)| {
-            let unknown = self.entry_fields.get(&(host.clone(), permissions.clone()));
-            let Permissions { configure, write, read } = permissions.clone();
-            (host.to_string(), PermissionsJson { configure, write, read, unknown })
-        });
-        to_bytes(&UserJson {
-            mechanism: bellwether_protocol::scram::MECHANISM.to_owned(),
-            salt: STANDARD.encode(&self.credentials.salt),
-            iterations: self.credentials.iterations,
-            stored_key: STANDARD.encode(self.credentials.stored_key),
-            server_key: STANDARD.encode(self.credentials.server_key),
-            tags: self.tags.iter().map(|tag| tag.name().to_owned()).collect(),
-            permissions: permissions.collect(),
-            unknown: self.unknown.clone(),
-        })
+        to_bytes(&UserJson::from(self))
     }
 
     /// Parses the output of [`Self::to_bytes`] from any version.
@@ -91,42 +55,55 @@ impl UserRecord {
     /// [`RecordError`] if it cannot be parsed. Such a user must be denied access, because the
     /// unreadable part may be a revocation.
     pub fn parse(bytes: &[u8]) -> Result<UserRecord, RecordError> {
-        from_json(bytes).map_err(|reason| RecordError { what: "user", reason })
+        let json = serde_json::from_slice::<UserJson>(bytes).map_err(|error| error.to_string());
+        json.and_then(UserRecord::try_from).map_err(|reason| RecordError { what: "user", reason })
+    }
+
+    /// Whether the user has anything that release 0.1.0 cannot represent.
+    #[must_use]
+    pub fn is_extended(&self) -> bool {
+        let is_new = |name: &String| UserTag::ALL.iter().all(|tag| tag.name() != name);
+        self.secret.scram.is_none()
+            || self.secret.hash.is_some()
+            || self.loopback_only
+            || self.tags.iter().any(is_new)
+            || self.grants.values().any(|grant| grant.rabbitmq.is_some())
+    }
+
+    #[must_use]
+    pub fn has_tag(&self, tag: &str) -> bool {
+        self.tags.iter().any(|own| own == tag)
+    }
+
+    #[must_use]
+    pub fn is_administrator(&self) -> bool {
+        self.has_tag(tag::ADMINISTRATOR)
+    }
+
+    /// The user as clients see it, with the password verifiers if `secret` is set.
+    #[must_use]
+    pub fn account(&self, name: &UserName, secret: bool) -> Account {
+        let mut account = Account::new(name.clone());
+        account.tags.clone_from(&self.tags);
+        account.loopback_only = self.loopback_only;
+        account.grants = self.grants.values().cloned().collect();
+        account.has_password = self.secret != Secret::default();
+        account.secret = secret.then(|| self.secret.clone());
+        account
     }
 }
 
-fn from_json(bytes: &[u8]) -> Result<UserRecord, String> {
-    let json: UserJson = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-    if json.mechanism != bellwether_protocol::scram::MECHANISM {
-        return Err(format!("mechanism {:?} is not known", json.mechanism));
+impl From<Account> for UserRecord {
+    fn from(account: Account) -> UserRecord {
+        let grants = account.grants.into_iter().map(|grant| (grant.virtual_host.clone(), grant));
+        UserRecord {
+            secret: account.secret.unwrap_or_default(),
+            tags: account.tags,
+            loopback_only: account.loopback_only,
+            grants: grants.collect(),
+            ..UserRecord::default()
+        }
     }
-    let credentials = Credentials {
-        salt: decode("salt", &json.salt)?,
-        iterations: json.iterations,
-        stored_key: key("stored_key", &json.stored_key)?,
-        server_key: key("server_key", &json.server_key)?,
-    };
-    credentials.check().map_err(|error| error.to_string())?;
-    let tag = |name: String| {
-        let known = UserTag::ALL.into_iter().find(|tag| tag.name() == name);
-        known.ok_or_else(|| format!("tag {name:?} is not known"))
-    };
-    let mut entry_fields = UnknownEntryFields::default();
-    let permitted = |(host, json): (String, PermissionsJson)| {
-        let host = VirtualHost::new(host).map_err(|error| error.to_string())?;
-        let PermissionsJson { configure, write, read, unknown } = json;
-        let permitted = (host, Permissions { configure, write, read });
-        entry_fields.insert(permitted.clone(), unknown);
-        Ok(permitted)
-    };
-    let permissions = json.permissions.into_iter().map(permitted).collect::<Result<_, String>>()?;
-    Ok(UserRecord {
-        credentials,
-        tags: json.tags.into_iter().map(tag).collect::<Result<_, String>>()?,
-        permissions,
-        entry_fields,
-        unknown: json.unknown,
-    })
 }
 
 impl LoginRecord {
@@ -156,28 +133,25 @@ fn to_bytes(json: &impl Serialize) -> Bytes {
     Bytes::from(serde_json::to_vec(json).expect("a record is always valid JSON"))
 }
 
-fn decode(what: &str, text: &str) -> Result<Vec<u8>, String> {
-    STANDARD.decode(text).map_err(|_| format!("{what} is not base64"))
-}
-
-fn key(what: &str, text: &str) -> Result<[u8; 32], String> {
-    decode(what, text)?.try_into().map_err(|_| format!("{what} is not 32 bytes long"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use bellwether_protocol::scram::Password;
+    use bellwether_protocol::client::Permissions;
+    use bellwether_protocol::scram::{Credentials, Password};
+    use bellwether_protocol::secret::{HashAlgorithm, PasswordHash};
+
+    fn grant(host: VirtualHost, permissions: Permissions) -> (VirtualHost, Grant) {
+        (host.clone(), Grant::new(host, permissions))
+    }
 
     fn record() -> UserRecord {
         let salted = Password::new("pencil").unwrap().salted(b"0123456789abcdef", 4096).unwrap();
         let all = Permissions { configure: String::new(), write: "a".into(), read: ".*".into() };
         UserRecord {
-            credentials: Credentials::of(&salted, b"0123456789abcdef".to_vec(), 4096),
-            tags: [UserTag::Administrator].into(),
-            permissions: [(VirtualHost::default(), all)].into(),
-            entry_fields: UnknownEntryFields::default(),
-            unknown: UnknownFields::new(),
+            secret: Credentials::of(&salted, b"0123456789abcdef".to_vec(), 4096).into(),
+            tags: vec![tag::ADMINISTRATOR.to_owned()],
+            grants: [grant(VirtualHost::default(), all)].into(),
+            ..UserRecord::default()
         }
     }
 
@@ -187,12 +161,12 @@ mod tests {
         json["permissions"]["/"]["topic"] = "eu.*".into();
         let mut user = UserRecord::parse(json.to_string().as_bytes()).unwrap();
         let other = Permissions { configure: "x".into(), write: "x".into(), read: "x".into() };
-        user.permissions.insert(VirtualHost::new("other").unwrap(), other.clone());
+        user.grants.extend([grant(VirtualHost::new("other").unwrap(), other.clone())]);
         let again: serde_json::Value = serde_json::from_slice(&user.to_bytes()).unwrap();
         assert_eq!(again["permissions"]["/"], json["permissions"]["/"]);
         assert_eq!(again["permissions"]["other"].get("topic"), None);
         // Permitted anew, it is what this version knows of.
-        user.permissions.insert(VirtualHost::default(), other);
+        user.grants.extend([grant(VirtualHost::default(), other)]);
         let again: serde_json::Value = serde_json::from_slice(&user.to_bytes()).unwrap();
         assert_eq!(again["permissions"]["/"].get("topic"), None);
     }
@@ -229,6 +203,32 @@ mod tests {
         ] {
             let wrong = text.replacen(from, to, 1);
             assert!(UserRecord::parse(wrong.as_bytes()).is_err(), "{wrong}");
+        }
+    }
+
+    /// Release 0.1.0 denies access to a user with any other mechanism.
+    #[test]
+    fn only_a_user_that_the_first_release_understands_fully_has_its_mechanism() {
+        let changes: [fn(&mut UserRecord); 5] = [
+            |user| user.loopback_only = true,
+            |user| user.tags.push(tag::MANAGEMENT.to_owned()),
+            |user| user.secret.scram = None,
+            |user| user.secret.hash = Some(PasswordHash::of(HashAlgorithm::Md5, [0; 4], "pencil")),
+            |user| {
+                for grant in user.grants.values_mut() {
+                    grant.rabbitmq = Some(grant.permissions.clone());
+                }
+            },
+        ];
+        let text = |user: &UserRecord| String::from_utf8(user.to_bytes().to_vec()).unwrap();
+        assert!(text(&record()).contains("SCRAM-SHA-256"));
+        for change in changes {
+            let mut user = record();
+            change(&mut user);
+            assert!(!text(&user).contains("SCRAM-SHA-256"), "{user:?}");
+            let mislabelled = text(&user).replace("extended-1", "SCRAM-SHA-256");
+            assert!(UserRecord::parse(mislabelled.as_bytes()).is_err(), "{mislabelled}");
+            assert_eq!(UserRecord::parse(&user.to_bytes()), Ok(user));
         }
     }
 

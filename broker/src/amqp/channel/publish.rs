@@ -188,13 +188,20 @@ impl Channel {
         if imported.direct_reply && reply_address.is_none() {
             return Err(precondition("fast reply consumer does not exist"));
         }
-        if let Some(claimed) = imported.user_id.take().filter(|user| user != cx.login.as_bytes()) {
-            let (claimed, login) = (String::from_utf8_lossy(&claimed), &cx.login);
+        let foreign = imported.user_id.take().filter(|user| user != cx.login.as_bytes());
+        if let Some(claimed) = &foreign
+            && !cx.client.rights.may_impersonate()
+        {
+            let (claimed, login) = (String::from_utf8_lossy(claimed), &cx.login);
             return Err(precondition(format!(
                 "user_id property set to '{claimed}' but authenticated user was '{login}'"
             )));
         }
         let properties = Arc::new(Properties { encoded: encoded[..].into(), imported });
+        // Reusing them would skip the check after the user has lost its tag.
+        if foreign.is_some() {
+            return Ok(properties);
+        }
         Ok(Arc::clone(self.incoming.properties.insert(properties)))
     }
 

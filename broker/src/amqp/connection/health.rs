@@ -77,12 +77,18 @@ impl Connection {
     /// Applies changes to the connection's user. Costs one atomic load if nothing has changed.
     pub(super) fn apply_user_changes(&mut self) -> Result<(), Failure> {
         let catalog = &self.cx.client.service.catalog;
-        let Some(before) = self.cx.access.user() else { return Ok(()) };
-        if catalog.users_version() == self.users_version {
+        let version = catalog.users_version();
+        if version == self.users_version {
             return Ok(());
         }
+        let (host, since) =
+            (&self.cx.client.host, std::mem::replace(&mut self.users_version, version));
+        if catalog.was_deleted_since(host, since) {
+            let text = format!("vhost '{host}' is deleted");
+            return Err(Exception::new(ReplyCode::ConnectionForced, text).into());
+        }
+        let Some(before) = self.cx.access.user() else { return Ok(()) };
         let users = catalog.users().map_err(exception)?;
-        self.users_version = users.version;
         let current = users.get(&before.name).filter(|user| user.is_same_login(before));
         let Some(user) = current.filter(|user| user.may_access_vhost(&self.cx.client.host)) else {
             let text =

@@ -35,8 +35,6 @@ pub(super) async fn open(
             false => (socket, peer),
         };
         let (socket, mut origin) = establish(socket, client, deadline, port).await?;
-        // A header from another machine cannot make a connection local.
-        origin.secured &= origin.tls || peer.is_loopback();
         origin.sockets = sockets.map(|(from, to)| (SocketAddr::new(client, from.port()), to));
         Some((socket, origin, client))
     };
@@ -76,7 +74,7 @@ async fn read_proxy_header(
 ) -> Option<(TcpStream, IpAddr)> {
     let header = timeout_at(deadline, proxy::read_header(&mut socket)).await;
     let client = match header.unwrap_or_else(|elapsed| Err(std::io::Error::from(elapsed).into())) {
-        Ok(source) => source.map_or(peer, |source| source.to_canonical()),
+        Ok(source) => proxied_address(source, peer),
         Err(error) => {
             record_failure(port, peer, &error.to_string());
             return None;
@@ -89,6 +87,13 @@ async fn read_proxy_header(
         return None;
     }
     Some((socket, client))
+}
+
+/// The client's address according to a PROXY header from `peer`. A header from another machine
+/// cannot make a connection local, or a loopback-only user could log in from there.
+pub(super) fn proxied_address(source: Option<IpAddr>, peer: IpAddr) -> IpAddr {
+    let source = source.map(|source| source.to_canonical());
+    source.filter(|source| peer.is_loopback() || !source.is_loopback()).unwrap_or(peer)
 }
 
 async fn establish(

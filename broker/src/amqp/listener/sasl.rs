@@ -115,7 +115,7 @@ impl Authenticator<'_> {
             return Err(self.refuse(None, text));
         };
         let name = UserName::new(&certificate.name).ok();
-        match name.as_ref().and_then(|name| users.get(name)) {
+        match name.as_ref().and_then(|name| users.for_login(name, self.origin.address)) {
             Some(user) => Ok(Identity { name: user.name.clone(), user: Some(Arc::clone(user)) }),
             None => Err(self.refuse(name.as_ref(), "the client certificate names no known user")),
         }

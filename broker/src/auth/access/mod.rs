@@ -4,6 +4,7 @@
 
 mod dry_run;
 mod statistics;
+mod tags;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -23,6 +24,9 @@ use crate::names::shell_quote::{flag_for_shell, quote_for_shell, vhost_flag};
 
 /// Permitted addresses cached per connection. The cache is cleared when it is full.
 const PERMITTED_CACHE_MAX: usize = 4_096;
+
+/// The default exchange's name in RabbitMQ's permissions.
+const DEFAULT_EXCHANGE: &str = "amq.default";
 
 /// An operation on a queue or exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -184,18 +188,14 @@ impl Rights {
             | Request::Attention { .. } => {
                 self.require_tag(&[UserTag::Administrator, UserTag::Monitoring], "view the cluster")
             }
-            Request::SetPolicy(_) | Request::DeletePolicy { .. } => {
-                self.require_tag(&[UserTag::Administrator], "change policies")
-            }
-            Request::ListPolicies => self.require_tag(
-                &[UserTag::Administrator, UserTag::Monitoring],
-                "view the policies of a virtual host",
-            ),
+            Request::SetPolicy(_) | Request::DeletePolicy { .. } => self.may_change_policies(),
+            Request::ListPolicies => self.may_view_policies(),
+            Request::Accounts(request) => self.check_account_request(request),
+            // The listings are filtered by visibility.
             Request::ListDefinitions { .. }
-            | Request::Amqp(AmqpRequest::ListDeclarations { .. }) => self.require_tag(
-                &[UserTag::Administrator, UserTag::Monitoring],
-                "read all definitions of a virtual host, as a backup does",
-            ),
+            | Request::Amqp(AmqpRequest::ListDeclarations { .. }) => {
+                self.require_management("read all definitions of a virtual host, as a backup does")
+            }
             Request::ListSettings => self.require_tag(
                 &[UserTag::Administrator, UserTag::Monitoring],
                 "view cluster settings",
@@ -207,7 +207,6 @@ impl Rights {
             | Request::SetPassword { .. }
             | Request::DeleteUser { .. }
             | Request::ListUsers
-            | Request::Accounts(_)
             | Request::SetTags { .. }
             | Request::ListCredentials
             | Request::SetPermissions { .. } => {
@@ -263,10 +262,10 @@ impl Rights {
             _ if !exchange.is_default() => {
                 self.may_write(ResourceKind::Exchange, exchange.as_str())
             }
-            Some(key) => self.may_write(ResourceKind::Queue, key.as_str()),
+            Some(key) => self.may_publish_to_queue(key.as_str()),
             // Each message's own routing key then names the target, which can be any queue. As in
             // RabbitMQ, this needs write permission on the name `amq.default`.
-            None => self.may_write(ResourceKind::Exchange, "amq.default"),
+            None => self.may_write(ResourceKind::Exchange, DEFAULT_EXCHANGE),
         }
     }
 
@@ -294,12 +293,12 @@ impl Rights {
         self.check_permission(Operation::Read, kind.named(name))
     }
 
-    /// Whether the queue or exchange `name` is visible: the user has some permission on it, or has
-    /// a tag.
+    /// Whether the queue or exchange `name` is visible: the user has some permission on it, or is
+    /// an administrator or a monitoring user.
     #[must_use]
     pub fn can_see(&self, name: &str) -> bool {
         let Some(user) = &self.user else { return true };
-        if !user.record.tags.is_empty() {
+        if user.sees_everything() {
             return true;
         }
         let Some(permitted) = user.permitted(&self.host) else { return false };
@@ -307,14 +306,25 @@ impl Rights {
         patterns.into_iter().flatten().any(|pattern| pattern.permits(name))
     }
 
-    /// On the default exchange the routing key names the queue, so write permission is checked on
-    /// that queue.
     fn may_publish(&self, exchange: &ExchangeName, key: &RoutingKey) -> Result<(), ErrorBody> {
-        let resource = match exchange.is_default() {
-            true => Resource::Queue(key.as_str()),
-            false => Resource::Exchange(exchange.as_str()),
-        };
-        self.check_permission(Operation::Write, resource)
+        match exchange.is_default() {
+            true => self.may_publish_to_queue(key.as_str()),
+            false => self.may_write(ResourceKind::Exchange, exchange.as_str()),
+        }
+    }
+
+    /// Publishing through the default exchange needs write permission on the queue. Permissions
+    /// from RabbitMQ keep their meaning: there, writing to a queue only allows binding it.
+    fn may_publish_to_queue(&self, queue: &str) -> Result<(), ErrorBody> {
+        match self.has_rabbitmq_rules() {
+            true => self.may_write(ResourceKind::Exchange, DEFAULT_EXCHANGE),
+            false => self.may_write(ResourceKind::Queue, queue),
+        }
+    }
+
+    fn has_rabbitmq_rules(&self) -> bool {
+        let permitted = self.user().and_then(|user| user.permitted(&self.host));
+        permitted.is_some_and(|permitted| permitted.from_rabbitmq)
     }
 
     fn check_permission(
@@ -337,15 +347,21 @@ impl Rights {
             Some(pattern) => format!("its {} pattern is {:?}", operation.name(), pattern.as_str()),
             None => "it has no permission there".to_owned(),
         };
+        // `user permit` would also switch to Bellwether's rule for the default exchange.
+        let how = match self.has_rabbitmq_rules() {
+            true => "in the web UI or the HTTP API".to_owned(),
+            false => {
+                format!("with `{}`", permit_command(user, &self.host, operation, resource.name()))
+            }
+        };
         let text = format!(
             "user {} may not {} {} {} in virtual host {}: {why}; an administrator can change this \
-             with `{}`",
+             {how}",
             user.name,
             operation.name(),
             resource.kind(),
             resource.name(),
             self.host,
-            permit_command(user, &self.host, operation, resource.name()),
         );
         Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
     }

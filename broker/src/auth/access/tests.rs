@@ -3,7 +3,7 @@
 use bellwether_coordinator::users::UserRecord;
 use bellwether_protocol::client::{
     AmqpDeclaration, Backlog, Binding, Browse, ConsumerTerms, Drain, DryRun, ExchangeKind,
-    ExchangeOptions, Extend, Permissions, Policy, PolicyOptions, QueueOptions, Recover,
+    ExchangeOptions, Extend, Grant, Permissions, Policy, PolicyOptions, QueueOptions, Recover,
 };
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, Offset, ProducerHandle, Seq};
 use bellwether_protocol::names::PolicyName;
@@ -15,14 +15,13 @@ fn user(tags: &[UserTag], permissions: Option<[&str; 3]>) -> Arc<User> {
     let permissions = permissions.map(|[configure, write, read]| {
         let of = |pattern: &str| pattern.to_owned();
         let all = Permissions { configure: of(configure), write: of(write), read: of(read) };
-        (VirtualHost::default(), all)
+        (VirtualHost::default(), Grant::new(VirtualHost::default(), all))
     });
     let record = UserRecord {
-        credentials: Credentials::decoy(b"", "u"),
-        tags: tags.iter().copied().collect(),
-        permissions: permissions.into_iter().collect(),
-        entry_fields: Default::default(),
-        unknown: Default::default(),
+        secret: Credentials::decoy(b"", "u").into(),
+        tags: tags.iter().map(|tag| tag.name().to_owned()).collect(),
+        grants: permissions.into_iter().collect(),
+        ..UserRecord::default()
     };
     Arc::new(User::new(UserName::new("u").unwrap(), record))
 }

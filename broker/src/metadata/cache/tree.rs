@@ -10,8 +10,9 @@ use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::records::{
     BindingsRecord, BrokerRecord, ControllerRecord, DrainRecord, ExchangeRecord, NameRecord,
     PoliciesRecord, QueueDefinition, QueueState, RecordError, StoreRecord, TombstoneRecord,
+    VirtualHostRecord,
 };
-use bellwether_protocol::client::{Binding, Destination, Drain};
+use bellwether_protocol::client::{Binding, Destination, Drain, VirtualHostOptions};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, PolicyName, QueueName, VirtualHost};
 use bellwether_routing::{RoutingTable, Target};
@@ -106,6 +107,8 @@ pub(crate) struct Tree {
     pub controller: Option<BrokerLife>,
     pub users: UserEntries,
     pub policies: Policies,
+    /// The virtual hosts that were added.
+    pub virtual_hosts: HashMap<VirtualHost, VirtualHostOptions>,
 }
 
 /// The stores that have yet to acknowledge a tombstone. `None` if an older version wrote it and the
@@ -211,6 +214,11 @@ impl Tree {
                 self.policies.replace(&host, record);
                 self.apply_policies(&host, changes);
             }
+            PathKind::VirtualHost(host) => {
+                let record = bytes.map(VirtualHostRecord::parse).transpose()?;
+                self.apply_virtual_host(host, record.map(|record| record.options), changes);
+            }
+            PathKind::VirtualHostDeletion(host) => self.users.apply_deletion(host, bytes.is_some()),
             PathKind::User(name) => self.users.apply_user(name, bytes)?,
             PathKind::Login => self.users.apply_login(bytes)?,
             PathKind::Store(broker) => {
@@ -524,6 +532,7 @@ impl Tree {
             .chain(tombstones)
             .chain(self.users.paths())
             .chain(self.policies.paths())
+            .chain(self.virtual_hosts.keys().map(paths::virtual_host))
             .filter(|path| !listed.contains(path))
             .collect()
     }

@@ -427,10 +427,12 @@ impl Watcher {
     ) -> Result<(), ReadError> {
         session.sync().await?;
         let mut listed = HashSet::new();
-        // Policies first, because the definitions sent to the shards include them.
-        let dir = paths::all_policies();
-        let policies = session.children(&dir).await?.iter().map(|host| dir.child(host)).collect();
-        self.read_listed(session, events, policies, &mut listed).await?;
+        // Virtual hosts and policies first, because the definitions sent to the shards include them.
+        for dir in [paths::virtual_hosts(), paths::virtual_host_deletions(), paths::all_policies()]
+        {
+            let hosts = session.children(&dir).await?.iter().map(|host| dir.child(host)).collect();
+            self.read_listed(session, events, hosts, &mut listed).await?;
+        }
         let queues = grandchildren(session, paths::queues()).await?;
         // Local queues first, because they may need an election.
         let (here, elsewhere): (Vec<&Path>, Vec<&Path>) =
@@ -537,6 +539,8 @@ async fn watch(
         paths::exchanges(),
         paths::all_bindings(),
         paths::all_policies(),
+        paths::virtual_hosts(),
+        paths::virtual_host_deletions(),
         paths::all_deleted(),
         paths::users(),
         paths::login(),

@@ -135,6 +135,18 @@ impl Catalog {
         Err(raced())
     }
 
+    /// Ensures that all brokers understand imported users, policy details and added virtual hosts.
+    /// A dry run only checks the live brokers.
+    pub(super) async fn allow_rabbitmq_metadata(
+        &self,
+        what: &str,
+        dry_run: bool,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        self.check_live_feature_level(FEATURE_LEVEL_AMQP, what)?;
+        if dry_run { Ok(()) } else { self.require_amqp(deadline).await }
+    }
+
     /// Ensures that all current and future brokers support AMQP and ephemeral queues.
     async fn require_amqp(&self, deadline: Instant) -> Result<(), ErrorBody> {
         let shared = &self.shared;

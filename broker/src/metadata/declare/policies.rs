@@ -14,7 +14,8 @@ use bellwether_coordinator::records::{
 };
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::{
-    DeadLetters, ExchangeOptions, Lifetime, Policy, PolicyOptions, QueueLimits, QueueOptions,
+    ApplyTo, DeadLetters, ExchangeOptions, Lifetime, Policy, PolicyDetails, PolicyOptions,
+    PutOutcome, QueueLimits, QueueOptions,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, PolicyName, VirtualHost};
@@ -30,11 +31,14 @@ use crate::metadata::Catalog;
 /// them.
 pub const POLICIES_MAX: usize = 100;
 
+/// Longest source of a policy, in bytes. All policies of a virtual host share one document.
+const SOURCE_BYTES_MAX: usize = 4_096;
+
 /// A policy with its compiled pattern.
 #[derive(Debug)]
 struct CompiledPolicy {
     pattern: Pattern,
-    policy: Policy,
+    details: PolicyDetails,
 }
 
 /// The policies of all virtual hosts.
@@ -42,6 +46,8 @@ struct CompiledPolicy {
 pub(crate) struct Policies {
     /// In order of precedence: by descending priority, then by name.
     by_host: HashMap<VirtualHost, Vec<CompiledPolicy>>,
+    /// The type of the queues that declare none, where it is not `classic`.
+    default_queue_types: HashMap<VirtualHost, String>,
 }
 
 impl Policies {
@@ -51,33 +57,48 @@ impl Policies {
             self.by_host.remove(host);
             return;
         };
-        let matching = |policy: Policy| match Pattern::new(&policy.pattern) {
-            Ok(pattern) => Some(CompiledPolicy { pattern, policy }),
+        let matching = |details: PolicyDetails| match Pattern::new(&details.policy.pattern) {
+            Ok(pattern) => Some(CompiledPolicy { pattern, details }),
             Err(error) => {
-                warn!(policy = %policy.name, virtual_host = %host, %error, "ignoring a policy with an invalid pattern");
+                warn!(policy = %details.policy.name, virtual_host = %host, %error, "ignoring a policy with an invalid pattern");
                 None
             }
         };
         let mut all: Vec<CompiledPolicy> =
             record.policies.into_iter().filter_map(matching).collect();
-        all.sort_by(|one, two| {
-            let key =
-                |one: &CompiledPolicy| (Reverse(one.policy.priority), one.policy.name.clone());
-            key(one).cmp(&key(two))
+        all.sort_by_key(|one| {
+            (Reverse(one.details.policy.priority), one.details.policy.name.clone())
         });
         self.by_host.insert(host.clone(), all);
+    }
+
+    /// Sets a virtual host's default queue type. Returns whether it changed.
+    pub fn set_default_queue_type(&mut self, host: &VirtualHost, kind: Option<String>) -> bool {
+        let before = match kind.clone() {
+            Some(kind) => self.default_queue_types.insert(host.clone(), kind),
+            None => self.default_queue_types.remove(host),
+        };
+        before != kind
     }
 
     fn first_match(
         &self,
         host: &VirtualHost,
         name: &str,
-        concerns: impl Fn(&PolicyOptions) -> bool,
+        applies: impl Fn(&PolicyDetails) -> bool,
     ) -> Option<&Policy> {
         let mut all = self.by_host.get(host)?.iter();
-        let counts =
-            |one: &&CompiledPolicy| concerns(&one.policy.options) && one.pattern.permits(name);
-        all.find(counts).map(|one| &one.policy)
+        let counts = |one: &&CompiledPolicy| applies(&one.details) && one.pattern.permits(name);
+        all.find(counts).map(|one| &one.details.policy)
+    }
+
+    /// A queue's type in RabbitMQ's terms.
+    fn queue_type<'a>(&'a self, declared: &'a QueueDefinition) -> &'a str {
+        let given = || declared.amqp.as_ref()?.arguments.get("x-queue-type")?.as_str();
+        // RabbitMQ's exclusive queues are classic whatever the default.
+        let default = self.default_queue_types.get(&declared.virtual_host);
+        let default = default.filter(|_| declared.owner.is_none());
+        given().or(default.map(String::as_str)).unwrap_or("classic")
     }
 
     /// A queue's effective definition, and the policy that applies to it.
@@ -85,8 +106,15 @@ impl Policies {
         &self,
         declared: &Arc<QueueDefinition>,
     ) -> (Arc<QueueDefinition>, Option<PolicyName>) {
-        let name = declared.name.as_str();
-        match self.first_match(&declared.virtual_host, name, PolicyOptions::concerns_queues) {
+        let applies = |details: &PolicyDetails| match details.apply_to {
+            None => details.policy.options.concerns_queues(),
+            Some(ApplyTo::All | ApplyTo::Queues) => true,
+            Some(ApplyTo::ClassicQueues) => self.queue_type(declared) == "classic",
+            Some(ApplyTo::QuorumQueues) => self.queue_type(declared) == "quorum",
+            Some(ApplyTo::Streams) => self.queue_type(declared) == "stream",
+            Some(_) => false,
+        };
+        match self.first_match(&declared.virtual_host, declared.name.as_str(), applies) {
             Some(policy) => {
                 (Arc::new(apply_to_queue(declared, &policy.options)), Some(policy.name.clone()))
             }
@@ -101,8 +129,11 @@ impl Policies {
         name: &ExchangeName,
         declared: &ExchangeOptions,
     ) -> (ExchangeOptions, Option<PolicyName>) {
-        let Some(policy) = self.first_match(host, name.as_str(), PolicyOptions::concerns_exchanges)
-        else {
+        let applies = |details: &PolicyDetails| match details.apply_to {
+            None => details.policy.options.concerns_exchanges(),
+            Some(apply_to) => matches!(apply_to, ApplyTo::All | ApplyTo::Exchanges),
+        };
+        let Some(policy) = self.first_match(host, name.as_str(), applies) else {
             return (declared.clone(), None);
         };
         // A catch-all pattern also matches the alternate exchange, which must not be its own
@@ -113,11 +144,16 @@ impl Policies {
     }
 
     /// The policies of a virtual host, sorted by name.
-    pub fn list(&self, host: &VirtualHost) -> Vec<Policy> {
+    pub fn list(&self, host: &VirtualHost) -> Vec<PolicyDetails> {
         let all = self.by_host.get(host).into_iter().flatten();
-        let mut all: Vec<Policy> = all.map(|one| one.policy.clone()).collect();
-        all.sort_by(|one, two| one.name.cmp(&two.name));
+        let mut all: Vec<PolicyDetails> = all.map(|one| one.details.clone()).collect();
+        all.sort_by(|one, two| one.policy.name.cmp(&two.policy.name));
         all
+    }
+
+    /// The virtual hosts that have a policy.
+    pub fn hosts(&self) -> impl Iterator<Item = &VirtualHost> {
+        self.by_host.keys().filter(|host| self.has_any(host))
     }
 
     /// Whether the virtual host has a policy.
@@ -171,8 +207,13 @@ fn smaller(one: Option<u64>, other: Option<u64>) -> Option<u64> {
 }
 
 /// Validates and normalizes a policy.
-pub(super) fn checked(policy: Policy) -> Result<Policy, ErrorBody> {
+pub(super) fn checked(details: impl Into<PolicyDetails>) -> Result<PolicyDetails, ErrorBody> {
     let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+    let mut details = details.into();
+    if details.source.as_ref().is_some_and(|source| source.len() > SOURCE_BYTES_MAX) {
+        return invalid(format!("the policy's definition is longer than {SOURCE_BYTES_MAX} bytes"));
+    }
+    let policy = &details.policy;
     if let Err(error) = Pattern::new(&policy.pattern) {
         return invalid(format!("pattern: {error}"));
     }
@@ -194,37 +235,43 @@ pub(super) fn checked(policy: Policy) -> Result<Policy, ErrorBody> {
     let delivery_limit = limits.delivery_limit.filter(|limit| *limit > 0 || keeps_zero);
     let limits = QueueLimits { delivery_limit, ..*limits };
     let options = PolicyOptions { limits, ..policy.options.clone() };
-    if options == PolicyOptions::default() {
+    // With `apply_to`, a policy without options still hides those of lower priority.
+    if options == PolicyOptions::default() && details.apply_to.is_none() {
         return invalid(format!(
             "policy {} sets no options; give it a limit, a dead-letter exchange, a queue expiry or \
              an alternate exchange",
             policy.name
         ));
     }
-    Ok(Policy { options, ..policy })
+    details.policy.options = options;
+    Ok(details)
 }
 
 /// A change to the policies of a virtual host.
 #[derive(Clone, Debug)]
 enum Change {
-    Set(Policy),
+    Set(Box<PolicyDetails>),
     Delete(PolicyName),
 }
 
 impl Change {
-    /// The write that applies the change, or `None` if it is already applied.
-    fn to_write(&self, path: Path, present: Option<&Document>) -> Result<Option<Write>, ErrorBody> {
+    /// The write that applies the change and its outcome, or `None` if it is already applied.
+    fn to_write(
+        &self,
+        path: Path,
+        present: Option<&Document>,
+    ) -> Result<Option<(Write, PutOutcome)>, ErrorBody> {
         let mut record = read(present).map_err(|error| exchanges::unreadable(&error))?;
         let name = match self {
-            Change::Set(policy) => &policy.name,
+            Change::Set(details) => &details.policy.name,
             Change::Delete(name) => name,
         };
-        let at = record.policies.binary_search_by(|one| one.name.cmp(name));
+        let at = record.policies.binary_search_by(|one| one.policy.name.cmp(name));
         match (self, at) {
-            (Change::Set(policy), Ok(at)) if record.policies[at] == *policy => return Ok(None),
-            (Change::Set(policy), Ok(at)) => record.policies[at] = policy.clone(),
+            (Change::Set(policy), Ok(at)) if record.policies[at] == **policy => return Ok(None),
+            (Change::Set(policy), Ok(at)) => record.policies[at] = (**policy).clone(),
             (Change::Set(policy), Err(at)) if record.policies.len() < POLICIES_MAX => {
-                record.policies.insert(at, policy.clone());
+                record.policies.insert(at, (**policy).clone());
             }
             (Change::Set(_), Err(_)) => {
                 let text = format!(
@@ -237,10 +284,11 @@ impl Change {
             (Change::Delete(_), Err(_)) => return Ok(None),
         }
         let bytes = record.to_bytes();
-        Ok(Some(match present {
+        let write = match present {
             None => create(&path, bytes),
             Some(document) => Write::Set { path, bytes, version: document.version },
-        }))
+        };
+        Ok(Some((write, if at.is_ok() { PutOutcome::Updated } else { PutOutcome::Created })))
     }
 }
 
@@ -253,7 +301,7 @@ fn read(document: Option<&Document>) -> Result<PoliciesRecord, RecordError> {
             unknown: UnknownFields::new(),
         },
     };
-    record.policies.sort_by(|one, two| one.name.cmp(&two.name));
+    record.policies.sort_by(|one, two| one.policy.name.cmp(&two.policy.name));
     Ok(record)
 }
 
@@ -261,6 +309,12 @@ impl Catalog {
     /// The policies of a virtual host, sorted by name.
     #[must_use]
     pub fn policies(&self, host: &VirtualHost) -> Vec<Policy> {
+        self.policy_details(host).into_iter().map(|details| details.policy).collect()
+    }
+
+    /// The policies of a virtual host with their details, sorted by name.
+    #[must_use]
+    pub fn policy_details(&self, host: &VirtualHost) -> Vec<PolicyDetails> {
         self.shared.tree().policies.list(host)
     }
 
@@ -270,11 +324,34 @@ impl Catalog {
     /// The policy is invalid, a live broker does not support policies, or the coordinator is
     /// unreachable.
     pub async fn set_policy(&self, host: &VirtualHost, policy: Policy) -> Result<(), ErrorBody> {
-        let policy = checked(policy)?;
+        self.put_policy(host, policy.into(), false).await.map(drop)
+    }
+
+    /// Like [`Catalog::set_policy`], and reports what changed, or in a dry run what would.
+    ///
+    /// # Errors
+    /// As for [`Catalog::set_policy`].
+    pub async fn put_policy(
+        &self,
+        host: &VirtualHost,
+        details: PolicyDetails,
+        dry_run: bool,
+    ) -> Result<PutOutcome, ErrorBody> {
+        let details = checked(details)?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        self.require_feature_level(FEATURE_LEVEL_POLICIES, "policies", deadline).await?;
-        info!(policy = %policy.name, virtual_host = %host, pattern = policy.pattern, "setting a policy");
-        self.change_policies(host, Change::Set(policy), deadline).await
+        let is_extended = Pattern::new(&details.policy.pattern).is_ok_and(|it| it.is_extended());
+        if is_extended || details.apply_to.is_some() || details.source.is_some() {
+            self.allow_rabbitmq_metadata("RabbitMQ's policies", dry_run, deadline).await?;
+        } else if dry_run {
+            self.check_live_feature_level(FEATURE_LEVEL_POLICIES, "policies")?;
+        } else {
+            self.require_feature_level(FEATURE_LEVEL_POLICIES, "policies", deadline).await?;
+        }
+        if !dry_run {
+            let policy = &details.policy;
+            info!(policy = %policy.name, virtual_host = %host, pattern = policy.pattern, "setting a policy");
+        }
+        self.change_policies(host, &Change::Set(Box::new(details)), dry_run, deadline).await
     }
 
     /// Removes a policy. Idempotent.
@@ -288,43 +365,36 @@ impl Catalog {
     ) -> Result<(), ErrorBody> {
         info!(%policy, virtual_host = %host, "deleting a policy");
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        self.change_policies(host, Change::Delete(policy.clone()), deadline).await
+        self.change_policies(host, &Change::Delete(policy.clone()), false, deadline).await.map(drop)
     }
 
     async fn change_policies(
         &self,
         host: &VirtualHost,
-        change: Change,
+        change: &Change,
+        dry_run: bool,
         deadline: Instant,
-    ) -> Result<(), ErrorBody> {
-        let path = paths::policies(host);
-        let next = |session: Arc<dyn Coordinator>| {
-            let (path, change) = (path.clone(), change.clone());
-            async move {
-                // Another broker may have just changed the policies.
-                session.sync().await?;
-                let document = session.read(&path).await?;
-                Ok(change.to_write(path, document.as_ref()))
-            }
+    ) -> Result<PutOutcome, ErrorBody> {
+        let path = &paths::policies(host);
+        let next = |session: Arc<dyn Coordinator>| async move {
+            // Another broker may have just changed the policies.
+            session.sync().await?;
+            Ok(change.to_write(path.clone(), session.read(path).await?.as_ref()))
         };
+        let done = |session| async move { Ok(matches!(next(session).await?, Ok(None))) };
         for _ in 0..RACES_MAX {
-            let Some(write) = self.read_with_retry(deadline, next).await?? else {
-                self.refresh_paths(vec![path], deadline).await;
-                return Ok(());
+            let (write, outcome) = match self.read_with_retry(deadline, next).await?? {
+                Some((write, outcome)) => (Some(write), outcome),
+                None => (None, PutOutcome::Unchanged),
             };
-            let done = |session: Arc<dyn Coordinator>| {
-                let next = next(session);
-                async move { Ok(matches!(next.await?, Ok(None))) }
-            };
-            match self.decide(vec![write], deadline, done).await? {
-                Decision::Done => {
-                    self.refresh_paths(vec![path], deadline).await;
-                    return Ok(());
-                }
-                Decision::Refused { .. } => {
-                    self.create_parents(std::slice::from_ref(&path)).await?;
-                }
+            if let Some(write) = write.filter(|_| !dry_run)
+                && self.decide(vec![write], deadline, done).await? != Decision::Done
+            {
+                self.create_parents(std::slice::from_ref(path)).await?;
+                continue;
             }
+            self.refresh_paths(vec![path.clone()], deadline).await;
+            return Ok(outcome);
         }
         Err(raced())
     }

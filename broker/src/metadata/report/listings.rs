@@ -108,13 +108,14 @@ impl Catalog {
         host: &VirtualHost,
         after: Option<&QueueName>,
         limit: u32,
+        visible: impl Fn(&str) -> bool,
     ) -> Vec<(QueueName, QueueOptions)> {
         let tree = self.shared.tree();
         let Some(names) = tree.names.get(host) else { return Vec::new() };
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
         let known = |(name, id): (&QueueName, &QueueId)| {
-            tree.queue(*id)?;
+            tree.queue(*id).filter(|_| visible(name.as_str()))?;
             let definition = tree.as_declared(*id).filter(|_| !ephemeral::is(*id))?;
             Some((name.clone(), declared_options(definition)))
         };

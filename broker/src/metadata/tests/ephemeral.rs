@@ -121,7 +121,7 @@ async fn balancer_drain_health_and_backups_skip_it() {
     let id = exclusive(&world, "mine").await;
     world.catalog.shared.tree_mut().drained.insert(world.me.broker, Drain::Copies);
     assert!(world.catalog.balance(|_| false, true).is_empty());
-    assert!(world.catalog.definitions(&host(), None, 10).is_empty());
+    assert!(world.catalog.definitions(&host(), None, 10, |_| true).is_empty());
     let status = world.catalog.status();
     assert!(status.brokers.iter().all(|broker| broker.copies + broker.leads == 0));
     assert_eq!(world.catalog.queues(&host(), None, 10, |_| true).await.len(), 1);

@@ -28,14 +28,14 @@ pub(in crate::native) async fn authenticate(
             false => Err(refused("this broker has no built-in guest")),
         };
     };
-    if let Ok(user) = find(service, &name, id, host) {
+    if let Ok(user) = find(service, &name, id, host, &origin) {
         return Ok((Some(user), origin));
     }
     // The other broker may have seen a new password or permission first.
     if let Err(error) = service.catalog.catch_up(Instant::now() + CATALOG_REFRESH_TIMEOUT).await {
         debug!(reason = error.message, "checking a delegated login against the cached users");
     }
-    Ok((Some(find(service, &name, id, host)?), origin))
+    Ok((Some(find(service, &name, id, host, &origin)?), origin))
 }
 
 fn find(
@@ -43,9 +43,11 @@ fn find(
     name: &UserName,
     credentials_id: &[u8; 32],
     host: &VirtualHost,
+    origin: &Origin,
 ) -> Result<Arc<User>, ErrorBody> {
     let users = service.catalog.users()?;
-    let user = users.get(name).filter(|user| user.has_credentials(credentials_id));
+    let user =
+        users.for_login(name, origin.address).filter(|user| user.has_credentials(credentials_id));
     let user = user.ok_or_else(|| refused("the user was deleted, or its password was changed"))?;
     if !user.may_access_vhost(host) {
         service.metrics.access_refused.increment();

@@ -35,7 +35,7 @@ enum Failed {
 
 /// Deletes a queue led here and returns the number of its ready messages, or 0 if a concurrent
 /// delete removed it.
-pub(super) async fn delete(
+pub(in crate::native) async fn delete(
     service: &Service,
     host: &VirtualHost,
     queue: QueueId,

@@ -24,6 +24,8 @@ use crate::config::Limits;
 use crate::listener::Duplex;
 use crate::relay::link_origin;
 
+pub(super) use delete::delete;
+
 /// Open requests allowed beyond two per consumer, for counts, purges, deletes and catch-ups.
 const SPARE_REQUESTS: usize = 65_536;
 

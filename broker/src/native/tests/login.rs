@@ -189,9 +189,9 @@ async fn a_wrong_password_and_an_unknown_user_are_answered_alike() {
 async fn an_unknown_user_has_the_same_salt_each_time() {
     let mut world = World::locked(near()).await;
     let users = world.around.catalog.users().unwrap();
-    let (found, decoy) = users.credentials(&user("nobody"));
+    let (found, decoy) = users.credentials(&user("nobody"), None);
     assert!(found.is_none());
-    assert_eq!(users.credentials(&user("nobody")).1, decoy);
+    assert_eq!(users.credentials(&user("nobody"), None).1, decoy);
     let first = ClientFirst::new(&user("nobody"), [9; scram::RANDOM_BYTES]);
     world.start_login(scram::MECHANISM, first.message()).await;
     let BrokerFrame::Challenge(challenge) = world.next().await else { panic!("no challenge") };

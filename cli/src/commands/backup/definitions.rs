@@ -11,6 +11,7 @@ mod settings;
 mod syntax;
 #[cfg(test)]
 mod tests;
+mod virtual_host;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -26,11 +27,12 @@ use crate::outcome::Failure;
 
 use amqp::AmqpJson;
 use document::{
-    BindingJson, Definitions, Exchange, FORMAT_WITH_AMQP, FORMAT_WITH_POLICIES, FORMAT_WITH_USERS,
-    Options, format_of, parse,
+    BindingJson, Definitions, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP,
+    FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of, parse,
 };
 use plan::{Plan, conflict_message, plan};
 use policies::PolicyJson;
+use virtual_host::VirtualHostJson;
 
 /// Owner-only file permissions, because password hashes allow offline guessing.
 const MODE: u32 = 0o600;
@@ -46,8 +48,11 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     let client = args.client.client().await?;
     let mut found = read_cluster(&client, args.client.vhost.as_str()).await?;
     if args.users {
-        found.users = Some(users::to_json(&users::read(&client).await?)?);
-        found.format = found.format.max(FORMAT_WITH_USERS);
+        let users = users::read(&client).await?;
+        let is_extended = users.values().any(|user| user.is_extended());
+        let format = if is_extended { FORMAT_WITH_ACCOUNTS } else { FORMAT_WITH_USERS };
+        found.users = Some(users::to_json(&users)?);
+        found.format = found.format.max(format);
     }
     let mut text = serde_json::to_vec_pretty(&found).map_err(Failure::not_done)?;
     text.push(b'\n');
@@ -180,8 +185,7 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
     let queues = client.definitions().await?.into_iter();
     let queues = queues.map(|(name, options)| (name.to_string(), Options::from(options)));
     let bindings = client.bindings(None).await?.into_iter().map(BindingJson::of);
-    let policies: BTreeMap<String, PolicyJson> =
-        client.policies().await?.into_iter().map(PolicyJson::of).collect();
+    let policies = PolicyJson::read(client).await?;
     let exchanges: BTreeMap<String, Exchange> = exchanges.collect();
     let queues: BTreeMap<String, Options> = queues.collect();
     // Exclusive queues have bindings but no definition, and end with their connection. An object
@@ -195,7 +199,10 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
     };
     let bindings: BTreeSet<BindingJson> = bindings.filter(lasts).collect();
     let amqp = AmqpJson::read(client).await?;
+    let virtual_host_options = VirtualHostJson::read(client).await?;
+    let has_details = policies.values().any(PolicyJson::has_details);
     let format = match policies.is_empty() {
+        _ if has_details || virtual_host_options.is_some() => FORMAT_WITH_ACCOUNTS,
         _ if !amqp.is_empty() => FORMAT_WITH_AMQP,
         true => format_of(&exchanges, &bindings, &queues),
         false => FORMAT_WITH_POLICIES,
@@ -203,6 +210,7 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
     Ok(Definitions {
         format,
         virtual_host: host.to_owned(),
+        virtual_host_options,
         exchanges,
         queues,
         bindings,

@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_client::{Client, UserName, UserTag};
-use bellwether_coordinator::records::UnknownFields;
-use bellwether_coordinator::users::{Pattern, UserRecord};
+use bellwether_client::{AccountUpdate, Client, Credentials, Put, UserName, UserTag};
+use bellwether_coordinator::users::{UserChange, UserRecord};
 use serde_json::Value;
 
+use crate::commands::user::{accounts, built_in};
 use crate::outcome::Failure;
 
 /// Each user's coordinator record, by user name.
@@ -25,21 +25,8 @@ pub enum UserAction {
 
 /// Reads all users of the cluster.
 pub async fn read(client: &Client) -> Result<BTreeMap<UserName, UserRecord>, Failure> {
-    let credentials: BTreeMap<_, _> = client.credentials().await?.into_iter().collect();
-    let mut users = BTreeMap::new();
-    for summary in client.users().await? {
-        // Skip a user that was created or deleted between the two requests.
-        let Some(credentials) = credentials.get(&summary.user).cloned() else { continue };
-        let record = UserRecord {
-            entry_fields: Default::default(),
-            credentials,
-            tags: summary.tags.into_iter().collect(),
-            permissions: summary.permissions.into_iter().collect(),
-            unknown: UnknownFields::new(),
-        };
-        users.insert(summary.user, record);
-    }
-    Ok(users)
+    let accounts = accounts(client, true).await?.into_iter();
+    Ok(accounts.map(|account| (account.user.clone(), account.into())).collect())
 }
 
 /// Converts users to their backup representation.
@@ -66,7 +53,7 @@ pub fn plan(
         let record = UserRecord::parse(json.to_string().as_bytes())
             .map_err(|error| unreadable(error.to_string()))?;
         let before = plan.len();
-        let refusal = check_record(&record);
+        let refusal = check_record(&user, &record);
         match found.get(&user) {
             None => plan.push(UserAction::Create(user, record)),
             Some(there) if is_same(there, &record) => {}
@@ -85,16 +72,21 @@ pub fn plan(
 }
 
 /// Refuses what a broker would.
-fn check_record(record: &UserRecord) -> Result<(), String> {
-    if !record.credentials.has_default_parameters() {
+fn check_record(name: &UserName, record: &UserRecord) -> Result<(), String> {
+    if record.secret.scram.as_ref().is_some_and(|keys| !keys.has_default_parameters()) {
         return Err("its salt length or iteration count is not one that brokers accept".to_owned());
     }
-    let patterns =
-        record.permissions.values().flat_map(|one| [&one.configure, &one.write, &one.read]);
-    patterns
-        .map(|pattern| Pattern::new(pattern))
-        .try_for_each(|parsed| parsed.map(drop))
-        .map_err(|error| error.to_string())
+    let grants = record.grants.values().cloned().map(UserChange::Grant);
+    let mut changes = grants.chain([UserChange::Put(update(name, record))]);
+    changes.try_for_each(|change| change.check()).map_err(|error| error.to_string())
+}
+
+fn update(name: &UserName, record: &UserRecord) -> AccountUpdate {
+    let mut update = AccountUpdate::new(name.clone());
+    update.secret = Some(record.secret.clone());
+    update.tags = Some(record.tags.clone());
+    update.loopback_only = Some(record.loopback_only);
+    update
 }
 
 /// Sorts `actions` so that an administrator loses its tag only after others have gained theirs. The
@@ -109,12 +101,12 @@ pub fn order(
 ) -> Result<(), String> {
     actions.sort_by_key(|action| (Some(action.user()) == me, action.demotes()));
     let mut administrators: BTreeSet<&UserName> =
-        found.iter().filter(|(_, user)| is_administrator(user)).map(|(name, _)| name).collect();
+        found.iter().filter(|(_, user)| user.is_administrator()).map(|(name, _)| name).collect();
     for action in &*actions {
         let (UserAction::Create(name, wanted)
         | UserAction::GrantPermissions(name, wanted)
         | UserAction::Replace(name, _, wanted)) = action;
-        if is_administrator(wanted) {
+        if wanted.is_administrator() {
             administrators.insert(name);
         } else if administrators.remove(name) && administrators.is_empty() {
             return Err(format!(
@@ -122,7 +114,7 @@ pub fn order(
             ));
         }
         let resets_password =
-            found.get(name).is_some_and(|there| there.credentials != wanted.credentials);
+            found.get(name).is_some_and(|there| !there.secret.is_same_password(&wanted.secret));
         if Some(name) == me && action.demotes() && resets_password {
             return Err(format!(
                 "user {name} cannot replace both its own password and its administrator tag; \
@@ -133,77 +125,105 @@ pub fn order(
     Ok(())
 }
 
-fn is_administrator(user: &UserRecord) -> bool {
-    user.tags.contains(&UserTag::Administrator)
-}
-
 fn is_same(one: &UserRecord, other: &UserRecord) -> bool {
-    let parts =
-        |user: &UserRecord| (user.credentials.clone(), user.tags.clone(), user.permissions.clone());
-    parts(one) == parts(other)
+    only_lacks_permissions(one, other) && one.grants == other.grants
 }
 
 /// Whether `there` equals `wanted` except for permissions that it lacks.
 fn only_lacks_permissions(there: &UserRecord, wanted: &UserRecord) -> bool {
-    let mut permissions = there.permissions.iter();
-    there.credentials == wanted.credentials
-        && there.tags == wanted.tags
-        && permissions.all(|(host, permissions)| wanted.permissions.get(host) == Some(permissions))
+    there.secret.is_same_password(&wanted.secret)
+        && has_same_tags(there, wanted)
+        && there.loopback_only == wanted.loopback_only
+        && there.grants.iter().all(|(host, grant)| wanted.grants.get(host) == Some(grant))
+}
+
+fn has_same_tags(one: &UserRecord, other: &UserRecord) -> bool {
+    one.tags.iter().collect::<BTreeSet<_>>() == other.tags.iter().collect()
 }
 
 impl UserAction {
     /// Describes the conflict, for the error shown without `--replace`.
     pub fn difference(&self) -> Option<String> {
         let UserAction::Replace(name, there, wanted) = self else { return None };
-        let mut what = Vec::new();
-        if there.credentials != wanted.credentials {
-            what.push("a different password");
-        }
-        if there.tags != wanted.tags {
-            what.push("different tags");
-        }
-        if there.permissions != wanted.permissions {
-            what.push("different permissions");
-        }
+        let parts = [
+            (!there.secret.is_same_password(&wanted.secret), "a different password"),
+            (!has_same_tags(there, wanted), "different tags"),
+            (there.loopback_only != wanted.loopback_only, "a different loopback restriction"),
+            (there.grants != wanted.grants, "different permissions"),
+        ];
+        let what: Vec<&str> = parts.iter().filter(|part| part.0).map(|part| part.1).collect();
         Some(format!("user {name} has {} here than in the backup", what.join(", ")))
+    }
+
+    /// Whether the action needs a broker newer than release 0.1.0.
+    fn is_extended(&self) -> bool {
+        match self {
+            UserAction::Create(_, wanted) | UserAction::GrantPermissions(_, wanted) => {
+                wanted.is_extended()
+            }
+            UserAction::Replace(_, there, wanted) => there.is_extended() || wanted.is_extended(),
+        }
+    }
+
+    /// For a user that release 0.1.0 cannot store: its name for an error message, and a put with
+    /// which a broker can check it. [`order`] has checked that an administrator remains.
+    pub fn extended_put(&self) -> Option<(String, Put)> {
+        let (UserAction::Create(name, wanted)
+        | UserAction::GrantPermissions(name, wanted)
+        | UserAction::Replace(name, _, wanted)) = self;
+        let mut update = update(name, wanted);
+        update.force = true;
+        self.is_extended().then(|| (format!("user {name}"), Put::Account(update)))
     }
 
     /// Applies the action. Every step is idempotent, so an interrupted restore can be rerun.
     pub async fn apply(&self, client: &Client) -> Result<(), Failure> {
         let (name, wanted) = match self {
             UserAction::Create(name, wanted) => {
-                let (credentials, tags) = (wanted.credentials.clone(), tags(wanted));
-                client.restore_user(name, credentials, tags).await?;
+                match self.built_in(wanted) {
+                    Some((keys, tags)) => client.restore_user(name, keys, tags).await?,
+                    None => put_account(client, name, wanted).await?,
+                }
                 (name, wanted)
             }
             UserAction::GrantPermissions(name, wanted) => (name, wanted),
             UserAction::Replace(name, there, wanted) => {
-                let kept: BTreeSet<_> = wanted.permissions.keys().collect();
-                for host in there.permissions.keys().filter(|host| !kept.contains(host)) {
+                for host in there.grants.keys().filter(|host| !wanted.grants.contains_key(host)) {
                     client.set_permissions(name, host, None).await?;
                 }
                 (name, wanted)
             }
         };
-        for (host, permissions) in &wanted.permissions {
-            client.set_permissions(name, host, Some(permissions.clone())).await?;
+        for (host, grant) in &wanted.grants {
+            if grant.rabbitmq.is_some() {
+                client.put(Put::Grant(name.clone(), grant.clone())).await?;
+            } else {
+                client.set_permissions(name, host, Some(grant.permissions.clone())).await?;
+            }
         }
         // The tags and the password come last: for the current user, they may end its right to
         // change users and close this connection.
-        if let UserAction::Replace(name, there, wanted) = self {
-            if there.tags != wanted.tags {
-                client.set_tags(name, tags(wanted), false).await?;
-            }
-            if there.credentials != wanted.credentials {
-                client.restore_password(name, wanted.credentials.clone()).await?;
-            }
+        let UserAction::Replace(_, there, _) = self else { return Ok(()) };
+        let Some((keys, tags)) = self.built_in(wanted) else {
+            return put_account(client, name, wanted).await;
+        };
+        if !has_same_tags(there, wanted) {
+            client.set_tags(name, tags, false).await?;
+        }
+        if there.secret != wanted.secret {
+            client.restore_password(name, keys).await?;
         }
         Ok(())
     }
 
+    /// The user's keys and tags, if the requests that every version knows can apply the action.
+    fn built_in(&self, wanted: &UserRecord) -> Option<(Credentials, Vec<UserTag>)> {
+        wanted.secret.scram.clone().zip(built_in(&wanted.tags)).filter(|_| !self.is_extended())
+    }
+
     /// Whether the action takes the administrator tag away.
     fn demotes(&self) -> bool {
-        matches!(self, UserAction::Replace(_, there, wanted) if is_administrator(there) && !is_administrator(wanted))
+        matches!(self, UserAction::Replace(_, there, wanted) if there.is_administrator() && !wanted.is_administrator())
     }
 
     /// The user that the action applies to.
@@ -216,99 +236,10 @@ impl UserAction {
     }
 }
 
-fn tags(record: &UserRecord) -> Vec<UserTag> {
-    record.tags.iter().copied().collect()
+async fn put_account(client: &Client, name: &UserName, record: &UserRecord) -> Result<(), Failure> {
+    client.put(Put::Account(update(name, record))).await?;
+    Ok(())
 }
 
 #[cfg(test)]
-mod tests {
-    use bellwether_client::{Credentials, Password, Permissions, VirtualHost};
-    use bellwether_protocol::scram::{ITERATIONS, RANDOM_BYTES};
-
-    use super::*;
-
-    fn record(password: &str, write: &str) -> UserRecord {
-        let salt = [7; RANDOM_BYTES];
-        let salted = Password::new(password).unwrap().salted(&salt, 4096).unwrap();
-        let permissions =
-            Permissions { configure: String::new(), write: write.into(), read: String::new() };
-        UserRecord {
-            entry_fields: Default::default(),
-            credentials: Credentials::of(&salted, salt.to_vec(), ITERATIONS),
-            tags: [UserTag::Monitoring].into(),
-            permissions: [(VirtualHost::default(), permissions)].into(),
-            unknown: UnknownFields::new(),
-        }
-    }
-
-    fn users(records: &[(&str, UserRecord)]) -> BTreeMap<UserName, UserRecord> {
-        records
-            .iter()
-            .map(|(name, record)| (UserName::new(name).unwrap(), record.clone()))
-            .collect()
-    }
-
-    #[test]
-    fn what_is_there_is_left_alone_what_is_missing_is_made_and_what_differs_is_named() {
-        let ours = users(&[("a", record("one", "x")), ("b", record("one", "x"))]);
-        let wanted = to_json(&ours).unwrap();
-        assert!(!serde_json::to_string(&wanted).unwrap().contains("\"one\""));
-        assert_eq!(plan(&wanted, &ours), Ok(Vec::new()));
-        let missing = plan(&wanted, &users(&[("a", record("one", "x"))])).unwrap();
-        assert!(matches!(&missing[..], [UserAction::Create(name, _)] if name.as_str() == "b"));
-        let there = users(&[("a", record("two", "y")), ("b", record("one", "x"))]);
-        let different = plan(&wanted, &there).unwrap();
-        let text = different[0].difference().unwrap();
-        for part in ["user a", "a different password", "different permissions"] {
-            assert!(text.contains(part), "{text}");
-        }
-        assert!(!text.contains("tags"), "{text}");
-    }
-
-    /// It was "different" at the second run of a restore that was interrupted between the two steps, and everything was refused.
-    #[test]
-    fn a_user_that_was_made_and_not_yet_permitted_is_no_other_user() {
-        let ours = users(&[("a", record("one", "x"))]);
-        let wanted = to_json(&ours).unwrap();
-        let mut half = ours.clone();
-        for record in half.values_mut() {
-            record.permissions.clear();
-        }
-        let plan_of = |there| plan(&wanted, there).unwrap();
-        let again = plan_of(&half);
-        assert!(
-            matches!(&again[..], [UserAction::GrantPermissions(name, _)] if name.as_str() == "a")
-        );
-        assert_eq!(again[0].difference(), None);
-        // With a permission that the backup does not know it is another one.
-        let more = users(&[("a", record("one", "y"))]);
-        assert!(plan_of(&more)[0].difference().is_some());
-    }
-
-    #[test]
-    fn an_administrator_is_demoted_after_its_successor_is_created_and_never_as_the_last() {
-        let plain = record("one", "x");
-        let administrator = UserRecord { tags: [UserTag::Administrator].into(), ..plain.clone() };
-        let found = users(&[("a", administrator.clone())]);
-        let ordered = |wanted: &[(&str, UserRecord)]| {
-            let mut actions = plan(&to_json(&users(wanted)).unwrap(), &found)?;
-            order(&mut actions, &found, None)?;
-            Ok::<_, String>(
-                actions.iter().map(|action| action.user().to_string()).collect::<Vec<_>>(),
-            )
-        };
-        assert_eq!(ordered(&[("a", plain.clone()), ("b", administrator)]).unwrap(), ["b", "a"]);
-        assert!(ordered(&[("a", plain)]).unwrap_err().contains("last administrator"));
-        assert!(
-            ordered(&[("b", record("one", "("))]).unwrap_err().contains("cannot restore user b")
-        );
-    }
-
-    #[test]
-    fn half_a_user_is_none() {
-        let mut wanted = to_json(&users(&[("a", record("one", "x"))])).unwrap();
-        wanted.get_mut("a").unwrap()["tags"] = serde_json::json!(["root"]);
-        let error = plan(&wanted, &BTreeMap::new()).unwrap_err();
-        assert!(error.contains("user a") && error.contains("root"), "{error}");
-    }
-}
+mod tests;

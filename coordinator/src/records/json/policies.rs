@@ -1,6 +1,6 @@
 //! The JSON form of policies.
 
-use bellwether_protocol::client::{DeadLetters, Policy, PolicyOptions};
+use bellwether_protocol::client::{ApplyTo, DeadLetters, Policy, PolicyDetails, PolicyOptions};
 use bellwether_protocol::names::{ExchangeName, PolicyName, RoutingKey};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +31,10 @@ struct PolicyJson {
     expires_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     alternate: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    apply_to: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    source: Option<String>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -43,9 +47,11 @@ document!(PoliciesRecord as PoliciesJson, "record of policies");
 
 impl From<&PoliciesRecord> for PoliciesJson {
     fn from(record: &PoliciesRecord) -> Self {
-        let json = |policy: &Policy| PolicyJson {
-            unknown: record.entry_fields.get(policy),
-            ..PolicyJson::from(policy)
+        let json = |details: &PolicyDetails| PolicyJson {
+            apply_to: details.apply_to.map(|apply_to| apply_to.name().to_owned()),
+            source: details.source.clone(),
+            unknown: record.entry_fields.get(details),
+            ..PolicyJson::from(&details.policy)
         };
         let policies = record.policies.iter().map(json).collect();
         Self { policies, unknown: record.unknown.clone() }
@@ -58,9 +64,15 @@ impl TryFrom<PoliciesJson> for PoliciesRecord {
         let mut entry_fields = UnknownEntryFields::default();
         let policy = |mut json: PolicyJson| {
             let unknown = std::mem::take(&mut json.unknown);
-            let policy = Policy::try_from(json)?;
-            entry_fields.insert(policy.clone(), unknown);
-            Ok(policy)
+            let parse = |name: String| {
+                ApplyTo::from_name(&name).ok_or_else(|| format!("apply_to {name:?} is not known"))
+            };
+            let (apply_to, source) = (json.apply_to.take(), json.source.take());
+            let mut details = PolicyDetails::from(Policy::try_from(json)?);
+            details.apply_to = apply_to.map(parse).transpose()?;
+            details.source = source;
+            entry_fields.insert(details.clone(), unknown);
+            Ok(details)
         };
         let policies = json.policies.into_iter().map(policy).collect::<Result<_, String>>()?;
         Ok(Self { policies, entry_fields, unknown: json.unknown })
@@ -79,6 +91,8 @@ impl From<&Policy> for PolicyJson {
             dead_letter_routing_key: dead_letters.routing_key.as_ref().map(ToString::to_string),
             expires_ms: *expires_ms,
             alternate: alternate.as_ref().map(ToString::to_string),
+            apply_to: None,
+            source: None,
             unknown: UnknownFields::new(),
         }
     }

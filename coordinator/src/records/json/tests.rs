@@ -211,7 +211,7 @@ fn every_record_comes_back_as_it_was() {
         alternate: Some(ExchangeName::new("lost").unwrap()),
     };
     let (name, pattern) = (PolicyName::new("p").unwrap(), "a.*".to_owned());
-    let policies = vec![Policy { name, pattern, priority: -3, options }];
+    let policies = vec![Policy { name, pattern, priority: -3, options }.into()];
     let policies = PoliciesRecord {
         policies,
         entry_fields: UnknownEntryFields::default(),

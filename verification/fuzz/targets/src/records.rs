@@ -5,7 +5,7 @@ use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::records::{
     BindingsRecord, BrokerRecord, ClusterRecord, ControllerRecord, DrainRecord, ExchangeRecord,
     NameRecord, PoliciesRecord, QueueDefinition, QueueState, SettingsRecord, StoreRecord,
-    TombstoneRecord,
+    TombstoneRecord, VirtualHostRecord,
 };
 use bellwether_coordinator::users::{LoginRecord, UserRecord};
 use bytes::Bytes;
@@ -32,7 +32,7 @@ macro_rules! again {
     };
 }
 
-const KINDS: [Again; 15] = [
+const KINDS: [Again; 16] = [
     again!(QueueState),
     again!(QueueDefinition),
     again!(TombstoneRecord),
@@ -48,6 +48,7 @@ const KINDS: [Again; 15] = [
     again!(UserRecord),
     again!(LoginRecord),
     again!(PoliciesRecord),
+    again!(VirtualHostRecord),
 ];
 
 /// See the module.

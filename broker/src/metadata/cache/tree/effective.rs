@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bellwether_coordinator::records::QueueDefinition;
+use bellwether_protocol::client::VirtualHostOptions;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{PolicyName, VirtualHost};
 
@@ -38,6 +39,23 @@ impl Tree {
         if rerouted {
             self.bump_routing_version(changes);
         }
+    }
+
+    /// Applies a virtual host's document. Its default queue type decides which policies apply.
+    pub(super) fn apply_virtual_host(
+        &mut self,
+        host: VirtualHost,
+        options: Option<VirtualHostOptions>,
+        changes: &mut Changes,
+    ) {
+        let queue_type = options.as_ref().and_then(|options| options.default_queue_type.clone());
+        if self.policies.set_default_queue_type(&host, queue_type) {
+            self.apply_policies(&host, changes);
+        }
+        match options {
+            Some(options) => self.virtual_hosts.insert(host, options),
+            None => self.virtual_hosts.remove(&host),
+        };
     }
 
     /// The policy that applies to a queue.

@@ -139,7 +139,7 @@ async fn the_policy_of_the_highest_priority_counts_and_goes_as_it_came() {
     assert_eq!(told.await, id, "its leader hears of it");
     // Declared as it was it is the same, whatever it has by now.
     assert_eq!(world.declare("orders-eu").await, id);
-    let (_, declared) = world.catalog.definitions(&host(), None, 10).pop().unwrap();
+    let (_, declared) = world.catalog.definitions(&host(), None, 10, |_| true).pop().unwrap();
     assert_eq!(declared.limits, QueueLimits::default(), "a backup has what was declared");
     for name in ["orders", "orders"] {
         world.catalog.delete_policy(&host(), &PolicyName::new(name).unwrap()).await.unwrap();

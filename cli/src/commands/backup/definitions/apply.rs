@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_client::{Client, ExchangeKind, QueueName};
+use bellwether_client::{Client, ExchangeKind, Put, QueueName};
 
 use super::amqp::AmqpJson;
 use super::document::{Exchange, Options};
@@ -26,6 +26,9 @@ pub async fn apply(client: &Client, plan: &Plan, amqp: &AmqpJson) -> Result<(), 
     for setting in first {
         restore.change_setting(setting).await?;
     }
+    if let Some(options) = &plan.virtual_host_options {
+        client.put(options.put(client)).await?;
+    }
     for name in &plan.placeholders {
         restore
             .step(async || Ok(client.declare_exchange(name, ExchangeKind::Fanout).await?))
@@ -38,7 +41,11 @@ pub async fn apply(client: &Client, plan: &Plan, amqp: &AmqpJson) -> Result<(), 
         restore.step(async || restore.declare_exchange(name, exchange).await).await?;
     }
     for (name, policy) in &plan.policies {
-        client.set_policy(policy.policy(name)?).await?;
+        if policy.has_details() {
+            client.put(Put::Policy(policy.details(name)?)).await?;
+        } else {
+            client.set_policy(policy.policy(name)?).await?;
+        }
     }
     for (name, options) in &plan.queues {
         restore.step(async || restore.declare_queue(name, options).await).await?;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::amqp::AmqpJson;
 use super::policies::PolicyJson;
 use super::syntax;
+use super::virtual_host::VirtualHostJson;
 use crate::commands::backup::data;
 use crate::commands::backup::users::Users;
 use crate::commands::limits::retries_text;
@@ -35,7 +36,9 @@ pub const FORMAT_WITH_PRIORITIES: u32 = 6;
 pub const FORMAT_WITH_POLICIES: u32 = 7;
 /// Adds AMQP declarations, and with them option values that only AMQP allows.
 pub const FORMAT_WITH_AMQP: u32 = 8;
-pub const FORMAT_NEWEST: u32 = FORMAT_WITH_AMQP;
+/// Adds the virtual host's options, and what users and policies keep from RabbitMQ.
+pub const FORMAT_WITH_ACCOUNTS: u32 = 9;
+pub const FORMAT_NEWEST: u32 = FORMAT_WITH_ACCOUNTS;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
 /// in `syntax.rs`.
@@ -43,6 +46,8 @@ pub const FORMAT_NEWEST: u32 = FORMAT_WITH_AMQP;
 pub struct Definitions {
     pub format: u32,
     pub virtual_host: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub virtual_host_options: Option<VirtualHostJson>,
     pub exchanges: BTreeMap<String, Exchange>,
     pub queues: BTreeMap<String, Options>,
     pub bindings: BTreeSet<BindingJson>,

@@ -8,6 +8,7 @@ use bellwether_client::{ExchangeKind, ExchangeOptions};
 use super::amqp::AmqpJson;
 use super::document::{BindingJson, Definitions, Exchange, Options};
 use super::policies::PolicyJson;
+use super::virtual_host::VirtualHostJson;
 use crate::commands::backup::users::UserAction;
 
 /// Maximum number of conflicts listed in an error.
@@ -17,6 +18,7 @@ const DIFFERENCES_SHOWN: usize = 20;
 /// conflict and never modified.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
+    pub virtual_host_options: Option<VirtualHostJson>,
     pub exchanges: Vec<(String, Exchange)>,
     /// Exchanges that are first declared without options, to break a cycle of alternates.
     pub placeholders: BTreeSet<String>,
@@ -116,6 +118,13 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
                 .differences
                 .push(format!("policy {name} has {there} here and {policy} in the backup")),
         }
+    }
+    match (&wanted.virtual_host_options, &found.virtual_host_options) {
+        (wanted, None) => plan.virtual_host_options.clone_from(wanted),
+        (Some(wanted), Some(there)) if wanted != there => plan.differences.push(
+            "the virtual host has another description, tags or default queue type here than in the backup".to_owned(),
+        ),
+        (_, Some(_)) => {}
     }
     plan.differences.extend(wanted.amqp.differences(&found.amqp));
     plan.bindings = wanted.bindings.difference(&found.bindings).cloned().collect();

@@ -1,7 +1,10 @@
 //! JSON representation of policies in a definitions backup.
 
+use std::collections::BTreeMap;
+
 use bellwether_client::{
-    DeadLetters, ExchangeName, Policy, PolicyName, PolicyOptions, QueueLimits, RoutingKey,
+    ApplyTo, Client, DeadLetters, ExchangeName, ManageError, Policy, PolicyDetails, PolicyName,
+    PolicyOptions, QueueLimits, RoutingKey,
 };
 use bellwether_coordinator::records::LimitsJson;
 use serde::{Deserialize, Serialize};
@@ -25,10 +28,25 @@ pub struct PolicyJson {
     pub expires_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alternate: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub apply_to: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<String>,
 }
 
 impl PolicyJson {
-    pub fn of(policy: Policy) -> (String, PolicyJson) {
+    /// Reads the policies of the client's virtual host. A broker of release 0.1.0 has no details.
+    pub async fn read(client: &Client) -> Result<BTreeMap<String, PolicyJson>, Failure> {
+        Ok(match client.policy_details().await {
+            Err(ManageError::Unsupported { .. }) => {
+                client.policies().await?.into_iter().map(PolicyJson::of).collect()
+            }
+            found => found.map_err(Failure::not_done)?.into_iter().map(PolicyJson::of).collect(),
+        })
+    }
+
+    pub fn of(details: impl Into<PolicyDetails>) -> (String, PolicyJson) {
+        let PolicyDetails { policy, apply_to, source, .. } = details.into();
         let PolicyOptions { limits, dead_letters, expires_ms, alternate } = policy.options;
         let given = PolicyJson {
             pattern: policy.pattern,
@@ -38,8 +56,25 @@ impl PolicyJson {
             dead_letter_routing_key: dead_letters.routing_key.map(|key| key.to_string()),
             expires_ms,
             alternate: alternate.map(|name| name.to_string()),
+            apply_to: apply_to.map(|apply_to| apply_to.name().to_owned()),
+            source,
         };
         (policy.name.to_string(), given)
+    }
+
+    /// Whether the policy has more than a [`Policy`] holds.
+    pub fn has_details(&self) -> bool {
+        self.apply_to.is_some() || self.source.is_some()
+    }
+
+    pub fn details(&self, name: &str) -> Result<PolicyDetails, Failure> {
+        let unknown = || Failure::usage(format!("policy {name:?} has an unknown apply_to"));
+        let apply_to =
+            self.apply_to.as_deref().map(|to| ApplyTo::from_name(to).ok_or_else(unknown));
+        let mut details = PolicyDetails::from(self.policy(name)?);
+        details.apply_to = apply_to.transpose()?;
+        details.source.clone_from(&self.source);
+        Ok(details)
     }
 
     pub fn policy(&self, name: &str) -> Result<Policy, Failure> {
@@ -65,6 +100,9 @@ impl PolicyJson {
 impl std::fmt::Display for PolicyJson {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "pattern {:?}, priority {}", self.pattern, self.priority)?;
+        if let Some(apply_to) = &self.apply_to {
+            write!(f, ", apply-to {apply_to}")?;
+        }
         let Ok(policy) = self.policy("any") else {
             return f.write_str(", with invalid names");
         };

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use bellwether_broker::metadata::{POLICIES_MAX, check_binding_arguments};
 use bellwether_client::{
-    Binding, Client, Destination, Drain, DryRun, DryRunAnswer, ExchangeName, Number, NumberOf,
-    QueueName,
+    Binding, Client, Destination, Drain, DryRun, DryRunAnswer, ExchangeName, ManageError, Number,
+    NumberOf, Put, QueueName,
 };
 use bellwether_coordinator::records::{self, BINDINGS_BYTES_MAX, BindingsRecord, ExchangeRecord};
 
@@ -15,6 +15,7 @@ use super::amqp::DeclarationJson;
 use super::document::{Definitions, Exchange};
 use super::plan::{Plan, bulleted};
 use super::settings::{quota_during_restore, sort_by_dependency};
+use crate::commands::backup::users::UserAction;
 use crate::commands::backup::warn_unchecked;
 use crate::commands::quotas::check_fits;
 use crate::outcome::Failure;
@@ -41,6 +42,7 @@ pub async fn check(
     if !is_supported {
         warn_unchecked();
     }
+    check_puts(client, plan, &mut problems).await?;
     let policies = found.policies.len() + plan.policies.len();
     if policies > POLICIES_MAX && !plan.policies.is_empty() {
         problems
@@ -53,6 +55,31 @@ pub async fn check(
     }
     check_quotas(plan, quotas, bindings_max)?;
     remark_on_too_few_brokers(client, plan).await
+}
+
+/// Checks the steps that only brokers newer than release 0.1.0 support.
+async fn check_puts(
+    client: &Client,
+    plan: &Plan,
+    problems: &mut Vec<String>,
+) -> Result<(), Failure> {
+    let options = plan.virtual_host_options.iter();
+    let mut puts: Vec<_> =
+        options.map(|one| ("virtual host".to_owned(), one.put(client))).collect();
+    for (name, policy) in plan.policies.iter().filter(|(_, policy)| policy.has_details()) {
+        puts.push((format!("policy {name:?}"), Put::Policy(policy.details(name)?)));
+    }
+    puts.extend(plan.users.iter().filter_map(UserAction::extended_put));
+    for (what, put) in puts {
+        match client.check_put(put).await {
+            Ok(_) => {}
+            Err(error @ (ManageError::Unavailable { .. } | ManageError::Unknown { .. })) => {
+                return Err(Failure::not_done(error));
+            }
+            Err(refusal) => problems.push(format!("{what}: {refusal}")),
+        }
+    }
+    Ok(())
 }
 
 /// The steps of `plan` for a broker to check, each with its name for an error message.
@@ -77,7 +104,7 @@ fn operations(plan: &Plan, wanted: &Definitions) -> Result<Vec<(String, DryRun)>
         });
         add(format!("exchange {name:?}"), operation)?;
     }
-    for (name, policy) in &plan.policies {
+    for (name, policy) in plan.policies.iter().filter(|(_, policy)| !policy.has_details()) {
         add(format!("policy {name:?}"), policy.policy(name).map(DryRun::SetPolicy))?;
     }
     for (name, options) in &plan.queues {

@@ -23,6 +23,7 @@ use Shape::{Any, Each, Fields};
 
 const DOCUMENT: Shape = Fields(&[
     (&["format", "virtual_host", "settings"], &Any),
+    (&["virtual_host_options"], &Fields(&[(&["description", "tags", "default_queue_type"], &Any)])),
     (&["exchanges"], &Each(&EXCHANGE)),
     (&["queues"], &Each(&QUEUE)),
     (&["bindings"], &Each(&BINDING)),
@@ -37,7 +38,7 @@ const QUEUE: Shape = Fields(&[
     (&["retries"], &RETRIES),
 ]);
 const POLICY: Shape = Fields(&[
-    (&["pattern", "priority", "alternate"], &Any),
+    (&["pattern", "priority", "alternate", "apply_to", "source"], &Any),
     (QUEUE_AND_POLICY_KEYS, &Any),
     (&["retries"], &RETRIES),
 ]);
@@ -59,8 +60,12 @@ const BINDING: Shape =
 const AMQP_DECLARATION: Shape = Fields(&[(&["durable", "arguments"], &Any)]);
 const USER: Shape = Fields(&[
     (&["mechanism", "salt", "iterations", "stored_key", "server_key", "tags"], &Any),
-    (&["permissions"], &Each(&Fields(&[(&["configure", "write", "read"], &Any)]))),
+    (&["hashing_algorithm", "password_hash", "loopback_only"], &Any),
+    (&["permissions"], &Each(&GRANT)),
 ]);
+const GRANT: Shape =
+    Fields(&[(PATTERN_KEYS, &Any), (&["rabbitmq"], &Fields(&[(PATTERN_KEYS, &Any)]))]);
+const PATTERN_KEYS: &[&str] = &["configure", "write", "read"];
 
 /// Decodes UTF-8 or UTF-16, with or without a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<String, String> {

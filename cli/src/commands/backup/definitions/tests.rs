@@ -38,6 +38,7 @@ fn definitions() -> Definitions {
         )]
         .into(),
         bindings: [bound].into(),
+        virtual_host_options: None,
         policies: Default::default(),
         amqp: Default::default(),
         settings: [("heartbeat".into(), "20s".into())].into(),
@@ -274,4 +275,19 @@ fn a_huge_file_is_refused_without_being_read() {
         let read = read_file(&path).map_err(|error| error.to_string());
         assert!(read.and_then(|bytes| parse(&bytes)).unwrap_err().contains(reason), "{reason}");
     }
+}
+
+#[test]
+fn a_backup_with_imported_users_and_policies_is_read_and_written_back() {
+    let text = include_str!("../../../../fixtures/definitions-format-9.json");
+    let wanted = parse(text.as_bytes()).unwrap();
+    let written = serde_json::to_value(&wanted).unwrap();
+    assert_eq!(written, serde_json::from_str::<serde_json::Value>(text).unwrap());
+    let made = plan(&wanted, &Definitions::default());
+    assert_eq!(made.virtual_host_options.unwrap().description, "The shop");
+    let [(name, policy)] = &made.policies[..] else { panic!("{:?}", made.policies) };
+    assert_eq!(PolicyJson::of(policy.details(name).unwrap()), (name.clone(), policy.clone()));
+    assert_eq!(plan(&wanted, &wanted), Plan::default());
+    let users = users::plan(wanted.users.as_ref().unwrap(), &BTreeMap::new()).unwrap();
+    assert_eq!(users.iter().filter_map(UserAction::extended_put).count(), 3);
 }

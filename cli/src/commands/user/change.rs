@@ -1,0 +1,180 @@
+//! A requested change to a user: its messages, and how a broker applies it.
+
+use bellwether_broker::names::shell_quote::quote_for_shell;
+use bellwether_client::{
+    AccountUpdate, Client, Password, Permissions, Put, UserName, UserTag, VirtualHost,
+};
+use serde_json::json;
+
+use crate::commands::table::listed;
+use crate::outcome::Failure;
+
+/// A requested change. Passwords are not hashed yet.
+pub enum Change {
+    Add(Password, Vec<String>),
+    Password(Password),
+    /// The new tags, and whether the last administrator may lose that tag.
+    Tags(Vec<String>, bool),
+    LoopbackOnly(bool),
+    Delete(bool),
+    Permissions(Option<Permissions>),
+}
+
+impl Change {
+    /// The success message.
+    pub fn description(&self, name: &UserName, host: &VirtualHost) -> String {
+        let tags = |tags: &[String]| listed(tags.iter().map(String::as_str));
+        match self {
+            Change::Add(_, given) if given.is_empty() => format!(
+                "user {name} is added with no permissions: grant some with `bellwether user \
+                 permit {}`",
+                quote_for_shell(name.as_str())
+            ),
+            Change::Add(_, given) => format!(
+                "user {name} is added with the {} {}; grant permissions on queues and exchanges \
+                 with `bellwether user permit {}`",
+                if given.len() == 1 { "tag" } else { "tags" },
+                tags(given),
+                quote_for_shell(name.as_str())
+            ),
+            Change::Password(_) => format!("user {name} has a new password"),
+            Change::Tags(given, _) if given.is_empty() => {
+                format!("user {name} now has no tags")
+            }
+            Change::Tags(given, _) => format!("user {name} now has these tags: {}", tags(given)),
+            Change::LoopbackOnly(true) => format!("user {name} now logs in from loopback only"),
+            Change::LoopbackOnly(false) => format!("user {name} now logs in from any address"),
+            Change::Delete(_) => format!("user {name} is deleted"),
+            Change::Permissions(Some(Permissions { configure, write, read })) => {
+                let may = |what: &str, pattern: &str| match pattern {
+                    "" => format!("{what} nothing"),
+                    pattern => format!("{what} {pattern:?}"),
+                };
+                format!(
+                    "user {name} now has these permissions in virtual host {host}: {}, {}, {}",
+                    may("configure", configure),
+                    may("write", write),
+                    may("read", read)
+                )
+            }
+            Change::Permissions(None) => {
+                format!("user {name} now has no permissions in virtual host {host}")
+            }
+        }
+    }
+
+    pub fn as_json(&self, name: &UserName, host: &VirtualHost) -> serde_json::Value {
+        let mut value = json!({ "user": name.as_str(), "done": true });
+        match self {
+            Change::Add(_, tags) | Change::Tags(tags, _) => {
+                value["tags"] = json!(tags);
+            }
+            Change::LoopbackOnly(only) => value["loopback_only"] = (*only).into(),
+            Change::Permissions(permissions) => {
+                value["vhost"] = host.as_str().into();
+                value["permissions"] = permissions.as_ref().map(|may| {
+                    json!({ "configure": may.configure, "write": may.write, "read": may.read })
+                }).into();
+            }
+            Change::Password(_) | Change::Delete(_) => {}
+        }
+        value
+    }
+
+    pub fn patterns(&self) -> Vec<&str> {
+        match self {
+            Change::Permissions(Some(Permissions { configure, write, read })) => {
+                vec![configure, write, read]
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Whether the change closes the user's connections.
+    pub fn closes_connections(&self) -> bool {
+        matches!(self, Change::Password(_) | Change::Delete(_))
+    }
+
+    /// Applies the change through a broker. Uses the requests that every version knows if they can
+    /// express it.
+    pub async fn apply(
+        self,
+        client: &Client,
+        name: &UserName,
+        host: &VirtualHost,
+    ) -> Result<(), Failure> {
+        match self {
+            Change::Add(password, tags) => match built_in(&tags) {
+                Some(tags) => client.add_user(name, &password, tags).await?,
+                None => {
+                    // Only `add_user` refuses to overwrite a user, and it cannot carry these tags.
+                    let mut update = set_tags(name, tags, false);
+                    update.must_exist = false;
+                    client.check_put(Put::Account(update.clone())).await?;
+                    client.add_user(name, &password, Vec::new()).await?;
+                    update.must_exist = true;
+                    client.put(Put::Account(update)).await?;
+                }
+            },
+            Change::Password(password) => client.set_password(name, &password).await?,
+            Change::Tags(tags, force) => match built_in(&tags) {
+                Some(tags) => client.set_tags(name, tags, force).await?,
+                None => {
+                    client.put(Put::Account(set_tags(name, tags, force))).await?;
+                }
+            },
+            Change::LoopbackOnly(only) => {
+                client.put(Put::Account(set_loopback_only(name, only))).await?;
+            }
+            Change::Delete(force) => client.delete_user(name, force).await?,
+            Change::Permissions(may) => client.set_permissions(name, host, may).await?,
+        }
+        Ok(())
+    }
+}
+
+/// `tags` as [`UserTag`]s, if all of them are.
+pub fn built_in(tags: &[String]) -> Option<Vec<UserTag>> {
+    tags.iter().map(|name| UserTag::ALL.into_iter().find(|tag| tag.name() == name)).collect()
+}
+
+pub fn set_tags(name: &UserName, tags: Vec<String>, force: bool) -> AccountUpdate {
+    let mut update = AccountUpdate::new(name.clone());
+    (update.tags, update.force, update.must_exist) = (Some(tags), force, true);
+    update
+}
+
+pub fn set_loopback_only(name: &UserName, only: bool) -> AccountUpdate {
+    let mut update = AccountUpdate::new(name.clone());
+    (update.loopback_only, update.must_exist) = (Some(only), true);
+    update
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(name: &str) -> UserName {
+        UserName::new(name).unwrap()
+    }
+
+    #[test]
+    fn what_a_user_may_do_from_now_on_is_said_as_a_whole() {
+        let host = VirtualHost::default();
+        let may = |configure: &str, write: &str, read: &str| {
+            let of = |pattern: &str| pattern.to_owned();
+            let all = Permissions { configure: of(configure), write: of(write), read: of(read) };
+            Change::Permissions(Some(all))
+        };
+        assert_eq!(
+            may("", "orders.*", ".*").description(&user("bob"), &host),
+            "user bob now has these permissions in virtual host /: configure nothing, write \
+             \"orders.*\", read \".*\""
+        );
+        let json = may("", "a", "b").as_json(&user("bob"), &host);
+        assert_eq!(json["permissions"]["write"], "a");
+        let added = Change::Add(Password::new("x").unwrap(), Vec::new());
+        let text = added.description(&user("bill ing"), &host);
+        assert!(text.ends_with("`bellwether user permit 'bill ing'`"), "{text}");
+    }
+}
