@@ -89,7 +89,7 @@ impl Gateway for NativeGateway {
 
     fn node(&self) -> Node {
         let listeners = vec![Listener { protocol: "http", address: self.listen }];
-        Node { broker: BrokerId(1), listeners }
+        Node { broker: BrokerId(1), listeners, certificate_expiry: None }
     }
 }
 

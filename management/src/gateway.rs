@@ -81,6 +81,8 @@ pub enum LoginError {
 pub struct Node {
     pub broker: BrokerId,
     pub listeners: Vec<Listener>,
+    /// When the first of its certificates expires, in Unix seconds.
+    pub certificate_expiry: Option<u64>,
 }
 
 /// A port of a broker.

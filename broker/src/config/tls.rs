@@ -217,10 +217,15 @@ enum Port {
 /// The earliest expiry of the certificates in use, in Unix seconds, if it is within the warning
 /// period.
 pub(crate) fn imminent_expiry(metrics: &Metrics) -> Option<u64> {
+    let first = earliest_expiry(metrics)?;
+    is_within(i64::try_from(first).unwrap_or(i64::MAX), EXPIRY_WARNING_PERIOD).then_some(first)
+}
+
+/// The earliest expiry of the certificates in use, in Unix seconds.
+pub(crate) fn earliest_expiry(metrics: &Metrics) -> Option<u64> {
     let all =
         [Port::Clients, Port::Brokers, Port::ZooKeeper].map(|port| port.expires(metrics).get());
-    let first = all.into_iter().filter(|ends| *ends > 0).min()?;
-    is_within(i64::try_from(first).unwrap_or(i64::MAX), EXPIRY_WARNING_PERIOD).then_some(first)
+    all.into_iter().filter(|ends| *ends > 0).min()
 }
 
 impl Port {

@@ -75,6 +75,12 @@ impl Gateway {
         self.catalog.me()
     }
 
+    /// When the first of this broker's certificates expires, in Unix seconds.
+    #[must_use]
+    pub fn certificate_expiry(&self) -> Option<u64> {
+        crate::config::tls::earliest_expiry(&self.metrics)
+    }
+
     /// Checks a password, with the throttle and the cache of the AMQP ports.
     ///
     /// # Errors

@@ -92,7 +92,8 @@ impl Gateway for BrokerGateway {
     }
 
     fn node(&self) -> Node {
-        Node { broker: self.broker.broker(), listeners: self.listeners.clone() }
+        let certificate_expiry = self.broker.certificate_expiry();
+        Node { broker: self.broker.broker(), listeners: self.listeners.clone(), certificate_expiry }
     }
 }
 

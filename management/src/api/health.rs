@@ -4,14 +4,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::http::StatusCode;
+use bellwether_client::BrokerAddress;
 use bellwether_client::stats::{BrokerStats, QueueQuery, QueueStats};
-use bellwether_client::{Attention, BrokerAddress};
 use serde_json::{Value, json};
 
 use super::input::Segments;
-use super::nodes::{brokers, node_name};
+use super::nodes::{self, brokers, node_name};
 use super::{Route, merge, scope};
-use crate::{ApiError, Caller, Tag};
+use crate::{ApiError, Caller};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -19,9 +19,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const QUEUES_NAMED_MAX: usize = 100;
 
 const DAY_SECONDS: u64 = 24 * 3600;
-
-/// A broker reports a certificate's expiry only this long before it.
-const CERTIFICATE_DAYS_MAX: u64 = 30;
 
 type Check = Result<(StatusCode, Json<Value>), ApiError>;
 
@@ -32,13 +29,16 @@ pub(super) fn routes() -> Vec<Route> {
         "/api/health/checks/protocol-listener/{protocols}",
     );
     let critical = "/api/health/checks/node-is-quorum-critical";
+    let store = "/api/health/checks/metadata-store/initialized";
     let serving = "This broker is registered and not drained, and its storage works";
     let routes = [
         Route::get("/api/aliveness-test/{vhost}", aliveness, "The virtual host can be used"),
+        Route::get("/api/healthchecks/node", in_service, serving),
+        Route::get("/api/healthchecks/node/{name}", answers, "The broker answers"),
         Route::get("/api/health/checks/alarms", alarms, "No broker is short of memory or disk"),
         Route::get("/api/health/checks/local-alarms", local_alarms, "This broker has no alarm"),
         Route::get("/api/health/checks/virtual-hosts", metadata, "The metadata is loaded"),
-        Route::get("/api/health/checks/metadata-store/initialized", coordinator, "It is connected"),
+        Route::get(store, coordinator, "This broker reaches the coordinator"),
         Route::get("/api/health/checks/is-in-service", in_service, serving),
         Route::get("/api/health/checks/ready-to-serve-clients", in_service, serving),
         Route::get(critical, quorum_critical, "Every queue keeps `min_isr` without this broker"),
@@ -66,6 +66,11 @@ fn verdict(failure: Option<&str>, details: Value) -> Check {
 async fn aliveness(caller: Caller, path: Segments) -> Check {
     scope::client(&caller, &path).await?.exchanges().await?;
     verdict(None, Value::Null)
+}
+
+async fn answers(caller: Caller, path: Segments) -> Check {
+    let is_silent = nodes::find(&caller, &path).await?.facts.is_none();
+    verdict(is_silent.then_some("the broker does not answer"), Value::Null)
 }
 
 async fn metadata(caller: Caller) -> Check {
@@ -106,7 +111,9 @@ async fn in_service(caller: Caller) -> Check {
     } else if !broker.live {
         Some("the broker is not registered with the coordinator")
     } else {
-        report(&caller, broker).await?.store_failed.then_some("the broker's storage has failed")
+        let address = BrokerAddress { broker: broker.id, address: broker.address };
+        let report = caller.any_client().await?.health_report(&address, 0, REPORT_TIMEOUT).await?;
+        report.store_failed.then_some("the broker's storage has failed")
     };
     verdict(failure, Value::Null)
 }
@@ -161,13 +168,7 @@ async fn certificates(caller: Caller, path: Segments) -> Check {
     let days = unit.zip(path.get("within").parse::<u32>().ok()).map(|(a, b)| a * u64::from(b));
     let invalid = || ApiError::bad_request("give a number of days, weeks, months or years");
     let days = days.ok_or_else(invalid)?;
-    let ends = report(&caller, own_broker(&caller).await?).await?.certificate_ends;
-    let listeners = caller.node().listeners;
-    let has_tls = listeners.iter().any(|one| one.protocol == "https" || one.protocol.contains('/'));
-    if ends.is_none() && has_tls && days > CERTIFICATE_DAYS_MAX {
-        let reason = format!("this check looks at most {CERTIFICATE_DAYS_MAX} days ahead");
-        return Err(ApiError::bad_request(reason));
-    }
+    let ends = caller.node().certificate_expiry;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let expires = ends.is_some_and(|ends| ends <= now + days * DAY_SECONDS);
     verdict(expires.then_some("Certificates are expiring"), json!({ "expires_at": ends }))
@@ -177,10 +178,4 @@ async fn own_broker(caller: &Caller) -> Result<BrokerStats, ApiError> {
     let own = caller.node().broker;
     let found = brokers(caller).await?.into_iter().find(|broker| broker.id == own);
     found.ok_or_else(|| ApiError::unavailable("this broker is not registered with the coordinator"))
-}
-
-async fn report(caller: &Caller, broker: BrokerStats) -> Result<Attention, ApiError> {
-    caller.require(Tag::Monitoring)?;
-    let address = BrokerAddress { broker: broker.id, address: broker.address };
-    Ok(caller.any_client().await?.health_report(&address, 0, REPORT_TIMEOUT).await?)
 }

@@ -47,7 +47,7 @@ async fn memory(caller: Caller, path: Segments) -> Answer {
     find(&caller, &path).await.map(|_| json!({ "memory": "not_available" }).into())
 }
 
-async fn find(caller: &Caller, path: &Segments) -> Result<BrokerStats, ApiError> {
+pub(super) async fn find(caller: &Caller, path: &Segments) -> Result<BrokerStats, ApiError> {
     let mut all = brokers(caller).await?.into_iter();
     all.find(|broker| node_name(broker.id) == path.get("name")).ok_or_else(ApiError::not_found)
 }

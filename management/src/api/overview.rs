@@ -113,6 +113,8 @@ fn for_monitoring(overview: &Overview, caller: Option<&Caller>) -> Value {
 fn protocol_name(protocol: &str) -> &str {
     match protocol {
         "amqp/tls" => "amqp/ssl",
+        "native" => "bellwether",
+        "native/tls" => "bellwether/ssl",
         "peer" => "clustering",
         "metrics" => "http/prometheus",
         other => other,

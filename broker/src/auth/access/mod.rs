@@ -12,7 +12,8 @@ use std::sync::Arc;
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
-    AmqpRequest, AttachConsumerWith, Browse, DeadLetters, Destination, Request, UserTag,
+    AmqpRequest, AttachConsumerWith, Browse, DeadLetters, Destination, ExchangeKind,
+    ExchangeOptions, Request, UserTag,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, UserName, VirtualHost};
@@ -120,6 +121,7 @@ impl Rights {
     pub fn check(&self, request: &Request) -> Result<(), ErrorBody> {
         use Operation::{Configure, Read, Write};
         match request {
+            Request::Amqp(request) if creates_standard_exchange(request) => Ok(()),
             Request::DeclareExchange { exchange, options }
             | Request::Amqp(AmqpRequest::DeclareExchange { exchange, options, .. }) => {
                 self.check_permission(Configure, Resource::Exchange(exchange.as_str()))?;
@@ -381,6 +383,20 @@ impl Rights {
         );
         Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
     }
+}
+
+/// Whether the request only stores a standard exchange. Every virtual host has those from the
+/// start, so using one needs no configure permission.
+fn creates_standard_exchange(request: &AmqpRequest) -> bool {
+    let AmqpRequest::DeclareExchange { exchange, options, declaration } = request else {
+        return false;
+    };
+    let is_this = |(name, kind, internal): (&str, ExchangeKind, bool)| {
+        name == exchange.as_str() && *options == ExchangeOptions { internal, ..kind.into() }
+    };
+    declaration.durable
+        && declaration.arguments == "{}"
+        && bellwether_amqp::STANDARD_EXCHANGES.into_iter().any(is_this)
 }
 
 /// The command that also permits `wanted` on `name`. It repeats the user's present patterns, because
