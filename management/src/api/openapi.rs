@@ -23,7 +23,7 @@ pub(super) fn routes() -> Vec<Route> {
 
 fn description() -> Value {
     let mut paths = json!({});
-    for Route { doc, .. } in all_routes() {
+    for Route { doc, .. } in all_routes().into_iter().chain(session_routes()) {
         paths[doc.path][doc.method] = operation(&doc);
     }
     let error = json!({ "error": "not_found", "reason": "no queue 'orders' in vhost '/'" });
@@ -42,6 +42,23 @@ fn description() -> Value {
         },
         "paths": paths,
     })
+}
+
+/// The web UI's login. `front` answers it before the router, so these handlers are never called.
+fn session_routes() -> [Route; 3] {
+    const PATH: &str = "/api/session";
+    let session = json!({
+        "name": "ada", "tags": ["management"], "permissions": [], "unrestricted": false,
+        "csrf_token": "",
+    });
+    let login = "Start a cookie session; its requests need `csrf_token` in X-CSRF-Token";
+    [
+        Route::post(PATH, (), login)
+            .body(json!({ "username": "ada", "password": "" }), &["username", "password"])
+            .returns(session.clone()),
+        Route::get(PATH, (), "The session of the cookie").returns(session),
+        Route::delete(PATH, (), "End the session").done(),
+    ]
 }
 
 fn operation(route: &RouteDoc) -> Value {

@@ -180,8 +180,14 @@ async fn consume(
     rejects: bool,
     format: &Format,
 ) -> Result<Vec<Value>, ApiError> {
-    let mut puller = client.consumer(queue).prefetch_bytes(GET_BYTES_MAX as u64).puller().await?;
-    let deliveries = puller.get(count, Duration::ZERO).await?;
+    let mut puller = client.consumer(queue).puller().await?;
+    let (mut deliveries, mut bytes) = (Vec::new(), 0);
+    // One at a time, because a pull has no limit in bytes.
+    while deliveries.len() < count as usize && bytes < GET_BYTES_MAX {
+        let Some(delivery) = puller.get(1, Duration::ZERO).await?.pop() else { break };
+        bytes += delivery.body().len() + delivery.encoded_headers().map_or(0, Bytes::len);
+        deliveries.push(delivery);
+    }
     let shown = deliveries.iter().map(|delivery| message_json!(delivery, format)).collect();
     let settled = if rejects { puller.reject_all(deliveries) } else { puller.ack_all(deliveries) };
     // Some of the settles may have been applied, so no failure means "not done".

@@ -1,0 +1,133 @@
+"""Counts, paging, clients and health checks over HTTP, including the fields that KEDA reads."""
+
+import os
+import signal
+from urllib.parse import urlsplit
+
+from amqpstorm import AMQPConnectionError, UriConnection
+from harness import ClusterTest, eventually, segment
+
+QUEUES = "/api/queues/%2F"
+KEDA_LIST = f"{QUEUES}?page=1&use_regex=true&pagination=false&page_size=100&name="
+
+
+def publish(http, queue, count):
+    for _ in range(count):
+        body = {"routing_key": queue, "payload": "x"}
+        assert http.post("/api/exchanges/%2F/amq.default/publish", body).json == {"routed": True}
+
+
+class Statistics(ClusterTest):
+    brokers = 3
+
+    def connect(self):
+        connection = UriConnection(self.cluster.broker(2).amqp_url)
+        self.addCleanup(connection.close)
+        return connection
+
+    def test_keda_reads_lengths_and_rates_from_every_broker(self):
+        self.expect(201, self.http.put(f"{QUEUES}/scaled"))
+        publish(self.http, "scaled", 5)
+        channel = self.connect().channel()
+        self.assertIsNotNone(channel.basic.get("scaled"))
+        expected = {"messages": 5, "messages_ready": 4, "messages_unacknowledged": 1}
+        for broker in self.cluster.brokers:
+            queue = self.expect(200, broker.http.get(f"{QUEUES}/scaled"))
+            self.assertEqual({name: queue[name] for name in expected}, expected)
+
+        def listed():
+            page = self.http.get(f"{KEDA_LIST}%5Escal").json
+            return page.get("page_count") == 1 and expected.items() <= page["items"][0].items()
+
+        def has_rates():
+            publish(self.http, "scaled", 1)
+            channel.basic.get("scaled", no_ack=True)
+            stats = self.http.get(f"{QUEUES}/scaled").json["message_stats"]
+            return stats["publish_details"]["rate"] > 0 and stats["deliver_get_details"]["rate"] > 0
+
+        eventually("the list has the lengths", listed)
+        eventually("the rates show", has_rates)
+
+    def test_queues_are_filtered_sorted_and_paged(self):
+        for name, count in (("page-a", 2), ("page-b", 3), ("page-c", 1)):
+            self.expect(201, self.http.put(f"{QUEUES}/{name}", {"durable": name == "page-a"}))
+            publish(self.http, name, count)
+        query = f"{QUEUES}?name=PAGE-&page_size=2&columns=name,messages"
+        expected = [{"name": "page-b", "messages": 3}, {"name": "page-a", "messages": 2}]
+        longest = f"{query}&page=1&sort=messages&sort_reverse=true"
+        eventually("it is sorted", lambda: self.http.get(longest).json["items"] == expected)
+        page = self.expect(200, self.http.get(f"{query}&page=2&sort=durable"))
+        self.assertEqual(page["items"], [{"name": "page-a", "messages": 2}])
+        self.assertEqual((page["filtered_count"], page["page_count"]), (3, 2))
+        for bad in ("page=3", "page=0", "page=1&use_regex=true&name=("):
+            self.expect(400, self.http.get(f"{query}&{bad}"))
+        queue = self.expect(200, self.http.get(f"{QUEUES}/page-a?disable_stats=true"))
+        self.assertFalse({"messages", "message_stats"} & set(queue))
+
+    def test_samples_are_newest_first(self):
+        self.expect(201, self.http.put(f"{QUEUES}/sampled"))
+        publish(self.http, "sampled", 2)
+
+        def samples():
+            queue = self.http.get(f"{QUEUES}/sampled?lengths_age=60&lengths_incr=5").json
+            found = queue["messages_details"]["samples"]
+            return len(found) > 1 and found
+
+        newest, previous, *_ = eventually("there are two samples", samples)
+        self.assertEqual(newest["sample"], 2)
+        self.assertGreater(newest["timestamp"], previous["timestamp"])
+
+    def test_consumer_leads_to_its_channel_and_connection_which_can_be_closed(self):
+        self.expect(201, self.http.put(f"{QUEUES}/consumed"))
+        connection = self.connect()
+        channel = connection.channel()
+        channel.basic.qos(7)
+        channel.basic.consume(print, "consumed", consumer_tag="worker")
+        (consumer,) = eventually(
+            "it shows", lambda: self.http.get(f"{QUEUES}/consumed").json["consumer_details"]
+        )
+        self.assertEqual((consumer["consumer_tag"], consumer["prefetch_count"]), ("worker", 7))
+        details = consumer["channel_details"]
+        shown = self.expect(200, self.http.get(f"/api/channels/{segment(details['name'])}"))
+        self.assertEqual((shown["consumer_count"], shown["node"]), (1, "bellwether@2"))
+        path = f"/api/connections/{segment(details['connection_name'])}"
+        self.assertEqual(self.expect(200, self.http.get(path))["protocol"], "AMQP 0-9-1")
+        self.assertEqual(len(self.expect(200, self.http.get(f"{path}/channels"))), 1)
+        self.expect(204, self.http.with_headers({"X-Reason": "maintenance"}).delete(path))
+        eventually("the client knows", lambda: connection.exceptions)
+        with self.assertRaisesRegex(AMQPConnectionError, "maintenance"):
+            connection.check_for_errors()
+        eventually("it is gone", lambda: self.http.get(path).status == 404)
+
+    def test_health_checks_follow_the_brokers_state(self):
+        checks, port = "/api/health/checks", urlsplit(self.http.url).port
+        for check in ("alarms", "is-in-service", f"port-listener/{port}", "protocol-listener/amqp"):
+            self.assertEqual(self.expect(200, self.http.get(f"{checks}/{check}")), {"status": "ok"})
+        failed = self.expect(503, self.http.get(f"{checks}/protocol-listener/amqp,mqtt"))
+        self.assertEqual((failed["status"], failed["missing"]), ("failed", ["mqtt"]))
+        self.expect(503, self.http.get(f"{checks}/port-listener/1"))
+        self.expect(400, self.http.get(f"{checks}/certificate-expiration/1/ages"))
+
+
+class SilentBroker(ClusterTest):
+    brokers = 3
+
+    def test_unknown_length_is_never_zero(self):
+        path, body = f"{QUEUES}/single", {"arguments": {"x-quorum-initial-group-size": 1}}
+        self.expect(201, self.http.put(path, body))
+        publish(self.http, "single", 3)
+        node = self.http.get(path).json["node"]
+        leader = self.cluster.broker(int(node.split("@")[1]))
+        critical = self.expect(503, leader.http.get("/api/health/checks/node-is-quorum-critical"))
+        self.assertEqual([queue["name"] for queue in critical["queues"]], ["single"])
+        http = self.cluster.broker(leader.id % 3 + 1).http
+
+        os.kill(leader.pid, signal.SIGSTOP)
+        self.addCleanup(os.kill, leader.pid, signal.SIGCONT)
+        self.expect(503, http.get(path))
+        self.assertNotIn("messages", self.expect(200, http.get(f"{path}?allow_unknown=true")))
+        eventually("the list knows", lambda: "messages" not in http.get(QUEUES).json[0])
+        self.expect(503, http.get(f"{KEDA_LIST}single"))
+        self.assertEqual(http.get("/api/overview").json["queue_totals"], {"queues_unknown": 1})
+        shown = self.expect(200, http.get(f"/api/nodes/{node}"))
+        self.assertEqual((shown["running"], shown.get("mem_used")), (False, None))
