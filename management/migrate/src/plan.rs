@@ -1,0 +1,284 @@
+//! Planning: selects the queues and checks both sides, without taking a message.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellwether_amqp::{Field, ReplyCode};
+use bellwether_client::{
+    Backlog, Client, Destination, DryRun, DryRunAnswer, ProducerError, QueryError, QueueName,
+    QueueSummary,
+};
+use futures::{StreamExt, TryStreamExt};
+
+use crate::source::{Connection, Source, SourceCounts, SourceError};
+
+/// Target queues that are checked at once.
+const CONCURRENT_CHECKS: usize = 16;
+
+/// A source queue, and the queue to move its messages to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mapping {
+    pub source: QueueName,
+    pub target: QueueName,
+}
+
+/// The queues to move.
+#[derive(Debug, Default)]
+pub struct Plan {
+    pub queues: Vec<QueuePlan>,
+    /// Queues that were not named and cannot be moved, each with the reason.
+    pub skipped: Vec<(QueueName, &'static str)>,
+}
+
+#[derive(Clone, Debug)]
+pub struct QueuePlan {
+    pub source: QueueName,
+    pub target: QueueName,
+    /// Ready messages at the source.
+    pub waiting: u64,
+    /// Consumers at the source, which compete for the messages.
+    pub consumers: u32,
+    /// The target is auto-delete, and so presumably is the source. AMQP cannot ask.
+    pub(crate) auto_delete: bool,
+    /// The target's byte limit counts only bodies.
+    pub(crate) counts_bodies_only: bool,
+    /// For a target with a length limit, the messages that it had dropped before the migration.
+    pub(crate) dropped_before: Option<u64>,
+}
+
+/// Why nothing can be moved.
+#[derive(Debug, thiserror::Error)]
+pub enum PlanError {
+    #[error("queue {0} is named twice; each source needs a target of its own")]
+    Repeated(QueueName),
+    #[error(
+        "the source is this cluster and virtual host, and queue {0} would be both a source and a \
+         target; choose another source, virtual host or target queue"
+    )]
+    Loop(QueueName),
+    #[error(
+        "no queue of virtual host {0} can be moved from the source; restore the definitions first"
+    )]
+    NoQueues(String),
+    /// One line for each queue that failed a check.
+    #[error("{}", .0.join("\n"))]
+    Refused(Vec<String>),
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error(transparent)]
+    Query(#[from] QueryError),
+    #[error(transparent)]
+    Producer(#[from] ProducerError),
+}
+
+/// What a name stands for at the source.
+enum Found {
+    Queue(SourceCounts),
+    Unmovable(&'static str),
+    Refused(String),
+}
+
+/// Checks the `named` queues, or if there are none, every queue that exists on both sides.
+///
+/// # Errors
+/// If either side is unreachable, or a queue fails a check.
+pub async fn plan(source: &Source, client: &Client, named: &[Mapping]) -> Result<Plan, PlanError> {
+    let targets = client.queues().await?.into_iter().map(|queue| (queue.name.clone(), queue));
+    let targets: BTreeMap<QueueName, QueueSummary> = targets.collect();
+    let namesake = |name: &QueueName| Mapping { source: name.clone(), target: name.clone() };
+    let mappings = match named {
+        [] => targets.keys().map(namesake).collect(),
+        named => named.to_vec(),
+    };
+    let own_name = format!("bellwether-{}", client.cluster_id().await?);
+    let mut connection = source.connect().await?;
+    let is_same_place = connection.server.cluster_name() == Some(&own_name)
+        && source.virtual_host() == client.virtual_host().as_str();
+    let found = match check_mappings(&mappings, is_same_place) {
+        Ok(()) => find_sources(&mut connection, mappings, &targets, named.is_empty()).await,
+        Err(error) => Err(error),
+    };
+    connection.close().await;
+    let (mut plan, mut refusals) = found?;
+    refusals.extend(check_targets(client, &mut plan.queues, &targets).await?);
+    if !refusals.is_empty() {
+        return Err(PlanError::Refused(refusals));
+    }
+    let Some(first) = plan.queues.first() else {
+        return Err(PlanError::NoQueues(client.virtual_host().to_string()));
+    };
+    // Shows that the user may import, and that the brokers can.
+    drop(client.producer().import_into(first.target.as_str()).start().await?);
+    Ok(plan)
+}
+
+fn check_mappings(mappings: &[Mapping], is_same_place: bool) -> Result<(), PlanError> {
+    let (mut sources, mut targets) = (BTreeSet::new(), BTreeSet::new());
+    for Mapping { source, target } in mappings {
+        for (seen, name) in [(&mut sources, source), (&mut targets, target)] {
+            if !seen.insert(name) {
+                return Err(PlanError::Repeated(name.clone()));
+            }
+        }
+    }
+    match sources.intersection(&targets).next() {
+        Some(name) if is_same_place => Err(PlanError::Loop((*name).clone())),
+        _ => Ok(()),
+    }
+}
+
+/// Returns the queues that exist on both sides, and a refusal for each that must and does not.
+async fn find_sources(
+    connection: &mut Connection,
+    mappings: Vec<Mapping>,
+    targets: &BTreeMap<QueueName, QueueSummary>,
+    may_skip: bool,
+) -> Result<(Plan, Vec<String>), PlanError> {
+    let (mut plan, mut refusals) = (Plan::default(), Vec::new());
+    for Mapping { source, target } in mappings {
+        let Some(summary) = targets.get(&target) else {
+            refusals.push(format!(
+                "queue {target}: it does not exist in Bellwether; declare it, or restore the \
+                 definitions first"
+            ));
+            continue;
+        };
+        let auto_delete = summary.lifetime.auto_delete;
+        match find_source(connection, source.as_str(), auto_delete).await? {
+            Found::Queue(SourceCounts { messages: waiting, consumers }) => {
+                plan.queues.push(QueuePlan {
+                    source,
+                    target,
+                    waiting,
+                    consumers,
+                    auto_delete,
+                    counts_bodies_only: false,
+                    dropped_before: None,
+                });
+            }
+            Found::Unmovable(why) if may_skip => plan.skipped.push((source, why)),
+            Found::Unmovable(why) => refusals.push(format!("queue {source}: {why}")),
+            Found::Refused(why) => refusals.push(format!("queue {source}: {why}")),
+        }
+    }
+    Ok((plan, refusals))
+}
+
+async fn find_source(
+    connection: &mut Connection,
+    queue: &str,
+    auto_delete: bool,
+) -> Result<Found, SourceError> {
+    let inspected = async {
+        let counts = connection.counts(queue).await?;
+        let may_be_stream = connection.server.has_streams() && !auto_delete;
+        Ok(match may_be_stream && is_stream(connection, queue).await? {
+            true => Found::Unmovable("it is a stream, which consuming does not empty"),
+            false => Found::Queue(counts),
+        })
+    };
+    inspected.await.or_else(|error: SourceError| match error {
+        _ if error.is_missing_queue() => Ok(Found::Unmovable("it does not exist at the source")),
+        _ if error.is_refusal(ReplyCode::ResourceLocked) => {
+            Ok(Found::Unmovable("it is exclusive to another connection at the source"))
+        }
+        SourceError::ChannelClosed { .. } => Ok(Found::Refused(error.to_string())),
+        _ => Err(error),
+    })
+}
+
+/// Only a stream accepts a consumer with `x-stream-offset`, so no other queue delivers anything.
+/// RabbitMQ checks the read permission first.
+async fn is_stream(connection: &mut Connection, queue: &str) -> Result<bool, SourceError> {
+    let arguments = [("x-stream-offset", Field::text("next"))].into_iter().collect();
+    connection.request_consume(queue, 1, arguments).await?;
+    match connection.reply().await {
+        Ok(_) => connection.close_channel().await.map(|()| true),
+        Err(error) if error.is_refusal(ReplyCode::PreconditionFailed) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Completes the plans with what concerns length limits, and returns the refusals.
+async fn check_targets(
+    client: &Client,
+    queues: &mut [QueuePlan],
+    targets: &BTreeMap<QueueName, QueueSummary>,
+) -> Result<Vec<String>, QueryError> {
+    let mut declared_over_amqp = BTreeSet::new();
+    if queues.iter().any(|queue| targets[&queue.target].limits.max_bytes.is_some()) {
+        let names = client.amqp_declarations().await?.into_iter();
+        declared_over_amqp.extend(names.filter_map(|(name, _)| Destination::queue(&name).cloned()));
+    }
+    let checks = queues.iter_mut().map(|queue| {
+        queue.counts_bodies_only = declared_over_amqp.contains(&queue.target);
+        let summary = &targets[&queue.target];
+        check_target(client, queue, summary)
+    });
+    let checks = futures::stream::iter(checks).buffered(CONCURRENT_CHECKS);
+    Ok(checks.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+}
+
+async fn check_target(
+    client: &Client,
+    queue: &mut QueuePlan,
+    summary: &QueueSummary,
+) -> Result<Option<String>, QueryError> {
+    let (name, in_sync, min_isr) = (&summary.name, summary.in_sync.len(), summary.min_isr);
+    if in_sync < min_isr.into() {
+        return Ok(Some(format!(
+            "queue {name}: it cannot confirm messages with {in_sync} in-sync replicas and min_isr \
+             {min_isr}"
+        )));
+    }
+    // The source does not tell the sizes of its messages.
+    let (messages, bytes, body_bytes, size_limit_needed) = (queue.waiting, 0, 0, 0);
+    let backlog = Backlog { queue: name.clone(), messages, bytes, body_bytes, size_limit_needed };
+    if let DryRunAnswer::Refused(why) = client.dry_run(DryRun::Publish(backlog)).await? {
+        return Ok(Some(format!("queue {name}: {why}")));
+    }
+    if summary.limits.max_length.or(summary.limits.max_bytes).is_some() {
+        queue.dropped_before = Some(client.describe(name).await?.counts.dropped);
+    }
+    Ok(None)
+}
+
+impl QueuePlan {
+    /// Reports messages that the target has dropped since the plan, as other publishers can cause.
+    pub(crate) async fn overflow_warning(&self, client: &Client) -> Option<String> {
+        let (name, before) = (&self.target, self.dropped_before?);
+        match client.describe(name).await.map(|now| now.counts.dropped.saturating_sub(before)) {
+            Ok(0) => None,
+            Ok(count) => Some(format!("queue {name} dropped {count} messages at its length limit")),
+            Err(error) => Some(format!("cannot check queue {name} for dropped messages: {error}")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn checked(pairs: &[(&str, &str)], is_same_place: bool) -> Result<(), PlanError> {
+        let mapping = |(source, target): &(&str, &str)| Mapping {
+            source: source.parse().unwrap(),
+            target: target.parse().unwrap(),
+        };
+        check_mappings(&pairs.iter().map(mapping).collect::<Vec<_>>(), is_same_place)
+    }
+
+    #[test]
+    fn a_cycle_within_one_virtual_host_is_refused() {
+        for cycle in [&[("a", "a")][..], &[("a", "b"), ("b", "a")]] {
+            assert!(matches!(checked(cycle, true), Err(PlanError::Loop(_))));
+            assert!(checked(cycle, false).is_ok());
+        }
+        assert!(checked(&[("a", "b")], true).is_ok());
+    }
+
+    #[test]
+    fn a_queue_may_be_named_once_on_each_side() {
+        for twice in [[("a", "b"), ("a", "c")], [("a", "c"), ("b", "c")]] {
+            assert!(matches!(checked(&twice, false), Err(PlanError::Repeated(_))));
+        }
+    }
+}

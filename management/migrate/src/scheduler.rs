@@ -1,0 +1,188 @@
+//! The scheduler: a fixed number of workers, each with one connection to the source, give the
+//! queues turns. A queue is with one worker at a time, which keeps its order.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bellwether_client::Client;
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use crate::job::{Context, Job, Options, StaleConsumer};
+use crate::plan::Plan;
+use crate::progress::{Progress, QueueState};
+use crate::source::{Connection, Source};
+use crate::target::{NativeTarget, Problem, Room, Target};
+use crate::transfer::{NOT_DELIVERING, Transfer};
+
+/// The pause before a queue is tried again after a failure, or is checked again for new messages.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Each wasted turn counts against the source's delivery limit, which is 20 by default in RabbitMQ.
+const WASTED_TURNS_MAX: u32 = 5;
+
+/// How a turn ended.
+enum Turn {
+    /// The source queue had no messages.
+    Empty,
+    Transferred,
+    Interrupted,
+}
+
+/// What a turn starts with.
+struct Start {
+    bytes_max: usize,
+    room: Room,
+    other_consumers: u32,
+}
+
+/// Moves the queues of `plan` until all are done or failed, or until `stop` is cancelled and the
+/// messages in flight are confirmed and acked. `progress` holds the results. Dropping the future
+/// loses no message.
+pub async fn run(
+    (source, client): (&Source, &Client),
+    plan: &Plan,
+    options: Options,
+    progress: &Progress,
+    stop: &CancellationToken,
+) {
+    let context = Context { source, options, progress, stop, unfinished: Cell::default() };
+    let job = |(index, queue)| Job::new(index, queue, NativeTarget::new(client, queue));
+    run_jobs(&context, plan.queues.iter().enumerate().map(job).collect()).await;
+    for queue in &plan.queues {
+        if let Some(warning) = queue.overflow_warning(client).await {
+            progress.warn(&warning);
+        }
+    }
+}
+
+pub(crate) async fn run_jobs<T: Target>(context: &Context<'_>, jobs: VecDeque<Job<'_, T>>) {
+    context.unfinished.set(jobs.len());
+    let workers = context.options.concurrency.min(jobs.len());
+    let jobs = RefCell::new(jobs);
+    futures::future::join_all((0..workers).map(|_| work(context, &jobs))).await;
+}
+
+/// Ends when no job waits. Every unfinished job then has a worker of its own.
+async fn work<T: Target>(context: &Context<'_>, jobs: &RefCell<VecDeque<Job<'_, T>>>) {
+    let mut connection = None;
+    while !context.stop.is_cancelled() {
+        let Some(mut job) = jobs.borrow_mut().pop_front() else { break };
+        let (began, moved_before) = (Instant::now(), job.progress(context).moved);
+        let turn = take_turn(context, &mut connection, &mut job).await;
+        job.target.detach();
+        if let Some(failed) = connection.take_if(|_| turn.is_err()) {
+            failed.abandon();
+        }
+        if job.progress(context).moved > moved_before {
+            job.stalled_since = None;
+        } else {
+            job.stalled_since.get_or_insert(began);
+        }
+        match conclude(context, &mut job, turn) {
+            QueueState::Unfinished => jobs.borrow_mut().push_back(job),
+            state => {
+                if let QueueState::Failed(why) = &state {
+                    context.progress.warn(&format!("queue {} stopped: {why}", job.queue.source));
+                }
+                job.progress(context).state = state;
+                context.unfinished.set(context.unfinished.get() - 1);
+            }
+        }
+    }
+    if let Some(connection) = connection {
+        connection.close().await;
+    }
+}
+
+async fn take_turn<T: Target>(
+    context: &Context<'_>,
+    connection: &mut Option<Connection>,
+    job: &mut Job<'_, T>,
+) -> Result<Turn, Problem> {
+    let prepared = context.stop.run_until_cancelled(prepare(context, connection, job)).await;
+    let Some(prepared) = prepared else { return Ok(Turn::Interrupted) };
+    let (Some(start), Some(connection)) = (prepared?, connection) else { return Ok(Turn::Empty) };
+    connection.body_bytes_max = start.bytes_max;
+    let transferred = Transfer::new(context, connection, job, start.room).run().await;
+    job.stale_consumer = transferred.is_err().then(|| StaleConsumer {
+        others: start.other_consumers,
+        gone_by: Instant::now() + 3 * context.source.heartbeat(),
+    });
+    transferred.map(|()| Turn::Transferred)
+}
+
+/// Readies both sides before any message is taken. `None` if there is nothing to move.
+async fn prepare<T: Target>(
+    context: &Context<'_>,
+    connection: &mut Option<Connection>,
+    job: &mut Job<'_, T>,
+) -> Result<Option<Start>, Problem> {
+    let connection = match connection {
+        Some(connection) => connection,
+        None => connection.insert(connect(context, job.due).await?),
+    };
+    if job.due > Instant::now() {
+        connection.while_alive(sleep_until(job.due)).await?;
+    }
+    let counts = connection.counts(job.queue.source.as_str()).await?;
+    job.progress(context).waiting = counts.messages;
+    // Its unacked messages come before the ready ones, and are missing from the count.
+    let lingers =
+        |stale: StaleConsumer| counts.consumers > stale.others && Instant::now() < stale.gone_by;
+    if job.stale_consumer.is_some_and(lingers) {
+        let why = "the source still has the consumer of a broken connection";
+        return Err(Problem::Transient(why.to_owned()));
+    }
+    job.stale_consumer = None;
+    let stays = context.options.follow && !context.is_contended() && !job.queue.auto_delete;
+    if counts.messages == 0 && !stays {
+        return Ok(None);
+    }
+    let bytes_max = connection.while_alive(job.target.attach()).await??;
+    let room = connection.while_alive(job.target.room()).await??;
+    Ok(Some(Start { bytes_max, room, other_consumers: counts.consumers }))
+}
+
+async fn connect(context: &Context<'_>, due: Instant) -> Result<Connection, Problem> {
+    sleep_until(due).await;
+    let connected = context.source.connect().await;
+    if connected.as_ref().is_err_and(|error| error.is_transient()) {
+        // The worker pauses too, or a long list of queues would flood a source that is starting.
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    Ok(connected?)
+}
+
+/// Decides what becomes of a job after a turn.
+fn conclude<T>(
+    context: &Context<'_>,
+    job: &mut Job<'_, T>,
+    turn: Result<Turn, Problem>,
+) -> QueueState {
+    let timed_out = job.stalled_since.is_some_and(|since| context.has_timed_out(since));
+    match turn {
+        Ok(Turn::Empty) if !context.options.follow => return QueueState::Done,
+        Ok(Turn::Empty) => job.due = Instant::now() + RETRY_INTERVAL,
+        Ok(Turn::Transferred) if timed_out && job.progress(context).waiting > 0 => {
+            return QueueState::Failed(context.timeout_text(NOT_DELIVERING));
+        }
+        Ok(Turn::Transferred | Turn::Interrupted) => {}
+        Err(Problem::Fatal(why)) => return QueueState::Failed(why),
+        Err(Problem::Transient(why)) if timed_out => {
+            return QueueState::Failed(context.timeout_text(&why));
+        }
+        Err(Problem::Transient(why)) if job.wasted_turns >= WASTED_TURNS_MAX => {
+            return QueueState::Failed(format!(
+                "the same messages were interrupted {WASTED_TURNS_MAX} times, and more attempts \
+                 could exceed the source's delivery limit: {why}"
+            ));
+        }
+        Err(Problem::Transient(why)) => {
+            context.progress.warn(&format!("{why}; retrying"));
+            job.due = Instant::now() + RETRY_INTERVAL;
+        }
+    }
+    QueueState::Unfinished
+}

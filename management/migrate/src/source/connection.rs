@@ -1,0 +1,253 @@
+//! A connection to the source with one channel: assembles frames into replies and deliveries.
+
+use std::time::Duration;
+
+use bellwether_amqp::{ContentHeader, Frame, Method, ReplyCode, Table};
+use bytes::Bytes;
+
+use super::SourceError;
+use super::handshake::Server;
+use super::transport::Transport;
+
+const CHANNEL: u16 = 1;
+const CONSUMER_TAG: &str = "bellwether-migrate";
+/// The longest wait for a reply. It exceeds the 60 s for which brokers wait for a queue's leader.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(70);
+/// The longest wait for `connection.close-ok`, on which nothing depends.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) struct Connection {
+    pub server: Server,
+    /// Larger bodies are discarded as they arrive.
+    pub body_bytes_max: usize,
+    pub(super) transport: Transport,
+    is_channel_open: bool,
+    /// The message whose content is arriving.
+    partial: Option<Partial>,
+}
+
+pub(crate) enum Event {
+    Method(Method),
+    Delivery(Delivery),
+}
+
+/// A message from `basic.deliver` or `basic.get-ok`.
+#[derive(Debug, Default)]
+pub(crate) struct Delivery {
+    pub tag: u64,
+    pub redelivered: bool,
+    pub exchange: String,
+    pub routing_key: String,
+    /// The property flags and values, as they arrived.
+    pub properties: Bytes,
+    pub body_size: u64,
+    /// Empty if `body_size` is above [`Connection::body_bytes_max`].
+    pub body: Vec<u8>,
+}
+
+struct Partial {
+    delivery: Delivery,
+    /// The body bytes still to come. `None` before the content header.
+    missing: Option<u64>,
+}
+
+/// A source queue's counts. Unacked messages are not included.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SourceCounts {
+    pub messages: u64,
+    pub consumers: u32,
+}
+
+impl Connection {
+    pub(super) fn new(transport: Transport) -> Connection {
+        let server = Server::default();
+        Connection { server, body_bytes_max: 0, transport, is_channel_open: false, partial: None }
+    }
+
+    /// Reads a queue's counts, and opens the channel if necessary.
+    pub async fn counts(&mut self, queue: &str) -> Result<SourceCounts, SourceError> {
+        if !self.is_channel_open {
+            self.call(&Method::ChannelOpen).await?;
+            self.is_channel_open = true;
+        }
+        self.request_counts(queue);
+        match self.reply().await? {
+            Method::QueueDeclareOk { message_count, consumer_count, .. } => {
+                Ok(SourceCounts { messages: message_count.into(), consumers: consumer_count })
+            }
+            other => Err(SourceError::unexpected(&other)),
+        }
+    }
+
+    /// Sends a passive declare, which `queue.declare-ok` answers.
+    pub fn request_counts(&mut self, queue: &str) {
+        self.send(&Method::QueueDeclare {
+            queue: queue.to_owned(),
+            passive: true,
+            durable: false,
+            exclusive: false,
+            auto_delete: false,
+            nowait: false,
+            arguments: Table::default(),
+        });
+    }
+
+    /// Sets the prefetch and sends `basic.consume`. Its reply may follow the first deliveries.
+    pub async fn request_consume(
+        &mut self,
+        queue: &str,
+        prefetch_count: u16,
+        arguments: Table,
+    ) -> Result<(), SourceError> {
+        self.call(&Method::BasicQos { prefetch_size: 0, prefetch_count, global: false }).await?;
+        self.send(&Method::BasicConsume {
+            queue: queue.to_owned(),
+            consumer_tag: CONSUMER_TAG.to_owned(),
+            no_local: false,
+            no_ack: false,
+            exclusive: false,
+            nowait: false,
+            arguments,
+        });
+        Ok(())
+    }
+
+    pub fn request_cancel(&mut self) {
+        self.send(&Method::BasicCancel { consumer_tag: CONSUMER_TAG.to_owned(), nowait: false });
+    }
+
+    pub fn send(&mut self, method: &Method) {
+        self.transport.send(CHANNEL, method);
+    }
+
+    /// Closes the channel. The source has then handled all acks, and requeues what is unacked.
+    pub async fn close_channel(&mut self) -> Result<(), SourceError> {
+        let (reply_code, reply_text) = (ReplyCode::Success.number(), String::new());
+        self.send(&Method::ChannelClose { reply_code, reply_text, class_id: 0, method_id: 0 });
+        self.body_bytes_max = 0;
+        while self.reply().await? != Method::ChannelCloseOk {}
+        self.is_channel_open = false;
+        Ok(())
+    }
+
+    /// Closes the connection in the orderly way, so that the source logs no error.
+    pub async fn close(mut self) {
+        let (reply_code, reply_text) = (ReplyCode::Success.number(), String::new());
+        let close = Method::ConnectionClose { reply_code, reply_text, class_id: 0, method_id: 0 };
+        self.transport.send(0, &close);
+        if !matches!(tokio::time::timeout(CLOSE_TIMEOUT, self.reply()).await, Ok(Ok(_))) {
+            tracing::debug!("the source did not confirm the close of a connection");
+        }
+    }
+
+    /// Waits for `work` and meanwhile sends output and heartbeats.
+    pub async fn while_alive<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, SourceError> {
+        tokio::select! {
+            done = work => Ok(done),
+            error = self.transport.idle() => Err(error),
+        }
+    }
+
+    /// The next method. Deliveries before it stay unacked.
+    pub async fn reply(&mut self) -> Result<Method, SourceError> {
+        let reply = async {
+            loop {
+                if let Event::Method(method) = self.event(true).await? {
+                    return Ok(method);
+                }
+            }
+        };
+        let timed_out = |_| SourceError::Lost(format!("no reply within {REPLY_TIMEOUT:?}"));
+        tokio::time::timeout(REPLY_TIMEOUT, reply).await.map_err(timed_out)?
+    }
+
+    /// The next event. Without `reads`, only sends output and heartbeats. Cancel-safe.
+    pub async fn event(&mut self, reads: bool) -> Result<Event, SourceError> {
+        if !reads {
+            return Err(self.transport.idle().await);
+        }
+        loop {
+            let event = match self.transport.frame().await? {
+                Frame::Heartbeat => None,
+                Frame::Method { payload, .. } => self.handle_method(Method::decode(payload)?)?,
+                Frame::Header { payload, .. } => self.handle_header(payload)?,
+                Frame::Body { payload, .. } => self.handle_body(&payload)?,
+            };
+            if let Some(event) = event {
+                return Ok(event);
+            }
+        }
+    }
+
+    /// Whether a delivery has begun and is incomplete.
+    pub fn is_receiving(&self) -> bool {
+        self.partial.is_some()
+    }
+
+    /// Gives up a failed connection, after sending any output that the socket takes at once.
+    pub fn abandon(mut self) {
+        if !matches!(futures::FutureExt::now_or_never(self.transport.flush()), Some(Ok(()))) {
+            tracing::debug!("a failed connection to the source had unsent output");
+        }
+    }
+
+    async fn call(&mut self, method: &Method) -> Result<Method, SourceError> {
+        self.send(method);
+        self.reply().await
+    }
+
+    fn handle_method(&mut self, method: Method) -> Result<Option<Event>, SourceError> {
+        match method {
+            Method::ConnectionClose { reply_code: code, reply_text: text, .. } => {
+                self.transport.send(0, &Method::ConnectionCloseOk);
+                Err(SourceError::ConnectionClosed { code, text })
+            }
+            Method::ChannelClose { reply_code: code, reply_text: text, .. } => {
+                self.send(&Method::ChannelCloseOk);
+                self.is_channel_open = false;
+                Err(SourceError::ChannelClosed { code, text })
+            }
+            Method::ConnectionBlocked { .. } | Method::ConnectionUnblocked => Ok(None),
+            // Dropping the incomplete message would let the ack of a later one cover it.
+            other if self.partial.is_some() => Err(SourceError::unexpected(&other)),
+            Method::BasicDeliver {
+                delivery_tag: tag, redelivered, exchange, routing_key, ..
+            }
+            | Method::BasicGetOk {
+                delivery_tag: tag, redelivered, exchange, routing_key, ..
+            } => {
+                let delivery =
+                    Delivery { tag, redelivered, exchange, routing_key, ..Delivery::default() };
+                self.partial = Some(Partial { delivery, missing: None });
+                Ok(None)
+            }
+            other => Ok(Some(Event::Method(other))),
+        }
+    }
+
+    fn handle_header(&mut self, payload: Bytes) -> Result<Option<Event>, SourceError> {
+        let Some(Partial { delivery, missing: missing @ None }) = &mut self.partial else {
+            return Err(SourceError::Protocol("unexpected content header".to_owned()));
+        };
+        let ContentHeader { body_size, properties } = ContentHeader::decode(payload)?;
+        (delivery.body_size, delivery.properties) = (body_size, properties);
+        *missing = Some(body_size);
+        self.handle_body(&[])
+    }
+
+    fn handle_body(&mut self, more: &[u8]) -> Result<Option<Event>, SourceError> {
+        let unexpected = || SourceError::Protocol("unexpected content body".to_owned());
+        let Some(Partial { delivery, missing: Some(missing) }) = &mut self.partial else {
+            return Err(unexpected());
+        };
+        *missing = missing.checked_sub(more.len() as u64).ok_or_else(unexpected)?;
+        if delivery.body_size <= self.body_bytes_max as u64 {
+            delivery.body.extend_from_slice(more);
+        }
+        let complete = self.partial.take_if(|partial| partial.missing == Some(0));
+        Ok(complete.map(|partial| Event::Delivery(partial.delivery)))
+    }
+}

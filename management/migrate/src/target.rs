@@ -1,0 +1,160 @@
+//! The target: one Bellwether queue, written through an idempotent producer that bypasses routing.
+
+use std::time::Duration;
+
+use bellwether_client::{
+    Client, Described, Overflow, Producer, ProducerError, PublishError, QueryError, Receipt,
+};
+use bellwether_protocol::message::HEADERS_ALLOWANCE_BYTES;
+
+use crate::convert::Converted;
+use crate::plan::QueuePlan;
+use crate::source::SourceError;
+
+/// In effect no deadline. If one message timed out, later ones would overtake it.
+const NO_DEADLINE: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+
+/// The most messages to send to a length-limited queue on one reading of its length, because other
+/// publishers fill it too.
+const ROOM_MESSAGES_MAX: u64 = 100;
+
+/// Why a queue cannot be moved, for now or for good.
+#[derive(Debug)]
+pub(crate) enum Problem {
+    Transient(String),
+    Fatal(String),
+}
+
+/// What a queue can take without dropping its head.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Room {
+    pub messages: u64,
+    pub bytes: u64,
+    /// Whether `bytes` counts only bodies.
+    pub bodies_only: bool,
+}
+
+/// A queue that stores messages in the order in which they are sent. Tests substitute their own.
+pub(crate) trait Target {
+    type Confirm: Future<Output = Result<(), PublishError>> + Unpin;
+
+    /// Prepares for sending, and returns the cluster's `message-bytes-max`.
+    async fn attach(&mut self) -> Result<usize, Problem>;
+
+    /// Frees what `attach` took, so that idle queues cost the cluster nothing.
+    fn detach(&mut self);
+
+    async fn room(&self) -> Result<Room, Problem>;
+
+    /// Sends a message without waiting. An error says why it cannot be stored.
+    async fn send(&mut self, message: Converted) -> Result<Self::Confirm, String>;
+
+    /// Why confirms are outstanding.
+    fn stall_reason(&self) -> Option<String>;
+}
+
+pub(crate) struct NativeTarget<'a> {
+    client: &'a Client,
+    queue: &'a QueuePlan,
+    producer: Option<Producer>,
+    /// The producer's name is kept across turns, because a queue remembers each name for a week.
+    name: Option<String>,
+    next_sequence: u64,
+}
+
+impl<'a> NativeTarget<'a> {
+    pub fn new(client: &'a Client, queue: &'a QueuePlan) -> NativeTarget<'a> {
+        NativeTarget { client, queue, producer: None, name: None, next_sequence: 1 }
+    }
+}
+
+impl Target for NativeTarget<'_> {
+    type Confirm = Receipt;
+
+    async fn attach(&mut self) -> Result<usize, Problem> {
+        // The caller's window is the limit, so the producer's never fills.
+        let mut builder = self
+            .client
+            .producer()
+            .import_into(self.queue.target.as_str())
+            .allow_added_headers()
+            .window(usize::MAX)
+            .window_bytes(usize::MAX)
+            .deadline(NO_DEADLINE);
+        if let Some(name) = &self.name {
+            builder = builder.named(name, self.next_sequence);
+        }
+        let producer = builder.start().await.map_err(|error| match error {
+            ProducerError::Unavailable { .. } | ProducerError::Unknown { .. } => {
+                Problem::Transient(format!("Bellwether is unavailable: {error}"))
+            }
+            _ => Problem::Fatal(error.to_string()),
+        })?;
+        self.name = Some(producer.name().to_owned());
+        Ok(self.producer.insert(producer).message_bytes_max() - HEADERS_ALLOWANCE_BYTES)
+    }
+
+    fn detach(&mut self) {
+        self.producer = None;
+    }
+
+    async fn room(&self) -> Result<Room, Problem> {
+        let described = self.client.describe(&self.queue.target).await;
+        let Described { queue, counts } = described.map_err(|error| match error {
+            QueryError::Unavailable { .. } | QueryError::Unknown { .. } => {
+                Problem::Transient(format!("Bellwether is unavailable: {error}"))
+            }
+            _ => Problem::Fatal(error.to_string()),
+        })?;
+        let limits = queue.limits;
+        let drops_head = match limits.overflow {
+            Overflow::DropHead => limits.max_length.or(limits.max_bytes).is_some(),
+            // The producer resends, in order, what a full queue rejects.
+            Overflow::RejectPublish => false,
+        };
+        if !drops_head {
+            return Ok(Room::UNLIMITED);
+        }
+        let left = |max: Option<u64>, used| max.map_or(u64::MAX, |max| max.saturating_sub(used));
+        Ok(Room {
+            messages: left(limits.max_length, counts.ready).min(ROOM_MESSAGES_MAX),
+            bytes: left(limits.max_bytes, counts.bytes),
+            bodies_only: self.queue.counts_bodies_only,
+        })
+    }
+
+    async fn send(&mut self, message: Converted) -> Result<Receipt, String> {
+        let producer = self.producer.as_ref().expect("a transfer attaches before it sends");
+        let message = message.into_message().map_err(|error| error.to_string())?;
+        let receipt = producer.send(message).await.map_err(|error| error.to_string())?;
+        self.next_sequence = receipt.sequence() + 1;
+        Ok(receipt)
+    }
+
+    fn stall_reason(&self) -> Option<String> {
+        self.producer.as_ref()?.stall_reason()
+    }
+}
+
+impl Room {
+    pub const UNLIMITED: Room = Room { messages: u64::MAX, bytes: u64::MAX, bodies_only: false };
+
+    /// Takes the room for `message`, if there is enough.
+    pub fn take(&mut self, message: &Converted) -> bool {
+        let size = if self.bodies_only { message.body.len() } else { message.size() } as u64;
+        let fits = self.messages > 0 && self.bytes >= size;
+        if fits {
+            (self.messages, self.bytes) = (self.messages - 1, self.bytes - size);
+        }
+        fits
+    }
+}
+
+impl From<SourceError> for Problem {
+    fn from(error: SourceError) -> Problem {
+        match error.is_transient() {
+            true => Problem::Transient(error.to_string()),
+            false => Problem::Fatal(error.to_string()),
+        }
+    }
+}

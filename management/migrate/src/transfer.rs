@@ -1,0 +1,288 @@
+//! A transfer: one turn of one queue. It takes messages from the source, sends them to the target
+//! and acks them as their confirms arrive.
+//!
+//! A transfer ends by cancelling its consumer and finishing the messages that it has, so that it
+//! requeues nothing. A requeue would count against the source's delivery limit.
+
+use std::time::Duration;
+
+use bellwether_amqp::{Method, Table};
+use bellwether_client::PublishError;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use crate::convert::convert;
+use crate::job::{Context, Job};
+use crate::source::{Connection, Delivery, Event, SourceError};
+use crate::target::{Problem, Room, Target};
+use crate::window::{Entry, Window};
+
+pub(crate) const NOT_DELIVERING: &str =
+    "the source queue delivers nothing; another consumer may be its single active one";
+const TARGET_FULL: &str =
+    "the target queue is at its length limit; raise the limit or start its consumers";
+
+/// How often timers are checked, and a full target queue is asked for its room.
+const TICK: Duration = Duration::from_millis(50);
+/// How often the source queue's length is read.
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
+/// The length of a turn while other queues wait for a connection.
+const TURN: Duration = Duration::from_secs(10);
+/// A stall is reported after this long.
+const STALL_WARNING: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Intake {
+    Open,
+    /// The turn is over, and the consumer is about to be cancelled.
+    Closing,
+    /// No more messages arrive.
+    Closed,
+}
+
+pub(crate) struct Transfer<'t, 'a, T: Target> {
+    context: &'t Context<'t>,
+    connection: &'t mut Connection,
+    job: &'t mut Job<'a, T>,
+    window: Window<T>,
+    intake: Intake,
+    /// AMQP allows one request at a time on a channel.
+    awaits_reply: bool,
+    /// The source's ready messages: its last count, less the deliveries since.
+    ready: u64,
+    count_due: Instant,
+    began: Instant,
+    progressed_at: Instant,
+    has_warned: bool,
+    /// Why the transfer ends early, once the messages before the cause are finished.
+    problem: Option<Problem>,
+    /// Acks can no longer be sent.
+    is_source_lost: bool,
+}
+
+impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
+    pub fn new(
+        context: &'t Context<'t>,
+        connection: &'t mut Connection,
+        job: &'t mut Job<'a, T>,
+        room: Room,
+    ) -> Self {
+        let (now, ready) = (Instant::now(), job.progress(context).waiting);
+        Transfer {
+            context,
+            connection,
+            job,
+            window: Window::new(room),
+            intake: Intake::Open,
+            awaits_reply: false,
+            ready,
+            count_due: now + COUNT_INTERVAL,
+            began: now,
+            progressed_at: now,
+            has_warned: false,
+            problem: None,
+            is_source_lost: false,
+        }
+    }
+
+    pub async fn run(mut self) -> Result<(), Problem> {
+        if !self.job.queue.auto_delete {
+            let (queue, prefetch) = (self.job.queue.source.as_str(), self.context.options.window);
+            self.connection.request_consume(queue, prefetch, Table::default()).await?;
+            self.awaits_reply = true;
+        }
+        let moved = self.move_messages().await;
+        self.update_progress();
+        let closed = match self.is_source_lost {
+            true => Ok(()),
+            false => self.connection.close_channel().await,
+        };
+        moved?;
+        self.problem.map_or(closed.map_err(Problem::from), Err)
+    }
+
+    async fn move_messages(&mut self) -> Result<(), Problem> {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            if let Err(why) = self.window.send(&mut self.job.target).await {
+                self.stop_at_message(&why);
+            }
+            self.send_request();
+            self.update_progress();
+            if self.intake == Intake::Closed && self.window.is_empty() {
+                return Ok(());
+            }
+            // A full window still reads replies. The count limits a source that ignores prefetch.
+            let reads = self.window.has_bytes_left()
+                && self.window.len() <= self.context.options.window.into();
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => self.handle_tick().await?,
+                confirmed = self.window.confirmed() => self.handle_confirms(confirmed)?,
+                event = self.connection.event(reads), if !self.is_source_lost => match event {
+                    Ok(Event::Delivery(delivery)) => self.handle_delivery(delivery),
+                    Ok(Event::Method(method)) => self.handle_method(&method),
+                    Err(error) => self.lose_source(error),
+                },
+            }
+        }
+    }
+
+    fn send_request(&mut self) {
+        if self.awaits_reply {
+            return;
+        }
+        let queue = self.job.queue;
+        // The end of a consumer would delete an auto-delete queue with its remaining messages.
+        match (self.intake, queue.auto_delete) {
+            (Intake::Open, true) if self.window.len() < self.context.options.window.into() => {
+                let queue = queue.source.to_string();
+                self.connection.send(&Method::BasicGet { queue, no_ack: false });
+            }
+            (Intake::Open, false) if Instant::now() >= self.count_due => {
+                self.connection.request_counts(queue.source.as_str());
+            }
+            (Intake::Closing, false) => self.connection.request_cancel(),
+            (Intake::Closing, true) => return self.intake = Intake::Closed,
+            (Intake::Open | Intake::Closed, _) => return,
+        }
+        self.awaits_reply = true;
+    }
+
+    fn handle_method(&mut self, method: &Method) {
+        match method {
+            Method::BasicConsumeOk { .. } => {}
+            Method::QueueDeclareOk { message_count, .. } => {
+                self.ready = (*message_count).into();
+                self.count_due = Instant::now() + COUNT_INTERVAL;
+                if self.ready == 0 && (!self.context.options.follow || self.context.is_contended())
+                {
+                    self.close_intake();
+                }
+            }
+            Method::BasicGetEmpty => (self.ready, self.intake) = (0, Intake::Closed),
+            Method::BasicCancelOk { .. } => self.intake = Intake::Closed,
+            Method::BasicCancel { .. } => {
+                let why = "the source cancelled the consumer".to_owned();
+                self.problem.get_or_insert(Problem::Transient(why));
+                self.intake = Intake::Closed;
+            }
+            other => self.lose_source(SourceError::unexpected(other)),
+        }
+        self.awaits_reply = false;
+    }
+
+    fn handle_delivery(&mut self, delivery: Delivery) {
+        // With `basic.get`, the delivery is the reply.
+        self.awaits_reply &= !self.job.queue.auto_delete;
+        // The ack of a later message would cover the one that could not be moved.
+        if self.problem.is_some() {
+            return;
+        }
+        if self.ready == 1 {
+            self.count_due = Instant::now();
+        }
+        let (tag, redelivered) = (delivery.tag, delivery.redelivered);
+        match convert(delivery, self.connection.body_bytes_max) {
+            Ok(message) => {
+                self.window.push(tag, redelivered, message);
+                self.ready = self.ready.saturating_sub(1);
+            }
+            Err(why) => self.stop_at_message(&why),
+        }
+    }
+
+    /// Counts `first` and the confirms that have arrived after it, and acks them together.
+    fn handle_confirms(&mut self, first: Result<Entry, PublishError>) -> Result<(), Problem> {
+        let (mut next, mut last_tag) = (Some(first), None);
+        while let Some(Ok(entry)) = next {
+            let mut progress = self.job.progress(self.context);
+            progress.moved += 1;
+            progress.bytes += entry.body_bytes as u64;
+            progress.redelivered += u64::from(entry.redelivered);
+            (next, last_tag) = (self.window.try_confirmed(), Some(entry.tag));
+        }
+        if let Some(delivery_tag) = last_tag.filter(|_| !self.is_source_lost) {
+            self.connection.send(&Method::BasicAck { delivery_tag, multiple: true });
+            self.job.wasted_turns = 0;
+            self.context.progress.clear_warning();
+        }
+        (self.progressed_at, self.has_warned) = (Instant::now(), false);
+        match next {
+            Some(Err(error)) => Err(Problem::Fatal(format!("Bellwether refused: {error}"))),
+            Some(Ok(_)) | None => Ok(()),
+        }
+    }
+
+    async fn handle_tick(&mut self) -> Result<(), Problem> {
+        let is_stopping = self.context.stop.is_cancelled();
+        if is_stopping || (self.began.elapsed() >= TURN && self.context.is_contended()) {
+            self.close_intake();
+        }
+        if self.window.needs_room() && is_stopping {
+            self.ready += self.window.len() as u64;
+            self.window.discard_unsent();
+            self.problem.get_or_insert(Problem::Fatal(TARGET_FULL.to_owned()));
+        } else if self.window.needs_room() {
+            match self.connection.while_alive(self.job.target.room()).await {
+                Ok(Ok(room)) => self.window.room = room,
+                Ok(Err(Problem::Transient(why))) => self.context.progress.warn(&why),
+                Ok(Err(fatal)) => return Err(fatal),
+                Err(error) => self.lose_source(error),
+            }
+        }
+        self.check_stall()
+    }
+
+    fn check_stall(&mut self) -> Result<(), Problem> {
+        if self.context.options.follow && self.window.is_empty() && self.ready == 0 {
+            self.progressed_at = Instant::now();
+        }
+        let why = || match (self.window.is_empty(), self.window.needs_room()) {
+            (true, _) => NOT_DELIVERING.to_owned(),
+            (false, true) => TARGET_FULL.to_owned(),
+            (false, false) => {
+                let reason = self.job.target.stall_reason().unwrap_or_default();
+                format!("Bellwether confirms nothing: {reason}")
+            }
+        };
+        if self.context.has_timed_out(self.progressed_at) {
+            return Err(Problem::Fatal(self.context.timeout_text(&why())));
+        }
+        if !self.has_warned && self.progressed_at.elapsed() >= STALL_WARNING {
+            let queue = &self.job.queue.source;
+            self.context.progress.warn(&format!("queue {queue} is waiting: {}", why()));
+            self.has_warned = true;
+        }
+        Ok(())
+    }
+
+    fn close_intake(&mut self) {
+        if self.intake == Intake::Open {
+            self.intake = Intake::Closing;
+        }
+    }
+
+    fn stop_at_message(&mut self, why: &str) {
+        self.problem = Some(Problem::Fatal(format!(
+            "the first message of the source queue cannot be moved: {why}. Raise the limit or \
+             remove the message, and run the command again"
+        )));
+        self.close_intake();
+    }
+
+    /// Keeps waiting for the messages that were sent, which the source will deliver again.
+    fn lose_source(&mut self, error: SourceError) {
+        let has_taken = !self.window.is_empty() || self.connection.is_receiving();
+        self.job.wasted_turns += u32::from(has_taken);
+        self.window.discard_unsent();
+        self.problem.get_or_insert(error.into());
+        (self.intake, self.is_source_lost) = (Intake::Closed, true);
+    }
+
+    fn update_progress(&self) {
+        let mut progress = self.job.progress(self.context);
+        progress.waiting = self.ready + self.window.len() as u64;
+        progress.unconfirmed = self.window.unconfirmed() as u64;
+    }
+}
