@@ -14,6 +14,7 @@ use crate::commands::consume::ConsumeArgs;
 use crate::commands::elections::ElectionsArgs;
 use crate::commands::exchange::ExchangeArgs;
 use crate::commands::get::GetArgs;
+use crate::commands::migrate::MigrateArgs;
 use crate::commands::policy::PolicyArgs;
 use crate::commands::publish::PublishArgs;
 use crate::commands::queue::QueueArgs;
@@ -80,6 +81,8 @@ pub enum Command {
     Backup(BackupArgs),
     /// Restore missing definitions, or with --data messages, from a backup; conflicts are refused
     Restore(RestoreArgs),
+    /// Move waiting messages from RabbitMQ or another AMQP 0-9-1 broker
+    Migrate(Box<MigrateArgs>),
     /// List recent leader elections: time, old and new leader, trigger and duration
     Elections(ElectionsArgs),
     /// Preview the data loss of an unclean leader election; with --force, perform it

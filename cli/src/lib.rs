@@ -100,6 +100,7 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
         Command::Cluster(args) => commands::cluster::run(args).await,
         Command::Backup(args) => commands::backup::backup(args).await,
         Command::Restore(args) => commands::backup::restore(args).await,
+        Command::Migrate(args) => commands::migrate::run(*args, &matches).await,
         Command::Elections(args) => commands::elections::run(args).await,
         Command::Recover(args) => commands::recover::run(args).await,
         Command::Certs(args) => commands::certs::run(&args),

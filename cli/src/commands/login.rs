@@ -108,13 +108,13 @@ pub fn new_password(user: &UserName, file: Option<&Path>) -> Result<Password, Fa
     Password::new(&password).map_err(Failure::usage)
 }
 
-fn prompt_password(prompt: &str) -> Result<String, Failure> {
+pub fn prompt_password(prompt: &str) -> Result<String, Failure> {
     rpassword::prompt_password(prompt)
         .map_err(|error| Failure::usage(format!("cannot prompt for a password: {error}")))
 }
 
 /// Reads the first line of `file` without its line ending. `-` is standard input.
-fn read(file: &Path) -> Result<String, Failure> {
+pub fn read(file: &Path) -> Result<String, Failure> {
     let shown = match file == Path::new("-") {
         true => "standard input".to_owned(),
         false => file.display().to_string(),

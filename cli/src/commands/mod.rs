@@ -22,6 +22,7 @@ pub mod get;
 pub mod health;
 mod limits;
 pub mod login;
+pub mod migrate;
 mod moving;
 mod outage;
 pub mod patterns;

@@ -1,0 +1,158 @@
+//! `bellwether migrate`: moves messages from an AMQP 0-9-1 broker. The work is done by the crate
+//! `bellwether-migrate`.
+
+mod report;
+mod source_args;
+
+use std::time::Duration;
+
+use bellwether_client::QueueName;
+use bellwether_migrate::{Mapping, Options, PlanError, Progress, plan};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, value_parser};
+use indicatif::ProgressBar;
+use tokio_util::sync::CancellationToken;
+
+use super::ClientArgs;
+use super::table::{grouped, print_notice, print_warning};
+use crate::outcome::Failure;
+use crate::progress::{self, Lines};
+use crate::signals::Signals;
+use crate::values::DurationArg;
+use source_args::SourceArgs;
+
+const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Flags of `migrate`.
+#[derive(Args, Debug)]
+#[command(
+    after_help = "A message is acked at the source only after Bellwether has confirmed it, so none \
+         is lost. If the command is killed or loses the source, up to --window messages per queue \
+         arrive twice. Ctrl-C causes no duplicates. Run the command again to continue.\n\
+         The queues must exist: copy RabbitMQ's definitions with `bellwether restore` first.",
+    mut_arg("vhost", |vhost| vhost
+        .help("Virtual host to move the messages to [default: that of --from]")
+        .hide_default_value(true))
+)]
+pub struct MigrateArgs {
+    /// Move only this queue; repeatable [default: every queue that exists on both sides]
+    #[arg(long = "queue", value_name = "NAME")]
+    queues: Vec<QueueName>,
+    /// Like --queue OLD, but move its messages to the queue NEW; repeatable
+    #[arg(long, value_names = ["OLD", "NEW"], num_args = 2)]
+    rename: Vec<QueueName>,
+    /// Keep moving new messages until interrupted
+    #[arg(long)]
+    follow: bool,
+    /// Check both sides and count the waiting messages, but move nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Maximum unacked messages per queue, and so the most duplicates after an interruption
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = value_parser!(u16).range(1..=10_000))]
+    window: u16,
+    /// Maximum queues to move at once, each over its own connection to the source
+    #[arg(long, value_name = "N", default_value_t = 16, value_parser = value_parser!(u16).range(1..=256))]
+    concurrency: u16,
+    /// Give up on a queue that makes no progress for this long
+    #[arg(long, value_name = "TIME", default_value = "5m", conflicts_with = "follow")]
+    stall_timeout: DurationArg,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// Checks the queues, moves their messages and prints a summary.
+pub async fn run(mut args: MigrateArgs, matches: &ArgMatches) -> Result<(), Failure> {
+    let options = args.options()?;
+    let (source, source_host) = args.source.open()?;
+    let own = matches.subcommand_matches("migrate");
+    if own.and_then(|own| own.value_source("vhost")) == Some(ValueSource::DefaultValue) {
+        args.client.vhost = source_host;
+    }
+    let client = args.client.client().await?;
+    let mut signals = Signals::catch()?;
+    let mappings = args.mappings();
+    let planning = async { plan(&source, &client, &mappings).await.map_err(refusal) };
+    let plan = signals.interruptible(planning).await?;
+    report::warn_about_consumers(&plan);
+    if args.dry_run {
+        return report::print_plan(&plan, args.client.json);
+    }
+    let bar = progress::bar(&progress::multi_bar(), "moved", Some(0));
+    let beside = bar.clone();
+    let progress = Progress::new(&plan, move |text| beside.suspend(|| print_warning(text)));
+    let stop = CancellationToken::new();
+    tokio::select! {
+        () = bellwether_migrate::run((&source, &client), &plan, options, &progress, &stop) => {}
+        () = stop_on_signal(&mut signals, &stop, args.client.timeout.0, &bar) => {}
+        () = show_progress(&progress, &bar) => {}
+    }
+    bar.finish_and_clear();
+    let queues = progress.queues();
+    report::print_summary(&plan, &queues, options.window, args.client.json)?;
+    report::outcome(&queues, options.follow)
+}
+
+impl MigrateArgs {
+    fn options(&self) -> Result<Options, Failure> {
+        if self.stall_timeout.0 < Duration::from_secs(1) {
+            return Err(Failure::usage("--stall-timeout must be at least 1s"));
+        }
+        Ok(Options {
+            follow: self.follow,
+            window: self.window,
+            concurrency: self.concurrency.into(),
+            stall_timeout: self.stall_timeout.0,
+        })
+    }
+
+    fn mappings(&self) -> Vec<Mapping> {
+        let renamed = self.rename.chunks_exact(2).map(|pair| (&pair[0], &pair[1]));
+        let is_renamed = |name: &QueueName| renamed.clone().any(|(old, _)| old == name);
+        let kept = self.queues.iter().filter(|name| !is_renamed(name)).map(|name| (name, name));
+        let pairs = kept.chain(renamed.clone());
+        pairs.map(|(old, new)| Mapping { source: old.clone(), target: new.clone() }).collect()
+    }
+}
+
+fn refusal(error: PlanError) -> Failure {
+    match error {
+        PlanError::Repeated(_) | PlanError::Loop(_) => Failure::usage(error),
+        PlanError::Refused(_) => Failure::NotDone(format!("nothing was moved:\n{error}")),
+        PlanError::NoQueues(_)
+        | PlanError::Source(_)
+        | PlanError::Query(_)
+        | PlanError::Producer(_) => Failure::NotDone(format!("nothing was moved: {error}")),
+    }
+}
+
+/// Asks the migration to stop at the first signal. Returns at the second, or after `grace`.
+async fn stop_on_signal(
+    signals: &mut Signals,
+    stop: &CancellationToken,
+    grace: Duration,
+    bar: &ProgressBar,
+) {
+    signals.next().await;
+    stop.cancel();
+    bar.suspend(|| print_notice("Finishing the messages in flight; interrupt again to quit now."));
+    tokio::select! {
+        () = signals.next() => {}
+        () = tokio::time::sleep(grace) => {}
+    }
+}
+
+/// Never returns.
+async fn show_progress(progress: &Progress, bar: &ProgressBar) {
+    let mut lines = Lines::start();
+    loop {
+        let report::Totals { moved, waiting, .. } = report::Totals::of(&progress.queues());
+        bar.set_length(moved + waiting);
+        bar.set_position(moved);
+        lines.print_if_due(bar, || {
+            format!("{} moved, {} waiting", grouped(moved), grouped(waiting))
+        });
+        tokio::time::sleep(REFRESH_INTERVAL).await;
+    }
+}
