@@ -7,6 +7,7 @@ mod declarations;
 mod exclusive;
 mod failover;
 mod interop;
+mod migrate;
 mod partitions;
 mod publishing;
 mod tutorials;
