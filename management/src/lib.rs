@@ -13,6 +13,7 @@ mod caller;
 mod error;
 mod front;
 mod gateway;
+pub mod operations;
 mod pool;
 mod server;
 

@@ -503,7 +503,7 @@ fn as_json(status: &ClusterStatus, view: &health::HealthView<'_>) -> serde_json:
     });
     json!({
         "cluster": status.cluster.to_string(),
-        "attention": view.issues(),
+        "attention": health::lines(view),
         "brokers": brokers.collect::<Vec<_>>(),
         "absent": absent.collect::<Vec<_>>(),
         "controller": status.controller.map(|broker| broker.0),
@@ -546,7 +546,7 @@ fn drained(status: &ClusterStatus) -> Vec<String> {
 }
 
 fn print(status: &ClusterStatus, view: &health::HealthView<'_>) -> Result<(), Failure> {
-    let troubles = view.issues();
+    let troubles = health::lines(view);
     match troubles[..] {
         [] => print_line("The cluster is healthy.\n")?,
         _ => print_line("Issues, most severe first:")?,

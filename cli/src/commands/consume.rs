@@ -6,9 +6,10 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use bellwether_client::{
-    Client, Consumer, ConsumerBuilder, Delivery, ExchangeName, HeaderValue, Outcome, QueueName,
-    ReplyError, RoutingKey, SettleError, Settled,
+    Client, Consumer, ConsumerBuilder, Delivery, ExchangeName, Outcome, QueueName, ReplyError,
+    RoutingKey, SettleError, Settled,
 };
+pub(super) use bellwether_management::operations::text::{header_json, hex};
 use clap::Args;
 use futures::FutureExt as _;
 use indicatif::ProgressBar;
@@ -362,26 +363,6 @@ fn as_json(queue: &QueueName, delivery: &Delivery) -> Value {
     }
     super::body::add_to_json(&mut value, delivery.body(), || delivery.decode());
     value
-}
-
-pub(super) fn header_json(header: &HeaderValue) -> Value {
-    match header {
-        HeaderValue::Nil => Value::Null,
-        HeaderValue::Bool(truth) => json!(truth),
-        HeaderValue::UInt(number) => json!(number),
-        HeaderValue::Int(number) => json!(number),
-        HeaderValue::Float(number) => json!(number),
-        HeaderValue::Text(text) => json!(text),
-        HeaderValue::Binary(bytes) => json!({ "hex": hex(bytes) }),
-        HeaderValue::List(values) => values.iter().map(header_json).collect(),
-        HeaderValue::Map(values) => {
-            values.iter().map(|(name, value)| (name.clone(), header_json(value))).collect()
-        }
-    }
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Awaits ack outcomes in the background while more messages are written.

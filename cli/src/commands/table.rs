@@ -10,6 +10,8 @@ use crate::escape::{escaped, escaped_lines};
 use crate::outcome::Failure;
 use crate::suggestions;
 
+pub use bellwether_management::operations::text::{counted, grouped};
+
 /// Minimum terminal width for wrapping. Below it, cells would break into single characters.
 const WIDTH_MIN: u16 = 20;
 
@@ -87,24 +89,6 @@ fn write_line(line: &str) -> Result<(), Failure> {
 pub fn listed<T: std::fmt::Display>(values: impl IntoIterator<Item = T>) -> String {
     let listed: Vec<String> = values.into_iter().map(|value| value.to_string()).collect();
     if listed.is_empty() { "-".to_owned() } else { listed.join(",") }
-}
-
-/// Formats a count with a singular or plural noun: `1 queue`, `2 queues`.
-pub fn counted(number: u64, one: &str, many: &str) -> String {
-    format!("{} {}", grouped(number), if number == 1 { one } else { many })
-}
-
-/// Formats `number` with thousands separators.
-pub fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
 }
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
 //! `bellwether queue explain`: prints a diagnosis of a queue's health, its replication state and
 //! its replicas.
 
-pub mod diagnosis;
-pub mod facts;
 #[cfg(test)]
 pub mod fixture;
 #[cfg(test)]
@@ -12,6 +10,8 @@ use std::time::Duration;
 
 use bellwether_client::{Client, CopyRole, CopyStatus, TaintNote};
 use serde_json::{Value, json};
+
+pub use bellwether_management::operations::{diagnosis, facts};
 
 use self::facts::{Facts, ReplicaReport, gather};
 use super::blocked_moves;

@@ -4,10 +4,10 @@
 mod runner;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bellwether_broker::names::shell_quote::quote_for_shell;
-use bellwether_client::{Client, HeaderValue, Headers, QueueName};
+use bellwether_client::{Client, Headers, QueueName};
+use bellwether_management::operations::moving::{ARRIVAL_TIMEOUT, Death, POLL_INTERVAL, REASONS};
 use clap::Args;
 use serde_json::json;
 use tokio::time::Instant;
@@ -18,11 +18,6 @@ use crate::outcome::Failure;
 use crate::progress;
 use crate::signals::Signals;
 use runner::{MoveRunner, MoveStats};
-
-/// How long to wait at the end for moved messages to arrive before printing a warning.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often arrival is polled.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Message selection and rate limit flags.
 #[derive(Args, Debug)]
@@ -58,7 +53,7 @@ pub struct RedriveArgs {
     #[arg(value_name = "QUEUE")]
     source: QueueName,
     /// Redrive only messages dead-lettered for this reason
-    #[arg(long, value_name = "REASON", value_parser = ["rejected", "expired", "delivery_limit", "maxlen"])]
+    #[arg(long, value_name = "REASON", value_parser = REASONS)]
     reason: Option<String>,
     /// Redrive only messages dead-lettered from this queue
     #[arg(long, value_name = "QUEUE")]
@@ -105,33 +100,6 @@ pub async fn run_redrive(client: &Client, args: &RedriveArgs, json: bool) -> Res
         (is_wanted && death.queue != args.source).then_some(death.queue)
     };
     move_messages(client, &args.source, &args.pace, json, to).await
-}
-
-/// One dead-lettering event, as recorded in a message's headers.
-#[derive(Debug, PartialEq, Eq)]
-struct Death {
-    queue: QueueName,
-    reason: String,
-}
-
-impl Death {
-    /// Reads the first or the most recent event. Returns `None` if the message is not a dead
-    /// letter.
-    fn of(headers: &Headers, first: bool) -> Option<Death> {
-        let text = |value: Option<&HeaderValue>| match value {
-            Some(HeaderValue::Text(text)) => Some(text.clone()),
-            _ => None,
-        };
-        let (queue, reason) = if first {
-            let named = |what: &str| text(headers.0.get(&format!("x-first-death-{what}")));
-            (named("queue")?, named("reason")?)
-        } else {
-            let Some(HeaderValue::List(deaths)) = headers.0.get("x-death") else { return None };
-            let Some(HeaderValue::Map(last)) = deaths.first() else { return None };
-            (text(last.get("queue"))?, text(last.get("reason"))?)
-        };
-        Some(Death { queue: QueueName::new(queue).ok()?, reason })
-    }
 }
 
 async fn move_messages(
@@ -244,37 +212,5 @@ mod tests {
         let missing = BTreeMap::from([(QueueName::new("gone").unwrap(), 1)]);
         let Failure::NotDone(text) = missing_destination_error(&from, &missing) else { panic!() };
         assert!(text.ends_with("`bellwether queue move 'dead letters' DESTINATION`"), "{text}");
-    }
-
-    fn text(text: &str) -> HeaderValue {
-        HeaderValue::Text(text.to_owned())
-    }
-
-    fn death(queue: &str, reason: &str) -> HeaderValue {
-        let fields = [("queue", text(queue)), ("reason", text(reason))];
-        HeaderValue::Map(fields.map(|(name, value)| (name.to_owned(), value)).into())
-    }
-
-    #[test]
-    fn a_dead_letter_goes_back_to_where_it_died_last_or_first() {
-        let deaths = vec![death("later", "expired"), death("jobs", "rejected")];
-        let headers = [
-            ("x-death", HeaderValue::List(deaths)),
-            ("x-first-death-queue", text("jobs")),
-            ("x-first-death-reason", text("rejected")),
-        ];
-        let headers = Headers(headers.map(|(name, value)| (name.to_owned(), value)).into());
-        let found = [false, true].map(|first| {
-            let death = Death::of(&headers, first).unwrap();
-            (death.queue.to_string(), death.reason)
-        });
-        assert_eq!(
-            found,
-            [
-                ("later".to_owned(), "expired".to_owned()),
-                ("jobs".to_owned(), "rejected".to_owned())
-            ]
-        );
-        assert_eq!(Death::of(&Headers::default(), false), None, "it is none");
     }
 }

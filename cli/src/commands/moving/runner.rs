@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bellwether_client::{
-    BrowsedMessage, Client, Described, HeaderValue, Headers, MoveError, Mover, Outcome, Overflow,
-    QueryError, QueueName,
+    BrowsedMessage, Client, Described, HeaderValue, Headers, MoveError, Mover, Outcome, QueryError,
+    QueueName,
+};
+use bellwether_management::operations::moving::{
+    BATCH_MAX, free_capacity, move_with_retry, wait_for_enqueued,
 };
 use indicatif::ProgressBar;
 use tokio::time::Instant;
 
 use super::super::table::counted;
-use super::{ARRIVAL_TIMEOUT, MoveOptions, POLL_INTERVAL};
+use super::MoveOptions;
 use crate::outcome::Failure;
 use crate::signals::Signals;
-
-/// Maximum number of messages per move request. Matches the leader's forwarding batch size.
-const BATCH_MAX: usize = 1000;
 
 /// Message counts by outcome.
 #[derive(Debug, Default)]
@@ -126,13 +126,14 @@ impl MoveRunner<'_> {
         let mut moved = 0;
         while !rest.is_empty() {
             let seen = self.signals.interruptible(async { Ok(client.describe(to).await?) }).await?;
-            let room = free_capacity(&seen)?;
+            let room = room_in(&seen)?;
             let (now, later) =
                 rest.split_at(rest.len().min(usize::try_from(room).unwrap_or(usize::MAX)));
             let done = self.move_now(now, to).await?;
             if room < u64::MAX {
                 let enqueued = seen.counts.enqueued + done;
-                self.signals.interruptible(wait_for_enqueued(client, to, enqueued)).await?;
+                let arrived = async { Ok(wait_for_enqueued(client, to, enqueued).await?) };
+                self.signals.interruptible(arrived).await?;
             }
             (moved, rest) = (moved + done, later);
         }
@@ -181,26 +182,6 @@ impl MoveRunner<'_> {
     }
 }
 
-/// Moves `offsets`, and after an unknown outcome moves those that are still there, so that a
-/// failover does not end the command. Returns how many were moved, and how many more may have been.
-async fn move_with_retry(
-    mover: &mut Mover,
-    offsets: &[u64],
-    to: &QueueName,
-) -> Result<(u64, u64), MoveError> {
-    let first = match mover.move_to(offsets.iter().copied(), to).await {
-        Err(error) if error.why.outcome() == Outcome::Unknown => error,
-        ended => return ended.map(|moved| (moved, 0)),
-    };
-    match mover.move_to(offsets.iter().copied(), to).await {
-        Ok(more) => {
-            let moved = first.moved + more;
-            Ok((moved, (offsets.len() as u64).saturating_sub(moved)))
-        }
-        Err(second) => Err(MoveError { moved: first.moved + second.moved, why: first.why }),
-    }
-}
-
 fn by_queue(chosen: Vec<(u64, QueueName)>) -> BTreeMap<QueueName, Vec<u64>> {
     let mut queues: BTreeMap<QueueName, Vec<u64>> = BTreeMap::new();
     for (offset, queue) in chosen {
@@ -209,33 +190,15 @@ fn by_queue(chosen: Vec<(u64, QueueName)>) -> BTreeMap<QueueName, Vec<u64>> {
     queues
 }
 
-/// Waits until the destination's enqueued count reaches `enqueued`. Its free capacity is only
-/// accurate after that.
-async fn wait_for_enqueued(client: &Client, to: &QueueName, enqueued: u64) -> Result<(), Failure> {
-    let until = Instant::now() + ARRIVAL_TIMEOUT;
-    while client.describe(to).await?.counts.enqueued < enqueued && Instant::now() < until {
-        tokio::time::sleep(POLL_INTERVAL).await;
+/// How many more messages the queue accepts, or an error if it is full.
+fn room_in(queue: &Described) -> Result<u64, Failure> {
+    match free_capacity(queue) {
+        0 => Err(Failure::NotDone(format!(
+            "queue {} is full (with {}) and refuses more; the remaining messages were left in \
+             place. Consume from it, then run the command again",
+            queue.queue.name,
+            counted(queue.counts.ready, "message", "messages")
+        ))),
+        room => Ok(room),
     }
-    Ok(())
-}
-
-/// How many more messages the queue accepts. The excess must stay in the source queue, because a
-/// refused transfer would block the transfers behind it.
-fn free_capacity(queue: &Described) -> Result<u64, Failure> {
-    let (limits, counts) = (queue.queue.limits, &queue.counts);
-    if limits.overflow != Overflow::RejectPublish {
-        return Ok(u64::MAX);
-    }
-    let most = limits.max_length.unwrap_or(counts.ready + BATCH_MAX as u64);
-    let messages = most.saturating_sub(counts.ready);
-    let is_full = limits.max_bytes.is_some_and(|most| counts.bytes >= most);
-    if messages > 0 && !is_full {
-        return Ok(messages);
-    }
-    Err(Failure::NotDone(format!(
-        "queue {} is full (with {}) and refuses more; the remaining messages were left in place. \
-         Consume from it, then run the command again",
-        queue.queue.name,
-        counted(counts.ready, "message", "messages")
-    )))
 }

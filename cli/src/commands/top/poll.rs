@@ -70,7 +70,7 @@ impl Poller {
             self.client.stuck(None, health::NAMED_MAX)
         );
         let stuck = blocked_moves::lines(&moves?, &status, None);
-        Ok(HealthView::new(&status, &reports, stuck).issues())
+        Ok(health::lines(&HealthView::new(&status, &reports, stuck)))
     }
 
     async fn rows(&self, window: &Window) -> Result<Rows, QueryError> {

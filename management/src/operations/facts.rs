@@ -9,8 +9,6 @@ use bellwether_client::{
 };
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
-use crate::outcome::Failure;
-
 /// Per-broker timeout, so that one frozen broker cannot block the whole report.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout when the broker may have to read its log to count messages.
@@ -122,7 +120,7 @@ pub async fn recount_below(client: &Client, facts: &mut Facts, broker: BrokerId,
 
 /// Reads the queue's coordinator state, then queries every live broker for its replica. With
 /// `count`, brokers also count the messages in their replicas.
-pub async fn gather(client: &Client, queue: &str, count: bool) -> Result<Facts, Failure> {
+pub async fn gather(client: &Client, queue: &str, count: bool) -> Result<Facts, QueryError> {
     let condition = client.queue_condition(queue).await?;
     let timeout = if count { COUNT_TIMEOUT } else { STATUS_TIMEOUT };
     let mut asked: FuturesUnordered<_> = condition
@@ -134,11 +132,7 @@ pub async fn gather(client: &Client, queue: &str, count: bool) -> Result<Facts, 
             // Fail instead of continuing: without this broker's report, a healthy queue could
             // appear degraded.
             if let Err(QueryError::Refused { code: ErrorCode::TlsExpected, .. }) = answer {
-                return Err(Failure::not_done(format!(
-                    "cannot query the replica on broker {}, which requires TLS: pass --tls, or \
-                     --tls-ca FILE with the CA of its certificate",
-                    address.broker
-                )));
+                return Err(requires_tls(address.broker));
             }
             Ok(ReplicaHost {
                 broker: address.broker,
@@ -172,6 +166,14 @@ pub async fn gather(client: &Client, queue: &str, count: bool) -> Result<Facts, 
         facts.disk = disk_of(client, &address).await;
     }
     Ok(facts)
+}
+
+fn requires_tls(broker: BrokerId) -> QueryError {
+    let message = format!(
+        "cannot query the replica on broker {broker}, which requires TLS: pass --tls, or --tls-ca \
+         FILE with the CA of its certificate"
+    );
+    QueryError::Refused { code: ErrorCode::TlsExpected, message }
 }
 
 /// Best effort: a refused or unanswered query counts as normal usage, so that the queue is still

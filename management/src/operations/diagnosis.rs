@@ -1,13 +1,11 @@
 //! Queue diagnosis: turns the gathered facts into a verdict, a list of problems and advice for the
 //! operator. Does no I/O.
 
-use std::time::{Duration, UNIX_EPOCH};
-
-use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::{BrokerId, CopyRole, CopyStatus, Drain, Member};
 
 use super::facts::{Facts, ReplicaReport};
-use crate::commands::table::grouped;
+pub use super::text::{brokers, time};
+use super::text::{grouped, quote_for_shell};
 
 /// A queue's health in machine-readable form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -493,20 +491,4 @@ fn unplaced_replicas(facts: &Facts) -> usize {
 
 fn replicas_are(number: usize) -> String {
     if number == 1 { "1 replica is".to_owned() } else { format!("{number} replicas are") }
-}
-
-/// Formats ids as "broker 1", "brokers 1 and 2" or "brokers 1, 2 and 3".
-pub fn brokers(ids: &[BrokerId]) -> String {
-    let names: Vec<String> = ids.iter().map(ToString::to_string).collect();
-    match names.as_slice() {
-        [] => "no broker".to_owned(),
-        [one] => format!("broker {one}"),
-        [first @ .., last] => format!("brokers {} and {last}", first.join(", ")),
-    }
-}
-
-/// Formats a Unix time in milliseconds as RFC 3339, in UTC.
-pub fn time(unix_ms: u64) -> String {
-    let at = UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms));
-    at.map_or_else(|| "-".to_owned(), |at| humantime::format_rfc3339_seconds(at).to_string())
 }

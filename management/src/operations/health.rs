@@ -1,0 +1,261 @@
+//! Cluster health: collects a report from every live broker and lists the issues by severity.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bellwether_client::{
+    Attention, BrokerAddress, BrokerId, Client, ClusterStatus, ErrorCode, QueryError, QueueName,
+    Troubled, VirtualHost,
+};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+
+use super::text::{brokers, grouped};
+
+/// Per-broker timeout, so that one frozen broker cannot block the whole report.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+const COORDINATOR: &str = "The coordinator cannot be reached: elections and declarations are \
+    blocked, and the status below may be stale.";
+const FAILED_DISK: &str = "has a failed disk: replace it and restart the broker";
+const STALLED_DISK: &str = "has a stalled disk: writes or syncs are hanging, or were a moment ago. \
+    It gives up leadership wherever another broker can lead, and its replicas do not count as in \
+    sync; check the disk";
+const CORRUPTION: &str = "has detected data corruption since it started: the affected data was \
+    recovered elsewhere or is being fetched again; see its log for the location, and check the disk";
+const NO_DESCRIPTOR: &str = "has no file descriptor left for its journal and refuses publishes: \
+    raise the open file limit (LimitNOFILE), or lower connections-max";
+const FULL_DISK: &str =
+    "has a disk that is nearly full: it refuses publishes, to queues of class vital last";
+const LOW_DISK: &str =
+    "is low on disk space: it throttles producers and refuses publishes to queues of class bulk";
+const MEMORY: &str = "has reached its memory-limit: producers are blocked until consumers catch \
+    up; its log names the largest pool";
+
+/// Something that needs an operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Issue {
+    pub severity: Severity,
+    /// What is wrong. It counts the queues or replicas in `subject` but does not name them.
+    pub text: String,
+    pub subject: Subject,
+}
+
+/// How urgent an issue is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Severity {
+    /// Some requests fail, or data was lost.
+    Critical,
+    /// The cluster works, with less redundancy or headroom.
+    Warning,
+}
+
+/// What an issue affects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Subject {
+    /// The cluster, or the brokers that the text names.
+    Cluster,
+    Queues(Troubled),
+    Replicas {
+        count: u64,
+        first: BTreeSet<(VirtualHost, QueueName, BrokerId)>,
+    },
+}
+
+/// One broker's health report, or the reason it is unavailable.
+pub type BrokerReport = (BrokerId, Result<Attention, ReportError>);
+
+/// Why a live broker returned no health report.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReportError {
+    /// The broker requires TLS, and this command connected without it.
+    RequiresTls,
+    /// The broker refused the request.
+    Refused(String),
+    /// The broker did not respond.
+    NoResponse(String),
+}
+
+impl From<QueryError> for ReportError {
+    fn from(error: QueryError) -> ReportError {
+        match error {
+            QueryError::Refused { code: ErrorCode::TlsExpected, .. } => ReportError::RequiresTls,
+            QueryError::Refused { message, .. } => ReportError::Refused(message),
+            QueryError::Unavailable { last, .. } => ReportError::NoResponse(last),
+            other => ReportError::NoResponse(other.to_string()),
+        }
+    }
+}
+
+/// Queries every live broker concurrently. The result is sorted by broker id.
+pub async fn query_brokers(
+    client: &Client,
+    status: &ClusterStatus,
+    limit: u32,
+) -> Vec<BrokerReport> {
+    let mut answers: Vec<BrokerReport> = pending_queries(client, status, limit).collect().await;
+    answers.sort_by_key(|(broker, _)| *broker);
+    answers
+}
+
+fn pending_queries<'a>(
+    client: &'a Client,
+    status: &ClusterStatus,
+    limit: u32,
+) -> FuturesUnordered<impl Future<Output = BrokerReport> + use<'a>> {
+    let addresses = status.brokers.iter().map(|broker| broker.address.clone());
+    addresses
+        .map(|address: BrokerAddress| async move {
+            let answer = client.health_report(&address, limit, QUERY_TIMEOUT).await;
+            (address.broker, answer.map_err(ReportError::from))
+        })
+        .collect()
+}
+
+/// The merged health reports of all brokers.
+///
+/// The summary and the counts both come from this one view. Brokers' metadata can differ briefly,
+/// so separate sources could report a healthy cluster next to a non-zero count.
+pub struct HealthView<'a> {
+    status: &'a ClusterStatus,
+    answers: &'a [BrokerReport],
+    /// Each category holds the report of the broker with the highest count.
+    pub without_leader: Troubled,
+    pub tainted: Troubled,
+    pub below_min_isr: Troubled,
+    pub under_replicated: Troubled,
+    /// Blocked replica and leadership moves, one line each.
+    stuck: Vec<String>,
+}
+
+impl<'a> HealthView<'a> {
+    /// Merges the reports, keeping the worst value in each category.
+    pub fn new(
+        status: &'a ClusterStatus,
+        answers: &'a [BrokerReport],
+        stuck: Vec<String>,
+    ) -> HealthView<'a> {
+        let worst = |counted: u64, kind: fn(&Attention) -> &Troubled| {
+            let said = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).map(kind);
+            let mut worst = said.rev().max_by_key(|said| said.count).cloned().unwrap_or_default();
+            worst.count = worst.count.max(counted);
+            worst
+        };
+        HealthView {
+            status,
+            answers,
+            without_leader: worst(status.queues_without_leader, |said| &said.without_leader),
+            tainted: worst(0, |said| &said.tainted),
+            below_min_isr: worst(0, |said| &said.below_min_isr),
+            under_replicated: worst(status.queues_under_replicated, |said| &said.under_replicated),
+            stuck,
+        }
+    }
+
+    /// The issues, most severe first. Empty when the cluster is healthy.
+    pub fn issues(&self) -> Vec<Issue> {
+        use Severity::{Critical, Warning};
+        let heard: Vec<&Attention> =
+            self.answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
+        let on_brokers = |severity, is_so: fn(&Attention) -> bool, what: &'static str| {
+            let those = heard.iter().filter(move |one| is_so(one));
+            those.map(move |one| issue(severity, format!("Broker {} {what}.", one.broker)))
+        };
+        let warning = |text| issue(Warning, text);
+        let absent: Vec<BrokerId> = self.status.absent.iter().map(|absent| absent.broker).collect();
+        let mut all = Vec::new();
+        all.extend(
+            (!self.status.coordinator_connected).then(|| issue(Critical, COORDINATOR.into())),
+        );
+        all.extend(queues(Critical, "without a leader", &self.without_leader));
+        all.extend(stopped(&heard));
+        all.extend(on_brokers(Critical, |one| one.store_failed, FAILED_DISK));
+        all.extend(on_brokers(Critical, |one| one.disk_stalled, STALLED_DISK));
+        all.extend(queues(Critical, "tainted (by an unclean leader election)", &self.tainted));
+        all.extend(queues(
+            Critical,
+            "below min-isr (cannot confirm publishes)",
+            &self.below_min_isr,
+        ));
+        all.extend(queues(Warning, "under-replicated", &self.under_replicated));
+        all.extend(self.stuck.iter().cloned().map(warning));
+        all.extend(
+            (!absent.is_empty()).then(|| warning(format!("Not live: {}.", brokers(&absent)))),
+        );
+        all.extend(on_brokers(Warning, |one| one.damage > 0, CORRUPTION));
+        all.extend(report_error_lines(self.answers).into_iter().map(warning));
+        all.extend(on_brokers(Critical, |one| one.journal_starved, NO_DESCRIPTOR));
+        all.extend(on_brokers(Critical, |one| one.disk_full, FULL_DISK));
+        all.extend(on_brokers(Warning, |one| one.disk_low && !one.disk_full, LOW_DISK));
+        all.extend(on_brokers(Critical, |one| one.memory_above_limit, MEMORY));
+        all.extend(heard.iter().filter_map(|one| certificate_issue(one)).map(warning));
+        all
+    }
+}
+
+fn issue(severity: Severity, text: String) -> Issue {
+    Issue { severity, text, subject: Subject::Cluster }
+}
+
+fn queues(severity: Severity, what: &str, troubled: &Troubled) -> Option<Issue> {
+    (troubled.count > 0).then(|| Issue {
+        severity,
+        text: format!("Queues {what}: {}", grouped(troubled.count)),
+        subject: Subject::Queues(troubled.clone()),
+    })
+}
+
+fn stopped(heard: &[&Attention]) -> Option<Issue> {
+    let count: u64 = heard.iter().map(|one| one.stopped_count).sum();
+    let first = heard.iter().flat_map(|one| {
+        one.stopped.iter().map(|copy| (copy.virtual_host.clone(), copy.queue.clone(), one.broker))
+    });
+    (count > 0).then(|| Issue {
+        severity: Severity::Critical,
+        text: format!("Replicas stopped after an error: {}", grouped(count)),
+        subject: Subject::Replicas { count, first: first.collect() },
+    })
+}
+
+/// Reports a rejected or expiring certificate. Open connections keep working, so the problem would
+/// otherwise stay hidden until clients reconnect.
+fn certificate_issue(one: &Attention) -> Option<String> {
+    let refused = one.certificate_refused.then_some(
+        "rejected its new certificate files and still uses the old ones: see its log for the \
+         reason",
+    );
+    let ends = one.certificate_ends.map(|ends| {
+        let at = std::time::UNIX_EPOCH + Duration::from_secs(ends);
+        format!(
+            "uses a certificate that expires at {}: new connections fail after that, so replace \
+             it",
+            humantime::format_rfc3339_seconds(at)
+        )
+    });
+    let said: Vec<String> = refused.map(str::to_owned).into_iter().chain(ends).collect();
+    (!said.is_empty()).then(|| format!("Broker {} {}.", one.broker, said.join("; and it ")))
+}
+
+fn report_error_lines(answers: &[BrokerReport]) -> Vec<String> {
+    let (mut secure, mut lines) = (Vec::new(), Vec::new());
+    for (broker, answer) in answers {
+        match answer {
+            Ok(_) => {}
+            Err(ReportError::RequiresTls) => secure.push(*broker),
+            Err(ReportError::Refused(why)) => {
+                lines.push(format!("Broker {broker} is live but refused the health query: {why}."));
+            }
+            Err(ReportError::NoResponse(why)) => {
+                lines.push(format!("Broker {broker} is live but did not respond ({why})."));
+            }
+        }
+    }
+    if !secure.is_empty() {
+        let speak = if secure.len() == 1 { "requires" } else { "require" };
+        lines.push(format!(
+            "Live, but not queried: {} {speak} TLS. Pass --tls, or --tls-ca FILE with the CA of \
+             their certificates.",
+            brokers(&secure)
+        ));
+    }
+    lines
+}

@@ -1,0 +1,7 @@
+//! Operator logic that the HTTP API and the command line share.
+
+pub mod diagnosis;
+pub mod facts;
+pub mod health;
+pub mod moving;
+pub mod text;

@@ -1,0 +1,80 @@
+//! Formats numbers, times, broker ids, names and headers for operators.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use bellwether_client::{BrokerId, HeaderValue, VirtualHost};
+use serde_json::{Value, json};
+
+/// Formats a count with a singular or plural noun: `1 queue`, `2 queues`.
+pub fn counted(number: u64, one: &str, many: &str) -> String {
+    format!("{} {}", grouped(number), if number == 1 { one } else { many })
+}
+
+/// Formats `number` with thousands separators.
+pub fn grouped(number: u64) -> String {
+    let digits = number.to_string();
+    let mut text = String::new();
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// Formats ids as "broker 1", "brokers 1 and 2" or "brokers 1, 2 and 3".
+pub fn brokers(ids: &[BrokerId]) -> String {
+    let names: Vec<String> = ids.iter().map(ToString::to_string).collect();
+    match names.as_slice() {
+        [] => "no broker".to_owned(),
+        [one] => format!("broker {one}"),
+        [first @ .., last] => format!("brokers {} and {last}", first.join(", ")),
+    }
+}
+
+/// Formats a Unix time in milliseconds as RFC 3339, in UTC.
+pub fn time(unix_ms: u64) -> String {
+    let at = UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms));
+    at.map_or_else(|| "-".to_owned(), |at| humantime::format_rfc3339_seconds(at).to_string())
+}
+
+/// A header's value as JSON. Bytes become `{"hex": ...}`.
+pub fn header_json(header: &HeaderValue) -> Value {
+    match header {
+        HeaderValue::Nil => Value::Null,
+        HeaderValue::Bool(truth) => json!(truth),
+        HeaderValue::UInt(number) => json!(number),
+        HeaderValue::Int(number) => json!(number),
+        HeaderValue::Float(number) => json!(number),
+        HeaderValue::Text(text) => json!(text),
+        HeaderValue::Binary(bytes) => json!({ "hex": hex(bytes) }),
+        HeaderValue::List(values) => values.iter().map(header_json).collect(),
+        HeaderValue::Map(values) => {
+            values.iter().map(|(name, value)| (name.clone(), header_json(value))).collect()
+        }
+    }
+}
+
+/// Formats bytes as lower-case hex digits.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Quotes a name as the last word of a suggested command.
+pub(crate) fn quote_for_shell(name: &str) -> String {
+    if name.starts_with('-') { format!("-- {}", quote(name)) } else { quote(name) }
+}
+
+/// The `--vhost` flag with a space before it, or nothing for the default virtual host.
+pub(crate) fn vhost_flag(host: &VirtualHost) -> String {
+    match host.as_str() {
+        "/" => String::new(),
+        host => format!(" --vhost={}", quote(host)),
+    }
+}
+
+fn quote(word: &str) -> String {
+    // Only NUL cannot be quoted, and names contain no control characters.
+    shlex::try_quote(word).map_or_else(|_| format!("{word:?}"), String::from)
+}
