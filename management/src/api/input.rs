@@ -26,7 +26,13 @@ impl<S: Send + Sync> FromRequestParts<S> for Segments {
 impl Segments {
     /// The parameter `name`, if the route has it.
     pub fn optional(&self, name: &str) -> Option<&str> {
-        self.0.get(name).map(String::as_str)
+        // Browsers resolve `.` and `..` even if they are encoded, so the web UI appends a NUL, which
+        // no name contains.
+        self.0.get(name).map(|text| match text.as_str() {
+            ".\0" => ".",
+            "..\0" => "..",
+            other => other,
+        })
     }
 
     /// The parameter `name`, or the empty string if the route lacks it.

@@ -4,6 +4,7 @@
 //! permissions; a handler checks a tag only where RabbitMQ demands more than the broker does.
 
 mod absent;
+mod bellwether;
 mod bindings;
 mod clients;
 mod exchanges;
@@ -51,6 +52,7 @@ fn all_routes() -> Vec<Route> {
         policies::routes(),
         users::routes(),
         clients::routes(),
+        bellwether::routes(),
         absent::routes(),
     ];
     groups.into_iter().flatten().collect()

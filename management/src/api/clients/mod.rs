@@ -44,6 +44,7 @@ pub(super) fn routes() -> Vec<Route> {
             .shows(a_channel.clone()),
         consumers("/api/consumers", "The consumers of both protocols"),
         consumers("/api/consumers/{vhost}", "The consumers in a virtual host"),
+        consumers("/api/connections/{name}/consumers", "The consumers of a connection"),
     ]
 }
 

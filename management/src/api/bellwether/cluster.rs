@@ -1,0 +1,91 @@
+//! The brokers with their leaderships, and draining a broker.
+
+use axum::Json;
+use axum::http::StatusCode;
+use bellwether_client::stats::BrokerStats;
+use bellwether_client::{BrokerId, Drain};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::parse;
+use crate::api::input::{Fields, Segments};
+use crate::api::{Answer, Route, Status};
+use crate::{ApiError, Caller};
+
+const DRAIN: &str = "/api/bellwether/brokers/{id}/drain";
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DrainRequest {
+    #[serde(default)]
+    replicas: bool,
+}
+
+pub(super) fn routes() -> Vec<Route> {
+    let broker = json!({
+        "id": 1, "live": true, "responds": true, "address": "10.0.0.1:7400", "version": "0.1.0",
+        "leaderships": 4, "replicas": 12, "drain": "leaderships", "uptime_ms": 60_000,
+        "connections": 3, "memory_used": 50_000_000, "memory_limit": 1_000_000_000,
+        "disk_free": 2_000_000_000,
+    });
+    vec![
+        Route::get("/api/bellwether/cluster", show, "Show the brokers and their leaderships")
+            .returns(json!({ "coordinator_connected": true, "serving": 1, "brokers": [broker] })),
+        Route::put(DRAIN, drain, "Move leaderships, or replicas too, off a broker")
+            .body(json!({ "replicas": false }), &[])
+            .status(204, "The drain is recorded, and the moves follow"),
+        Route::delete(DRAIN, undrain, "Let a drained broker take leaderships and replicas again")
+            .status(204, "The broker is not drained"),
+    ]
+}
+
+async fn show(caller: Caller) -> Answer {
+    let client = caller.any_client().await?;
+    let (status, overview) = tokio::try_join!(client.cluster_status(), client.overview(None))?;
+    Ok(Json(json!({
+        "coordinator_connected": status.coordinator_connected,
+        "serving": caller.node().broker.0,
+        "brokers": overview.brokers.iter().map(as_json).collect::<Value>(),
+    })))
+}
+
+fn as_json(broker: &BrokerStats) -> Value {
+    let facts = broker.facts.as_ref();
+    let drain = broker.drain.map(|drain| match drain {
+        Drain::Leaderships => "leaderships",
+        Drain::Copies => "replicas",
+    });
+    json!({
+        "id": broker.id.0,
+        "live": broker.live,
+        "responds": facts.is_some(),
+        "address": broker.live.then_some(&broker.address),
+        "version": broker.live.then_some(&broker.version),
+        "leaderships": broker.leaderships,
+        "replicas": broker.replicas,
+        "drain": drain,
+        "uptime_ms": facts.map(|facts| facts.uptime_ms),
+        "connections": facts.map(|facts| facts.connections),
+        "memory_used": facts.and_then(|facts| facts.memory_used),
+        "memory_limit": facts.map(|facts| facts.memory_limit),
+        "disk_free": facts.map(|facts| facts.disk_free),
+    })
+}
+
+async fn drain(caller: Caller, path: Segments, body: Fields) -> Status {
+    let DrainRequest { replicas } = parse(&body)?;
+    set_drain(&caller, &path, Some(if replicas { Drain::Copies } else { Drain::Leaderships })).await
+}
+
+async fn undrain(caller: Caller, path: Segments) -> Status {
+    set_drain(&caller, &path, None).await
+}
+
+async fn set_drain(caller: &Caller, path: &Segments, drain: Option<Drain>) -> Status {
+    let id = path
+        .get("id")
+        .parse()
+        .map_err(|_| ApiError::bad_request("a broker id is a number, such as 2"))?;
+    caller.any_client().await?.drain(BrokerId(id), drain).await?;
+    Ok(StatusCode::NO_CONTENT)
+}

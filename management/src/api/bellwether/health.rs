@@ -1,0 +1,68 @@
+//! What needs attention: the issues that `bellwether cluster status` lists.
+
+use axum::Json;
+use bellwether_client::{Moved, QueueName, StuckQueues, VirtualHost};
+use serde_json::{Value, json};
+
+use crate::Caller;
+use crate::api::{Answer, Route};
+use crate::operations::health::{HealthView, Issue, Severity, Subject, query_brokers};
+use crate::operations::text::grouped;
+
+/// Maximum number of queues named per issue. The rest are only counted.
+const NAMED_MAX: u32 = 5;
+
+pub(super) fn routes() -> Vec<Route> {
+    let example = json!([{
+        "severity": "critical",
+        "text": "Queues without a leader: 1",
+        "count": 1,
+        "queues": [{ "vhost": "/", "name": "orders" }],
+    }]);
+    let summary = "List the cluster's health issues, most severe first";
+    vec![Route::get("/api/bellwether/issues", list, summary).returns(example)]
+}
+
+async fn list(caller: Caller) -> Answer {
+    let client = caller.any_client().await?;
+    let status = client.cluster_status().await?;
+    let (reports, stuck) =
+        tokio::join!(query_brokers(&client, &status, NAMED_MAX), client.stuck(None, NAMED_MAX));
+    let mut issues = HealthView::new(&status, &reports, Vec::new()).issues();
+    // Replicas that were never created are already listed as under-replicated queues.
+    issues.extend(stuck?.queues.into_iter().filter(|one| !one.missing).map(blocked_move));
+    issues.sort_by_key(|issue| issue.severity != Severity::Critical);
+    Ok(Json(issues.iter().map(as_json).collect()))
+}
+
+fn blocked_move(stuck: StuckQueues) -> Issue {
+    let what = match stuck.what {
+        Moved::Copy => "a replica",
+        Moved::Leadership => "a leadership",
+    };
+    let count = grouped(stuck.queues.count);
+    Issue {
+        severity: Severity::Warning,
+        text: format!("Queues with {what} that no other broker can take over: {count}"),
+        subject: Subject::Queues(stuck.queues),
+    }
+}
+
+fn as_json(issue: &Issue) -> Value {
+    let queue = |host: &VirtualHost, name: &QueueName| json!({ "vhost": host.as_str(), "name": name.as_str() });
+    let (count, mut queues): (u64, Vec<Value>) = match &issue.subject {
+        Subject::Cluster => (0, Vec::new()),
+        Subject::Queues(all) => {
+            (all.count, all.first.iter().map(|(host, name)| queue(host, name)).collect())
+        }
+        Subject::Replicas { count, first } => {
+            (*count, first.iter().map(|(host, name, _)| queue(host, name)).collect())
+        }
+    };
+    queues.dedup();
+    let severity = match issue.severity {
+        Severity::Critical => "critical",
+        Severity::Warning => "warning",
+    };
+    json!({ "severity": severity, "text": issue.text, "count": count, "queues": queues })
+}

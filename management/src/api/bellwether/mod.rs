@@ -1,0 +1,61 @@
+//! Operations that RabbitMQ's API has no route for, under `/api/bellwether`.
+
+mod access;
+mod browse;
+mod cluster;
+mod elections;
+mod explain;
+mod health;
+mod moves;
+mod routing;
+
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+
+use super::Route;
+use super::input::{Fields, Parameters};
+use crate::ApiError;
+
+/// How long a read waits for a queue's leader. A page that polls must not hang on it.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
+
+pub(super) fn routes() -> Vec<Route> {
+    let modules = [
+        access::routes(),
+        browse::routes(),
+        cluster::routes(),
+        elections::routes(),
+        explain::routes(),
+        health::routes(),
+        moves::routes(),
+        routing::routes(),
+    ];
+    modules.into_iter().flatten().collect()
+}
+
+/// Awaits a request that changes nothing and that only the leader of `queue` can answer.
+async fn from_leader<T, E: Into<ApiError>>(
+    queue: &str,
+    request: impl Future<Output = Result<T, E>>,
+) -> Result<T, ApiError> {
+    match tokio::time::timeout(LEADER_TIMEOUT, request).await {
+        Ok(answer) => answer.map_err(Into::into),
+        Err(_) => Err(ApiError::unavailable(format!(
+            "no leader of queue {queue} answered within {} s",
+            LEADER_TIMEOUT.as_secs()
+        ))),
+    }
+}
+
+/// Reads a request body strictly: a misspelt limit must not turn into no limit.
+fn parse<T: DeserializeOwned>(body: &Fields) -> Result<T, ApiError> {
+    T::deserialize(body.json()).map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
+/// The `limit` parameter.
+fn limit(parameters: &Parameters, default: u32, max: u32) -> Result<u32, ApiError> {
+    let limit = parameters.number("limit")?.map_or(Ok(default), u32::try_from);
+    let valid = limit.ok().filter(|limit| (1..=max).contains(limit));
+    valid.ok_or_else(|| ApiError::bad_request(format!("'limit' must be 1 to {max}")))
+}

@@ -1,0 +1,227 @@
+//! Moving messages to another queue, and redriving dead letters to the queues that they came from.
+//!
+//! One request works for a bounded time and says where to continue, so a caller can show progress
+//! and stop. Each message arrives exactly once, whatever happens between the requests.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::Json;
+use bellwether_client::{BrowsedMessage, Client, MoveError, Mover, Outcome, QueryError, QueueName};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{from_leader, parse};
+use crate::api::input::{Fields, Segments};
+use crate::api::{Route, scope};
+use crate::operations::moving::{
+    BATCH_MAX, Death, REASONS, free_capacity, move_with_retry, wait_for_enqueued,
+};
+use crate::{ApiError, Caller};
+
+/// A request starts no further batch after this time.
+const WORK_TIME: Duration = Duration::from_secs(2);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Order {
+    /// For a move.
+    destination: Option<String>,
+    /// For a redrive.
+    reason: Option<String>,
+    max: Option<u64>,
+    #[serde(default)]
+    from: u64,
+    until: Option<u64>,
+}
+
+#[derive(Default, Serialize)]
+struct Report {
+    /// By destination.
+    moved: BTreeMap<String, u64>,
+    /// Left in place because their destination does not exist, by destination.
+    missing: BTreeMap<String, u64>,
+    /// Messages that were either moved or given to a consumer when the leader was lost.
+    unknown: u64,
+    /// Why the move stopped early.
+    error: Option<String>,
+    /// The `from` of the next request, unless the move is over.
+    next: Option<u64>,
+    /// The `until` of the next request. It excludes messages that arrive meanwhile.
+    until: Option<u64>,
+}
+
+pub(super) fn routes() -> Vec<Route> {
+    let report = json!({
+        "moved": { "orders": 1000 }, "missing": {}, "unknown": 0, "error": "queue orders is full",
+        "next": 1001, "until": 5000,
+    });
+    let moves =
+        "Move ready messages to another queue; repeat with `from` = `next` until it is null";
+    let redrives = "Return dead letters to the queues that they came from; repeat like a move";
+    vec![
+        Route::post("/api/bellwether/queues/{vhost}/{name}/move", move_to, moves)
+            .body(
+                json!({ "destination": "orders", "max": 10, "from": 0, "until": 5000 }),
+                &["destination"],
+            )
+            .returns(report.clone()),
+        Route::post("/api/bellwether/queues/{vhost}/{name}/redrive", redrive, redrives)
+            .body(json!({ "reason": "rejected", "max": 10, "from": 0, "until": 5000 }), &[])
+            .returns(report),
+    ]
+}
+
+async fn move_to(caller: Caller, path: Segments, body: Fields) -> Result<Json<Report>, ApiError> {
+    let (name, order): (_, Order) = (path.get("name"), parse(&body)?);
+    let (Some(to), None) = (&order.destination, &order.reason) else {
+        return Err(ApiError::bad_request("a move needs a destination, and takes no reason"));
+    };
+    if *to == name {
+        return Err(ApiError::bad_request("the destination must differ from the source queue"));
+    }
+    let (client, to) = (scope::client(&caller, &path).await?, QueueName::new(to)?);
+    from_leader(to.as_str(), client.describe(&to)).await?;
+    run(&client, name, &order, |_| Some(to.clone())).await
+}
+
+async fn redrive(caller: Caller, path: Segments, body: Fields) -> Result<Json<Report>, ApiError> {
+    let (name, order): (_, Order) = (path.get("name"), parse(&body)?);
+    let reason = order.reason.as_deref();
+    if order.destination.is_some() || reason.is_some_and(|reason| !REASONS.contains(&reason)) {
+        return Err(ApiError::bad_request(format!(
+            "a redrive takes no destination, and its reason is one of {}",
+            REASONS.join(", ")
+        )));
+    }
+    let origin = |message: &BrowsedMessage| {
+        let death = Death::of(&message.headers().ok()?, false)?;
+        let is_wanted = reason.is_none_or(|reason| reason == death.reason);
+        (is_wanted && death.queue.as_str() != name).then_some(death.queue)
+    };
+    run(&scope::client(&caller, &path).await?, name, &order, origin).await
+}
+
+async fn run(
+    client: &Client,
+    source: &str,
+    order: &Order,
+    destination: impl Fn(&BrowsedMessage) -> Option<QueueName>,
+) -> Result<Json<Report>, ApiError> {
+    let mover = from_leader(source, client.consumer(source).mover()).await?;
+    let left = order.max.unwrap_or(u64::MAX);
+    let mut transfer = Transfer { client, mover, left, report: Report::default() };
+    let outcome = transfer.scan(source, order, destination).await;
+    let Transfer { mover, mut report, .. } = transfer;
+    mover.close().await;
+    match outcome {
+        Err(error) if report.moved.is_empty() && report.unknown == 0 => return Err(error),
+        // An error status would claim that nothing was done (G11).
+        Err(error) => report.error = Some(error.reason),
+        Ok(next) => report.next = next,
+    }
+    Ok(Json(report))
+}
+
+struct Transfer<'a> {
+    client: &'a Client,
+    mover: Mover,
+    /// How many more messages may be moved.
+    left: u64,
+    report: Report,
+}
+
+impl Transfer<'_> {
+    /// Moves messages oldest first. Returns the offset to continue from, if time ran out.
+    async fn scan(
+        &mut self,
+        source: &str,
+        order: &Order,
+        destination: impl Fn(&BrowsedMessage) -> Option<QueueName>,
+    ) -> Result<Option<u64>, ApiError> {
+        let stop_at = Instant::now() + WORK_TIME;
+        let browser = self.client.browse(source)?.starting_at(order.from);
+        let mut browser = browser.page_messages(BATCH_MAX as u32);
+        while let Some(page) = from_leader(source, browser.next_page()).await? {
+            let until = order.until.or(browser.until()).unwrap_or(u64::MAX);
+            self.report.until = Some(until);
+            let wanted = page.iter().filter(|message| message.offset() < until);
+            let chosen = wanted.filter_map(|one| Some((one.offset(), destination(one)?)));
+            self.move_chosen(chosen.collect()).await?;
+            if self.left == 0 || browser.next_offset() >= until {
+                break;
+            }
+            if Instant::now() >= stop_at {
+                return Ok(Some(browser.next_offset()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Messages that a consumer holds are skipped, so reaching `max` may take several rounds.
+    async fn move_chosen(&mut self, mut chosen: Vec<(u64, QueueName)>) -> Result<(), ApiError> {
+        while self.left > 0 && !chosen.is_empty() {
+            let mut by_queue: BTreeMap<QueueName, Vec<u64>> = BTreeMap::new();
+            for (offset, queue) in chosen.drain(..at_most(chosen.len(), self.left)) {
+                by_queue.entry(queue).or_default().push(offset);
+            }
+            for (queue, offsets) in by_queue {
+                self.move_within_limit(&offsets, &queue).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn move_within_limit(
+        &mut self,
+        mut rest: &[u64],
+        to: &QueueName,
+    ) -> Result<(), ApiError> {
+        while !rest.is_empty() {
+            let described = async {
+                match self.client.describe(to).await {
+                    Err(QueryError::NoSuchQueue { .. }) => Ok(None),
+                    answer => answer.map(Some),
+                }
+            };
+            let Some(target) = from_leader(to.as_str(), described).await? else {
+                *self.report.missing.entry(to.to_string()).or_default() += rest.len() as u64;
+                return Ok(());
+            };
+            let room = free_capacity(&target);
+            if room == 0 {
+                let reason =
+                    format!("queue {to} is full, so the other messages were left in place");
+                return Err(ApiError::bad_request(reason));
+            }
+            let (batch, later) = rest.split_at(at_most(rest.len(), room));
+            let moved = self.move_batch(batch, to).await?;
+            if room < u64::MAX {
+                wait_for_enqueued(self.client, to, target.counts.enqueued + moved).await?;
+            }
+            rest = later;
+        }
+        Ok(())
+    }
+
+    async fn move_batch(&mut self, offsets: &[u64], to: &QueueName) -> Result<u64, ApiError> {
+        let (moved, unknown, failure) = match move_with_retry(&mut self.mover, offsets, to).await {
+            Ok((moved, unknown)) => (moved, unknown, None),
+            Err(MoveError { moved, why }) if why.outcome() == Outcome::Unknown => {
+                (moved, (offsets.len() as u64).saturating_sub(moved), Some(why))
+            }
+            Err(MoveError { moved, why }) => (moved, 0, Some(why)),
+        };
+        if moved > 0 {
+            *self.report.moved.entry(to.to_string()).or_default() += moved;
+        }
+        self.report.unknown += unknown;
+        self.left = self.left.saturating_sub(moved + unknown);
+        failure.map_or(Ok(moved), |why| Err(why.into()))
+    }
+}
+
+fn at_most(length: usize, limit: u64) -> usize {
+    usize::try_from(limit).map_or(length, |limit| length.min(limit))
+}
