@@ -12,6 +12,10 @@ python3 -c "import ensurepip" 2>/dev/null || missing+=(python3-venv)
 # Third-party AMQP clients for the failover tests, which run them with Debian's interpreter.
 /usr/bin/python3 -c "import pika" 2>/dev/null || missing+=(python3-pika)
 /usr/bin/python3 -c "import amqp" 2>/dev/null || missing+=(python3-amqp)
+# The web UI's browser tests, and the type check and lint of its scripts.
+command -v chromium >/dev/null || missing+=(chromium)
+command -v chromedriver >/dev/null || missing+=(chromium-driver)
+command -v npm >/dev/null || missing+=(npm)
 command -v git >/dev/null || missing+=(git)
 command -v setpriv >/dev/null || missing+=(util-linux)
 command -v java >/dev/null || missing+=(default-jre-headless)

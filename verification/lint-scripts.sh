@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Lints scripts: shellcheck on shell, ruff on Python, and mypy on Python that is not a test.
+# Lints scripts: shellcheck on shell, ruff on Python, mypy on Python that is not a test, and tsc and
+# Biome on the web UI.
 # The scripts listed in lint-exempt.txt predate these checks and are skipped.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -13,6 +14,16 @@ if [ "$(cat "$tools/versions" 2>/dev/null)" != "${versions[*]}" ]; then
     echo "${versions[*]}" >"$tools/versions"
 fi
 
+# Neither package has dependencies to pin. Building Bellwether needs no Node.js; only this check does.
+web_tools="${CARGO_TARGET_DIR:-$PWD/target}/lint-web-tools"
+web_versions=(typescript@5.9.3 @biomejs/biome@2.6.11)
+if [ "$(cat "$web_tools/versions" 2>/dev/null)" != "${web_versions[*]}" ]; then
+    echo "Installing with npm, into $web_tools: ${web_versions[*]}"
+    npm install --prefix "$web_tools" --no-save --ignore-scripts --no-audit --no-fund \
+        --loglevel error "${web_versions[@]}"
+    echo "${web_versions[*]}" >"$web_tools/versions"
+fi
+
 scripts() {
     git ls-files --cached --others --exclude-standard -- "$@" |
         grep -vxFf verification/lint-exempt.txt
@@ -24,4 +35,7 @@ mapfile -t typed < <(scripts '*.py' ':!*/test_*.py')
 "$tools/bin/shellcheck" "${shell[@]}"
 "$tools/bin/ruff" check --no-cache "${python[@]}"
 "$tools/bin/mypy" --strict --cache-dir "$tools/mypy-cache" "${typed[@]}"
+"$web_tools/node_modules/.bin/tsc" --project management
+# `biome check --write` in management/ applies the formatting.
+(cd management && "$web_tools/node_modules/.bin/biome" ci --error-on-warnings --colors=off)
 python3 -m unittest discover --quiet --start-directory verification/mutants

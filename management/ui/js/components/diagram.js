@@ -1,0 +1,102 @@
+// A picture of an exchange's bindings: the exchange, then one row for each destination with the
+// keys that lead there. After a routing test, the matching rows come first and stand out.
+
+import { h } from "../core/dom.js";
+import { counted } from "../core/format.js";
+import { hasArguments } from "./bindings.js";
+import { icon } from "./icons.js";
+import { badge, code, exchangeLink, name, pairs, queueLink } from "./text.js";
+
+/**
+ * @import { Child } from "../core/dom.js"
+ * @import { Binding, Exchange, Routing } from "../types.js"
+ * @typedef {{ type: "queue" | "exchange", name: string, keys: Child[], matched: boolean }} Row
+ */
+
+const ROWS_MAX = 12;
+const KEYS_MAX = 3;
+
+/**
+ * @param {Exchange} exchange
+ * @param {Binding[]} bindings
+ * @param {string | undefined} alternate
+ * @param {Routing | null} routing
+ */
+export function diagram(exchange, bindings, alternate, routing) {
+  const all = destinations(exchange, bindings, routing);
+  if (alternate) {
+    const matched = routing?.alternate === alternate;
+    all.push({ type: "exchange", name: alternate, keys: [badge("no match")], matched });
+  }
+  const rows = all.toSorted((a, b) => Number(b.matched) - Number(a.matched)).slice(0, ROWS_MAX);
+  const links = rows.map(({ matched }, index) => {
+    const y = ((index + 0.5) / rows.length) * 100;
+    return h("path.link", { class: matched && "matched", d: `M0,50C50,50 50,${y} 100,${y}` });
+  });
+  const hidden = all.length - rows.length;
+  return [
+    h(
+      "figure.diagram",
+      { "aria-label": "Bindings" },
+      h("div.node", null, icon("exchange"), name(exchange.name)),
+      h(
+        "div.diagram-links",
+        null,
+        h(
+          "svg",
+          { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" },
+          links.reverse(),
+        ),
+      ),
+      h(
+        "ul.diagram-rows",
+        null,
+        rows.map((one) => row(exchange.vhost, one, routing !== null)),
+      ),
+    ),
+    hidden > 0 &&
+      h("p.hint", null, `Not drawn: ${counted(hidden, "more destination")}. The table lists them.`),
+  ];
+}
+
+/**
+ * @param {Exchange} exchange
+ * @param {Binding[]} bindings
+ * @param {Routing | null} routing
+ */
+function destinations(exchange, bindings, routing) {
+  const matched = new Set(
+    routing?.matched.map((one) => `${one.destination_type} ${one.destination}`),
+  );
+  /** @type {Map<string, Row>} */
+  const rows = new Map();
+  for (const binding of bindings) {
+    const { destination_type: type, destination, routing_key } = binding;
+    const id = `${type} ${destination}`;
+    const entry = rows.get(id) ?? { type, name: destination, keys: [], matched: matched.has(id) };
+    rows.set(id, entry);
+    if (hasArguments(binding)) entry.keys.push(pairs(binding.arguments));
+    else if (exchange.type !== "fanout") entry.keys.push(code(routing_key || '""'));
+  }
+  return [...rows.values()];
+}
+
+/**
+ * @param {string} vhost
+ * @param {Row} row
+ * @param {boolean} isTested
+ */
+function row(vhost, { type, name, keys, matched }, isTested) {
+  const link = type === "queue" ? queueLink(vhost, name) : exchangeLink(vhost, name);
+  return h(
+    "li.diagram-row",
+    { key: `${type} ${name}`, class: isTested && (matched ? "matched" : "missed") },
+    h(
+      "div.diagram-keys",
+      null,
+      keys.slice(0, KEYS_MAX),
+      keys.length > KEYS_MAX && code(`+${keys.length - KEYS_MAX}`),
+    ),
+    h("div.node", null, icon(type), link),
+  );
+}

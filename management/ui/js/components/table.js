@@ -1,0 +1,201 @@
+// Tables. A paged table keeps its search text, order and page in the URL, and the server applies
+// them, so its cost does not depend on the length of the list.
+
+import { ApiError, get } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { count } from "../core/format.js";
+import { hrefWith, parameter, setQuery } from "../core/router.js";
+import { button, empty } from "./blocks.js";
+import { icon } from "./icons.js";
+
+/**
+ * @import { Child } from "../core/dom.js"
+ * @import { Query } from "../core/router.js"
+ * @import { Paged } from "../types.js"
+ */
+
+/**
+ * @template T
+ * @typedef {object} Column
+ * @property {string} title
+ * @property {(row: T) => Child} cell
+ * @property {string} [style] `number`, and `roomy` or `wide` to hide it on narrower screens.
+ * @property {string} [sort] The field that the server sorts by.
+ * @property {boolean} [hidden]
+ */
+
+const PAGE_SIZE = 50;
+const TYPING_PAUSE_MS = 200;
+
+/**
+ * @template T
+ * @param {T[]} rows
+ * @param {(row: T) => unknown[]} identify Values that tell a row from the others.
+ * @param {Column<T>[]} columns
+ */
+export function table(rows, identify, columns) {
+  const shown = columns.filter((column) => !column.hidden);
+  const body = rows.map((row) =>
+    h(
+      "tr",
+      { key: JSON.stringify(identify(row)) },
+      shown.map((column) => h("td", { class: column.style }, column.cell(row))),
+    ),
+  );
+  const head = h("thead", null, h("tr", null, shown.map(header)));
+  return h("div.scroller", null, h("table", null, head, h("tbody", null, body)));
+}
+
+/**
+ * A last column of buttons.
+ * @template T
+ * @param {(row: T) => Child} buttons
+ * @returns {Column<T>}
+ */
+export function actionColumn(buttons) {
+  return { title: "", style: "row-actions", cell: (row) => h("div.row", null, buttons(row)) };
+}
+
+/** @param {{ title: string, style?: string, sort?: string }} column */
+function header({ title, style, sort }) {
+  const attributes = { scope: "col", class: style };
+  if (!sort) return h("th", attributes, title || h("span.for-readers", null, "Actions"));
+  const isSorted = order().sort === sort;
+  // Figures start with the largest, and names with the first.
+  const descends = isSorted ? !order().descending : style?.includes("number");
+  const link = hrefWith({ sort, order: descends ? "desc" : null, page: null });
+  const [direction, arrow] = order().descending ? ["descending", " ↓"] : ["ascending", " ↑"];
+  return h(
+    "th",
+    { ...attributes, "aria-sort": isSorted && direction },
+    h("a", { href: link }, title, isSorted && h("span", { "aria-hidden": "true" }, arrow)),
+  );
+}
+
+function order() {
+  return { sort: parameter("sort") ?? "name", descending: parameter("order") === "desc" };
+}
+
+/**
+ * Loads the page of a list that the URL selects.
+ * @template T
+ * @param {string} path
+ * @param {AbortSignal} signal
+ * @param {Query} [filters]
+ * @returns {Promise<Paged<T>>}
+ */
+export async function loadPage(path, signal, filters) {
+  const { sort, descending } = order();
+  const page = parameter("page") ?? 1;
+  const query = {
+    page_size: PAGE_SIZE,
+    name: parameter("q"),
+    sort,
+    sort_reverse: `${descending}`,
+    ...filters,
+  };
+  try {
+    return await get(path, signal, { ...query, page });
+  } catch (error) {
+    // The list has shrunk, and that page no longer exists.
+    if (page === 1 || !(error instanceof ApiError) || error.status !== 400) throw error;
+    return get(path, signal, { ...query, page: 1 });
+  }
+}
+
+/**
+ * A card with a search box, one page of rows and links to the other pages.
+ * @template T
+ * @param {Paged<T>} page
+ * @param {{ noun: string, whenEmpty: Child, filters?: Child }} texts
+ * @param {(rows: T[]) => Child} view
+ */
+export function pagedCard(page, { noun, whenEmpty, filters }, view) {
+  const head = h("div.card-head", null, searchBox(noun), filters);
+  if (page.items.length > 0) return h("section.card", null, head, view(page.items), pager(page));
+  const clear = button("Clear search", () => setQuery({ q: null, page: null }));
+  const noMatch = empty(
+    "search",
+    `No ${noun} match`,
+    "The search looks for part of a name.",
+    clear,
+  );
+  return h("section.card", null, head, parameter("q") ? noMatch : whenEmpty);
+}
+
+/**
+ * Makes a page of a list that was loaded whole.
+ * @template T
+ * @param {T[]} all
+ * @param {(row: T) => string} nameOf
+ * @returns {Paged<T>}
+ */
+export function localPage(all, nameOf) {
+  const wanted = (parameter("q") ?? "").toLowerCase();
+  const found = all.filter((row) => nameOf(row).toLowerCase().includes(wanted));
+  const pages = Math.ceil(found.length / PAGE_SIZE);
+  const page = Math.max(1, Math.min(pages, Math.floor(Number(parameter("page"))) || 1));
+  const items = found.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE);
+  return { items, page, page_count: pages, filtered_count: found.length };
+}
+
+let typing = 0;
+addEventListener("hashchange", (event) => {
+  // A search that is still pending belongs to the page that was left.
+  if (event.oldURL.split("?")[0] !== event.newURL.split("?")[0]) clearTimeout(typing);
+});
+
+/** @param {string} noun */
+function searchBox(noun) {
+  const oninput = (/** @type {Event & { target: HTMLInputElement }} */ event) => {
+    clearTimeout(typing);
+    typing = setTimeout(() => setQuery({ q: event.target.value, page: null }), TYPING_PAUSE_MS);
+  };
+  const label = `Search ${noun}`;
+  const current = parameter("q") ?? "";
+  return h(
+    "div.search",
+    null,
+    icon("search"),
+    h("input", {
+      type: "search",
+      placeholder: label,
+      "aria-label": label,
+      spellcheck: "false",
+      current,
+      oninput,
+    }),
+  );
+}
+
+/** @param {Paged<unknown>} page */
+function pager({ page, page_count, items, filtered_count }) {
+  const first = (page - 1) * PAGE_SIZE + 1;
+  const link = (/** @type {string} */ label, /** @type {number} */ to) => {
+    const target = Math.max(1, Math.min(page_count, to));
+    const disabled = target === page && "true";
+    return h(
+      "a.button.small",
+      { href: hrefWith({ page: target }), "aria-disabled": disabled },
+      label,
+    );
+  };
+  return h(
+    "div.card-foot.row.spread",
+    null,
+    h(
+      "span",
+      null,
+      `${count(first)}–${count(first + items.length - 1)} of ${count(filtered_count)}`,
+    ),
+    page_count > 1 &&
+      h(
+        "nav.row",
+        { "aria-label": "Pages" },
+        link("First", 1),
+        link("Previous", page - 1),
+        link("Next", page + 1),
+        link("Last", page_count),
+      ),
+  );
+}

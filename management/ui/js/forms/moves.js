@@ -1,0 +1,189 @@
+// Dialogs that move messages to another queue, and dead letters back to where they came from.
+
+import { notice } from "../components/blocks.js";
+import { openDialog } from "../components/dialog.js";
+import { fields, read, selectField, textField } from "../components/fields.js";
+import { name } from "../components/text.js";
+import { api, send } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { count, counted } from "../core/format.js";
+import { amount } from "./queues.js";
+import { nameField } from "./suggestions.js";
+
+/**
+ * @import { Submission } from "../components/dialog.js"
+ * @import { Message, MoveReport, Queue } from "../types.js"
+ */
+
+/** @type {[string, string][]} */
+const REASONS = [
+  ["", "Any reason"],
+  ["rejected", "Rejected by a consumer"],
+  ["expired", "Expired"],
+  ["delivery_limit", "Delivered too often"],
+  ["maxlen", "Dropped from a full queue"],
+];
+
+/**
+ * @param {Queue} queue
+ * @param {Message} [message] Move only this one.
+ */
+export function openMove(queue, message) {
+  const move = new Move(queue, "move", message);
+  openDialog({
+    title: [
+      message ? `Move message #${message.offset} from ` : "Move messages from ",
+      name(queue.name),
+    ],
+    body: () => [
+      !message &&
+        h(
+          "p",
+          null,
+          "This takes up to ",
+          amount(queue.messages_ready, "ready message"),
+          " out of this queue, oldest first. Each arrives exactly once.",
+        ),
+      fields(nameField("To queue", "destination", "queues", queue.vhost), !message && maxField()),
+      move.progress(),
+    ],
+    action: "Move",
+    submit: (submission) =>
+      move.run({ destination: read(submission.form, "destination") }, submission),
+  });
+}
+
+/**
+ * @param {Queue} queue
+ * @param {Message} [message] Redrive only this one.
+ */
+export function openRedrive(queue, message) {
+  const move = new Move(queue, "redrive", message);
+  const explanation = message?.death
+    ? [
+        "The message leaves this queue and returns to ",
+        h("strong", null, name(message.death.queue)),
+        ".",
+      ]
+    : [
+        "Each dead letter among the ",
+        amount(queue.messages_ready, "ready message"),
+        " leaves this queue and returns to the queue that last dead-lettered it.",
+      ];
+  openDialog({
+    title: [
+      message ? `Redrive message #${message.offset} from ` : "Redrive dead letters from ",
+      name(queue.name),
+    ],
+    body: () => [
+      h("p", null, explanation),
+      !message && fields(selectField("Reason", "reason", REASONS), maxField()),
+      move.progress(),
+    ],
+    action: "Redrive",
+    submit: (submission) =>
+      move.run({ reason: read(submission.form, "reason") || null }, submission),
+  });
+}
+
+function maxField() {
+  return textField("At most", "max", { type: "number", min: 1, placeholder: "All" });
+}
+
+/** Repeats the request until the broker has no more to move, or the dialog is closed. */
+class Move {
+  #path;
+  #range;
+  /** @type {number | null} */
+  #moved = null;
+
+  /**
+   * @param {Queue} queue
+   * @param {"move" | "redrive"} operation
+   * @param {Message} [message]
+   */
+  constructor(queue, operation, message) {
+    this.#path = api("bellwether", "queues", queue.vhost, queue.name, operation);
+    this.#range = message ? { from: message.offset, until: message.offset + 1 } : {};
+  }
+
+  progress() {
+    return (
+      this.#moved !== null &&
+      notice("accent", `Moved ${count(this.#moved)} so far. Close this dialog to stop.`)
+    );
+  }
+
+  /**
+   * @param {object} order
+   * @param {Submission} submission
+   */
+  async run(order, { form, redraw, closed }) {
+    const max = Number(read(form, "max")) || Number.MAX_SAFE_INTEGER;
+    /** @type {MoveReport[]} */
+    const reports = [];
+    let range = this.#range;
+    try {
+      while (!closed.aborted) {
+        const left = max - total(reports, "moved") - unknown(reports);
+        /** @type {MoveReport} */
+        const report = await send("POST", this.#path, { ...order, ...range, max: left });
+        reports.push(report);
+        if (report.next === null) break;
+        range = { from: report.next, until: report.until ?? report.next };
+        this.#moved = total(reports, "moved");
+        redraw();
+      }
+    } catch (error) {
+      if (reports.length === 0 || !(error instanceof Error)) throw error;
+      throw new Error(
+        `Moved ${counted(total(reports, "moved"), "message")}, then: ${error.message}`,
+      );
+    } finally {
+      this.#moved = null;
+    }
+    return outcome(reports);
+  }
+}
+
+/**
+ * @param {MoveReport[]} reports
+ * @param {"moved" | "missing"} field
+ */
+function total(reports, field) {
+  return reports.flatMap((report) => Object.values(report[field])).reduce((a, b) => a + b, 0);
+}
+
+/** @param {MoveReport[]} reports */
+function unknown(reports) {
+  return reports.reduce((sum, report) => sum + report.unknown, 0);
+}
+
+/**
+ * The confirmation. Throws if anything is left for the user to deal with.
+ * @param {MoveReport[]} reports
+ */
+function outcome(reports) {
+  const names = (/** @type {"moved" | "missing"} */ field) => {
+    const all = [...new Set(reports.flatMap((report) => Object.keys(report[field])))];
+    return all.length > 3 ? counted(all.length, "queue") : all.join(", ");
+  };
+  const [moved, missing, error] = [
+    total(reports, "moved"),
+    total(reports, "missing"),
+    reports.at(-1)?.error,
+  ];
+  const done =
+    moved > 0 ? `Moved ${counted(moved, "message")} to ${names("moved")}.` : "Nothing was moved.";
+  const problems = [
+    missing > 0 &&
+      `${counted(missing, "message")} stayed because the destination no longer exists: ${names("missing")}.`,
+    unknown(reports) > 0 &&
+      `The leader changed, so ${counted(unknown(reports), "more message")} may have been moved.`,
+    error && `Then it stopped: ${error}.`,
+  ].filter(Boolean);
+  if (problems.length > 0) throw new Error([done, ...problems].join(" "));
+  if (moved === 0)
+    throw new Error(`${done} No ready message fits; those that consumers hold stay in place.`);
+  return done;
+}

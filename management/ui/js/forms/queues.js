@@ -1,0 +1,163 @@
+// Dialogs that declare, purge and delete a queue.
+
+import { openDialog } from "../components/dialog.js";
+import {
+  checkbox,
+  fields,
+  more,
+  pairsField,
+  read,
+  readPairs,
+  selectField,
+  textField,
+  vhostField,
+} from "../components/fields.js";
+import { name } from "../components/text.js";
+import { api, send } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { counted } from "../core/format.js";
+import { navigate } from "../core/router.js";
+import { permittedVhosts } from "../core/session.js";
+
+/**
+ * @import { Figure } from "../core/format.js"
+ * @import { Arguments, Queue } from "../types.js"
+ */
+
+/**
+ * The options that both queues and policies have: each one's policy key, label and type.
+ * @type {[string, string, "number" | "text"][]}
+ */
+export const OPTIONS = [
+  ["message-ttl", "Message TTL (ms)", "number"],
+  ["max-length", "Maximum messages", "number"],
+  ["max-length-bytes", "Maximum bytes", "number"],
+  ["overflow", "When full", "text"],
+  ["dead-letter-exchange", "Dead-letter exchange", "text"],
+  ["dead-letter-routing-key", "Dead-letter routing key", "text"],
+  ["delivery-limit", "Delivery limit", "number"],
+  ["expires", "Delete if unused for (ms)", "number"],
+];
+
+/** @param {Arguments} [values] */
+export function optionFields(values = {}) {
+  return fields(
+    OPTIONS.map(([key, label, type]) => {
+      const current = String(values[key] ?? "");
+      if (key !== "overflow")
+        return textField(label, key, { type, min: type === "number" && 0, current });
+      /** @type {[string, string][]} */
+      const choices = [
+        ["", "Default"],
+        ["drop-head", "Drop the oldest"],
+        ["reject-publish", "Refuse new messages"],
+      ];
+      return selectField(label, key, choices, current);
+    }),
+  );
+}
+
+/**
+ * @param {FormData} form
+ * @param {string} prefix
+ * @returns {Arguments}
+ */
+export function readOptions(form, prefix) {
+  // A routing key without an exchange addresses a queue through the default exchange.
+  const isSet = (/** @type {string} */ key) =>
+    read(form, key) !== "" ||
+    (key === "dead-letter-exchange" && read(form, "dead-letter-routing-key") !== "");
+  const set = OPTIONS.filter(([key]) => isSet(key));
+  return Object.fromEntries(
+    set.map(([key, , type]) => [
+      prefix + key,
+      type === "number" ? Number(read(form, key)) : read(form, key),
+    ]),
+  );
+}
+
+export function openNewQueue() {
+  openDialog({
+    title: "New queue",
+    body: () => [
+      textField("Name", "name", { required: true }),
+      vhostField(permittedVhosts("configure")),
+      more(
+        "Limits, dead letters and other options",
+        optionFields(),
+        checkbox("Single active consumer", "single", false, "the others wait their turn"),
+        pairsField("Other arguments", "arguments", "x-max-priority = 5"),
+      ),
+    ],
+    action: "Create queue",
+    submit: async ({ form }) => {
+      const [vhost, queue] = [read(form, "vhost"), read(form, "name")];
+      const single = form.has("single") && { "x-single-active-consumer": true };
+      const all = { ...readOptions(form, "x-"), ...single, ...readPairs(read(form, "arguments")) };
+      await send("PUT", api("queues", vhost, queue), { durable: true, arguments: all });
+      navigate(["queues", vhost, queue]);
+      return ["Queue ", name(queue), " is ready."];
+    },
+  });
+}
+
+/**
+ * @param {Figure} number
+ * @param {string} noun
+ */
+export function amount(number, noun) {
+  return h(
+    "strong",
+    null,
+    typeof number === "number" ? counted(number, noun) : `an unknown number of ${noun}s`,
+  );
+}
+
+/** @param {Queue} queue */
+export function confirmPurge(queue) {
+  openDialog({
+    title: ["Purge ", name(queue.name), "?"],
+    body: () =>
+      h(
+        "p",
+        null,
+        "This permanently removes ",
+        amount(queue.messages_ready, "ready message"),
+        ", and any that arrive before you confirm. Messages that consumers hold stay.",
+      ),
+    action: "Purge messages",
+    danger: true,
+    submit: async () => {
+      await send("DELETE", api("queues", queue.vhost, queue.name, "contents"));
+      return ["Purged ", name(queue.name), "."];
+    },
+  });
+}
+
+/** @param {Queue} queue */
+export function confirmDeleteQueue(queue) {
+  // If the user was told that nothing would be lost, the broker makes sure of it.
+  const guard = queue.messages === 0 ? "?if-empty=true" : "";
+  openDialog({
+    title: ["Delete queue ", name(queue.name), "?"],
+    body: () =>
+      h(
+        "p",
+        null,
+        "This permanently deletes the queue in virtual host ",
+        name(queue.vhost),
+        " with its bindings and ",
+        amount(queue.messages, "message"),
+        ", and cancels ",
+        amount(queue.consumers, "consumer"),
+        ".",
+      ),
+    action: "Delete queue",
+    danger: true,
+    submit: async () => {
+      await send("DELETE", api("queues", queue.vhost, queue.name) + guard);
+      navigate(["queues"]);
+      return ["Deleted queue ", name(queue.name), "."];
+    },
+  });
+}

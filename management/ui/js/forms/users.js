@@ -1,0 +1,163 @@
+// Dialogs for users and their permissions.
+
+import { notice } from "../components/blocks.js";
+import { openDialog } from "../components/dialog.js";
+import {
+  checkbox,
+  fields,
+  read,
+  selectField,
+  textField,
+  vhostField,
+} from "../components/fields.js";
+import { name } from "../components/text.js";
+import { api, refuseExisting, send } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { userName, visibleVhosts } from "../core/session.js";
+import { amount } from "./queues.js";
+
+/** @import { Permission, User } from "../types.js" */
+
+const TAGS = {
+  management: "may use this UI in its own virtual hosts",
+  policymaker: "may also change their policies",
+  monitoring: "may see the whole cluster",
+  administrator: "may also manage users, virtual hosts and brokers",
+};
+
+/** @param {User} [user] The user to change. */
+export function openUser(user) {
+  const hint = user && "Leave empty to keep the password. A new one closes the user's connections.";
+  openDialog({
+    title: user ? ["Edit user ", name(user.name)] : "New user",
+    body: () => [
+      !user && textField("Name", "name", { required: true }),
+      textField(
+        "Password",
+        "password",
+        { type: "password", autocomplete: "new-password", required: !user },
+        hint,
+      ),
+      h(
+        "div.field",
+        { role: "group", "aria-label": "Tags" },
+        h("span.field-label", null, "Tags"),
+        Object.entries(TAGS).map(([tag, meaning]) =>
+          checkbox(tag, tag, user?.tags.includes(tag), meaning),
+        ),
+        h("span.hint", null, "Applications need no tag."),
+      ),
+    ],
+    action: "Save user",
+    submit: async ({ form }) => {
+      const title = user?.name ?? read(form, "name");
+      const kept = user?.tags.filter((tag) => !Object.hasOwn(TAGS, tag)) ?? [];
+      const tags = [...Object.keys(TAGS).filter((tag) => form.has(tag)), ...kept];
+      if (!user) await refuseExisting(api("users", title), "A user with this name already exists.");
+      await send("PUT", api("users", title), {
+        tags,
+        password: read(form, "password") || undefined,
+      });
+      return ["Saved user ", name(title), "."];
+    },
+  });
+}
+
+/**
+ * @param {User} user
+ * @param {number} vhosts
+ */
+export function confirmDeleteUser(user, vhosts) {
+  openDialog({
+    title: ["Delete user ", name(user.name), "?"],
+    body: () => [
+      h(
+        "p",
+        null,
+        "This closes the user's connections, and deletes its password and its permissions in ",
+        amount(vhosts, "virtual host"),
+        ".",
+      ),
+      user.name === userName() && notice("warning", "You are logged in as this user."),
+    ],
+    action: "Delete user",
+    danger: true,
+    submit: async () => {
+      await send("DELETE", api("users", user.name));
+      return ["Deleted user ", name(user.name), "."];
+    },
+  });
+}
+
+/**
+ * @param {string[]} users
+ * @param {Permission} [permission] The permissions to change.
+ */
+export function openPermission(users, permission) {
+  openDialog({
+    title: permission
+      ? ["Permissions of ", name(permission.user), " in ", name(permission.vhost)]
+      : "Grant permissions",
+    body: () => [
+      !permission && fields(selectField("User", "user", users), vhostField(visibleVhosts())),
+      h(
+        "p.muted",
+        null,
+        "Each is a regular expression that matches any part of a name, unless it has ^ and $. An empty one permits nothing.",
+      ),
+      textField(
+        "Configure",
+        "configure",
+        { current: permission?.configure ?? ".*" },
+        "Declare and delete queues and exchanges.",
+      ),
+      textField(
+        "Write",
+        "write",
+        { current: permission?.write ?? ".*" },
+        "Publish, and bind queues.",
+      ),
+      textField(
+        "Read",
+        "read",
+        { current: permission?.read ?? ".*" },
+        "Consume, browse and purge, and bind to exchanges.",
+      ),
+    ],
+    action: "Save permissions",
+    submit: async ({ form }) => {
+      const user = permission?.user ?? read(form, "user");
+      const path = api("permissions", permission?.vhost ?? read(form, "vhost"), user);
+      if (!permission)
+        await refuseExisting(path, "This user already has permissions there. Edit them instead.");
+      await send("PUT", path, {
+        configure: read(form, "configure"),
+        write: read(form, "write"),
+        read: read(form, "read"),
+      });
+      return ["Saved the permissions of ", name(user), "."];
+    },
+  });
+}
+
+/** @param {Permission} permission */
+export function confirmRevoke({ user, vhost }) {
+  openDialog({
+    title: "Revoke these permissions?",
+    body: () =>
+      h(
+        "p",
+        null,
+        h("strong", null, name(user)),
+        " loses all access to virtual host ",
+        h("strong", null, name(vhost)),
+        ", on open connections too.",
+      ),
+    action: "Revoke",
+    danger: true,
+    submit: async () => {
+      await send("DELETE", api("permissions", vhost, user));
+      return ["Revoked the permissions of ", name(user), "."];
+    },
+  });
+}

@@ -1,0 +1,171 @@
+// The cluster: what each broker leads, draining, and the timeline of elections.
+
+import { button, card, cardBody, facts, heading, loaded, notice } from "../components/blocks.js";
+import { openDialog } from "../components/dialog.js";
+import { timeline } from "../components/elections.js";
+import { checkbox } from "../components/fields.js";
+import { badge, chips, muted, name } from "../components/text.js";
+import { api, attempt, get, send } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { bytes, count, counted, duration, UNKNOWN } from "../core/format.js";
+import { page } from "../core/page.js";
+import { href, scope } from "../core/router.js";
+import { has } from "../core/session.js";
+
+/**
+ * @import { ApiError } from "../core/api.js"
+ * @import { Broker, Cluster, Election } from "../types.js"
+ */
+
+const ELECTIONS_MAX = 500;
+
+export function clusterPage() {
+  return page("Cluster", load, view);
+}
+
+/**
+ * @param {AbortSignal} signal
+ * @returns {Promise<[Cluster, Election[] | ApiError]>}
+ */
+function load(signal) {
+  return Promise.all([
+    get(api("bellwether", "cluster"), signal),
+    attempt(get(api("bellwether", "elections", scope()), signal, { limit: ELECTIONS_MAX })),
+  ]);
+}
+
+/** @param {[Cluster, Election[] | ApiError]} data */
+function view([cluster, elections]) {
+  const live = cluster.brokers.filter((broker) => broker.live).length;
+  const below = `${live} of ${counted(cluster.brokers.length, "broker")} live. Broker ${cluster.serving} serves this page.`;
+  const vhost = scope();
+  return [
+    heading("Cluster", { below }),
+    !cluster.coordinator_connected &&
+      notice(
+        "critical",
+        "The coordinator cannot be reached. Elections and declarations wait, and this page may be out of date.",
+      ),
+    h(
+      "div.brokers",
+      null,
+      cluster.brokers.map((broker) => brokerCard(broker, cluster.brokers)),
+    ),
+    card(
+      "Elections",
+      vhost && muted("In virtual host ", name(vhost)),
+      loaded(elections, (all) => [
+        cardBody(timeline(all)),
+        all.length === ELECTIONS_MAX &&
+          h("p.card-foot", null, `Only the latest ${ELECTIONS_MAX} elections are counted.`),
+      ]),
+    ),
+  ];
+}
+
+/**
+ * @param {Broker} broker
+ * @param {Broker[]} all
+ */
+function brokerCard(broker, all) {
+  const total = all.reduce((sum, one) => sum + one.leaderships, 0);
+  const led = href(["queues"], { leader: broker.id, vhost: null });
+  const memory =
+    typeof broker.memory_used === "number" &&
+    `${bytes(broker.memory_used)} of ${bytes(broker.memory_limit)}`;
+  return card(
+    `Broker ${broker.id}`,
+    status(broker),
+    cardBody(
+      h(
+        "div.field",
+        null,
+        h(
+          "div.row.spread",
+          null,
+          h("a", { href: led }, `Leads ${counted(broker.leaderships, "queue")}`),
+          muted(counted(broker.replicas, "replica")),
+        ),
+        h(
+          "svg.bar",
+          { "aria-hidden": "true" },
+          h("rect", { height: "100%", width: `${(100 * broker.leaderships) / (total || 1)}%` }),
+        ),
+      ),
+      facts([
+        ["Address", broker.address ?? UNKNOWN],
+        ["Connections", count(broker.connections)],
+        ["Memory", memory || UNKNOWN],
+        ["Free disk", bytes(broker.disk_free)],
+        ["Uptime", duration(broker.uptime_ms)],
+        ["Version", broker.version ?? UNKNOWN],
+      ]),
+      has("administrator") &&
+        h(
+          "div.row",
+          null,
+          broker.drain
+            ? button("End drain", () => confirmUndrain(broker), "small")
+            : button("Drain", () => confirmDrain(broker, all), "small"),
+        ),
+    ),
+  );
+}
+
+/** @param {Broker} broker */
+function status({ live, responds, drain, leaderships, replicas }) {
+  const left = leaderships + (drain === "replicas" ? replicas : 0);
+  const health = responds
+    ? badge("Live", "good")
+    : badge(live ? "Not responding" : "Down", "critical");
+  return chips(drain && badge(left > 0 ? "Draining" : "Drained", "warning"), health);
+}
+
+/**
+ * @param {Broker} broker
+ * @param {Broker[]} all
+ */
+function confirmDrain({ id, leaderships, replicas }, all) {
+  const hasSuccessor = all.some((other) => other.id !== id && other.live && !other.drain);
+  openDialog({
+    title: `Drain broker ${id}?`,
+    body: () => [
+      h(
+        "p",
+        null,
+        "Other brokers take over its ",
+        h("strong", null, counted(leaderships, "leadership")),
+        ", so that it can be stopped for maintenance. No message is lost, and its clients stay connected.",
+      ),
+      checkbox(
+        `Move its ${counted(replicas, "replica")} too`,
+        "replicas",
+        false,
+        "before removing the broker for good",
+      ),
+      !hasSuccessor &&
+        notice("warning", "No other broker is live and undrained, so nothing can move yet."),
+    ],
+    action: "Drain",
+    submit: async ({ form }) => {
+      await send("PUT", api("bellwether", "brokers", id, "drain"), {
+        replicas: form.has("replicas"),
+      });
+      return `Draining broker ${id}.`;
+    },
+  });
+}
+
+/** @param {Broker} broker */
+function confirmUndrain({ id }) {
+  openDialog({
+    title: `End the drain of broker ${id}?`,
+    body: () =>
+      h("p", null, "It will take leaderships and replicas again, even if it was retired."),
+    action: "End drain",
+    submit: async () => {
+      await send("DELETE", api("bellwether", "brokers", id, "drain"));
+      return `Broker ${id} is back in service.`;
+    },
+  });
+}

@@ -1,0 +1,144 @@
+// One connection, with its channels and consumers.
+
+import { button, card, cardBody, empty, facts, heading } from "../components/blocks.js";
+import { openDialog } from "../components/dialog.js";
+import { consumerTable, figure } from "../components/shared.js";
+import { table } from "../components/table.js";
+import { badge, brokerName, chips, code, muted, name } from "../components/text.js";
+import { api, get, send } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { bytes, count, counted, dateTime, duration, plain, sentence } from "../core/format.js";
+import { page } from "../core/page.js";
+import { href, navigate } from "../core/router.js";
+import { has, userName } from "../core/session.js";
+
+/** @import { Channel, Connection, Consumer } from "../types.js" */
+
+/** @param {string} id */
+export function connectionPage(id) {
+  return page(id, (signal) => load(id, signal), view);
+}
+
+/**
+ * @param {string} id
+ * @param {AbortSignal} signal
+ */
+async function load(id, signal) {
+  /** @type {[Connection, Channel[], Consumer[]]} */
+  const [connection, channels, consumers] = await Promise.all([
+    get(api("connections", id), signal),
+    get(api("connections", id, "channels"), signal),
+    get(api("connections", id, "consumers"), signal),
+  ]);
+  return { connection, channels, consumers };
+}
+
+/** @param {Awaited<ReturnType<typeof load>>} data */
+function view({ connection, channels, consumers }) {
+  const { name: id, user_provided_name: label, state } = connection;
+  const above = [
+    h("a", { href: href(["connections"]) }, "Connections"),
+    " in virtual host ",
+    name(connection.vhost),
+  ];
+  const title = h(
+    "span.row",
+    null,
+    name(label || id),
+    badge(sentence(state), state === "running" ? "good" : "warning"),
+  );
+  const mayClose = has("administrator") || connection.user === userName();
+  const close =
+    mayClose && button("Close connection", () => confirmClose(connection, consumers), "danger");
+  const properties = Object.entries(connection.client_properties);
+  return [
+    heading(title, { above, below: label && id, actions: close }),
+    h(
+      "div.columns",
+      null,
+      card("Details", null, cardBody(details(connection))),
+      card(
+        "Client properties",
+        null,
+        cardBody(
+          properties.length > 0
+            ? facts(properties.map(([key, value]) => [key, code(plain(value))]))
+            : muted("The client sent none."),
+        ),
+      ),
+    ),
+    channels.length > 0 && card("Channels", null, channelTable(channels)),
+    card(
+      "Consumers",
+      null,
+      consumers.length > 0 ? consumerTable(consumers, "queue") : empty("queue", "No consumers"),
+    ),
+  ];
+}
+
+/** @param {Connection} connection */
+function details(connection) {
+  return facts([
+    ["User", connection.user ? name(connection.user) : muted("anonymous")],
+    ["Login", connection.auth_mechanism],
+    ["Protocol", connection.protocol],
+    ["TLS", connection.ssl ? "Yes" : "No"],
+    ["Connected to", brokerName(connection.node)],
+    ["Opened", dateTime(connection.connected_at)],
+    ["Heartbeat", connection.timeout ? duration(connection.timeout * 1000) : "None"],
+    ["Received", bytes(connection.recv_oct)],
+    ["Sent", bytes(connection.send_oct)],
+  ]);
+}
+
+/** @param {Channel[]} channels */
+function channelTable(channels) {
+  return table(channels, (one) => [one.number], [
+    {
+      title: "Channel",
+      cell: (one) =>
+        chips(
+          one.number,
+          one.confirm && badge("confirms"),
+          one.transactional && badge("transactions"),
+        ),
+    },
+    { title: "Consumers", style: "number", cell: (one) => figure(one.consumer_count) },
+    {
+      title: "Prefetch",
+      style: "number roomy",
+      cell: (one) => (one.prefetch_count ? count(one.prefetch_count) : muted("no limit")),
+    },
+    { title: "Unacked", style: "number", cell: (one) => figure(one.messages_unacknowledged) },
+    {
+      title: "Unconfirmed",
+      style: "number roomy",
+      cell: (one) => figure(one.messages_unconfirmed),
+    },
+  ]);
+}
+
+/**
+ * @param {Connection} connection
+ * @param {Consumer[]} consumers
+ */
+function confirmClose(connection, consumers) {
+  openDialog({
+    title: ["Close ", name(connection.user_provided_name || connection.name), "?"],
+    body: () =>
+      h(
+        "p",
+        null,
+        "This ends ",
+        h("strong", null, counted(consumers.length, "consumer")),
+        " and deletes the connection's exclusive queues with their messages. Other unacked messages return to their queues. The application may reconnect.",
+      ),
+    action: "Close connection",
+    danger: true,
+    submit: async () => {
+      await send("DELETE", api("connections", connection.name));
+      navigate(["connections"]);
+      return "Closed the connection.";
+    },
+  });
+}

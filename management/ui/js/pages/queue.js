@@ -1,0 +1,177 @@
+// One queue: its figures and actions, with tabs for messages, bindings and replicas.
+
+import { bindingTable } from "../components/bindings.js";
+import {
+  button,
+  card,
+  cardBody,
+  empty,
+  facts,
+  heading,
+  loaded,
+  tabs,
+  tiles,
+} from "../components/blocks.js";
+import { historyCharts, historyQuery, rangeSelector } from "../components/history.js";
+import { consumerTable, healthBadge, oldest } from "../components/shared.js";
+import { badge, brokerName, chips, muted, name, pairs } from "../components/text.js";
+import { api, attempt, get } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { bytes, count, duration } from "../core/format.js";
+import { page } from "../core/page.js";
+import { href, parameter } from "../core/router.js";
+import { loadAccess } from "../core/session.js";
+import { openBind } from "../forms/bindings.js";
+import { openMove, openRedrive } from "../forms/moves.js";
+import { openPublish } from "../forms/publish.js";
+import { confirmDeleteQueue, confirmPurge } from "../forms/queues.js";
+import { MessageBrowser } from "./queue-messages.js";
+import { diagnosis, loadElections, replicasTab } from "./queue-replicas.js";
+
+/**
+ * @import { ApiError } from "../core/api.js"
+ * @import { Access, Binding, Election, Explanation, Queue } from "../types.js"
+ */
+
+const TABS = ["overview", "messages", "bindings", "replicas"];
+
+/**
+ * @param {string} vhost
+ * @param {string} queue
+ */
+export function queuePage(vhost, queue) {
+  const browser = new MessageBrowser(vhost, queue);
+  return page(
+    queue,
+    (signal) => load(vhost, queue, signal),
+    (data) => view(data, browser),
+  );
+}
+
+/**
+ * Loads only what the selected tab shows.
+ * @param {string} vhost
+ * @param {string} name
+ * @param {AbortSignal} signal
+ */
+async function load(vhost, name, signal) {
+  const tab = TABS.find((one) => one === parameter("tab")) ?? "overview";
+  /** @type {[Queue, Access, Binding[] | ApiError, Election[] | ApiError]} */
+  const [queue, access, bindings, elections] = await Promise.all([
+    get(api("queues", vhost, name), signal, {
+      allow_unknown: "true",
+      ...(tab === "overview" && historyQuery()),
+    }),
+    loadAccess(vhost, name, signal),
+    tab === "bindings" ? attempt(get(api("queues", vhost, name, "bindings"), signal)) : [],
+    tab === "replicas" ? attempt(loadElections(vhost, name, signal)) : [],
+  ]);
+  const needsDiagnosis = tab === "replicas" || queue.health !== "running";
+  /** @type {Explanation | ApiError | null} */
+  const explanation = needsDiagnosis
+    ? await attempt(get(api("bellwether", "queues", vhost, name, "explain"), signal))
+    : null;
+  return { tab, queue, access, bindings, elections, explanation };
+}
+
+/**
+ * @param {Awaited<ReturnType<typeof load>>} data
+ * @param {MessageBrowser} browser
+ */
+function view({ tab, queue, access, bindings, elections, explanation }, browser) {
+  const above = [
+    h("a", { href: href(["queues"]) }, "Queues"),
+    " in virtual host ",
+    name(queue.vhost),
+  ];
+  const title = h("span.row", null, name(queue.name), healthBadge(queue));
+  return [
+    heading(title, { above, actions: actions(queue, access) }),
+    explanation && diagnosis(explanation),
+    tiles([
+      ["Ready", count(queue.messages_ready)],
+      ["Unacked", count(queue.messages_unacknowledged)],
+      ["Consumers", count(queue.consumers)],
+      ["Size", bytes(queue.message_bytes)],
+      ["Oldest message", duration(oldest(queue))],
+    ]),
+    tabs(
+      TABS.filter((one) => one !== "messages" || access.read),
+      tab,
+    ),
+    tab === "overview" && overviewTab(queue),
+    tab === "messages" && browser.view(queue),
+    tab === "bindings" && bindingsTab(queue, bindings, access),
+    tab === "replicas" && explanation && replicasTab(explanation, elections),
+  ];
+}
+
+/**
+ * @param {Queue} queue
+ * @param {Access} may
+ */
+function actions(queue, may) {
+  return [
+    may.write && button("Publish", () => openPublish(queue.vhost, "", queue.name), "primary"),
+    may.read && button("Move", () => openMove(queue)),
+    may.read && button("Redrive", () => openRedrive(queue)),
+    may.read && button("Purge", () => confirmPurge(queue), "danger"),
+    may.configure && button("Delete", () => confirmDeleteQueue(queue), "danger"),
+  ];
+}
+
+/** @param {Queue} queue */
+function overviewTab(queue) {
+  const consumers = queue.consumer_details ?? [];
+  const none =
+    queue.consumers === 0
+      ? empty(
+          "connection",
+          "No consumers",
+          "Messages wait in this queue until an application consumes them.",
+        )
+      : empty(
+          "connection",
+          "No consumers to show",
+          "They belong to other users, or their brokers did not answer.",
+        );
+  return [
+    h("div.row.spread", null, h("h2", null, "Activity"), rangeSelector()),
+    historyCharts(queue, queue.message_stats),
+    card("Consumers", null, consumers.length > 0 ? consumerTable(consumers, "connection") : none),
+    card("Settings", null, cardBody(settings(queue))),
+  ];
+}
+
+/** @param {Queue} queue */
+function settings(queue) {
+  const { exclusive, auto_delete, policy } = queue;
+  return facts([
+    ["Leader", brokerName(queue.node)],
+    [
+      "Lifetime",
+      exclusive || auto_delete
+        ? chips(exclusive && badge("exclusive"), auto_delete && badge("auto-delete"))
+        : "Until it is deleted",
+    ],
+    ["Arguments", Object.keys(queue.arguments).length > 0 ? pairs(queue.arguments) : muted("None")],
+    [
+      "Policy",
+      policy ? chips(name(policy), pairs(queue.effective_policy_definition)) : muted("None"),
+    ],
+  ]);
+}
+
+/**
+ * @param {Queue} queue
+ * @param {Binding[] | ApiError} bindings
+ * @param {Access} may
+ */
+function bindingsTab({ vhost, name }, bindings, may) {
+  const add = may.write && button("Add binding", () => openBind(vhost, { queue: name }));
+  return card(
+    "Bindings",
+    add,
+    loaded(bindings, (all) => bindingTable(all, "source", may.write)),
+  );
+}

@@ -1,0 +1,207 @@
+// The parts of the API's responses that the UI reads. Only the type checker loads this file.
+
+/** @import { Figure } from "./core/format.js" */
+
+/**
+ * @typedef {Record<string, unknown>} Arguments
+ * @typedef {{ rate?: Figure, samples?: { sample: Figure, rate?: Figure, timestamp: number }[] }} Details
+ * @typedef {{ configure: boolean, write: boolean, read: boolean }} Access
+ * @typedef {{ vhost: string, name: string }} Named
+ * @typedef {{ vhost: string, configure: string, write: string, read: string }} Grant
+ * @typedef {Grant & { user: string }} Permission
+ * @typedef {{ name: string, tags: string[] }} User
+ * @typedef {User & { permissions: Grant[], unrestricted: boolean, csrf_token: string }} Session
+ */
+
+/**
+ * @template T
+ * @typedef {object} Paged
+ * @property {T[]} items
+ * @property {number} page
+ * @property {number} page_count
+ * @property {number} filtered_count
+ * @property {string[]} [unanswered_nodes] Brokers whose rows are missing.
+ */
+
+/**
+ * @typedef {object} MessageStats
+ * @property {Details} [publish_details]
+ * @property {Details} [deliver_get_details]
+ * @property {Details} [ack_details]
+ *
+ * @typedef {object} Lengths
+ * @property {number} [queues_unknown] Queues that a total lacks.
+ * @property {Figure} [messages]
+ * @property {Figure} [messages_ready]
+ * @property {Figure} [messages_unacknowledged]
+ * @property {Details} [messages_ready_details]
+ * @property {Details} [messages_unacknowledged_details]
+ *
+ * @typedef {object} Totals
+ * @property {MessageStats} [message_stats]
+ * @property {{ queues: number, consumers: Figure, connections: Figure }} [object_totals]
+ * @property {string[]} [unanswered_nodes]
+ *
+ * @typedef {Totals & { queue_totals?: Lengths }} Overview
+ * @typedef {Totals & Lengths & { name: string, description?: string }} VirtualHost
+ */
+
+/**
+ * @typedef {object} QueueFields
+ * @property {string} health
+ * @property {string | null} [node]
+ * @property {boolean} exclusive
+ * @property {boolean} auto_delete
+ * @property {Arguments} arguments
+ * @property {string | null} [policy]
+ * @property {Arguments} [effective_policy_definition]
+ * @property {Figure} [consumers]
+ * @property {Figure} [message_bytes]
+ * @property {Figure} [head_message_age] Of the oldest message, in seconds.
+ * @property {MessageStats} [message_stats]
+ * @property {Consumer[]} [consumer_details]
+ *
+ * @typedef {Named & Lengths & QueueFields} Queue
+ *
+ * @typedef {object} Consumer
+ * @property {string} consumer_tag
+ * @property {Named} queue
+ * @property {{ connection_name: string, number?: Figure, user?: string }} channel_details
+ * @property {number} prefetch_count
+ * @property {boolean} ack_required
+ * @property {boolean} active
+ * @property {Figure} [messages_unacknowledged]
+ */
+
+/**
+ * @typedef {object} Exchange
+ * @property {string} vhost
+ * @property {string} name
+ * @property {string} type
+ * @property {boolean} internal
+ * @property {boolean} auto_delete
+ * @property {Arguments} arguments
+ * @property {string | null} [policy]
+ *
+ * @typedef {{ destination_type: "queue" | "exchange", destination: string }} Destination
+ *
+ * @typedef {object} BindingFields
+ * @property {string} vhost
+ * @property {string} source
+ * @property {string} routing_key
+ * @property {Arguments} arguments
+ * @property {string} properties_key
+ *
+ * @typedef {Destination & BindingFields} Binding
+ * @typedef {{ exchange: string, matched: Destination[], alternate: string | null }} Routing
+ * @typedef {{ queues: string[], steps: Routing[] }} RoutingTest
+ * @typedef {Named & { pattern: string, "apply-to": string, priority: number, definition: Arguments }} Policy
+ */
+
+/**
+ * @typedef {object} Connection
+ * @property {string} name
+ * @property {string} vhost
+ * @property {string | null} user
+ * @property {string} node
+ * @property {string} state
+ * @property {string} protocol
+ * @property {boolean} ssl
+ * @property {number} channels
+ * @property {number} connected_at
+ * @property {number} timeout
+ * @property {string | null} [auth_mechanism]
+ * @property {string | null} [user_provided_name]
+ * @property {Figure} [recv_oct]
+ * @property {Figure} [send_oct]
+ * @property {Arguments} client_properties
+ *
+ * @typedef {object} Channel
+ * @property {number} number
+ * @property {boolean} confirm
+ * @property {boolean} transactional
+ * @property {number} prefetch_count
+ * @property {number} consumer_count
+ * @property {Figure} messages_unacknowledged
+ * @property {Figure} messages_unconfirmed
+ */
+
+/**
+ * @typedef {object} Issue
+ * @property {"critical" | "warning"} severity
+ * @property {string} text
+ * @property {number} count
+ * @property {Named[]} queues
+ *
+ * @typedef {object} Broker
+ * @property {number} id
+ * @property {boolean} live
+ * @property {boolean} responds
+ * @property {string | null} address
+ * @property {string | null} version
+ * @property {number} leaderships
+ * @property {number} replicas
+ * @property {"leaderships" | "replicas" | null} drain
+ * @property {Figure} uptime_ms
+ * @property {Figure} connections
+ * @property {Figure} memory_used
+ * @property {Figure} memory_limit
+ * @property {Figure} disk_free
+ *
+ * @typedef {{ coordinator_connected: boolean, serving: number, brokers: Broker[] }} Cluster
+ *
+ * @typedef {object} Election
+ * @property {string} vhost
+ * @property {string} queue
+ * @property {number} epoch
+ * @property {number} at_ms
+ * @property {number | null} from
+ * @property {number} to
+ * @property {string} cause
+ * @property {string | null} reason
+ * @property {number} took_ms
+ */
+
+/**
+ * @typedef {object} Replica
+ * @property {number} broker
+ * @property {string} role
+ * @property {boolean} in_sync
+ * @property {Figure} lag
+ * @property {Figure} log_end
+ * @property {Figure} committed
+ *
+ * @typedef {object} Explanation
+ * @property {string} verdict
+ * @property {string} summary
+ * @property {string[]} problems
+ * @property {string[]} advice
+ * @property {number} min_isr
+ * @property {Replica[]} replicas
+ *
+ * @typedef {object} Message
+ * @property {number} offset
+ * @property {number} time_ms
+ * @property {string} exchange
+ * @property {string} routing_key
+ * @property {boolean} redelivered
+ * @property {number} requeues
+ * @property {number} bytes
+ * @property {boolean} truncated
+ * @property {Arguments} properties
+ * @property {Record<string, string>} headers
+ * @property {{ queue: string, reason: string } | null} death
+ * @property {string} [body_text]
+ * @property {string} [body_hex]
+ * @property {string | null} [body_decoded]
+ *
+ * @typedef {object} MoveReport
+ * @property {Record<string, number>} moved
+ * @property {Record<string, number>} missing
+ * @property {number} unknown
+ * @property {string | null} error
+ * @property {number | null} next
+ * @property {number | null} until
+ */
+
+export {};
