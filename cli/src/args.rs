@@ -79,7 +79,8 @@ pub enum Command {
     Cluster(ClusterArgs),
     /// Back up a virtual host's definitions, or with --data its messages, to a file
     Backup(BackupArgs),
-    /// Restore missing definitions, or with --data messages, from a backup; conflicts are refused
+    /// Restore missing definitions, or with --data messages, from a backup, or import RabbitMQ's
+    /// definitions; conflicts are refused
     Restore(RestoreArgs),
     /// Move waiting messages from RabbitMQ or another AMQP 0-9-1 broker
     Migrate(Box<MigrateArgs>),

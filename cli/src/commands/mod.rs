@@ -91,6 +91,11 @@ pub struct ClientArgs {
 impl ClientArgs {
     /// Connects to the cluster.
     pub async fn client(&self) -> Result<Client, Failure> {
+        self.connect(self.builder()?).await
+    }
+
+    /// The client's settings. May ask for the password.
+    pub fn builder(&self) -> Result<bellwether_client::ClientBuilder, Failure> {
         // Check the whole list, because a comma in a password splits it over several addresses.
         let addresses = self.connect.join(",");
         if addresses.contains('@') {
@@ -107,11 +112,18 @@ impl ClientArgs {
             Some(tls) => builder.tls(tls),
             None => builder,
         };
-        let builder = match self.login.credentials()? {
+        Ok(match self.login.credentials()? {
             Some((user, password)) => builder.login(user, password),
             None if self.login.external => builder.login_by_certificate(),
             None => builder,
-        };
+        })
+    }
+
+    /// Connects with the settings of [`ClientArgs::builder`].
+    pub async fn connect(
+        &self,
+        builder: bellwether_client::ClientBuilder,
+    ) -> Result<Client, Failure> {
         builder.connect(&self.connect).await.map_err(|error| match Failure::from(error) {
             Failure::NotDone(why) => Failure::NotDone(self.login.without_password(why)),
             other => other,

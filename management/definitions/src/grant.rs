@@ -6,6 +6,9 @@ use serde_json::{Value, json};
 use crate::json::{Fields, Invalid};
 use crate::pattern;
 
+/// The field of an export that marks a grant with Bellwether's rule for the default exchange.
+pub(crate) const NATIVE: &str = "bellwether_native";
+
 /// Reads `configure`, `write` and `read`. An empty pattern permits nothing in either broker.
 ///
 /// # Errors

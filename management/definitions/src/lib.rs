@@ -1,16 +1,30 @@
 //! RabbitMQ's definitions format: conversion of single objects, which the HTTP API shares, and
 //! import and export of whole documents.
+//!
+//! An import has three steps. [`Document::parse`] validates the file alone. [`Import::plan`]
+//! compares it with the cluster and checks every change. Only [`Import::apply`] changes anything.
 
 pub mod binding;
+mod cluster;
+mod document;
 mod exchange;
+mod export;
 pub mod grant;
+mod import;
 mod json;
 pub mod pattern;
 pub mod policy;
 mod queue;
+mod report;
+pub mod text;
 pub mod user;
 pub mod vhost;
 
+pub use cluster::{Cluster, Error};
+pub use document::Document;
 pub use exchange::Exchange;
+pub use export::{export_cluster, export_virtual_host};
+pub use import::{Existing, Import, Login};
 pub use json::{Difference, Invalid, table};
 pub use queue::Queue;
+pub use report::{Action, Change, Kind, Note, Object, Report};

@@ -218,3 +218,37 @@ impl Reader<'_> {
         self.remarks.push(format!("{key} has no effect: {why}"));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_policy_is_shown_as_it_was_given_and_keys_without_effect_are_named() {
+        let body = json!({
+            "vhost": "/", "name": "p", "pattern": "^a", "apply-to": "quorum_queues", "priority": 70_000,
+            "definition": {"ha-mode": "all", "message-ttl": 0, "alternate-exchange": "x", "max-length": 5},
+        });
+        let ParsedPolicy { details, remarks } = parse("p", &body).unwrap();
+        assert_eq!(to_json(&details, &VirtualHost::default()), body);
+        assert_eq!(
+            json!(definition(&details.policy.options)),
+            json!({"message-ttl": 1, "max-length": 5})
+        );
+        let keys: Vec<_> = remarks.iter().filter_map(|remark| remark.split(' ').next()).collect();
+        assert_eq!(keys, ["alternate-exchange", "ha-mode", "message-ttl", "priority"]);
+    }
+
+    #[test]
+    fn every_supported_key_converts_in_both_directions() {
+        let keys = json!({
+            "message-ttl": 1, "expires": 2, "max-length": 3, "max-length-bytes": 4,
+            "overflow": "reject-publish", "delivery-limit": -1, "dead-letter-exchange": "",
+            "dead-letter-routing-key": "dead", "alternate-exchange": "lost",
+        });
+        let parsed = parse("p", &json!({"pattern": "", "definition": keys})).unwrap();
+        assert_eq!(parsed.remarks, [""; 0]);
+        let shown = to_json(&parsed.details.policy.into(), &VirtualHost::default());
+        assert_eq!((&shown["definition"], &shown["apply-to"]), (&keys, &json!("all")));
+    }
+}

@@ -11,6 +11,9 @@ use crate::json::{self, Difference, Fields, Invalid, first_difference, present, 
 
 const TYPE: &str = "x-queue-type";
 
+/// The field of an export with the arguments that RabbitMQ would refuse for the queue's type.
+pub(crate) const OWN_ARGUMENTS: &str = "bellwether_arguments";
+
 /// The delivery limit that a dead-letter exchange implies.
 const DELIVERY_LIMIT_WITH_DEAD_LETTERS: u32 = 20;
 
@@ -44,6 +47,7 @@ impl Queue {
     pub fn parse(name: &str, host: &VirtualHost, body: &Value) -> Result<Queue, Invalid> {
         let fields = Fields::of(body)?;
         let mut arguments = fields.object("arguments")?;
+        arguments.extend(fields.object(OWN_ARGUMENTS)?);
         normalize(&mut arguments);
         if let Some(kind) = fields.text("type")?.filter(|kind| *kind != "classic") {
             arguments.entry(TYPE).or_insert_with(|| kind.into());
@@ -165,4 +169,45 @@ fn equivalent_arguments(options: &QueueOptions) -> Map<String, Value> {
         ),
         ("x-single-active-consumer", options.single_active_consumer.then_some(true).into()),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(arguments: &Value) -> Queue {
+        Queue::parse("q", &VirtualHost::default(), &json!({ "arguments": arguments })).unwrap()
+    }
+
+    #[test]
+    fn a_native_queue_is_shown_with_the_arguments_that_declare_it() {
+        for arguments in [
+            json!({}),
+            json!({"x-dead-letter-exchange": "dead"}),
+            json!({"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "k", "x-delivery-limit": -1}),
+            json!({"x-message-ttl": 1, "x-expires": 2, "x-max-length": 3, "x-max-length-bytes": 4}),
+            json!({"x-overflow": "reject-publish", "x-max-priority": 5, "x-delivery-limit": 20}),
+            json!({"x-single-active-consumer": true}),
+        ] {
+            let declared = parse(&arguments);
+            assert_eq!(
+                Queue::existing(declared.name.clone(), declared.options.clone(), None),
+                declared
+            );
+        }
+    }
+
+    #[test]
+    fn only_what_an_amqp_redeclare_compares_is_a_difference() {
+        let plain = parse(&json!({}));
+        assert_eq!(
+            parse(&json!({"x-queue-type": "quorum", "x-queue-mode": "lazy"})).difference(&plain),
+            None
+        );
+        let difference = parse(&json!({"x-max-length": 3})).difference(&plain).unwrap();
+        assert_eq!(
+            difference.inequivalent("queue 'q'"),
+            "inequivalent arg 'x-max-length' for queue 'q': received '3' but current is none"
+        );
+    }
 }

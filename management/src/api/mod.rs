@@ -7,6 +7,7 @@ mod absent;
 mod bellwether;
 mod bindings;
 mod clients;
+mod definitions;
 mod exchanges;
 mod figures;
 mod health;
@@ -53,6 +54,7 @@ fn all_routes() -> Vec<Route> {
         users::routes(),
         clients::routes(),
         bellwether::routes(),
+        definitions::routes(),
         absent::routes(),
     ];
     groups.into_iter().flatten().collect()

@@ -27,9 +27,7 @@ use super::writes::{Decision, REQUEST_TIMEOUT};
 use super::{auto_delete, exchanges, queue_limits};
 use crate::metadata::Catalog;
 
-/// Maximum number of policies per virtual host. A policy change matches every name against all of
-/// them.
-pub const POLICIES_MAX: usize = 100;
+pub use bellwether_coordinator::records::POLICIES_MAX;
 
 /// Longest source of a policy, in bytes. All policies of a virtual host share one document.
 const SOURCE_BYTES_MAX: usize = 4_096;

@@ -88,7 +88,13 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let in_file = |why: String| Failure::Usage(format!("{}: {why}", args.file.display()));
     let text = read_file(&args.file).map_err(|error| in_file(error.to_string()))?;
+    if bellwether_definitions::Document::is_rabbitmq(&text) {
+        return super::rabbitmq::restore(&args, &text).await;
+    }
     let wanted = parse(&text).map_err(in_file)?;
+    if args.replace && !args.users {
+        return Err(Failure::usage("--replace overwrites users, so it needs --users"));
+    }
     if wanted.virtual_host != args.client.vhost.as_str() {
         return Err(in_file(format!(
             "the backup is of virtual host {}, not {}: pass --vhost {}",

@@ -2,6 +2,7 @@
 
 pub mod data;
 pub mod definitions;
+mod rabbitmq;
 mod users;
 
 use std::path::PathBuf;
@@ -36,7 +37,7 @@ pub struct BackupArgs {
 /// Flags of `restore`.
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// File written by `backup`
+    /// File written by `backup`, or definitions exported from RabbitMQ
     file: PathBuf,
     /// Show what would be restored without changing anything
     #[arg(long)]
@@ -51,11 +52,12 @@ pub struct RestoreArgs {
     /// With --data: allow non-empty queues, and append after their existing messages
     #[arg(long, requires = "data")]
     append: bool,
-    /// Also restore the users in the backup
+    /// Also restore the users in the backup. Those in RabbitMQ's definitions are always imported
     #[arg(long, conflicts_with = "data")]
     users: bool,
-    /// With --users: overwrite existing users that differ from the backup
-    #[arg(long, requires = "users")]
+    /// With --users: overwrite existing users that differ from the backup. With RabbitMQ's
+    /// definitions: overwrite users, permissions, policies and virtual hosts that differ
+    #[arg(long, conflicts_with = "data")]
     replace: bool,
     #[command(flatten)]
     client: ClientArgs,

@@ -357,7 +357,7 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
     if data::is_data(text) {
         return Err("this is a data backup: restore it with --data".to_owned());
     }
-    let text = &syntax::decode(text)?;
+    let text = &bellwether_definitions::text::decode(text)?;
     // Parse the format version first, because a newer format may have a different schema.
     #[derive(Deserialize)]
     struct Versioned {

@@ -1,0 +1,199 @@
+//! A definitions file, validated and converted without asking the cluster.
+
+mod accounts;
+mod sections;
+#[cfg(test)]
+mod tests;
+mod topology;
+mod unsupported;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellwether_client::{
+    Destination, ExchangeName, Grant, PolicyDetails, PolicyName, QueueName, UserName, VirtualHost,
+    VirtualHostOptions,
+};
+use serde::de::IgnoredAny;
+use serde_json::Value;
+
+use self::sections::{SECTIONS, Section, Target};
+use crate::json::{Fields, Invalid, expected};
+use crate::report::{Kind, Note, Object, bulleted};
+use crate::user::User;
+use crate::{Exchange, Queue, text, vhost};
+
+/// Only the broker creates queues and exchanges whose names begin with this.
+pub(crate) const RESERVED_PREFIX: &str = "amq.";
+
+/// The largest file. Parsed JSON takes up to 16 times the size of its text.
+const FILE_BYTES_MAX: usize = 64 << 20;
+
+/// A valid definitions file.
+#[derive(Default)]
+pub struct Document {
+    pub(crate) hosts: BTreeMap<VirtualHost, Host>,
+    pub(crate) users: BTreeMap<UserName, User>,
+    pub(crate) grants: BTreeMap<(UserName, VirtualHost), Grant>,
+    pub(crate) notes: Vec<Note>,
+}
+
+/// What a file defines in one virtual host.
+#[derive(Default)]
+pub(crate) struct Host {
+    pub options: Option<VirtualHostOptions>,
+    pub policies: BTreeMap<PolicyName, PolicyDetails>,
+    pub exchanges: BTreeMap<ExchangeName, Exchange>,
+    pub queues: BTreeMap<QueueName, Queue>,
+    pub bindings: Vec<BindingRow>,
+    /// The queues and exchanges that are left out, so that their bindings are too.
+    pub skipped: BTreeSet<Destination>,
+}
+
+/// A binding. Its arguments depend on the type of its source, which may exist only in the cluster.
+pub(crate) struct BindingRow {
+    pub object: Object,
+    pub source: ExchangeName,
+    pub destination: Destination,
+    pub body: Value,
+}
+
+impl Document {
+    /// Whether `file` is in RabbitMQ's format rather than a backup of Bellwether.
+    #[must_use]
+    pub fn is_rabbitmq(file: &[u8]) -> bool {
+        let keys = text::decode(file)
+            .ok()
+            .and_then(|text| serde_json::from_str::<BTreeMap<String, IgnoredAny>>(&text).ok());
+        keys.is_some_and(|keys| {
+            !keys.contains_key("format")
+                && !keys.contains_key("virtual_host")
+                && keys.keys().any(|key| sections::is_known(key))
+        })
+    }
+
+    /// Reads a file. With `into`, only that virtual host is imported, without users and
+    /// permissions: from a file that describes one virtual host, whatever its name, and otherwise
+    /// the part that has this name.
+    ///
+    /// # Errors
+    /// [`Invalid`] lists the mistakes with their places.
+    pub fn parse(file: &[u8], into: Option<&VirtualHost>) -> Result<Document, Invalid> {
+        if file.len() > FILE_BYTES_MAX {
+            let why = format!("the file has more than {} MiB; split it", FILE_BYTES_MAX >> 20);
+            return Err(Invalid(why));
+        }
+        let root = text::decode(file).and_then(|text| text::parse_json(&text));
+        let root = root.map_err(|why| Invalid(format!("not valid JSON: {why}")))?;
+        let root = Fields::of(&root).map_err(|error| error.at("the document"))?;
+        if root.get("format").is_some() && root.get("virtual_host").is_some() {
+            let why = "this is a backup, not RabbitMQ's format; use `bellwether restore`";
+            return Err(Invalid(why.to_owned()));
+        }
+        let target = Target::new(root, into)?;
+        let mut reader = Reader { document: Document::default(), target, problems: Vec::new() };
+        reader.read_root(root)?;
+        for section in &SECTIONS {
+            reader.read_section(root, section);
+        }
+        match reader.problems.is_empty() {
+            true => Ok(reader.document),
+            false => Err(Invalid(bulleted(
+                "nothing was imported because the definitions are invalid:",
+                &reader.problems,
+            ))),
+        }
+    }
+}
+
+struct Reader {
+    document: Document,
+    target: Target,
+    problems: Vec<String>,
+}
+
+impl Reader {
+    /// Reads what lies outside the sections. A per-vhost export describes its virtual host there.
+    fn read_root(&mut self, root: Fields<'_>) -> Result<(), Invalid> {
+        for key in root.0.keys().filter(|key| !sections::is_known(key) && !text::is_comment(key)) {
+            let section = Object::new(Kind::Other("section"), None, key);
+            self.note(section.skipped("RabbitMQ's format has no such section"));
+        }
+        if root.get("original_vhost_name").is_some() {
+            let host = self.target.default_host().clone();
+            let about = serde_json::json!({ "metadata": root.get("metadata") });
+            self.host(&host).options = vhost::parse(&about)?;
+            self.note_limits(Object::new(Kind::VirtualHost, None, &host), root);
+        }
+        Ok(())
+    }
+
+    fn read_section(&mut self, root: Fields<'_>, section: &Section) {
+        let rows = match root.get(section.name) {
+            None => return,
+            Some(Value::Array(rows)) => rows,
+            Some(Value::Object(empty)) if empty.is_empty() => return,
+            Some(other) => return self.problems.push(expected("a list", other).at(section.name).0),
+        };
+        for (index, row) in rows.iter().enumerate() {
+            if let Err(error) = self.read_row(section, row) {
+                let name = row[section.name_field].as_str().map(|name| format!(" ({name:.80?})"));
+                let place = format!("{}[{index}]{}", section.name, name.unwrap_or_default());
+                self.problems.push(error.at(place).0);
+            }
+        }
+    }
+
+    fn read_row(&mut self, section: &Section, row: &Value) -> Result<(), Invalid> {
+        let fields = Fields::of(row)?;
+        if fields.0.keys().all(|key| text::is_comment(key)) && !fields.0.is_empty() {
+            return Ok(());
+        }
+        let name = fields.required(section.name_field)?;
+        let (host, is_selected) = self.target.place(section, fields)?;
+        let object = Object::new(section.kind, section.has_host().then_some(&host), name);
+        if !is_selected {
+            let why =
+                format!("only the topology of vhost {:?} is imported", self.target.default_host());
+            self.note(object.skipped(why));
+            return Ok(());
+        }
+        if let Some(unknown) = section.unknown_fields(fields) {
+            self.note(object.clone().remark(format!("ignored the unknown fields {unknown}")));
+        }
+        (section.read)(self, Row { object, host, value: row, fields })
+    }
+
+    fn host(&mut self, host: &VirtualHost) -> &mut Host {
+        self.document.hosts.entry(host.clone()).or_default()
+    }
+
+    fn note(&mut self, note: Note) {
+        self.document.notes.push(note);
+    }
+}
+
+/// One entry of a section.
+struct Row<'a> {
+    object: Object,
+    /// The virtual host that the entry belongs to or describes.
+    host: VirtualHost,
+    value: &'a Value,
+    fields: Fields<'a>,
+}
+
+/// Adds a definition. A file may repeat one, but not contradict it.
+fn insert_once<K: Ord, V: PartialEq>(
+    map: &mut BTreeMap<K, V>,
+    key: K,
+    value: V,
+) -> Result<(), Invalid> {
+    match map.entry(key) {
+        Entry::Vacant(free) => drop(free.insert(value)),
+        Entry::Occupied(earlier) if *earlier.get() == value => {}
+        Entry::Occupied(_) => {
+            return Err(Invalid("an earlier entry defines it differently; remove one".to_owned()));
+        }
+    }
+    Ok(())
+}

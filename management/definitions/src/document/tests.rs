@@ -1,0 +1,139 @@
+//! Tests of reading definitions files.
+
+use serde_json::json;
+
+use super::*;
+
+const FILE: &str = include_str!("../../fixtures/hand-edited.json");
+
+fn host(name: &str) -> VirtualHost {
+    VirtualHost::new(name).unwrap()
+}
+
+fn parse(file: &Value, into: Option<&str>) -> Result<Document, Invalid> {
+    Document::parse(file.to_string().as_bytes(), into.map(host).as_ref())
+}
+
+fn queues(document: &Document) -> Vec<String> {
+    let all = document.hosts.iter();
+    all.flat_map(|(host, it)| it.queues.keys().map(move |name| format!("{host} {name}"))).collect()
+}
+
+fn may_write(document: &Document, name: &str) -> bool {
+    let grant = document.grants.values().next().unwrap();
+    bellwether_coordinator::users::Pattern::new(&grant.permissions.write).unwrap().permits(name)
+}
+
+#[test]
+fn a_hand_edited_file_is_read_with_defaults_and_loose_types() {
+    let file = format!("\u{FEFF}{}", FILE.replace('\n', "\r\n"));
+    assert!(Document::is_rabbitmq(file.as_bytes()));
+    let document = Document::parse(file.as_bytes(), None).unwrap();
+    assert_eq!(queues(&document), ["plant readings", "shop orders.dead", "shop orders.new"]);
+    let shop = &document.hosts[&host("shop")];
+    let queue = shop.queues.values().last().unwrap();
+    assert_eq!(json!(queue.arguments), json!({"x-queue-type": "quorum", "x-message-ttl": 60_000}));
+    assert!(queue.durable && queue.options.limits.message_ttl_ms == Some(60_000));
+    assert_eq!(shop.policies.values().last().unwrap().policy.options.limits.max_length, Some(100));
+    let ops = document.users.values().next().unwrap();
+    assert_eq!(ops.tags.as_deref().unwrap(), ["monitoring", "policymaker"]);
+}
+
+#[test]
+fn what_has_no_equivalent_is_named_without_its_passwords() {
+    let notes = Document::parse(FILE.as_bytes(), None).unwrap().notes;
+    let named = |skipped| -> Vec<String> {
+        let notes = notes.iter().filter(|note| note.skipped == skipped);
+        notes.map(|note| format!("{} {}", note.object.kind.name(), note.object.name)).collect()
+    };
+    let skipped = [
+        "topic permission sensor",
+        "global parameter cluster_name",
+        "shovel to-archive",
+        "operator policy cap",
+        "exchange later",
+        "queue history",
+    ];
+    assert_eq!(named(true), skipped);
+    assert_eq!(named(false), ["user ops", "policy short", "policy mirrored"]);
+    assert!(!format!("{notes:?}").contains("iris"));
+}
+
+#[test]
+fn a_backup_is_not_taken_for_rabbitmqs_format() {
+    for other in [r#"{"format": 1, "queues": {}}"#, r#"{"name": "x"}"#, "[]", "{", ""] {
+        assert!(!Document::is_rabbitmq(other.as_bytes()), "{other}");
+    }
+}
+
+#[test]
+fn every_mistake_is_named_with_its_place() {
+    let file = json!({
+        "users": [{"name": "u", "password": 12345}, {"name": "v", "password_hash": "${secret}"}],
+        "permissions": [{"user": "u", "vhost": "/", "configure": "", "write": "(a)\\1", "read": ""}],
+        "policies": {"name": "p"},
+        "queues": [{"name": "q"}, {"name": "q", "durable": false}, {}, {"name": "r", "arguments": {"x-expires": "soon"}}],
+    });
+    let Invalid(error) = parse(&file, None).err().unwrap();
+    for part in [
+        r#"users[0] ("u"): "password": expected a string, found a number"#,
+        r#"users[1] ("v"): the password hash is not base64"#,
+        r#"permissions[0] ("u"): the pattern "(a)\\1" is not supported"#,
+        "policies: expected a list, found an object",
+        r#"queues[1] ("q"): an earlier entry defines it differently"#,
+        r#"queues[2]: "name" is missing"#,
+        r#"queues[3] ("r"): invalid arg 'x-expires'"#,
+    ] {
+        assert!(error.contains(part), "{part}: {error}");
+    }
+    assert!(!error.contains("12345") && !error.contains("secret"), "{error}");
+}
+
+#[test]
+fn a_repeated_section_is_refused_and_unknown_keys_are_noted() {
+    let Invalid(error) = Document::parse(br#"{"queues": [], "queues": []}"#, None).err().unwrap();
+    assert!(error.contains("\"queues\" appears twice at line 1"), "{error}");
+    let file = json!({"queue": [], "queues": [{"name": "q", "autoDelete": true, "//": "x"}]});
+    let notes = parse(&file, None).unwrap().notes;
+    assert_eq!(notes[0].object.name, "queue");
+    assert_eq!(notes[1].text, "ignored the unknown fields \"autoDelete\"");
+}
+
+#[test]
+fn a_per_vhost_file_goes_to_the_chosen_or_the_original_virtual_host() {
+    let mut file = json!({"queues": [{"name": "q"}]});
+    assert_eq!(queues(&parse(&file, None).unwrap()), ["/ q"]);
+    file["original_vhost_name"] = "old".into();
+    assert_eq!(queues(&parse(&file, None).unwrap()), ["old q"]);
+    file["queues"][0]["vhost"] = "old".into();
+    assert_eq!(queues(&parse(&file, Some("new")).unwrap()), ["new q"]);
+}
+
+#[test]
+fn choosing_a_virtual_host_imports_neither_users_nor_other_hosts() {
+    let document = Document::parse(FILE.as_bytes(), Some(&host("plant"))).unwrap();
+    assert_eq!(queues(&document), ["plant readings"]);
+    assert!(document.users.is_empty() && document.grants.is_empty() && document.hosts.len() == 1);
+    assert!(Document::parse(FILE.as_bytes(), Some(&host("third"))).is_err());
+}
+
+#[test]
+fn topic_permissions_take_their_exchanges_out_of_the_grant() {
+    let topic = |exchange: String, write| json!({"user": "u", "vhost": "/", "exchange": exchange, "write": write, "read": ".*"});
+    let mut topics: Vec<Value> = (0..20).map(|n| topic(format!("app.{n}"), "^a")).collect();
+    topics.push(topic("app.open".to_owned(), ".*"));
+    let grant = json!({"user": "u", "vhost": "/", "configure": "", "write": "^x|pp", "read": ".*"});
+    let document =
+        parse(&json!({"permissions": [grant], "topic_permissions": topics}), None).unwrap();
+    assert!(["app.0", "app.19", "other"].iter().all(|name| !may_write(&document, name)));
+    assert!(["app.open", "app.20", "appx0", "x"].iter().all(|name| may_write(&document, name)));
+    assert_eq!(document.grants.values().next().unwrap().permissions.read, ".*");
+}
+
+#[test]
+fn a_placeholder_hash_gives_no_password() {
+    let document =
+        parse(&json!({"users": [{"name": "u", "password_hash": "REDACTED"}]}), None).unwrap();
+    assert!(document.users.values().all(|user| user.password.is_none()));
+    assert!(document.notes[0].text.starts_with("the password hash has 6 bytes"));
+}

@@ -1,0 +1,190 @@
+//! Export in a form that both RabbitMQ 4 and [`crate::Import`] accept.
+
+use bellwether_client::{Account, Destination, PolicyDetails, VirtualHost, VirtualHostSummary};
+use serde_json::{Map, Value, json};
+
+use crate::cluster::{Cluster, Error, Snapshot};
+use crate::document::RESERVED_PREFIX;
+use crate::queue::OWN_ARGUMENTS;
+use crate::{Exchange, Queue, binding, grant, policy, user, vhost};
+
+/// The RabbitMQ release whose format is written. Importers choose the default password hash by it.
+const FORMAT_VERSION: &str = "4.2.0";
+
+/// The sections whose objects belong to a virtual host.
+const HOST_SECTIONS: [&str; 4] = ["policies", "queues", "exchanges", "bindings"];
+
+/// Arguments that RabbitMQ refuses on a classic queue, on a quorum queue, and on both.
+const QUORUM_ONLY: [&str; 5] = [
+    "x-delivery-limit",
+    "x-quorum-initial-group-size",
+    "x-dead-letter-strategy",
+    "x-max-in-memory-length",
+    "x-max-in-memory-bytes",
+];
+const CLASSIC_ONLY: [&str; 4] =
+    ["x-max-priority", "x-queue-mode", "x-queue-version", "x-queue-master-locator"];
+const STREAM_ONLY: [&str; 3] =
+    ["x-max-age", "x-stream-max-segment-size-bytes", "x-initial-cluster-size"];
+
+/// All definitions, including the users with their password hashes.
+///
+/// # Errors
+/// [`Error`] if the cluster cannot be read, or does not send password hashes on this connection.
+pub async fn export_cluster(cluster: &impl Cluster) -> Result<Value, Error> {
+    let client = cluster.client(&VirtualHost::default()).await.map_err(Error::Unreadable)?;
+    let accounts = client.accounts(true).await?;
+    if accounts.iter().any(|account| account.has_password && account.secret.is_none()) {
+        let why = "password hashes are exported only over TLS or loopback";
+        return Err(Error::Refused(why.to_owned()));
+    }
+    let mut hosts = client.virtual_hosts().await?;
+    hosts.retain(|host| !host.deleting);
+    let mut sections: [Vec<Value>; 4] = Default::default();
+    for host in &hosts {
+        let found = read_sections(cluster, host).await?;
+        sections.iter_mut().zip(found).for_each(|(all, rows)| all.extend(rows));
+    }
+    let mut document = header("cluster", sections);
+    document["users"] = accounts.iter().map(user::to_json).collect();
+    document["vhosts"] =
+        hosts.iter().map(|host| vhost::to_json(&host.name, &host.options)).collect();
+    document["permissions"] = accounts.iter().flat_map(permissions).collect();
+    document["topic_permissions"] = json!([]);
+    document["global_parameters"] = json!([]);
+    Ok(document)
+}
+
+/// The policies, queues, exchanges and bindings of one virtual host.
+///
+/// # Errors
+/// [`Error`] if the cluster cannot be read.
+pub async fn export_virtual_host(
+    cluster: &impl Cluster,
+    host: &VirtualHostSummary,
+) -> Result<Value, Error> {
+    let mut sections = read_sections(cluster, host).await?;
+    for row in sections.iter_mut().flatten().filter_map(Value::as_object_mut) {
+        row.remove("vhost");
+    }
+    let mut document = header("single_virtual_host", sections);
+    document["original_vhost_name"] = host.name.as_str().into();
+    document["metadata"] = vhost::to_json(&host.name, &host.options)["metadata"].take();
+    Ok(document)
+}
+
+fn header(format: &str, sections: [Vec<Value>; 4]) -> Value {
+    let mut document = json!({
+        "rabbit_version": FORMAT_VERSION,
+        "rabbitmq_version": FORMAT_VERSION,
+        "product_name": "Bellwether",
+        "product_version": env!("CARGO_PKG_VERSION"),
+        "rabbitmq_definition_format": format,
+        "parameters": [],
+    });
+    for (name, rows) in HOST_SECTIONS.into_iter().zip(sections) {
+        document[name] = rows.into();
+    }
+    document
+}
+
+fn permissions(account: &Account) -> impl Iterator<Item = Value> {
+    account.grants.iter().map(|one| {
+        let mut row = grant::to_json(&account.user, one);
+        if one.rabbitmq.is_none() {
+            row[grant::NATIVE] = true.into();
+        }
+        row
+    })
+}
+
+/// The rows of [`HOST_SECTIONS`]. Names with the reserved prefix cannot be declared, so they are
+/// left out, as are the bindings that would miss one of their ends.
+async fn read_sections(
+    cluster: &impl Cluster,
+    summary: &VirtualHostSummary,
+) -> Result<[Vec<Value>; 4], Error> {
+    let host = &summary.name;
+    let client = cluster.client(host).await.map_err(Error::Unreadable)?;
+    let Snapshot { policies, mut exchanges, mut queues, bindings, .. } =
+        Snapshot::read(&client).await?;
+    exchanges.retain(|name, _| !name.as_str().starts_with(RESERVED_PREFIX));
+    queues.retain(|name, _| !name.as_str().starts_with(RESERVED_PREFIX));
+    let has_exchange =
+        |name| exchanges.contains_key(name) || Exchange::standard(name.as_str()).is_some();
+    let kept = bindings.iter().filter(|one| {
+        has_exchange(&one.exchange)
+            && match &one.destination {
+                Destination::Queue(name) => queues.contains_key(name),
+                Destination::Exchange(name) => has_exchange(name),
+            }
+    });
+    let default_type = summary.options.default_queue_type.as_deref().unwrap_or("classic");
+    Ok([
+        policies.values().map(|one| exported_policy(one, host)).collect(),
+        queues.values().map(|one| exported_queue(one, host, default_type)).collect(),
+        exchanges.values().map(|one| one.to_json(host)).collect(),
+        kept.map(|one| binding::to_json(one, host)).collect(),
+    ])
+}
+
+/// A policy with only the keys that are in effect, because RabbitMQ 4 refuses others such as
+/// `ha-mode`. It also refuses an empty definition, so that one states a default.
+pub(crate) fn exported_policy(details: &PolicyDetails, host: &VirtualHost) -> Value {
+    let mut definition = policy::definition(&details.policy.options);
+    if definition.is_empty() {
+        definition.insert("queue-leader-locator".to_owned(), "client-local".into());
+    }
+    let mut row = policy::to_json(details, host);
+    row["definition"] = definition.into();
+    row
+}
+
+/// Every argument works on every queue here. Those that RabbitMQ would refuse go to a field that
+/// it ignores.
+fn exported_queue(queue: &Queue, host: &VirtualHost, default_type: &str) -> Value {
+    let declared = queue.arguments.get("x-queue-type").and_then(Value::as_str);
+    let wants_quorum = declared.unwrap_or(default_type) == "quorum";
+    let is_quorum = wants_quorum && queue.durable && !queue.options.lifetime.auto_delete;
+    let refused: &[&str] = if is_quorum { &CLASSIC_ONLY } else { &QUORUM_ONLY };
+    let (own, arguments): (Map<_, _>, Map<_, _>) =
+        queue.arguments.clone().into_iter().partition(|(name, _)| {
+            let name = name.as_str();
+            refused.contains(&name)
+                || STREAM_ONLY.contains(&name)
+                || (name == "x-queue-type" && wants_quorum != is_quorum)
+        });
+    let mut row = json!({
+        "name": queue.name.as_str(),
+        "vhost": host.as_str(),
+        "durable": queue.durable,
+        "auto_delete": queue.options.lifetime.auto_delete,
+        "arguments": arguments,
+    });
+    if !own.is_empty() {
+        row[OWN_ARGUMENTS] = own.into();
+    }
+    row
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arguments_that_rabbitmq_would_refuse_survive_in_another_field() {
+        let host = VirtualHost::default();
+        let arguments =
+            json!({"x-queue-type": "quorum", "x-max-priority": 3, "x-delivery-limit": 2});
+        for (auto_delete, for_rabbitmq) in [
+            (false, json!({"x-queue-type": "quorum", "x-delivery-limit": 2})),
+            (true, json!({"x-max-priority": 3})),
+        ] {
+            let body = json!({"auto_delete": auto_delete, "arguments": arguments});
+            let queue = Queue::parse("q", &host, &body).unwrap();
+            let row = exported_queue(&queue, &host, "classic");
+            assert_eq!(row["arguments"], for_rabbitmq);
+            assert_eq!(Queue::parse("q", &host, &row), Ok(queue));
+        }
+    }
+}

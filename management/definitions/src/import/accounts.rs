@@ -1,0 +1,162 @@
+//! Planning users and their permissions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellwether_client::{
+    Account, AccountUpdate, Client, Grant, ManageError, Put, Secret, UserName, VirtualHost, tag,
+};
+use futures::future::join_all;
+
+use super::{Existing, Login, Operation, Planner, Stage, Step, flagged};
+use crate::cluster::Error;
+use crate::grant;
+use crate::report::{Kind, Object};
+use crate::user::User;
+
+/// Plain passwords that are hashed at once. Each keeps a core busy.
+const HASHING_CONCURRENCY: usize = 2;
+
+impl Planner {
+    /// Returns two stages: the other users, then the importing user.
+    pub(super) async fn plan_accounts(
+        &mut self,
+        client: &Client,
+        users: BTreeMap<UserName, User>,
+        grants: BTreeMap<(UserName, VirtualHost), Grant>,
+    ) -> Result<Vec<Stage>, Error> {
+        if users.is_empty() && grants.is_empty() {
+            return Ok(Vec::new());
+        }
+        let found = read_accounts(client, !users.is_empty()).await?;
+        let own_name = match &self.login {
+            Login::Http(name) => Some(name.clone()),
+            Login::Native => self.importer.as_ref().map(|own| own.user.clone()),
+        };
+        let mut chains: BTreeMap<UserName, Vec<Step>> = BTreeMap::new();
+        for batch in Vec::from_iter(users.values()).chunks(HASHING_CONCURRENCY) {
+            let updates =
+                join_all(batch.iter().map(|user| user.update(found.get(&user.name)))).await;
+            for (user, update) in batch.iter().zip(updates) {
+                let step = self.plan_user(&user.name, update, found.get(&user.name));
+                chains.entry(user.name.clone()).or_default().extend(step);
+            }
+        }
+        for ((user, _), wanted) in grants {
+            let step = self.plan_grant(&user, wanted, found.get(&user), users.contains_key(&user));
+            chains.entry(user).or_default().extend(step);
+        }
+        let mut own = own_name.and_then(|name| chains.remove(&name)).unwrap_or_default();
+        if self.importer.is_some() {
+            own.sort_by_key(|step| step.object.kind == Kind::User);
+        }
+        let stages = vec![chains.into_values().collect(), vec![own]];
+        self.check_steps(client, stages.iter().flatten().flatten().collect()).await?;
+        Ok(stages)
+    }
+
+    fn plan_user(
+        &mut self,
+        name: &UserName,
+        update: Result<AccountUpdate, ManageError>,
+        current: Option<&Account>,
+    ) -> Option<Step> {
+        let object = Object::new(Kind::User, None, name);
+        let mut update =
+            update.map_err(|error| self.problems.push(format!("{object}: {error}"))).ok()?;
+        let Some(current) = current else {
+            if update.loopback_only == Some(true) {
+                self.report.notes.push(object.clone().remark("it logs in from loopback only"));
+            }
+            return Some(self.create(object, Operation::Put(Put::Account(update))));
+        };
+        if self.is_importer(name) {
+            self.protect_importer(&object, &mut update, current);
+        } else {
+            // The importing administrator remains, or the cluster needs no login.
+            update.force = true;
+        }
+        self.replace(object, &differences(&update, current), Put::Account(update))
+    }
+
+    /// Takes out of `update` whatever would lock out the importing administrator.
+    fn protect_importer(&mut self, object: &Object, update: &mut AccountUpdate, current: &Account) {
+        let asked = differences(update, current);
+        if self.existing == Existing::Refuse {
+            *update = AccountUpdate::new(update.user.clone());
+        }
+        let accepts_hash = self.login != Login::Native;
+        let is_usable =
+            |secret: &Secret| secret.scram.is_some() || (accepts_hash && secret.hash.is_some());
+        update.secret.take_if(|secret| !is_usable(secret));
+        update.tags.take_if(|tags| !tags.iter().any(|one| one == tag::ADMINISTRATOR));
+        update.loopback_only.take_if(|is_restricted| *is_restricted);
+        let applied = differences(update, current);
+        let kept: Vec<&str> = asked.into_iter().filter(|one| !applied.contains(one)).collect();
+        if !kept.is_empty() {
+            let text = format!("the importing user keeps its own {}", kept.join(", "));
+            self.report.notes.push(object.clone().remark(text));
+        }
+    }
+
+    fn plan_grant(
+        &mut self,
+        user: &UserName,
+        wanted: Grant,
+        account: Option<&Account>,
+        is_in_file: bool,
+    ) -> Option<Step> {
+        let object = Object::new(Kind::Permission, Some(&wanted.virtual_host), user);
+        if account.is_none() && !is_in_file {
+            self.problems
+                .push(format!("{object}: the user is in neither the file nor the cluster"));
+            return None;
+        }
+        let put = Put::Grant(user.clone(), wanted.clone());
+        let Some(current) = account.and_then(|account| account.grant(&wanted.virtual_host)) else {
+            return Some(self.create(object, Operation::Put(put)));
+        };
+        let (new, old) = (grant::shown(&wanted), grant::shown(current));
+        let is_other_rule = wanted.rabbitmq.is_some() != current.rabbitmq.is_some();
+        let differences = flagged([
+            ("configure", new.configure != old.configure),
+            ("write", new.write != old.write),
+            ("read", new.read != old.read),
+            // The two rules agree for a user that may write everywhere or nowhere.
+            (
+                "the rule for the default exchange",
+                is_other_rule && ![".*", ""].contains(&&*new.write),
+            ),
+        ]);
+        self.replace(object, &differences, put)
+    }
+
+    fn is_importer(&self, name: &UserName) -> bool {
+        self.importer.as_ref().is_some_and(|importer| importer.user == *name)
+    }
+}
+
+/// Without their secrets, passwords cannot be compared. That matters only for users that exist.
+async fn read_accounts(
+    client: &Client,
+    secrets: bool,
+) -> Result<BTreeMap<UserName, Account>, Error> {
+    let accounts = match client.accounts(secrets).await {
+        Err(error) if secrets && matches!(Error::from(error.clone()), Error::Refused(_)) => {
+            client.accounts(false).await?
+        }
+        listed => listed?,
+    };
+    Ok(accounts.into_iter().map(|account| (account.user.clone(), account)).collect())
+}
+
+fn differences(update: &AccountUpdate, current: &Account) -> Vec<&'static str> {
+    let is_hidden = current.has_password && current.secret.is_none();
+    let stored = current.secret.clone().unwrap_or_default();
+    let sorted = |tags: &[String]| tags.iter().cloned().collect::<BTreeSet<_>>();
+    flagged([
+        ("password (compared only over TLS or loopback)", is_hidden && update.secret.is_some()),
+        ("password", !is_hidden && update.secret.as_ref().is_some_and(|it| *it != stored)),
+        ("tags", update.tags.as_ref().is_some_and(|tags| sorted(tags) != sorted(&current.tags))),
+        ("loopback_only", update.loopback_only.is_some_and(|it| it != current.loopback_only)),
+    ])
+}

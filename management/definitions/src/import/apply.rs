@@ -1,0 +1,186 @@
+//! Applying a plan. Every step is idempotent, so an interrupted import can be run again.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bellwether_client::{
+    Account, BindError, Client, DeclareError, ErrorCode, Grant, ManageError, Outcome, Permissions,
+    Put, UserError, VirtualHost,
+};
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::{CONCURRENCY, HostPlan, Import, Operation, Step};
+use crate::cluster::{Cluster, Error};
+use crate::report::Report;
+
+/// How long a broker may take to learn of permissions that were granted through another one.
+const GRANT_DELAY_MAX: Duration = Duration::from_secs(10);
+
+/// The pause before a refused step is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Import {
+    /// Makes the changes.
+    ///
+    /// # Errors
+    /// [`Error::Incomplete`].
+    pub async fn apply(self, cluster: &impl Cluster) -> Result<Report, Error> {
+        let run = Run { done: AtomicUsize::new(0) };
+        match run.all(cluster, &self).await {
+            Ok(()) => Ok(self.report),
+            Err(Failed { why, is_unknown, .. }) => {
+                let (done, total) = (run.done.into_inner(), self.report.changes.len());
+                Err(Error::Incomplete { done, total, why, is_unknown })
+            }
+        }
+    }
+}
+
+struct Run {
+    done: AtomicUsize,
+}
+
+impl Run {
+    async fn all(&self, cluster: &impl Cluster, plan: &Import) -> Result<(), Failed> {
+        let root = cluster.client(&VirtualHost::default()).await?;
+        for host in &plan.hosts {
+            if host.puts.is_empty() && host.declarations.is_empty() && host.bindings.is_empty() {
+                continue;
+            }
+            let client = cluster.client(&host.name).await?;
+            self.chain(&client, &host.puts, None).await?;
+            match plan.importer.as_ref().filter(|_| host.needs_access) {
+                Some(importer) => self.with_access(&root, &client, host, importer).await?,
+                None => self.topology(&client, host, None).await?,
+            }
+        }
+        for stage in &plan.accounts {
+            self.stage(&root, stage, None).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives the importing user full permissions, and puts its own back whatever happens.
+    async fn with_access(
+        &self,
+        root: &Client,
+        client: &Client,
+        host: &HostPlan,
+        importer: &Account,
+    ) -> Result<(), Failed> {
+        let (user, any) = (&importer.user, || ".*".to_owned());
+        let full = Permissions { configure: any(), write: any(), read: any() };
+        let filled =
+            match root.put(Put::Grant(user.clone(), Grant::new(host.name.clone(), full))).await {
+                Ok(_) => self.topology(client, host, Some(Instant::now() + GRANT_DELAY_MAX)).await,
+                Err(error) => Err(error.into()),
+            };
+        let restored: Result<(), Failed> = match importer.grant(&host.name) {
+            Some(own) => {
+                root.put(Put::Grant(user.clone(), own.clone())).await.map(drop).map_err(Into::into)
+            }
+            None => root.set_permissions(user, &host.name, None).await.map_err(Into::into),
+        };
+        let Err(mut failed) = restored else { return filled };
+        let before = filled.err().map(|first| format!("{}; ", first.why)).unwrap_or_default();
+        failed.why = format!(
+            "{before}user {user:?} may still have full permissions in vhost {:?}: {}",
+            host.name, failed.why
+        );
+        Err(failed)
+    }
+
+    async fn topology(
+        &self,
+        client: &Client,
+        host: &HostPlan,
+        retry_until: Option<Instant>,
+    ) -> Result<(), Failed> {
+        self.stage(client, &host.declarations, retry_until).await?;
+        self.stage(client, &host.bindings, retry_until).await
+    }
+
+    /// Runs [`CONCURRENCY`] chains at a time. After a failure, those that have begun still finish,
+    /// so that their outcomes are known.
+    async fn stage(
+        &self,
+        client: &Client,
+        chains: &[Vec<Step>],
+        retry_until: Option<Instant>,
+    ) -> Result<(), Failed> {
+        let (next, has_failed) = (&AtomicUsize::new(0), &AtomicBool::new(false));
+        let worker = |_| async move {
+            while !has_failed.load(Ordering::Relaxed)
+                && let Some(chain) = chains.get(next.fetch_add(1, Ordering::Relaxed))
+            {
+                let result = self.chain(client, chain, retry_until).await;
+                result.inspect_err(|_| has_failed.store(true, Ordering::Relaxed))?;
+            }
+            Ok::<(), Failed>(())
+        };
+        let failures =
+            join_all((0..CONCURRENCY).map(worker)).await.into_iter().filter_map(Result::err);
+        // An unknown outcome must not hide behind a refusal (G11).
+        failures.min_by_key(|failed| !failed.is_unknown).map_or(Ok(()), Err)
+    }
+
+    /// Until `retry_until`, repeats a step that is refused for lack of permissions.
+    async fn chain(
+        &self,
+        client: &Client,
+        steps: &[Step],
+        retry_until: Option<Instant>,
+    ) -> Result<(), Failed> {
+        for step in steps {
+            while let Err(mut failed) = execute(client, &step.operation).await {
+                if !failed.is_access_refused || retry_until.is_none_or(|end| Instant::now() > end) {
+                    failed.why = format!("{}: {}", step.object, failed.why);
+                    return Err(failed);
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            self.done.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+}
+
+async fn execute(client: &Client, operation: &Operation) -> Result<(), Failed> {
+    match operation {
+        Operation::Put(put) => client.put(put.clone()).await.map(drop)?,
+        Operation::Exchange(exchange) => exchange.declare(client).await?,
+        Operation::Queue(queue) => queue.declare(client).await?,
+        Operation::Bind(binding) => client.bind_with(binding.clone()).await?,
+    }
+    Ok(())
+}
+
+struct Failed {
+    why: String,
+    is_unknown: bool,
+    is_access_refused: bool,
+}
+
+impl From<String> for Failed {
+    fn from(why: String) -> Failed {
+        Failed { why, is_unknown: false, is_access_refused: false }
+    }
+}
+
+macro_rules! failures {
+    ($($name:ident),*) => {$(
+        impl From<$name> for Failed {
+            fn from(error: $name) -> Failed {
+                Failed {
+                    why: error.to_string(),
+                    is_unknown: error.outcome() == Outcome::Unknown,
+                    is_access_refused:
+                        matches!(error, $name::Refused { code: ErrorCode::AccessRefused, .. }),
+                }
+            }
+        }
+    )*};
+}
+
+failures!(BindError, DeclareError, ManageError, UserError);

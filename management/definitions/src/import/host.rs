@@ -1,0 +1,198 @@
+//! Planning one virtual host: its policies, exchanges, queues and bindings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellwether_client::{
+    Binding, Destination, ExchangeName, PolicyDetails, Put, VirtualHost, VirtualHostOptions,
+    VirtualHostSummary,
+};
+
+use super::{HostPlan, Operation, Planner, Step, flagged};
+use crate::cluster::Snapshot;
+use crate::document::{BindingRow, Host, RESERVED_PREFIX};
+use crate::export::exported_policy;
+use crate::json::Difference;
+use crate::report::{Kind, Object};
+use crate::{Exchange, Queue, binding};
+
+impl Planner {
+    pub(super) fn plan_host(
+        &mut self,
+        name: VirtualHost,
+        host: Host,
+        present: Option<&VirtualHostSummary>,
+        found: &Snapshot,
+    ) -> HostPlan {
+        let mut puts = Vec::from_iter(self.plan_options(&name, host.options.clone(), present));
+        puts.extend(host.policies.values().filter_map(|one| self.plan_policy(&name, one, found)));
+        let mut steps = Vec::new();
+        steps.extend(
+            host.exchanges.values().filter_map(|one| self.plan_exchange(&name, one, found)),
+        );
+        steps.extend(host.queues.values().filter_map(|one| self.plan_queue(&name, one, found)));
+        let (bindings, standard) = self.plan_bindings(&host, found);
+        for exchange in standard.iter().filter_map(|name| Exchange::standard(name.as_str())) {
+            let object = Object::new(Kind::Exchange, Some(&name), &exchange.name);
+            steps.push(self.create(object, Operation::Exchange(exchange)));
+        }
+        let has_topology = !steps.is_empty() || !bindings.is_empty();
+        let needs_access = has_topology && !self.has_full_access(&name);
+        if let Some(importer) = self.importer.as_ref().filter(|_| needs_access) {
+            let object = Object::new(Kind::Permission, Some(&name), &importer.user);
+            let text = "the importing user has full permissions there while the import runs";
+            self.report.notes.push(object.remark(text));
+        }
+        let declarations = steps.into_iter().map(|step| vec![step]).collect();
+        HostPlan { name, puts, declarations, bindings, needs_access }
+    }
+
+    fn has_full_access(&self, host: &VirtualHost) -> bool {
+        self.importer.as_ref().is_none_or(|importer| {
+            importer.grant(host).map(|grant| &grant.permissions).is_some_and(|may| {
+                [&may.configure, &may.write, &may.read].iter().all(|pattern| *pattern == ".*")
+            })
+        })
+    }
+
+    fn plan_options(
+        &mut self,
+        name: &VirtualHost,
+        wanted: Option<VirtualHostOptions>,
+        present: Option<&VirtualHostSummary>,
+    ) -> Option<Step> {
+        let object = Object::new(Kind::VirtualHost, None, name);
+        let put = Put::VirtualHost(name.clone(), wanted.clone());
+        let Some(present) = present else { return Some(self.create(object, Operation::Put(put))) };
+        let (current, wanted) = (&present.options, wanted.as_ref().unwrap_or(&present.options));
+        let queue_type = |of: &VirtualHostOptions| {
+            of.default_queue_type.clone().filter(|kind| kind != "classic")
+        };
+        let differences = flagged([
+            ("description", wanted.description != current.description),
+            ("tags", wanted.tags != current.tags),
+            ("default queue type", queue_type(wanted) != queue_type(current)),
+        ]);
+        // Every export describes `/`, which always exists. Filling in blanks overwrites nothing.
+        if !differences.is_empty() && *current == VirtualHostOptions::default() {
+            return Some(self.update(object, differences.join(", "), put));
+        }
+        self.replace(object, &differences, put)
+    }
+
+    fn plan_policy(
+        &mut self,
+        host: &VirtualHost,
+        wanted: &PolicyDetails,
+        found: &Snapshot,
+    ) -> Option<Step> {
+        let object = Object::new(Kind::Policy, Some(host), &wanted.policy.name);
+        let put = Put::Policy(wanted.clone());
+        let Some(current) = found.policies.get(&wanted.policy.name) else {
+            return Some(self.create(object, Operation::Put(put)));
+        };
+        // Compare exports, so that importing the cluster's own export changes nothing.
+        let (wanted, current) = (exported_policy(wanted, host), exported_policy(current, host));
+        let keys = ["pattern", "apply-to", "definition", "priority"];
+        self.replace(object, &flagged(keys.map(|key| (key, wanted[key] != current[key]))), put)
+    }
+
+    fn plan_exchange(
+        &mut self,
+        host: &VirtualHost,
+        wanted: &Exchange,
+        found: &Snapshot,
+    ) -> Option<Step> {
+        let object = Object::new(Kind::Exchange, Some(host), &wanted.name);
+        let Some(mut current) = found.exchanges.get(&wanted.name).cloned() else {
+            return Some(self.create(object, Operation::Exchange(wanted.clone())));
+        };
+        if !found.declared.contains(&Destination::Exchange(wanted.name.clone())) {
+            current.durable = wanted.durable;
+        }
+        self.compare(&object, wanted.difference(&current));
+        None
+    }
+
+    fn plan_queue(&mut self, host: &VirtualHost, wanted: &Queue, found: &Snapshot) -> Option<Step> {
+        let object = Object::new(Kind::Queue, Some(host), &wanted.name);
+        let Some(mut current) = found.queues.get(&wanted.name).cloned() else {
+            return Some(self.create(object, Operation::Queue(wanted.clone())));
+        };
+        if !found.declared.contains(&Destination::Queue(wanted.name.clone())) {
+            current.durable = wanted.durable;
+        }
+        self.compare(&object, wanted.difference(&current));
+        None
+    }
+
+    fn compare(&mut self, object: &Object, difference: Option<Difference>) {
+        match difference {
+            None => self.report.unchanged += 1,
+            Some(Difference { argument, received, current }) => self.problems.push(format!(
+                "{object} exists with {argument} {current}, and the file has {received}; delete it \
+                 or change the file"
+            )),
+        }
+    }
+
+    /// The new bindings by destination, and the standard exchanges that they are the first to use.
+    fn plan_bindings(
+        &mut self,
+        host: &Host,
+        found: &Snapshot,
+    ) -> (Vec<Vec<Step>>, BTreeSet<ExchangeName>) {
+        let mut chains: BTreeMap<Destination, Vec<Step>> = BTreeMap::new();
+        let (mut seen, mut unused) = (BTreeSet::new(), BTreeSet::new());
+        for row in &host.bindings {
+            let Some(binding) = self.resolve(row, host, found) else { continue };
+            if !seen.insert(binding.clone()) {
+                continue;
+            }
+            if found.bindings.contains(&binding) {
+                self.report.unchanged += 1;
+                continue;
+            }
+            unused.insert(binding.exchange.clone());
+            if let Destination::Exchange(name) = &binding.destination {
+                unused.insert(name.clone());
+            }
+            let step = self.create(row.object.clone(), Operation::Bind(binding));
+            chains.entry(row.destination.clone()).or_default().push(step);
+        }
+        unused.retain(|name| !found.exchanges.contains_key(name));
+        (chains.into_values().collect(), unused)
+    }
+
+    /// Finds both ends of a binding. `None` if it is left out or is a problem.
+    fn resolve(&mut self, row: &BindingRow, host: &Host, found: &Snapshot) -> Option<Binding> {
+        let kind_of = |name: &ExchangeName| {
+            let known = host.exchanges.get(name).or(found.exchanges.get(name));
+            known
+                .map(|it| it.options.kind)
+                .or_else(|| Some(Exchange::standard(name.as_str())?.options.kind))
+        };
+        let exists = |end: &Destination| match end {
+            Destination::Queue(name) => {
+                host.queues.contains_key(name) || found.queues.contains_key(name)
+            }
+            Destination::Exchange(name) => kind_of(name).is_some(),
+        };
+        let (object, source) = (row.object.clone(), Destination::Exchange(row.source.clone()));
+        if let Some(end) = [&source, &row.destination].into_iter().find(|end| !exists(end)) {
+            match host.skipped.contains(end) || end.name().starts_with(RESERVED_PREFIX) {
+                true => self.report.notes.push(object.skipped(format!("{end} is not imported"))),
+                false => self
+                    .problems
+                    .push(format!("{object}: {end} is in neither the file nor the cluster")),
+            }
+            return None;
+        }
+        let kind = kind_of(&row.source)?;
+        match binding::parse(row.source.clone(), kind, row.destination.clone(), &row.body) {
+            Ok(Some(binding)) => return Some(binding),
+            Ok(None) => self.report.notes.push(object.skipped("it can route no message")),
+            Err(error) => self.problems.push(error.at(object).0),
+        }
+        None
+    }
+}

@@ -1,0 +1,183 @@
+//! The plan of an import: the changes that make the cluster match a file, checked in advance.
+//!
+//! Virtual hosts are filled first and users last, so that nobody logs in to half a topology. The
+//! importing user's own account changes at the very end, because a new password closes its
+//! connections.
+
+mod accounts;
+mod apply;
+mod check;
+mod host;
+
+use std::collections::BTreeMap;
+
+use bellwether_client::{
+    Account, Binding, Client, Put, UserName, VirtualHost, VirtualHostSummary, tag,
+};
+
+use self::check::Usage;
+use crate::cluster::{Cluster, Error, Snapshot};
+use crate::document::Host;
+use crate::report::{Action, Change, Object, Report, bulleted};
+use crate::{Document, Exchange, Queue};
+
+/// Requests in flight at once.
+const CONCURRENCY: usize = 32;
+
+/// What to do about a user, permission, policy or virtual host that exists and differs. A queue or
+/// exchange that differs always refuses the import.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Existing {
+    Refuse,
+    Replace,
+}
+
+/// How the importing user has logged in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Login {
+    /// With the native protocol, or anonymously. SCRAM cannot use a RabbitMQ hash.
+    Native,
+    /// Over HTTP. The user may be the built-in guest, who has no account.
+    Http(UserName),
+}
+
+/// A checked plan.
+pub struct Import {
+    report: Report,
+    hosts: Vec<HostPlan>,
+    /// Stages of users and their permissions.
+    accounts: Vec<Stage>,
+    /// The importing user, unless the client is anonymous.
+    importer: Option<Account>,
+}
+
+/// Steps that may run at the same time, in chains. The steps of one chain write the same document,
+/// so they run in order.
+type Stage = Vec<Vec<Step>>;
+
+struct Step {
+    object: Object,
+    operation: Operation,
+}
+
+enum Operation {
+    Put(Put),
+    Exchange(Exchange),
+    Queue(Queue),
+    Bind(Binding),
+}
+
+struct HostPlan {
+    name: VirtualHost,
+    /// The virtual host itself and its policies.
+    puts: Vec<Step>,
+    declarations: Stage,
+    bindings: Stage,
+    /// Whether the importing user needs permissions there for the duration of the import. In
+    /// RabbitMQ an administrator imports without any.
+    needs_access: bool,
+}
+
+impl Import {
+    /// Compares `document` with the cluster, and asks it whether it would accept every change.
+    ///
+    /// # Errors
+    /// [`Error`] lists the conflicts. Nothing was changed.
+    pub async fn plan(
+        cluster: &impl Cluster,
+        document: Document,
+        existing: Existing,
+        login: Login,
+    ) -> Result<Import, Error> {
+        let client = connect(cluster, &VirtualHost::default()).await?;
+        let importer = client.whoami().await?;
+        if importer.as_ref().is_some_and(|account| !account.has_any_tag(&[tag::ADMINISTRATOR])) {
+            return Err(Error::Refused("an import requires the administrator tag".to_owned()));
+        }
+        let Document { hosts, users, grants, notes } = document;
+        let report = Report { notes, ..Report::default() };
+        let (problems, usage) = Default::default();
+        let mut planner = Planner { existing, login, importer, report, problems, usage };
+        let found = client.virtual_hosts().await?;
+        let found: BTreeMap<_, _> = found.iter().map(|host| (&host.name, host)).collect();
+        let mut plans = Vec::new();
+        for (name, host) in hosts {
+            let present = found.get(&name).copied();
+            plans.push(planner.plan_checked_host(cluster, name, host, present).await?);
+        }
+        let accounts = planner.plan_accounts(&client, users, grants).await?;
+        planner.check_quotas(&client).await?;
+        if !planner.problems.is_empty() {
+            return Err(Error::Refused(bulleted("nothing was imported:", &planner.problems)));
+        }
+        Ok(Import { report: planner.report, hosts: plans, accounts, importer: planner.importer })
+    }
+
+    /// What [`Import::apply`] will do.
+    #[must_use]
+    pub fn report(&self) -> &Report {
+        &self.report
+    }
+}
+
+struct Planner {
+    existing: Existing,
+    login: Login,
+    importer: Option<Account>,
+    report: Report,
+    /// Each refuses the import.
+    problems: Vec<String>,
+    usage: Usage,
+}
+
+impl Planner {
+    async fn plan_checked_host(
+        &mut self,
+        cluster: &impl Cluster,
+        name: VirtualHost,
+        host: Host,
+        present: Option<&VirtualHostSummary>,
+    ) -> Result<HostPlan, Error> {
+        let client = connect(cluster, &name).await?;
+        let found = Snapshot::read(&client).await?;
+        let plan = self.plan_host(name, host, present, &found);
+        self.check_host(&client, &plan, &found).await?;
+        Ok(plan)
+    }
+
+    fn create(&mut self, object: Object, operation: Operation) -> Step {
+        let change = Change { action: Action::Create, object: object.clone(), detail: None };
+        self.report.changes.push(change);
+        Step { object, operation }
+    }
+
+    fn update(&mut self, object: Object, detail: String, put: Put) -> Step {
+        let change =
+            Change { action: Action::Update, object: object.clone(), detail: Some(detail) };
+        self.report.changes.push(change);
+        Step { object, operation: Operation::Put(put) }
+    }
+
+    /// Plans a put of an object that exists and has these `differences`.
+    fn replace(&mut self, object: Object, differences: &[&str], put: Put) -> Option<Step> {
+        let detail = differences.join(", ");
+        match self.existing {
+            _ if differences.is_empty() => self.report.unchanged += 1,
+            Existing::Replace => return Some(self.update(object, detail, put)),
+            Existing::Refuse => {
+                let advice = "pass --replace to overwrite it";
+                self.problems.push(format!("{object} exists and differs in {detail}; {advice}"));
+            }
+        }
+        None
+    }
+}
+
+async fn connect(cluster: &impl Cluster, host: &VirtualHost) -> Result<Client, Error> {
+    cluster.client(host).await.map_err(|why| Error::Unreadable(format!("vhost {host:?}: {why}")))
+}
+
+/// The names whose flags are set.
+fn flagged<const N: usize>(flags: [(&'static str, bool); N]) -> Vec<&'static str> {
+    flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name).collect()
+}
