@@ -8,6 +8,7 @@ use bellwether_protocol::names::ExchangeName;
 
 use super::{Client, equivalence, with_retries};
 use crate::amqp::errors::{exception, exchange_name, not_found, precondition};
+use crate::auth::ResourceKind;
 use crate::metadata::Unless;
 
 /// Only the broker creates queues and exchanges whose names begin with this.
@@ -64,7 +65,8 @@ impl Client {
     ) -> Result<(), Exception> {
         let name = named_exchange(name)?;
         let request = Request::DeclareExchange { exchange: name.clone(), options: options.clone() };
-        self.permit(self.rights.check(&request))?;
+        let may_create = self.rights.check(&request);
+        self.permit(self.rights.may_redeclare(ResourceKind::Exchange, name.as_str(), &may_create))?;
         let check = |(is, declared): &Found| {
             equivalence::check_exchange(
                 (&self.host, &name),
@@ -88,6 +90,7 @@ impl Client {
         if cached.is_some_and(|found| check(&found).is_ok()) {
             return Ok(());
         }
+        self.permit(may_create)?;
         let declaration = AmqpDeclaration {
             durable,
             arguments: arguments_json(arguments)?,

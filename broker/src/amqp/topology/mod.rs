@@ -158,11 +158,11 @@ impl Client {
         check.inspect_err(|_| self.service.metrics.access_refused.increment()).map_err(exception)
     }
 
-    /// Checks a passive declare, which needs any permission on the name.
+    /// Checks a passive declare.
     fn permit_passive(&self, name: &str) -> Result<(), Exception> {
         let text = || format!("the user has no permission on '{name}' in vhost '{}'", self.host);
         let refusal = || ErrorBody::not_done(ErrorCode::AccessRefused, text());
-        self.permit(self.rights.can_see(name).then_some(()).ok_or_else(refusal))
+        self.permit(self.rights.may_check_existence(name).then_some(()).ok_or_else(refusal))
     }
 
     fn audit<T>(&self, request: &Request, result: &Result<T, ErrorBody>) {

@@ -17,6 +17,7 @@ use super::exchanges::{RESERVED_PREFIX, reserved};
 use super::{Client, with_retries};
 use crate::amqp::errors::{exception, not_found, precondition, queue_name};
 use crate::amqp::generated_name;
+use crate::auth::ResourceKind;
 use crate::names::ephemeral::{self, NAME_PREFIX};
 use crate::names::exclusive;
 
@@ -91,7 +92,8 @@ impl Client {
         let is_generated = name.is_empty();
         let name = self.declared_name(name, flags).await?;
         let options = queue_options(name.as_str(), &self.host, flags.auto_delete, arguments)?;
-        self.permit(self.rights.may_declare_queue(&name, &options.dead_letters))?;
+        let may_create = self.rights.may_declare_queue(&name, &options.dead_letters);
+        self.permit(self.rights.may_redeclare(ResourceKind::Queue, name.as_str(), &may_create))?;
         let _one_at_a_time = match flags.exclusive && !is_generated {
             true => Some(self.shared.declaring.lock().await),
             false => None,
@@ -101,7 +103,11 @@ impl Client {
             // A definition that differs may be stale, so only the coordinator's answer refuses.
             let matches =
                 |queue: &Arc<QueueDefinition>| self.check_same(queue, &options, flags).is_ok();
-            let queue = match catalog.find_queue(&self.host, &name).filter(matches) {
+            let cached = catalog.find_queue(&self.host, &name).filter(matches);
+            if cached.is_none() {
+                self.permit(may_create.clone())?;
+            }
+            let queue = match cached {
                 Some(queue) => queue,
                 None if name.as_str().starts_with(RESERVED_PREFIX) && !is_generated => {
                     self.catch_up_on_queue(ephemeral::named(name.as_str())).await;

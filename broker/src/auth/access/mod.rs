@@ -3,6 +3,7 @@
 //! changes.
 
 mod dry_run;
+mod rabbitmq;
 mod statistics;
 mod tags;
 
@@ -18,6 +19,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, UserName, VirtualHost};
 
+use self::rabbitmq::DEFAULT_EXCHANGE;
 use super::User;
 use super::users::PermissionPatterns;
 use crate::names::exclusive;
@@ -25,9 +27,6 @@ use crate::names::shell_quote::{flag_for_shell, quote_for_shell, vhost_flag};
 
 /// Permitted addresses cached per connection. The cache is cleared when it is full.
 const PERMITTED_CACHE_MAX: usize = 4_096;
-
-/// The default exchange's name in RabbitMQ's permissions.
-const DEFAULT_EXCHANGE: &str = "amq.default";
 
 /// An operation on a queue or exchange.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -313,20 +312,6 @@ impl Rights {
             true => self.may_publish_to_queue(key.as_str()),
             false => self.may_write(ResourceKind::Exchange, exchange.as_str()),
         }
-    }
-
-    /// Publishing through the default exchange needs write permission on the queue. Permissions
-    /// from RabbitMQ keep their meaning: there, writing to a queue only allows binding it.
-    fn may_publish_to_queue(&self, queue: &str) -> Result<(), ErrorBody> {
-        match self.has_rabbitmq_rules() {
-            true => self.may_write(ResourceKind::Exchange, DEFAULT_EXCHANGE),
-            false => self.may_write(ResourceKind::Queue, queue),
-        }
-    }
-
-    fn has_rabbitmq_rules(&self) -> bool {
-        let permitted = self.user().and_then(|user| user.permitted(&self.host));
-        permitted.is_some_and(|permitted| permitted.from_rabbitmq)
     }
 
     fn check_permission(
