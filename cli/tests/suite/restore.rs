@@ -158,3 +158,33 @@ async fn a_dead_letter_of_the_maximum_size_is_restored_and_what_does_not_fit_is_
     assert_eq!(cluster.ready("dead").await, 0);
     cluster.dev.stop().await;
 }
+
+#[tokio::test]
+async fn imported_users_and_policies_survive_a_backup_and_go_with_their_virtual_host() {
+    let cluster = Cluster::start().await;
+    let fixture: Value =
+        serde_json::from_str(include_str!("../../fixtures/definitions-format-9.json")).unwrap();
+    cluster.write(&fixture);
+    let json = async |line| serde_json::from_str::<Value>(&cluster.run(line).await).unwrap();
+    for users in [3, 0] {
+        assert_eq!(json("restore FILE --users --vhost shop --json").await["users"], users);
+    }
+    cluster.run("backup FILE.again --users --vhost shop").await;
+    let again = std::fs::read(cluster.dir.path().join("backup.again")).unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), fixture);
+
+    cluster.run("user tags certificate policymaker").await;
+    cluster.run("user loopback guest off").await;
+    assert_eq!(json("vhost add shop --tag test --json").await["changed"], true);
+    cluster.run("queue declare orders --vhost shop").await;
+    let shop = &json("vhost list --json").await[1];
+    assert_eq!([&shop["description"], &shop["queues"]], [&json!("The shop"), &json!(1)]);
+    cluster.run("vhost delete shop --yes --vhost shop").await;
+    assert_eq!(json("vhost list --json").await.as_array().unwrap().len(), 1);
+    let users = json("user list --json").await;
+    assert_eq!(
+        [&users[0]["tags"], &users[0]["permissions"]],
+        [&json!(["policymaker"]), &json!([])]
+    );
+    assert_eq!(users[1]["loopback_only"], false);
+}

@@ -1,5 +1,7 @@
 //! Who may do what, and what a refusal says.
 
+mod accounts;
+
 use bellwether_coordinator::users::UserRecord;
 use bellwether_protocol::client::{
     AmqpDeclaration, Backlog, Binding, Browse, ConsumerTerms, Drain, DryRun, ExchangeKind,

@@ -159,7 +159,7 @@ impl Catalog {
     }
 
     /// The last write. It has at most 517 steps of 900 bytes, which is within the size limit.
-    async fn remove_directories(
+    pub(in crate::metadata) async fn remove_directories(
         &self,
         host: &VirtualHost,
         deadline: Instant,

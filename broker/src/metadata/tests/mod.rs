@@ -25,6 +25,7 @@ mod large_writes;
 mod lifetimes;
 mod readiness;
 mod routing_keys;
+mod virtual_hosts;
 
 use super::test_support::*;
 use super::*;

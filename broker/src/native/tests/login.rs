@@ -1,5 +1,7 @@
 //! Logging in, and what a user may do while the connection lives.
 
+mod imported;
+
 use std::net::{IpAddr, Ipv4Addr};
 
 use bellwether_coordinator::users::{UserChange, apply};

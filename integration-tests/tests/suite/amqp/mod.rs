@@ -2,6 +2,7 @@
 //! several brokers, faults, permissions or the native protocol.
 
 mod access;
+mod accounts;
 mod bad_input;
 mod declarations;
 mod exclusive;

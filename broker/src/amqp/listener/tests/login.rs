@@ -102,3 +102,14 @@ async fn abandoned_guesses_are_throttled_and_so_is_the_cache() {
     assert!((0..100).any(|_| matches!(guess("pen"), Some(Err(PasswordError::Throttled)))));
     assert!(!matches!(guess("pencil"), Some(Ok(_))));
 }
+
+#[test]
+fn only_a_proxy_on_this_machine_can_report_a_loopback_client() {
+    let client = |source: &str, peer: &str| {
+        arrival::proxied_address(source.parse().ok(), peer.parse().unwrap()).to_string()
+    };
+    assert_eq!(client("127.0.0.1", "192.0.2.1"), "192.0.2.1");
+    assert_eq!(client("::ffff:127.0.0.1", "192.0.2.1"), "192.0.2.1");
+    assert_eq!(client("192.0.2.7", "127.0.0.1"), "192.0.2.7");
+    assert_eq!(client("127.0.0.2", "127.0.0.1"), "127.0.0.2");
+}

@@ -177,3 +177,35 @@ async fn an_exchange_gets_its_alternate_and_is_not_its_own() {
     let alternates: Vec<_> = exchanges.iter().map(|one| one.in_force().alternate).collect();
     assert_eq!(alternates, [None, Some(exchange("lost")), None], "the default one, events, lost");
 }
+
+#[tokio::test]
+async fn a_policy_with_a_target_hides_lower_ones_even_without_options() {
+    let world = TestBroker::new().await;
+    let id = world.declare("orders").await;
+    world.sets("short", ".*", 0, at_most(100)).await;
+    let put = async |apply_to, dry_run| {
+        let mut details = PolicyDetails::from(policy("ha", ".*", 1, PolicyOptions::default()));
+        details.apply_to = Some(apply_to);
+        world.catalog.put_policy(&host(), details, dry_run).await.unwrap()
+    };
+    let (short, hidden) = ((Some("short".to_owned()), Some(100)), (Some("ha".to_owned()), None));
+    assert_eq!(
+        (put(ApplyTo::All, true).await, world.comes_to(id)),
+        (PutOutcome::Created, short.clone())
+    );
+    assert_eq!(put(ApplyTo::All, false).await, PutOutcome::Created);
+    assert_eq!(put(ApplyTo::All, false).await, PutOutcome::Unchanged);
+    assert_eq!(world.comes_to(id), hidden);
+    for (apply_to, expected) in [
+        (ApplyTo::Exchanges, &short),
+        (ApplyTo::ClassicQueues, &hidden),
+        (ApplyTo::QuorumQueues, &short),
+    ] {
+        assert_eq!(put(apply_to, false).await, PutOutcome::Updated);
+        assert_eq!(world.comes_to(id), *expected, "{apply_to:?}");
+    }
+    let mut quorum = bellwether_protocol::client::VirtualHostOptions::default();
+    quorum.default_queue_type = Some("quorum".into());
+    world.catalog.put_virtual_host(&host(), Some(&quorum), false).await.unwrap();
+    assert_eq!(world.comes_to(id), hidden);
+}

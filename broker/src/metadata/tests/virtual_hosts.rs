@@ -1,0 +1,134 @@
+//! Adding and deleting virtual hosts, also while clients declare and other brokers lag.
+
+use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_MOVES};
+use bellwether_coordinator::users::UserChange;
+use bellwether_protocol::client::{
+    AccountUpdate, Grant, Permissions, Policy, PolicyOptions, PutOutcome, VirtualHostOptions,
+};
+use bellwether_protocol::names::{PolicyName, UserName};
+
+use super::*;
+
+fn shop() -> VirtualHost {
+    VirtualHost::new("shop").unwrap()
+}
+
+fn ann() -> UserName {
+    UserName::new("ann").unwrap()
+}
+
+fn grant(host: VirtualHost) -> UserChange {
+    let all = Permissions { configure: ".*".into(), write: ".*".into(), read: ".*".into() };
+    UserChange::Grant(Grant::new(host, all))
+}
+
+async fn declare(world: &TestBroker, name: &str) -> QueueId {
+    world.catalog.declare_queue(&shop(), &queue(name), options(1)).await.unwrap();
+    world.catalog.queue_named(&shop(), &queue(name)).unwrap()
+}
+
+async fn step(world: &TestBroker) -> DeletionStep {
+    world.catalog.continue_virtual_host_deletion(&shop()).await.unwrap()
+}
+
+async fn delete_queue(world: &TestBroker, name: &str, id: QueueId) {
+    let (host, name) = (shop(), queue(name));
+    let deleted = world.catalog.delete_queue(&host, &name, false, false);
+    tokio::join!(deleted, allow_delete(world, id)).0.unwrap();
+}
+
+#[tokio::test]
+async fn a_put_says_what_it_did_and_a_dry_run_does_nothing() {
+    let world = TestBroker::new().await;
+    let mut described = VirtualHostOptions::default();
+    described.description = "The shop".into();
+    let put =
+        async |options, dry_run| world.catalog.put_virtual_host(&shop(), options, dry_run).await;
+    assert_eq!(put(None, true).await, Ok(PutOutcome::Created));
+    assert!(!world.catalog.virtual_host_exists(&shop()));
+    assert_eq!(put(None, false).await, Ok(PutOutcome::Created));
+    assert_eq!(put(Some(&described), false).await, Ok(PutOutcome::Updated));
+    assert_eq!(put(Some(&described), false).await, Ok(PutOutcome::Unchanged));
+    assert_eq!(put(None, false).await, Ok(PutOutcome::Unchanged));
+    let mut invalid = described.clone();
+    invalid.default_queue_type = Some("fast".into());
+    assert_eq!(put(Some(&invalid), false).await.unwrap_err().code, ErrorCode::InvalidOption);
+
+    let later = TestBroker::join(world.embedded.clone(), 2, Vec::new()).await;
+    assert_eq!(later.catalog.virtual_host_names(), [host(), shop()].into());
+    assert_eq!(later.catalog.describe_virtual_host(&shop(), |_| true).options, described);
+}
+
+#[tokio::test]
+async fn a_queue_declared_during_the_deletion_goes_too_and_the_next_host_is_empty() {
+    let world = TestBroker::new().await;
+    let (catalog, first) = (&world.catalog, declare(&world, "first").await);
+    catalog.declare_exchange(&shop(), &exchange("e"), ExchangeKind::Fanout).await.unwrap();
+    catalog.bind(&shop(), &bound("e", "first", "")).await.unwrap();
+    let options = PolicyOptions { expires_ms: Some(60_000), ..PolicyOptions::default() };
+    let name = PolicyName::new("p").unwrap();
+    let policy = Policy { name, pattern: "x".into(), priority: 0, options };
+    catalog.set_policy(&shop(), policy).await.unwrap();
+    for change in [UserChange::Put(AccountUpdate::new(ann())), grant(shop()), grant(host())] {
+        catalog.change_user(&ann(), &change, true).await.unwrap();
+    }
+
+    assert_eq!(catalog.begin_virtual_host_deletion(&shop()).await, Ok(true));
+    let added = catalog.put_virtual_host(&shop(), None, false).await;
+    assert_eq!(added.unwrap_err().code, ErrorCode::NotAllowed);
+    let granted = catalog.change_user(&ann(), &grant(shop()), true).await;
+    assert_eq!(granted.unwrap_err().code, ErrorCode::NotAllowed);
+    assert_eq!(step(&world).await, DeletionStep::DeleteQueues(vec![(queue("first"), first)]));
+    delete_queue(&world, "first", first).await;
+    // This declaration arrives between the last look at the queues and the last write.
+    let late = declare(&world, "late").await;
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
+    assert_eq!(catalog.remove_directories(&shop(), deadline).await, Ok(false));
+    assert_eq!(step(&world).await, DeletionStep::DeleteQueues(vec![(queue("late"), late)]));
+    delete_queue(&world, "late", late).await;
+
+    // Another broker finishes it.
+    let other = TestBroker::join(world.embedded.clone(), 2, Vec::new()).await;
+    assert!(other.catalog.is_being_deleted(&shop()));
+    assert_eq!(step(&other).await, DeletionStep::Finished);
+    let catalog = &other.catalog;
+    assert_eq!(catalog.begin_virtual_host_deletion(&shop()).await, Ok(false));
+    assert_eq!(catalog.put_virtual_host(&shop(), None, false).await, Ok(PutOutcome::Created));
+    assert_eq!(catalog.describe_virtual_host(&shop(), |_| true).queues, 0);
+    assert!(catalog.find_exchange(&shop(), &exchange("e")).is_none());
+    assert!(catalog.policies(&shop()).is_empty() && catalog.bindings(&shop(), None).is_empty());
+    let users = catalog.users().unwrap();
+    assert_eq!(users.get(&ann()).unwrap().record.grants.keys().collect::<Vec<_>>(), [&host()]);
+}
+
+#[tokio::test]
+async fn a_slow_deletion_does_not_touch_the_host_that_was_added_again() {
+    let world = TestBroker::new().await;
+    world.catalog.put_virtual_host(&shop(), None, false).await.unwrap();
+    assert_eq!(world.catalog.begin_virtual_host_deletion(&shop()).await, Ok(true));
+    assert_eq!(step(&world).await, DeletionStep::Finished);
+    world.catalog.put_virtual_host(&shop(), None, false).await.unwrap();
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
+    assert_eq!(world.catalog.remove_directories(&shop(), deadline).await, Ok(false));
+    let kept = declare(&world, "kept").await;
+    assert_eq!(step(&world).await, DeletionStep::Finished);
+    assert_eq!(world.catalog.queue_named(&shop(), &queue("kept")), Some(kept));
+}
+
+#[tokio::test]
+async fn the_default_host_stays_and_nothing_new_is_stored_beside_an_old_broker() {
+    let world = TestBroker::new().await;
+    let catalog = &world.catalog;
+    let refused = catalog.begin_virtual_host_deletion(&host()).await.unwrap_err();
+    assert_eq!(refused.code, ErrorCode::NotAllowed);
+    let older = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(life(2)) };
+    register_with(&*world.session, older).await;
+    world.until("the old broker is known", |catalog| catalog.addresses().len() == 2).await;
+    for refused in [
+        catalog.put_virtual_host(&shop(), None, false).await.map(drop),
+        catalog.begin_virtual_host_deletion(&shop()).await.map(drop),
+        catalog.change_user(&ann(), &UserChange::Put(AccountUpdate::new(ann())), true).await,
+    ] {
+        assert!(refused.unwrap_err().message.contains("upgrade all brokers"));
+    }
+}
