@@ -5,7 +5,7 @@
 mod listener;
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -15,7 +15,7 @@ use bellwether_protocol::names::UserName;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::auth::{Delegation, Login, PasswordError, User};
+use crate::auth::{Delegation, Login, PasswordError, User, loggable_name};
 pub use crate::listener::Duplex;
 use crate::metadata::Catalog;
 use crate::relay::RelayDialer;
@@ -68,6 +68,17 @@ pub struct Gateway {
     pub(crate) admits_guest: bool,
 }
 
+impl HttpPeer {
+    /// The address that logins are checked against. A proxy on this machine must not make its
+    /// clients count as local.
+    fn login_address(self) -> IpAddr {
+        match self.address.is_loopback() && !self.local {
+            true => Ipv4Addr::UNSPECIFIED.into(),
+            false => self.address,
+        }
+    }
+}
+
 impl Gateway {
     /// This broker's id.
     #[must_use]
@@ -98,7 +109,7 @@ impl Gateway {
             true if password == GUEST => Ok(None),
             true => Err(PasswordError::Refused),
             false => {
-                let address = Some(peer.address);
+                let address = Some(peer.login_address());
                 self.login.check_password(&users, address, &name, password).await.map(Some)
             }
         };
@@ -129,7 +140,7 @@ impl Gateway {
         match (users.get(name), credentials_id) {
             (Some(user), Some(id))
                 if user.has_credentials(id)
-                    && !users.is_loopback_refusal(name, Some(peer.address)) =>
+                    && !users.is_loopback_refusal(name, Some(peer.login_address())) =>
             {
                 Ok(Some(Arc::clone(user)))
             }
@@ -177,7 +188,8 @@ impl Gateway {
     fn refuse(&self, user: Option<&UserName>, peer: HttpPeer) -> LoginError {
         self.metrics.logins_failed.increment();
         if let Some(times) = self.login.login_failure_log.record() {
-            warn!(user = user.map(UserName::as_str), from = ?Some(peer.address), times, "login failed");
+            let user = user.map(|user| loggable_name(user.as_str()));
+            warn!(user, from = ?Some(peer.address), times, "login failed");
         }
         // An operator who has not turned logins on may not know that this port needs a user.
         LoginError::Refused(match self.login.required || self.admits_guest {

@@ -130,11 +130,10 @@ fn identity(name: UserName, user: Option<&User>) -> Identity {
         let (tags, permissions) = (vec![Tag::Administrator], Vec::new());
         return Identity { name, tags, permissions, unrestricted: true, credentials_id: [0; 32] };
     };
-    let summary = user.summary();
     Identity {
         name,
-        tags: summary.tags.iter().filter_map(|tag| Tag::from_name(tag.name())).collect(),
-        permissions: summary.permissions,
+        tags: Tag::ALL.into_iter().filter(|tag| user.has_any_tag(&[tag.name()])).collect(),
+        permissions: user.summary().permissions,
         unrestricted: false,
         credentials_id: user.credentials_id(),
     }

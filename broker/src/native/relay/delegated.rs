@@ -8,7 +8,7 @@ use bellwether_protocol::names::{UserName, VirtualHost};
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::auth::{Delegation, Origin, User};
+use crate::auth::{Delegation, Origin, User, being_deleted};
 use crate::names::shell_quote::permit_all_command;
 use crate::native::Service;
 use crate::native::session::CATALOG_REFRESH_TIMEOUT;
@@ -21,6 +21,9 @@ pub(in crate::native) async fn authenticate(
 ) -> Result<(Option<Arc<User>>, Origin), ErrorBody> {
     let (name, delegation) = Delegation::from_login(login)
         .ok_or_else(|| refused("the peer port accepts only logins that a broker delegates"))?;
+    if service.catalog.is_being_deleted(host) {
+        return Err(being_deleted(host, ErrorCode::AccessRefused));
+    }
     let origin = Origin { secured: delegation.secured, ..Origin::plain(delegation.from) };
     let Some(id) = &delegation.credentials_id else {
         return match service.admits_guest {
