@@ -22,10 +22,11 @@ VOLUME /var/lib/bellwether
 ENV BELLWETHER_DATA=/var/lib/bellwether/data \
     BELLWETHER_LISTEN=0.0.0.0:7400 \
     BELLWETHER_AMQP_LISTEN=0.0.0.0:5672 \
+    BELLWETHER_HTTP_LISTEN=0.0.0.0:15672 \
     BELLWETHER_PEER_LISTEN=0.0.0.0:7410 \
     BELLWETHER_ADMIN_LISTEN=0.0.0.0:7420 \
     BELLWETHER_ADMIN_INSECURE=true
-EXPOSE 5672 7400 7410 7420
+EXPOSE 5672 7400 7410 7420 15672
 # A broker that waits for its ensemble is healthy but not ready: it is the readiness that says whether clients may come.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD ["curl", "--fail", "--silent", "http://127.0.0.1:7420/readyz"]
 # SIGTERM hands the queues over: give it more than --drain-timeout (docker stop --time 40).

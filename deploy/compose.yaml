@@ -4,6 +4,7 @@
 #   bellwether --help            # clients connect to 127.0.0.1:7400, 7401, 7402
 #
 # AMQP clients connect to 127.0.0.1:5672, 5673, 5674. They need a user: see `bellwether user add` and `bellwether user permit`.
+# The web UI is at http://127.0.0.1:15672, 15673, 15674, for a user with a tag.
 #
 # On one machine it survives the loss of a process, not of the machine: in production each server and each broker has a machine of its own.
 name: bellwether
@@ -50,6 +51,7 @@ x-broker-environment: &broker-environment
   # The ports are published on loopback only, and the networks below are this project's own.
   BELLWETHER_INSECURE: "true"
   BELLWETHER_AMQP_PLAINTEXT_LOGIN: "true"
+  BELLWETHER_HTTP_PLAINTEXT_LOGIN: "true"
 
 services:
   zk1:
@@ -69,19 +71,19 @@ services:
     <<: *broker
     command: ["serve", "--id", "1", "--listen", "0.0.0.0:7400", "--advertise", "127.0.0.1:7400", "--peer-advertise", "broker1"]
     environment: *broker-environment
-    ports: ["127.0.0.1:7400:7400", "127.0.0.1:5672:5672"]
+    ports: ["127.0.0.1:7400:7400", "127.0.0.1:5672:5672", "127.0.0.1:15672:15672"]
     volumes: [broker1:/var/lib/bellwether]
   broker2:
     <<: *broker
     command: ["serve", "--id", "2", "--listen", "0.0.0.0:7401", "--advertise", "127.0.0.1:7401", "--peer-advertise", "broker2"]
     environment: *broker-environment
-    ports: ["127.0.0.1:7401:7401", "127.0.0.1:5673:5672"]
+    ports: ["127.0.0.1:7401:7401", "127.0.0.1:5673:5672", "127.0.0.1:15673:15672"]
     volumes: [broker2:/var/lib/bellwether]
   broker3:
     <<: *broker
     command: ["serve", "--id", "3", "--listen", "0.0.0.0:7402", "--advertise", "127.0.0.1:7402", "--peer-advertise", "broker3"]
     environment: *broker-environment
-    ports: ["127.0.0.1:7402:7402", "127.0.0.1:5674:5672"]
+    ports: ["127.0.0.1:7402:7402", "127.0.0.1:5674:5672", "127.0.0.1:15674:15672"]
     volumes: [broker3:/var/lib/bellwether]
 
 networks:

@@ -20,6 +20,8 @@ data:
     insecure = true
     # AMQP clients always log in (`bellwether user add`). Without TLS their passwords travel in cleartext; with TLS, remove this.
     amqp-plaintext-login = true
+    # The same for the web UI and the HTTP API.
+    http-plaintext-login = true
 ---
 # One name for each broker, also while it is not ready: brokers talk to each other before they serve.
 apiVersion: v1
@@ -51,6 +53,19 @@ spec:
     - { name: clients, port: 7400, targetPort: clients }
     # Any broker serves an AMQP client, for any queue.
     - { name: amqp, port: 5672, targetPort: amqp }
+---
+# The web UI and the HTTP API. A browser's session lives on one broker, so each client stays there.
+apiVersion: v1
+kind: Service
+metadata:
+  name: bellwether-management
+  namespace: bellwether
+spec:
+  selector:
+    app.kubernetes.io/name: bellwether
+  sessionAffinity: ClientIP
+  ports:
+    - { name: http, port: 15672, targetPort: http }
 ---
 # Never more than one broker down on purpose: with three replicas and min_isr 2, a second one would stall confirms.
 apiVersion: policy/v1
@@ -91,6 +106,7 @@ spec:
       ports:
         - { protocol: TCP, port: 7400 }
         - { protocol: TCP, port: 5672 }
+        - { protocol: TCP, port: 15672 }
     # Prometheus.
     - from:
         - namespaceSelector:
@@ -152,6 +168,7 @@ spec:
             - { name: peers, containerPort: 7410 }
             - { name: admin, containerPort: 7420 }
             - { name: amqp, containerPort: 5672 }
+            - { name: http, containerPort: 15672 }
           # Not ready while it starts, hands over, or has no session: clients are sent elsewhere. Nor until its copies are in sync: an update
           # goes on to the next broker when this one is ready. Queues without a leader do not count, so they keep no broker out of the Service.
           readinessProbe:
