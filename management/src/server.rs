@@ -13,11 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
 use crate::assets::Assets;
-use crate::front::Front;
+use crate::front::{Front, HEADER_BYTES_MAX};
 use crate::gateway::{Gateway, Peer};
-
-/// The limit for the request line and the headers together.
-const HEADER_BYTES_MAX: usize = 32 * 1024;
 
 /// How long a connection may take to send a request's headers, including idle time before it.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -70,7 +67,7 @@ impl Management {
             http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(HEADER_TIMEOUT)
-                .max_buf_size(HEADER_BYTES_MAX)
+                .max_buf_size(2 * HEADER_BYTES_MAX)
                 .serve_connection(TokioIo::new(stream), service)
         );
         let serving = tokio::time::timeout(CONNECTION_LIFETIME, connection.as_mut());

@@ -7,6 +7,8 @@ mod credentials;
 mod rate;
 mod session_routes;
 mod sessions;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -36,6 +38,9 @@ const REQUESTS_MAX: usize = 256;
 /// Headers by which a proxy says that the client is elsewhere. Anyone can send them, so they only
 /// ever reduce what a request may do.
 const PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
+
+/// The limit for the URL and the headers together.
+pub(crate) const HEADER_BYTES_MAX: usize = 32 * 1024;
 
 pub(crate) struct Front {
     assets: Assets,
@@ -81,6 +86,7 @@ impl Front {
 
     async fn dispatch(&self, parts: Parts, body: Body, peer: Peer) -> Result<Response, ApiError> {
         self.rate.admit(peer.address, Instant::now())?;
+        check_header_size(&parts)?;
         let path = parts.uri.path();
         if path != "/api" && !path.starts_with("/api/") {
             return match parts.method {
@@ -126,6 +132,17 @@ impl Front {
             ApiError::internal("the request failed and may have taken effect; see the broker's log")
         })
     }
+}
+
+/// The read buffer's limit stops larger requests earlier, but it is not exact.
+fn check_header_size(parts: &Parts) -> Result<(), ApiError> {
+    let target = parts.uri.path_and_query().map_or(0, |target| target.as_str().len());
+    let headers = parts.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+    if target + headers.sum::<usize>() <= HEADER_BYTES_MAX {
+        return Ok(());
+    }
+    let reason = format!("the URL and the headers are over the limit of {HEADER_BYTES_MAX} bytes");
+    Err(ApiError::new(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, "headers_too_large", reason))
 }
 
 /// RabbitMQ treats `/api/queues/` as `/api/queues`.

@@ -46,7 +46,7 @@ fn far() -> Origin {
 
 impl World {
     /// A login is required, and there is `alice` with the password `pencil`, who may do everything.
-    async fn locked(origin: Origin) -> World {
+    pub(super) async fn locked(origin: Origin) -> World {
         let world = World::at_the_door(timing(), Limits::default(), true, origin).await;
         world
             .change(

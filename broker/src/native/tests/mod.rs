@@ -3,6 +3,7 @@
 mod admission;
 mod bounds;
 mod browsing;
+mod delegation;
 mod deliveries;
 mod ephemeral;
 mod keeping;
