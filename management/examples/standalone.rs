@@ -95,12 +95,13 @@ impl Gateway for NativeGateway {
 
 impl NativeGateway {
     async fn look_up(&self, name: &UserName, id: [u8; 32]) -> Result<Identity, LoginError> {
-        let users = self.anonymous.users().await;
-        let users = users.map_err(|error| LoginError::Unavailable(error.to_string()))?;
-        let (tags, permissions, unrestricted) = match users.into_iter().find(|u| u.user == *name) {
-            Some(user) => {
-                let tags = user.tags.iter().filter_map(|tag| Tag::from_name(tag.name()));
-                (tags.collect(), user.permissions, false)
+        let account = self.anonymous.account(name, false).await;
+        let account = account.map_err(|error| LoginError::Unavailable(error.to_string()))?;
+        let (tags, permissions, unrestricted) = match account {
+            Some(account) => {
+                let tags = account.tags.iter().filter_map(|tag| Tag::from_name(tag));
+                let grants = account.grants.into_iter().map(|g| (g.virtual_host, g.permissions));
+                (tags.collect(), grants.collect(), false)
             }
             None if name.as_str() == "guest" => (vec![Tag::Administrator], vec![], true),
             None => return Err(refused()),
