@@ -24,7 +24,7 @@ pub(crate) struct Delegation {
     pub credentials_id: Option<[u8; 32]>,
     /// The caller's address, for the audit log.
     pub from: IpAddr,
-    /// Whether the whole way to the caller is safe from eavesdropping.
+    /// Whether password hashes may be sent to the caller.
     pub secured: bool,
 }
 

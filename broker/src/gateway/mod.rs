@@ -176,7 +176,8 @@ impl Gateway {
             user: name.as_str().to_owned(),
             credentials_id,
             from: peer.address,
-            secured: link_is_secured && (peer.tls || peer.address.is_loopback()),
+            // A connection that is trusted with passwords is trusted with their hashes.
+            secured: link_is_secured && peer.may_log_in,
         };
         Ok((stream, delegation.to_login()))
     }

@@ -21,9 +21,9 @@ pub struct HttpSettings {
     pub http_plaintext_listen: Option<String>,
     /// Allow HTTP clients on other machines to log in without TLS
     ///
-    /// HTTP clients send the password itself, so anyone on the network path can read it. Set this
-    /// only on a trusted network. Clients on loopback do not need it, and `insecure` does not imply
-    /// it.
+    /// HTTP clients send the password itself, so anyone on the network path can read it, and also
+    /// the password hashes in exported definitions. Set this only on a trusted network. Clients on
+    /// loopback do not need it, and `insecure` does not imply it.
     #[arg(long, env = "BELLWETHER_HTTP_PLAINTEXT_LOGIN", value_name = "BOOL", default_value = "false",
           default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
     pub http_plaintext_login: bool,
