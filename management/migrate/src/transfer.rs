@@ -17,7 +17,7 @@ use crate::target::{Problem, Room, Target};
 use crate::window::{Entry, Window};
 
 pub(crate) const NOT_DELIVERING: &str =
-    "the source queue delivers nothing; another consumer may be its single active one";
+    "the source delivers nothing; it is overloaded, or has another single active consumer";
 const TARGET_FULL: &str =
     "the target queue is at its length limit; raise the limit or start its consumers";
 
@@ -28,7 +28,7 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 /// The length of a turn while other queues wait for a connection.
 const TURN: Duration = Duration::from_secs(10);
 /// A stall is reported after this long.
-const STALL_WARNING: Duration = Duration::from_secs(5);
+const STALL_WARNING: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Intake {
@@ -117,8 +117,8 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
                 && self.window.len() <= self.context.options.window.into();
             tokio::select! {
                 biased;
-                _ = ticks.tick() => self.handle_tick().await?,
                 confirmed = self.window.confirmed() => self.handle_confirms(confirmed)?,
+                _ = ticks.tick() => self.handle_tick().await?,
                 event = self.connection.event(reads), if !self.is_source_lost => match event {
                     Ok(Event::Delivery(delivery)) => self.handle_delivery(delivery),
                     Ok(Event::Method(method)) => self.handle_method(&method),
@@ -265,8 +265,8 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
 
     fn stop_at_message(&mut self, why: &str) {
         self.problem = Some(Problem::Fatal(format!(
-            "the first message of the source queue cannot be moved: {why}. Raise the limit or \
-             remove the message, and run the command again"
+            "the first message of the source queue cannot be moved: {why}. Run the command again \
+             once Bellwether accepts that message, or once it is removed"
         )));
         self.close_intake();
     }

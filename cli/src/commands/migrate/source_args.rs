@@ -16,7 +16,8 @@ const PASSWORD_VARIABLE: &str = "BELLWETHER_FROM_PASSWORD";
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Source")]
 pub struct SourceArgs {
-    /// The broker to move messages from, such as amqp://user@host:5672/vhost, or amqps:// for TLS
+    /// The broker to move messages from, such as amqp://host:5672/vhost, or amqps:// for TLS. Put
+    /// the user and an @ before the host
     #[arg(long, value_name = "URL", env = "BELLWETHER_FROM")]
     from: Secret,
     /// File whose first line is the source's password; otherwise it comes from the URL,

@@ -33,11 +33,10 @@ impl Server {
 
 pub(super) async fn open(transport: Transport, source: &Source) -> Result<Connection, SourceError> {
     let mut connection = Connection::new(transport);
+    let hint = || format!("check that {} is an AMQP port, and whether it has TLS", source.url);
     let start = connection.reply().await.map_err(|error| match error {
-        SourceError::Protocol(_) => SourceError::Protocol(format!(
-            "{} answered in another protocol; check the port, and amqp:// against amqps://",
-            source.url
-        )),
+        SourceError::Protocol(_) => SourceError::Protocol(hint()),
+        SourceError::Lost(why) => SourceError::Lost(format!("{why} before the login; {}", hint())),
         other => other,
     })?;
     let Method::ConnectionStart { server_properties, .. } = start else {

@@ -151,7 +151,10 @@ impl SourceError {
 impl From<io::Error> for SourceError {
     fn from(error: io::Error) -> SourceError {
         match explain(&error, Side::Dialer) {
-            Some(why) => SourceError::Tls(why),
+            // The explanations name the flags of a connection to Bellwether.
+            Some(why) => SourceError::Tls(
+                why.replace("--tls-", "--from-tls-").replace("Omit the TLS options", "Use amqp://"),
+            ),
             None => SourceError::Lost(error.to_string()),
         }
     }

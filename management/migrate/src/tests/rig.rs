@@ -35,8 +35,8 @@ pub struct Rig {
     /// The target's room in messages. Each send takes one.
     pub room: Cell<u64>,
     listener: TcpListener,
-    sender: mpsc::UnboundedSender<Sent>,
-    receiver: Mutex<mpsc::UnboundedReceiver<Sent>>,
+    sender: mpsc::Sender<Sent>,
+    receiver: Mutex<mpsc::Receiver<Sent>>,
 }
 
 impl Rig {
@@ -50,7 +50,7 @@ impl Rig {
             counts_bodies_only: false,
             dropped_before: None,
         };
-        let (sender, receiver) = mpsc::unbounded_channel();
+        let (sender, receiver) = mpsc::channel(100);
         let stall_timeout = Duration::from_secs(600);
         Rig {
             options: Options { follow: false, window: 10, concurrency: 1, stall_timeout },
@@ -124,7 +124,7 @@ impl Target for &Rig {
     async fn send(&mut self, message: Converted) -> Result<Self::Confirm, String> {
         self.room.set(self.room.get().checked_sub(1).expect("the target has dropped its head"));
         let (outcome, confirm) = oneshot::channel();
-        self.sender.send(Sent { body: message.body, outcome }).map_err(|_| "closed")?;
+        assert!(self.sender.try_send(Sent { body: message.body, outcome }).is_ok());
         Ok(confirm.map(Result::unwrap).boxed_local())
     }
 
