@@ -33,7 +33,7 @@ impl Gateway for Throttling {
     }
 
     fn node(&self) -> Node {
-        Node { broker: BrokerId(1), listeners: Vec::new() }
+        Node { broker: BrokerId(1), listeners: Vec::new(), certificate_expiry: None }
     }
 }
 
