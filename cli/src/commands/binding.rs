@@ -59,13 +59,16 @@ pub async fn run(args: BindingArgs) -> Result<(), Failure> {
 }
 
 async fn select(client: &Client, args: ListArgs) -> Result<Vec<Binding>, Failure> {
-    // A misspelled name must not look like an exchange without bindings.
+    // A misspelled name must not look like an exchange or a queue without bindings.
     if let Some(name) = &args.exchange
         && !client.exchanges().await?.iter().any(|one| one.name == *name)
     {
         return Err(Failure::NotDone(format!(
             "there is no exchange {name}; see `bellwether exchange list`"
         )));
+    }
+    if let Some(name) = &args.queue {
+        client.queue_condition(name).await?;
     }
     let mut bindings = client.bindings_to(args.queue.map(Destination::Queue)).await?;
     let text = args.filter.unwrap_or_default().to_lowercase();

@@ -12,6 +12,9 @@ use crate::outcome::Failure;
 const GAP: usize = 2;
 /// The width that the first column gets before any other column is considered.
 const NAME_WIDTH_MIN: usize = 20;
+/// The width that the first column gets before columns of rank [`MINOR`] and above.
+const NAME_WIDTH_PREFERRED: usize = 40;
+const MINOR: u8 = 7;
 /// The maximum width of the other columns on a terminal.
 const CELL_WIDTH_MAX: usize = 26;
 /// The rank of a column that only `--wide` shows.
@@ -92,9 +95,10 @@ impl Grid {
         let mut shown = Vec::new();
         for index in ranked.into_iter().filter(|index| self.headings[*index].rank != WIDE) {
             let width = self.natural_width(index).min(CELL_WIDTH_MAX);
-            // A whole name is worth more than a column that says the same in every row.
-            let kept =
-                if self.headings[index].rank == WIDE - 1 { name_width - reserved } else { 0 };
+            let kept = match self.headings[index].rank {
+                MINOR.. => name_width.min(NAME_WIDTH_PREFERRED) - reserved,
+                _ => 0,
+            };
             if GAP + width + kept <= left {
                 left -= GAP + width;
                 shown.push((index, width));
