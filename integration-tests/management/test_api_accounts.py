@@ -86,7 +86,9 @@ class Accounts(ClusterTest):
             http = self.user(tag, tag, "own")
             for (method, path), allowed in requests.items():
                 with self.subTest(tag=tag, method=method, path=path):
-                    response = http.request(method, f"/api/{path}", policy if method == "PUT" else None)
+                    response = http.request(
+                        method, f"/api/{path}", policy if method == "PUT" else None
+                    )
                     expected = (200, 201, 204) if tag in allowed.split() else (401,)
                     self.assertIn(response.status, expected, response.body)
 

@@ -99,6 +99,15 @@ class Messages(ClusterTest):
         self.assertIn(taken, range(1, 19))
         self.assertEqual(self.http.get(self.path).json["messages"], 20 - taken)
 
+    def test_publishing_resumes_in_a_virtual_host_that_was_added_again(self):
+        message = {"routing_key": "q", "payload": "x"}
+        for _ in range(2):
+            self.expect(201, self.http.put("/api/vhosts/again"))
+            self.expect(201, self.http.put("/api/queues/again/q"))
+            published = self.http.post("/api/exchanges/again/amq.default/publish", message)
+            self.assertEqual(self.expect(200, published), {"routed": True})
+            self.expect(204, self.http.delete("/api/vhosts/again"))
+
     def test_purge_and_conditional_delete(self):
         self.declare()
         self.publish("x")
@@ -116,10 +125,15 @@ class Messages(ClusterTest):
             {"expiration": "soon"},
             {"app_id": "x" * 256},
             {"headers": {"x" * 256: 1}},
+            {"headers": {"many": [0] * 60_000}},
             {"headers": {"CC": ["other"]}},
         ):
             self.expect(400, self.publish("x", properties=properties))
-        for body in ({}, {"count": -1, "ackmode": "ack_requeue_false"}, {"count": 1, "ackmode": ""}):
+        for body in (
+            {},
+            {"count": -1, "ackmode": "ack_requeue_false"},
+            {"count": 1, "ackmode": ""},
+        ):
             self.expect(400, self.http.post(f"{self.path}/get", body))
         self.assertEqual(self.payloads("ack_requeue_false", 0), [])
         self.assertEqual(self.payloads("ack_requeue_false"), ["only"])

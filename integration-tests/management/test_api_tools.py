@@ -81,9 +81,13 @@ class Rabbitmqadmin(ClusterTest):
         self.admin("declare queue name=jobs queue_type=quorum")
         self.admin("declare exchange name=work type=direct")
         self.admin("declare binding source=work destination=jobs routing_key=k")
-        self.assertEqual(self.admin("publish exchange=work routing_key=k payload=hi"), "Message published\n")
+        self.assertEqual(
+            self.admin("publish exchange=work routing_key=k payload=hi"), "Message published\n"
+        )
         listed = [{"name": "jobs", "messages": 1}]
-        eventually("it shows", lambda: json.loads(self.admin("list queues name messages")) == listed)
+        eventually(
+            "it shows", lambda: json.loads(self.admin("list queues name messages")) == listed
+        )
         self.assertEqual(json.loads(self.admin("get queue=jobs"))[0]["payload"], "hi")
         bindings, file = self.admin("list bindings"), self.cluster.path / "definitions.json"
         self.admin(f"export {file}")

@@ -86,7 +86,9 @@ class Topology(ClusterTest):
         source = f"{BINDINGS}/e/amq.topic/q"
         created = self.http.post(f"{source}/bound", {"routing_key": "a b/~c.#*_-é"})
         self.expect(201, created)
-        self.assertEqual(created.headers["Location"], "bound/a%2Bb%252F%257Ec.%2523%252A_-%25C3%25A9")
+        self.assertEqual(
+            created.headers["Location"], "bound/a%2Bb%252F%257Ec.%2523%252A_-%25C3%25A9"
+        )
         binding = self.expect(200, self.http.get(f"{source}/{created.headers['Location']}"))
         listed = self.expect(200, self.http.get(f"{QUEUES}/bound/bindings"))
         self.assertEqual([one["source"] for one in listed], ["", "amq.topic"])

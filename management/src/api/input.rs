@@ -11,6 +11,10 @@ use serde_json::{Map, Value};
 
 use crate::ApiError;
 
+/// The most JSON values in a body. A parsed value takes many times the bytes of its text, so the
+/// size limit alone would let one publish take gigabytes.
+const VALUES_MAX: usize = 50_000;
+
 /// The decoded parameters in the path.
 pub(super) struct Segments(HashMap<String, String>);
 
@@ -19,7 +23,8 @@ impl<S: Send + Sync> FromRequestParts<S> for Segments {
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Segments, ApiError> {
         let path = Path::from_request_parts(parts, state).await;
-        path.map(|Path(all)| Segments(all)).map_err(|why| ApiError::bad_request(why.body_text()))
+        let Path(all) = path.map_err(|why| ApiError::bad_request(why.body_text()))?;
+        Ok(Segments(all))
     }
 }
 
@@ -87,6 +92,10 @@ impl<S: Send + Sync> FromRequest<S> for Fields {
         if body.is_empty() {
             return Ok(Fields(Map::new().into()));
         }
+        if count_values(&body) > VALUES_MAX {
+            let reason = format!("the body has more than {VALUES_MAX} JSON values");
+            return Err(ApiError::bad_request(reason));
+        }
         // The parser's message could quote a password, so only the position is reported.
         let object = serde_json::from_slice(&body).map(Value::Object);
         object.map(Fields).map_err(|error| {
@@ -153,6 +162,20 @@ pub(super) fn missing(name: &str) -> ApiError {
     ApiError::bad_request(format!("the field '{name}' is required"))
 }
 
+/// An upper bound on the nested values of a JSON text: each follows a bracket or a comma.
+fn count_values(json: &[u8]) -> usize {
+    let (mut bytes, mut in_string, mut count) = (json.iter(), false, 0);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => in_string = !in_string,
+            b'[' | b'{' | b',' if !in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
 fn parse_flag(text: &str) -> Option<bool> {
     text.to_ascii_lowercase().parse().ok()
 }
@@ -167,4 +190,14 @@ fn not_a_number(name: &str) -> ApiError {
 
 fn not_a(kind: &str, name: &str) -> ApiError {
     ApiError::bad_request(format!("'{name}' must be a {kind}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn punctuation_in_strings_is_not_counted_as_values() {
+        assert_eq!(count_values(br#"{"a": "[,\",{\\", "b": [1, 2]}"#), 4);
+    }
 }

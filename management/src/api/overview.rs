@@ -57,7 +57,10 @@ fn name_of(cluster: ClusterId) -> String {
 }
 
 fn to_json(overview: &Overview, history: History<'_>) -> Value {
-    let exchange_type = |kind: ExchangeKind| json!({ "name": kind.name(), "description": format!("AMQP {kind} exchange"), "enabled": true });
+    let exchange_type = |kind: ExchangeKind| {
+        let description = format!("AMQP {kind} exchange");
+        json!({ "name": kind.name(), "description": description, "enabled": true })
+    };
     json!({
         "product_name": "Bellwether",
         "product_version": overview.version,

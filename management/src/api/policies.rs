@@ -23,7 +23,8 @@ const KEYS: &str = "alternate-exchange consumer-timeout dead-letter-exchange \
 
 pub(super) fn routes() -> Vec<Route> {
     let body = json!({
-        "pattern": "^orders", "definition": { "max-length": 9 }, "priority": 0, "apply-to": "queues",
+        "pattern": "^orders", "definition": { "max-length": 9 }, "priority": 0,
+        "apply-to": "queues",
     });
     let example = merge(body.clone(), json!({ "vhost": "/", "name": "short", "remarks": [] }));
     vec![

@@ -62,6 +62,10 @@ pub(super) fn channel(one: ChannelStats) -> Value {
 /// A native consumer has no channel, and is shown on channel 0.
 pub(super) fn consumer(one: ConsumerStats) -> Value {
     let ((peer_host, peer_port), number) = (split(&one.peer), one.channel.unwrap_or(0));
+    let arguments = match one.priority {
+        0 => json!({}),
+        priority => json!({ "x-priority": priority }),
+    };
     json!({
         "consumer_tag": one.tag,
         "queue": { "name": one.queue.as_str(), "vhost": one.virtual_host.as_str() },
@@ -80,7 +84,7 @@ pub(super) fn consumer(one: ConsumerStats) -> Value {
         "prefetch_count": one.prefetch,
         "active": one.active,
         "activity_status": if one.active { "up" } else { "waiting" },
-        "arguments": if one.priority == 0 { json!({}) } else { json!({ "x-priority": one.priority }) },
+        "arguments": arguments,
         // Strict clients require this field. Ack timeouts are not reported.
         "consumer_timeout": 0,
         "messages_unacknowledged": one.unacked,

@@ -2,6 +2,7 @@
 
 mod json;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
@@ -10,6 +11,7 @@ use base64::engine::general_purpose::STANDARD;
 use bellwether_client::{Client, ErrorCode, Message, PublishError};
 use bytes::Bytes;
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
 pub(crate) use self::json::{payload_json, properties_json};
 use super::exchanges::{create_if_standard, exchange_name};
@@ -23,14 +25,21 @@ const GET_MESSAGES_MAX: u32 = 1000;
 /// A `get` returns no further message once it has this many bytes.
 const GET_BYTES_MAX: usize = 16 * 1024 * 1024;
 
+/// How many `get` requests may collect messages at once. The others wait.
+const GETS_MAX: usize = 4;
+
 pub(super) fn routes() -> Vec<Route> {
+    let gets = Arc::new(Semaphore::new(GETS_MAX));
+    let get = move |caller, path, body| get(caller, path, body, Arc::clone(&gets));
     let message = json!({
         "routing_key": "orders", "payload": "42 apples", "payload_encoding": "string",
         "properties": { "content_type": "text/plain", "delivery_mode": 2, "headers": {} },
     });
     let received =
         json!({ "exchange": "", "payload_bytes": 9, "redelivered": false, "message_count": 0 });
-    let request = json!({ "count": 5, "ackmode": "ack_requeue_true", "encoding": "auto", "truncate": 50_000 });
+    let request = json!({
+        "count": 5, "ackmode": "ack_requeue_true", "encoding": "auto", "truncate": 50_000,
+    });
     let publishing = "Publish a message, and wait for its confirm";
     vec![
         Route::post("/api/exchanges/{vhost}/{name}/publish", publish, publishing)
@@ -87,15 +96,21 @@ async fn send(
     message: Message,
 ) -> Result<Result<(), PublishError>, ApiError> {
     let idle = caller.idle_producers(client.virtual_host());
-    let producer = match idle.take() {
-        Some(producer) => producer,
-        None => client.producer().mandatory().fail_fast().start().await?,
-    };
-    let sent = producer.send_and_confirm(message).await;
-    if sent.is_ok() {
-        idle.put(producer);
+    loop {
+        let (producer, is_reused) = match idle.take() {
+            Some(producer) => (producer, true),
+            None => (client.producer().mandatory().fail_fast().start().await?, false),
+        };
+        match producer.send_and_confirm(message.clone()).await {
+            // The broker closed it while it was idle, and the message was not sent.
+            Err(PublishError::Closed { .. }) if is_reused => {}
+            Err(error) => return Ok(Err(error)),
+            Ok(()) => {
+                idle.put(producer);
+                return Ok(Ok(()));
+            }
+        }
     }
-    Ok(sent)
 }
 
 /// How the messages of a `get` are shown.
@@ -104,34 +119,43 @@ struct Format {
     truncate: Option<usize>,
 }
 
+impl Format {
+    fn parse(body: &Fields) -> Result<Format, ApiError> {
+        let always_base64 = match body.text("encoding")? {
+            None | Some("auto") => false,
+            Some("base64") => true,
+            Some(_) => return Err(ApiError::bad_request("'encoding' must be auto or base64")),
+        };
+        let truncate =
+            body.number("truncate")?.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
+        Ok(Format { always_base64, truncate })
+    }
+}
+
 /// The JSON of a browsed or a delivered message, which have the same methods.
 macro_rules! message_json {
     ($message:expr, $format:expr) => {{
         let (message, Format { always_base64, truncate }) = ($message, $format);
         let (headers, ttl) = (message.encoded_headers(), message.ttl());
+        let properties = properties_json(headers, ttl, message.priority(), message.requeue_count());
         let shown = json!({
             "exchange": message.exchange(),
             "routing_key": message.routing_key(),
             "redelivered": message.redelivered(),
-            "properties": properties_json(headers, ttl, message.priority(), message.requeue_count()),
+            "properties": properties,
         });
         merge(shown, payload_json(message.body(), *always_base64, *truncate))
     }};
 }
 
-async fn get(caller: Caller, path: Segments, body: Fields) -> Answer {
+async fn get(caller: Caller, path: Segments, body: Fields, gets: Arc<Semaphore>) -> Answer {
     let count = body.number("count")?.ok_or_else(|| missing("count"))?;
     let count = count.min(GET_MESSAGES_MAX.into()) as u32;
-    let always_base64 = match body.text("encoding")? {
-        None | Some("auto") => false,
-        Some("base64") => true,
-        Some(_) => return Err(ApiError::bad_request("'encoding' must be auto or base64")),
-    };
-    let truncate = body.number("truncate")?.map(|max| usize::try_from(max).unwrap_or(usize::MAX));
-    let format = Format { always_base64, truncate };
+    let format = Format::parse(&body)?;
     let (client, queue) = (scope::client(&caller, &path).await?, path.get("name"));
     let mode = body.required_text("ackmode")?;
     let counts = client.describe(queue).await?.counts;
+    let _turn = gets.acquire().await.map_err(|error| ApiError::internal(error.to_string()))?;
     let (mut messages, available) = match mode {
         "ack_requeue_true" | "reject_requeue_true" => {
             (browse(&client, queue, count, &format).await?, counts.ready + counts.delivered)
