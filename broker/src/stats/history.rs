@@ -53,8 +53,8 @@ impl Series {
 /// shows when the broker took samples.
 pub(super) struct BrokerHistory<'a> {
     pub hosts: &'a [HostReport],
-    /// False if these are the last histories of a broker that no longer answers.
-    pub is_current: bool,
+    /// For a broker that no longer answers, the time by which it had lost its queues.
+    pub replaced_at_ms: Option<u64>,
 }
 
 impl BrokerHistory<'_> {
@@ -63,17 +63,17 @@ impl BrokerHistory<'_> {
         self.hosts.iter().find(|host| host.name == default).map_or(&[], |host| &host.history)
     }
 
-    /// Whether the broker was running at `at_ms` but has no sample for it.
+    /// Whether the broker may have led queues at `at_ms` but has no sample for it.
     fn lacks(&self, at_ms: u64) -> bool {
         let samples = self.samples();
         match samples.binary_search_by_key(&at_ms, |point| point.at_ms) {
             Ok(_) | Err(0) => false,
-            Err(after) => self.is_current || after < samples.len(),
+            Err(_) => self.replaced_at_ms.is_none_or(|replaced| at_ms < replaced),
         }
     }
 }
 
-/// Sums the histories of the `selected` virtual hosts. A time for which a running broker has no
+/// Sums the histories of the `selected` virtual hosts. A time for which a leading broker has no
 /// sample is left out, because the sum would show a dip that did not happen.
 pub(super) fn sum(
     brokers: &[BrokerHistory<'_>],
@@ -152,17 +152,17 @@ mod tests {
     }
 
     #[test]
-    fn the_sum_omits_times_that_a_running_broker_missed() {
-        let steady = [host("/", &[(1, 1), (2, 1), (3, 1), (4, 1), (5, 1)]), host("b", &[(2, 50)])];
+    fn the_sum_omits_times_that_a_leading_broker_missed() {
+        let steady = [host("/", &[(1, 1), (2, 1), (3, 1), (4, 1), (5, 1)]), host("b", &[(4, 50)])];
         let late = [host("/", &[(2, 10), (4, 10)])];
         let dead = [host("/", &[(1, 100)])];
         let brokers = [
-            BrokerHistory { hosts: &steady, is_current: true },
-            BrokerHistory { hosts: &late, is_current: true },
-            BrokerHistory { hosts: &dead, is_current: false },
+            BrokerHistory { hosts: &steady, replaced_at_ms: None },
+            BrokerHistory { hosts: &late, replaced_at_ms: None },
+            BrokerHistory { hosts: &dead, replaced_at_ms: Some(3 * HISTORY_STEP_MS) },
         ];
-        assert_eq!(sum(&brokers, |_| true), [point(1, 101), point(2, 61), point(4, 11)]);
+        assert_eq!(sum(&brokers, |_| true), [point(1, 101), point(4, 11)]);
         let only_b = sum(&brokers, |name| name.as_str() == "b");
-        assert_eq!(only_b, [point(1, 0), point(2, 50), point(4, 0)]);
+        assert_eq!(only_b, [point(1, 0), point(4, 50)]);
     }
 }

@@ -6,7 +6,7 @@ use bellwether_protocol::client::stats::{BrokerStats, Overview, Totals, VirtualH
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::VirtualHost;
 
-use super::snapshot::{Row, Snapshot};
+use super::snapshot::{BrokerPart, Row, Snapshot};
 use super::{Statistics, history};
 use crate::auth::Rights;
 
@@ -28,9 +28,9 @@ impl Statistics {
                 overview.virtual_hosts.push(host);
             }
         }
-        let current = snapshot.answered().map(|part| part.history(true));
-        let former = snapshot.former.iter().map(|part| part.history(false));
-        overview.history = history::sum(&current.chain(former).collect::<Vec<_>>(), is_shown);
+        let parts = snapshot.answered().chain(&snapshot.former);
+        overview.history =
+            history::sum(&parts.map(BrokerPart::history).collect::<Vec<_>>(), is_shown);
         if rights.sees_cluster() {
             snapshot.answered().for_each(|part| overview.churn += part.facts.churn);
             overview.brokers = self.brokers(&snapshot);

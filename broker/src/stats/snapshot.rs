@@ -48,6 +48,8 @@ pub(super) struct BrokerPart {
     pub id: BrokerId,
     pub facts: BrokerFacts,
     pub hosts: Arc<[HostReport]>,
+    /// When a snapshot first found this process silent and no longer the leader of any queue.
+    replaced_at_ms: Option<u64>,
 }
 
 /// Holds the last snapshot. Its lock is held while the next is gathered, so only one is at a time.
@@ -115,15 +117,20 @@ impl SnapshotCache {
 impl Cached {
     /// Records the reports of `snapshot`, and returns the earlier ones that they do not replace.
     fn remember(&mut self, snapshot: &Snapshot) -> Vec<BrokerPart> {
-        let last_sample = |part: &BrokerPart| part.history(false).samples().last().copied();
+        let last_sample = |part: &BrokerPart| part.history().samples().last().copied();
         self.known.retain(|old| {
             let Some(last) = last_sample(old) else { return false };
             // The same process still has that sample, and a restarted one does not.
             let is_replaced = snapshot.answered().filter(|new| new.id == old.id).any(|new| {
-                new.history(true).samples().first().is_some_and(|first| first.at_ms <= last.at_ms)
+                new.history().samples().first().is_some_and(|first| first.at_ms <= last.at_ms)
             });
             !is_replaced && last.at_ms + SPAN_MS > snapshot.at_ms
         });
+        for old in self.known.iter_mut().filter(|old| old.replaced_at_ms.is_none()) {
+            let leads =
+                |row: &Row| row.activity.is_none() && row.record.summary.leader == Some(old.id);
+            old.replaced_at_ms = (!snapshot.queues.iter().any(leads)).then_some(snapshot.at_ms);
+        }
         let former = self.known.clone();
         self.known.extend(snapshot.answered().cloned());
         former
@@ -144,7 +151,7 @@ impl Snapshot {
             let part = report.map(|BrokerReport { facts, queues, hosts, owners: owned }| {
                 led.insert(id, queues.into_iter().collect());
                 owners.extend(owned.into_iter().map(|(queue, name, user)| (queue, (name, user))));
-                BrokerPart { id, facts, hosts: hosts.into() }
+                BrokerPart { id, facts, hosts: hosts.into(), replaced_at_ms: None }
             });
             brokers.insert(id, part);
         }
@@ -166,8 +173,8 @@ impl Snapshot {
 }
 
 impl BrokerPart {
-    pub fn history(&self, is_current: bool) -> BrokerHistory<'_> {
-        BrokerHistory { hosts: &self.hosts, is_current }
+    pub fn history(&self) -> BrokerHistory<'_> {
+        BrokerHistory { hosts: &self.hosts, replaced_at_ms: self.replaced_at_ms }
     }
 }
 
@@ -195,5 +202,14 @@ mod tests {
         assert_eq!(former(20_000, Some(&[])), 1, "restarted");
         assert_eq!(former(25_000, Some(&[25_000])), 1);
         assert_eq!(former(10_000 + SPAN_MS, Some(&[25_000, 30_000])), 0, "expired");
+    }
+
+    #[test]
+    fn a_dead_process_counts_as_replaced_from_the_first_snapshot_without_its_queues() {
+        let mut cached = Cached::default();
+        cached.remember(&snapshot(5_000, Some(&[5_000])));
+        for at_ms in [12_000, 30_000] {
+            assert_eq!(cached.remember(&snapshot(at_ms, None))[0].replaced_at_ms, Some(12_000));
+        }
     }
 }

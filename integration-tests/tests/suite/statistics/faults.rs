@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use bellwether_client::stats::{ClientQuery, Page, QueueState, QueueStats};
+use bellwether_client::stats::{
+    ClientQuery, HISTORY_STEP_MS, Overview, Page, QueueState, QueueStats,
+};
 use bellwether_client::{BrokerId, Client, QueueOptions};
 use bellwether_integration_tests::cluster::Cluster;
 
@@ -24,17 +26,20 @@ async fn lone_queue(cluster: &mut Cluster) -> Result<(u32, Client)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_frozen_broker_is_unknown_until_it_resumes() -> Result<()> {
     // The session outlasts the pause, so only the time limit of the statistics can end the wait.
-    let mut cluster = start(Duration::from_secs(30)).await?;
+    let mut cluster = start(Duration::from_secs(60)).await?;
     let (frozen, client) = lone_queue(&mut cluster).await?;
     let is_known = |page: &Page<QueueStats>| ready(page) == [Some(2)] && page.unanswered.is_empty();
     until("the count", async || all_queues(&client).await, is_known).await?;
+
+    let has_backlog = |overview: &Overview| overview.history.iter().any(|point| point.ready == 2);
+    until("a history", async || client.overview(None).await, has_backlog).await?;
 
     cluster.broker(frozen).pause()?;
     let is_unknown = |page: &Page<QueueStats>| page.unanswered == [BrokerId(frozen)];
     let page = until("an unknown count", async || all_queues(&client).await, is_unknown).await?;
     assert_eq!((ready(&page), page.items[0].state), (vec![None], QueueState::Unknown));
     // If each of these waited for the time limit, the session would expire meanwhile.
-    for _ in 0..30 {
+    for _ in 0..50 {
         let detail = client.queue_detail("lone").await?;
         assert_eq!((detail.stats.activity, detail.stats.state), (None, QueueState::Unknown));
     }
@@ -44,6 +49,11 @@ async fn a_frozen_broker_is_unknown_until_it_resumes() -> Result<()> {
     let overview = client.overview(None).await?;
     let broker = &overview.brokers[frozen as usize - 1];
     assert_eq!((broker.live, &broker.facts, overview.totals.queues_unknown), (true, &None, 1));
+
+    let paused_until = overview.at_ms;
+    let has_ticked = |overview: &Overview| overview.at_ms > paused_until + 2 * HISTORY_STEP_MS;
+    let later = until("two more ticks", async || client.overview(None).await, has_ticked).await?;
+    assert!(later.history.iter().all(|point| point.at_ms < paused_until), "{later:?}");
 
     cluster.broker(frozen).resume()?;
     until("the count again", async || all_queues(&client).await, is_known).await?;
