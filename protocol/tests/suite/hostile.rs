@@ -329,8 +329,8 @@ fn a_request_that_cannot_be_read_is_answered_by_its_id() {
     let empty_name = unreadable(&[0x92, 6, 0xa0]);
     assert_eq!(empty_name.code, ErrorCode::InvalidName);
     assert!(empty_name.message.contains("PurgeQueue.queue"), "{}", empty_name.message);
-    let unknown = unreadable(&[0x91, 99]);
-    assert_eq!(unknown.message, "request 99 is not known to this version");
+    let unknown = unreadable(&[0x91, 127]);
+    assert_eq!(unknown.message, "request 127 is not known to this version");
     unreadable(&[0xc0]);
 }
 

@@ -17,9 +17,7 @@ impl Rights {
     /// Whether the user may see the brokers and every user's connections.
     #[must_use]
     pub fn sees_cluster(&self) -> bool {
-        self.user.as_ref().is_none_or(|user| {
-            user.has_tag(UserTag::Administrator) || user.has_tag(UserTag::Monitoring)
-        })
+        self.user.as_ref().is_none_or(|user| user.sees_everything())
     }
 
     /// Whether the user may see the connections of `owner`.

@@ -79,6 +79,7 @@ fn needs(request: &Request) -> Needs {
         Request::Bind(_) | Request::Unbind(_) => Patterns(["", "q", "e"]),
         Request::DescribeQueue { .. }
         | Request::QueueCondition { .. }
+        | Request::Stats(StatsRequest::Queue { .. })
         | Request::ReplicaStatus { count: false, .. }
         | Request::Elections { queue: Some(_), .. } => PatternsOrTag(["", "", "q"]),
         Request::Drain { .. }
@@ -254,6 +255,8 @@ fn requests() -> Vec<Request> {
             bytes_max: 1,
         }),
         Request::ListCredentials,
+        Request::Stats(StatsRequest::Queue { queue: q() }),
+        Request::Stats(StatsRequest::Overview { virtual_host: None }),
         Request::SetTags { user: u(), tags: Vec::new(), force: false },
     ]
 }
@@ -262,7 +265,7 @@ fn requests() -> Vec<Request> {
 fn nothing_is_permitted_by_default_and_each_request_by_what_it_needs() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 53, "one of each: add what is missing, and count it");
+    assert_eq!(kinds.len(), 54, "one of each: add what is missing, and count it");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

@@ -142,8 +142,8 @@ async fn a_user_sees_its_own_part_and_only_an_administrator_closes_others() -> R
     let foreign = connection_of(&admin, USER).await?.name;
     let address = cluster.broker(3).amqp_endpoint().address;
     let _own = Connection::open(&Endpoint::new(&address, "shop", "shop-password")).await?;
-    let shop =
-        Client::builder().login("shop", "shop-password").connect(cluster.addresses()).await?;
+    let login = Client::builder().login("shop", "shop-password");
+    let shop = login.connect([cluster.broker(1).address()]).await?;
 
     let list = async || all_queues(&shop).await;
     let page = until("its queue", list, |page| super::ready(page) == [Some(1)]).await?;
