@@ -95,7 +95,7 @@ impl Listing {
         let (filter, mut page) = (compile(&self.name)?, Page::default());
         page.items.extend(items);
         page.total = page.items.len() as u64;
-        page.items.retain(|item: &Value| item["name"].as_str().is_none_or(|n| filter.is_match(n)));
+        page.items.retain(|item| is_named(item, &filter));
         page.filtered = page.items.len() as u64;
         self.gathered(&Window::<()>::default(), page, |item| item)
     }
@@ -195,6 +195,13 @@ impl Route {
             .query("sort", json!("name"), "The field to sort by. A dot selects a nested field.")
             .query("sort_reverse", json!(false), "Sort in descending order.")
     }
+}
+
+/// A binding has no name, so its ends and its key are searched. Other nameless items always pass.
+fn is_named(item: &Value, filter: &Regex) -> bool {
+    let fields = ["name", "source", "destination", "routing_key"];
+    let mut texts = fields.iter().filter_map(|field| item[field].as_str()).peekable();
+    texts.peek().is_none() || texts.any(|text| filter.is_match(text))
 }
 
 fn compile(name: &NameFilter) -> Result<Regex, ApiError> {

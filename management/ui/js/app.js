@@ -12,7 +12,7 @@ import { refreshSession } from "./core/session.js";
 import { on } from "./core/signals.js";
 import { askToLogInAgain } from "./login.js";
 import { pageAt } from "./sections.js";
-import { focusMain, shell } from "./shell.js";
+import { focusMain, scrollToStart, shell } from "./shell.js";
 
 /**
  * @import { Child } from "./core/dom.js"
@@ -35,6 +35,8 @@ export class App {
   #error = null;
   #sessionReadAt = Date.now();
   #isExpired = false;
+  /** The URL has changed, and the data on the screen is still that of the previous one. */
+  #isBehind = false;
 
   /** @param {Element} root */
   constructor(root) {
@@ -64,8 +66,9 @@ export class App {
       this.#error = typeof found === "number" ? new ApiError(found, "") : null;
       document.title = `${visible(this.#page?.title ?? "Not available")} · Bellwether`;
     }
+    this.#isBehind = this.#page !== null;
     this.#draw();
-    if (isNew) scrollTo(0, 0);
+    if (isNew) scrollToStart();
     // The link that was followed has gone with its page.
     if (isNew && document.activeElement === document.body) focusMain();
     this.#poll();
@@ -94,6 +97,7 @@ export class App {
       // The object was deleted, or the permission was withdrawn.
       if ([403, 404].includes(this.#error.status)) this.#loaded = null;
     }
+    this.#isBehind = false;
     this.#draw();
   }
 
@@ -116,7 +120,8 @@ export class App {
         return errorView(new ApiError(500, String(bug)), retry);
       }
     };
-    const page = h("div.page", { key: this.#key, class: loaded && error && "stale" }, content());
+    const state = { class: loaded && error && "stale", "aria-busy": this.#isBehind && "true" };
+    const page = h("div.page", { key: this.#key, ...state }, content());
     render(this.#root, shell(page, loaded && error && staleNotice(error, loaded.at, retry)));
   }
 }

@@ -37,6 +37,14 @@ export function focusMain() {
   document.querySelector("main")?.focus({ preventScroll: true });
 }
 
+/** Shows the top of a new page, and its entry in the menu, which scrolls on a phone. */
+export function scrollToStart() {
+  const entry = document.querySelector(".menu [aria-current]");
+  const bar = entry?.parentElement;
+  if (entry instanceof HTMLElement && bar) bar.scrollLeft = entry.offsetLeft - bar.clientWidth / 3;
+  scrollTo(0, 0);
+}
+
 function menu() {
   const [current] = route().path;
   return h(

@@ -20,6 +20,7 @@
  * @property {number} page
  * @property {number} page_count
  * @property {number} filtered_count
+ * @property {number} total_count
  * @property {string[]} [unanswered_nodes] Brokers whose rows are missing.
  */
 
@@ -51,6 +52,8 @@
  * @property {string} health
  * @property {string | null} [node]
  * @property {boolean} exclusive
+ * @property {boolean} tainted An unclean leader election may have lost messages.
+ * @property {Figure} [messages_dlx] Dead letters and moved messages that have not arrived yet.
  * @property {boolean} auto_delete
  * @property {Arguments} arguments
  * @property {string | null} [policy]
@@ -95,7 +98,7 @@
  * @typedef {Destination & BindingFields} Binding
  * @typedef {{ exchange: string, matched: Destination[], alternate: string | null }} Routing
  * @typedef {{ queues: string[], steps: Routing[] }} RoutingTest
- * @typedef {Named & { pattern: string, "apply-to": string, priority: number, definition: Arguments }} Policy
+ * @typedef {Named & { pattern: string, "apply-to": string, priority: number, definition: Arguments, remarks?: string[] }} Policy
  */
 
 /**

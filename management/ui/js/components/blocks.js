@@ -165,7 +165,10 @@ export function tabs(names, selected) {
   const each = names.map((tab) =>
     h(
       "a",
-      { href: hrefWith({ tab, from: null }), "aria-current": tab === selected && "page" },
+      {
+        href: hrefWith({ tab, from: null, q: null, page: null }),
+        "aria-current": tab === selected && "page",
+      },
       sentence(tab),
     ),
   );

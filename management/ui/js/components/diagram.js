@@ -9,7 +9,7 @@ import { badge, code, exchangeLink, name, pairs, queueLink } from "./text.js";
 
 /**
  * @import { Child } from "../core/dom.js"
- * @import { Binding, Exchange, Routing } from "../types.js"
+ * @import { Binding, Exchange, Paged, Routing } from "../types.js"
  * @typedef {{ type: "queue" | "exchange", name: string, keys: Child[], matched: boolean }} Row
  */
 
@@ -18,12 +18,12 @@ const KEYS_MAX = 3;
 
 /**
  * @param {Exchange} exchange
- * @param {Binding[]} bindings
+ * @param {Paged<Binding>} bindings
  * @param {string | undefined} alternate
  * @param {Routing | null} routing
  */
 export function diagram(exchange, bindings, alternate, routing) {
-  const all = destinations(exchange, bindings, routing);
+  const all = destinations(exchange, bindings.items, routing);
   if (alternate) {
     const matched = routing?.alternate === alternate;
     all.push({ type: "exchange", name: alternate, keys: [badge("no match")], matched });
@@ -33,7 +33,7 @@ export function diagram(exchange, bindings, alternate, routing) {
     const y = ((index + 0.5) / rows.length) * 100;
     return h("path.link", { class: matched && "matched", d: `M0,50C50,50 50,${y} 100,${y}` });
   });
-  const hidden = all.length - rows.length;
+  const isPartial = all.length > rows.length || bindings.total_count > bindings.items.length;
   return [
     h(
       "figure.diagram",
@@ -54,8 +54,12 @@ export function diagram(exchange, bindings, alternate, routing) {
         rows.map((one) => row(exchange.vhost, one, routing !== null)),
       ),
     ),
-    hidden > 0 &&
-      h("p.hint", null, `Not drawn: ${counted(hidden, "more destination")}. The table lists them.`),
+    isPartial &&
+      h(
+        "p.hint",
+        null,
+        `The picture shows some of the ${counted(bindings.total_count, "binding")}. The table below has all.`,
+      ),
   ];
 }
 
@@ -65,15 +69,16 @@ export function diagram(exchange, bindings, alternate, routing) {
  * @param {Routing | null} routing
  */
 function destinations(exchange, bindings, routing) {
-  const matched = new Set(
-    routing?.matched.map((one) => `${one.destination_type} ${one.destination}`),
-  );
   /** @type {Map<string, Row>} */
   const rows = new Map();
+  // A match is drawn even if its binding is on another page of the table.
+  for (const { destination_type: type, destination: name } of routing?.matched ?? []) {
+    rows.set(`${type} ${name}`, { type, name, keys: [], matched: true });
+  }
   for (const binding of bindings) {
     const { destination_type: type, destination, routing_key } = binding;
     const id = `${type} ${destination}`;
-    const entry = rows.get(id) ?? { type, name: destination, keys: [], matched: matched.has(id) };
+    const entry = rows.get(id) ?? { type, name: destination, keys: [], matched: false };
     rows.set(id, entry);
     if (hasArguments(binding)) entry.keys.push(pairs(binding.arguments));
     else if (exchange.type !== "fanout") entry.keys.push(code(routing_key || '""'));

@@ -1,7 +1,7 @@
 // Cells, columns and tables that several pages show.
 
 import { h } from "../core/dom.js";
-import { count, counted } from "../core/format.js";
+import { count, counted, duration } from "../core/format.js";
 import { href, scope } from "../core/router.js";
 import { visibleVhosts } from "../core/session.js";
 import { notice } from "./blocks.js";
@@ -30,11 +30,12 @@ export function healthBadge({ health }) {
 }
 
 /**
- * The age of the queue's oldest message, in milliseconds.
+ * The age of the queue's oldest message.
  * @param {Queue} queue
  */
-export function oldest({ head_message_age: seconds }) {
-  return typeof seconds === "number" ? Math.max(seconds, 1) * 1000 : null;
+export function oldest({ messages, head_message_age: seconds }) {
+  if (messages === 0) return muted("none");
+  return duration(typeof seconds === "number" ? Math.max(seconds, 1) * 1000 : null);
 }
 
 /**

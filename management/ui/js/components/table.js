@@ -136,7 +136,7 @@ export function localPage(all, nameOf) {
   const pages = Math.ceil(found.length / PAGE_SIZE);
   const page = Math.max(1, Math.min(pages, Math.floor(Number(parameter("page"))) || 1));
   const items = found.slice((page - 1) * PAGE_SIZE, page * PAGE_SIZE);
-  return { items, page, page_count: pages, filtered_count: found.length };
+  return { items, page, page_count: pages, filtered_count: found.length, total_count: all.length };
 }
 
 let typing = 0;

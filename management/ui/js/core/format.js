@@ -69,7 +69,7 @@ export function dateTime(unixMs) {
 
 /** @param {unknown} value */
 export function plain(value) {
-  return typeof value === "string" ? value : JSON.stringify(value);
+  return typeof value === "string" && value !== "" ? value : JSON.stringify(value);
 }
 
 /** @param {string} text */

@@ -9,7 +9,7 @@ import { navigate } from "../core/router.js";
 import { permittedVhosts } from "../core/session.js";
 import { amount } from "./queues.js";
 
-/** @import { Binding, Exchange } from "../types.js" */
+/** @import { Exchange } from "../types.js" */
 
 /** @type {Record<string, string>} */
 const TYPES = {
@@ -60,7 +60,7 @@ export function openNewExchange() {
 
 /**
  * @param {Exchange} exchange
- * @param {Binding[]} bindings
+ * @param {number} bindings
  */
 export function confirmDeleteExchange(exchange, bindings) {
   openDialog({
@@ -72,7 +72,7 @@ export function confirmDeleteExchange(exchange, bindings) {
         "This deletes the exchange in virtual host ",
         name(exchange.vhost),
         " and its ",
-        amount(bindings.length, "binding"),
+        amount(bindings, "binding"),
         ". Publishing to it will fail. Queues keep their messages.",
       ),
     action: "Delete exchange",

@@ -86,8 +86,8 @@ function details(connection) {
     ["Connected to", brokerName(connection.node)],
     ["Opened", dateTime(connection.connected_at)],
     ["Heartbeat", connection.timeout ? duration(connection.timeout * 1000) : "None"],
-    ["Received", bytes(connection.recv_oct)],
-    ["Sent", bytes(connection.send_oct)],
+    ["Received", connection.recv_oct && bytes(connection.recv_oct)],
+    ["Sent", connection.send_oct && bytes(connection.send_oct)],
   ]);
 }
 

@@ -4,10 +4,10 @@ import { button, card, cardBody, heading, notice } from "../components/blocks.js
 import { errorNotice, openDialog, toast } from "../components/dialog.js";
 import { field, read, selectField } from "../components/fields.js";
 import { table } from "../components/table.js";
-import { badge, muted, name } from "../components/text.js";
+import { badge, muted, name, prose } from "../components/text.js";
 import { api, getText, send } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { count, counted, sentence } from "../core/format.js";
+import { count, counted } from "../core/format.js";
 import { page } from "../core/page.js";
 import { scope } from "../core/router.js";
 import { visibleVhosts } from "../core/session.js";
@@ -167,7 +167,7 @@ class Importer {
           reportTable(notes, (one) => [
             one.skipped && badge("skipped", "warning"),
             " ",
-            sentence(one.text),
+            prose(one.text),
           ]),
         ),
       changes.length > 0 &&

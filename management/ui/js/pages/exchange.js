@@ -5,7 +5,7 @@ import { button, card, cardBody, empty, heading, notice } from "../components/bl
 import { diagram } from "../components/diagram.js";
 import { errorNotice } from "../components/dialog.js";
 import { fields, pairsField, read, readPairs, textField } from "../components/fields.js";
-import { localPage, pagedCard } from "../components/table.js";
+import { loadPage, localPage, pagedCard } from "../components/table.js";
 import {
   badge,
   chips,
@@ -29,7 +29,7 @@ import { exchangeFlags } from "./exchanges.js";
 
 /**
  * @import { Child } from "../core/dom.js"
- * @import { Access, Binding, Exchange, RoutingTest } from "../types.js"
+ * @import { Access, Binding, Exchange, Paged, RoutingTest } from "../types.js"
  */
 
 const TYPING_PAUSE_MS = 200;
@@ -55,14 +55,14 @@ export function exchangePage(vhost, exchange) {
  */
 async function load(vhost, name, signal) {
   // The default exchange has a binding for every queue.
-  const bindings = (/** @type {string} */ end) =>
-    name === DEFAULT_EXCHANGE ? [] : get(api("exchanges", vhost, name, "bindings", end), signal);
-  /** @type {[Exchange, Access, Binding[], Binding[]]} */
+  const isDefault = name === DEFAULT_EXCHANGE;
+  const bindings = api("exchanges", vhost, name, "bindings");
+  /** @type {[Exchange, Access, Paged<Binding>, Binding[]]} */
   const [exchange, access, outgoing, incoming] = await Promise.all([
     get(api("exchanges", vhost, name), signal),
     loadAccess(vhost, name, signal),
-    bindings("source"),
-    bindings("destination"),
+    isDefault ? localPage([], String) : loadPage(`${bindings}/source`, signal),
+    isDefault ? [] : get(`${bindings}/destination`, signal),
   ]);
   return { exchange: { ...exchange, name }, access, outgoing, incoming };
 }
@@ -85,18 +85,17 @@ function view({ exchange, access, outgoing, incoming }, tester) {
     badge(exchange.type, "accent"),
     exchangeFlags(exchange),
   );
-  const bindings = localPage(outgoing, (one) => `${one.destination}\n${one.routing_key}`);
   const hint = muted("Nothing is published");
   return [
     heading(title, {
       above,
       below: policy && ["Policy ", name(policy)],
-      actions: actions(exchange, access, outgoing),
+      actions: actions(exchange, access, outgoing.total_count),
     }),
-    card("Where would a message go?", hint, cardBody(tester.view(outgoing))),
+    card("Where would a message go?", hint, cardBody(tester.view(outgoing.items))),
     card("Bindings", null, picture(exchange, outgoing, tester)),
-    outgoing.length > 0 &&
-      pagedCard(bindings, { noun: "bindings", whenEmpty: null }, (rows) =>
+    outgoing.total_count > 0 &&
+      pagedCard(outgoing, { noun: "bindings", whenEmpty: null }, (rows) =>
         bindingTable(rows, "destination", access.read),
       ),
     incoming.length > 0 &&
@@ -107,7 +106,7 @@ function view({ exchange, access, outgoing, incoming }, tester) {
 /**
  * @param {Exchange} exchange
  * @param {Access} may
- * @param {Binding[]} bindings
+ * @param {number} bindings
  */
 function actions(exchange, may, bindings) {
   const { vhost, name } = exchange;
@@ -128,7 +127,7 @@ function actions(exchange, may, bindings) {
 
 /**
  * @param {Exchange} exchange
- * @param {Binding[]} bindings
+ * @param {Paged<Binding>} bindings
  * @param {RoutingTester} tester
  */
 function picture(exchange, bindings, tester) {
@@ -142,7 +141,7 @@ function picture(exchange, bindings, tester) {
   const first = tester.firstStep();
   const declared = exchange.arguments["alternate-exchange"];
   const alternate = first?.alternate ?? (typeof declared === "string" ? declared : undefined);
-  if (bindings.length === 0 && !alternate)
+  if (bindings.total_count === 0 && !alternate)
     return empty("exchange", "No bindings", "Bind a queue to receive this exchange's messages.");
   return cardBody(diagram(exchange, bindings, alternate, first));
 }

@@ -5,10 +5,10 @@ import { historyCharts, historyQuery, rangeSelector } from "../components/histor
 import { icon } from "../components/icons.js";
 import { figure, oldest, vhostColumn } from "../components/shared.js";
 import { table } from "../components/table.js";
-import { chips, muted, name, prose, queueLink } from "../components/text.js";
+import { muted, name, prose, queueLink } from "../components/text.js";
 import { ApiError, api, attempt, get } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { count, counted, duration, rate, UNKNOWN } from "../core/format.js";
+import { count, counted, rate, UNKNOWN } from "../core/format.js";
 import { page } from "../core/page.js";
 import { href, scope } from "../core/router.js";
 import { has } from "../core/session.js";
@@ -23,7 +23,7 @@ const EXAMINED = 20;
 const LISTED = 6;
 const NAMED = 5;
 /** A backlog counts as stuck once its oldest message has waited this long. */
-const OLD_MS = 5 * 60_000;
+const OLD_SECONDS = 300;
 
 export function overviewPage() {
   return page("Overview", load, view);
@@ -111,7 +111,7 @@ function attention(issues, queues) {
 function backlogIssues(queues) {
   const waiting = queues.filter((queue) => queue.messages_ready);
   const idle = waiting.filter((queue) => queue.consumers === 0);
-  const isOld = (/** @type {Queue} */ queue) => (oldest(queue) ?? 0) > OLD_MS;
+  const isOld = (/** @type {Queue} */ queue) => (queue.head_message_age ?? 0) > OLD_SECONDS;
   const slow = waiting.filter((queue) => queue.consumers && isOld(queue));
   return [
     warning("Messages are waiting, and no consumer is attached", idle),
@@ -130,19 +130,16 @@ function warning(text, queues) {
 
 /** @param {Issue} issue */
 function issueRow({ severity, text, count: total, queues }) {
-  const links = queues.map((queue, index) =>
-    h("span", null, queueLink(queue.vhost, queue.name), index < queues.length - 1 && ","),
-  );
+  const links = queues.map((queue, index) => [
+    index === 0 ? muted(" — ") : ", ",
+    queueLink(queue.vhost, queue.name),
+  ]);
+  const rest = total > queues.length && muted(" and more");
   return h(
     "li.issue",
     { class: severity },
     icon(severity),
-    h(
-      "div.row",
-      null,
-      h("span", null, h("span.for-readers", null, `${severity}: `), prose(text)),
-      chips(links, total > queues.length && muted("and more")),
-    ),
+    h("p", null, h("span.for-readers", null, `${severity}: `), prose(text), links, rest),
   );
 }
 
@@ -187,7 +184,7 @@ function longestQueues({ items }) {
     { title: "Queue", cell: (one) => queueLink(one.vhost, one.name) },
     vhostColumn(),
     { title: "Ready", style: "number", cell: (one) => figure(one.messages_ready) },
-    { title: "Oldest", style: "number roomy", cell: (one) => figure(oldest(one), duration) },
+    { title: "Oldest", style: "number roomy", cell: oldest },
     { title: "Consumers", style: "number", cell: (one) => figure(one.consumers) },
     {
       title: "Publish",

@@ -37,7 +37,14 @@ function view(policies) {
           { title: "Pattern", cell: (one) => code(one.pattern) },
           { title: "Applies to", style: "wide", cell: (one) => one["apply-to"] },
           { title: "Priority", style: "number roomy", cell: (one) => one.priority },
-          { title: "Definition", style: "roomy", cell: (one) => pairs(one.definition) },
+          {
+            title: "Definition",
+            style: "roomy",
+            cell: (one) => [
+              pairs(one.definition),
+              one.remarks?.map((remark) => h("p.hint", null, remark)),
+            ],
+          },
           actionColumn(
             (one) =>
               policyVhosts().includes(one.vhost) && [

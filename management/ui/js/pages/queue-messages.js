@@ -181,7 +181,11 @@ function body({ body_text, body_hex, body_decoded, truncated, bytes: size }, cho
 function about(queue, message) {
   const { death, headers, properties } = message;
   /** @type {(values: Record<string, unknown>) => [string, Child][]} */
-  const rows = (values) => Object.entries(values).map(([key, value]) => [key, code(plain(value))]);
+  const rows = (values) =>
+    Object.entries(values).map(([key, value]) => [
+      key,
+      code(indentJson(plain(value)) ?? plain(value)),
+    ]);
   return h(
     "div.stack",
     null,

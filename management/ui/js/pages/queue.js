@@ -8,16 +8,16 @@ import {
   empty,
   facts,
   heading,
-  loaded,
   tabs,
   tiles,
 } from "../components/blocks.js";
 import { historyCharts, historyQuery, rangeSelector } from "../components/history.js";
 import { consumerTable, healthBadge, oldest } from "../components/shared.js";
+import { loadPage, pagedCard } from "../components/table.js";
 import { badge, brokerName, chips, muted, name, pairs } from "../components/text.js";
 import { api, attempt, get } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes, count, duration } from "../core/format.js";
+import { bytes, count, counted } from "../core/format.js";
 import { page } from "../core/page.js";
 import { href, parameter } from "../core/router.js";
 import { loadAccess } from "../core/session.js";
@@ -30,7 +30,7 @@ import { diagnosis, loadElections, replicasTab } from "./queue-replicas.js";
 
 /**
  * @import { ApiError } from "../core/api.js"
- * @import { Access, Binding, Election, Explanation, Queue } from "../types.js"
+ * @import { Access, Binding, Election, Explanation, Paged, Queue } from "../types.js"
  */
 
 const TABS = ["overview", "messages", "bindings", "replicas"];
@@ -56,17 +56,17 @@ export function queuePage(vhost, queue) {
  */
 async function load(vhost, name, signal) {
   const tab = TABS.find((one) => one === parameter("tab")) ?? "overview";
-  /** @type {[Queue, Access, Binding[] | ApiError, Election[] | ApiError]} */
+  /** @type {[Queue, Access, Paged<Binding> | null, Election[] | ApiError]} */
   const [queue, access, bindings, elections] = await Promise.all([
     get(api("queues", vhost, name), signal, {
       allow_unknown: "true",
       ...(tab === "overview" && historyQuery()),
     }),
     loadAccess(vhost, name, signal),
-    tab === "bindings" ? attempt(get(api("queues", vhost, name, "bindings"), signal)) : [],
+    tab === "bindings" ? loadPage(api("queues", vhost, name, "bindings"), signal) : null,
     tab === "replicas" ? attempt(loadElections(vhost, name, signal)) : [],
   ]);
-  const needsDiagnosis = tab === "replicas" || queue.health !== "running";
+  const needsDiagnosis = tab === "replicas" || queue.health !== "running" || queue.tainted;
   /** @type {Explanation | ApiError | null} */
   const explanation = needsDiagnosis
     ? await attempt(get(api("bellwether", "queues", vhost, name, "explain"), signal))
@@ -88,12 +88,19 @@ function view({ tab, queue, access, bindings, elections, explanation }, browser)
   return [
     heading(title, { above, actions: actions(queue, access) }),
     explanation && diagnosis(explanation),
+    queue.messages_dlx
+      ? h(
+          "p.hint",
+          null,
+          `In transit to other queues: ${counted(queue.messages_dlx, "dead letter")}. If this lasts, check that a queue is bound to the dead-letter exchange and accepts messages.`,
+        )
+      : null,
     tiles([
       ["Ready", count(queue.messages_ready)],
       ["Unacked", count(queue.messages_unacknowledged)],
       ["Consumers", count(queue.consumers)],
       ["Size", bytes(queue.message_bytes)],
-      ["Oldest message", duration(oldest(queue))],
+      ["Oldest message", oldest(queue)],
     ]),
     tabs(
       TABS.filter((one) => one !== "messages" || access.read),
@@ -101,7 +108,7 @@ function view({ tab, queue, access, bindings, elections, explanation }, browser)
     ),
     tab === "overview" && overviewTab(queue),
     tab === "messages" && browser.view(queue),
-    tab === "bindings" && bindingsTab(queue, bindings, access),
+    bindings && bindingsTab(queue, bindings, access),
     tab === "replicas" && explanation && replicasTab(explanation, elections),
   ];
 }
@@ -164,14 +171,11 @@ function settings(queue) {
 
 /**
  * @param {Queue} queue
- * @param {Binding[] | ApiError} bindings
+ * @param {Paged<Binding>} bindings
  * @param {Access} may
  */
 function bindingsTab({ vhost, name }, bindings, may) {
   const add = may.write && button("Add binding", () => openBind(vhost, { queue: name }));
-  return card(
-    "Bindings",
-    add,
-    loaded(bindings, (all) => bindingTable(all, "source", may.write)),
-  );
+  const texts = { noun: "bindings", whenEmpty: empty("exchange", "No bindings"), filters: add };
+  return pagedCard(bindings, texts, (rows) => bindingTable(rows, "source", may.write));
 }

@@ -3,10 +3,10 @@
 import { addButton, button, empty, heading, segments } from "../components/blocks.js";
 import { figure, healthBadge, oldest, vhostColumn } from "../components/shared.js";
 import { loadPage, pagedCard, table } from "../components/table.js";
-import { badge, brokerName, chips, queueLink } from "../components/text.js";
+import { badge, brokerName, chips, name, queueLink } from "../components/text.js";
 import { api } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes, duration, rate } from "../core/format.js";
+import { bytes, rate } from "../core/format.js";
 import { page } from "../core/page.js";
 import { parameter, scope, setQuery } from "../core/router.js";
 import { permittedVhosts } from "../core/session.js";
@@ -95,7 +95,7 @@ function columns() {
       title: "Oldest",
       sort: "head_message_age",
       style: "number wide",
-      cell: (one) => figure(oldest(one), duration),
+      cell: oldest,
     },
     { title: "Leader", sort: "node", style: "nowrap wide", cell: (one) => brokerName(one.node) },
   ];
@@ -106,7 +106,9 @@ function nameCell(queue) {
   return chips(
     queueLink(queue.vhost, queue.name),
     queue.health !== "running" && healthBadge(queue),
+    queue.tainted && badge("Tainted", "critical"),
     queue.exclusive && badge("exclusive"),
+    !vhostColumn().hidden && queue.vhost !== "/" && h("span.hint.phone", null, name(queue.vhost)),
   );
 }
 

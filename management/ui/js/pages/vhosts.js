@@ -45,7 +45,10 @@ function view(vhosts) {
             style: "number roomy",
             cell: (one) => figure(one.message_stats?.publish_details?.rate, rate),
           },
-          actionColumn((one) => button("Delete", () => confirmDeleteVhost(one), "small danger")),
+          actionColumn(
+            (one) =>
+              one.name !== "/" && button("Delete", () => confirmDeleteVhost(one), "small danger"),
+          ),
         ]),
     ),
   ];
