@@ -161,7 +161,7 @@ mod tests {
         let paths = description["paths"].as_object().unwrap();
         let operations = paths.values().flat_map(|path| path.as_object().unwrap().values());
         let ids: BTreeSet<_> = operations.map(|one| one["operationId"].to_string()).collect();
-        let routes = all_routes();
+        let routes: Vec<Route> = all_routes().into_iter().chain(session_routes()).collect();
         assert_eq!(ids.len(), routes.len());
         for RouteDoc { method, path, returns, statuses, .. } in routes.iter().map(|one| &one.doc) {
             assert!(returns.len() + statuses.len() > 0, "{method} {path} documents no answer");
