@@ -91,7 +91,7 @@ fn a_standard_terminal_shows_rates_history_brokers_queues_and_help() {
             "The cluster is healthy.",
             "QUEUE READY▼ UNACKED CONS BYTES OLDEST IN/S OUT/S ACK/S",
             "orders-0 10,000",
-            "1-13 of 10,000",
+            "Issues 1 of 10,000",
             "q quit",
             "/ filter",
         ],
@@ -104,10 +104,10 @@ fn scrolling_through_ten_thousand_queues_fetches_only_a_window() {
     assert_shows(&mut state, &["orders-0 "]);
     let first_window = state.window();
     state.press(KeyCode::PageDown.into());
-    assert_shows(&mut state, &["orders-13 ", "14-26 of"]);
+    assert_shows(&mut state, &["orders-13 ", "14 of"]);
     assert_eq!(state.window(), first_window);
     state.press(KeyCode::End.into());
-    assert_shows(&mut state, &["9,988-10,000 of 10,000", "…"]);
+    assert_shows(&mut state, &["9,988 of 10,000", "…"]);
     assert!(state.window().unwrap().limit < 400);
     state.apply(queue_rows(&state));
     assert!(!assert_shows(&mut state, &["orders-9987 ", "orders-9999 "]).contains('…'));

@@ -45,7 +45,7 @@ pub fn draw(frame: &mut Frame<'_>, state: &mut State) {
     frame.render_widget(help_line(state), help);
 }
 
-/// Draws the current tab. Returns which rows are visible, if it has any.
+/// Draws the current tab. Returns the position of the first visible row, if it has any.
 fn draw_body(frame: &mut Frame<'_>, area: Rect, state: &mut State) -> Option<String> {
     let message = match (state.tab, &state.overview) {
         (Tab::Issues, _) => return draw_issues(frame, area, state),
@@ -92,8 +92,8 @@ fn draw_rows(frame: &mut Frame<'_>, area: Rect, rows: &Rows, first: usize) -> Op
         lines.push("(none)".dim().into());
     }
     frame.render_widget(Text::from(lines), area);
-    let [first, end, count] = [first + 1, end, rows.count].map(|number| grouped(number as u64));
-    (rows.count > 0).then(|| format!("{first}-{end} of {count}"))
+    let [first, count] = [first + 1, rows.count].map(|number| grouped(number as u64));
+    (rows.count > 0).then(|| format!("{first} of {count}"))
 }
 
 /// Scrolls by issue, because one may take several lines.
