@@ -38,6 +38,8 @@ fn arguments(line: &str) -> Option<Vec<String>> {
 
 /// The commands in a page's code blocks.
 fn commands(page: &str) -> Vec<Vec<String>> {
+    // Code blocks in lists are indented.
+    let page = page.lines().map(str::trim_start).collect::<Vec<_>>().join("\n");
     let blocks = page.split("\n```").skip(1).step_by(2);
     // Join continuation lines.
     let blocks: Vec<String> = blocks.map(|block| block.replace("\\\n", " ")).collect();

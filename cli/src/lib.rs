@@ -20,7 +20,6 @@ mod progress;
 mod secrets;
 mod serve;
 mod signals;
-mod stdout;
 mod suggestions;
 mod text_file;
 mod values;

@@ -161,14 +161,6 @@ class Listings(CommandTest):
         self.assert_fails(1, "no exchange evnets", "binding", "list", "--exchange", "evnets")
         self.assert_fails(1, "no queue buond", "binding", "list", "--queue", "buond")
 
-    def test_nothing_is_consumed_into_a_closed_standard_output(self):
-        self.fill("precious", 2)
-        for command in ("consume", "get"):
-            for closed in (">&-", "1</dev/null"):
-                self.assert_fails(2, "output is closed", command, "precious", redirection=closed)
-        self.assertEqual(self.attempt("get", "precious", redirection=">/dev/null").returncode, 0)
-        self.assertEqual(self.cluster.cli("consume", "precious"), "message\n")
-
     def test_a_password_in_the_user_name_is_not_logged(self):
         login = ["--user", "alice:hunter2", "--password-file", "-"]
         self.assert_fails(1, "login was refused", "queue", "list", *login, stdin="pencil\n")

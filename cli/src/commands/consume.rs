@@ -20,9 +20,9 @@ use tokio::task::JoinHandle;
 use super::exec::Worker;
 use super::{ClientArgs, outage, waiting};
 use crate::outcome::Failure;
+use crate::progress;
 use crate::signals::Signals;
 use crate::values::{ByteSize, DurationArg};
-use crate::{progress, stdout};
 
 /// Maximum number of messages written and acked together.
 const BATCH_MAX: usize = 500;
@@ -100,9 +100,6 @@ pub struct ConsumeArgs {
 
 /// Consumes until the queue is empty, `--count` is reached, or a signal arrives.
 pub async fn run(args: ConsumeArgs) -> Result<(), Failure> {
-    if args.exec.is_none() {
-        stdout::require_open()?;
-    }
     let mut signals = Signals::catch()?;
     // With `--follow`, a signal is the normal way to exit. Unwritten messages are requeued.
     let interrupted = || if args.follow { Ok(()) } else { Err(Failure::Interrupted) };

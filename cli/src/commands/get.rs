@@ -12,7 +12,6 @@ use super::table::{counted, print_notice};
 use super::{ClientArgs, outage};
 use crate::outcome::Failure;
 use crate::signals::Signals;
-use crate::stdout;
 use crate::values::DurationArg;
 
 /// Maximum number of messages pulled, written and settled together.
@@ -51,7 +50,6 @@ pub struct GetArgs {
 
 /// Pulls the available messages, up to `--count`.
 pub async fn run(args: GetArgs) -> Result<(), Failure> {
-    stdout::require_open()?;
     let mut signals = Signals::catch()?;
     let client = args.client.client().await?;
     let puller = client.consumer(args.queue.as_str()).puller();
