@@ -155,7 +155,7 @@ pub(crate) fn bulleted(introduction: &str, problems: &[String]) -> String {
     let mut lines = vec![introduction.to_owned()];
     lines.extend(problems.iter().take(PROBLEMS_SHOWN_MAX).map(|problem| format!("- {problem}")));
     if problems.len() > PROBLEMS_SHOWN_MAX {
-        lines.push(format!("- and {} more", problems.len() - PROBLEMS_SHOWN_MAX));
+        lines.push(format!("- and at least {} more", problems.len() - PROBLEMS_SHOWN_MAX));
     }
     lines.join("\n  ")
 }

@@ -26,8 +26,16 @@ use crate::{Exchange, Queue, text, vhost};
 /// Only the broker creates queues and exchanges whose names begin with this.
 pub(crate) const RESERVED_PREFIX: &str = "amq.";
 
-/// The largest file. Parsed JSON takes up to 16 times the size of its text.
+/// The largest file.
 const FILE_BYTES_MAX: usize = 64 << 20;
+
+/// Most JSON objects with content, and most values, in a file. Once parsed, they take about 650 and
+/// up to 128 bytes each, however short their text is.
+const OBJECTS_MAX: usize = 500_000;
+const VALUES_MAX: usize = 4_000_000;
+
+/// Reading stops after this many mistakes.
+const PROBLEMS_MAX: usize = 1_000;
 
 /// A valid definitions file.
 #[derive(Default)]
@@ -79,10 +87,7 @@ impl Document {
     /// # Errors
     /// [`Invalid`] lists the mistakes with their places.
     pub fn parse(file: &[u8], into: Option<&VirtualHost>) -> Result<Document, Invalid> {
-        if file.len() > FILE_BYTES_MAX {
-            let why = format!("the file has more than {} MiB; split it", FILE_BYTES_MAX >> 20);
-            return Err(Invalid(why));
-        }
+        check_size(file)?;
         let root = text::decode(file).and_then(|text| text::parse_json(&text));
         let root = root.map_err(|why| Invalid(format!("not valid JSON: {why}")))?;
         let root = Fields::of(&root).map_err(|error| error.at("the document"))?;
@@ -104,6 +109,22 @@ impl Document {
             ))),
         }
     }
+}
+
+/// Counts without parsing, so characters inside strings count too.
+fn check_size(file: &[u8]) -> Result<(), Invalid> {
+    let objects = || file.windows(2).filter(|pair| pair[0] == b'{' && pair[1] != b'}').count();
+    let values = || file.iter().filter(|byte| matches!(byte, b',' | b'[')).count();
+    let limit = if file.len() > FILE_BYTES_MAX {
+        format!("{} MiB", FILE_BYTES_MAX >> 20)
+    } else if objects() > OBJECTS_MAX {
+        format!("{OBJECTS_MAX} JSON objects")
+    } else if values() > VALUES_MAX {
+        format!("{VALUES_MAX} JSON values")
+    } else {
+        return Ok(());
+    };
+    Err(Invalid(format!("the file has more than {limit}; split it")))
 }
 
 struct Reader {
@@ -136,6 +157,9 @@ impl Reader {
             Some(other) => return self.problems.push(expected("a list", other).at(section.name).0),
         };
         for (index, row) in rows.iter().enumerate() {
+            if self.problems.len() >= PROBLEMS_MAX {
+                return;
+            }
             if let Err(error) = self.read_row(section, row) {
                 let name = row[section.name_field].as_str().map(|name| format!(" ({name:.80?})"));
                 let place = format!("{}[{index}]{}", section.name, name.unwrap_or_default());

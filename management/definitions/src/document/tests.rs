@@ -137,3 +137,14 @@ fn a_placeholder_hash_gives_no_password() {
     assert!(document.users.values().all(|user| user.password.is_none()));
     assert!(document.notes[0].text.starts_with("the password hash has 6 bytes"));
 }
+
+#[test]
+fn short_text_cannot_take_unbounded_memory() {
+    let error = |row: &str, count| {
+        let file = format!(r#"{{"queues": [{}0]}}"#, row.repeat(count));
+        Document::parse(file.as_bytes(), None).err().unwrap().0
+    };
+    assert!(error("0,", VALUES_MAX).contains("JSON values; split it"));
+    assert!(error(r#"{"a":0},"#, OBJECTS_MAX).contains("JSON objects; split it"));
+    assert!(error("0,", 2 * PROBLEMS_MAX).ends_with("and at least 980 more"));
+}

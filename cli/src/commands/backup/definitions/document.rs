@@ -363,7 +363,10 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
     struct Versioned {
         format: u32,
     }
-    let unreadable = |error: serde_json::Error| format!("not a definitions backup: {error}");
+    let unreadable = |error: serde_json::Error| match error.is_data() {
+        true => format!("not a definitions backup: {error}"),
+        false => format!("not valid JSON: {error}"),
+    };
     let Versioned { format } = serde_json::from_str(text).map_err(unreadable)?;
     if format > FORMAT_NEWEST {
         return Err(format!(
