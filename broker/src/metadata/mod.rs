@@ -116,6 +116,7 @@ struct Shared {
     /// Likewise for AMQP and ephemeral queues.
     amqp_allowed: AtomicBool,
     ephemeral_deletes: declare::ephemeral::EphemeralDeletes,
+    bind_locks: declare::bind_locks::BindLocks,
     deferred_creates: declare::deferred_create::DeferredCreates,
     deferred_deletes: declare::deferred_delete::DeferredDeletes,
     /// The path bytes of the ephemeral queues that this broker is creating.
@@ -169,6 +170,7 @@ impl Catalog {
             moves_allowed: AtomicBool::new(false),
             amqp_allowed: AtomicBool::new(false),
             ephemeral_deletes: declare::ephemeral::EphemeralDeletes::default(),
+            bind_locks: Default::default(),
             deferred_creates: Default::default(),
             deferred_deletes: Default::default(),
             ephemeral_bytes_in_flight: Arc::default(),

@@ -139,6 +139,10 @@ impl Catalog {
             routing_key: binding.routing_key.clone(),
             arguments: binding.arguments.clone(),
         };
+        let _turn = match wanted && self.cached_ends(host, binding).is_none() {
+            true => Some(self.shared.bind_locks.lock(&source_path, deadline).await?),
+            false => None,
+        };
         let mut reservation = None;
         for race in 0..RACES_MAX {
             let is_first_bind = race == 0 && wanted;

@@ -2,6 +2,7 @@
 //! exchange, binding, policy or user, and the checks that they must pass.
 
 pub(super) mod auto_delete;
+pub(super) mod bind_locks;
 pub(super) mod bindings;
 pub(super) mod create;
 pub(super) mod deferred_create;

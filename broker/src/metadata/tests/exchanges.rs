@@ -418,3 +418,20 @@ async fn a_deleted_exchange_is_declared_again_where_its_end_is_not_seen_yet() {
     let document = one.session.read(&paths::exchange(&host(), &exchange("events"))).await;
     assert!(document.unwrap().is_some(), "it is there when that was said");
 }
+
+/// There are more of them than a bind has attempts.
+#[tokio::test]
+async fn concurrent_binds_of_many_queues_to_one_exchange_all_succeed() {
+    let (world, host) = (TestBroker::new().await, host());
+    let options = ExchangeKind::Fanout.into();
+    world.catalog.declare_exchange(&host, &exchange("events"), options).await.unwrap();
+    let mut bindings = Vec::new();
+    for number in 0..300 {
+        let name = format!("q{number}");
+        world.declare(&name).await;
+        bindings.push(bound("events", &name, ""));
+    }
+    let binds = bindings.iter().map(|binding| world.catalog.bind(&host, binding));
+    futures::future::try_join_all(binds).await.unwrap();
+    assert_eq!(queues_of(&world, &exchange("events"), "").len(), bindings.len());
+}
