@@ -1,0 +1,76 @@
+"""The web UI in headless Chromium, while brokers fail and are drained."""
+
+import os
+import signal
+
+from browser import BrowserTest
+from harness import eventually, segment
+from queue_setup import QueueTest
+
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+class WebUiCluster(BrowserTest, QueueTest):
+    brokers = 3
+
+    def setUp(self):
+        eventually("the cluster is healthy", self.is_healthy)
+
+    def is_healthy(self):
+        response = self.http.get("/api/bellwether/issues")
+        return response.status == 200 and response.json == []
+
+    def declare_and_watch_from_another_broker(self, queue, **arguments):
+        """Logs in on a broker that does not lead the queue, and returns the leader's id."""
+        self.declare(queue, **arguments)
+        path = f"/api/bellwether/queues/%2F/{segment(queue)}/explain"
+        leader = eventually("the queue has a leader", lambda: self.http.get(path).json["leader"])
+        self.http = self.cluster.broker(leader % 3 + 1).http
+        self.log_in()
+        return leader
+
+    def test_killing_a_leader_shows_an_election(self):
+        leader = self.declare_and_watch_from_another_broker(MARKUP)
+        self.browser.click("Cluster")
+        self.browser.see("h2", "Elections")
+        killed = self.cluster.kill(leader)
+        self.addCleanup(self.cluster.wait_for_restart, killed)
+        self.browser.see(".event.critical", f"Broker {leader}")
+        self.browser.click("won by broker", ".event.critical summary")
+        self.browser.see(".event td a", MARKUP)
+        self.assertFalse(self.browser.has("main img"))
+
+    def test_a_queue_whose_only_broker_hangs_shows_unknown_counts_and_the_reason(self):
+        leader = self.declare_and_watch_from_another_broker("solo", quorum_initial_group_size=1)
+        self.visit("queues", "/", "solo")
+        self.browser.see(".tile", "Ready\n0")
+        pid = self.cluster.broker(leader).pid
+        os.kill(pid, signal.SIGSTOP)
+        self.addCleanup(os.kill, pid, signal.SIGCONT)
+        self.browser.see(".notice", "has no leader: the only in-sync replica is down")
+        self.browser.see(".tile", "Ready\n–")
+        self.browser.click("Overview", ".menu a")
+        self.browser.see(".issue.critical a", "solo")
+
+    def test_drain_a_broker_and_end_the_drain(self):
+        leader = self.declare_and_watch_from_another_broker("drained")
+        self.browser.click("Cluster")
+        self.browser.click("Drain", f".brokers .card:nth-child({leader}) button")
+        self.browser.submit()
+        self.browser.see(f".brokers .card:nth-child({leader}) .badge", "Drained")
+        self.browser.see(f".brokers .card:nth-child({leader}) a", "Leads 0 queues")
+        self.browser.click("End drain")
+        self.browser.submit()
+        self.browser.see(f".brokers .card:nth-child({leader}) button", "Drain")
+
+    def test_losing_the_connection_keeps_the_page_and_recovers(self):
+        self.log_in()
+        conditions = {"latency": 0, "download_throughput": -1, "upload_throughput": -1}
+        path = "/chromium/network_conditions"
+        self.browser.command(path, {"network_conditions": {"offline": True, **conditions}})
+        try:
+            self.browser.see("[role=alert]", "Connection lost")
+            self.browser.see(".stale h1", "Overview")
+        finally:
+            self.browser.command(path, method="DELETE")
+        self.browser.see(".page:not(.stale) h1", "Overview")
