@@ -1,5 +1,14 @@
 //! Log metadata records: a log's layout and its queue's checkpoint. The record with the highest
 //! version wins regardless of its position, so compaction can copy records unchanged.
+//!
+//! For example, the layout `[g3 from 0, g9 from 40]` means that batches of generation 3 count below
+//! offset 40, and those of generation 9 from there on. If journal order decided instead, a segment
+//! with a truncation could not be freed before all older ones, and compaction could resurrect a
+//! truncated batch.
+//!
+//! The high watermark is stored in checkpoints, which are ordered after earlier truncations. In a
+//! separate file it could survive a power loss that the truncation did not, and mark a divergent
+//! record as committed.
 
 use bellwether_log::EpochHistory;
 use bellwether_protocol::ids::{Epoch, Offset, QueueId, StoreId};

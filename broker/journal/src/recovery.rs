@@ -1,5 +1,13 @@
 //! Crash recovery: finds the segments, rebuilds the logs from them, and decides which logs can be
 //! trusted.
+//!
+//! - Every restart begins a new segment, so nothing is appended after a torn group.
+//! - A log that ends below its last truncation is corrupt, because a segment must be missing.
+//! - A log of which only a bad metadata record remains is corrupt, not absent. A deleted log stays
+//!   deleted.
+//! - If a group's contents are unknown, the directory takes a new store id, so that no leader
+//!   relies on its earlier reports. Later logs take generations from `SegmentSeq::first_stamp`, so
+//!   later restarts do not blame them for the old corruption.
 
 pub mod index_file;
 mod log_builder;

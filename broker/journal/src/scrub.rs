@@ -4,6 +4,10 @@
 //!
 //! The scrubber only reports. The journal thread takes the segment out of use, and each shard
 //! decides which of its logs need the affected data ([`crate::JournalEvent::SegmentCorrupt`]).
+//!
+//! A corrupt metadata record that is still current is rewritten from memory, as is `store.json`. A
+//! corrupt index file is deleted, and the next start rebuilds it. For headers, directories and
+//! padding, compaction suffices. Unsynced space and spare files need no repair.
 
 pub mod verify;
 

@@ -10,6 +10,10 @@
 //! A message's place only moves forward, so it is enough to check the invariant at dispatch and
 //! when the window shrinks. The leader keeps the window at twice its demand, so dispatch waits for
 //! a commit only if the demand more than doubles without a publish.
+//!
+//! Demand is the messages that consumers hold, plus those whose removal is not yet committed, plus
+//! unused prefetch up to 8,192. The window follows its peak during the last two to three seconds of
+//! writes, rounded up to a multiple of 32.
 
 use bellwether_log::{DeliveryWindow, Record, SettleKind};
 use bellwether_protocol::ids::{Offset, OffsetRange};

@@ -4,6 +4,14 @@
 //! An election starts in `maybe_start_election`, which asks the other members for their log
 //! positions. `become_candidate` then fences the old epoch and sends a compare-and-set (CAS) to the
 //! coordinator, which decides the winner.
+//!
+//! An ended session counts as evidence only if the member, on one session and after a sync, first
+//! reads the state that names the leader and then finds the leader's znode gone.
+//!
+//! While the outcome of the CAS is unknown, the candidate resends it; at most one attempt can
+//! apply. Reading the old version decides nothing, even after a sync, because the request may still
+//! be in flight. The fence is lifted only when the version has changed or the session has ended,
+//! and the state still shows the old epoch.
 
 use std::time::{Duration, Instant};
 

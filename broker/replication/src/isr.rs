@@ -1,5 +1,9 @@
 //! ISR shrink and expand: a pure function from follower health to the next set of in-sync replicas
 //! that the leader should propose.
+//!
+//! A joining replica must be past the epoch start for two reasons: a new leader's high watermark
+//! can lag behind what its predecessor confirmed, and the replica may hold records of an older
+//! epoch that the leader lacks.
 
 use bellwether_protocol::ids::{BrokerId, Member, Offset};
 

@@ -1,5 +1,12 @@
 //! The leader role: starting an epoch, tracking followers, the members of the delivery lease, and
 //! changing the ISR by compare-and-set.
+//!
+//! A new leader syncs its epoch start before it answers any follower. The model finds no
+//! counterexample without this rule, because incarnations are never reused; it remains as a second
+//! line of defence.
+//!
+//! The successor of a leader that resigned or handed over delivers at once. A leader that may not
+//! deliver yet therefore does neither (guarantee G3).
 
 use std::time::Instant;
 

@@ -6,6 +6,16 @@
 //! its single CAS names the version that the operator was shown. An old leader that still runs,
 //! isolated together with its whole ISR, cannot be fenced (split brain), and whatever it still
 //! confirms is lost too. The operator must therefore name every member to give up.
+//!
+//! For the loss preview, a leader with a replica out of sync records its committed offset, message
+//! count, epoch and that epoch's first offset in the queue state. Confirms never wait for this
+//! write, and it is skipped during a delete, whose version check it would fail. A replica from an
+//! older epoch may end in unconfirmed messages, so only those below the later epoch's start count
+//! as surviving. If that start is unknown, the preview reports a bound.
+//!
+//! The requesting broker recognizes the election by `tainted` or the election history. A forced ISR
+//! shrink leaves no trace, so its outcome is unknown if the state has changed several times and the
+//! ISR differs (guarantee G11).
 
 use std::time::Instant;
 

@@ -1,5 +1,8 @@
 //! Lease requests in flight on one link. A lease counts from the time that its request was *sent*,
 //! because the peer cannot have granted it any earlier.
+//!
+//! One request covers all queues that the two brokers share. An unsubscribe travels ahead of later
+//! grants on the same connection, so those never cover a queue that the follower has fenced.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};

@@ -1,4 +1,8 @@
 //! Handing the protocol to the checker, and what came of a search.
+//!
+//! A search fails if it never confirms a message in its last epoch, because an idle model violates
+//! nothing. The checker stores 64-bit fingerprints; among ten million states, the odds that a
+//! collision hides one are one in several hundred thousand.
 
 use std::time::{Duration, Instant};
 

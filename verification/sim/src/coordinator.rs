@@ -1,5 +1,7 @@
 //! The ensemble: one queue's state under compare-and-set, the paths of live brokers, and sessions that end. A model of it, which is as hostile
 //! as it may be; in some histories the embedded coordinator that ships answers in its place.
+//!
+//! One history in three uses the embedded coordinator, whose responses must match the model's.
 
 use std::collections::{BTreeMap, BTreeSet};
 

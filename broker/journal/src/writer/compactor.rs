@@ -1,6 +1,10 @@
 //! Compaction: reclaims disk space one segment at a time. The compactor asks the shards which data
 //! they still need, copies a little of it with each group, and frees the segment once no shard
 //! refers to it.
+//!
+//! A crash leaves the original, the copies or both; the original wins. A segment in which
+//! `SHORT_LIVED_LOGS_MAX` logs were both created and dropped is sealed early, and compacted if less
+//! than half of it is live, so that short-lived queues do not accumulate in memory.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

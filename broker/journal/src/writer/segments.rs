@@ -1,5 +1,12 @@
 //! Segment file management: writes to the active segment, rolls and seals it, frees and recycles
 //! sealed segments, and preallocates spares.
+//!
+//! - A roll marks, trims and syncs the old segment. It then writes and syncs the new header under
+//!   the spare name, renames the file, and syncs the directory.
+//! - A sync marker is written, without its own sync, before durability is reported. The next group
+//!   overwrites it.
+//! - In a new file, a small group is followed by zeros, so that later syncs need not wait for the
+//!   file system's own journal. Recycled files need no zero fill.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice};

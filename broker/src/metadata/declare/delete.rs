@@ -1,6 +1,11 @@
 //! Queue deletion, fenced like an election. Only a leader that has stopped serving the queue
 //! deletes it, conditional on the state version under which it leads. That leader is always told
 //! the outcome eventually.
+//!
+//! The tombstone lists every store in the cluster, including former ones, read after a sync. An
+//! unreadable store record fails the delete. The write checks that the queue state is unchanged and
+//! that the replicas' brokers have not registered since. A broker records its store in the write
+//! that makes it live, so no replica is missed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -2,6 +2,9 @@
 //! the removal of its replica is durable, so a power loss at any point is safe. Work interrupted by
 //! a crash resumes at the next start, which reads all tombstones. Acknowledgements are pipelined,
 //! and each is a compare-and-set because other brokers update the same documents.
+//!
+//! The deleting broker acknowledges only once it knows the delete's outcome, since the tombstone is
+//! its proof.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

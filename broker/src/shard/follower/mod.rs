@@ -1,5 +1,10 @@
 //! Handles peer events and replication frames, from the followers of queues led here and the
 //! leaders of queues followed here.
+//!
+//! Peer data is validated first. A batch must continue the log, belong to the queue, have no epoch
+//! later than its leader's, and hold the valid messages and ordered ranges that it declares. Each
+//! epoch must begin with an epoch start. Committed, durable and end offsets must fall on batch
+//! boundaries.
 
 pub(super) mod snapshot;
 

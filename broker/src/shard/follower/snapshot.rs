@@ -1,5 +1,8 @@
 //! Snapshots: a leader serves them, and a follower installs one to replace a log that is too far
 //! behind.
+//!
+//! A follower installs a snapshot only while it is waiting for one. A late second snapshot could
+//! otherwise remove records that it has already reported durable (guarantee G1).
 
 use bellwether_log::{Batch, EpochHistory};
 use bellwether_protocol::error::ErrorBody;

@@ -1,5 +1,12 @@
 //! Settles on the leader: acks, rejects and requeues. The settles of one turn become one record of
 //! each kind, and are confirmed once it is committed (G3).
+//!
+//! If a new leader neither has an earlier settle nor accepts it again, the outcome is unknown: a
+//! later unclean election could bring its record back.
+//!
+//! During an undecided leadership move, up to `HELD_SETTLES_MAX` settles wait. Beyond that the
+//! consumer is detached and claims again. Refusing one settle would not work, because settle
+//! confirms are cumulative.
 
 use bellwether_coordinator::records::{FEATURE_LEVEL_DEAD_LETTERS, FEATURE_LEVEL_PRIORITIES};
 use bellwether_log::{Record, RemovalReason, SettleKind};

@@ -4,6 +4,19 @@
 //!
 //! What is simulated: the disk (with writes that are torn, and syncs that stall or fail), the connections between brokers, the
 //! ensemble with the catalog that reads it, and the clients' connections.
+//!
+//! Differences from a plain broker:
+//!
+//! - The mailbox and background I/O are delayed and reordered. Reads take up to 3 s in every third
+//!   history.
+//! - After a power loss, any unsynced sectors survive, not only a prefix, and file names may revert
+//!   to their last sync.
+//! - On a full disk, appends use up the reserve and then wait. A process always starts with free
+//!   space.
+//! - A bit flip makes a read report corruption, so the first read finds it, not the startup.
+//!
+//! After a restart, the broker must still hold every batch that its journal reported durable. The
+//! final check relies on those reports and does not reread the disks.
 
 mod clients;
 mod facts;
