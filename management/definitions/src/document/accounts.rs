@@ -74,7 +74,9 @@ fn withhold(
         ("read", read, &grant.permissions.read, &mut original.read),
     ] {
         let pattern = Pattern::new(native).map_err(|error| Invalid(error.to_string()))?;
-        if is_restricted && pattern.permits(exchange) {
+        // The default exchange has no topics. Its empty name also matches the empty pattern, which
+        // would match every name once it is part of a larger one.
+        if is_restricted && !exchange.is_empty() && pattern.permits(exchange) {
             *text = excluding(text, exchange);
             lost.push(name);
         }

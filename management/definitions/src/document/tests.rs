@@ -131,6 +131,16 @@ fn topic_permissions_take_their_exchanges_out_of_the_grant() {
 }
 
 #[test]
+fn a_topic_permission_on_the_default_exchange_grants_nothing() {
+    let grant = json!({"user": "u", "vhost": "/", "configure": "", "write": "", "read": ""});
+    let topic = json!({"user": "u", "vhost": "/", "exchange": "", "write": "^a", "read": "^a"});
+    let file = json!({"permissions": [grant], "topic_permissions": [topic]});
+    let document = parse(&file, None).unwrap();
+    assert!(!may_write(&document, "orders"));
+    assert_eq!(document.grants.values().next().unwrap().permissions.read, "");
+}
+
+#[test]
 fn a_placeholder_hash_gives_no_password() {
     let document =
         parse(&json!({"users": [{"name": "u", "password_hash": "REDACTED"}]}), None).unwrap();
