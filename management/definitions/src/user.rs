@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::json::{Fields, Invalid};
 
 /// RabbitMQ's default user, whose password is public. It logs in from loopback only.
-const GUEST: &str = "guest";
+pub(crate) const GUEST: &str = "guest";
 
 /// A user as a file or a request describes it. `None` means that the field was not given.
 #[derive(Clone, PartialEq, Eq)]

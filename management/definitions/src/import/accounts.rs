@@ -11,7 +11,7 @@ use super::{Existing, Login, Operation, Planner, Stage, Step, flagged};
 use crate::cluster::Error;
 use crate::grant;
 use crate::report::{Kind, Object};
-use crate::user::User;
+use crate::user::{GUEST, User};
 
 /// Plain passwords that are hashed at once. Each keeps a core busy.
 const HASHING_CONCURRENCY: usize = 2;
@@ -69,6 +69,7 @@ impl Planner {
             }
             return Some(self.create(object, Operation::Put(Put::Account(update))));
         };
+        restrict_guest(&mut update, current);
         if self.is_importer(name) {
             self.protect_importer(&object, &mut update, current);
         } else {
@@ -89,7 +90,12 @@ impl Planner {
             |secret: &Secret| secret.scram.is_some() || (accepts_hash && secret.hash.is_some());
         update.secret.take_if(|secret| !is_usable(secret));
         update.tags.take_if(|tags| !tags.iter().any(|one| one == tag::ADMINISTRATOR));
-        update.loopback_only.take_if(|is_restricted| *is_restricted);
+        // A password that is meant for loopback only must not come to work from elsewhere.
+        if update.loopback_only.take_if(|is_restricted| *is_restricted).is_some()
+            && !current.loopback_only
+        {
+            update.secret = None;
+        }
         let applied = differences(update, current);
         let kept: Vec<&str> = asked.into_iter().filter(|one| !applied.contains(one)).collect();
         if !kept.is_empty() {
@@ -135,6 +141,14 @@ impl Planner {
     }
 }
 
+/// The file's password for `guest` is probably the public one, even if the present one is not.
+fn restrict_guest(update: &mut AccountUpdate, current: &Account) {
+    let is_new_password = update.secret.is_some() && update.secret != current.secret;
+    if update.user.as_str() == GUEST && is_new_password {
+        update.loopback_only.get_or_insert(true);
+    }
+}
+
 /// Without their secrets, passwords cannot be compared. That matters only for users that exist.
 async fn read_accounts(
     client: &Client,
@@ -159,4 +173,39 @@ fn differences(update: &AccountUpdate, current: &Account) -> Vec<&'static str> {
         ("tags", update.tags.as_ref().is_some_and(|tags| sorted(tags) != sorted(&current.tags))),
         ("loopback_only", update.loopback_only.is_some_and(|it| it != current.loopback_only)),
     ])
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::secret::{HashAlgorithm, PasswordHash};
+
+    use super::*;
+
+    fn secret(password: &str) -> Option<Secret> {
+        Some(PasswordHash::of(HashAlgorithm::Sha256, [0; 4], password).into())
+    }
+
+    /// What an import of `password` does to a `guest` who may log in from anywhere.
+    fn planned(password: &str, is_importer: bool) -> Option<AccountUpdate> {
+        let name = UserName::new(GUEST).unwrap();
+        let (mut current, mut update) =
+            (Account::new(name.clone()), AccountUpdate::new(name.clone()));
+        (current.has_password, current.secret) = (true, secret("private"));
+        update.secret = secret(password);
+        let (existing, login) = (Existing::Replace, Login::Http(name.clone()));
+        let importer = is_importer.then(|| current.clone());
+        let (report, problems, usage) = Default::default();
+        let mut planner = Planner { existing, login, importer, report, problems, usage };
+        match planner.plan_user(&name, Ok(update), Some(&current))?.operation {
+            Operation::Put(Put::Account(update)) => Some(update),
+            _ => panic!("a user is changed with a put"),
+        }
+    }
+
+    #[test]
+    fn an_imported_password_for_an_existing_guest_never_works_remotely() {
+        assert_eq!(planned("guest", false).unwrap().loopback_only, Some(true));
+        assert!(planned("guest", true).is_none());
+        assert!(planned("private", false).is_none());
+    }
 }
