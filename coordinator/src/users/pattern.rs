@@ -198,6 +198,15 @@ mod tests {
     }
 
     #[test]
+    fn a_lookaround_match_that_takes_too_many_steps_permits_nothing() {
+        let slow = format!("(?:(?:a{})*z|a)*", "b?".repeat(40));
+        // The second gives up inside a negation, which must not count as its success.
+        for pattern in [format!("(?!b){slow}"), format!(".*(?<!^{slow}c)")] {
+            assert!(permits(&pattern, "aaa") && !permits(&pattern, &"a".repeat(255)), "{pattern}");
+        }
+    }
+
+    #[test]
     fn a_pattern_that_takes_others_for_ever_takes_no_time() {
         assert!(!permits("(a*)*b", &"a".repeat(255)));
         assert!(!permits("(a|aa)+$b", &"a".repeat(255)));

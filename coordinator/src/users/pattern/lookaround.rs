@@ -3,6 +3,8 @@
 //! A name has at most 256 positions, so matching tracks the set of positions that a part of the
 //! pattern can reach. Each look-around is evaluated once for all positions. Nothing backtracks.
 
+use std::cell::Cell;
+
 use bellwether_protocol::names::NAME_BYTES_MAX;
 use regex_syntax::ast::{self, Ast};
 use regex_syntax::hir::translate::TranslatorBuilder;
@@ -13,6 +15,10 @@ const LOOKAROUNDS_MAX: usize = 16;
 
 /// Deepest nesting of repetitions. Each level multiplies the worst case by the name's length.
 const REPETITION_DEPTH_MAX: usize = 2;
+
+/// Most steps for one name, where a step is one node at one position. A long pattern with nested
+/// repetitions could take hundreds of millions, and a policy is matched against every queue.
+const STEPS_MAX: u32 = 500_000;
 
 #[derive(Clone, Copy)]
 struct Kind {
@@ -95,13 +101,14 @@ impl Program {
         Ok(Program { root, lookarounds: compiler.lookarounds })
     }
 
-    /// Whether the whole of `name` matches. Text that is too long to be a name never does.
+    /// Whether the whole of `name` matches. Text that is too long to be a name never does, and
+    /// neither does a name that takes more than [`STEPS_MAX`].
     pub fn matches(&self, name: &str) -> bool {
         if name.len() > NAME_BYTES_MAX {
             return false;
         }
         let everywhere: Positions = (0..=name.len()).collect();
-        let mut run = Run { name, is_backward: false, holds: Vec::new() };
+        let mut run = Run { name, is_backward: false, holds: Vec::new(), steps: Cell::new(0) };
         for (kind, node) in &self.lookarounds {
             // Matching backwards from everywhere ends at the positions where a match starts.
             run.is_backward = kind.is_ahead;
@@ -109,7 +116,7 @@ impl Program {
             run.holds.push(if kind.is_negated { everywhere.without(found) } else { found });
         }
         run.is_backward = false;
-        run.step(&self.root, Positions::from_iter([0])).contains(name.len())
+        run.step(&self.root, Positions::from_iter([0])).contains(name.len()) && !run.is_exhausted()
     }
 }
 
@@ -168,11 +175,20 @@ struct Run<'a> {
     is_backward: bool,
     /// Where each look-around holds.
     holds: Vec<Positions>,
+    steps: Cell<u32>,
 }
 
 impl Run<'_> {
+    fn is_exhausted(&self) -> bool {
+        self.steps.get() > STEPS_MAX
+    }
+
     /// The positions that `node` reaches from any of `from`.
     fn step(&self, node: &Node, from: Positions) -> Positions {
+        if self.is_exhausted() {
+            return Positions::default();
+        }
+        self.steps.set(self.steps.get() + from.count().max(1));
         let keep = |holds: &dyn Fn(usize) -> bool| from.iter().filter(|at| holds(*at)).collect();
         let then = |reached, node| self.step(node, reached);
         match node {
@@ -246,6 +262,10 @@ struct Positions([u128; 2]);
 impl Positions {
     fn contains(self, at: usize) -> bool {
         self.0[at / 128] & (1 << (at % 128)) != 0
+    }
+
+    fn count(self) -> u32 {
+        self.0[0].count_ones() + self.0[1].count_ones()
     }
 
     fn without(self, other: Positions) -> Positions {
