@@ -120,7 +120,9 @@ impl Rights {
     pub fn check(&self, request: &Request) -> Result<(), ErrorBody> {
         use Operation::{Configure, Read, Write};
         match request {
-            Request::Amqp(request) if creates_standard_exchange(request) => Ok(()),
+            Request::Amqp(request) if creates_standard_exchange(request) && self.is_member() => {
+                Ok(())
+            }
             Request::DeclareExchange { exchange, options }
             | Request::Amqp(AmqpRequest::DeclareExchange { exchange, options, .. }) => {
                 self.check_permission(Configure, Resource::Exchange(exchange.as_str()))?;
@@ -305,6 +307,11 @@ impl Rights {
         let Some(permitted) = user.permitted(&self.host) else { return false };
         let patterns = [&permitted.configure, &permitted.write, &permitted.read];
         patterns.into_iter().flatten().any(|pattern| pattern.permits(name))
+    }
+
+    /// Whether the user has permissions in this virtual host. A monitoring user may have none.
+    fn is_member(&self) -> bool {
+        self.user().is_none_or(|user| user.permitted(&self.host).is_some())
     }
 
     fn may_publish(&self, exchange: &ExchangeName, key: &RoutingKey) -> Result<(), ErrorBody> {

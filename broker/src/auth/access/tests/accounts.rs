@@ -84,3 +84,14 @@ fn the_new_tags_reach_no_further_than_the_permissions() {
     assert!(access.rights().may_impersonate());
     assert!(!imported(&[tag::ADMINISTRATOR], None).rights().may_impersonate());
 }
+
+#[test]
+fn storing_a_standard_exchange_needs_permissions_in_the_virtual_host() {
+    let request = Request::Amqp(AmqpRequest::DeclareExchange {
+        exchange: exchange("amq.direct"),
+        options: ExchangeKind::Direct.into(),
+        declaration: AmqpDeclaration { durable: true, arguments: "{}".to_owned() },
+    });
+    assert!(imported(&[], Some([""; 3])).rights().check(&request).is_ok());
+    assert!(imported(&[tag::MONITORING], None).rights().check(&request).is_err());
+}
