@@ -1,6 +1,8 @@
 """Publishing and getting messages over HTTP."""
 
 import base64
+import json
+import socket
 
 from amqpstorm import UriConnection
 from harness import ClusterTest, eventually
@@ -74,6 +76,25 @@ class Messages(ClusterTest):
         self.assertEqual(self.payloads("ack_requeue_false", 2), ["a", "b"])
         self.assertEqual(self.payloads("ack_requeue_false"), ["c"])
         self.assertEqual(self.payloads("ack_requeue_false"), [])
+
+    def test_get_whose_client_has_left_removes_nothing(self):
+        self.declare()
+        for number in range(50):
+            self.expect(200, self.publish(str(number)))
+        body = json.dumps({"count": 50, "ackmode": "ack_requeue_false"})
+        headers = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode()}
+        connection = self.http.connect()
+        self.addCleanup(connection.close)
+        connection.request("POST", f"{self.path}/get", body, headers)
+        connection.sock.shutdown(socket.SHUT_WR)
+        self.assertEqual(connection.sock.recv(1), b"")
+        taken = set()
+
+        def take():
+            taken.update(self.payloads("ack_requeue_false"))
+            return len(taken) == 50 or None
+
+        eventually("every message is still there", take)
 
     def test_rejected_message_is_dead_lettered(self):
         dead = "/api/queues/%2F/dead"

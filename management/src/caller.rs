@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use bellwether_client::{Client, VirtualHost};
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::error::ApiError;
 use crate::gateway::{Identity, Node, Peer, Tag};
@@ -16,11 +17,22 @@ pub struct Caller {
     identity: Arc<Identity>,
     peer: Peer,
     pool: Arc<Pool>,
+    left: CancellationToken,
 }
 
 impl Caller {
     pub(crate) fn new(identity: Identity, peer: Peer, pool: Arc<Pool>) -> Caller {
-        Caller { identity: Arc::new(identity), peer, pool }
+        Caller { identity: Arc::new(identity), peer, pool, left: CancellationToken::new() }
+    }
+
+    /// A guard to hold while the HTTP client waits for the response.
+    pub(crate) fn waiting(&self) -> DropGuard {
+        self.left.clone().drop_guard()
+    }
+
+    /// Whether the HTTP client has disconnected, so that nobody will read the response.
+    pub(crate) fn has_left(&self) -> bool {
+        self.left.is_cancelled()
     }
 
     #[must_use]

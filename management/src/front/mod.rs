@@ -120,6 +120,7 @@ impl Front {
         let running = Arc::clone(&self.running).try_acquire_owned().map_err(|_| {
             ApiError::unavailable(format!("{REQUESTS_MAX} requests are in progress; try again"))
         })?;
+        let _waiting = caller.waiting();
         parts.extensions.insert(caller);
         let responding = self.routes.clone().oneshot(Request::from_parts(parts, Body::from(body)));
         // In a task of its own, a change of several steps completes even if the client leaves.

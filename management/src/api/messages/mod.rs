@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
+use axum::http::StatusCode;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bellwether_client::{Client, ErrorCode, Message, PublishError};
+use bellwether_client::{Client, ErrorCode, Message, PublishError, SettleError};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -148,7 +149,12 @@ macro_rules! message_json {
     }};
 }
 
-async fn get(caller: Caller, path: Segments, body: Fields, gets: Arc<Semaphore>) -> Answer {
+async fn get(
+    caller: Caller,
+    path: Segments,
+    body: Fields,
+    gets: Arc<Semaphore>,
+) -> Result<(StatusCode, Json<Value>), ApiError> {
     let count = body.number("count")?.ok_or_else(|| missing("count"))?;
     let count = count.min(GET_MESSAGES_MAX.into()) as u32;
     let format = Format::parse(&body)?;
@@ -156,13 +162,13 @@ async fn get(caller: Caller, path: Segments, body: Fields, gets: Arc<Semaphore>)
     let mode = body.required_text("ackmode")?;
     let counts = client.describe(queue).await?.counts;
     let _turn = gets.acquire().await.map_err(|error| ApiError::internal(error.to_string()))?;
-    let (mut messages, available) = match mode {
+    let ((mut messages, unsettled), available) = match mode {
         "ack_requeue_true" | "reject_requeue_true" => {
-            (browse(&client, queue, count, &format).await?, counts.ready + counts.delivered)
+            ((browse(&client, queue, count, &format).await?, None), counts.ready + counts.delivered)
         }
         "ack_requeue_false" | "reject_requeue_false" => {
             let rejects = mode.starts_with("reject");
-            (consume(&client, queue, count, rejects, &format).await?, counts.ready)
+            (consume((&caller, &client), queue, count, rejects, &format).await?, counts.ready)
         }
         _ => {
             let reason = "'ackmode' must be ack_requeue_true, reject_requeue_true, \
@@ -173,7 +179,15 @@ async fn get(caller: Caller, path: Segments, body: Fields, gets: Arc<Semaphore>)
     for (message, read) in messages.iter_mut().zip(1..) {
         message["message_count"] = available.saturating_sub(read).into();
     }
-    Ok(Json(messages.into()))
+    Ok(get_response(messages, unsettled))
+}
+
+/// Some of the settles may have been applied, so a failure is never "not done" (G11), and its
+/// response may hold the only copy of the messages.
+fn get_response(messages: Vec<Value>, unsettled: Option<SettleError>) -> (StatusCode, Json<Value>) {
+    let Some(error) = unsettled else { return (StatusCode::OK, Json(messages.into())) };
+    let ApiError { status, error, reason } = ApiError::outcome_unknown(error.to_string());
+    (status, Json(json!({ "error": error, "reason": reason, "messages": messages })))
 }
 
 /// Reads without delivering. A requeue would count towards the delivery limit, and could
@@ -196,26 +210,45 @@ async fn browse(
     Ok(shown)
 }
 
-/// Answers only after the settles are confirmed, so a message that is shown is gone.
+/// Returns the messages once their settles are confirmed, or with the reason why they are not.
 async fn consume(
-    client: &Client,
+    (caller, client): (&Caller, &Client),
     queue: &str,
     count: u32,
     rejects: bool,
     format: &Format,
-) -> Result<Vec<Value>, ApiError> {
+) -> Result<(Vec<Value>, Option<SettleError>), ApiError> {
     let mut puller = client.consumer(queue).puller().await?;
     let (mut deliveries, mut bytes) = (Vec::new(), 0);
     // One at a time, because a pull has no limit in bytes.
-    while deliveries.len() < count as usize && bytes < GET_BYTES_MAX {
+    while deliveries.len() < count as usize && bytes < GET_BYTES_MAX && !caller.has_left() {
         let Some(delivery) = puller.get(1, Duration::ZERO).await?.pop() else { break };
         bytes += delivery.body().len() + delivery.encoded_headers().map_or(0, Bytes::len);
         deliveries.push(delivery);
     }
+    // A request outlives its client. Dropping the deliveries requeues them.
+    if caller.has_left() {
+        return Err(ApiError::unavailable("the client has disconnected"));
+    }
     let shown = deliveries.iter().map(|delivery| message_json!(delivery, format)).collect();
     let settled = if rejects { puller.reject_all(deliveries) } else { puller.ack_all(deliveries) };
-    // Some of the settles may have been applied, so no failure means "not done".
-    settled.await.map_err(|error| ApiError::outcome_unknown(error.to_string()))?;
-    puller.close().await;
-    Ok(shown)
+    let unsettled = settled.await.err();
+    if unsettled.is_none() {
+        puller.close().await;
+    }
+    Ok((shown, unsettled))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn get_with_an_unknown_outcome_still_returns_the_messages() {
+        let error = SettleError::Unsettled { message: "the leader was lost".to_owned() };
+        let (status, Json(body)) = get_response(vec![json!({ "payload": "a" })], Some(error));
+        assert_eq!(status, StatusCode::GATEWAY_TIMEOUT);
+        assert_eq!(body["error"], "outcome_unknown");
+        assert_eq!(body["messages"][0]["payload"], "a");
+    }
 }
