@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bellwether_protocol::client::{RelayRequest, Request};
 use bellwether_protocol::ids::{BrokerLife, QueueId};
-use bellwether_protocol::names::VirtualHost;
 use futures::future::join_all;
 use tracing::debug;
 
@@ -16,9 +15,10 @@ use crate::names::ephemeral;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Relay {
-    /// Flushes the broker that owns this ephemeral queue, if it is another live broker.
-    pub async fn flush_owner(&self, queue: QueueId) {
-        self.flush(|other| other.broker == ephemeral::broker(queue)).await;
+    /// Flushes the other live brokers that own these ephemeral queues. Returns whether all of them
+    /// have written their changes.
+    pub async fn flush_owners(&self, queues: &[QueueId]) -> bool {
+        self.flush(|other| queues.iter().any(|id| ephemeral::broker(*id) == other.broker)).await
     }
 
     /// Flushes every other live broker.
@@ -26,17 +26,18 @@ impl Relay {
         self.flush(|_| true).await;
     }
 
-    async fn flush(&self, is_wanted: impl Fn(&BrokerLife) -> bool) {
+    async fn flush(&self, is_wanted: impl Fn(&BrokerLife) -> bool) -> bool {
         let flush = |other: BrokerLife| async move {
-            let link = self.inner.links.to(other, &VirtualHost::default());
-            let call = link.call(Request::Relay(RelayRequest::Flush));
+            let call = self.ask(other, Request::Relay(RelayRequest::Flush));
             let answer = tokio::time::timeout(FLUSH_TIMEOUT, call).await;
-            if !matches!(answer, Ok(Ok(_))) {
+            let is_flushed = matches!(answer, Ok(Ok(_)));
+            if !is_flushed {
                 debug!(broker = %other.broker, ?answer, "a broker did not flush; its newest server-named queues may appear missing");
             }
+            is_flushed
         };
         let mut others = self.inner.leaders.cluster.other_brokers();
         others.retain(is_wanted);
-        join_all(others.into_iter().map(flush)).await;
+        join_all(others.into_iter().map(flush)).await.into_iter().all(|is_flushed| is_flushed)
     }
 }

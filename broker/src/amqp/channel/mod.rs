@@ -16,13 +16,13 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use bellwether_amqp::{Exception, Frame, Method, ReplyCode};
-use bellwether_protocol::ids::QueueId;
 use bytes::Bytes;
 use futures::FutureExt;
 
 use confirms::Confirms;
 use consumers::{Consumer, Consumers};
 use publish::Incoming;
+use routes::Flushed;
 pub(super) use routes::Routes;
 use transaction::Transaction;
 
@@ -63,6 +63,8 @@ enum Wait {
 pub(super) enum Completion {
     /// Send the reply, if there is one.
     Reply(Option<Method>),
+    /// The catalog has caught up for a publish. The flag is [`Flushed::is_written`].
+    CaughtUp(bool),
     /// A method that has `nowait` has succeeded: its reply, and `nowait`.
     Changed(Method, bool),
     /// A consumer is attached. The flag is `nowait`.
@@ -84,8 +86,7 @@ pub(super) struct Channel {
     caught_up_frames: usize,
     /// The frame being handled was one of those.
     is_caught_up: bool,
-    /// The server-named queue whose owner was flushed before the last catch-up.
-    flushed: Option<QueueId>,
+    flushed: Flushed,
     /// `channel.close` has arrived. The client discards deliveries from then on.
     close_requested: bool,
     /// The class and method being handled, for exceptions.
@@ -108,7 +109,7 @@ impl Channel {
             backlog: VecDeque::new(),
             caught_up_frames: 0,
             is_caught_up: false,
-            flushed: None,
+            flushed: Flushed::default(),
             close_requested: false,
             method: (0, 0),
             last_queue: None,
@@ -253,6 +254,19 @@ impl Channel {
         self.start(cx, ready.map(|ready| ready.map(|()| Completion::Reply(None))));
     }
 
+    /// Handles `frame` again once `catch_up` has loaded the names that the catalog lacks. It first
+    /// flushes the owners of `flushed`, and returns whether that succeeded.
+    fn retry_caught_up(
+        &mut self,
+        (frame, flushed): (Frame, Flushed),
+        cx: &mut Context,
+        catch_up: impl Future<Output = Result<bool, Exception>> + Send + 'static,
+    ) {
+        self.backlog.push_front(detach(frame, cx));
+        (self.caught_up_frames, self.flushed) = (self.backlog.len(), flushed);
+        self.start(cx, catch_up.map(|is_written| is_written.map(Completion::CaughtUp)));
+    }
+
     /// Handles the result of the running operation. An error closes the connection.
     pub fn complete(
         &mut self,
@@ -263,6 +277,7 @@ impl Channel {
         match result {
             Ok(Completion::Reply(None)) => {}
             Ok(Completion::Reply(Some(reply))) => cx.send(self.id, &reply),
+            Ok(Completion::CaughtUp(is_written)) => self.flushed.is_written = is_written,
             Ok(Completion::Changed(reply, nowait)) => self.finish_change(&reply, nowait, cx),
             Ok(Completion::Consuming(consumer, nowait)) => self.add_consumer(*consumer, nowait, cx),
             Ok(Completion::Cancelled(slot, tag, nowait)) => {

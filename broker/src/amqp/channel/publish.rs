@@ -10,7 +10,7 @@ use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bytes::Bytes;
 
 use super::Channel;
-use super::routes::{Address, Lookup, Refreshed};
+use super::routes::{Address, Flushed, Lookup};
 use crate::amqp::connection::Context;
 use crate::amqp::errors::precondition;
 use crate::amqp::outbound::{Message, Receipt, Route};
@@ -133,20 +133,18 @@ impl Channel {
             self.retry_after(frame(payload), cx, check_memory_later());
             return Ok(());
         }
-        let refreshed = Refreshed { is_caught_up: self.is_caught_up, flushed: self.flushed };
-        match cx.routes.look_up(&payload, refreshed, (&cx.client, &mut cx.access))? {
+        let caught_up = self.is_caught_up.then_some(&self.flushed);
+        match cx.routes.look_up(&payload, caught_up, (&cx.client, &mut cx.access))? {
             Lookup::Found(address) => self.incoming.expected = Expected::Header(address),
             Lookup::Unknown(exchange, server_named) => {
-                self.flushed = server_named;
+                let flushed = Flushed::pending(server_named.into_iter().collect());
                 let client = cx.client.clone();
-                self.retry_after(frame(payload), cx, async move {
+                self.retry_caught_up((frame(payload), flushed), cx, async move {
                     match exchange.is_default() {
-                        true => client.catch_up_on_queue(server_named).await,
-                        false => drop(client.find_exchange(&exchange).await?),
+                        true => Ok(client.catch_up_on_queues(server_named.as_slice()).await),
+                        false => client.find_exchange(&exchange).await.map(|_| true),
                     }
-                    Ok(())
                 });
-                self.caught_up_frames = self.backlog.len();
             }
         }
         Ok(())
@@ -154,11 +152,11 @@ impl Channel {
 
     fn handle_header(
         &mut self,
-        address: Arc<Address>,
+        mut address: Arc<Address>,
         payload: Bytes,
         cx: &mut Context,
     ) -> Result<(), Exception> {
-        let ContentHeader { body_size, properties } = ContentHeader::decode(payload)?;
+        let ContentHeader { body_size, properties } = ContentHeader::decode(payload.clone())?;
         let properties = self.import(&properties, cx)?;
         let headers = properties.imported.headers.as_ref().map_or(0, Bytes::len);
         let max = cx.limits().message_bytes_max.min((MESSAGE_BYTES_MAX - headers) as u64);
@@ -167,7 +165,23 @@ impl Channel {
                 "message size {body_size} is larger than configured max size {max}"
             )));
         }
-        let route = address.route_message(&properties.imported, (&cx.client, &mut cx.access))?;
+        let missing = address.missing_server_named(&properties.imported, &cx.client);
+        let is_flushed = missing.is_empty() || self.is_caught_up && self.flushed.covers(&missing);
+        if !is_flushed {
+            self.incoming.expected = Expected::Header(address);
+            let retry = (Frame::Header { channel: 0, payload }, Flushed::pending(missing.clone()));
+            let client = cx.client.clone();
+            let catch_up = async move { Ok(client.catch_up_on_queues(&missing).await) };
+            self.retry_caught_up(retry, cx, catch_up);
+            return Ok(());
+        }
+        let mut route =
+            address.route_message(&properties.imported, (&cx.client, &mut cx.access))?;
+        // A confirm would promise a copy in a queue that may exist (G1).
+        if !missing.is_empty() && !self.flushed.is_written {
+            address = address.refused(&cx.client);
+            route = Arc::clone(&address.route);
+        }
         let publish = Publish { address, route, properties };
         match body_size as usize {
             0 => return self.accept(publish, &[], cx),

@@ -26,7 +26,8 @@ pub(super) struct Address {
     pub route: Arc<Route>,
     /// The route passes a headers exchange, so `route` has no queues.
     by_headers: bool,
-    /// The queue is not in the catalog, and the coordinator cannot be asked whether it exists.
+    /// The queue is not in the catalog, and the coordinator or the queue's owner cannot be asked
+    /// whether it exists.
     pub is_uncertain: bool,
 }
 
@@ -38,17 +39,21 @@ pub(super) enum Lookup {
     Unknown(ExchangeName, Option<QueueId>),
 }
 
-/// What a channel has done to make sure that a name which the catalog lacks does not exist.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Refreshed {
-    pub is_caught_up: bool,
-    /// The server-named queue whose owner was flushed before the catch-up.
-    pub flushed: Option<QueueId>,
+/// The server-named queues whose owners a channel flushed before its last catch-up.
+#[derive(Debug, Default)]
+pub(super) struct Flushed {
+    pub queues: Vec<QueueId>,
+    /// The owners have written them, so one that the catalog still lacks does not exist.
+    pub is_written: bool,
 }
 
-impl Refreshed {
-    fn covers(self, server_named: Option<QueueId>) -> bool {
-        self.is_caught_up && (server_named.is_none() || server_named == self.flushed)
+impl Flushed {
+    pub fn pending(queues: Vec<QueueId>) -> Flushed {
+        Flushed { queues, is_written: false }
+    }
+
+    pub fn covers(&self, server_named: &[QueueId]) -> bool {
+        server_named.iter().all(|queue| self.queues.contains(queue))
     }
 }
 
@@ -65,11 +70,11 @@ impl Routes {
         self.addresses = HashMap::new();
     }
 
-    /// Looks up a publish.
+    /// Looks up a publish. `caught_up` is set if the catalog has caught up since it arrived.
     pub(super) fn look_up(
         &mut self,
         payload: &Bytes,
-        refreshed: Refreshed,
+        caught_up: Option<&Flushed>,
         (client, access): (&Client, &mut Access),
     ) -> Result<Lookup, Exception> {
         let catalog = &client.service.catalog;
@@ -85,7 +90,9 @@ impl Routes {
         let (exchange, key, mandatory) = parse(payload)?;
         client.permit(access.may_publish(&exchange, &key))?;
         let found = catalog.route(&client.host, &exchange, &key);
-        let server_named = || ephemeral::named(key.as_str()).filter(|_| exchange.is_default());
+        let is_missing_queue = found.is_err() && exchange.is_default();
+        let server_named = is_missing_queue.then(|| ephemeral::named(key.as_str())).flatten();
+        let flushed = caught_up.filter(|flushed| flushed.covers(server_named.as_slice()));
         let (targets, by_headers) = match &found {
             Ok(bellwether_routing::Route::To(targets)) => (targets.clone(), false),
             Ok(bellwether_routing::Route::ByHeaders) => (Targets::default(), true),
@@ -96,10 +103,8 @@ impl Routes {
                 );
                 return Err(Exception::new(ReplyCode::AccessRefused, text));
             }
-            Err(_)
-                if !refreshed.covers(server_named()) || standard_exchange(&exchange).is_some() =>
-            {
-                return Ok(Lookup::Unknown(exchange.clone(), server_named()));
+            Err(_) if flushed.is_none() || standard_exchange(&exchange).is_some() => {
+                return Ok(Lookup::Unknown(exchange, server_named));
             }
             Err(_) if exchange.is_default() => (Targets::default(), false),
             Err(error) if error.code == ErrorCode::NoSuchExchange => {
@@ -107,7 +112,8 @@ impl Routes {
             }
             Err(error) => return Err(exception(error.clone())),
         };
-        let is_uncertain = found.as_ref().is_err_and(|error| error.code != ErrorCode::NoSuchQueue);
+        let is_uncertain = found.as_ref().is_err_and(|error| error.code != ErrorCode::NoSuchQueue)
+            || server_named.is_some() && flushed.is_some_and(|flushed| !flushed.is_written);
         let route = route(client, exchange, key, targets);
         let address = Arc::new(Address { mandatory, route, by_headers, is_uncertain });
         if found.is_ok() {
@@ -137,6 +143,26 @@ fn route(
 }
 
 impl Address {
+    /// For a message with CC or BCC keys, the server-named queues that it names and the catalog
+    /// lacks.
+    pub fn missing_server_named(&self, message: &Imported, client: &Client) -> Vec<QueueId> {
+        let Route { exchange, routing_key, .. } = &*self.route;
+        if message.extra_keys.is_empty() || !exchange.is_default() {
+            return Vec::new();
+        }
+        let is_missing =
+            |key: &&RoutingKey| client.service.catalog.route(&client.host, exchange, key).is_err();
+        let keys = std::iter::once(routing_key).chain(&message.extra_keys);
+        keys.filter(is_missing).filter_map(|key| ephemeral::named(key.as_str())).collect()
+    }
+
+    /// This address without queues, so that its message is stored nowhere and nacked.
+    pub fn refused(&self, client: &Client) -> Arc<Address> {
+        let Route { exchange, routing_key, .. } = &*self.route;
+        let route = route(client, exchange.clone(), routing_key.clone(), Targets::default());
+        Arc::new(Address { route, is_uncertain: true, ..*self })
+    }
+
     /// The route of one message, which may depend on its headers and on its CC and BCC keys.
     pub fn route_message(
         &self,

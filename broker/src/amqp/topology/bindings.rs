@@ -51,7 +51,7 @@ impl Client {
         let catalog = &self.service.catalog;
         if let Some(queue) = binding.destination.queue().and_then(|name| self.deferred_queue(name))
         {
-            self.finish_create(queue, Some(&binding)).await;
+            self.finish_create(queue, Some(&binding)).await?;
         }
         if !catalog.has_binding(&self.host, &binding) {
             with_retries(|| catalog.bind(&self.host, &binding)).await.map_err(exception)?;

@@ -124,19 +124,31 @@ impl Client {
         }
     }
 
-    /// Like [`Client::catch_up`], for a queue name. The owner of a server-named queue may not have
-    /// written it to the coordinator yet.
-    pub async fn catch_up_on_queue(&self, server_named: Option<QueueId>) {
-        if let Some(queue) = server_named {
-            self.finish_create(queue, None).await;
-            self.service.relay.flush_owner(queue).await;
+    /// Like [`Client::catch_up`], for server-named queues that their owners may not have written to
+    /// the coordinator yet. After `false`, such a queue may exist although the catalog lacks it.
+    pub async fn catch_up_on_queues(&self, server_named: &[QueueId]) -> bool {
+        let mut is_written = true;
+        for queue in server_named {
+            is_written = is_written && self.finish_create(*queue, None).await.is_ok();
+        }
+        if !server_named.is_empty() {
+            is_written &= self.service.relay.flush_owners(server_named).await;
         }
         self.catch_up().await;
+        is_written
     }
 
-    /// Waits for the deferred create of a queue on this broker.
-    async fn finish_create(&self, queue: QueueId, binding: Option<&Binding>) {
-        self.service.catalog.finish_create(queue, binding, Instant::now() + COORDINATOR_WAIT).await;
+    /// Waits for the deferred create of a queue on this broker. The error closes the connection,
+    /// because "not found" would be false: the write is still being retried (G11).
+    async fn finish_create(
+        &self,
+        queue: QueueId,
+        binding: Option<&Binding>,
+    ) -> Result<(), Exception> {
+        let deadline = Instant::now() + COORDINATOR_WAIT;
+        let is_written = self.service.catalog.finish_create(queue, binding, deadline).await;
+        let text = "the coordinator cannot be reached, so the exclusive queue is not stored yet";
+        is_written.then_some(()).ok_or_else(|| Exception::new(ReplyCode::InternalError, text))
     }
 
     /// The id of this connection's server-named queue, if its create is still deferred.

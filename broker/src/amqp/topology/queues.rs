@@ -29,10 +29,10 @@ impl Client {
     pub async fn usable_queue(&self, name: &QueueName) -> Result<Arc<QueueDefinition>, Exception> {
         let find = || self.service.catalog.find_queue(&self.host, name);
         if let Some(queue) = self.deferred_queue(name) {
-            self.finish_create(queue, None).await;
+            self.finish_create(queue, None).await?;
         }
         if find().is_none_or(|queue| self.is_foreign(&queue)) {
-            self.catch_up_on_queue(ephemeral::named(name.as_str())).await;
+            self.catch_up_on_queues(ephemeral::named(name.as_str()).as_slice()).await;
         }
         match find() {
             Some(queue) if self.is_foreign(&queue) => Err(self.locked(name)),
@@ -110,7 +110,7 @@ impl Client {
             let queue = match cached {
                 Some(queue) => queue,
                 None if name.as_str().starts_with(RESERVED_PREFIX) && !is_generated => {
-                    self.catch_up_on_queue(ephemeral::named(name.as_str())).await;
+                    self.catch_up_on_queues(ephemeral::named(name.as_str()).as_slice()).await;
                     let found = catalog.find_queue(&self.host, &name);
                     found.ok_or_else(|| reserved("queue", name.as_str()))?
                 }

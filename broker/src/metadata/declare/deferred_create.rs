@@ -5,7 +5,8 @@
 //! *Invariants:*
 //! - The queue enters the cache, and can store messages, only after the write has committed (G1).
 //! - The write is retried until it is done or the owner's session ends.
-//! - A lookup that misses such a name flushes the owner first (`Relay::flush_owner`).
+//! - A lookup that misses such a name flushes the owner first (`Relay::flush_owners`). If that
+//!   fails, the queue may exist, so a message to it is not confirmed.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -91,14 +92,16 @@ impl Catalog {
         self.shared.deferred_creates.lock().contains_key(&id)
     }
 
-    /// Waits until a deferred create has ended, or until `deadline`. If possible, the same write
+    /// Returns whether a deferred create has ended by `deadline`. If possible, the same write
     /// stores `binding`; the caller must check that.
-    pub async fn finish_create(&self, id: QueueId, binding: Option<&Binding>, deadline: Instant) {
-        if let Some(ended) = self.shared.deferred_creates.start(id, binding)
-            && tokio::time::timeout_at(deadline, ended.cancelled()).await.is_err()
-        {
-            debug!(queue.id = %id, "the coordinator has not stored an exclusive queue yet");
-        }
+    pub async fn finish_create(
+        &self,
+        id: QueueId,
+        binding: Option<&Binding>,
+        deadline: Instant,
+    ) -> bool {
+        let Some(ended) = self.shared.deferred_creates.start(id, binding) else { return true };
+        tokio::time::timeout_at(deadline, ended.cancelled()).await.is_ok()
     }
 
     /// Writes this broker's deferred creates and deletes now. Returns whether they ended before the

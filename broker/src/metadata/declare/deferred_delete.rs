@@ -125,6 +125,11 @@ impl Catalog {
 
     /// The definition of a server-named queue whose deletion cannot delete an exchange.
     fn deferrable_delete(&self, id: QueueId) -> Option<QueueDefinition> {
+        // The watch can cache a queue whose create is still being retried. A retry after the delete
+        // would bring the queue back (G8).
+        if self.is_create_deferred(id) {
+            return None;
+        }
         let tree = self.shared.tree();
         let queue = tree.as_declared(id)?;
         let is_auto_delete = |source| {

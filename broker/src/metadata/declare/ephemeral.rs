@@ -150,7 +150,7 @@ impl Catalog {
 
     /// The bindings document is created even if it is empty. Binding and unbinding then only
     /// replace it, which keeps it ephemeral.
-    pub(super) fn prepare_create(
+    pub(in crate::metadata) fn prepare_create(
         &self,
         definition: &QueueDefinition,
         bindings: &BindingsRecord,

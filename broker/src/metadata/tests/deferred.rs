@@ -1,9 +1,10 @@
 //! Deferred creates and deletes of server-named exclusive queues.
 
 use bellwether_coordinator::coordinator::Document;
+use bellwether_coordinator::records::BindingsRecord;
 use tokio::time::Instant;
 
-use super::ephemeral::{exclusive, fanout, shard_deletes, stored_queues};
+use super::ephemeral::{exclusive, fanout, shard_deletes, stored_queues, try_exclusive};
 use super::*;
 use crate::names::ephemeral::{id, name};
 
@@ -87,6 +88,34 @@ async fn connection_that_closes_during_an_outage_leaves_no_queue() {
     assert_eq!(world.catalog.delete_ephemeral(queue).await.unwrap_err().outcome, Outcome::Unknown);
     world.set_connected(true);
     shard_deletes(&world, queue).await;
+    assert_eq!(stored_queues(&world).await, 0);
+}
+
+#[tokio::test]
+async fn create_that_cannot_be_written_is_reported_as_unfinished() {
+    let world = broker().await;
+    let queue = declare(&world, 1).await;
+    world.set_connected(false);
+    assert!(!world.catalog.finish_create(queue, None, Instant::now()).await);
+    world.set_connected(true);
+    assert!(world.catalog.finish_create(queue, None, deadline()).await);
+}
+
+/// G8: a retry of the create would bring the queue back.
+#[tokio::test]
+async fn delete_is_not_deferred_while_the_create_is_retried() {
+    let world = broker().await;
+    let queue = id(world.me.broker, 1);
+    let definition = try_exclusive(&world, &name(queue)).await.unwrap();
+    // The state after a lost reply: the documents exist, and the create waits to try again.
+    world.set_connected(false);
+    let (writes, _) = world.catalog.prepare_create(&definition, &BindingsRecord::default());
+    world.session.write(writes).await.unwrap();
+    world.until("the watch caches it", |catalog| catalog.effective_queue(queue).is_some()).await;
+    assert!(!world.catalog.try_defer_delete(queue).await);
+    world.set_connected(true);
+    assert!(world.catalog.finish_create(queue, None, deadline()).await);
+    world.catalog.delete_ephemeral(queue).await.unwrap();
     assert_eq!(stored_queues(&world).await, 0);
 }
 

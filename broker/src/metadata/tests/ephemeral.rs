@@ -8,7 +8,10 @@ use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 
 use super::*;
 
-async fn try_exclusive(world: &TestBroker, name: &str) -> Result<Arc<QueueDefinition>, ErrorBody> {
+pub(super) async fn try_exclusive(
+    world: &TestBroker,
+    name: &str,
+) -> Result<Arc<QueueDefinition>, ErrorBody> {
     let amqp = Some(AmqpDeclaration::default());
     let (definition, created) =
         world.catalog.create_queue(&host(), &queue(name), options(3), amqp, true).await?;

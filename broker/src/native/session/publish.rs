@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::BrokerFrame;
 use bellwether_protocol::client::Publish;
-use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, QueueId};
 use opentelemetry::KeyValue;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -39,6 +39,8 @@ pub(super) struct PublishState {
     /// Publishes to unknown names, and all later ones, waiting for a catalog refresh.
     parked: Vec<Publish>,
     parked_bytes: usize,
+    /// The server-named queue whose owner the last refresh flushed.
+    flushed: Option<QueueId>,
     /// The parked publishes are now waiting for message TTLs to be enabled, not for names.
     enabling_ttls: bool,
     bytes_open: u64,
@@ -57,6 +59,7 @@ impl PublishState {
             routes: RouteCache::default(),
             parked: Vec::new(),
             parked_bytes: 0,
+            flushed: None,
             enabling_ttls: false,
             bytes_open: 0,
             frames: Vec::new(),
@@ -147,12 +150,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     fn refresh_catalog(&mut self, server_named: Option<QueueId>) {
+        self.publishing.flushed = server_named;
         let (service, inbox) = (Arc::clone(&self.service), Arc::clone(&self.inbox));
         self.requests.spawn(async move {
             if let (Some(queue), Some(relay)) = (server_named, &service.relay) {
                 let deadline = tokio::time::Instant::now() + CATALOG_REFRESH_TIMEOUT;
                 service.catalog.finish_create(queue, None, deadline).await;
-                relay.flush_owner(queue).await;
+                relay.flush_owners(&[queue]).await;
             }
             service.catalog.try_catch_up(CATALOG_REFRESH_TIMEOUT).await;
             inbox.add(|events| events.catalog_refreshed = true);
@@ -181,7 +185,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
         self.publishing.parked_bytes = 0;
         let version = self.service.catalog.routing_version();
-        for publish in std::mem::take(&mut self.publishing.parked) {
+        let mut parked = std::mem::take(&mut self.publishing.parked).into_iter();
+        while let Some(publish) = parked.next() {
             let (exchange, routing_key) = self.publisher.address_of(&publish);
             let (catalog, host) = (&self.service.catalog, &self.host);
             let permitted = self.access.may_publish(exchange, routing_key);
@@ -190,6 +195,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     catalog.route_with_limit(host, exchange, routing_key)
                 })
             });
+            // The refresh flushed only the owner of the first publish's queue.
+            if route.as_ref().is_err_and(|error| error.code == ErrorCode::NoSuchQueue)
+                && let Some(queue) = ephemeral::named(routing_key.as_str())
+                && self.publishing.flushed != Some(queue)
+            {
+                let rest: Vec<_> = std::iter::once(publish).chain(parked).collect();
+                self.publishing.parked_bytes = rest.iter().map(|one| one.messages.len()).sum();
+                self.publishing.parked = rest;
+                return self.refresh_catalog(Some(queue));
+            }
             self.publish_routed(publish, route);
         }
     }

@@ -1,10 +1,14 @@
 //! Exclusive queues in a cluster.
 
 use anyhow::{Result, ensure};
-use bellwether_integration_tests::amqp::Scope;
+use bellwether_amqp::{BasicProperties, Field, Method, Table};
+use bellwether_client::{Client, Message};
+use bellwether_integration_tests::amqp::{Event, Route, Scope};
+use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::network::{Direction, Station};
 
-use super::{TIMEOUT, closed, connect, get, publish, start};
+use super::{TIMEOUT, closed, connect, get, publish, setup, start};
 
 const QUEUE: &str = "replies";
 const EXCHANGE: &str = "amq.direct";
@@ -102,4 +106,66 @@ async fn server_named_queue_is_visible_everywhere_once_declared_and_gone_once_de
         other.open_channel().await?;
     }
     Ok(())
+}
+
+fn copied_to(header: &str, queue: &str) -> BasicProperties {
+    let headers = Table::from_iter([(header, Field::Array(vec![Field::text(queue)]))]);
+    BasicProperties { headers: Some(headers), ..BasicProperties::default() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cc_and_bcc_reach_a_server_named_queue_that_was_just_declared() -> Result<()> {
+    let mut cluster = start().await?;
+    let mut owner = connect(&mut cluster, 1).await?;
+    owner.declare_exclusive(QUEUE).await?;
+    let mut others = [connect(&mut cluster, 1).await?, connect(&mut cluster, 2).await?];
+    for round in 0..20 {
+        let queue = owner.declare_exclusive("").await?.name;
+        let properties = copied_to(["CC", "BCC"][round / 2 % 2], &queue);
+        others[round % 2].publish_confirmed(&Route::to_queue(QUEUE), &properties, b"copy").await?;
+        assert_eq!(get(&mut owner, &queue).await?.as_deref(), Some("copy"), "round {round}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pipelined_native_publishes_reach_new_server_named_queues_of_two_brokers() -> Result<()> {
+    let mut cluster = start().await?;
+    let mut owners = [connect(&mut cluster, 1).await?, connect(&mut cluster, 2).await?];
+    let producer = Client::connect(cluster.addresses()).await?.producer().start().await?;
+    for _ in 0..20 {
+        let [one, two] = &mut owners;
+        let queues = tokio::try_join!(one.declare_exclusive(""), two.declare_exclusive(""))?;
+        let queues = [queues.0.name, queues.1.name];
+        let mut receipts = Vec::new();
+        for queue in &queues {
+            receipts.push(producer.send(Message::new("reply").with_key(queue.as_str())?).await?);
+        }
+        futures::future::try_join_all(receipts).await?;
+        for (owner, queue) in owners.iter_mut().zip(&queues) {
+            assert_eq!(get(owner, queue).await?.as_deref(), Some("reply"));
+        }
+    }
+    Ok(())
+}
+
+/// G1: the owner goes on retrying the write, so the queue may yet appear without the message.
+#[tokio::test(flavor = "multi_thread")]
+async fn publish_to_a_queue_that_its_owner_cannot_write_is_nacked() -> Result<()> {
+    let mut cluster = Cluster::start_with(Setup { network: true, ..setup() }).await?;
+    let mut owner = connect(&mut cluster, 1).await?;
+    owner.declare_exclusive(QUEUE).await?;
+    let mut other = connect(&mut cluster, 2).await?;
+    let is_server = |station| matches!(station, Station::Server(_));
+    cluster.network()?.change(1, is_server, Direction::Out, |lane| lane.held = true);
+    let queue = owner.declare_exclusive("").await?.name;
+    other.publish(&Route::to_queue(&queue), &BasicProperties::default(), b"direct");
+    other.publish(&Route::to_queue("absent"), &copied_to("CC", &queue), b"copy");
+    loop {
+        match other.expect_event().await? {
+            Event::Method(Method::BasicNack { delivery_tag: 2, .. }) => return Ok(()),
+            Event::Method(Method::BasicNack { .. }) => {}
+            event => anyhow::bail!("expected basic.nack, got {event:?}"),
+        }
+    }
 }
