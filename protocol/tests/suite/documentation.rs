@@ -1,11 +1,14 @@
-//! docs/protocol.md says what the code does: its examples are the golden ones, its numbers of frames, requests and answers those of their bytes, its
-//! table of errors is complete.
+//! docs/protocol.md and docs/protocol-extensions.md say what the code does: their examples are the
+//! golden frames, their numbers are those on the wire, and the table of errors is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_protocol::error::ErrorCode;
 
-const DOCUMENT: &str = include_str!("../../../docs/protocol.md");
+const DOCUMENT: &str = concat!(
+    include_str!("../../../docs/protocol.md"),
+    include_str!("../../../docs/protocol-extensions.md")
+);
 const GOLDEN: &str = include_str!("../golden.txt");
 
 fn vectors(text: &str) -> BTreeMap<&str, &str> {
@@ -64,10 +67,10 @@ fn golden(direction: &str, within: Option<u8>) -> Vec<(u8, &'static str)> {
     frames.collect()
 }
 
-/// The numbers and names in the first two columns of the table that begins so.
+/// The numbers and names in the first two columns of every table that begins with `head`.
 fn table(head: &str) -> Vec<(u8, &'static str)> {
-    let rows = DOCUMENT.lines().skip_while(|line| !line.starts_with(head)).skip(2);
-    let rows = rows.take_while(|line| line.starts_with('|'));
+    let tables = DOCUMENT.split("\n\n").filter(|block| block.starts_with(head));
+    let rows = tables.flat_map(|table| table.lines().skip(2));
     let row = |line: &'static str| {
         let mut columns = line.split('|').skip(1).map(str::trim);
         (columns.next().unwrap().parse().unwrap(), columns.next().unwrap())
