@@ -423,7 +423,7 @@ async fn a_deleted_exchange_is_declared_again_where_its_end_is_not_seen_yet() {
 #[tokio::test]
 async fn concurrent_binds_of_many_queues_to_one_exchange_all_succeed() {
     let (world, host) = (TestBroker::new().await, host());
-    let options = ExchangeKind::Fanout.into();
+    let options = ExchangeKind::Fanout;
     world.catalog.declare_exchange(&host, &exchange("events"), options).await.unwrap();
     let mut bindings = Vec::new();
     for number in 0..300 {
