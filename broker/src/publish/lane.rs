@@ -54,9 +54,6 @@ pub struct Dispatch {
 #[derive(Debug)]
 pub(super) struct Part {
     pub entry: u64,
-    /// The routing key is the queue's name, so a client retry goes to whichever queue has that name
-    /// by then.
-    pub by_name: bool,
     pass: u64,
     pub first: Seq,
     pub resent: bool,
@@ -86,7 +83,6 @@ impl Part {
     pub fn new(entry: u64, pass: u64, frame: &Publish, unsure: bool, received_at: Instant) -> Part {
         Part {
             entry,
-            by_name: false,
             pass,
             first: frame.first,
             resent: frame.resent,

@@ -45,19 +45,23 @@ impl Lanes {
 
     /// Adds a part to the pair's lane, creating the lane if needed. `name` is the producer's name.
     /// `broken` is its producer-wide gap, which a new lane inherits in case an evicted lane had it.
+    /// `by_name` is the queue's name, if a client retry goes to whichever queue has it by then.
     pub fn push(
         &mut self,
         pair: (ProducerHandle, QueueId),
         name: &Option<ProducerName>,
         broken: &Option<SequenceGap>,
+        by_name: Option<&RoutingKey>,
         part: Part,
     ) -> Option<PartOutcome> {
         let at = self.by_pair.get(&pair).copied().unwrap_or_else(|| {
             let lane = Lane::new(pair.1, name.clone(), broken.clone());
             self.add(pair, lane)
         });
-        if part.by_name && !std::mem::replace(&mut self.lane(at).addressed_by_name, true) {
-            self.inherit_gap_by_name(pair.0, &part.routing_key, at);
+        if let Some(queue_name) = by_name
+            && !std::mem::replace(&mut self.lane(at).addressed_by_name, true)
+        {
+            self.inherit_gap_by_name(pair.0, queue_name, at);
         }
         let answer = self.lane(at).push(part);
         self.mark_ready(at);
@@ -296,7 +300,7 @@ mod tests {
             }
             assert!(
                 lanes
-                    .push(pair, &None, &None, Part::new(1, 0, &frame, false, Instant::now()))
+                    .push(pair, &None, &None, None, Part::new(1, 0, &frame, false, Instant::now()))
                     .is_none()
             );
         }

@@ -364,9 +364,11 @@ impl Publisher {
             }
             let Producer { name, pass, gap, import_address, .. } =
                 self.producers.get(&producer).expect("the producer has a frame in flight");
-            let mut part = Part::new(id, *pass, &frame, unsure, now);
-            part.by_name = (by_name || import_address.is_some()) && name.is_some();
-            let answer = self.lanes.push(pair, name, gap, part);
+            let part = Part::new(id, *pass, &frame, unsure, now);
+            // An importer's frames keep their original routing keys, which do not name its queue.
+            let imported = import_address.as_ref().map(|(_, queue)| queue);
+            let queue_name = imported.or(by_name.then_some(&frame.routing_key));
+            let answer = self.lanes.push(pair, name, gap, name.as_ref().and(queue_name), part);
             self.part_outcomes.extend(answer);
         }
         self.apply_outcomes(now);

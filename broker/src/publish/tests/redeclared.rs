@@ -84,3 +84,13 @@ fn the_former_queues_gap_survives_an_eviction_just_before_the_dispatch() {
     world.publisher.publish(world.now, routed::frame(2, 1), Ok(&to(&queues)));
     assert_eq!(world.dispatch(), []);
 }
+
+#[test]
+fn an_imported_message_does_not_overtake_one_with_another_routing_key() {
+    let mut world = World::named();
+    world.publisher.import_into(P, RoutingKey::new("orders").unwrap());
+    publish_through_exchange(&mut world, 1, ORDERS);
+    world.dispatch();
+    world.leaders.of.insert(ORDERS_ANEW, led_by(2, 1));
+    two_waits_until_one_is_sent_again(world);
+}
