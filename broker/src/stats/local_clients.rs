@@ -1,5 +1,6 @@
 //! Reports on this broker's own connections, channels and consumers.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bellwether_protocol::client::stats::{
@@ -8,7 +9,7 @@ use bellwether_protocol::client::stats::{
 use bellwether_protocol::error::ErrorBody;
 use bellwether_queue::ConsumerState;
 use rustc_hash::FxHashMap;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use super::filter::Matcher;
 use super::local::silent;
@@ -23,6 +24,10 @@ const INSPECTIONS_MAX: usize = 128;
 
 /// Connections in one report, so that it is answered well within the asking broker's time limit.
 const CONNECTIONS_MAX: usize = 4_096;
+
+/// Connections in one report that may miss the time limit. With more, the broker is overloaded and
+/// the whole report is unknown.
+const STALLED_MAX: usize = 16;
 
 /// A report that is being filled.
 struct Builder<'a> {
@@ -51,8 +56,8 @@ impl Statistics {
         entries.retain(|entry| is_selected(query, &entry.stats));
         builder.report.next = entries.get(CONNECTIONS_MAX).map(|entry| entry.id);
         entries.truncate(CONNECTIONS_MAX);
-        let inspected = timeout(LOCAL_TIMEOUT, builder.inspect(&entries)).await;
-        inspected.map(|()| builder.report).map_err(|_| silent("a connection"))
+        builder.inspect(&entries).await?;
+        Ok(builder.report)
     }
 
     async fn sample_consumers(
@@ -77,18 +82,35 @@ impl Statistics {
 }
 
 impl Builder<'_> {
-    async fn inspect(&mut self, entries: &[Arc<Entry>]) {
-        for chunk in entries.chunks(INSPECTIONS_MAX) {
-            let answers: Vec<_> = chunk.iter().map(|entry| entry.inspect(self.kind)).collect();
-            for (entry, answer) in chunk.iter().zip(answers) {
+    async fn inspect(&mut self, entries: &[Arc<Entry>]) -> Result<(), ErrorBody> {
+        let (began, kind) = (Instant::now(), self.kind);
+        let mut unasked = entries.iter().map(|entry| (entry, entry.inspect(kind)));
+        let (mut asked, mut stalled) = (VecDeque::new(), 0);
+        loop {
+            if asked.is_empty() {
+                asked.extend(unasked.by_ref().take(INSPECTIONS_MAX));
+            }
+            let Some((entry, mut answer)) = asked.pop_front() else { return Ok(()) };
+            let mut answered = timeout_at(began + LOCAL_TIMEOUT / 2, &mut answer).await;
+            if answered.is_err() {
+                // The others must not wait for this one until their time is up too.
+                asked.extend(unasked.by_ref());
+                answered = timeout_at(began + LOCAL_TIMEOUT, answer).await;
+            }
+            match answered {
+                Ok(Ok(inspection)) => self.add(entry, inspection),
                 // A connection that has ended meanwhile is not listed.
-                if let Ok(inspection) = answer.await {
-                    self.add(entry, inspection);
+                Ok(Err(_ended)) => {}
+                Err(_elapsed) if stalled == STALLED_MAX => return Err(silent("a connection")),
+                // It is listed with what the registry knows, so that an operator can close it.
+                Err(_elapsed) => {
+                    stalled += 1;
+                    self.add(entry, Inspection::default());
                 }
-                if self.bytes >= PAGE_BYTES_MAX {
-                    self.report.next = Some(entry.id + 1);
-                    return;
-                }
+            }
+            if self.bytes >= PAGE_BYTES_MAX {
+                self.report.next = Some(entry.id + 1);
+                return Ok(());
             }
         }
     }
@@ -146,4 +168,54 @@ fn complete(
         (row.priority, row.active, row.unacked) = (state.priority, !state.waits, Some(state.held));
     }
     Some(row)
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::ids::{BrokerId, QueueId};
+
+    use super::*;
+    use crate::stats::{Command, ListedConnection, Registration, Registry};
+
+    struct Idle;
+
+    impl ListedConnection for Idle {
+        fn wake(&self) {}
+
+        fn exclusive_queues(&self) -> Vec<QueueId> {
+            Vec::new()
+        }
+    }
+
+    async fn keep_answering(connections: &[Registration]) {
+        loop {
+            for command in connections.iter().flat_map(Registration::take_commands) {
+                let Command::Inspect(_, reply) = command else { panic!("not an inspection") };
+                reply.send(Inspection { consumer_count: 1, ..Inspection::default() }).unwrap();
+            }
+            tokio::time::sleep(LOCAL_TIMEOUT / 100).await;
+        }
+    }
+
+    /// The consumer counts of 300 connections, of which the first `stalled` never answer.
+    async fn consumer_counts(stalled: usize) -> Result<Vec<u32>, ErrorBody> {
+        let registry = Arc::new(Registry::new(BrokerId(1), true));
+        let stats = |number: u32| ConnectionStats::new(BrokerId(1), number.to_string());
+        let open: Vec<_> = (0..300).map(|n| registry.register(stats(n), Arc::new(Idle))).collect();
+        let (kind, query) = (ClientKind::Connections, &ClientQuery::default());
+        let (matcher, (native, report)) = (Matcher::new(&query.name)?, Default::default());
+        let mut builder = Builder { kind, query, matcher, native, report, bytes: 0 };
+        let entries = registry.entries(0);
+        tokio::select! {
+            inspected = builder.inspect(&entries) => inspected?,
+            () = keep_answering(&open[stalled..]) => {}
+        }
+        Ok(builder.report.connections.iter().map(|row| row.consumers).collect())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_few_stalled_connections_do_not_hide_the_others() {
+        assert_eq!(consumer_counts(2).await.unwrap(), [vec![0; 2], vec![1; 298]].concat());
+        assert!(consumer_counts(STALLED_MAX + 1).await.is_err());
+    }
 }
