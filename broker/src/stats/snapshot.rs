@@ -71,9 +71,10 @@ struct Gathered {
 }
 
 impl Statistics {
-    /// A recent snapshot. It has every queue that the catalog had when this was called.
+    /// A recent snapshot. It has every queue that the catalog had when this was called, except
+    /// ephemeral ones, whose churn would make every request gather again.
     pub(super) async fn snapshot(&self) -> Arc<Snapshot> {
-        let version = || *self.sources.catalog.changes().borrow();
+        let version = || self.sources.catalog.lasting_version();
         let (asked_at, wanted) = (Instant::now(), version());
         let mut cached = self.snapshots.0.lock().await;
         if let Some(last) = &cached.last

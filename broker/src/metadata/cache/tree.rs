@@ -77,6 +77,8 @@ pub(crate) struct Tree {
     pub routing_version: u64,
     /// The number of documents applied so far.
     pub updates: u64,
+    /// Like `updates`, but without ephemeral queues and their names and bindings.
+    pub lasting_updates: u64,
     pub names: HashMap<VirtualHost, BTreeMap<QueueName, QueueId>>,
     pub queues: HashMap<QueueId, QueueEntry>,
     pub exchanges: HashMap<(VirtualHost, ExchangeName), (ExchangeRecord, Version)>,
@@ -127,6 +129,15 @@ impl Tree {
     ) {
         let Some(place) = paths::parse(path) else { return };
         self.updates += 1;
+        self.lasting_updates += u64::from(match &place {
+            PathKind::Queue(id)
+            | PathKind::QueueState(id)
+            | PathKind::Bindings(id)
+            | PathKind::Deleted(id) => !is_ephemeral(*id),
+            // `apply_name` counts these.
+            PathKind::Name(..) => false,
+            _ => true,
+        });
         if let Err(error) = self.apply_at(place, document, synced, changes) {
             warn!(%path, %error, "skipping a coordinator document that cannot be read");
         }
@@ -263,6 +274,7 @@ impl Tree {
         if before == queue {
             return;
         }
+        self.lasting_updates += u64::from(before.iter().chain(&queue).any(|id| !is_ephemeral(*id)));
         if let Some(before) = before {
             // Otherwise its bindings would route to the next queue with that name.
             self.unbind(before);

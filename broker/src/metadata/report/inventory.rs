@@ -43,6 +43,12 @@ impl Catalog {
         records
     }
 
+    /// A counter that grows with every change, except those of ephemeral queues.
+    #[must_use]
+    pub fn lasting_version(&self) -> u64 {
+        self.shared.tree().lasting_updates
+    }
+
     /// One queue.
     #[must_use]
     pub fn queue_record(&self, id: QueueId) -> Option<QueueRecord> {

@@ -280,3 +280,14 @@ async fn paths_of_one_session_are_bounded() {
     world.catalog.delete_ephemeral(created[0]).await.unwrap();
     exclusive(&world, &name(0)).await;
 }
+
+#[tokio::test]
+async fn only_other_queues_change_the_lasting_version() {
+    let world = TestBroker::new().await;
+    world.catalog.try_catch_up(Duration::from_secs(60)).await;
+    let before = world.catalog.lasting_version();
+    exclusive(&world, "reply").await;
+    assert_eq!(world.catalog.lasting_version(), before);
+    world.declare("orders").await;
+    assert!(world.catalog.lasting_version() > before);
+}
