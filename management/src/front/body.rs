@@ -1,10 +1,12 @@
 //! Reads request bodies within limits on size, time and total memory.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::http::StatusCode;
+use bellwether_client::UserName;
 use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -22,7 +24,8 @@ const LARGE: Limit = Limit { bytes: 32 * KIB * KIB, time: Duration::from_secs(12
 /// The limit before login.
 pub(super) const LOGIN: Limit = Limit { bytes: 8 * KIB, time: Duration::from_secs(15) };
 
-/// The total size of the bodies over the ordinary limit that may be in memory at once.
+/// The total size of the bodies over the ordinary limit that may be in memory at once. One user
+/// may have half of it.
 const LARGE_TOTAL_BYTES: usize = 2 * LARGE.bytes;
 
 #[derive(Clone, Copy)]
@@ -33,38 +36,58 @@ pub(super) struct Limit {
 
 pub(super) struct BodyReader {
     memory: Arc<Semaphore>,
+    /// The share of each user who has a large request. Unused ones are removed by the next request.
+    shares: Mutex<HashMap<UserName, Weak<Semaphore>>>,
 }
+
+/// Memory that is taken from a user's share and from the total.
+type Reservation = [OwnedSemaphorePermit; 2];
 
 impl Default for BodyReader {
     fn default() -> BodyReader {
-        BodyReader { memory: Arc::new(Semaphore::new(LARGE_TOTAL_BYTES)) }
+        BodyReader { memory: Arc::new(Semaphore::new(LARGE_TOTAL_BYTES)), shares: Mutex::default() }
     }
 }
 
 impl BodyReader {
-    /// Reads the body of an authenticated request. Hold the permit while the body is in use.
+    /// Reads the body of an authenticated request. Hold the reservation while it is in use.
     pub async fn read(
         &self,
+        user: &UserName,
         path: &str,
         body: Body,
-    ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), ApiError> {
+    ) -> Result<(Bytes, Option<Reservation>), ApiError> {
         let is_large = path.starts_with("/api/definitions") || path.ends_with("/publish");
         let limit = if is_large { LARGE } else { ORDINARY };
         let expected = limit.expected_bytes(&body)?;
         let permit = match expected > ORDINARY.bytes {
-            true => Some(self.reserve(expected).await?),
+            true => Some(self.reserve(user, expected).await?),
             false => None,
         };
         Ok((limit.read(body).await?, permit))
     }
 
-    async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, ApiError> {
+    async fn reserve(&self, user: &UserName, bytes: usize) -> Result<Reservation, ApiError> {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let reserving = Arc::clone(&self.memory).acquire_many_owned(bytes);
+        let reserving = async {
+            let own = self.share_of(user).acquire_many_owned(bytes).await;
+            let total = Arc::clone(&self.memory).acquire_many_owned(bytes).await;
+            own.and_then(|own| Ok([own, total?]))
+        };
         match tokio::time::timeout(ORDINARY.time, reserving).await {
             Ok(Ok(permit)) => Ok(permit),
             _ => Err(ApiError::unavailable("other large requests are in progress; try again")),
         }
+    }
+
+    fn share_of(&self, user: &UserName) -> Arc<Semaphore> {
+        let mut shares = self.shares.lock().unwrap_or_else(PoisonError::into_inner);
+        shares.retain(|_, share| share.strong_count() > 0);
+        shares.get(user).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let share = Arc::new(Semaphore::new(LARGE.bytes));
+            shares.insert(user.clone(), Arc::downgrade(&share));
+            share
+        })
     }
 }
 
@@ -92,5 +115,22 @@ impl Limit {
     fn too_large(self) -> ApiError {
         let reason = format!("the body is over this route's limit of {} bytes", self.bytes);
         ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "payload_too_large", reason)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_user_leaves_room_for_the_largest_body_of_another() {
+        let reader = BodyReader::default();
+        let [slow, other] = ["slow", "other"].map(|name| UserName::new(name).unwrap());
+        let held = reader.reserve(&slow, LARGE.bytes).await.unwrap();
+        assert!(reader.reserve(&slow, 1).await.is_err());
+        assert!(reader.reserve(&other, LARGE.bytes).await.is_ok());
+        drop(held);
+        assert!(reader.reserve(&slow, LARGE.bytes).await.is_ok());
+        assert_eq!(reader.shares.lock().unwrap().len(), 1);
     }
 }

@@ -116,7 +116,8 @@ impl Front {
         body: Body,
         caller: Caller,
     ) -> Result<Response, ApiError> {
-        let (body, memory) = self.bodies.read(parts.uri.path(), body).await?;
+        let (body, memory) =
+            self.bodies.read(&caller.identity().name, parts.uri.path(), body).await?;
         let running = Arc::clone(&self.running).try_acquire_owned().map_err(|_| {
             ApiError::unavailable(format!("{REQUESTS_MAX} requests are in progress; try again"))
         })?;
