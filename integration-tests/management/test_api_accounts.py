@@ -79,6 +79,7 @@ class Accounts(ClusterTest):
             ("PUT", "queues/foreign/q"): "",
             ("GET", "nodes"): "monitoring administrator",
             ("GET", "users"): "administrator",
+            ("GET", "auth/hash_password/x"): "administrator",
             ("GET", "permissions"): "administrator",
             ("PUT", "vhosts/new"): "administrator",
         }
@@ -91,6 +92,20 @@ class Accounts(ClusterTest):
                     )
                     expected = (200, 201, 204) if tag in allowed.split() else (401,)
                     self.assertIn(response.status, expected, response.body)
+
+    def test_user_without_a_virtual_host_gets_an_empty_overview(self):
+        http = self.user("newcomer", "management", vhost=None)
+        own, full = (self.expect(200, one.get("/api/overview")) for one in (http, self.http))
+        self.assertEqual(set(own["object_totals"].values()), {0})
+        self.assertEqual(own["product_version"], full["product_version"])
+        name = self.expect(200, http.get("/api/cluster-name"))["name"]
+        self.assertEqual(name, full["cluster_name"])
+
+    def test_hashed_password_logs_in(self):
+        hashed = self.expect(200, self.http.get("/api/auth/hash_password/a%2Fb%20c"))["ok"]
+        body = {"password_hash": hashed, "tags": "management"}
+        self.expect(201, self.http.put("/api/users/prehashed", body))
+        self.expect(200, self.http.as_user("prehashed", "a/b c").get("/api/whoami"))
 
     def test_management_user_sees_and_closes_only_its_own_connections(self):
         viewer, url = self.user("viewer", "management"), self.cluster.broker(1).amqp_url

@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use async_trait::async_trait;
-use bellwether_client::{BrokerId, Client, ClientBuilder, ConnectError, UserName, VirtualHost};
+use bellwether_client::{
+    BrokerId, Client, ClientBuilder, ClusterId, ConnectError, UserName, VirtualHost,
+};
 use bellwether_management::{
     Assets, Gateway, Identity, Listener, LoginError, Management, Node, Options, Peer, Tag,
 };
@@ -25,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 /// A gateway that uses native logins.
 struct NativeGateway {
+    cluster: ClusterId,
     broker: String,
     listen: SocketAddr,
     anonymous: Client,
@@ -42,7 +45,8 @@ async fn main() -> anyhow::Result<()> {
     let broker = arguments.next().context(usage)?;
     let assets = arguments.next().map_or(Assets::Embedded, |path| Assets::Directory(path.into()));
     let anonymous = Client::connect([&broker]).await?;
-    let gateway = NativeGateway { broker, listen, anonymous, passwords: Mutex::default() };
+    let cluster = anonymous.cluster_id().await?;
+    let gateway = NativeGateway { cluster, broker, listen, anonymous, passwords: Mutex::default() };
     let management = Management::new(Arc::new(gateway), Options { assets, ..Options::default() });
     println!("http://{listen}/");
     loop {
@@ -89,7 +93,13 @@ impl Gateway for NativeGateway {
 
     fn node(&self) -> Node {
         let listeners = vec![Listener { protocol: "http", address: self.listen }];
-        Node { broker: BrokerId(1), listeners, certificate_expiry: None }
+        Node {
+            cluster: self.cluster,
+            is_full: false,
+            broker: BrokerId(1),
+            listeners,
+            certificate_expiry: None,
+        }
     }
 }
 

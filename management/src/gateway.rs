@@ -3,7 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 
 use async_trait::async_trait;
-use bellwether_client::{BrokerId, Client, ConnectError, Permissions, UserName, VirtualHost};
+use bellwether_client::{
+    BrokerId, Client, ClusterId, ConnectError, Permissions, UserName, VirtualHost,
+};
 
 /// Logins and clients for HTTP callers.
 #[async_trait]
@@ -79,7 +81,10 @@ pub enum LoginError {
 /// The broker that serves the port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
+    pub cluster: ClusterId,
     pub broker: BrokerId,
+    /// Whether it refuses new clients because it has `connections-max` of them.
+    pub is_full: bool,
     pub listeners: Vec<Listener>,
     /// When the first of its certificates expires, in Unix seconds.
     pub certificate_expiry: Option<u64>,

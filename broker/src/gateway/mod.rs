@@ -10,13 +10,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bellwether_protocol::client::LoginStart;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Incarnation};
 use bellwether_protocol::names::UserName;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::auth::{Delegation, Login, PasswordError, User, loggable_name};
 pub use crate::listener::Duplex;
+use crate::listener::admission::Admission;
 use crate::metadata::Catalog;
 use crate::relay::RelayDialer;
 use crate::telemetry::metrics::Metrics;
@@ -65,6 +66,7 @@ pub struct Gateway {
     pub(crate) login: Arc<Login>,
     pub(crate) dialer: Arc<dyn RelayDialer>,
     pub(crate) metrics: Arc<Metrics>,
+    pub(crate) admission: Arc<Admission>,
     pub(crate) admits_guest: bool,
 }
 
@@ -84,6 +86,18 @@ impl Gateway {
     #[must_use]
     pub fn broker(&self) -> BrokerId {
         self.catalog.me()
+    }
+
+    /// The cluster's id.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.catalog.cluster()
+    }
+
+    /// Whether the client ports have reached `connections-max`.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.admission.is_full()
     }
 
     /// When the first of this broker's certificates expires, in Unix seconds.

@@ -136,6 +136,13 @@ impl Admission {
         self.present().limits = ConnectionLimits::from_limits(limits);
     }
 
+    /// Whether `connections-max` is reached.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        let present = self.present();
+        present.total.connections >= present.limits.connections
+    }
+
     fn present(&self) -> MutexGuard<'_, AdmissionState> {
         self.present.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -329,6 +336,15 @@ mod tests {
 
     fn refused(admission: &Arc<Admission>, from: IpAddr) -> ErrorBody {
         admission.admit(from).expect_err("one too many")
+    }
+
+    #[test]
+    fn a_broker_is_full_while_it_has_the_maximum_of_connections() {
+        let admission = admission(1, Bounds::default());
+        let only = admission.admit(A).unwrap();
+        assert!(admission.is_full());
+        drop(only);
+        assert!(!admission.is_full());
     }
 
     #[test]

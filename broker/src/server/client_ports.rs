@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::amqp::listener::{self, Gate, Sessions};
 use crate::config::{AmqpListener, BrokerConfig};
+use crate::listener::admission::Admission;
 use crate::native::Service;
 
 /// Accepts clients of both protocols until `shutdown`, then waits for all connections to close.
@@ -16,11 +17,11 @@ pub(super) async fn serve(
     native: TcpListener,
     amqp: Vec<AmqpListener>,
     service: Service,
+    admission: Arc<Admission>,
     sessions: Arc<dyn Sessions>,
     config: watch::Receiver<Arc<BrokerConfig>>,
     shutdown: CancellationToken,
 ) {
-    let admission = service.new_admission();
     let gate = Gate {
         catalog: service.catalog.clone(),
         login: Arc::clone(&service.login),

@@ -303,12 +303,14 @@ async fn serve(
     .with_guest(config.amqp.guest)
     .with_login(config.login_required);
     let _relay_service = dialer.serve(service.clone(), &tracker, &stop);
+    let admission = service.new_admission();
     if !listeners.http.is_empty() {
         let gateway = Gateway {
             catalog: service.catalog.clone(),
             login: service.login.clone(),
             dialer: dialer.clone(),
             metrics: service.metrics.clone(),
+            admission: admission.clone(),
             admits_guest: config.amqp.guest,
         };
         let (http, transport) = (start_http(gateway.clone()), service.transport());
@@ -318,6 +320,7 @@ async fn serve(
         listeners.client,
         listeners.amqp,
         service,
+        admission,
         sessions.clone(),
         live.config.clone(),
         stop.clone(),

@@ -92,8 +92,13 @@ impl Gateway for BrokerGateway {
     }
 
     fn node(&self) -> Node {
-        let certificate_expiry = self.broker.certificate_expiry();
-        Node { broker: self.broker.broker(), listeners: self.listeners.clone(), certificate_expiry }
+        Node {
+            cluster: self.broker.cluster(),
+            broker: self.broker.broker(),
+            is_full: self.broker.is_full(),
+            listeners: self.listeners.clone(),
+            certificate_expiry: self.broker.certificate_expiry(),
+        }
     }
 }
 

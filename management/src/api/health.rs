@@ -30,6 +30,7 @@ pub(super) fn routes() -> Vec<Route> {
     );
     let critical = "/api/health/checks/node-is-quorum-critical";
     let store = "/api/health/checks/metadata-store/initialized";
+    let limit = "/api/health/checks/below-node-connection-limit";
     let serving = "This broker is registered and not drained, and its storage works";
     let routes = [
         Route::get("/api/aliveness-test/{vhost}", aliveness, "The virtual host can be used"),
@@ -42,6 +43,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/api/health/checks/is-in-service", in_service, serving),
         Route::get("/api/health/checks/ready-to-serve-clients", in_service, serving),
         Route::get(critical, quorum_critical, "Every queue keeps `min_isr` without this broker"),
+        Route::get(limit, connection_limit, "This broker is below `connections-max`"),
         Route::get(port, port_listener, "This broker listens on the port"),
         Route::get(protocol, protocol_listener, "This broker serves the protocols"),
         Route::get(expiry, certificates, "No certificate expires within days, weeks or months"),
@@ -140,6 +142,10 @@ async fn quorum_critical(caller: Caller) -> Check {
     let queues: Vec<Value> = named.map(describe).collect();
     let reason = "There are queues that would stop confirming if this broker is shut down";
     verdict((!queues.is_empty()).then_some(reason), json!({ "queues": queues }))
+}
+
+async fn connection_limit(caller: Caller) -> Check {
+    verdict(caller.node().is_full.then_some("node connection limit is reached"), Value::Null)
 }
 
 async fn port_listener(caller: Caller, path: Segments) -> Check {

@@ -10,8 +10,8 @@ use super::figures::History;
 use super::input::Parameters;
 use super::listing::Listing;
 use super::nodes::{churn_json, node_name, node_names};
-use super::{Answer, Route, merge};
-use crate::{Caller, Tag};
+use super::{Answer, Route, merge, scope};
+use crate::{Caller, Node, Tag};
 
 /// The release of RabbitMQ whose API this one follows. Tools compare it to choose their requests.
 const RABBITMQ_VERSION: &str = "4.2.0";
@@ -34,16 +34,25 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn show(caller: Caller, parameters: Parameters, listing: Listing) -> Answer {
-    let overview = caller.any_client().await?.overview(None).await?;
+    let overview = match scope::listing_client(&caller).await? {
+        Some(client) => client.overview(None).await?,
+        None => empty_overview(&caller.node()),
+    };
     let shown = to_json(&overview, History::new(&overview.history, &parameters)?);
     let is_monitoring = caller.identity().has(Tag::Monitoring);
     let more = is_monitoring.then(|| for_monitoring(&overview, Some(&caller)));
     listing.one(merge(shown, more.unwrap_or_default()))
 }
 
+/// The overview of a user who has no virtual host, and so cannot have a client.
+fn empty_overview(node: &Node) -> Overview {
+    let mut overview = Overview::new(node.cluster, node.broker);
+    env!("CARGO_PKG_VERSION").clone_into(&mut overview.version);
+    overview
+}
+
 async fn cluster_name(caller: Caller) -> Answer {
-    let cluster = caller.any_client().await?.cluster_id().await?;
-    Ok(json!({ "name": name_of(cluster) }).into())
+    Ok(json!({ "name": name_of(caller.node().cluster) }).into())
 }
 
 async fn whoami(caller: Caller) -> Answer {

@@ -2,7 +2,8 @@
 
 use axum::http::StatusCode;
 use bellwether_client::{
-    Account, Client, ManageError, Put, PutOutcome, UserError, UserName, VirtualHost,
+    Account, Client, HashAlgorithm, ManageError, PasswordHash, Put, PutOutcome, UserError,
+    UserName, VirtualHost,
 };
 use bellwether_definitions::grant;
 use bellwether_definitions::user::{self, User};
@@ -46,6 +47,8 @@ pub(super) fn routes() -> Vec<Route> {
             .body(patterns, &["configure", "write", "read"])
             .creates(),
         Route::delete(GRANT, delete_grant, "Revoke a user's access to a virtual host").done(),
+        Route::get("/api/auth/hash_password/{password}", hash_password, "A salted SHA-256 hash")
+            .returns(json!({ "ok": "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR" })),
     ]
 }
 
@@ -99,6 +102,13 @@ async fn put(caller: Caller, path: Segments, body: Fields) -> Status {
     let present = with_secrets(|secrets| client.account(&user.name, secrets)).await?;
     let update = user.update(present.as_ref()).await?;
     Ok(put_status(client.put(Put::Account(update)).await? == PutOutcome::Created))
+}
+
+/// The path holds a password, so it must not be logged.
+async fn hash_password(caller: Caller, path: Segments) -> Answer {
+    caller.require(Tag::Administrator)?;
+    let hash = PasswordHash::of(HashAlgorithm::Sha256, rand::random(), path.get("password"));
+    Ok(json!({ "ok": hash.to_base64() }).into())
 }
 
 async fn delete(caller: Caller, path: Segments) -> Status {

@@ -4,7 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use bellwether_client::{BrokerId, Client, ConnectError, VirtualHost};
+use bellwether_client::{BrokerId, Client, ClusterId, ConnectError, VirtualHost};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
@@ -33,7 +33,13 @@ impl Gateway for Throttling {
     }
 
     fn node(&self) -> Node {
-        Node { broker: BrokerId(1), listeners: Vec::new(), certificate_expiry: None }
+        Node {
+            cluster: ClusterId(uuid::Uuid::nil()),
+            is_full: false,
+            broker: BrokerId(1),
+            listeners: Vec::new(),
+            certificate_expiry: None,
+        }
     }
 }
 
