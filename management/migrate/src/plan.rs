@@ -37,7 +37,7 @@ pub struct QueuePlan {
     pub waiting: u64,
     /// Consumers at the source, which compete for the messages.
     pub consumers: u32,
-    /// The target is auto-delete, and so presumably is the source. AMQP cannot ask.
+    /// The source is auto-delete, or presumably so because the target is.
     pub(crate) auto_delete: bool,
     /// The target's byte limit counts only bodies.
     pub(crate) counts_bodies_only: bool,
@@ -72,7 +72,7 @@ pub enum PlanError {
 
 /// What a name stands for at the source.
 enum Found {
-    Queue(SourceCounts),
+    Queue { counts: SourceCounts, auto_delete: bool },
     Unmovable(&'static str),
     Refused(String),
 }
@@ -142,9 +142,8 @@ async fn find_sources(
             ));
             continue;
         };
-        let auto_delete = summary.lifetime.auto_delete;
-        match find_source(connection, source.as_str(), auto_delete).await? {
-            Found::Queue(SourceCounts { messages: waiting, consumers }) => {
+        match find_source(connection, source.as_str(), summary.lifetime.auto_delete).await? {
+            Found::Queue { counts: SourceCounts { messages: waiting, consumers }, auto_delete } => {
                 plan.queues.push(QueuePlan {
                     source,
                     target,
@@ -166,14 +165,16 @@ async fn find_sources(
 async fn find_source(
     connection: &mut Connection,
     queue: &str,
-    auto_delete: bool,
+    is_target_auto_delete: bool,
 ) -> Result<Found, SourceError> {
     let inspected = async {
         let counts = connection.counts(queue).await?;
+        let auto_delete = is_target_auto_delete
+            || (connection.server.is_rabbitmq() && connection.is_auto_delete(queue).await?);
         let may_be_stream = connection.server.has_streams() && !auto_delete;
         Ok(match may_be_stream && is_stream(connection, queue).await? {
             true => Found::Unmovable("it is a stream, which consuming does not empty"),
-            false => Found::Queue(counts),
+            false => Found::Queue { counts, auto_delete },
         })
     };
     inspected.await.or_else(|error: SourceError| match error {
@@ -190,6 +191,7 @@ async fn find_source(
 /// RabbitMQ checks the read permission first.
 async fn is_stream(connection: &mut Connection, queue: &str) -> Result<bool, SourceError> {
     let arguments = [("x-stream-offset", Field::text("next"))].into_iter().collect();
+    connection.open_channel().await?;
     connection.request_consume(queue, 1, arguments).await?;
     match connection.reply().await {
         Ok(_) => connection.close_channel().await.map(|()| true),

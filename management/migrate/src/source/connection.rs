@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_amqp::{ContentHeader, Frame, Method, ReplyCode, Table};
+use bellwether_amqp::{ContentHeader, Field, Frame, Method, ReplyCode, Table};
 use bytes::Bytes;
 
 use super::SourceError;
@@ -64,12 +64,49 @@ impl Connection {
         Connection { server, body_bytes_max: 0, transport, is_channel_open: false, partial: None }
     }
 
-    /// Reads a queue's counts, and opens the channel if necessary.
-    pub async fn counts(&mut self, queue: &str) -> Result<SourceCounts, SourceError> {
+    /// Opens the channel, unless it is open.
+    pub async fn open_channel(&mut self) -> Result<(), SourceError> {
         if !self.is_channel_open {
             self.call(&Method::ChannelOpen).await?;
             self.is_channel_open = true;
         }
+        Ok(())
+    }
+
+    /// Whether RabbitMQ says that a queue is auto-delete. It does not without the configure
+    /// permission.
+    ///
+    /// It refuses a redeclare by naming the first difference, and compares `durable`, then
+    /// `auto_delete`, then the arguments. The invalid argument keeps it from creating a queue that
+    /// has just been deleted.
+    pub async fn is_auto_delete(&mut self, queue: &str) -> Result<bool, SourceError> {
+        for durable in [true, false] {
+            self.open_channel().await?;
+            let redeclare = Method::QueueDeclare {
+                queue: queue.to_owned(),
+                passive: false,
+                durable,
+                exclusive: false,
+                auto_delete: false,
+                nowait: false,
+                arguments: [("x-expires", Field::text("never"))].into_iter().collect(),
+            };
+            let text = match self.call(&redeclare).await {
+                Ok(_) => break,
+                Err(SourceError::ChannelClosed { text, .. }) => text,
+                Err(error) => return Err(error),
+            };
+            match text.strip_prefix("PRECONDITION_FAILED - inequivalent arg ") {
+                Some(rest) if rest.starts_with("'durable'") => {}
+                rest => return Ok(rest.is_some_and(|rest| rest.starts_with("'auto_delete'"))),
+            }
+        }
+        Ok(false)
+    }
+
+    /// Reads a queue's counts, and opens the channel if necessary.
+    pub async fn counts(&mut self, queue: &str) -> Result<SourceCounts, SourceError> {
+        self.open_channel().await?;
         self.request_counts(queue);
         match self.reply().await? {
             Method::QueueDeclareOk { message_count, consumer_count, .. } => {

@@ -19,11 +19,15 @@ impl Server {
         self.text("cluster_name")
     }
 
+    pub fn is_rabbitmq(&self) -> bool {
+        self.text("product") == Some("RabbitMQ")
+    }
+
     /// Whether this is RabbitMQ 3.9 or later.
     pub fn has_streams(&self) -> bool {
         let mut numbers = self.text("version").unwrap_or_default().split('.');
         let mut next = || numbers.next().and_then(|number| number.parse().ok()).unwrap_or(0_u32);
-        self.text("product") == Some("RabbitMQ") && (next(), next()) >= (3, 9)
+        self.is_rabbitmq() && (next(), next()) >= (3, 9)
     }
 
     fn text(&self, name: &str) -> Option<&str> {

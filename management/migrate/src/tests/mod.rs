@@ -8,9 +8,11 @@ use std::time::Duration;
 use bellwether_amqp::{Frame, Method, encode_deliver};
 use bellwether_client::PublishError;
 use bytes::BytesMut;
+use tokio::net::TcpListener;
 
-use crate::{QueueProgress, QueueState};
+use crate::{QueueProgress, QueueState, Source, SourceTls};
 use rig::{BYTES_MAX, Rig};
+use source::Script;
 
 #[track_caller]
 fn assert_failed(result: &QueueProgress, reason: &str) {
@@ -188,6 +190,36 @@ async fn an_auto_delete_queue_never_gets_a_consumer() {
         assert_eq!(source.acked, 1);
     };
     assert_eq!(rig.run(script).await.state, QueueState::Done);
+}
+
+/// The verdict on a queue whose redeclares are refused for differences in these arguments.
+async fn is_auto_delete(differences: &[&str]) -> bool {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("amqp://{}", listener.local_addr().unwrap());
+    let source = Source::new(url.parse().unwrap(), &SourceTls::default()).unwrap();
+    let script = async {
+        let mut script = Script::accept(&listener, (0, 0)).await;
+        for (name, expected) in differences.iter().zip([true, false]) {
+            let declare = script.until("queue.declare").await;
+            assert!(matches!(declare, Method::QueueDeclare { durable, .. } if durable == expected));
+            let reply_text = format!("PRECONDITION_FAILED - inequivalent arg '{name}' for queue");
+            let (reply_code, class_id, method_id) = (406, 50, 10);
+            script
+                .send(&Method::ChannelClose { reply_code, reply_text, class_id, method_id })
+                .await;
+        }
+        script
+    };
+    let probe = async { source.connect().await.unwrap().is_auto_delete("q").await.unwrap() };
+    tokio::join!(probe, script).0
+}
+
+#[tokio::test]
+async fn a_refused_redeclare_shows_whether_the_source_is_auto_delete() {
+    assert!(is_auto_delete(&["auto_delete"]).await);
+    assert!(is_auto_delete(&["durable", "auto_delete"]).await);
+    assert!(!is_auto_delete(&["x-expires"]).await);
+    assert!(!is_auto_delete(&["durable", "x-expires"]).await);
 }
 
 #[tokio::test]
