@@ -24,7 +24,8 @@ const CAUSES = {
   unreachable: ["critical", (broker) => `${broker} became unreachable`],
   forced: ["critical", () => "An operator forced an unclean election"],
   resigned: ["warning", (broker) => `${broker} resigned`],
-  drained: ["accent", (broker) => `${broker} was drained`],
+  // Only a shutdown is recorded as `drained`. An operator's drain is recorded as `moved`.
+  drained: ["accent", (broker) => `${broker} shut down`],
   moved: ["accent", (broker) => `Leadership moved away from ${broker.toLowerCase()}`],
   declared: ["good", () => "First leader after the declaration"],
 };
