@@ -81,9 +81,10 @@ fn the_image_starts_a_broker_as_nobody_in_particular_on_the_ports_that_it_expose
     let mut line = vec!["serve".to_owned()];
     line.extend(flags_of_variables(variables.iter().map(|(n, v)| (n.as_str(), v.as_str()))));
     let matches = serve(&line);
-    let ports: BTreeSet<u64> = ["listen", "peer_listen", "admin_listen", "amqp_listen"]
-        .map(|id| port(&matches, id))
-        .into();
+    let ports: BTreeSet<u64> =
+        ["listen", "peer_listen", "admin_listen", "amqp_listen", "http_listen"]
+            .map(|id| port(&matches, id))
+            .into();
     let exposed = dockerfile.lines().find_map(|line| line.strip_prefix("EXPOSE ")).unwrap();
     let exposed: BTreeSet<u64> = exposed.split(' ').map(|port| port.parse().unwrap()).collect();
     assert_eq!(exposed, ports);
@@ -237,9 +238,16 @@ fn everything_that_goes_into_the_package_is_there_and_its_scripts_are_shell() {
     for asset in deb["assets"].as_array().unwrap() {
         let (from, to) = (asset[0].as_str().unwrap(), asset[1].as_str().unwrap());
         let name = if to.ends_with('/') { from.rsplit('/').next().unwrap() } else { "" };
-        assert!(script.contains(&format!(" ./{to}{name}\n")), "package.sh does not expect {from}");
+        let is_pattern = name.starts_with('*');
+        let listed = if is_pattern { "${file##*/}\"" } else { name };
+        assert!(
+            script.contains(&format!(" ./{to}{listed}\n")),
+            "package.sh does not expect {from}"
+        );
         if !from.starts_with("target/") {
-            assert!(root().join("cli").join(from).is_file(), "{from}");
+            let path = root().join("cli").join(from);
+            let exists = if is_pattern { path.parent().unwrap().is_dir() } else { path.is_file() };
+            assert!(exists, "{from}");
         }
     }
     let scripts = root().join("cli").join(deb["maintainer-scripts"].as_str().unwrap());
@@ -291,6 +299,7 @@ fn the_brokers_of_the_stateful_set_understand_what_they_are_told_and_every_port_
         ("peers", "peer_listen"),
         ("admin", "admin_listen"),
         ("amqp", "amqp_listen"),
+        ("http", "http_listen"),
     ]
     .map(|(name, id)| (name, port(matches, id)))
     .into();

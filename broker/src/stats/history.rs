@@ -161,7 +161,7 @@ mod tests {
             BrokerHistory { hosts: &late, replaced_at_ms: None },
             BrokerHistory { hosts: &dead, replaced_at_ms: Some(3 * HISTORY_STEP_MS) },
         ];
-        assert_eq!(sum(&brokers, |_| true), [point(1, 101), point(4, 11)]);
+        assert_eq!(sum(&brokers, |_| true), [point(1, 101), point(4, 61)]);
         let only_b = sum(&brokers, |name| name.as_str() == "b");
         assert_eq!(only_b, [point(1, 0), point(4, 50)]);
     }

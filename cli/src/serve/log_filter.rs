@@ -28,8 +28,10 @@ const TARGETS: &[&str] = &[
     "bellwether_cli",
     "bellwether_client",
     "bellwether_coordinator",
+    "bellwether_definitions",
     "bellwether_journal",
     "bellwether_management",
+    "bellwether_migrate",
     "bellwether_tls",
     "hyper",
     "hyper_util",
@@ -57,6 +59,7 @@ const BROKER_MODULES: &[&str] = &[
     "relay",
     "server",
     "shard",
+    "stats",
     "telemetry",
 ];
 

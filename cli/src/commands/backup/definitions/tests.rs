@@ -117,8 +117,8 @@ fn whatever_differs_is_named_with_both_forms() {
 fn a_backup_reads_back_as_it_was_and_one_of_a_later_format_is_refused_naming_both() {
     let text = serde_json::to_vec(&definitions()).unwrap();
     assert_eq!(parse(&text), Ok(definitions()));
-    let error = parse(br#"{"format": 9, "something": "else"}"#).unwrap_err();
-    assert!(error.contains("format 9") && error.contains("up to 8"), "{error}");
+    let error = parse(br#"{"format": 10, "something": "else"}"#).unwrap_err();
+    assert!(error.contains("format 10") && error.contains("up to 9"), "{error}");
     assert!(parse(b"[]").unwrap_err().contains("not a definitions backup"));
 }
 
