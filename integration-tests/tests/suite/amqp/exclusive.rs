@@ -104,6 +104,7 @@ async fn server_named_queue_is_visible_everywhere_once_declared_and_gone_once_de
         owner.delete_queue(&queue).await?;
         assert_eq!(closed(other.queue_status(&queue).await), NOT_FOUND, "round {round}");
         other.open_channel().await?;
+        other.select_confirms().await?;
     }
     Ok(())
 }

@@ -40,6 +40,11 @@ async fn every_broker_lists_filters_sorts_and_sums_all_queues() -> Result<()> {
     query.name = NameFilter::regex("(");
     assert_eq!(refusal(client.queue_stats(&query).await), ErrorCode::InvalidOption);
 
+    let has_disks = |overview: &Overview| {
+        let mut facts = overview.brokers.iter().map(|broker| broker.facts.as_ref());
+        facts.all(|facts| facts.is_some_and(|facts| facts.disk_free > 0))
+    };
+    until("the first disk measurements", async || client.overview(None).await, has_disks).await?;
     let overview = client.overview(None).await?;
     assert_eq!((overview.totals.queues, overview.totals.ready), (5, 11));
     assert_eq!(overview.brokers.iter().map(|broker| broker.leaderships).sum::<u64>(), 5);
