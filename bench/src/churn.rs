@@ -11,6 +11,7 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 
 use crate::amqp;
+use crate::load::Amount;
 use crate::system::System;
 
 /// The value of `trial` in a report.
@@ -19,8 +20,6 @@ pub const REPORT_NAME: &str = "amqp-churn";
 const IDLE_CONNECTIONS: usize = 900;
 /// Every rate is measured with one client, and with this many at once.
 pub const CONCURRENT_CLIENTS: usize = 8;
-/// Unmeasured cycles per client, which pay for first logins and first declarations.
-const WARM_UP: Limit = Limit::Cycles(5);
 const STORED_WITHIN: Duration = Duration::from_secs(30);
 const EXCHANGE: &str = "amq.direct";
 const BODY: [u8; 1024] = [b'x'; 1024];
@@ -65,12 +64,13 @@ pub enum Limit {
     Cycles(u64),
 }
 
-/// Measures idle connections, and then each cycle for `time`. Returns one report.
-pub async fn measure(system: System, servers: &Servers, time: Duration) -> Result<Value> {
+/// Measures idle connections, and then each cycle after its own warm-up. Returns one report.
+pub async fn measure(system: System, servers: &Servers, amount: Amount) -> Result<Value> {
+    let Amount { warm_up, time, .. } = amount;
     let idle = servers.idle_connection_kib().await.context("measuring idle connections")?;
     let mut report = json!({ "trial": REPORT_NAME, "system": system, "idle_connection_kib": idle });
     for cycle in Cycle::ALL {
-        servers.rate(cycle, CONCURRENT_CLIENTS, WARM_UP).await?;
+        servers.rate(cycle, CONCURRENT_CLIENTS, Limit::Time(warm_up)).await?;
         let alone = servers.rate(cycle, 1, Limit::Time(time)).await?;
         let together = servers.rate(cycle, CONCURRENT_CLIENTS, Limit::Time(time)).await?;
         report[format!("{}_per_second", cycle.name())] = json!(alone.round());

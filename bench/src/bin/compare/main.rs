@@ -194,7 +194,7 @@ async fn measure_churn(
 ) -> Result<bool> {
     let mut clean = true;
     for system in &options.systems {
-        match rounds::churn(*system, options.amount().time, programs).await {
+        match rounds::churn(*system, options.amount(), programs).await {
             Ok(Some(report)) => {
                 eprintln!("Churn on {}: {report}", system.name());
                 reports.add(report)?;

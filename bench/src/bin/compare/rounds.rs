@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bellwether_bench::load::{self, Amount};
@@ -59,15 +58,15 @@ pub async fn turn(
 }
 
 /// Measures churn on a fresh cluster. Returns `None` for a system that does not speak AMQP.
-pub async fn churn(system: System, time: Duration, programs: &Path) -> Result<Option<Value>> {
+pub async fn churn(system: System, amount: Amount, programs: &Path) -> Result<Option<Value>> {
     match system {
         System::BellwetherAmqp => {
             let cluster = BellwetherAmqp::start(system, programs).await?;
-            churn::measure(system, &cluster.servers, time).await.map(Some)
+            churn::measure(system, &cluster.servers, amount).await.map(Some)
         }
         System::RabbitMq => {
             let cluster = RabbitMq::start(system, programs).await?;
-            churn::measure(system, &cluster.servers, time).await.map(Some)
+            churn::measure(system, &cluster.servers, amount).await.map(Some)
         }
         System::Bellwether | System::NatsSyncing | System::Nats | System::Files => Ok(None),
     }
