@@ -170,9 +170,11 @@ async fn nothing_is_lost_when_migrate_or_either_side_is_killed() -> Result<()> {
     let mut killed = clusters.spawn(&["--follow"])?;
     clusters.until_moved(50).await?;
     killed.kill().await?;
-    eventually("the end of the consumer", TIMEOUT, async || {
+    eventually("at most one window of messages on both sides", TIMEOUT, async || {
         let status = connect(&mut clusters.source, 1).await?.queue_status(QUEUE).await?;
-        ensure!(status.consumers == 0, "{status:?}");
+        let moved = clusters.client.describe(QUEUE).await?.counts.enqueued as usize;
+        let is_bounded = moved + status.messages as usize <= 400 + WINDOW;
+        ensure!(status.consumers == 0 && is_bounded, "{moved} moved, {status:?}");
         Ok(())
     })
     .await?;
@@ -186,11 +188,13 @@ async fn nothing_is_lost_when_migrate_or_either_side_is_killed() -> Result<()> {
     clusters.source.start_brokers().await?;
     clusters.fill(800..1200).await?;
     clusters.until_moved(900).await?;
-    interrupt(following).await?.expect(0, "retrying");
+    let ended = interrupt(following).await?;
+    let redelivered = ended.expect(0, "retrying")["redelivered"].as_u64().context("no count")?;
 
     assert_eq!(clusters.migrate(&[]).await?.expect(0, "")["redelivered"], 0);
     let duplicates = clusters.duplicates(leader % 3 + 1, 1200).await?;
-    assert!(duplicates <= 2 * WINDOW, "{duplicates} duplicates after two interruptions");
+    // The crashed source also lost the acks that it had not synced, so the window is no bound here.
+    assert!(duplicates as u64 <= redelivered, "{duplicates} duplicates, {redelivered} reported");
     Ok(())
 }
 
