@@ -15,6 +15,7 @@ import pika
 from harness import TIMEOUT_SECONDS, ClusterTest, binary, eventually
 
 LEAVE_ALTERNATE_SCREEN = b"\x1b[?1049l"
+CLEAR_SCREEN = b"\x1b[2J"
 SHOW_CURSOR = b"\x1b[?25h"
 
 
@@ -178,10 +179,14 @@ class Listings(CommandTest):
                 top = self.terminal("top")
                 top.expect(b"watched")
                 self.assertNotEqual(top.modes(), top.first_modes)
-                top.resize(2, 3)
                 if isinstance(end, bytes):
                     os.write(top.master, end)
                 else:
+                    # Only here, because crossterm delays a key that arrives with a resize.
+                    top.read()
+                    top.output = b""
+                    top.resize(2, 3)
+                    top.expect(CLEAR_SCREEN)
                     top.process.send_signal(end)
                 self.assertEqual(top.wait(), 0, top.output)
                 self.assertEqual(top.modes(), top.first_modes)
