@@ -1,7 +1,9 @@
 //! Relay requests. A broker sends them to a queue's leader on behalf of its AMQP clients, which
 //! cannot follow a redirect. They are accepted only on a relay connection of the peer port.
 
-use super::Claim;
+use bytes::Bytes;
+
+use super::{Binding, Claim, ExchangeKind};
 use crate::ids::{ConsumerHandle, QueueId};
 
 /// A request of a relay connection. Queues are named by id, so that a retry never reaches a newer
@@ -46,6 +48,20 @@ pub enum RelayRequest {
     /// Writes the deferred creates and deletes of the receiving broker's server-named queues to the
     /// coordinator. Answered with `Done`.
     Flush,
+    /// Loads one committed declaration, usually without a request to the coordinator. Answered with
+    /// `Done`.
+    Announce(Box<Announcement>),
+}
+
+/// A server-named exclusive queue that was created in the coordinator with one binding.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Announcement {
+    /// The queue's definition, as the coordinator stores it.
+    pub definition: Bytes,
+    /// The binding.
+    pub binding: Binding,
+    /// The kind of the binding's source exchange.
+    pub source_kind: ExchangeKind,
 }
 
 /// Attaches a consumer on behalf of an AMQP client.

@@ -1,14 +1,15 @@
-//! Encoding of relay requests. They use the request kinds 90 to 95 and 109.
+//! Encoding of relay requests. They use the request kinds 90 to 95, 107 and 109.
 
 use bytes::BytesMut;
 
 use super::request_codec::check_claim;
 use super::wire::unknown;
-use super::{Flow, RelayAttach, RelayCounts, RelayRequest};
+use super::{Announcement, Flow, RelayAttach, RelayCounts, RelayRequest};
 use crate::frame::FrameError;
 use crate::wire::{Items, put_struct_variant, put_variant, wire_struct};
 
 wire_struct!(RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow });
+wire_struct!(Announcement { definition, binding, source_kind });
 wire_struct!(Flow { prefetch, bytes_total, cancelled });
 wire_struct!(RelayCounts { ready, consumers });
 
@@ -19,6 +20,7 @@ mod kind {
     pub(super) const PURGE: u8 = 93;
     pub(super) const DELETE: u8 = 94;
     pub(super) const CATCH_UP: u8 = 95;
+    pub(super) const ANNOUNCE: u8 = 107;
     pub(super) const FLUSH: u8 = 109;
 }
 
@@ -37,6 +39,7 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
         }
         RelayRequest::CatchUp => put_variant(out, kind::CATCH_UP, &[]),
         RelayRequest::Flush => put_variant(out, kind::FLUSH, &[]),
+        RelayRequest::Announce(new) => put_struct_variant(out, kind::ANNOUNCE, &**new),
     }
 }
 
@@ -67,6 +70,7 @@ pub(super) fn take_relay_request(
         },
         kind::CATCH_UP => RelayRequest::CatchUp,
         kind::FLUSH => RelayRequest::Flush,
+        kind::ANNOUNCE => RelayRequest::Announce(Box::new(items.fields()?)),
         kind => return Err(unknown("request", kind)),
     })
 }

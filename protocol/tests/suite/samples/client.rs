@@ -500,6 +500,11 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
         exclusive: true,
         flow,
     };
+    let announcement = Announcement {
+        definition: b"{}"[..].into(),
+        binding: Binding::of_queue(name("events"), name("orders"), name("order.new")),
+        source_kind: ExchangeKind::Direct,
+    };
     vec![
         ("RelayAttach", RelayRequest::Attach(attach)),
         ("RelayRegulate", RelayRequest::Regulate { consumer, flow }),
@@ -508,6 +513,7 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
         ("RelayDelete", RelayRequest::Delete { queue, if_unused: true, if_empty: false }),
         ("RelayCatchUp", RelayRequest::CatchUp),
         ("RelayFlush", RelayRequest::Flush),
+        ("RelayAnnounce", RelayRequest::Announce(Box::new(announcement))),
     ]
 }
 
