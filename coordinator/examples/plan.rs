@@ -1,5 +1,5 @@
-//! How long the controller plans: `cargo run --release -p bellwether-coordinator --example plan [QUEUES]`. Five brokers, three
-//! copies of each queue; at rest, after a sixth has joined, and with one that is to lead nothing.
+//! Times one planning round of the controller without a cluster, for queues with three replicas:
+//! `cargo run --release -p bellwether-coordinator --example plan [QUEUES [BROKERS]]`.
 
 use std::time::{Duration, Instant};
 
@@ -9,44 +9,44 @@ use bellwether_coordinator::records::{QueueState, UnknownFields};
 use bellwether_protocol::ids::{BrokerId, Epoch, Member, QueueId, StoreId};
 use uuid::Uuid;
 
-/// Of so many looks the middle one is shown.
-const LOOKS: usize = 9;
-/// Leaderships moved in one look, as by the controller.
+/// The median of this many rounds is printed.
+const ROUNDS: usize = 9;
+/// Leaderships moved in one round, as by the controller.
 const LEADERS_MAX: usize = 256;
 
 fn main() {
-    let asked = std::env::args().nth(1).map(|queues| queues.parse::<u128>());
-    let queues = asked.transpose().expect("a number of queues").unwrap_or(10_000);
-    let states = spread(queues);
-    look("at rest", &states, &brokers(&[BrokerAvailability::Active; 5]));
-    look("after a sixth has joined", &states, &brokers(&[BrokerAvailability::Active; 6]));
-    let drained =
-        [vec![BrokerAvailability::FollowerOnly], vec![BrokerAvailability::Active; 4]].concat();
-    look("with one that is to lead nothing", &states, &brokers(&drained));
+    let argument = |at, default: u32| match std::env::args().nth(at) {
+        Some(text) => text.parse().expect("QUEUES and BROKERS must be whole numbers"),
+        None => default,
+    };
+    let (queues, count) = (argument(1, 10_000), argument(2, 5));
+    assert!(count >= 3, "BROKERS must be at least 3");
+    let states: Vec<QueueState> = (0..queues).map(|number| state(number, count)).collect();
+    println!("{queues} queues on {count} brokers");
+    time("balanced", &states, &brokers(count));
+    let mut racked = brokers(count);
+    racked.iter_mut().for_each(|view| view.rack = Some(format!("rack-{}", view.broker.0 % 2)));
+    time("in two racks", &states, &racked);
+    time("after a broker joined", &states, &brokers(count + 1));
+    let mut drained = brokers(count);
+    drained[0].availability = BrokerAvailability::FollowerOnly;
+    time("with one drained of leaderships", &states, &drained);
+    let mut skewed = states;
+    let led_by_first = skewed.iter_mut().filter(|state| state.replicas[0] == BrokerId(1));
+    led_by_first.for_each(|state| state.replicas.rotate_left(1));
+    time("after that drain ended", &skewed, &brokers(count));
 }
 
-fn brokers(standings: &[BrokerAvailability]) -> Vec<BrokerView> {
-    let views = (1..).zip(standings);
-    views
-        .map(|(id, standing)| BrokerView {
-            broker: BrokerId(id),
-            rack: None,
-            availability: *standing,
-        })
-        .collect()
+fn brokers(count: u32) -> Vec<BrokerView> {
+    let availability = BrokerAvailability::Active;
+    (1..=count).map(|id| BrokerView { broker: BrokerId(id), rack: None, availability }).collect()
 }
 
-/// Queues whose copies and leaderships are even.
-fn spread(queues: u128) -> Vec<(QueueId, QueueState)> {
-    (0..queues).map(state).collect()
-}
-
-fn state(number: u128) -> (QueueId, QueueState) {
-    let id = QueueId(Uuid::from_u128(number));
-    let first = u32::try_from(number % 5).expect("below five");
-    let replicas: Vec<BrokerId> = (0..3).map(|next| BrokerId((first + next) % 5 + 1)).collect();
+/// Places a queue so that replicas and leaders are even.
+fn state(number: u32, brokers: u32) -> QueueState {
+    let replicas: Vec<_> = (0..3).map(|next| BrokerId((number + next) % brokers + 1)).collect();
     let member = |broker: &BrokerId| Member { broker: *broker, store: StoreId(Uuid::nil()) };
-    let state = QueueState {
+    QueueState {
         epoch: Epoch(1),
         leader: None,
         isr: replicas.iter().map(member).collect(),
@@ -55,34 +55,31 @@ fn state(number: u128) -> (QueueId, QueueState) {
         given_up: Vec::new(),
         history: Box::default(),
         unknown: UnknownFields::new(),
+    }
+}
+
+fn views(states: &[QueueState]) -> Vec<QueueView<'_>> {
+    let view = |(number, state)| QueueView {
+        queue: QueueId(Uuid::from_u128(number)),
+        wanted: 3,
+        min_isr: 2,
+        state,
+        version: Version(0),
     };
-    (id, state)
+    (0..).zip(states).map(view).collect()
 }
 
-fn views(states: &[(QueueId, QueueState)]) -> Vec<QueueView<'_>> {
-    states
-        .iter()
-        .map(|(queue, state)| QueueView {
-            queue: *queue,
-            wanted: 3,
-            min_isr: 2,
-            state,
-            version: Version(0),
-        })
-        .collect()
-}
-
-fn look(when: &str, states: &[(QueueId, QueueState)], brokers: &[BrokerView]) {
-    let mut took: Vec<Duration> = Vec::with_capacity(LOOKS);
+fn time(when: &str, states: &[QueueState], brokers: &[BrokerView]) {
+    let mut took: Vec<Duration> = Vec::with_capacity(ROUNDS);
     let mut changes = 0;
-    for _ in 0..LOOKS {
+    for _ in 0..ROUNDS {
         let begun = Instant::now();
-        let picture = ClusterView::new(brokers.to_vec(), views(states));
-        changes = picture.min_isr_to_raise().len()
-            + usize::from(picture.next_replica_change().is_some())
-            + picture.next_leader_changes(LEADERS_MAX).len();
+        let cluster = ClusterView::new(brokers.to_vec(), views(states));
+        changes = cluster.min_isr_to_raise().len()
+            + usize::from(cluster.next_replica_change().is_some())
+            + cluster.next_leader_changes(LEADERS_MAX).len();
         took.push(begun.elapsed());
     }
     took.sort_unstable();
-    println!("{} queues, {when}: {changes} changes, {:?}", states.len(), took[LOOKS / 2]);
+    println!("  {when}: {changes} changes in {:.1?}", took[ROUNDS / 2]);
 }

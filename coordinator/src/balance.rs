@@ -7,10 +7,13 @@
 //! the rebalance delay. Leaders and followers do this on their own, so it does not matter which
 //! broker plans, or whether any does.
 
-use std::collections::{BTreeMap, VecDeque};
+mod leaders;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_protocol::ids::{BrokerId, QueueId};
 
+use self::leaders::{LeaderGraph, is_even, prefer};
 use crate::coordinator::Version;
 use crate::placement::tie_breaker;
 use crate::records::QueueState;
@@ -100,7 +103,7 @@ impl<'a> ClusterView<'a> {
             .iter()
             .find_map(|view| self.replace(view, &loads))
             .or_else(|| self.queues.iter().find_map(|view| self.add(view, &loads)))
-            .or_else(|| self.queues.iter().find_map(|view| self.spread_racks(view, &loads)))
+            .or_else(|| self.next_rack_change(&loads))
             .or_else(|| self.balance_replicas(&loads))
     }
 
@@ -119,9 +122,9 @@ impl<'a> ClusterView<'a> {
             // Fast path for the usual case: the code below clones every replica set.
             return Vec::new();
         }
-        let mut firsts: Vec<(QueueView<'a>, Vec<BrokerId>)> =
-            self.queues.iter().map(|view| (*view, view.state.replicas.clone())).collect();
-        for (view, replicas) in &mut firsts {
+        let mut replica_sets: Vec<Vec<BrokerId>> =
+            self.queues.iter().map(|view| view.state.replicas.clone()).collect();
+        for (view, replicas) in self.queues.iter().zip(&mut replica_sets) {
             let Some(first) = replicas.first().copied() else { continue };
             if is_to_give_up(first)
                 && let Some(to) = self.best_leader(view, replicas, &loads)
@@ -130,24 +133,15 @@ impl<'a> ClusterView<'a> {
                 *loads.entry(to).or_default() += 1;
             }
         }
-        // Each path scans all queues and changes at least one, so `max` paths are enough.
-        for _ in 0..max {
-            let Some(path) = rebalancing_path(&firsts, &loads) else { break };
-            for (at, to) in path {
-                let from = firsts[at].1[0];
-                prefer(&mut firsts[at].1, to);
-                *loads.entry(from).or_default() -= 1;
-                *loads.entry(to).or_default() += 1;
-            }
-        }
-        firsts
-            .into_iter()
+        self.queues
+            .iter()
+            .zip(LeaderGraph::new(replica_sets, loads).balance(max))
             .filter(|(view, replicas)| *replicas != view.state.replicas)
             .take(max)
             .map(|(view, replicas)| {
                 let why =
                     ChangeReason::MoveLeader { from: view.state.replicas[0], to: replicas[0] };
-                change(&view, QueueState { replicas, ..view.state.clone() }, why)
+                change(view, QueueState { replicas, ..view.state.clone() }, why)
             })
             .collect()
     }
@@ -198,10 +192,13 @@ impl<'a> ClusterView<'a> {
         candidates.min_by_key(|broker| key(broker)).copied()
     }
 
+    fn rack(&self, broker: BrokerId) -> Option<&str> {
+        self.brokers.get(&broker)?.rack.as_deref()
+    }
+
     fn shares_rack(&self, broker: BrokerId, others: &[BrokerId]) -> bool {
-        let rack = |broker: &BrokerId| self.brokers.get(broker).and_then(|v| v.rack.as_deref());
-        let mine = rack(&broker);
-        mine.is_some() && others.iter().any(|other| rack(other) == mine)
+        let mine = self.rack(broker);
+        mine.is_some() && others.iter().any(|other| self.rack(*other) == mine)
     }
 
     fn best_leader(
@@ -229,6 +226,20 @@ impl<'a> ClusterView<'a> {
         let mut state = view.state.clone();
         state.replicas.push(to);
         Some(change(view, state, ChangeReason::AddReplica { to }))
+    }
+
+    /// Skips the queues that already use every rack. With fewer racks than replicas, each of them
+    /// would otherwise cost a search through all brokers.
+    fn next_rack_change(&self, loads: &BTreeMap<BrokerId, u32>) -> Option<Change> {
+        if self.brokers.values().all(|view| view.rack.is_none()) {
+            return None;
+        }
+        let racks: BTreeSet<Option<&str>> = loads.keys().map(|broker| self.rack(*broker)).collect();
+        let misses_a_rack = |view: &&QueueView<'_>| {
+            let is_used = |rack| view.state.replicas.iter().any(|one| self.rack(*one) == rack);
+            racks.iter().any(|rack| rack.is_none() || !is_used(*rack))
+        };
+        self.queues.iter().filter(misses_a_rack).find_map(|view| self.spread_racks(view, loads))
     }
 
     /// Moves one of two replicas that share a rack to an unused rack. Picks the later one, because
@@ -326,67 +337,6 @@ pub fn preview(
         }
     }
     steps
-}
-
-/// Moves `broker` to the front of `replicas`.
-fn prefer(replicas: &mut [BrokerId], broker: BrokerId) {
-    if let Some(at) = replicas.iter().position(|one| *one == broker) {
-        replicas[..=at].rotate_right(1);
-    }
-}
-
-/// Whether all loads are within one of each other.
-fn is_even(loads: &BTreeMap<BrokerId, u32>) -> bool {
-    loads.values().max().zip(loads.values().min()).is_none_or(|(max, least)| max - least < 2)
-}
-
-/// A chain of leader changes that shifts one leadership, directly or through other brokers, to a
-/// broker that leads at least two fewer queues.
-fn rebalancing_path(
-    firsts: &[(QueueView<'_>, Vec<BrokerId>)],
-    loads: &BTreeMap<BrokerId, u32>,
-) -> Option<Vec<(usize, BrokerId)>> {
-    if is_even(loads) {
-        return None;
-    }
-    // An edge for each pair of brokers between which some queue's leadership could move.
-    let mut edges: BTreeMap<(BrokerId, BrokerId), usize> = BTreeMap::new();
-    for (at, (_, replicas)) in firsts.iter().enumerate() {
-        for to in replicas.iter().skip(1).filter(|to| loads.contains_key(to)) {
-            edges.entry((replicas[0], *to)).or_insert(at);
-        }
-    }
-    let mut heavy: Vec<BrokerId> = loads.keys().copied().collect();
-    heavy.sort_by_key(|broker| (std::cmp::Reverse(loads[broker]), *broker));
-    heavy.into_iter().find_map(|from| shortest_path(from, loads, &edges))
-}
-
-fn shortest_path(
-    from: BrokerId,
-    loads: &BTreeMap<BrokerId, u32>,
-    edges: &BTreeMap<(BrokerId, BrokerId), usize>,
-) -> Option<Vec<(usize, BrokerId)>> {
-    let mut came: BTreeMap<BrokerId, (BrokerId, usize)> = BTreeMap::new();
-    let mut open = VecDeque::from([from]);
-    while let Some(broker) = open.pop_front() {
-        if loads[&broker] + 2 <= loads[&from] {
-            let mut path = Vec::new();
-            let mut to = broker;
-            while to != from {
-                let (before, queue) = came[&to];
-                path.push((queue, to));
-                to = before;
-            }
-            return Some(path);
-        }
-        for ((_, to), queue) in edges.range((broker, BrokerId(0))..=(broker, BrokerId(u32::MAX))) {
-            if *to != from && !came.contains_key(to) {
-                came.insert(*to, (broker, *queue));
-                open.push_back(*to);
-            }
-        }
-    }
-    None
 }
 
 #[cfg(test)]

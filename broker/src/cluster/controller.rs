@@ -16,6 +16,7 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{ControllerRecord, UnknownFields};
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_replication::CasOutcome;
+use futures::future::join_all;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
@@ -133,8 +134,13 @@ impl Controller {
             may_replace && gone_for.zip(replace_after).is_some_and(|(gone, after)| gone >= after)
         };
         let plan = catalog.balance(given_up, self.replica_move.is_none());
-        for change in plan {
-            self.apply_change(catalog, incarnation, change, now).await;
+        self.metrics.controller_planning.observe(now.elapsed());
+        // Concurrent changes share coordinator writes.
+        let writes = plan.into_iter().map(|Change { queue, version, state, why }| async move {
+            (queue, why, catalog.cas(incarnation.id, queue, version, state).await)
+        });
+        for (queue, why, outcome) in join_all(writes).await {
+            self.record_change(catalog, queue, why, outcome, now);
         }
         catalog.delete_unbound_exchanges().await;
         if let Err(error) = catalog.maintain_tombstones(&mut self.replaced, now).await {
@@ -170,16 +176,15 @@ impl Controller {
         true
     }
 
-    async fn apply_change(
+    fn record_change(
         &mut self,
         catalog: &Catalog,
-        incarnation: &IncarnationSession,
-        change: Change,
+        queue: QueueId,
+        why: ChangeReason,
+        outcome: CasOutcome,
         now: Instant,
     ) {
-        let Change { queue, version, state, why } = change;
         let name = catalog.name_of(queue);
-        let outcome = catalog.cas(incarnation.id, queue, version, state).await;
         if !matches!(outcome, CasOutcome::Done { .. }) {
             // The next round plans again from the current state.
             self.metrics.controller_refused.increment();

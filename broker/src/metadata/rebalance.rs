@@ -106,7 +106,9 @@ impl Catalog {
         let views = queue_views(&tree);
         let picture = ClusterView::new(broker_views(&tree, given_up), views);
         let mut changes = picture.min_isr_to_raise();
-        changes.extend(picture.next_replica_change().filter(|_| copies));
+        if copies {
+            changes.extend(picture.next_replica_change());
+        }
         changes.extend(picture.next_leader_changes(LEADERS_MAX));
         let mut changed = HashSet::new();
         changes.retain(|change| changed.insert(change.queue));
