@@ -10,8 +10,10 @@ use tokio::sync::mpsc::error::TrySendError;
 use crate::coordinator::{Path, SessionEvent};
 
 /// Capacity of a subscriber's channel. On overflow the subscriber gets `Overrun` and rereads
-/// everything.
-const EVENTS_MAX: usize = 4096;
+/// everything. A failover changes up to 100,000 queue states, and a broker that reread them all
+/// after every few thousand events would overflow again meanwhile. The channel allocates as it
+/// fills, about 100 bytes per event.
+const EVENTS_MAX: usize = 256 * 1024;
 
 /// All subscribers of one session.
 #[derive(Debug, Default)]
