@@ -323,6 +323,7 @@ impl Shard {
         let leader = state.leader;
         let live =
             self.context.brokers.brokers.iter().any(|broker| Some(broker.incarnation) == leader);
+        self.has_unlisted_leader |= !live && leader.is_some();
         self.with_queue(id, |queue, ctx| {
             let was = queue.set_definition(definition);
             queue.on_definition_read(ctx, &was, declared);
@@ -337,7 +338,7 @@ impl Shard {
 
     /// Applies the list of live brokers, which was read after the queue states already applied.
     fn apply_live_brokers(&mut self, live: Arc<LiveBrokers>) {
-        self.context.brokers = live.clone();
+        let before = std::mem::replace(&mut self.context.brokers, live.clone());
         let unready = live.unready();
         if unready != self.unready {
             self.for_each_queue(|queue, ctx| {
@@ -347,17 +348,22 @@ impl Shard {
             });
             self.unready = unready;
         }
-        self.stagger_elections(|leader| {
-            live.brokers.iter().all(|broker| broker.incarnation != leader)
-        });
+        let is_gone = |leader| live.brokers.iter().all(|broker| broker.incarnation != leader);
+        // Every metadata refresh ends with this list, so each declaration would scan all queues.
+        let has_lost_broker = before.brokers.iter().any(|broker| is_gone(broker.incarnation));
+        if !self.has_unlisted_leader && !has_lost_broker {
+            return;
+        }
+        self.stagger_elections(is_gone);
+        let mut found = false;
         self.for_each_queue(|queue, ctx| {
             let leader = queue.replica.state().and_then(|(state, _)| state.leader);
-            if let Some(incarnation) = leader
-                .filter(|leader| live.brokers.iter().all(|broker| broker.incarnation != *leader))
-            {
+            if let Some(incarnation) = leader.filter(|leader| is_gone(*leader)) {
+                found = true;
                 queue.step(ctx, Event::SessionExpired { incarnation });
             }
         });
+        self.has_unlisted_leader = found;
     }
 
     /// For each leader that `gone` selects, tells its queues roughly how many queues lost that

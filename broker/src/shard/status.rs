@@ -141,6 +141,7 @@ impl Shard {
             return send_reply(reply, Err(ForceError::Changed { what }));
         }
         tracing::warn!(queue = %queue.definition.name, queue.id = %id, given_up = ?order.given_up, lost = order.lost, more = order.maybe_more_lost, "unclean leader election: an operator forces the replica on this broker to lead without the in-sync set");
+        self.has_unlisted_leader = true;
         queue.step(&mut self.context, Event::State { state, version, synced: true });
         if let Some(incarnation) = gone {
             queue.step(&mut self.context, Event::SessionExpired { incarnation });

@@ -17,6 +17,10 @@ const TURN_INPUTS_MAX: usize = 256;
 /// The tick interval while no queue has time-driven work. 10,000 idle queues use no more CPU than
 /// one.
 const IDLE_TICK: Duration = Duration::from_millis(100);
+/// The pause after a tick, as a multiple of its duration. In a failover tens of thousands of queues
+/// wait for the coordinator, and ticking them back to back would starve the mailbox, which holds
+/// what they wait for.
+const TICK_PAUSE_FACTOR: u32 = 4;
 
 /// A shard and its event sources.
 pub(super) struct ShardTask {
@@ -56,7 +60,8 @@ impl ShardTask {
             batch_inputs_after_settles(&mut self.mailbox, &mut inputs).await;
             let others = std::iter::from_fn(|| self.completions.try_recv().ok());
             let answers = answer.into_iter().chain(others);
-            self.shard.turn(Instant::now(), wake_reason, answers, inputs.drain(..));
+            let began = Instant::now();
+            self.shard.turn(began, wake_reason, answers, inputs.drain(..));
             // Any event may give a queue time-driven work.
             let was_idle = std::mem::replace(
                 &mut is_idle,
@@ -64,11 +69,19 @@ impl ShardTask {
             );
             match is_idle {
                 true => ticker.reset_after(IDLE_TICK),
+                false if wake_reason == WakeReason::Tick => {
+                    ticker.reset_after(pause_after_tick(began.elapsed()));
+                }
                 false if was_idle => ticker.reset_after(TICK),
                 false => {}
             }
         }
     }
+}
+
+/// The time until the next tick, after one that lasted `took`.
+fn pause_after_tick(took: Duration) -> Duration {
+    (took * TICK_PAUSE_FACTOR).clamp(TICK.saturating_sub(took), IDLE_TICK)
 }
 
 /// If the turn has only settles, yields once so that connections can submit what they have already
@@ -111,6 +124,14 @@ mod tests {
         let settle = || ShardInput::Settle(Vec::new());
         assert_eq!(turn_of(settle(), 1).await, (2, 0));
         assert_eq!(turn_of(settle(), TURN_INPUTS_MAX).await, (TURN_INPUTS_MAX, 1));
+    }
+
+    #[test]
+    fn slow_ticks_leave_time_for_the_mailbox() {
+        let ms = Duration::from_millis;
+        assert_eq!(pause_after_tick(ms(1)), TICK - ms(1));
+        assert_eq!(pause_after_tick(ms(15)), ms(60));
+        assert_eq!(pause_after_tick(ms(90)), IDLE_TICK);
     }
 
     #[tokio::test]

@@ -36,6 +36,8 @@ pub struct Shard {
     pub(super) store_failed: Option<String>,
     /// Brokers that would decline to lead.
     pub(super) unready: Vec<BrokerId>,
+    /// Whether a queue may name a leader that is not among the live brokers of the context.
+    pub(super) has_unlisted_leader: bool,
     /// Syncs are stalled, or have not been healthy for long enough since a stall. Kept for replicas
     /// opened meanwhile.
     pub(super) disk_stalls: bool,
@@ -74,6 +76,7 @@ impl Shard {
             shards,
             store_failed: None,
             unready: Vec::new(),
+            has_unlisted_leader: false,
             disk_stalls: false,
             disk_exhausted: false,
             ticks: 0,
