@@ -3,6 +3,9 @@
 //! Ephemeral queues change thousands of times a minute, and a coordinator read costs far more than
 //! one more path in it. Their changes therefore wait briefly for a read that happens anyway. Nothing
 //! depends on them sooner: a bind and a lookup that misses both catch up, which reads everything.
+//!
+//! A tombstone changes once for each broker. One that is already cached is read again only after a
+//! second, or n brokers would make n² reads for each deleted queue.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -16,6 +19,9 @@ use crate::names::ephemeral;
 /// How long a change to an ephemeral queue waits for another read.
 const DEFER_MAX: Duration = Duration::from_millis(10);
 
+/// How long a change to a cached tombstone waits.
+const POSTPONE_MAX: Duration = Duration::from_secs(1);
+
 /// The paths to read, in order and without duplicates. Bounded by the number of documents.
 #[derive(Debug, Default)]
 pub(super) struct PendingReads {
@@ -23,6 +29,8 @@ pub(super) struct PendingReads {
     paths: HashSet<Path>,
     /// When the next read must start. `None` exactly if there are no paths.
     due: Option<Instant>,
+    /// Paths that other reads do not take along, and when they become due.
+    postponed: Option<(Instant, HashSet<Path>)>,
 }
 
 impl PendingReads {
@@ -34,6 +42,11 @@ impl PendingReads {
             _ => false,
         };
         self.add(path, if may_wait { now + DEFER_MAX } else { now });
+    }
+
+    /// Adds the path of a watch event whose change no request waits for.
+    pub fn postpone(&mut self, path: Path, now: Instant) {
+        self.postponed.get_or_insert_with(|| (now + POSTPONE_MAX, HashSet::new())).1.insert(path);
     }
 
     /// Adds a path that must be read by `due`. Paths that the cache does not hold are ignored.
@@ -49,15 +62,25 @@ impl PendingReads {
 
     /// Makes all paths due.
     pub fn hurry(&mut self, now: Instant) {
+        self.add_postponed(now);
         self.due = self.due.map(|due| due.min(now));
     }
 
+    fn add_postponed(&mut self, due: Instant) {
+        for path in self.postponed.take().into_iter().flat_map(|(_, paths)| paths) {
+            self.add(path, due);
+        }
+    }
+
     pub fn due(&self) -> Option<Instant> {
-        self.due
+        self.due.into_iter().chain(self.postponed.as_ref().map(|(due, _)| *due)).min()
     }
 
     /// Removes up to `max` paths, or none if no read is due. The rest stay due.
     pub fn take_due(&mut self, max: usize, now: Instant) -> Vec<Path> {
+        if self.postponed.as_ref().is_some_and(|(due, _)| *due <= now) {
+            self.add_postponed(now);
+        }
         if self.due.is_none_or(|due| due > now) {
             return Vec::new();
         }
@@ -97,6 +120,22 @@ mod tests {
         pending.changed(paths::controller(), now);
         assert_eq!(pending.take_due(1, now), [ephemeral_path(1)]);
         assert_eq!(pending.take_due(1, now), [paths::controller()]);
+    }
+
+    #[test]
+    fn postponed_path_waits_for_its_time_or_a_catch_up() {
+        let (mut pending, now) = (PendingReads::default(), Instant::now());
+        let tombstone = paths::deleted(ephemeral::id(BrokerId(1), 1));
+        pending.postpone(tombstone.clone(), now);
+        pending.changed(paths::controller(), now);
+        assert_eq!(pending.take_due(10, now), [paths::controller()]);
+        pending.postpone(tombstone.clone(), now + POSTPONE_MAX / 2);
+        assert_eq!(pending.due(), Some(now + POSTPONE_MAX));
+        assert_eq!(pending.take_due(10, now + POSTPONE_MAX), std::slice::from_ref(&tombstone));
+        pending.postpone(tombstone.clone(), now);
+        pending.hurry(now);
+        assert_eq!(pending.take_due(10, now), [tombstone]);
+        assert_eq!(pending.due(), None);
     }
 
     #[test]

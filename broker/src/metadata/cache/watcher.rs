@@ -153,7 +153,12 @@ impl Watcher {
             }
             SessionEvent::Disconnected => self.shared.up_to_date.store(false, Ordering::Release),
             SessionEvent::Expired => self.session_expired = true,
-            SessionEvent::Changed(path) => self.pending.changed(path, Instant::now()),
+            SessionEvent::Changed(path) => match paths::parse(&path) {
+                Some(PathKind::Deleted(id)) if self.shared.tree().tombstones.contains_key(&id) => {
+                    self.pending.postpone(path, Instant::now());
+                }
+                _ => self.pending.changed(path, Instant::now()),
+            },
         }
     }
 

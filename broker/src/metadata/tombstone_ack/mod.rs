@@ -1,10 +1,13 @@
 //! Tombstone acknowledgement. A broker removes its store from a deleted queue's tombstone only once
 //! the removal of its replica is durable, so a power loss at any point is safe. Work interrupted by
 //! a crash resumes at the next start, which reads all tombstones. Acknowledgements are pipelined,
-//! and each is a compare-and-set because other brokers update the same documents.
+//! and each is a compare-and-set because other brokers update the same documents. Brokers take
+//! turns in order of their ids: if all n wrote at once, a tombstone would cost n²/2 writes.
 //!
 //! The deleting broker acknowledges only once it knows the delete's outcome, since the tombstone is
 //! its proof.
+
+mod backlog;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,16 +19,20 @@ use bellwether_coordinator::records::TombstoneRecord;
 use bellwether_coordinator::tombstone::{TombstoneUpdate, acknowledge, matches_store};
 use bellwether_protocol::ids::QueueId;
 use futures::future::join_all;
-use rand::seq::SliceRandom as _;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use self::backlog::Backlog;
 use super::Shared;
 use crate::shard::input::ShardInput;
 
 /// Tombstones per batch: enough to hide round trips, and below a session's limit on outstanding
 /// requests.
 pub(super) const BATCH: usize = 256;
+
+/// How long a broker waits for each live broker with a lower id: enough for a read and a write.
+const TURN: Duration = Duration::from_millis(25);
 
 /// Initial retry delay. Usually the removal of the log is still being synced.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -39,7 +46,7 @@ const SHARD_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct TombstoneAcks {
     /// Tombstones that the shards were notified of and that may list this store. Bounded by the
     /// number of tombstones.
-    told: Mutex<HashSet<QueueId>>,
+    told: Mutex<Backlog>,
     /// Queues that this broker is deleting. Their tombstones are its proof of the outcome, so they
     /// are not acknowledged yet. Bounded by the number of deletes in flight.
     deleting: Mutex<HashSet<QueueId>>,
@@ -49,7 +56,7 @@ pub(super) struct TombstoneAcks {
 impl TombstoneAcks {
     /// Records that the shards were notified of these deletions.
     pub fn told(&self, deleted: &HashSet<QueueId>) {
-        locked(&self.told).extend(deleted);
+        locked(&self.told).extend(deleted.iter().copied(), Instant::now());
         self.wake.notify_one();
     }
 
@@ -64,8 +71,8 @@ impl TombstoneAcks {
     }
 }
 
-fn locked(set: &Mutex<HashSet<QueueId>>) -> MutexGuard<'_, HashSet<QueueId>> {
-    set.lock().unwrap_or_else(PoisonError::into_inner)
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Acknowledges tombstones for as long as the broker runs.
@@ -78,6 +85,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 wake.await;
                 pause = RETRY_DELAY;
             }
+            Round::NotDue(at) => tokio::time::sleep_until(at).await,
             Round::Acknowledged => pause = RETRY_DELAY,
             Round::Blocked => {
                 tokio::select! {
@@ -94,51 +102,59 @@ pub(super) async fn run(shared: Arc<Shared>) {
 enum Round {
     /// No tombstone is waiting for this store.
     Idle,
+    /// This broker's turn for the oldest tombstone comes at this time.
+    NotDue(Instant),
     Acknowledged,
     /// Tombstones are waiting, but none could be acknowledged.
     Blocked,
 }
 
 async fn round(shared: &Shared) -> Round {
-    let batch = pending_acks(shared);
+    let (acks, delay) = (&shared.tombstones, turn_delay(shared));
+    let batch = due_acks(shared, delay);
     if batch.is_empty() {
-        return Round::Idle;
+        return locked(&acks.told).oldest().map_or(Round::Idle, |at| Round::NotDue(at + delay));
     }
-    let Some(session) = shared.connected() else { return Round::Blocked };
-    let gone = durably_gone(shared, batch).await;
-    let config = &shared.config;
-    let update = |record: &TombstoneRecord| acknowledge(record, config.me, config.store);
-    let settled = rewrite(&session, &gone, update).await;
+    let settled: HashSet<QueueId> = acknowledge_all(shared, &batch).await.into_iter().collect();
+    let left = batch.into_iter().filter(|queue| !settled.contains(queue));
+    locked(&acks.told).extend(left, Instant::now());
     if settled.is_empty() {
         return Round::Blocked;
     }
     debug!(tombstones = settled.len(), "acknowledged tombstones of deleted queues");
-    let mut told = locked(&shared.tombstones.told);
-    settled.iter().for_each(|queue| {
-        told.remove(queue);
-    });
     Round::Acknowledged
 }
 
-/// A batch of tombstones that list this store, shuffled to reduce conflicts between brokers.
-fn pending_acks(shared: &Shared) -> Vec<QueueId> {
-    let (me, store) = (shared.config.me, shared.config.store);
+/// How long this broker leaves a tombstone to the brokers before it.
+fn turn_delay(shared: &Shared) -> Duration {
+    let tree = shared.tree();
+    tree.brokers.keys().filter(|live| live.broker < shared.config.me).map(|_| TURN).sum()
+}
+
+/// Takes a batch of tombstones that list this store and have waited for `delay`.
+fn due_acks(shared: &Shared, delay: Duration) -> Vec<QueueId> {
+    let (me, store, now) = (shared.config.me, shared.config.store, Instant::now());
     let mut told = locked(&shared.tombstones.told);
-    {
-        let tree = shared.tree();
-        told.retain(|queue| match tree.tombstones.get(queue) {
-            Some(Some(stores)) => stores.iter().any(|listed| matches_store(*listed, me, store)),
-            // Removed, or written by an older version. The latter is reported again once it has a
-            // store list.
-            Some(None) | None => false,
-        });
-    }
-    let deleting = locked(&shared.tombstones.deleting);
-    let mut batch: Vec<QueueId> =
-        told.iter().copied().filter(|queue| !deleting.contains(queue)).collect();
-    batch.shuffle(&mut rand::rng());
-    batch.truncate(BATCH);
-    batch
+    let tree = shared.tree();
+    let lists_this_store = |queue: &QueueId| match tree.tombstones.get(queue) {
+        Some(Some(stores)) => stores.iter().any(|listed| matches_store(*listed, me, store)),
+        // Removed, or written by an older version. The latter is reported again once it has a
+        // store list.
+        Some(None) | None => false,
+    };
+    std::iter::from_fn(|| told.pop_due(delay, now)).filter(lists_this_store).take(BATCH).collect()
+}
+
+/// Acknowledges the tombstones whose logs are durably removed (G8), and returns them.
+async fn acknowledge_all(shared: &Shared, batch: &[QueueId]) -> Vec<QueueId> {
+    let Some(session) = shared.connected() else { return Vec::new() };
+    let decided: Vec<QueueId> = {
+        let deleting = locked(&shared.tombstones.deleting);
+        batch.iter().copied().filter(|queue| !deleting.contains(queue)).collect()
+    };
+    let gone = durably_gone(shared, decided).await;
+    let config = &shared.config;
+    rewrite(&session, &gone, |record| acknowledge(record, config.me, config.store)).await
 }
 
 async fn durably_gone(shared: &Shared, queues: Vec<QueueId>) -> Vec<QueueId> {

@@ -530,7 +530,10 @@ async fn hundreds_of_deletions_are_struck_off_in_batches_by_all_brokers_at_once(
         }
     };
     tokio::time::timeout(TEST_TIMEOUT * 3, all_gone).await.expect("all are struck off");
-    assert!(locked(&one.catalog.shared.tombstones.told).is_empty(), "and nothing is kept of them");
+    assert!(
+        locked(&one.catalog.shared.tombstones.told).oldest().is_none(),
+        "and nothing is kept of them"
+    );
 }
 
 #[tokio::test]
