@@ -266,6 +266,11 @@ impl Ensemble {
         Ok(count.with_context(|| format!("no node count in {answer:?}"))?.parse()?)
     }
 
+    /// One server's answer to `mntr`: a line with a name and a value for each counter.
+    pub async fn counters(&self, server: usize) -> Result<String> {
+        ask(self.servers[server].client.number(), "mntr").await
+    }
+
     /// Waits until one server serves.
     pub async fn serves(&self, server: usize) -> Result<Mode> {
         let server = &self.servers[server];
@@ -336,7 +341,7 @@ impl Server {
             java.arg(format!("-Djava.security.auth.login.config={JAAS_FILE}"))
                 .arg(format!("-Dzookeeper.authProvider.sasl={provider}"));
         }
-        java.args(["-Xmx192m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"])
+        java.args(["-Xms192m", "-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"])
             .arg([JARS.as_slice(), &NETTY].concat().join(":"))
             // A killed process loses nothing that it wrote: without syncs the tests run two to three times as fast.
             .args(["-Dzookeeper.forceSync=no", "-Dzookeeper.preAllocSize=1024"])

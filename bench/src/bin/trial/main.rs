@@ -12,6 +12,7 @@ mod many;
 mod outage;
 mod prices;
 mod rolling;
+mod scale;
 mod throughput;
 mod topology;
 
@@ -56,6 +57,8 @@ enum Trial {
     EnsembleDown(outage::Options),
     /// Kills a broker that leads thousands of queues, after measuring what they cost when nothing happens
     ManyQueues(many::Options),
+    /// ZooKeeper load, memory, planning and failover time as a cluster grows to 50,000 queues
+    Scale(scale::Options),
     /// Declares thousands of queues, exchanges and bindings, and restarts all brokers
     Topology(topology::Options),
     /// What each feature of queues and exchanges costs, beside a plain queue
@@ -104,6 +107,9 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
     }
     setup.options.amqp = matches!(trial, Trial::AmqpFailover(_) | Trial::AmqpLongChurn(_));
     setup.options.http = matches!(trial, Trial::Management(_));
+    if let Trial::Scale(options) = &trial {
+        options.configure(&mut setup)?;
+    }
     let cluster = Cluster::start_with(setup).await?;
     let recorder =
         Arc::new(Recorder::new(dir.as_ref().map(|dir| dir.join("history.txt")).as_deref())?);
@@ -124,6 +130,7 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::RollingRestart(options) => rolling::run(cluster, recorder, &options).await,
         Trial::EnsembleDown(options) => outage::run(cluster, recorder, &options).await,
         Trial::ManyQueues(options) => many::run(cluster, &options, dir.as_deref()).await,
+        Trial::Scale(options) => scale::run(cluster, &options).await,
         Trial::Topology(options) => topology::run(cluster, options).await,
         Trial::Prices(options) => prices::run(cluster, &options).await,
         Trial::Throughput(options) => throughput::run(cluster, &options).await,

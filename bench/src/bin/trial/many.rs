@@ -1,5 +1,6 @@
 //! One broker that leads thousands of queues is killed: how long until every one of them is led, and takes messages, again.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -176,9 +177,14 @@ async fn cpu_percent_of(cluster: &mut Cluster, time: Duration) -> Result<Vec<f64
 }
 
 pub async fn declare(driver: &Driver, queues: u32) -> Result<()> {
+    declare_range(driver, 0..queues).await
+}
+
+/// Declares the queues with these numbers concurrently.
+pub async fn declare_range(driver: &Driver, queues: Range<u32>) -> Result<()> {
     let places = Arc::new(Semaphore::new(AT_ONCE));
     let mut declaring = JoinSet::new();
-    for queue in 0..queues {
+    for queue in queues {
         let place = Arc::clone(&places).acquire_owned().await?;
         let driver = driver.clone();
         declaring.spawn(async move {
@@ -211,6 +217,6 @@ fn leads(status: &ClusterStatus, whom: impl Fn(BrokerId) -> bool) -> u64 {
     brokers.map(|broker| broker.leads).sum()
 }
 
-fn name(queue: u32) -> String {
+pub fn name(queue: u32) -> String {
     format!("q{queue:05}")
 }
