@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Draws a flame graph of the three brokers under one workload of ./compare.sh, by perf's software clock.
 #
-#   bench/profile.sh WORKLOAD [FILE.svg]      such as 1k, 64-queues, single; to target/bench/WORKLOAD-flames.svg unless told
+#   bench/profile.sh WORKLOAD [FILE.svg]      such as 1k, 50-queues, single; to target/bench/WORKLOAD-flames.svg unless told
 #
 # It needs perf, and the right to use it: root, or kernel.perf_event_paranoid at 1 or below. It installs inferno, which draws.
 set -euo pipefail

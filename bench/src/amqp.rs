@@ -3,8 +3,8 @@
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use anyhow::{Result, anyhow, bail};
-use bellwether_amqp::{Field, Table};
+use anyhow::{Context as _, Result, anyhow, bail};
+use bellwether_amqp::{Field, Method, Table};
 use bellwether_integration_tests::amqp::{
     Confirm, Connection, Endpoint, Event, PendingConfirm, Publisher, Route,
 };
@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use crate::system::{self, Queue};
+use crate::workload::{Exchange, Workload, topic_key};
 
 /// Declares a quorum queue with three replicas. On RabbitMQ, the node at `endpoint` leads it.
 pub async fn declare(endpoint: &Endpoint, queue: &str) -> Result<()> {
@@ -30,24 +31,56 @@ pub async fn delete(endpoint: &Endpoint, queue: &str) -> Result<()> {
     connection.close().await
 }
 
+/// Declares `exchange` and binds `queue` to it with each key, waiting for each reply.
+pub async fn bind(
+    endpoint: &Endpoint,
+    queue: &str,
+    exchange: Exchange,
+    keys: &[String],
+) -> Result<()> {
+    let kind = match exchange {
+        Exchange::Topic => "topic",
+        Exchange::Fanout => "fanout",
+    };
+    let mut connection = Connection::open(endpoint).await?;
+    connection.declare_exchange(exchange.name(), kind).await?;
+    for key in keys {
+        connection.bind(exchange.name(), queue, key).await?;
+    }
+    connection.close().await
+}
+
 /// Publishes persistent messages with confirms.
 pub struct Producer {
     publisher: Publisher,
+    exchange: &'static str,
+    /// The prepared routing keys, by index.
     routes: Vec<Route>,
 }
 
 impl Producer {
-    pub async fn open(endpoint: &Endpoint, queues: &[Queue], window: usize) -> Result<Producer> {
-        let routes = queues.iter().map(|queue| Route::to_queue(&queue.name)).collect();
-        Ok(Producer { publisher: Publisher::open(endpoint, window).await?, routes })
+    pub async fn open(
+        endpoint: &Endpoint,
+        queues: &[Queue],
+        workload: &Workload,
+    ) -> Result<Producer> {
+        let exchange = workload.exchange().map_or("", Exchange::name);
+        let keys = workload.routing_keys(queues);
+        let routes = keys.iter().map(|key| Route::new(exchange, key)).collect();
+        let publisher = Publisher::open(endpoint, workload.window).await?;
+        Ok(Producer { publisher, exchange, routes })
     }
 }
 
 impl system::Producer for Producer {
     type Confirm = Acked;
 
-    async fn send(&mut self, queue: usize, body: Bytes) -> Result<Acked> {
-        Ok(Acked(self.publisher.send(&self.routes[queue], body).await?))
+    async fn send(&mut self, key: usize, body: Bytes) -> Result<Acked> {
+        let pending = match self.routes.get(key) {
+            Some(route) => self.publisher.send(route, body).await?,
+            None => self.publisher.send(&Route::new(self.exchange, &topic_key(key)), body).await?,
+        };
+        Ok(Acked(pending))
     }
 
     async fn close(self) -> Result<()> {
@@ -70,17 +103,23 @@ impl Future for Acked {
     }
 }
 
-/// Consumes with manual multiple-acks.
+/// Consumes with manual acks.
 pub struct Consumer {
     connection: Connection,
     last_tag: u64,
+    acked_tag: u64,
 }
 
 impl Consumer {
-    pub async fn open(endpoint: &Endpoint, queue: &Queue, prefetch: u32) -> Result<Consumer> {
+    pub async fn open(
+        endpoint: &Endpoint,
+        queue: &Queue,
+        prefetch: Option<u32>,
+    ) -> Result<Consumer> {
+        let prefetch = prefetch.context("an AMQP consumer needs a prefetch")?;
         let mut connection = Connection::open(endpoint).await?;
         connection.consume(&queue.name, u16::try_from(prefetch)?).await?;
-        Ok(Consumer { connection, last_tag: 0 })
+        Ok(Consumer { connection, last_tag: 0, acked_tag: 0 })
     }
 }
 
@@ -97,7 +136,9 @@ impl system::Consumer for Consumer {
     }
 
     async fn acknowledge(&mut self) -> Result<()> {
-        self.connection.ack_up_to(self.last_tag);
+        let multiple = self.last_tag - self.acked_tag > 1;
+        self.connection.send(&Method::BasicAck { delivery_tag: self.last_tag, multiple });
+        self.acked_tag = self.last_tag;
         self.connection.transport().flush().await
     }
 

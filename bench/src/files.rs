@@ -60,17 +60,12 @@ fn measure(
         written.iter().map(|syncs| syncs.len() * together as u64).min().context("three files")?;
     Ok(Figures {
         messages,
-        duplicates: 0,
         seconds: took,
         messages_per_second: messages as f64 / took,
         asked_per_second: per_second,
-        in_per_second: None,
-        out_per_second: None,
         confirm_ms: Latency::of(&syncs),
         arrival_ms: Latency::of(&syncs),
-        servers_cpu_us: 0.0,
-        load_cpu_us: 0.0,
-        cores_busy: 0.0,
+        ..Figures::default()
     })
 }
 

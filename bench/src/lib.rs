@@ -1,12 +1,16 @@
-//! The same load for every system, and what becomes of the figures. Who is measured stands behind [`system::Cluster`]: the program
-//! `bellwether-compare` has a driver for each, and is built only where it is asked for.
+//! Benchmarks: the same workloads on every system, their results and their goals.
+//!
+//! Each system implements [`system::Cluster`]. The drivers are in the `bellwether-compare` binary,
+//! which is built only with the `peers` feature.
 
 pub mod amqp;
 pub mod churn;
 pub mod files;
 pub mod goals;
 pub mod load;
+pub mod measured;
 pub mod result;
+pub mod schedule;
 pub mod summary;
 pub mod system;
 pub mod table;

@@ -1,4 +1,4 @@
-//! What is written of a run: one line of JSON that says what was done and what came of it.
+//! The result of a run: one line of JSON with its parameters and its figures.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 use crate::system::System;
-use crate::workload::{ACKS_MAX, Course, REPLICAS, Workload};
+use crate::workload::{REPLICAS, Workload};
 
 /// One workload on one system, once.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -26,8 +26,6 @@ pub struct Rules {
     pub payload_bytes: usize,
     pub producers: usize,
     pub queues: usize,
-    /// Messages in a row to one queue.
-    pub in_a_row: u64,
     /// One for each queue.
     pub consumers: usize,
     /// One for each producer and each consumer.
@@ -35,9 +33,9 @@ pub struct Rules {
     pub replicas: usize,
     /// Most unconfirmed messages of a producer. Every message is confirmed.
     pub window: usize,
-    /// Most unacknowledged messages of a consumer.
-    pub prefetch: u32,
-    /// Every message is acknowledged, so many together at most.
+    /// The most unacked messages per consumer. `None` is the client's default.
+    pub prefetch: Option<u32>,
+    /// The most deliveries that one ack covers.
     pub acknowledged_together: usize,
     /// How long servers were used before their first run.
     pub warm_up_seconds: u64,
@@ -52,8 +50,8 @@ pub enum Outcome {
     Failed(String),
 }
 
-/// What was measured. Everything confirmed has arrived, or there are none.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+/// The measurements of a run in which every confirmed message arrived.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Figures {
     pub messages: u64,
     /// Messages that came twice.
@@ -70,6 +68,12 @@ pub struct Figures {
     /// Without a producer.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub out_per_second: Option<f64>,
+    /// After a cold start: the rate of the same amount on the warm cluster.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub warm_per_second: Option<f64>,
+    /// The time that each block of 500 bindings took, in order.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub bind_seconds: Vec<f64>,
     /// From when a message was due to its confirm.
     pub confirm_ms: Latency,
     /// From when a message was due to its consumer.
@@ -82,8 +86,20 @@ pub struct Figures {
     pub cores_busy: f64,
 }
 
+impl Figures {
+    /// The time that all bindings took.
+    pub fn bind_total_seconds(&self) -> Option<f64> {
+        self.bind_seconds.iter().copied().reduce(|total, block| total + block)
+    }
+
+    /// The time of the last block of bindings, relative to the first.
+    pub fn bind_slowdown(&self) -> Option<f64> {
+        Some(self.bind_seconds.last()? / self.bind_seconds.first()?)
+    }
+}
+
 /// Percentiles in milliseconds.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Latency {
     pub p50: f64,
     pub p90: f64,
@@ -119,13 +135,12 @@ impl Run {
             payload_bytes: workload.payload,
             producers: workload.producers,
             queues: workload.queues,
-            in_a_row: workload.in_a_row,
             consumers: workload.queues,
             connections: workload.producers + workload.queues,
             replicas: REPLICAS,
             window: workload.window,
             prefetch: workload.prefetch,
-            acknowledged_together: ACKS_MAX,
+            acknowledged_together: workload.acks_max(),
             warm_up_seconds: warm_up.as_secs(),
             confirmed_when: system.confirms().to_owned(),
         };
@@ -137,11 +152,5 @@ impl Run {
             Outcome::Figures(figures) => Some(figures),
             Outcome::Failed(_) => None,
         }
-    }
-
-    /// Whether its speed says how fast the system is with one producer, one queue and a payload.
-    pub fn is_of_payloads(&self) -> bool {
-        let is_top = Workload::named(&self.workload).is_ok_and(|it| it.course == Course::TopSpeed);
-        is_top && self.rules.producers == 1 && self.rules.queues == 1 && self.rules.window > 1
     }
 }

@@ -1,4 +1,4 @@
-//! What several runs come to: medians, and how Bellwether compares.
+//! The summary of several runs: medians, and ratios between Bellwether and each peer.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,13 @@ pub struct Medians {
     pub in_per_second: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub out_per_second: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warm_per_second: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bind_total_seconds: Option<f64>,
+    /// The time of the last block of bindings, relative to the first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bind_slowdown: Option<f64>,
     pub confirm_p50_ms: f64,
     pub confirm_p99_ms: f64,
     pub arrival_p50_ms: f64,
@@ -89,6 +96,9 @@ fn medians(runs: &[&Run]) -> Medians {
         messages_per_second: of(|one| one.messages_per_second),
         in_per_second: of_some(|one| one.in_per_second),
         out_per_second: of_some(|one| one.out_per_second),
+        warm_per_second: of_some(|one| one.warm_per_second),
+        bind_total_seconds: of_some(Figures::bind_total_seconds),
+        bind_slowdown: of_some(Figures::bind_slowdown),
         confirm_p50_ms: of(|one| one.confirm_ms.p50),
         confirm_p99_ms: of(|one| one.confirm_ms.p99),
         arrival_p50_ms: of(|one| one.arrival_ms.p50),
@@ -101,12 +111,13 @@ fn medians(runs: &[&Run]) -> Medians {
 }
 
 fn times(workload: &Workload, ours: &Medians, theirs: &Medians) -> Vec<Times> {
+    let ratio = |at, a: Option<f64>, b: Option<f64>| Some(Times { at, times: a? / b? });
     match workload.course {
         // With one message at a time the speed is the latency, the other way round.
         Course::TopSpeed if workload.window == 1 => {
             vec![Times { at: "p50", times: theirs.confirm_p50_ms / ours.confirm_p50_ms }]
         }
-        Course::TopSpeed => {
+        Course::TopSpeed | Course::Drain | Course::ColdStart { .. } => {
             vec![Times {
                 at: "speed",
                 times: ours.messages_per_second / theirs.messages_per_second,
@@ -114,10 +125,10 @@ fn times(workload: &Workload, ours: &Medians, theirs: &Medians) -> Vec<Times> {
         }
         // Each at a rate of its own.
         Course::HalfSpeed => Vec::new(),
+        Course::Bind => {
+            Vec::from_iter(ratio("speed", theirs.bind_total_seconds, ours.bind_total_seconds))
+        }
         Course::FillThenDrain => {
-            let ratio = |at, ours: Option<f64>, theirs: Option<f64>| {
-                Some(Times { at, times: ours? / theirs? })
-            };
             let ratios = [
                 ratio("in", ours.in_per_second, theirs.in_per_second),
                 ratio("out", ours.out_per_second, theirs.out_per_second),
@@ -148,20 +159,8 @@ mod tests {
 
     fn run(workload: &str, system: System, speed: f64) -> Run {
         let latency = Latency { p50: 1e3 / speed, p90: 0.0, p99: 0.0, p999: 0.0, max: 0.0 };
-        let figures = Figures {
-            messages: 1,
-            duplicates: 0,
-            seconds: 1.0,
-            messages_per_second: speed,
-            asked_per_second: None,
-            in_per_second: None,
-            out_per_second: None,
-            confirm_ms: latency,
-            arrival_ms: latency,
-            servers_cpu_us: 1.0,
-            load_cpu_us: 1.0,
-            cores_busy: 1.0,
-        };
+        let figures =
+            Figures { messages_per_second: speed, confirm_ms: latency, ..Figures::default() };
         let workload = Workload::named(workload).unwrap();
         Run::new(workload, Duration::ZERO, system, "1".to_owned(), Outcome::Figures(figures))
     }

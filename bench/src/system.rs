@@ -1,15 +1,16 @@
-//! The systems that are compared, and what a load wants of each: a cluster of three servers on this machine, queues, producers and consumers.
+//! The systems under test, and the interface through which a workload drives each of them.
 
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use bytes::Bytes;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+use tokio_util::sync::CancellationToken;
 
-use crate::workload::REPLICAS;
+use crate::workload::{Exchange, REPLICAS, Workload};
 
-/// Who is measured.
+/// A system under test.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize, Deserialize,
 )]
@@ -25,13 +26,17 @@ pub enum System {
     RabbitMq,
     /// NATS JetStream with `sync_interval: always`
     NatsSyncing,
-    /// NATS JetStream as it comes
+    /// NATS JetStream with default settings
     Nats,
     /// Three plain files, written and synced at once: what the disk gives at best
     Files,
 }
 
 impl System {
+    /// The systems that have a column in the goal tables.
+    pub const WITH_GOALS: [System; 3] =
+        [System::Bellwether, System::BellwetherAmqp, System::RabbitMq];
+
     pub fn name(self) -> &'static str {
         match self {
             System::Bellwether => "Bellwether",
@@ -39,7 +44,7 @@ impl System {
             System::RabbitMq => "RabbitMQ",
             System::NatsSyncing => "NATS, syncing",
             System::Nats => "NATS, default",
-            System::Files => "three plain files",
+            System::Files => "Three plain files",
         }
     }
 
@@ -81,16 +86,19 @@ pub trait Cluster: Sized {
 
     async fn delete(&self, queue: &Queue) -> Result<()>;
 
-    /// The producer of this number, on a connection of its own, for these queues.
+    /// Declares `exchange` and binds `queue` to it with each key, waiting for each reply.
+    async fn bind(&self, queue: &Queue, exchange: Exchange, keys: &[String]) -> Result<()>;
+
+    /// The workload's producer with this number, on its own connection.
     async fn producer(
         &self,
         number: usize,
         queues: &[Queue],
-        window: usize,
+        workload: &Workload,
     ) -> Result<Self::Producer>;
 
-    /// A consumer on a connection of its own.
-    async fn consumer(&self, queue: &Queue, prefetch: u32) -> Result<Self::Consumer>;
+    /// A consumer on its own connection. `None` is the client's default prefetch.
+    async fn consumer(&self, queue: &Queue, prefetch: Option<u32>) -> Result<Self::Consumer>;
 }
 
 /// A queue of one run.
@@ -115,10 +123,10 @@ pub trait Producer: Send + 'static {
     /// Ready when the message is confirmed. An error: it was not, or nobody knows.
     type Confirm: Future<Output = Result<()>> + Send + Unpin + 'static;
 
-    /// Sends to the queue of this number.
+    /// Publishes with the routing key of this index (see [`Workload::routing_keys`]).
     fn send(
         &mut self,
-        queue: usize,
+        key: usize,
         body: Bytes,
     ) -> impl Future<Output = Result<Self::Confirm>> + Send;
 
@@ -126,7 +134,7 @@ pub trait Producer: Send + 'static {
     fn close(self) -> impl Future<Output = Result<()>> + Send;
 }
 
-pub trait Consumer: Send + 'static {
+pub trait Consumer: Sized + Send + 'static {
     /// Waits for a message, and takes what else has arrived: `most` at most. Loses nothing when it is dropped before it is ready.
     fn take(
         &mut self,
@@ -137,6 +145,15 @@ pub trait Consumer: Send + 'static {
     /// Acknowledges everything taken, in one go.
     fn acknowledge(&mut self) -> impl Future<Output = Result<()>> + Send;
 
-    /// Waits until the last acknowledgement is done, as far as the system tells, and ends it.
+    /// Waits for the last ack's outcome, if the system reports it, and disconnects.
     fn close(self) -> impl Future<Output = Result<()>> + Send;
+
+    /// Passes each body to `handler` through the client's own consume loop, until `stop`.
+    fn run_worker(
+        self,
+        _handler: impl FnMut(&[u8]) + Send,
+        _stop: CancellationToken,
+    ) -> impl Future<Output = Result<()>> + Send {
+        async { bail!("this client has no worker API") }
+    }
 }

@@ -1,187 +1,187 @@
-//! What every system is given to do: the same for each, and written into every result.
+//! Workloads: the parameters of a load. They are the same for every system.
+
+mod catalog;
 
 use std::fmt;
+use std::time::Duration;
 
-/// Deliveries that a consumer acknowledges together, at most: as many as have arrived when it looks.
+pub use self::catalog::{ONE_KIB, WORKLOADS};
+use crate::system::{Queue, System};
+
+/// The most deliveries that a consumer acks together.
 pub const ACKS_MAX: usize = 500;
 
-/// Copies of every queue.
+/// Replicas of every queue.
 pub const REPLICAS: usize = 3;
 
-/// A load. Producers send to all queues in turn; each queue has one consumer. Every producer and every consumer has a connection of its own.
+/// A load. Each queue has one consumer, and every producer and consumer has its own connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Workload {
     pub name: &'static str,
     pub what: &'static str,
-    /// Bytes of a message.
+    /// Bytes per message.
     pub payload: usize,
     pub producers: usize,
     pub queues: usize,
-    /// Messages in a row that a producer sends to a queue before it is the turn of the next.
-    pub in_a_row: u64,
-    /// Most unconfirmed messages of a producer.
+    pub routing: Routing,
+    /// The most unconfirmed messages per producer.
     pub window: usize,
-    /// Most unacknowledged messages of a consumer.
-    pub prefetch: u32,
+    /// The most unacked messages per consumer. `None` leaves the native client's default.
+    pub prefetch: Option<u32>,
+    pub acks: Acks,
     pub course: Course,
-    /// Says only how Bellwether bears more of something: its peers get it if it is asked for by name.
-    pub is_ours: bool,
+    /// The workload whose rate this one's is compared with.
+    pub baseline: Option<&'static str>,
+    /// Systems that are too slow to run it unless it is requested by name.
+    pub skipped_on: &'static [System],
 }
 
-/// How a load goes.
+/// How messages reach the queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Routing {
+    /// Through the default exchange, to each queue in rotation.
+    RoundRobin,
+    /// Through a topic exchange to one queue, with this many routing keys in rotation.
+    Topic { keys: usize },
+    /// The same with a new routing key for every message.
+    TopicNewKeys,
+    /// Through a fanout exchange to every queue.
+    Fanout,
+}
+
+/// How a consumer acks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acks {
+    /// One ack for all deliveries that have arrived, up to [`ACKS_MAX`].
+    Batched,
+    /// One ack per message, without waiting for its outcome.
+    Each,
+    /// Through the native client's `Worker`, which runs a handler per message.
+    Worker,
+}
+
+/// The phases of a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Course {
-    /// As fast as the windows let it, for a time.
+    /// As fast as the windows allow, for a fixed time.
     TopSpeed,
-    /// First so, then for the same time at half of the speed that this came to. Latencies count from when a message was due.
+    /// The same, and then half of that rate. Latency counts from when a message was due.
     HalfSpeed,
-    /// A number of messages in, without a consumer, and then out, without a producer.
+    /// Fill the queue without a consumer, then drain it without a producer.
     FillThenDrain,
+    /// The same, but only the drain is measured.
+    Drain,
+    /// Leave a new cluster `idle`, send `bytes` through it, and repeat that amount after a warm-up.
+    ColdStart { bytes: usize, idle: Duration },
+    /// Add one binding per routing key, one after another. Then check each with a message.
+    Bind,
 }
 
-const KIB: usize = 1024;
+/// An exchange that workloads share. Deleting a queue removes its bindings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exchange {
+    Topic,
+    Fanout,
+}
 
-/// The first load: the others say what they change of it.
-const ONE_KIB: Workload = Workload {
-    name: "1k",
-    what: "1 KiB, 1 producer, 1 consumer, window 1000",
-    payload: KIB,
-    producers: 1,
-    queues: 1,
-    in_a_row: 1,
-    window: 1000,
-    prefetch: 2000,
-    course: Course::TopSpeed,
-    is_ours: false,
-};
+impl Exchange {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Exchange::Topic => "bench.topic",
+            Exchange::Fanout => "bench.fanout",
+        }
+    }
+}
 
-/// All of them, in the order in which they run.
-pub const WORKLOADS: [Workload; 14] = [
-    ONE_KIB,
-    Workload {
-        name: "100b",
-        what: "100 B, window 2000",
-        payload: 100,
-        window: 2000,
-        prefetch: 4000,
-        ..ONE_KIB
-    },
-    Workload {
-        name: "16k",
-        what: "16 KiB, window 250",
-        payload: 16 * KIB,
-        window: 250,
-        prefetch: 500,
-        ..ONE_KIB
-    },
-    Workload {
-        name: "64k",
-        what: "64 KiB, window 100",
-        payload: 64 * KIB,
-        window: 100,
-        prefetch: 200,
-        ..ONE_KIB
-    },
-    Workload {
-        name: "10-queues",
-        what: "1 KiB, 10 queues, 4 producers of window 1000, 10 consumers",
-        queues: 10,
-        producers: 4,
-        ..ONE_KIB
-    },
-    Workload {
-        name: "50-queues",
-        what: "1 KiB, 50 queues, 4 producers of window 1000, 50 consumers",
-        queues: 50,
-        producers: 4,
-        ..ONE_KIB
-    },
-    Workload {
-        name: "64-queues",
-        what: "1 KiB, 64 queues, 4 producers of window 1000, 64 consumers",
-        queues: 64,
-        producers: 4,
-        is_ours: true,
-        ..ONE_KIB
-    },
-    Workload {
-        name: "1024-queues",
-        what: "1 KiB, 1,024 queues, 4 producers of window 1000, 1,024 consumers",
-        queues: 1024,
-        producers: 4,
-        is_ours: true,
-        ..ONE_KIB
-    },
-    // Beside the two before, these tell what many queues cost from what messages cost that travel alone.
-    Workload {
-        name: "64-queues-rows",
-        what: "1 KiB, 64 queues, the same with 32 in a row to each",
-        queues: 64,
-        in_a_row: 32,
-        producers: 4,
-        is_ours: true,
-        ..ONE_KIB
-    },
-    Workload {
-        name: "1024-queues-rows",
-        what: "1 KiB, 1,024 queues, the same with 32 in a row to each",
-        queues: 1024,
-        in_a_row: 32,
-        producers: 4,
-        is_ours: true,
-        ..ONE_KIB
-    },
-    Workload { name: "single", what: "1 KiB, one message at a time", window: 1, ..ONE_KIB },
-    Workload {
-        name: "half-speed",
-        what: "1 KiB at half of the top speed, fixed",
-        // The rate bounds it; a window that did would hide how long messages wait.
-        window: 100_000,
-        course: Course::HalfSpeed,
-        ..ONE_KIB
-    },
-    Workload {
-        name: "backlog",
-        what: "1 KiB, a million in first (or what 60 s take), then out",
-        course: Course::FillThenDrain,
-        ..ONE_KIB
-    },
-    Workload {
-        name: "1000-connections",
-        what: "100 B, 1,000 producers of window 100, 1 consumer",
-        payload: 100,
-        producers: 1000,
-        window: 100,
-        prefetch: 4000,
-        ..ONE_KIB
-    },
-];
+/// The binding key that matches every [`topic_key`].
+pub const TOPIC_PATTERN: &str = "order.*.created";
+
+/// The routing key with this index in a topic workload.
+#[must_use]
+pub fn topic_key(index: usize) -> String {
+    format!("order.{index}.created")
+}
 
 impl Workload {
-    /// The one of this name.
+    /// Looks up a workload. The error lists the valid names.
     pub fn named(name: &str) -> Result<Workload, String> {
         let found = WORKLOADS.iter().find(|workload| workload.name == name);
         found.copied().ok_or_else(|| {
             let names: Vec<&str> = WORKLOADS.iter().map(|workload| workload.name).collect();
-            format!("there is no such workload; there are {}", names.join(", "))
+            format!("unknown workload; choose from {}", names.join(", "))
         })
     }
 
-    /// The queue that the producer of this number sends its `message` to, and the number of the message among those that it sends there.
-    pub fn place(&self, producer: usize, message: u64) -> (usize, u64) {
-        let (queues, row) = (self.queues as u64, message / self.in_a_row);
-        let number = row / queues * self.in_a_row + message % self.in_a_row;
-        (((producer as u64 + row) % queues) as usize, number)
+    /// Whether `system` is able to run this workload.
+    pub fn runs_on(&self, system: System) -> bool {
+        let is_basic = self.routing == Routing::RoundRobin && self.acks == Acks::Batched;
+        let is_timed = matches!(self.course, Course::TopSpeed | Course::HalfSpeed);
+        match system {
+            System::Bellwether => true,
+            System::BellwetherAmqp | System::RabbitMq => self.acks != Acks::Worker,
+            System::NatsSyncing | System::Nats => {
+                is_basic && (is_timed || self.course == Course::FillThenDrain)
+            }
+            // Smaller messages do not load the disk.
+            System::Files => is_basic && is_timed && self.queues == 1 && self.payload >= 1024,
+        }
     }
 
-    /// How many of its first `sent` messages the producer has sent to this queue.
-    pub fn share(&self, producer: usize, sent: u64, queue: usize) -> u64 {
+    /// The exchange to publish to, or `None` for the default exchange.
+    pub fn exchange(&self) -> Option<Exchange> {
+        match self.routing {
+            Routing::RoundRobin => None,
+            Routing::Topic { .. } | Routing::TopicNewKeys => Some(Exchange::Topic),
+            Routing::Fanout => Some(Exchange::Fanout),
+        }
+    }
+
+    /// The routing keys that a producer can prepare, by index. A higher index is a [`topic_key`].
+    pub fn routing_keys(&self, queues: &[Queue]) -> Vec<String> {
+        match self.routing {
+            Routing::RoundRobin => queues.iter().map(|queue| queue.name.clone()).collect(),
+            Routing::Topic { keys } => (0..keys).map(topic_key).collect(),
+            Routing::TopicNewKeys | Routing::Fanout => vec![topic_key(0)],
+        }
+    }
+
+    /// For a producer's `message`-th message: the index of its routing key, and its sequence number
+    /// among that producer's messages in its queue.
+    pub fn place(&self, producer: usize, message: u64) -> (usize, u64) {
         let queues = self.queues as u64;
-        let round = queues * self.in_a_row;
-        let (all, rest) = (sent / round * self.in_a_row, sent % round);
-        // Those of the last, unfinished turn go to the queues from `producer` on.
-        let turn = (queue as u64 + queues - producer as u64 % queues) % queues;
-        all + rest.saturating_sub(turn * self.in_a_row).min(self.in_a_row)
+        match self.routing {
+            Routing::RoundRobin => {
+                (((producer as u64 + message) % queues) as usize, message / queues)
+            }
+            Routing::Topic { keys } => (message as usize % keys, message),
+            Routing::TopicNewKeys => (message as usize, message),
+            Routing::Fanout => (0, message),
+        }
+    }
+
+    /// How many of a producer's first `sent` messages go to `queue`.
+    pub fn share(&self, producer: usize, sent: u64, queue: usize) -> u64 {
+        if self.routing != Routing::RoundRobin {
+            return sent;
+        }
+        let queues = self.queues as u64;
+        // The last, incomplete rotation starts at queue `producer`.
+        let position = (queue as u64 + queues - producer as u64 % queues) % queues;
+        sent / queues + u64::from(position < sent % queues)
+    }
+
+    /// How many deliveries `sent` messages cause.
+    pub fn deliveries(&self, sent: u64) -> u64 {
+        if self.routing == Routing::Fanout { sent * self.queues as u64 } else { sent }
+    }
+
+    /// The most deliveries that a consumer acks together.
+    pub fn acks_max(&self) -> usize {
+        match self.acks {
+            Acks::Batched => ACKS_MAX,
+            Acks::Each | Acks::Worker => 1,
+        }
     }
 }
 
@@ -196,11 +196,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_queue_is_to_get_is_what_is_sent_there() {
-        for (queues, in_a_row, sent) in
-            [(1, 1, 7), (10, 1, 0), (10, 1, 3), (10, 1, 27), (50, 1, 1234), (10, 32, 1234)]
-        {
-            let workload = Workload { queues, in_a_row, ..ONE_KIB };
+    fn a_queue_expects_exactly_the_messages_sent_to_it() {
+        for (queues, sent) in [(1, 7), (10, 0), (10, 3), (10, 27), (50, 1234)] {
+            let workload = Workload { queues, ..ONE_KIB };
             for producer in [0, 1, 3, 57] {
                 let mut counts = vec![0; queues];
                 for message in 0..sent {
@@ -213,5 +211,19 @@ mod tests {
                 assert_eq!(shares, counts);
             }
         }
+    }
+
+    #[test]
+    fn topic_keys_rotate_or_never_repeat() {
+        let place = |name, message| Workload::named(name).unwrap().place(0, message);
+        assert_eq!(place("topic-1-key", 205), (0, 205));
+        assert_eq!(place("topic-100-keys", 205), (5, 205));
+        assert_eq!(place("topic-new-keys", 205), (205, 205));
+    }
+
+    #[test]
+    fn every_queue_of_a_fanout_expects_every_message() {
+        let fanout = Workload::named("fanout-10").unwrap();
+        assert_eq!((fanout.share(0, 7, 9), fanout.deliveries(7)), (7, 70));
     }
 }

@@ -1,4 +1,4 @@
-//! A consumer: takes what comes, acknowledges it together, and takes note of it.
+//! A consumer: receives and acks messages, and records which ones arrived and when.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::body::{Tally, stamp};
 use super::{histogram, micros};
 use crate::system::Consumer;
-use crate::workload::ACKS_MAX;
+use crate::workload::{Acks, Workload};
 
 /// What all consumers together have got.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +22,7 @@ pub struct Arrivals {
     pub over: CancellationToken,
 }
 
-/// What a consumer came to.
+/// What one consumer received.
 #[derive(Debug)]
 pub struct Consumed {
     pub tally: Tally,
@@ -30,29 +30,57 @@ pub struct Consumed {
     pub latency: Histogram<u64>,
 }
 
-/// Takes messages until there are no more.
+impl Consumed {
+    /// Records a delivery. Returns 1 for a new message and 0 for a duplicate.
+    fn record(&mut self, body: &[u8], now_micros: u64) -> Result<u64> {
+        let stamp = stamp(body)?;
+        self.latency.record(now_micros.saturating_sub(stamp.due_micros).max(1))?;
+        Ok(u64::from(self.tally.note(stamp.producer, stamp.number)))
+    }
+}
+
+/// Consumes until `arrivals.over` is cancelled.
 pub async fn consume<C: Consumer>(
     mut consumer: C,
+    workload: Workload,
     arrivals: Arrivals,
     begun: Instant,
 ) -> Result<Consumed> {
+    if workload.acks == Acks::Worker {
+        return consume_with_worker(consumer, arrivals, begun).await;
+    }
     let mut consumed = Consumed { tally: Tally::default(), latency: histogram() };
-    let mut bodies = Vec::with_capacity(ACKS_MAX);
+    let mut bodies = Vec::with_capacity(workload.acks_max());
     loop {
         tokio::select! {
-            taken = consumer.take(ACKS_MAX, &mut bodies) => taken?,
+            taken = consumer.take(workload.acks_max(), &mut bodies) => taken?,
             () = arrivals.over.cancelled() => break,
         }
         let now = micros(begun.elapsed());
-        let mut new = 0;
-        for body in bodies.drain(..) {
-            let stamp = stamp(&body)?;
-            consumed.latency.record(now.saturating_sub(stamp.due_micros).max(1))?;
-            new += u64::from(consumed.tally.note(stamp.producer, stamp.number));
-        }
+        let new = bodies.drain(..).map(|body| consumed.record(&body, now)).sum::<Result<u64>>()?;
         consumer.acknowledge().await?;
         arrivals.messages.fetch_add(new, Relaxed);
     }
     consumer.close().await?;
     Ok(consumed)
+}
+
+async fn consume_with_worker<C: Consumer>(
+    consumer: C,
+    arrivals: Arrivals,
+    begun: Instant,
+) -> Result<Consumed> {
+    let mut consumed = Consumed { tally: Tally::default(), latency: histogram() };
+    let (stop, mut failure) = (arrivals.over.child_token(), None);
+    let handler = |body: &[u8]| match consumed.record(body, micros(begun.elapsed())) {
+        Ok(new) => {
+            arrivals.messages.fetch_add(new, Relaxed);
+        }
+        Err(error) => {
+            failure = Some(error);
+            stop.cancel();
+        }
+    };
+    consumer.run_worker(handler, stop.clone()).await?;
+    failure.map_or(Ok(consumed), Err)
 }

@@ -89,10 +89,10 @@ pub async fn produce<P: Producer>(
         match pace.next(sent, begun) {
             Due::Never => break,
             Due::Since(due) => {
-                let (queue, place) = workload.place(number, sent);
+                let (key, place) = workload.place(number, sent);
                 let due_micros = micros(due - begun);
                 let stamp = Stamp { producer: number, number: place, due_micros };
-                let confirm = producer.send(queue, bodies.stamped(stamp)).await?;
+                let confirm = producer.send(key, bodies.stamped(stamp)).await?;
                 unconfirmed.waiting.push_back((confirm, due));
                 sent += 1;
             }

@@ -2,12 +2,19 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bellwether_bench::system::{self, Queue, System};
-use bellwether_client::{Client, Consumer, Delivery, Message, Producer, Receipt, Settled};
+use bellwether_bench::workload::{Exchange, Workload, topic_key};
+use bellwether_client::{
+    Client, Consumer, Delivery, ExchangeKind, Message, Producer, Receipt, Settled, Verdict,
+};
 use bellwether_integration_tests::cluster::Cluster;
 use bytes::Bytes;
 use futures::FutureExt;
+use tokio_util::sync::CancellationToken;
+
+/// The concurrency of a worker, as in the README.
+const HANDLERS: usize = 16;
 
 /// The running brokers and their ensemble.
 pub struct Bellwether {
@@ -50,28 +57,46 @@ impl system::Cluster for Bellwether {
         Ok(self.client.delete(&queue.name).await?)
     }
 
-    async fn producer(&self, _: usize, queues: &[Queue], window: usize) -> Result<Sending> {
+    async fn bind(&self, queue: &Queue, exchange: Exchange, keys: &[String]) -> Result<()> {
+        let kind = match exchange {
+            Exchange::Topic => ExchangeKind::Topic,
+            Exchange::Fanout => ExchangeKind::Fanout,
+        };
+        self.client.declare_exchange(exchange.name(), kind).await?;
+        for key in keys {
+            self.client.bind(exchange.name(), &queue.name, key).await?;
+        }
+        Ok(())
+    }
+
+    async fn producer(&self, _: usize, queues: &[Queue], workload: &Workload) -> Result<Sending> {
         let client = Client::connect(self.cluster.addresses()).await?;
-        let home = queues.first().context("a producer has a queue")?;
-        // Messages are what bounds the window, as with the others.
-        let producer =
-            client.producer().to_queue(&home.name).window(window).window_bytes(usize::MAX).start();
-        let producer = producer.await?;
-        let addressed = queues.iter().map(|queue| Message::default().with_key(&queue.name));
+        let keys = workload.routing_keys(queues);
+        let first = keys.first().context("a producer needs a routing key")?;
+        let producer = match workload.exchange() {
+            Some(exchange) => client.producer().exchange(exchange.name()).routing_key(first),
+            None => client.producer().to_queue(first),
+        };
+        // Only the message count limits the window, as with the other clients.
+        let producer = producer.window(workload.window).window_bytes(usize::MAX).start().await?;
+        let addressed = keys.iter().map(|key| Message::default().with_key(key));
         let addressed = addressed.collect::<Result<_, _>>()?;
         Ok(Sending { producer, addressed, _client: client })
     }
 
-    async fn consumer(&self, queue: &Queue, prefetch: u32) -> Result<Receiving> {
+    async fn consumer(&self, queue: &Queue, prefetch: Option<u32>) -> Result<Receiving> {
         let client = Client::connect(self.cluster.addresses()).await?;
-        let consumer = client.consumer(&queue.name).prefetch(prefetch).start().await?;
+        let consumer = match prefetch {
+            Some(prefetch) => client.consumer(&queue.name).prefetch(prefetch).start().await?,
+            None => client.consumer(&queue.name).start().await?,
+        };
         Ok(Receiving { consumer, taken: Vec::new(), settled: None, _client: client })
     }
 }
 
 pub struct Sending {
     producer: Producer,
-    /// A message without a body for each queue.
+    /// An empty message for each prepared routing key.
     addressed: Vec<Message>,
     _client: Client,
 }
@@ -79,10 +104,11 @@ pub struct Sending {
 impl system::Producer for Sending {
     type Confirm = Confirmed;
 
-    async fn send(&mut self, queue: usize, body: Bytes) -> Result<Confirmed> {
-        let message = match self.addressed.len() {
-            1 => Message::new(body),
-            _ => self.addressed[queue].clone().with_body(body),
+    async fn send(&mut self, key: usize, body: Bytes) -> Result<Confirmed> {
+        let message = match self.addressed.get(key) {
+            Some(_) if self.addressed.len() == 1 => Message::new(body),
+            Some(addressed) => addressed.clone().with_body(body),
+            None => Message::new(body).with_key(topic_key(key))?,
         };
         Ok(Confirmed(self.producer.send(message).await?))
     }
@@ -131,7 +157,10 @@ impl system::Consumer for Receiving {
     }
 
     async fn acknowledge(&mut self) -> Result<()> {
-        self.settled = Some(self.consumer.ack_all(self.taken.drain(..)));
+        self.settled = match self.taken.len() {
+            1 => self.taken.pop().map(Delivery::ack),
+            _ => Some(self.consumer.ack_all(self.taken.drain(..))),
+        };
         Ok(())
     }
 
@@ -140,6 +169,21 @@ impl system::Consumer for Receiving {
             settled.await?;
         }
         self.consumer.close().await;
+        Ok(())
+    }
+
+    async fn run_worker(
+        self,
+        mut handler: impl FnMut(&[u8]) + Send,
+        stop: CancellationToken,
+    ) -> Result<()> {
+        let worker = self.consumer.worker().concurrency(HANDLERS).until(stop.cancelled_owned());
+        let running = worker.run(|delivery| {
+            handler(delivery.body());
+            std::future::ready(Verdict::Ack)
+        });
+        let unconfirmed = running.await?.unconfirmed;
+        ensure!(unconfirmed == 0, "{unconfirmed} acks were not confirmed");
         Ok(())
     }
 }

@@ -7,6 +7,7 @@ use anyhow::Result;
 use bellwether_bench::amqp;
 use bellwether_bench::churn::Servers;
 use bellwether_bench::system::{self, Queue, System};
+use bellwether_bench::workload::{Exchange, Workload};
 use bellwether_integration_tests::amqp::Endpoint;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 
@@ -53,20 +54,24 @@ impl system::Cluster for BellwetherAmqp {
         amqp::delete(&self.servers.endpoints[queue.number % 3], &queue.name).await
     }
 
+    async fn bind(&self, queue: &Queue, exchange: Exchange, keys: &[String]) -> Result<()> {
+        amqp::bind(&self.servers.endpoints[0], &queue.name, exchange, keys).await
+    }
+
     async fn producer(
         &self,
         number: usize,
         queues: &[Queue],
-        window: usize,
+        workload: &Workload,
     ) -> Result<amqp::Producer> {
         let endpoint = match queues {
             [queue] => self.leader_of(queue).await?,
             _ => &self.servers.endpoints[system::home(number, queues)],
         };
-        amqp::Producer::open(endpoint, queues, window).await
+        amqp::Producer::open(endpoint, queues, workload).await
     }
 
-    async fn consumer(&self, queue: &Queue, prefetch: u32) -> Result<amqp::Consumer> {
+    async fn consumer(&self, queue: &Queue, prefetch: Option<u32>) -> Result<amqp::Consumer> {
         amqp::Consumer::open(self.leader_of(queue).await?, queue, prefetch).await
     }
 }

@@ -1,5 +1,5 @@
-//! Compares Bellwether with its peers: the same load on each, one after the other, on three servers of this machine. `compare.sh` beside
-//! this installs what it takes and starts it.
+//! Compares Bellwether with its peers: the same workloads on three local servers of each system.
+//! `bench/compare.sh` builds and starts this program.
 
 mod bellwether;
 mod bellwether_amqp;
@@ -18,6 +18,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use bellwether_bench::load::Amount;
 use bellwether_bench::result::Run;
+use bellwether_bench::schedule::Selection;
 use bellwether_bench::system::System;
 use bellwether_bench::trials::Trial;
 use bellwether_bench::workload::{WORKLOADS, Workload};
@@ -29,18 +30,18 @@ use tracing_subscriber::filter::{EnvFilter, LevelFilter};
 
 use records::Records;
 
-/// Stands in every result of `--in-memory`, so that none is taken for a real one.
-const IN_MEMORY: &str = " (BUT HERE THE DATA WERE IN MEMORY: nothing reached a disk)";
+/// Marks every result of `--in-memory`, so that none is mistaken for a real one.
+const IN_MEMORY: &str = " (DATA IN MEMORY: nothing reached a disk)";
 
-/// Measures Bellwether, RabbitMQ and NATS JetStream with the same loads, one system after the other, compares the medians, and says which
-/// goals are met.
+/// Runs the same workloads on Bellwether, RabbitMQ and NATS JetStream, one system at a time, and
+/// reports the medians and which goals are met.
 ///
-/// Each system has three servers on this machine and three replicas of every queue. Data lie in the folder for temporary files (TMPDIR),
-/// which has to be on a disk.
+/// Each system has three local servers and three replicas of every queue. Their data is stored in
+/// TMPDIR, which must be on a disk.
 #[derive(Debug, Parser)]
 #[command(name = "compare.sh", after_help = workloads())]
 struct Options {
-    /// Which systems, with commas
+    /// Systems, separated by commas
     #[arg(
         long,
         value_enum,
@@ -49,26 +50,30 @@ struct Options {
         default_value = "bellwether,bellwether-amqp,rabbitmq,nats-syncing,nats,files"
     )]
     systems: Vec<System>,
-    /// Which workloads, with commas; all of them unless you say
+    /// Workloads, separated by commas. They run in this order and may repeat. A system skips those
+    /// that it cannot run [default: all, with --baselines]
     #[arg(long, value_parser = Workload::named, value_delimiter = ',', value_name = "NAMES")]
     workloads: Vec<Workload>,
-    /// How often: every system has its turn in each round. 0: adds trials to what the folder for results holds, or only shows it
+    /// Runs each workload's baseline directly before or after it, for more precise ratios
+    #[arg(long)]
+    baselines: bool,
+    /// Rounds, in each of which every system has a turn. 0 reports the stored results, and adds any
+    /// trials to them
     #[arg(long, value_name = "N", default_value_t = 3)]
     rounds: u32,
     /// How long producers send in each run
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Seconds for which servers that were just started are used before anything is measured: files and memory that are written for the first
-    /// time are slower than they will ever be again. 1 shows a cold start
+    /// Seconds of load on a new cluster before it counts as warm
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=3600))]
     warm_up: u64,
-    /// An experiment, not a comparison: keeps all data in /dev/shm, where a sync does nothing. What gets faster by it was bound by the disk
+    /// Keeps all data in /dev/shm, where a sync is free, to show which workloads the disk limits
     #[arg(long, conflicts_with_all = ["add", "trials"])]
     in_memory: bool,
-    /// How many messages `backlog` puts in before it takes them out, if a system takes them within a minute
+    /// Messages with which `backlog` fills its queue, for at most 20 seconds
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     messages: u64,
-    /// After the rounds, what Bellwether alone is measured for: all of it, or `--trials=NAMES`, with commas
+    /// After the rounds, runs the Bellwether-only trials: all, or `--trials=NAMES` with commas
     #[arg(
         long,
         value_enum,
@@ -83,22 +88,17 @@ struct Options {
     /// cycles, declare-bind-delete cycles and the memory of an idle connection
     #[arg(long, conflicts_with = "in_memory")]
     churn: bool,
-    /// Where results go: a line for each run, the summary, and pictures
+    /// The directory for results: runs.jsonl, summary.jsonl, the tables in report.md, and charts
     #[arg(long, value_name = "FOLDER", default_value = "target/bench")]
     results: PathBuf,
-    /// Keeps the runs and trials that are in the folder for results, and counts them too
+    /// Keeps the stored runs and trials, and includes them in the report
     #[arg(long)]
     add: bool,
 }
 
 impl Options {
-    /// What a system is given to do.
-    fn workloads_of(&self, system: System) -> Vec<Workload> {
-        if !self.workloads.is_empty() {
-            return self.workloads.clone();
-        }
-        let all = WORKLOADS.into_iter();
-        all.filter(|workload| system == System::Bellwether || !workload.is_ours).collect()
+    fn selection(&self) -> Selection<'_> {
+        Selection { systems: &self.systems, workloads: &self.workloads, baselines: self.baselines }
     }
 
     fn amount(&self) -> Amount {
@@ -114,7 +114,7 @@ impl Options {
 fn workloads() -> String {
     let lines =
         WORKLOADS.iter().map(|workload| format!("  {:17} {}\n", workload.name, workload.what));
-    format!("Workloads:\n{}", lines.collect::<String>())
+    format!("Workloads (1 KiB unless stated):\n{}", lines.collect::<String>())
 }
 
 #[tokio::main]
@@ -157,20 +157,20 @@ async fn compare(options: &Options) -> Result<bool> {
     for round in 1..=options.rounds {
         for system in &options.systems {
             eprintln!("Round {round} of {}: {}", options.rounds, system.name());
-            let mut take = |mut run: Run| {
+            let mut record = |mut run: Run, took: Duration| {
                 if options.in_memory {
                     run.version += IN_MEMORY;
                 }
-                eprintln!("  {:17} {}", run.workload, show::told(&run));
+                eprintln!("  {} [{} s]", show::progress(&run), took.as_secs());
                 clean &= run.figures().is_some();
                 runs.add(run)
             };
-            let workloads = options.workloads_of(*system);
-            rounds::turn(*system, &workloads, options.amount(), &programs, &mut take).await?;
+            let schedule = options.selection().turn(*system);
+            rounds::turn(*system, &schedule, options.amount(), &programs, &mut record).await?;
         }
     }
     for trial in &options.trials {
-        eprintln!("Trial of Bellwether alone: {}", trial.name());
+        eprintln!("Trial: {}", trial.name());
         match trials::run(*trial, &options.results).await {
             Ok(report) => reports.add(report)?,
             Err(error) => {

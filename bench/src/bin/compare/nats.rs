@@ -4,14 +4,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use async_nats::jetstream::consumer::{AckPolicy, Consumer, pull};
 use async_nats::jetstream::context::{ContextBuilder, PublishAckFuture};
 use async_nats::jetstream::stream::{Config, RetentionPolicy, StorageType};
 use async_nats::jetstream::{self, Message};
 use async_nats::{Client, Subject};
 use bellwether_bench::system::{self, Queue, System};
-use bellwether_bench::workload::REPLICAS;
+use bellwether_bench::workload::{Exchange, REPLICAS, Workload};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::http;
 use bellwether_integration_tests::ports::Port;
@@ -108,16 +108,26 @@ impl system::Cluster for Nats {
         Ok(())
     }
 
-    async fn producer(&self, number: usize, queues: &[Queue], window: usize) -> Result<Sending> {
+    async fn bind(&self, _: &Queue, _: Exchange, _: &[String]) -> Result<()> {
+        bail!("NATS has no exchanges")
+    }
+
+    async fn producer(
+        &self,
+        number: usize,
+        queues: &[Queue],
+        workload: &Workload,
+    ) -> Result<Sending> {
         let server = match queues {
             [queue] => self.leader_of(queue).await?,
             _ => &self.servers[system::home(number, queues)],
         };
         let subjects = queues.iter().map(|queue| Subject::from(queue.name.as_str())).collect();
-        Ok(Sending { context: context(server.connect().await?, window), subjects })
+        Ok(Sending { context: context(server.connect().await?, workload.window), subjects })
     }
 
-    async fn consumer(&self, queue: &Queue, prefetch: u32) -> Result<Receiving> {
+    async fn consumer(&self, queue: &Queue, prefetch: Option<u32>) -> Result<Receiving> {
+        let prefetch = prefetch.context("a NATS consumer needs a prefetch")?;
         let client = self.leader_of(queue).await?.connect().await?;
         let stream = context(client.clone(), 1).get_stream(&queue.name).await?;
         // Of the same name: what it may hold is changed.

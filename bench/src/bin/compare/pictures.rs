@@ -1,4 +1,4 @@
-//! Medians as pictures: speed against payload, speed against the number of queues, and latencies at half speed.
+//! Charts of medians: throughput by message size and by queue count, and latency at half rate.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -38,27 +38,22 @@ pub fn draw(runs: &[Run], dir: &Path) -> Result<Vec<PathBuf>> {
     };
     put(
         "payload.svg",
-        medians(runs, |run| run.is_of_payloads().then_some(run.rules.payload_bytes as f64)),
+        medians(runs, &["100b", "1k", "64k"], |run| run.rules.payload_bytes),
         Words {
-            title: "One producer, one consumer: speed against payload",
-            across: "bytes of a message",
-            up: "messages a second",
+            title: "Throughput by message size (one producer, one consumer)",
+            across: "bytes per message",
+            up: "messages per second",
             legend: SeriesLabelPosition::UpperRight,
         },
         |bytes| format!("{bytes:.0}"),
     )?;
     put(
         "queues.svg",
-        medians(runs, |run| {
-            let is_so = run.rules.payload_bytes == 1024
-                && run.rules.window == 1000
-                && run.rules.in_a_row == 1;
-            (is_so && run.figures()?.in_per_second.is_none()).then_some(run.rules.queues as f64)
-        }),
+        medians(runs, &["1k", "50-queues", "1024-queues"], |run| run.rules.queues),
         Words {
-            title: "1 KiB: speed against the number of queues (one: 1 producer; more: 4)",
+            title: "Throughput by number of queues (1 KiB; 1 producer for one queue, else 4)",
             across: "queues",
-            up: "messages a second",
+            up: "messages per second",
             legend: SeriesLabelPosition::UpperRight,
         },
         |queues| format!("{queues:.0}"),
@@ -67,7 +62,7 @@ pub fn draw(runs: &[Run], dir: &Path) -> Result<Vec<PathBuf>> {
         "latency.svg",
         latencies(runs),
         Words {
-            title: "1 KiB at half of the top speed of each: time to a confirm",
+            title: "Confirm latency at half of each system's top rate (1 KiB)",
             across: "slowest share of the messages",
             up: "milliseconds",
             legend: SeriesLabelPosition::LowerRight,
@@ -77,15 +72,15 @@ pub fn draw(runs: &[Run], dir: &Path) -> Result<Vec<PathBuf>> {
     Ok(drawn)
 }
 
-/// The median speed of each system wherever `across` says that a run belongs there.
-fn medians(runs: &[Run], across: impl Fn(&Run) -> Option<f64>) -> Lines {
+/// Each system's median rate in each of `workloads`, at the horizontal position `across`.
+fn medians(runs: &[Run], workloads: &[&str], across: fn(&Run) -> usize) -> Lines {
     let mut speeds: BTreeMap<System, BTreeMap<u64, Vec<f64>>> = BTreeMap::new();
     for run in runs {
         if let Some(figures) = run.figures()
-            && let Some(at) = across(run)
+            && workloads.contains(&run.workload.as_str())
         {
             let system = speeds.entry(run.system).or_default();
-            system.entry(at as u64).or_default().push(figures.messages_per_second);
+            system.entry(across(run) as u64).or_default().push(figures.messages_per_second);
         }
     }
     let line = |points: BTreeMap<u64, Vec<f64>>| {

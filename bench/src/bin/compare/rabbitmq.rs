@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use bellwether_bench::amqp;
 use bellwether_bench::churn::Servers;
 use bellwether_bench::system::{self, Queue, System};
+use bellwether_bench::workload::{Exchange, Workload};
 use bellwether_integration_tests::amqp::{Connection, Endpoint};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::ports::Port;
@@ -73,7 +74,7 @@ impl system::Cluster for RabbitMq {
     }
 
     fn version(&self) -> String {
-        format!("RabbitMQ {}, quorum queues, settings as they come", self.version)
+        format!("RabbitMQ {}, quorum queues, default settings", self.version)
     }
 
     fn processes(&self) -> &[u32] {
@@ -88,17 +89,22 @@ impl system::Cluster for RabbitMq {
         amqp::delete(self.leader_of(queue), &queue.name).await
     }
 
+    async fn bind(&self, queue: &Queue, exchange: Exchange, keys: &[String]) -> Result<()> {
+        // The producer's node, because other nodes may apply a binding after it is confirmed.
+        amqp::bind(&self.servers.endpoints[0], &queue.name, exchange, keys).await
+    }
+
     async fn producer(
         &self,
         number: usize,
         queues: &[Queue],
-        window: usize,
+        workload: &Workload,
     ) -> Result<amqp::Producer> {
         let endpoint = &self.servers.endpoints[system::home(number, queues)];
-        amqp::Producer::open(endpoint, queues, window).await
+        amqp::Producer::open(endpoint, queues, workload).await
     }
 
-    async fn consumer(&self, queue: &Queue, prefetch: u32) -> Result<amqp::Consumer> {
+    async fn consumer(&self, queue: &Queue, prefetch: Option<u32>) -> Result<amqp::Consumer> {
         amqp::Consumer::open(self.leader_of(queue), queue, prefetch).await
     }
 }

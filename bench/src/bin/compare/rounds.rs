@@ -1,13 +1,14 @@
-//! One system's turn in a round: its cluster, every workload on it, and what became of each.
+//! One system's turn in a round: starts its cluster and runs the scheduled workloads on it.
 
 use std::path::Path;
 use std::process::Command;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use bellwether_bench::load::{self, Amount};
-use bellwether_bench::result::{Outcome, Run};
+use bellwether_bench::result::{Figures, Outcome, Run};
 use bellwether_bench::system::{Cluster, System};
-use bellwether_bench::workload::{Course, WORKLOADS, Workload};
+use bellwether_bench::workload::{Course, Workload};
 use bellwether_bench::{churn, files};
 use serde_json::Value;
 
@@ -28,32 +29,28 @@ pub fn bring(system: System, programs: &Path) -> Result<()> {
     let installed = Command::new(script).arg(programs).arg(name).status()?;
     ensure!(
         installed.success(),
-        "{} cannot be measured: what it needs is not there. --systems leaves it out",
+        "installing {} failed; leave it out with --systems",
         system.name()
     );
     Ok(())
 }
 
-/// Every workload on one system, which runs only as long. What fails is a run like others: an error is only that of `take`.
+/// Runs `schedule`, and passes each result to `record` with the time that it took, setup included.
+/// A failed run is a result too, so only `record` can fail the turn.
 pub async fn turn(
     system: System,
-    workloads: &[Workload],
+    schedule: &[(System, Workload)],
     amount: Amount,
     programs: &Path,
-    take: &mut impl FnMut(Run) -> Result<()>,
+    record: &mut impl FnMut(Run, Duration) -> Result<()>,
 ) -> Result<()> {
+    let turn = Turn { system, schedule, amount, programs };
     match system {
-        System::Bellwether => {
-            servers::<Bellwether>(system, workloads, amount, programs, take).await
-        }
-        System::BellwetherAmqp => {
-            servers::<BellwetherAmqp>(system, workloads, amount, programs, take).await
-        }
-        System::RabbitMq => servers::<RabbitMq>(system, workloads, amount, programs, take).await,
-        System::NatsSyncing | System::Nats => {
-            servers::<Nats>(system, workloads, amount, programs, take).await
-        }
-        System::Files => plain_files(workloads, amount, take),
+        // Plain files never start a cluster, so its type does not matter.
+        System::Bellwether | System::Files => turn.run::<Bellwether>(record).await,
+        System::BellwetherAmqp => turn.run::<BellwetherAmqp>(record).await,
+        System::RabbitMq => turn.run::<RabbitMq>(record).await,
+        System::NatsSyncing | System::Nats => turn.run::<Nats>(record).await,
     }
 }
 
@@ -72,72 +69,82 @@ pub async fn churn(system: System, amount: Amount, programs: &Path) -> Result<Op
     }
 }
 
-async fn servers<C: Cluster>(
+struct Turn<'a> {
     system: System,
-    workloads: &[Workload],
+    schedule: &'a [(System, Workload)],
     amount: Amount,
-    programs: &Path,
-    take: &mut impl FnMut(Run) -> Result<()>,
-) -> Result<()> {
-    let mut running: Option<C> = None;
-    for (at, workload) in workloads.iter().enumerate() {
-        let cluster = match &running {
-            Some(cluster) => cluster,
-            None => match started(system, programs, amount).await {
-                Ok(cluster) => running.insert(cluster),
-                // Nor will it for the next workload: the others have their turn, and this one its next round.
-                Err(error) => {
-                    let failed = Outcome::Failed(format!("{error:#}"));
-                    return workloads[at..].iter().try_for_each(|workload| {
-                        take(Run::new(
-                            *workload,
-                            amount.warm_up,
-                            system,
-                            String::new(),
-                            failed.clone(),
-                        ))
-                    });
-                }
-            },
+    programs: &'a Path,
+}
+
+/// The cluster of a turn.
+enum Servers<C> {
+    Stopped,
+    Running(C),
+    /// It did not start, for this reason. The turn does not try again.
+    Broken(String),
+}
+
+impl Turn<'_> {
+    async fn run<C: Cluster>(
+        &self,
+        record: &mut impl FnMut(Run, Duration) -> Result<()>,
+    ) -> Result<()> {
+        let mut servers = Servers::<C>::Stopped;
+        for &(system, workload) in self.schedule {
+            let begun = Instant::now();
+            let (version, figures) = if system == System::Files {
+                (String::new(), files::write(workload, self.amount.time))
+            } else {
+                self.measure(&mut servers, workload).await
+            };
+            let outcome = match figures {
+                Ok(figures) => Outcome::Figures(figures),
+                Err(error) => Outcome::Failed(format!("{error:#}")),
+            };
+            let run = Run::new(workload, self.amount.warm_up, system, version, outcome);
+            record(run, begun.elapsed())?;
+        }
+        Ok(())
+    }
+
+    /// Runs a workload, after starting a cluster if necessary. Also returns the server version.
+    async fn measure<C: Cluster>(
+        &self,
+        servers: &mut Servers<C>,
+        workload: Workload,
+    ) -> (String, Result<Figures>) {
+        let is_cold = matches!(workload.course, Course::ColdStart { .. });
+        let started = match std::mem::replace(servers, Servers::Stopped) {
+            Servers::Running(cluster) if !is_cold => Ok(cluster),
+            Servers::Running(warm) => {
+                drop(warm);
+                self.start(is_cold).await
+            }
+            Servers::Stopped => self.start(is_cold).await,
+            Servers::Broken(reason) => Err(anyhow!(reason)),
         };
-        let version = cluster.version();
-        let outcome = match load::run(cluster, *workload, amount).await {
-            Ok(figures) => Outcome::Figures(figures),
+        let cluster = match started {
+            Ok(cluster) => cluster,
             Err(error) => {
-                // What a failed run has left behind is not to disturb the next one.
-                running = None;
-                Outcome::Failed(format!("{error:#}"))
+                *servers = Servers::Broken(format!("{error:#}"));
+                return (String::new(), Err(error));
             }
         };
-        take(Run::new(*workload, amount.warm_up, system, version, outcome))?;
+        let (version, figures) =
+            (cluster.version(), load::run(&cluster, workload, self.amount).await);
+        // The leftovers of a failed run must not disturb the next one.
+        if figures.is_ok() {
+            *servers = Servers::Running(cluster);
+        }
+        (version, figures)
     }
-    Ok(())
-}
 
-/// A cluster that is warmed up.
-async fn started<C: Cluster>(system: System, programs: &Path, amount: Amount) -> Result<C> {
-    let cluster = C::start(system, programs).await;
-    let cluster = cluster.with_context(|| format!("starting {}", system.name()))?;
-    let warmed = load::run(&cluster, WORKLOADS[0], Amount { time: amount.warm_up, ..amount }).await;
-    warmed.with_context(|| format!("warming {} up", system.name()))?;
-    Ok(cluster)
-}
-
-/// What the disk gives where payloads are large enough to ask it, and how long it takes for a single message.
-fn plain_files(
-    workloads: &[Workload],
-    amount: Amount,
-    take: &mut impl FnMut(Run) -> Result<()>,
-) -> Result<()> {
-    let asks_the_disk = |workload: &&Workload| {
-        workload.payload >= 1024 && workload.queues == 1 && workload.course != Course::FillThenDrain
-    };
-    for workload in workloads.iter().filter(asks_the_disk) {
-        let outcome = match files::write(*workload, amount.time) {
-            Ok(figures) => Outcome::Figures(figures),
-            Err(error) => Outcome::Failed(format!("{error:#}")),
-        };
-        take(Run::new(*workload, amount.warm_up, System::Files, String::new(), outcome))?;
+    async fn start<C: Cluster>(&self, is_cold: bool) -> Result<C> {
+        let cluster = C::start(self.system, self.programs).await;
+        let cluster = cluster.with_context(|| format!("starting {}", self.system.name()))?;
+        if !is_cold {
+            load::warm_up(&cluster, self.amount).await?;
+        }
+        Ok(cluster)
     }
-    Ok(())
 }
