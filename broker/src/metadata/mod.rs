@@ -115,6 +115,8 @@ struct Shared {
     moves_allowed: AtomicBool,
     /// Likewise for AMQP and ephemeral queues.
     amqp_allowed: AtomicBool,
+    /// See [`Catalog::allows_keyed_records`].
+    keyed_records: AtomicBool,
     ephemeral_deletes: declare::ephemeral::EphemeralDeletes,
     bind_locks: declare::bind_locks::BindLocks,
     deferred_creates: declare::deferred_create::DeferredCreates,
@@ -169,6 +171,7 @@ impl Catalog {
             ttls_allowed: AtomicBool::new(false),
             moves_allowed: AtomicBool::new(false),
             amqp_allowed: AtomicBool::new(false),
+            keyed_records: AtomicBool::new(false),
             ephemeral_deletes: declare::ephemeral::EphemeralDeletes::default(),
             bind_locks: Default::default(),
             deferred_creates: Default::default(),

@@ -166,6 +166,9 @@ pub struct ForceLeaderRequest {
 #[derive(Clone, Debug, Default)]
 pub struct LiveBrokers {
     pub brokers: Vec<BrokerRecord>,
+    /// No broker of release 0.1.0 is a member or can become one, so messages with different routing
+    /// keys may share a log record.
+    pub keyed_records: bool,
 }
 
 impl LiveBrokers {

@@ -371,7 +371,9 @@ async fn an_idle_queue_is_to_be_led_elsewhere_too_when_the_disk_here_is_full() {
     let mut full = crate::metadata::test_support::record(life(1));
     full.disk_full = true;
     let brokers = vec![full, crate::metadata::test_support::record(life(2))];
-    world.shard.handle_input(ShardInput::Brokers(Arc::new(LiveBrokers { brokers })));
+    world
+        .shard
+        .handle_input(ShardInput::Brokers(Arc::new(LiveBrokers { brokers, keyed_records: false })));
     world.shard.end_turn();
     assert_eq!(world.shard.timers.misplaced(), [QUEUE]);
 }

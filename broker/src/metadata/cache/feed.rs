@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bellwether_coordinator::records::{BrokerRecord, QueueState};
+use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_AMQP, QueueState};
 use bellwether_protocol::ids::{BrokerId, QueueId};
 
 use super::tree::{Changes, Tree};
@@ -100,6 +100,7 @@ impl Feed {
     /// states that were read earlier.
     pub async fn send_live_brokers(&self, shared: &Shared) {
         let live = Arc::new(live_brokers(&shared.tree()));
+        shared.keyed_records.store(live.keyed_records, Ordering::Release);
         shared.peers.brokers(&live);
         for shard in 0..shared.shards.shards() {
             shared.shards.send(shard, ShardInput::Brokers(Arc::clone(&live))).await;
@@ -113,9 +114,8 @@ fn has_replica_on(state: &QueueState, broker: BrokerId) -> bool {
 }
 
 fn live_brokers(tree: &Tree) -> LiveBrokers {
-    LiveBrokers {
-        brokers: tree.brokers.values().map(|record| BrokerRecord::clone(record)).collect(),
-    }
+    let brokers: Vec<_> = tree.brokers.values().map(|record| BrokerRecord::clone(record)).collect();
+    LiveBrokers { keyed_records: tree.format.guarantees(FEATURE_LEVEL_AMQP, &brokers), brokers }
 }
 
 /// Makes applied changes visible to publishers and requests.

@@ -2,6 +2,7 @@
 //! current, and the feed that sends changes to shards and peer links.
 
 pub(super) mod feed;
+mod format;
 pub(super) mod own_write;
 mod pending;
 pub(super) mod tree;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use bellwether_coordinator::coordinator::{Document, Path, Version};
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::records::{
-    BindingsRecord, BrokerRecord, ControllerRecord, DrainRecord, ExchangeRecord, NameRecord,
-    PoliciesRecord, QueueDefinition, QueueState, RecordError, StoreRecord, TombstoneRecord,
-    VirtualHostRecord,
+    BindingsRecord, BrokerRecord, ClusterRecord, ControllerRecord, DrainRecord, ExchangeRecord,
+    NameRecord, PoliciesRecord, QueueDefinition, QueueState, RecordError, StoreRecord,
+    TombstoneRecord, VirtualHostRecord,
 };
 use bellwether_protocol::client::{Binding, Destination, Drain, VirtualHostOptions};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId, StoreId};
@@ -22,6 +22,7 @@ use self::bindings::with_destination;
 pub(crate) use self::ephemeral::{document_paths, existence_path, path_cost};
 use self::load::Load;
 pub(crate) use self::load::PlacementCandidates;
+use super::format::ClusterFormat;
 use crate::metadata::declare::policies::Policies;
 use crate::metadata::declare::users::UserEntries;
 use crate::names::ephemeral::is as is_ephemeral;
@@ -61,6 +62,8 @@ pub(crate) struct Changes {
     pub routing: bool,
     pub leaders: bool,
     pub brokers: bool,
+    /// The cluster format changed, so the live brokers must be listed again.
+    pub format: bool,
     /// Queues whose definition or state changed.
     pub queues: HashSet<QueueId>,
     /// Queues whose state is missing. Their tombstones must be looked up.
@@ -107,6 +110,7 @@ pub(crate) struct Tree {
     pub former_stores: BTreeMap<BrokerId, Vec<StoreId>>,
     /// The incarnation that holds `/controller`.
     pub controller: Option<BrokerLife>,
+    pub format: ClusterFormat,
     pub users: UserEntries,
     pub policies: Policies,
     /// The virtual hosts that were added.
@@ -239,7 +243,11 @@ impl Tree {
                     None => drop(self.former_stores.remove(&broker)),
                 }
             }
-            PathKind::Cluster | PathKind::BrokerId(_) | PathKind::Settings => {}
+            PathKind::Cluster => {
+                let record = bytes.map(ClusterRecord::parse).transpose()?;
+                changes.format |= self.format.set(record.map_or(0, |record| record.format));
+            }
+            PathKind::BrokerId(_) | PathKind::Settings => {}
         }
         Ok(())
     }

@@ -319,7 +319,7 @@ impl Watcher {
     ) -> Result<(), ReadError> {
         self.resolve_missing_queues(session, &mut changes).await?;
         publish(&self.shared, &changes);
-        if self.feed.names_unknown_leader(&self.shared, &changes) {
+        if changes.format || self.feed.names_unknown_leader(&self.shared, &changes) {
             self.read_brokers(session).await?;
             self.feed.send_live_brokers(&self.shared).await;
             changes.brokers = true;
@@ -381,6 +381,7 @@ impl Watcher {
             for (path, document) in listed.iter().zip(&documents) {
                 tree.apply(path, document.as_ref(), true, &mut changes);
             }
+            tree.format.brokers_listed();
         }
         publish(&self.shared, &changes);
         Ok(())
@@ -469,8 +470,8 @@ impl Watcher {
         let dir = paths::users();
         let users = session.children(&dir).await?.iter().map(|user| dir.child(user)).collect();
         self.read_listed(session, events, users, &mut listed).await?;
-        self.read_listed(session, events, vec![paths::controller(), paths::login()], &mut listed)
-            .await?;
+        let singles = vec![paths::cluster(), paths::controller(), paths::login()];
+        self.read_listed(session, events, singles, &mut listed).await?;
         self.read_brokers(session).await?;
         listed.extend(
             self.shared.tree().brokers.keys().map(|incarnation| paths::live_broker(*incarnation)),
@@ -549,6 +550,7 @@ async fn watch(
         paths::all_deleted(),
         paths::users(),
         paths::login(),
+        paths::cluster(),
     ];
     loop {
         match session.watch(&dirs).await {

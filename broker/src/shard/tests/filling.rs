@@ -77,9 +77,10 @@ async fn publishes_are_refused_where_a_member_is_full_that_the_queue_cannot_do_w
         world.is_followed().await;
         let mut brokers = [1, 2].map(|broker| crate::metadata::test_support::record(life(broker)));
         brokers[1].disk_full = true;
-        world
-            .shard
-            .handle_input(ShardInput::Brokers(Arc::new(LiveBrokers { brokers: brokers.into() })));
+        world.shard.handle_input(ShardInput::Brokers(Arc::new(LiveBrokers {
+            brokers: brokers.into(),
+            keyed_records: false,
+        })));
         let (producer, end) = (Arc::new(Listening::default()), world.end());
         world.publishes_for(&producer, 1);
         let refusal = [(1, Some((ErrorCode::DiskFull, Outcome::NotDone)))];

@@ -378,7 +378,10 @@ impl Whole {
         let brokers = live
             .map(|incarnation| record_of(*incarnation, self.unready.contains(incarnation)))
             .collect();
-        self.mailbox.push_back(ShardInput::Brokers(Arc::new(LiveBrokers { brokers })));
+        self.mailbox.push_back(ShardInput::Brokers(Arc::new(LiveBrokers {
+            brokers,
+            keyed_records: false,
+        })));
     }
 
     /// The epoch that is served here.
