@@ -52,6 +52,7 @@ class BrokerError(Exception):
         code, outcome, message, leader = body[:4]
         super().__init__(f"{message} (code {code})")
         self.code = code
+        self.retryable = body[4] if len(body) > 4 else None  # Release 0.1.0 omits the flag.
         self.done = None if outcome == UNKNOWN else False
         self.leader = tuple(leader[:2]) if leader else None  # (broker number, "host:port")
 

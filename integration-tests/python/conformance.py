@@ -452,6 +452,7 @@ def redirects(scene):
     others = [address for broker, address in leader.brokers.items() if broker != leader.broker]
     for address in others:
         error = refused(NOT_LEADER, scene.connect(address).attach_consumer, queue)
+        expect(error.retryable is not False, "NotLeader is marked as not retryable")
         expect(error.leader is not None, "NotLeader does not name the leader")
         equal(error.leader[0], leader.broker, "the leader that was named")
 

@@ -69,6 +69,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             ),
         ),
         Request::Retire { broker } => event("retire", format!("broker {broker}")),
+        Request::FinalizeUpgrade => event("finalize the upgrade", String::new()),
         Request::ClearTaint { queue, epoch } => {
             event("clear the taint of", format!("queue {queue}, epoch {epoch}"))
         }

@@ -172,6 +172,7 @@ fn response_size(response: &Response) -> usize {
         Response::Recovered(_) => ENTRY,
         Response::Done
         | Response::Purged { .. }
+        | Response::UpgradeFinalized { .. }
         | Response::Pulled { .. }
         | Response::RelayCounts(_)
         | Response::ProducerAttached { .. } => 0,

@@ -619,6 +619,7 @@ pub(super) async fn execute(
         Request::Retire { broker } => {
             catalog.drain(broker, Some(Drain::Copies), true).await.map(done)
         }
+        Request::FinalizeUpgrade => catalog.finalize_upgrade().await,
         Request::ClearTaint { queue, epoch } => {
             catalog.clear_taint(host, &queue, epoch, rights.user_name()).await.map(done)
         }

@@ -304,6 +304,9 @@ pub enum Request {
     Accounts(AccountRequest),
     /// Checks an operation without performing it.
     DryRun(DryRun),
+    /// Raises the cluster's metadata format to the newest one, which rules out a downgrade. Refused
+    /// while an older broker is live. Administrators only.
+    FinalizeUpgrade,
 }
 
 /// Deliveries from an earlier attachment that are unsettled, or whose settle is unconfirmed.

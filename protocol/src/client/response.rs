@@ -72,6 +72,13 @@ pub enum Response {
     Browsed(Browsed),
     /// Quota usage and limits.
     Counted(Vec<Number>),
+    /// The cluster has the newest metadata format.
+    UpgradeFinalized {
+        /// The format before the request.
+        previous: u32,
+        /// The format now.
+        format: u32,
+    },
     /// The producer may publish; credit follows.
     ProducerAttached {
         /// The broker will report routes, as requested, and supports mandatory publishes.

@@ -71,6 +71,7 @@ mod response_kind {
     pub(super) const ALL_BINDINGS: u8 = 74;
     pub(super) const BROWSED: u8 = 50;
     pub(super) const COUNTED: u8 = 52;
+    pub(super) const UPGRADE_FINALIZED: u8 = 108;
     pub(super) const PLAN: u8 = 40;
     pub(super) const STUCK: u8 = 56;
     pub(super) const EXCLUSIVE: u8 = 80;
@@ -114,6 +115,9 @@ impl Wire for Response {
             Response::Users(users) => put_variant(out, kind::USERS, &[users]),
             Response::Credentials(users) => put_variant(out, kind::CREDENTIALS, &[users]),
             Response::Counted(numbers) => put_variant(out, kind::COUNTED, &[numbers]),
+            Response::UpgradeFinalized { previous, format } => {
+                put_variant(out, kind::UPGRADE_FINALIZED, &[previous, format]);
+            }
             Response::Browsed(browsed) => put_struct_variant(out, kind::BROWSED, browsed),
             Response::ProducerAttached { routes: false } => {
                 put_variant(out, kind::PRODUCER_ATTACHED, &[]);
@@ -170,6 +174,10 @@ impl Wire for Response {
             kind::USERS => Response::Users(items.next("Users.users")?),
             kind::CREDENTIALS => Response::Credentials(items.next("Credentials.users")?),
             kind::COUNTED => Response::Counted(items.next("Counted.numbers")?),
+            kind::UPGRADE_FINALIZED => Response::UpgradeFinalized {
+                previous: items.next("UpgradeFinalized.previous")?,
+                format: items.next("UpgradeFinalized.format")?,
+            },
             kind::BROWSED => Response::Browsed(items.fields()?),
             kind::PRODUCER_ATTACHED => Response::ProducerAttached {
                 routes: items.next_or_default("ProducerAttached.routes")?,

@@ -3,12 +3,36 @@
 use bytes::BytesMut;
 
 use super::put::put_uint;
-use super::{Reader, Wire, wire_struct};
+use super::{Items, Reader, Wire, put_array, wire_struct};
 use crate::error::{BrokerAddress, ErrorBody, ErrorCode, Outcome};
 use crate::frame::FrameError;
 
-wire_struct!(ErrorBody { code, outcome, message, leader });
 wire_struct!(BrokerAddress { broker, address });
+
+/// `[code, outcome, message, leader, retryable]`. The flag serves clients that have no table of
+/// codes. It follows from the code, so decoding skips it, as release 0.1.0 does.
+impl Wire for ErrorBody {
+    fn put(&self, out: &mut BytesMut) {
+        put_array(out, 5);
+        self.code.put(out);
+        self.outcome.put(out);
+        self.message.put(out);
+        self.leader.put(out);
+        self.code.is_worth_retrying().put(out);
+    }
+
+    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
+        let mut items = Items::begin(reader)?;
+        let error = ErrorBody {
+            code: items.next("ErrorBody.code")?,
+            outcome: items.next("ErrorBody.outcome")?,
+            message: items.next("ErrorBody.message")?,
+            leader: items.next("ErrorBody.leader")?,
+        };
+        items.end()?;
+        Ok(error)
+    }
+}
 
 impl Wire for ErrorCode {
     fn put(&self, out: &mut BytesMut) {

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use bellwether_protocol::client::{BrokerFrame, ClientFrame, QueueClass, QueueOptions, Request};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_protocol::{Frame, Limits};
 use bytes::{Buf, Bytes, BytesMut};
@@ -39,33 +40,52 @@ fn encoded(frame: &impl Frame) -> Bytes {
     out.freeze()
 }
 
+/// The bytes of each form of a frame, oldest first: the line `Name`, then the lines `Name+field`.
+fn forms(frame: &str) -> Vec<&'static str> {
+    let lines = GOLDEN.lines().filter_map(|line| line.split_once(": "));
+    lines.filter(|(name, _)| name.split('+').next() == Some(frame)).map(|(_, hex)| hex).collect()
+}
+
+/// Checks that each frame is written in its newest form and read in all of them. Returns the
+/// number of lines checked.
 fn keeps_its_bytes<F: Frame + PartialEq + std::fmt::Debug>(
     direction: &str,
     frames: &[(&'static str, F)],
-) {
-    let golden = golden();
+) -> usize {
+    let mut checked = 0;
     for (name, frame) in frames {
         let line = format!("{direction} {name}");
-        let now = hex(&encoded(frame));
-        let Some(expected) = golden.get(line.as_str()) else {
+        let (now, forms) = (hex(&encoded(frame)), forms(&line));
+        let Some(newest) = forms.last() else {
             panic!("golden.txt lacks this line:\n{line}: {now}");
         };
-        assert_eq!(*expected, now, "{line}: the bytes have changed");
-        let mut arrived = bytes(expected);
-        assert_eq!(arrived.get_u32() as usize, arrived.len(), "{line}: length");
-        assert_eq!(F::decode(arrived, &Limits::CLIENT).as_ref(), Ok(frame), "{line}");
+        assert_eq!(*newest, now, "{line}: the bytes have changed");
+        for form in forms {
+            let mut arrived = bytes(form);
+            assert_eq!(arrived.get_u32() as usize, arrived.len(), "{line}: length");
+            assert_eq!(F::decode(arrived, &Limits::CLIENT).as_ref(), Ok(frame), "{line}");
+            checked += 1;
+        }
     }
+    checked
 }
 
 #[test]
 fn the_bytes_of_every_frame_stay_what_they_are() {
-    keeps_its_bytes::<ClientFrame>("client", &samples::client_frames());
-    keeps_its_bytes::<BrokerFrame>("broker", &samples::broker_frames());
-    keeps_its_bytes::<PeerFrame>("peer", &samples::peer_frames());
-    let frames = samples::client_frames().len()
-        + samples::broker_frames().len()
-        + samples::peer_frames().len();
-    assert_eq!(golden().len(), frames, "golden.txt shows a frame of which there is no sample");
+    let checked = keeps_its_bytes::<ClientFrame>("client", &samples::client_frames())
+        + keeps_its_bytes::<BrokerFrame>("broker", &samples::broker_frames())
+        + keeps_its_bytes::<PeerFrame>("peer", &samples::peer_frames());
+    assert_eq!(golden().len(), checked, "golden.txt shows a frame of which there is no sample");
+}
+
+#[test]
+fn error_ends_with_the_retryable_flag_of_its_code() {
+    type Goodbye = (u8, (u16, u8, String, Option<()>, bool));
+    for code in ErrorCode::ALL {
+        let frame = encoded(&BrokerFrame::Goodbye(ErrorBody::not_done(*code, "why")));
+        let (_, (number, .., retryable)): Goodbye = rmp_serde::from_slice(&frame[4..]).unwrap();
+        assert_eq!((number, retryable), (code.number(), code.is_worth_retrying()));
+    }
 }
 
 /// What clients of before queues had classes send.

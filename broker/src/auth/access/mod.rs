@@ -203,6 +203,9 @@ impl Rights {
                 &[UserTag::Administrator, UserTag::Monitoring],
                 "view cluster settings",
             ),
+            Request::FinalizeUpgrade => {
+                self.require_tag(&[UserTag::Administrator], "finalize an upgrade")
+            }
             Request::Drain { .. } | Request::Retire { .. } => {
                 self.require_tag(&[UserTag::Administrator], "drain brokers")
             }

@@ -84,6 +84,7 @@ fn needs(request: &Request) -> Needs {
         | Request::Elections { queue: Some(_), .. } => PatternsOrTag(["", "", "q"]),
         Request::Drain { .. }
         | Request::Retire { .. }
+        | Request::FinalizeUpgrade
         | Request::ClearTaint { .. }
         | Request::ChangeSetting { .. }
         | Request::Recover(_)
@@ -160,6 +161,7 @@ fn requests() -> Vec<Request> {
         Request::ClusterStatus,
         Request::Drain { broker: BrokerId(1), drain: Some(Drain::Copies) },
         Request::Retire { broker: BrokerId(1) },
+        Request::FinalizeUpgrade,
         Request::ClearTaint { queue: q(), epoch: Epoch(1) },
         Request::ListDefinitions { after: None, limit: 1 },
         Request::Amqp(AmqpRequest::ListDeclarations { after: None }),

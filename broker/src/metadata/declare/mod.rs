@@ -20,6 +20,7 @@ pub(super) mod queues;
 pub(super) mod quotas;
 pub(super) mod scram_keys;
 pub(super) mod settings;
+mod upgrade;
 pub(super) mod users;
 pub(super) mod virtual_host_deletion;
 mod virtual_hosts;

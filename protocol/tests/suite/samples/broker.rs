@@ -332,6 +332,7 @@ fn responses() -> Vec<(&'static str, Response)> {
             "Counted",
             Response::Counted(vec![Number { of: NumberOf::Queues, used: 12, most: 100_000 }]),
         ),
+        ("UpgradeFinalized", Response::UpgradeFinalized { previous: 7, format: 8 }),
         ("ProducerAttached", Response::ProducerAttached { routes: false }),
         ("ProducerAttachedTold", Response::ProducerAttached { routes: true }),
         (
