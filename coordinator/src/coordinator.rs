@@ -95,6 +95,17 @@ impl Write {
         batches
     }
 
+    /// The document that this step changes or checks.
+    #[must_use]
+    pub fn path(&self) -> &Path {
+        match self {
+            Write::Create { path, .. }
+            | Write::Set { path, .. }
+            | Write::Delete { path, .. }
+            | Write::Check { path, .. } => path,
+        }
+    }
+
     fn bytes(&self) -> usize {
         STEP_OVERHEAD
             + match self {

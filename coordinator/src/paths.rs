@@ -12,7 +12,8 @@
 //! /queues/<hh>/<uuid>              definition
 //! /queues/<hh>/<uuid>/state        epoch, leader, ISR: by CAS only
 //! /exchanges/<vhost>/<hh>/<name>   kind
-//! /bindings/<hh>/<uuid>            all bindings of one queue
+//! /bindings/<hh>/<uuid>            the first bindings of one queue, and its page table
+//! /bindings/<hh>/<uuid>.<page>     further bindings of that queue
 //! /policies/<vhost>                all policies of a virtual host
 //! /vhosts/<vhost>                  description and tags of an added virtual host
 //! /vhost-deletions/<vhost>         empty; the virtual host is being deleted
@@ -95,7 +96,8 @@ pub enum PathKind {
     Queue(QueueId),
     QueueState(QueueId),
     Exchange(VirtualHost, ExchangeName),
-    Bindings(QueueId),
+    /// One page of a queue's bindings, with its number.
+    Bindings(QueueId, u8),
     Policies(VirtualHost),
     VirtualHost(VirtualHost),
     VirtualHostDeletion(VirtualHost),
@@ -251,9 +253,19 @@ pub fn all_bindings() -> Path {
     root("bindings")
 }
 
+/// Page 0 of a queue's bindings.
 #[must_use]
 pub fn bindings(queue: QueueId) -> Path {
     by_uuid(&all_bindings(), queue)
+}
+
+/// Any page of a queue's bindings. Pages are siblings, because an ephemeral cannot have children.
+#[must_use]
+pub fn bindings_page(queue: QueueId, page: u8) -> Path {
+    match page {
+        0 => bindings(queue),
+        page => Path(format!("{}.{page}", bindings(queue))),
+    }
 }
 
 /// The directory of policies. Its children are virtual hosts.
@@ -362,7 +374,7 @@ pub fn parse(path: &Path) -> Option<PathKind> {
         ["policies", host] => PathKind::Policies(parse_host(host)?),
         ["vhosts", host] => PathKind::VirtualHost(parse_host(host)?),
         ["vhost-deletions", host] => PathKind::VirtualHostDeletion(parse_host(host)?),
-        ["bindings", _, uuid] => PathKind::Bindings(parse_queue(uuid)?),
+        ["bindings", _, page] => parse_bindings_page(page)?,
         ["deleted", _, uuid] => PathKind::Deleted(parse_queue(uuid)?),
         _ => return None,
     };
@@ -386,7 +398,15 @@ pub fn parse_incarnation(segment: &str) -> Option<BrokerLife> {
     (broker_incarnation.to_string() == segment).then_some(broker_incarnation)
 }
 
-/// Parses the name of a child of a bucket of [`queues`], [`all_bindings`] or [`all_deleted`].
+fn parse_bindings_page(segment: &str) -> Option<PathKind> {
+    let Some((uuid, number)) = segment.split_once('.') else {
+        return Some(PathKind::Bindings(parse_queue(segment)?, 0));
+    };
+    let page = number.parse().ok().filter(|page: &u8| *page > 0 && page.to_string() == number)?;
+    Some(PathKind::Bindings(parse_queue(uuid)?, page))
+}
+
+/// Parses the name of a child of a bucket of [`queues`] or [`all_deleted`].
 #[must_use]
 pub fn parse_queue(segment: &str) -> Option<QueueId> {
     let uuid = Uuid::try_parse(segment).ok()?;
@@ -502,7 +522,8 @@ mod tests {
             (settings(), PathKind::Settings),
             (queue(id), PathKind::Queue(id)),
             (queue_state(id), PathKind::QueueState(id)),
-            (bindings(id), PathKind::Bindings(id)),
+            (bindings(id), PathKind::Bindings(id, 0)),
+            (bindings_page(id, 255), PathKind::Bindings(id, 255)),
             (policies(&host("/")), PathKind::Policies(host("/"))),
             (deleted(id), PathKind::Deleted(id)),
             (
@@ -526,6 +547,9 @@ mod tests {
             "/queues/3f/no-uuid",
             "/brokers/ids/01",
             "/brokers/live/1",
+            "/bindings/3f/3f000000-0000-4000-8000-000000000001.0",
+            "/bindings/3f/3f000000-0000-4000-8000-000000000001.01",
+            "/bindings/3f/3f000000-0000-4000-8000-000000000001.256",
             "/new",
         ];
         for path in strange.into_iter().chain(directories().iter().map(|dir| dir.0.as_str())) {

@@ -25,6 +25,8 @@ use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, Member, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
+use crate::coordinator::Version;
+
 /// Fields of a document that this version does not know. They are preserved on write.
 pub type UnknownFields = serde_json::Map<String, serde_json::Value>;
 
@@ -102,7 +104,7 @@ pub const FEATURE_LEVEL_POLICIES: u32 = 5;
 pub const FEATURE_LEVEL_MOVES: u32 = 6;
 
 /// Adds AMQP 0-9-1: relay connections, ephemeral queues, and the option values that only AMQP
-/// declarations accept.
+/// declarations accept. Also adds pages of bindings.
 pub const FEATURE_LEVEL_AMQP: u32 = 7;
 
 /// The feature level that this version supports.
@@ -214,9 +216,8 @@ pub struct QueueState {
 
 /// `/exchanges/<vhost>/<hh>/<name>`
 ///
-/// Adding a binding rewrites this document unchanged in the same multi. Its version therefore
-/// changes with every binding, so a versioned delete cannot orphan a concurrently added one. For an
-/// auto-delete exchange, removing a binding does the same.
+/// Adding the first binding from this exchange to a document rewrites this one unchanged in the
+/// same multi, so a versioned delete cannot orphan a concurrently added binding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExchangeRecord {
     pub options: ExchangeOptions,
@@ -246,14 +247,35 @@ impl From<ExchangeOptions> for ExchangeRecord {
     }
 }
 
-/// `/bindings/<hh>/<uuid>`: the bindings of one queue, absent if there are none. It is deleted in
-/// the same multi as the queue.
+/// `/bindings/<hh>/<uuid>` (page 0) and `/bindings/<hh>/<uuid>.<page>`: one page of a queue's
+/// bindings. A queue that was never bound may have none. All are deleted in the same multi as the
+/// queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BindingsRecord {
     pub bindings: Vec<Binding>,
+    /// Set in page 0 of a queue that has further pages.
+    pub pages: Option<PageTable>,
     /// Unknown fields inside individual bindings.
     pub entry_fields: UnknownEntryFields<Binding>,
     pub unknown: UnknownFields,
+}
+
+/// The pages of a queue's bindings after page 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct PageTable {
+    /// The only page that takes new bindings. It is one of the listed pages.
+    pub open: u8,
+    /// For page 1 and onwards, its version when it was last closed, or 0 if it never was.
+    pub versions: Vec<i32>,
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+impl PageTable {
+    /// The number and the listed version of each page.
+    pub fn pages(&self) -> impl Iterator<Item = (u8, Version)> {
+        (1..=u8::MAX).zip(self.versions.iter().copied().map(Version))
+    }
 }
 
 /// `/policies/<vhost>`: all policies of a virtual host, sorted by name. One document, so that they
@@ -281,9 +303,9 @@ pub struct Binding {
     pub arguments: Arguments,
 }
 
-/// Maximum size of a document that holds a queue's or an exchange's bindings: the write limit minus
-/// the write's other steps. That fits tens of thousands of bindings with short names, or 850 with
-/// the longest.
+/// Maximum size of a queue's or an exchange's bindings, encoded as one document: the write limit
+/// minus the write's other steps. That fits tens of thousands of bindings with short names, or 850
+/// with the longest.
 pub const BINDINGS_BYTES_MAX: usize = 900_000;
 
 /// Maximum number of policies per virtual host. A policy change matches every name against all of

@@ -24,7 +24,7 @@ fn round_trip(place: &PathKind, document: &[u8]) -> Vec<u8> {
         PathKind::Queue(_) => again!(QueueDefinition),
         PathKind::QueueState(_) => again!(QueueState),
         PathKind::Exchange(..) => again!(ExchangeRecord),
-        PathKind::Bindings(_) => again!(BindingsRecord),
+        PathKind::Bindings(..) => again!(BindingsRecord),
         PathKind::Deleted(_) => again!(TombstoneRecord),
         PathKind::Controller => again!(ControllerRecord),
         PathKind::Settings => again!(SettingsRecord),
@@ -88,11 +88,35 @@ fn accounts_virtual_hosts_and_policy_details_are_written_back_as_they_were() {
     }
 }
 
+/// A queue with three pages of bindings.
+const FORMAT_8_PAGES: &str = include_str!("../../fixtures/tree-format-8-pages.json");
+
+#[test]
+fn pages_of_bindings_are_written_back_as_they_were() {
+    let documents = documents(FORMAT_8_PAGES);
+    assert_eq!(documents.len(), 3);
+    for (place, document) in documents {
+        let again = round_trip(&place, document.to_string().as_bytes());
+        assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{place:?}");
+    }
+}
+
+#[test]
+fn page_table_must_list_its_open_page() {
+    for (open, pages) in [(0, 1), (2, 1), (1, 256)] {
+        let table = serde_json::json!({ "open": open, "versions": vec![0; pages] });
+        let document = serde_json::json!({ "bindings": [], "pages": table }).to_string();
+        assert!(BindingsRecord::parse(document.as_bytes()).is_err(), "{open} of {pages}");
+    }
+}
+
 /// A record that dropped unknown fields would erase newer versions' data during a rolling upgrade.
 #[test]
 fn fields_of_a_later_version_survive_in_every_document() {
-    for (place, mut document) in
-        FORMAT_1.into_iter().chain([FORMAT_8, FORMAT_8_ACCOUNTS]).flat_map(documents)
+    for (place, mut document) in FORMAT_1
+        .into_iter()
+        .chain([FORMAT_8, FORMAT_8_ACCOUNTS, FORMAT_8_PAGES])
+        .flat_map(documents)
     {
         let fields = document.as_object_mut().unwrap();
         fields.insert("later".to_owned(), serde_json::json!({ "nested": [1, { "deep": null }] }));

@@ -29,7 +29,12 @@ impl OwnWrite {
     /// read the returned paths.
     pub(super) fn apply(self, tree: &mut Tree, changes: &mut Changes) -> Result<(), Vec<Path>> {
         if self.updates_before.is_some_and(|before| before != tree.updates) {
-            return Err(self.documents.into_iter().map(|(path, _)| path).collect());
+            // The watch often loads a page of bindings before the write is answered.
+            let is_loaded = |(path, document): &(Path, Option<Document>)| {
+                document.as_ref().is_some_and(|page| tree.has_bindings_page(path, page.version))
+            };
+            let unread = self.documents.into_iter().filter(|document| !is_loaded(document));
+            return Err(unread.map(|(path, _)| path).collect());
         }
         for (path, document) in &self.documents {
             tree.apply(path, document.as_ref(), false, changes);

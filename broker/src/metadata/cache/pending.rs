@@ -37,7 +37,7 @@ impl PendingReads {
     /// Adds the path of a watch event.
     pub fn changed(&mut self, path: Path, now: Instant) {
         let may_wait = match paths::parse(&path) {
-            Some(PathKind::Queue(id) | PathKind::Bindings(id)) => ephemeral::is(id),
+            Some(PathKind::Queue(id) | PathKind::Bindings(id, _)) => ephemeral::is(id),
             Some(PathKind::Name(_, name)) => name.as_str().starts_with(ephemeral::NAME_PREFIX),
             _ => false,
         };

@@ -12,16 +12,18 @@ use bellwether_coordinator::records::{
     NameRecord, PoliciesRecord, QueueDefinition, QueueState, RecordError, StoreRecord,
     TombstoneRecord, VirtualHostRecord,
 };
-use bellwether_protocol::client::{Binding, Destination, Drain, VirtualHostOptions};
+use bellwether_protocol::client::{Destination, Drain, VirtualHostOptions};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, PolicyName, QueueName, VirtualHost};
 use bellwether_routing::{RoutingTable, Target};
 use tracing::{error, warn};
 
 use self::bindings::with_destination;
+pub(crate) use self::bindings::without_destination;
 pub(crate) use self::ephemeral::{document_paths, existence_path, path_cost};
 use self::load::Load;
 pub(crate) use self::load::PlacementCandidates;
+pub(crate) use self::queue_bindings::{Page, QueueBindings};
 use super::format::ClusterFormat;
 use crate::metadata::declare::policies::Policies;
 use crate::metadata::declare::users::UserEntries;
@@ -85,13 +87,13 @@ pub(crate) struct Tree {
     pub names: HashMap<VirtualHost, BTreeMap<QueueName, QueueId>>,
     pub queues: HashMap<QueueId, QueueEntry>,
     pub exchanges: HashMap<(VirtualHost, ExchangeName), (ExchangeRecord, Version)>,
-    bindings: HashMap<QueueId, (BindingsRecord, Version)>,
+    bindings: HashMap<QueueId, QueueBindings>,
     /// Total number of bindings, to queues and to exchanges.
     bindings_count: usize,
     /// Auto-delete exchanges that have had a binding.
     auto_delete: BTreeSet<(VirtualHost, ExchangeName)>,
-    /// Each queue's bindings as added to `routing`, kept so that they can be removed.
-    bound: HashMap<QueueId, (VirtualHost, HashSet<Binding>)>,
+    /// The queues whose bindings are in `routing`, and the name under which they were added.
+    bound: HashMap<QueueId, (VirtualHost, QueueName)>,
     pub brokers: BTreeMap<BrokerLife, Arc<BrokerRecord>>,
     /// The incarnation of each broker that entered `brokers` last. Incarnation numbers are random,
     /// so only this order tells which of two is newer.
@@ -136,7 +138,7 @@ impl Tree {
         self.lasting_updates += u64::from(match &place {
             PathKind::Queue(id)
             | PathKind::QueueState(id)
-            | PathKind::Bindings(id)
+            | PathKind::Bindings(id, _)
             | PathKind::Deleted(id) => !is_ephemeral(*id),
             // `apply_name` counts these.
             PathKind::Name(..) => false,
@@ -206,10 +208,12 @@ impl Tree {
                     changes,
                 );
             }
-            PathKind::Bindings(id) => {
+            PathKind::Bindings(id, number) => {
                 let record = bytes.map(BindingsRecord::parse).transpose()?;
-                let version = document.map(|document| document.version);
-                self.apply_bindings(id, record.zip(version), changes);
+                let page = record.zip(document).map(|(record, document)| {
+                    Page::new(record, document.version, document.bytes.len())
+                });
+                self.apply_bindings((id, number), page, changes);
             }
             PathKind::Deleted(id) => {
                 if document.is_some() {
@@ -536,7 +540,9 @@ impl Tree {
             .iter()
             .flat_map(|(host, names)| names.keys().map(move |name| paths::name(host, name)));
         let exchanges = self.exchanges.keys().map(|(host, name)| paths::exchange(host, name));
-        let bindings = self.bindings.keys().map(|id| paths::bindings(*id));
+        let bindings = self.bindings.iter().flat_map(|(id, stored)| {
+            stored.pages().map(|(number, _)| paths::bindings_page(*id, number))
+        });
         let states = self.queues.keys().map(|id| existence_path(*id));
         let brokers = self.brokers.keys().map(|incarnation| paths::live_broker(*incarnation));
         let drained = self.drained.keys().map(|broker| paths::drained(*broker));
@@ -562,3 +568,4 @@ mod bindings;
 mod effective;
 mod ephemeral;
 mod load;
+mod queue_bindings;

@@ -1,34 +1,47 @@
-//! Locks that make this broker's binds to one exchange take turns. Each bind rewrites the exchange's
-//! document, so of N concurrent ones all but one would be refused and read again.
+//! Locks that make this broker's changes to the bindings of one queue or exchange take turns. They
+//! rewrite the same document, so of N concurrent ones all but one would be refused and read again.
 
-use std::hash::{BuildHasher, RandomState};
+use std::hash::{BuildHasher, Hash, RandomState};
 
-use bellwether_coordinator::coordinator::Path;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-/// Exchanges share a fixed number of locks, so that memory does not grow with their number.
+/// Names share a fixed number of locks, so that memory does not grow with their number.
 const LOCKS: usize = 32;
 
-/// The locks of all exchanges.
+/// The locks of both ends of bindings. Take the destination's first.
 #[derive(Debug, Default)]
 pub(crate) struct BindLocks {
+    pub(super) destinations: NamedLocks,
+    pub(super) sources: NamedLocks,
+}
+
+/// The locks of all queues or exchanges at one end.
+#[derive(Debug, Default)]
+pub(super) struct NamedLocks {
     locks: [Mutex<()>; LOCKS],
     hasher: RandomState,
 }
 
-impl BindLocks {
-    /// Waits for the earlier binds to the exchange at `source`.
-    pub(super) async fn lock(
-        &self,
-        source: &Path,
-        deadline: Instant,
-    ) -> Result<MutexGuard<'_, ()>, ErrorBody> {
-        let lock = &self.locks[(self.hasher.hash_one(source) % LOCKS as u64) as usize];
-        tokio::time::timeout_at(deadline, lock.lock()).await.map_err(|_elapsed| {
-            let text = "too many concurrent binds to this exchange; nothing was bound: try again";
+/// A held lock.
+pub(super) struct Turn<'a> {
+    _guard: MutexGuard<'a, ()>,
+    pub has_waited: bool,
+}
+
+impl NamedLocks {
+    /// Waits for the earlier changes to `name`.
+    pub async fn lock(&self, name: impl Hash, deadline: Instant) -> Result<Turn<'_>, ErrorBody> {
+        let lock = &self.locks[(self.hasher.hash_one(name) % LOCKS as u64) as usize];
+        if let Ok(_guard) = lock.try_lock() {
+            return Ok(Turn { _guard, has_waited: false });
+        }
+        let _guard = tokio::time::timeout_at(deadline, lock.lock()).await.map_err(|_elapsed| {
+            let text = "too many concurrent binds to this queue or exchange; nothing was changed: \
+                        try again";
             ErrorBody::not_done(ErrorCode::TimedOut, text)
-        })
+        })?;
+        Ok(Turn { _guard, has_waited: true })
     }
 }

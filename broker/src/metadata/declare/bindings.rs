@@ -1,103 +1,57 @@
-//! Binding and unbinding. A binding is stored with its destination (in a queue's bindings document,
-//! or in the exchange's document), so one write deletes both. Adding a binding also rewrites the
-//! source exchange's document, so a concurrent delete of that exchange fails its version check
-//! instead of leaving the binding behind. Ephemeral queues are bound so often that these rewrites
+//! Binding and unbinding. A binding is stored with its destination (in one of a queue's pages, or in
+//! the exchange's document), so one write deletes both.
+//!
+//! A bind must conflict with a concurrent delete of its source exchange, which would otherwise leave
+//! the binding behind. It does if its page already has a binding from that exchange. Otherwise it
+//! also rewrites the exchange's document. Ephemeral queues are bound so often that these rewrites
 //! would conflict, so their binds only check the exchange's version, unless it is auto-delete.
 //! If the two documents are too large for one write, the bind also checks the version, and rewrites
 //! the source in a second write.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellwether_coordinator::coordinator::{
     Conflict, Coordinator, Document, Path, ReadError, Version, WRITE_BYTES_MAX, Write,
 };
-use bellwether_coordinator::paths::{self, PathKind};
+use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    self, BINDINGS_BYTES_MAX, BindingsRecord, ExchangeRecord, FEATURE_LEVEL_EXCHANGES, NameRecord,
-    RecordError,
+    self, BINDINGS_BYTES_MAX, ExchangeRecord, FEATURE_LEVEL_EXCHANGES,
 };
 use bellwether_protocol::client::{Binding, Destination, ExchangeKind};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::ephemeral::held_exclusively;
+use super::binding_ends::{BindingsDocument, DestinationState, Ends};
 use super::exchanges::{RACES_MAX, no_such_exchange, reject_default, unreadable};
-use super::queues::{create, no_such_queue, raced};
-use super::quotas::ObjectKind;
+use super::queues::raced;
+use super::quotas::{ObjectKind, QuotaReservation};
 use super::writes::{Decision, REQUEST_TIMEOUT};
 use crate::metadata::Catalog;
 use crate::metadata::cache::own_write::OwnWrite;
-use crate::names::ephemeral;
+use crate::metadata::cache::tree::without_destination;
 
-/// The document that stores the bindings of one destination.
-#[derive(Clone, Debug)]
-pub(crate) enum BindingsDocument {
-    Queue(BindingsRecord),
-    Exchange(Box<ExchangeRecord>),
+/// A bind or an unbind in progress.
+pub(super) struct BindingChange<'a> {
+    pub host: &'a VirtualHost,
+    pub binding: &'a Binding,
+    /// The binding as it is stored.
+    pub stored: records::Binding,
+    /// Whether the binding is to exist.
+    pub wanted: bool,
+    pub deadline: Instant,
+    /// It waited for another change to the same destination through this broker.
+    is_queued: bool,
+    reservation: Option<QuotaReservation>,
 }
 
-impl BindingsDocument {
-    /// Returns `None` if documents at `path` do not hold bindings.
-    pub fn parse(path: &Path, bytes: &[u8]) -> Option<Result<BindingsDocument, RecordError>> {
-        match paths::parse(path)? {
-            PathKind::Bindings(_) => {
-                Some(BindingsRecord::parse(bytes).map(BindingsDocument::Queue))
-            }
-            PathKind::Exchange(..) => Some(
-                ExchangeRecord::parse(bytes)
-                    .map(|record| BindingsDocument::Exchange(Box::new(record))),
-            ),
-            _ => None,
-        }
-    }
-
-    pub fn to_bytes(&self) -> Bytes {
-        match self {
-            BindingsDocument::Queue(record) => record.to_bytes(),
-            BindingsDocument::Exchange(record) => record.to_bytes(),
-        }
-    }
-
-    fn bindings(&self) -> &Vec<records::Binding> {
-        match self {
-            BindingsDocument::Queue(record) => &record.bindings,
-            BindingsDocument::Exchange(record) => &record.bindings,
-        }
-    }
-
-    fn bindings_mut(&mut self) -> &mut Vec<records::Binding> {
-        match self {
-            BindingsDocument::Queue(record) => &mut record.bindings,
-            BindingsDocument::Exchange(record) => &mut record.bindings,
-        }
-    }
-
-    /// Removes the bindings whose source is `exchange`. Returns whether there were any.
-    pub fn remove_bindings_from(&mut self, exchange: &ExchangeName) -> bool {
-        let before = self.bindings().len();
-        self.bindings_mut().retain(|binding| binding.exchange != *exchange);
-        self.bindings().len() < before
+impl BindingChange<'_> {
+    fn source_path(&self) -> Path {
+        paths::exchange(self.host, &self.binding.exchange)
     }
 }
-
-/// A binding's destination, as read from the coordinator.
-struct DestinationState {
-    path: Path,
-    document: BindingsDocument,
-    /// `None` if the document does not exist yet.
-    version: Option<Version>,
-    /// For a queue, a check that it still owns its name.
-    check: Option<Write>,
-    is_ephemeral: bool,
-    /// Both ends came from the cache, which only happens for an ephemeral queue.
-    is_cached: bool,
-}
-
-/// A binding's source exchange with its version, and its destination.
-type Ends = (ExchangeRecord, Version, DestinationState);
 
 impl Catalog {
     /// Binds a queue or an exchange to an exchange. Idempotent.
@@ -132,82 +86,148 @@ impl Catalog {
         binding: &Binding,
         wanted: bool,
     ) -> Result<(), ErrorBody> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let source_path = paths::exchange(host, &binding.exchange);
-        let kept = records::Binding {
-            exchange: binding.exchange.clone(),
-            routing_key: binding.routing_key.clone(),
-            arguments: binding.arguments.clone(),
-        };
-        let _turn = match wanted && self.cached_ends(host, binding).is_none() {
-            true => Some(self.shared.bind_locks.lock(&source_path, deadline).await?),
-            false => None,
-        };
-        let mut reservation = None;
-        for race in 0..RACES_MAX {
-            let is_first_bind = race == 0 && wanted;
-            let cached = is_first_bind.then(|| self.cached_ends(host, binding)).flatten();
-            let (source, source_version, mut end) = match cached {
+        let (deadline, locks) = (Instant::now() + REQUEST_TIMEOUT, &self.shared.bind_locks);
+        let turn = locks.destinations.lock((host, &binding.destination), deadline).await?;
+        let (stored, is_queued) = (without_destination(binding), turn.has_waited);
+        let mut change =
+            BindingChange { host, binding, stored, wanted, deadline, is_queued, reservation: None };
+        let (mut source_turn, mut last, mut repeats) = (None, None, 0);
+        while repeats < RACES_MAX && Instant::now() < deadline {
+            let ends = match self.cached_ends(&change) {
                 Some(ends) => ends,
-                None => self.read_ends(host, binding, !is_first_bind, deadline).await?,
+                None => {
+                    if wanted && source_turn.is_none() {
+                        let source = (host, &binding.exchange);
+                        source_turn = Some(locks.sources.lock(source, deadline).await?);
+                    }
+                    self.read_ends(&change).await?
+                }
             };
-            if wanted {
-                check_arguments(binding, source.options.kind)?;
-            }
-            if end.document.bindings().contains(&kept) == wanted {
-                self.refresh_paths(vec![end.path, source_path], deadline).await;
+            // An attempt that lost to another change of the destination does not count, because a
+            // burst through another broker can win many times in a row.
+            let attempt = Some((ends.destination.path.clone(), ends.destination.version));
+            repeats += usize::from(attempt == last);
+            last = attempt;
+            if self.try_change(&mut change, ends).await? {
                 return Ok(());
             }
-            if wanted {
-                if binding.destination.queue().is_none() {
-                    let what = "exchange-to-exchange bindings";
-                    self.require_feature_level(FEATURE_LEVEL_EXCHANGES, what, deadline).await?;
-                }
-                self.check_binding_quota(&binding.destination, end.document.bindings().len())?;
-                if reservation.is_none() {
-                    reservation = Some(self.reserve_quota(ObjectKind::Binding, deadline).await?);
-                }
-                end.document.bindings_mut().push(kept.clone());
-            } else {
-                end.document.bindings_mut().retain(|other| *other != kept);
-            }
-            let bytes = encode_within_limit(&end.document, &binding.destination, wanted)?;
-            let own_write = self.ephemeral_bindings_write(&end, &source, &bytes);
-            let mut writes: Vec<Write> = vec![match end.version {
-                Some(version) => Write::Set { path: end.path.clone(), bytes, version },
-                None => create(&end.path, bytes),
-            }];
-            writes.extend(end.check.take());
-            let deferred =
-                wanted && add_source_step(&mut writes, &source_path, source, source_version, &end);
-            let is_done = |session: Arc<dyn Coordinator>| {
-                let (path, kept) = (end.path.clone(), kept.clone());
-                async move { holds(&*session, &path, &kept).await.map(|holds| holds == wanted) }
-            };
-            match self.decide(writes, deadline, is_done).await? {
-                Decision::Done => {
-                    if deferred {
-                        self.rewrite_source(host, &binding.exchange, deadline).await?;
-                    }
-                    let is_cached = match own_write {
-                        Some(write) => self.cache_own_write(write, deadline).await,
-                        None => false,
-                    };
-                    if !is_cached {
-                        self.refresh_paths(vec![end.path, source_path], deadline).await;
-                    }
-                    return Ok(());
-                }
-                Decision::Refused { index: 0, conflict: Conflict::Missing }
-                    if end.version.is_none() =>
-                {
-                    self.create_parents(&[end.path]).await?;
-                }
-                // A concurrent bind, or the source or destination was deleted: read again.
-                Decision::Refused { .. } => {}
-            }
+        }
+        // The cache skips a document that it cannot parse, so every write based on it is refused.
+        if let Some((path, _)) = last
+            && let Some(document) = self.read_document(&path, deadline).await?
+            && let Some(Err(error)) = BindingsDocument::parse(&path, &document.bytes)
+        {
+            return Err(unreadable(&error));
         }
         Err(raced())
+    }
+
+    /// Makes one attempt. Returns `false` if the ends were out of date.
+    async fn try_change(
+        &self,
+        change: &mut BindingChange<'_>,
+        ends: Ends,
+    ) -> Result<bool, ErrorBody> {
+        let Ends { source, source_version, destination: mut end, is_cached } = ends;
+        let (source_path, deadline) = (change.source_path(), change.deadline);
+        if change.wanted {
+            check_arguments(change.binding, source.options.kind)?;
+        }
+        if end.is_bound == change.wanted {
+            self.refresh_paths(vec![end.path, source_path], deadline).await;
+            return Ok(true);
+        }
+        if change.wanted && !self.admit_binding(change, &end).await? {
+            return Ok(false);
+        }
+        let is_guarded = end.is_guarded_by(&change.binding.exchange);
+        let mut writes = destination_steps(change, &mut end)?;
+        let mut is_deferred = false;
+        if change.wanted && !is_guarded {
+            is_deferred = add_source_step(&mut writes, &source_path, source, source_version, &end);
+        } else if change.wanted && end.is_ephemeral {
+            // The page's other bindings may be left from an exchange that is being deleted.
+            writes.push(Write::Check { path: source_path, version: source_version });
+        }
+        let is_done = self.write_change(change, writes, &end, is_cached).await?;
+        if is_done && is_deferred {
+            self.rewrite_source(change.host, &change.binding.exchange, deadline).await?;
+        }
+        Ok(is_done)
+    }
+
+    /// Checks the feature levels and quotas for a new binding. Returns `false` if it needs a page
+    /// that a broker which has just joined cannot read.
+    async fn admit_binding(
+        &self,
+        change: &mut BindingChange<'_>,
+        end: &DestinationState,
+    ) -> Result<bool, ErrorBody> {
+        let (destination, deadline) = (&change.binding.destination, change.deadline);
+        if destination.queue().is_none() {
+            let what = "exchange-to-exchange bindings";
+            self.require_feature_level(FEATURE_LEVEL_EXCHANGES, what, deadline).await?;
+        }
+        self.check_binding_quota(destination, end.count)?;
+        if change.reservation.is_none() {
+            change.reservation = Some(self.reserve_quota(ObjectKind::Binding, deadline).await?);
+        }
+        if !end.adds_page {
+            return Ok(true);
+        }
+        match self.require_amqp(deadline).await {
+            Err(error) if error.code == ErrorCode::NotAllowed => Ok(false),
+            raised => raised.map(|()| true),
+        }
+    }
+
+    /// Sends the write and updates the cache. Returns `false` if the write was refused.
+    async fn write_change(
+        &self,
+        change: &BindingChange<'_>,
+        writes: Vec<Write>,
+        end: &DestinationState,
+        is_cached: bool,
+    ) -> Result<bool, ErrorBody> {
+        let (deadline, was_undecided) = (change.deadline, AtomicBool::new(false));
+        // A queued change reads its result back. Back-to-back writes would otherwise starve other
+        // brokers, which need a read between two attempts.
+        let own_write = (is_cached && !change.is_queued).then(|| self.own_page_write(&writes, end));
+        let mut involved: Vec<Path> = writes.iter().map(|write| write.path().clone()).collect();
+        involved.push(change.source_path());
+        let is_done = |session: Arc<dyn Coordinator>| {
+            was_undecided.store(true, Ordering::Relaxed);
+            async move { Ok(holds(&*session, &end.path, &change.stored).await? == change.wanted) }
+        };
+        let decision = self.decide(writes, deadline, is_done).await?;
+        let is_current = match (decision, own_write.flatten()) {
+            // After an undecided write, the page may be the result of another broker's change.
+            (Decision::Done, Some(write)) if !was_undecided.load(Ordering::Relaxed) => {
+                self.cache_own_write(write, deadline).await
+            }
+            (Decision::Refused { index: 0, conflict: Conflict::Missing }, _)
+                if end.version.is_none() =>
+            {
+                self.create_parents(std::slice::from_ref(&end.path)).await?;
+                true
+            }
+            (Decision::Done | Decision::Refused { .. }, _) => false,
+        };
+        if !is_current {
+            self.refresh_paths(involved, deadline).await;
+        }
+        Ok(decision == Decision::Done)
+    }
+
+    /// The result of `writes`, if they replace one page and only check everything else.
+    fn own_page_write(&self, writes: &[Write], end: &DestinationState) -> Option<OwnWrite> {
+        let (Write::Set { path, bytes, version }, others) = writes.split_first()? else {
+            return None;
+        };
+        let (version, own_ephemeral) = (Version(version.0.checked_add(1)?), end.is_ephemeral);
+        let document = Document { bytes: bytes.clone(), version, own_ephemeral };
+        let is_alone = others.iter().all(|step| matches!(step, Write::Check { .. }));
+        is_alone.then(|| OwnWrite::new(&self.shared.tree(), vec![(path.clone(), Some(document))]))
     }
 
     /// The second write of a large bind. From then on, a delete of the exchange that did not see the
@@ -233,152 +253,24 @@ impl Catalog {
         }
         Err(unknown(raced()))
     }
+}
 
-    /// The cached ends of a new binding of one of this broker's ephemeral queues, which save the
-    /// reads. The write checks both versions, so a stale cache only costs a retry.
-    fn cached_ends(&self, host: &VirtualHost, binding: &Binding) -> Option<Ends> {
-        let tree = self.shared.tree();
-        let id = tree.routing.queue(host, binding.destination.queue()?)?;
-        if !ephemeral::is(id)
-            || ephemeral::broker(id) != self.me()
-            || tree.has_binding(host, binding)
-        {
-            return None;
-        }
-        let (source, source_version) =
-            tree.exchanges.get(&(host.clone(), binding.exchange.clone()))?.clone();
-        check_arguments(binding, source.options.kind).ok()?;
-        let (record, version) = tree.queue_bindings(id)?.clone();
-        let end = DestinationState {
-            path: paths::bindings(id),
-            document: BindingsDocument::Queue(record),
-            version: Some(version),
-            // The bindings document exists exactly as long as the queue has its name.
-            check: None,
-            is_ephemeral: true,
-            is_cached: true,
-        };
-        Some((source, source_version, end))
+/// Changes the destination's document. Returns the step that writes it, followed by its other steps.
+fn destination_steps(
+    change: &BindingChange<'_>,
+    end: &mut DestinationState,
+) -> Result<Vec<Write>, ErrorBody> {
+    match change.wanted {
+        true => end.document.bindings_mut().push(change.stored.clone()),
+        false => end.document.bindings_mut().retain(|other| *other != change.stored),
     }
-
-    /// The result of replacing an ephemeral queue's bindings with `bytes`, if the cache holds the
-    /// version that is replaced and the source exchange stays as it is.
-    fn ephemeral_bindings_write(
-        &self,
-        end: &DestinationState,
-        source: &ExchangeRecord,
-        bytes: &Bytes,
-    ) -> Option<OwnWrite> {
-        let version = end.version.filter(|_| end.is_cached && !source.options.auto_delete)?;
-        let document =
-            Document { bytes: bytes.clone(), version: Version(version.0 + 1), own_ephemeral: true };
-        Some(OwnWrite::new(&self.shared.tree(), vec![(end.path.clone(), Some(document))]))
-    }
-
-    /// Reads both ends of a binding. For `sync_if_missing`, see [`Catalog::read_destination`].
-    async fn read_ends(
-        &self,
-        host: &VirtualHost,
-        binding: &Binding,
-        sync_if_missing: bool,
-        deadline: Instant,
-    ) -> Result<Ends, ErrorBody> {
-        let source_path = paths::exchange(host, &binding.exchange);
-        let (source, end) = tokio::join!(
-            self.read_exchange(&source_path, deadline),
-            self.read_destination(host, &binding.destination, sync_if_missing, deadline)
-        );
-        let (source, version) = source?.ok_or_else(|| no_such_exchange(host, &binding.exchange))?;
-        Ok((source, version, end?))
-    }
-
-    /// With `sync_if_missing`, a missing bindings document is read again after a sync. Without it,
-    /// a queue that just got its first binding may appear to have none, and a write based on that
-    /// is refused.
-    async fn read_destination(
-        &self,
-        host: &VirtualHost,
-        destination: &Destination,
-        sync_if_missing: bool,
-        deadline: Instant,
-    ) -> Result<DestinationState, ErrorBody> {
-        match destination {
-            Destination::Queue(queue) => {
-                let (id, name_version) = self.read_queue_name(host, queue, deadline).await?;
-                let (path, is_ephemeral) = (paths::bindings(id), ephemeral::is(id));
-                if is_ephemeral && ephemeral::broker(id) != self.me() {
-                    return Err(held_exclusively(queue, id));
-                }
-                let document = match sync_if_missing {
-                    true => self.read_document(&path, deadline).await?,
-                    false => {
-                        self.read_with_retry(deadline, |session| read_once(session, &path)).await?
-                    }
-                };
-                let record = match &document {
-                    Some(document) => BindingsRecord::parse(&document.bytes)
-                        .map_err(|error| unreadable(&error))?,
-                    // An ephemeral queue is created and deleted together with this document.
-                    None if is_ephemeral => return Err(no_such_queue(host, queue)),
-                    None => BindingsRecord::default(),
-                };
-                Ok(DestinationState {
-                    path,
-                    document: BindingsDocument::Queue(record),
-                    version: document.map(|document| document.version),
-                    check: Some(Write::Check {
-                        path: paths::name(host, queue),
-                        version: name_version,
-                    }),
-                    is_cached: false,
-                    is_ephemeral,
-                })
-            }
-            Destination::Exchange(exchange) => {
-                let path = paths::exchange(host, exchange);
-                let found = self.read_exchange(&path, deadline).await?;
-                let (record, version) = found.ok_or_else(|| no_such_exchange(host, exchange))?;
-                let holder = BindingsDocument::Exchange(Box::new(record));
-                Ok(DestinationState {
-                    path,
-                    document: holder,
-                    version: Some(version),
-                    check: None,
-                    is_ephemeral: false,
-                    is_cached: false,
-                })
-            }
-        }
-    }
-
-    /// Reads a document. If it is missing, syncs and reads again, because another broker may have
-    /// just created it.
-    pub(crate) async fn read_document(
-        &self,
-        path: &Path,
-        deadline: Instant,
-    ) -> Result<Option<Document>, ErrorBody> {
-        let read = |session: Arc<dyn Coordinator>| async move {
-            if let Some(found) = session.read(path).await? {
-                return Ok(Some(found));
-            }
-            session.sync().await?;
-            session.read(path).await
-        };
-        self.read_with_retry(deadline, read).await
-    }
-
-    async fn read_queue_name(
-        &self,
-        host: &VirtualHost,
-        queue: &QueueName,
-        deadline: Instant,
-    ) -> Result<(QueueId, Version), ErrorBody> {
-        let document = self.read_document(&paths::name(host, queue), deadline).await?;
-        let document = document.ok_or_else(|| no_such_queue(host, queue))?;
-        let record = NameRecord::parse(&document.bytes).map_err(|error| unreadable(&error))?;
-        Ok((record.queue, document.version))
-    }
+    let (path, bytes) = (end.path.clone(), encode_within_limit(end, change)?);
+    let mut steps = vec![match end.version {
+        Some(version) => Write::Set { path, bytes, version },
+        None => Write::Create { path, bytes, ephemeral: end.is_ephemeral },
+    }];
+    steps.append(&mut end.steps);
+    Ok(steps)
 }
 
 /// Adds [`source_write`] to a bind's `writes`, or only a version check if it does not fit. Returns
@@ -412,13 +304,6 @@ fn source_write(
     }
     source.used |= source.options.auto_delete;
     Write::Set { path, bytes: source.to_bytes(), version }
-}
-
-async fn read_once(
-    session: Arc<dyn Coordinator>,
-    path: &Path,
-) -> Result<Option<Document>, ReadError> {
-    session.read(path).await
 }
 
 /// Rejects a binding of the default exchange, or of an exchange to itself.
@@ -458,19 +343,18 @@ pub fn check_arguments(binding: &Binding, kind: ExchangeKind) -> Result<(), Erro
     }
 }
 
-/// Encodes the document. Fails if a new binding takes it over the size limit.
+/// Encodes the document. Fails if a new binding takes the destination over the size limit.
 fn encode_within_limit(
-    holder: &BindingsDocument,
-    destination: &Destination,
-    wanted: bool,
+    end: &DestinationState,
+    change: &BindingChange<'_>,
 ) -> Result<Bytes, ErrorBody> {
-    let bytes = holder.to_bytes();
-    if wanted && bytes.len() > BINDINGS_BYTES_MAX {
-        let what = destination_kind(destination);
+    let bytes = end.document.to_bytes();
+    if change.wanted && bytes.len() + end.bytes_elsewhere > BINDINGS_BYTES_MAX {
+        let what = destination_kind(&change.binding.destination);
         let text = format!(
             "the {what} has {} bindings, which fill the {BINDINGS_BYTES_MAX} bytes allowed for the \
              bindings of one {what}: unbind some, or use shorter names",
-            holder.bindings().len() - 1
+            end.count
         );
         return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
     }

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::binding_pages::may_have_pages;
 use super::writes::REQUEST_TIMEOUT;
 use crate::metadata::Catalog;
 use crate::metadata::cache::own_write::OwnWrite;
@@ -123,7 +124,8 @@ impl Catalog {
         self.cache_own_write(deleted, Instant::now() + REQUEST_TIMEOUT).await
     }
 
-    /// The definition of a server-named queue whose deletion cannot delete an exchange.
+    /// The definition of a server-named queue with one page of bindings, whose deletion cannot
+    /// delete an exchange.
     fn deferrable_delete(&self, id: QueueId) -> Option<QueueDefinition> {
         // The watch can cache a queue whose create is still being retried. A retry after the delete
         // would bring the queue back (G8).
@@ -131,6 +133,9 @@ impl Catalog {
             return None;
         }
         let tree = self.shared.tree();
+        if tree.queue_bindings(id).is_some_and(may_have_pages) {
+            return None;
+        }
         let queue = tree.as_declared(id)?;
         let is_auto_delete = |source| {
             let options = tree.routing.options(&queue.virtual_host, source);

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bellwether_coordinator::coordinator::{Conflict, Coordinator, Path, Version, Write};
+use bellwether_coordinator::coordinator::{Conflict, Coordinator, Path, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{HoldingStore, TombstoneRecord, UnknownFields};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -20,6 +20,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::binding_pages::delete_steps;
 use super::queues::{RACES_MAX, create, raced};
 use super::writes::{Decision, REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
 use crate::metadata::Catalog;
@@ -173,7 +174,7 @@ impl Catalog {
         let queue = tombstone.queue;
         let bindings = paths::bindings(queue);
         for _ in 0..RACES_MAX {
-            let DeleteInputs { bindings_version, stores, store_checks } =
+            let DeleteInputs { bindings_deletes, stores, store_checks } =
                 match self.read_delete_inputs(queue, &bindings, deadline).await {
                     Ok(read) => read,
                     Err(error) if in_doubt => {
@@ -192,9 +193,7 @@ impl Catalog {
                 },
                 create(&paths::deleted(queue), tombstone.to_bytes()),
             ];
-            if let Some(version) = bindings_version {
-                writes.push(Write::Delete { path: bindings.clone(), version: Some(version) });
-            }
+            writes.extend(bindings_deletes);
             // An assigned broker that registers with a new disk starts a replica there under this
             // same state version. Without these checks the tombstone would not list that disk.
             writes.extend(store_checks);
@@ -203,7 +202,7 @@ impl Catalog {
             };
             match self.decide_after(in_doubt, writes, deadline, is_deleted).await? {
                 Decision::Done => {
-                    self.sweep_bindings(&bindings).await;
+                    self.sweep_bindings(queue, &bindings).await;
                     return Ok(Deletion::Done);
                 }
                 Decision::Refused { index: 0, conflict: Conflict::Missing } => {
@@ -232,17 +231,16 @@ impl Catalog {
 
     /// Removes bindings that were added during the delete. They route nothing, so this is best
     /// effort.
-    async fn sweep_bindings(&self, bindings: &Path) {
+    async fn sweep_bindings(&self, queue: QueueId, bindings: &Path) {
         let Some(session) = self.shared.connected() else { return };
-        let delete = Write::Delete { path: bindings.clone(), version: None };
-        if let Ok(Some(_)) = session.read(bindings).await
-            && let Err(error) = session.write(vec![delete]).await
+        if let Ok(Some(first)) = session.read(bindings).await
+            && let Err(error) = session.write(delete_steps(queue, &first)).await
         {
             info!(path = %bindings, %error, "could not remove the bindings of a deleted queue; they have no effect");
         }
     }
 
-    /// Reads the bindings version and the stores that may hold a replica. A broker that starts a
+    /// Reads the page table and the stores that may hold a replica. A broker that starts a
     /// replica after this read either changes the state version or registers a different store, and
     /// both make the delete fail its checks.
     async fn read_delete_inputs(
@@ -266,7 +264,7 @@ impl Catalog {
             known.stores.counted.extend(holders);
         }
         Ok(DeleteInputs {
-            bindings_version: document.map(|document| document.version),
+            bindings_deletes: document.map(|first| delete_steps(queue, &first)).unwrap_or_default(),
             stores: known.stores.possible_holders(),
             store_checks,
         })
@@ -275,8 +273,8 @@ impl Catalog {
 
 /// The values that a delete is conditional on.
 struct DeleteInputs {
-    /// Version of the bindings document, if it exists.
-    bindings_version: Option<Version>,
+    /// The steps that delete the queue's bindings.
+    bindings_deletes: Vec<Write>,
     /// The stores that may hold a replica.
     stores: Vec<HoldingStore>,
     /// Checks that the assigned brokers still have the stores that were read.

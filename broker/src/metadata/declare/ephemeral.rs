@@ -14,7 +14,7 @@ use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bellwether_coordinator::coordinator::{
-    Conflict, Coordinator, Document, Version, Write, WriteError,
+    Conflict, Coordinator, Document, ReadError, Version, Write, WriteError,
 };
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{BindingsRecord, NameRecord, QueueDefinition, UnknownFields};
@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error};
 
+use super::binding_pages::{delete_steps, may_have_pages};
 use super::writes::{REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
 use crate::metadata::Catalog;
 use crate::metadata::cache::own_write::OwnWrite;
@@ -232,14 +233,21 @@ impl Catalog {
         let id = definition.queue;
         // The write is atomic. While the definition exists the name is this queue's, so a retry
         // cannot delete the name of a later queue.
-        let writes = document_paths(definition).map(|path| Write::Delete { path, version: None });
         while let Some(session) = self.connected_session_of(definition.owner).await {
-            match session.write(writes.to_vec()).await {
+            let written = match self.ephemeral_delete_steps(&*session, definition).await {
+                Ok(steps) => session.write(steps).await,
+                Err(ReadError::Unavailable(why)) => Err(WriteError::Undecided(why)),
+                Err(ReadError::SessionOver) => Err(WriteError::SessionOver),
+                Err(ReadError::Denied(why)) => Err(WriteError::Invalid(why)),
+            };
+            match written {
                 Ok(_) | Err(WriteError::Refused { index: 0, conflict: Conflict::Missing }) => {
                     debug!(queue = %definition.name, queue.id = %id, "ephemeral queue deleted");
                     return true;
                 }
                 Err(WriteError::SessionOver) => break,
+                // A bind changed the page table.
+                Err(WriteError::Refused { index: 1, conflict: Conflict::VersionMoved }) => {}
                 Err(WriteError::Undecided(_)) => tokio::time::sleep(RETRY_DELAY).await,
                 Err(error @ (WriteError::Refused { .. } | WriteError::Invalid(_))) => {
                     error!(queue = %definition.name, queue.id = %id, %error, "cannot delete an exclusive queue; it remains until this broker's coordinator session ends");
@@ -248,6 +256,22 @@ impl Catalog {
             }
         }
         false
+    }
+
+    /// The write that deletes a queue. Only a queue with many bindings needs a read for it.
+    async fn ephemeral_delete_steps(
+        &self,
+        session: &dyn Coordinator,
+        definition: &QueueDefinition,
+    ) -> Result<Vec<Write>, ReadError> {
+        let id = definition.queue;
+        let steps = document_paths(definition).map(|path| Write::Delete { path, version: None });
+        let needs_table = self.shared.tree().queue_bindings(id).is_some_and(may_have_pages);
+        if needs_table && let Some(first) = session.read(&paths::bindings(id)).await? {
+            let [definition, _, name] = steps;
+            return Ok([vec![definition], delete_steps(id, &first), vec![name]].concat());
+        }
+        Ok(steps.into())
     }
 
     /// Waits until the owner's session is connected. `None` once that session has ended.

@@ -19,7 +19,7 @@ use tracing::debug;
 
 use super::queues::create;
 use crate::metadata::Catalog;
-use crate::metadata::cache::tree::path_cost;
+use crate::metadata::cache::tree::{Tree, path_cost};
 
 /// Maximum total [`path_cost`] of one broker's ephemeral queues.
 const PATH_BYTES_MAX: usize = 1_900_000;
@@ -55,6 +55,12 @@ impl Catalog {
             self.me()
         );
         Err(ErrorBody::not_done(ErrorCode::LimitReached, text))
+    }
+
+    /// Whether an ephemeral queue of this broker may get another page of bindings. The few that are
+    /// added at once fit in the margin of the budget.
+    pub(super) fn has_spare_paths(&self, tree: &Tree) -> bool {
+        tree.ephemeral_path_bytes(self.me()) < PATH_BYTES_MAX
     }
 
     /// Creates the buckets of these documents together with all other buckets of their directories.

@@ -1,6 +1,6 @@
 //! Declaring and deleting exchanges, and the feature-level checks that declarations share. Deleting
 //! an exchange also removes its outgoing bindings from their destinations' documents. A bind that
-//! rewrites the source exchange's document in the same write cannot slip in behind a delete. Others
+//! rewrites one of those or the source exchange's document cannot slip in behind a delete. Others
 //! can (see `bindings`), and are removed afterwards.
 
 use std::collections::BTreeSet;
@@ -16,11 +16,10 @@ use bellwether_coordinator::records::{
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
-use bellwether_routing::Target;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use super::bindings::BindingsDocument;
+use super::binding_ends::BindingsDocument;
 use super::queues::{create, raced};
 use super::quotas::ObjectKind;
 use super::writes::{Decision, REQUEST_TIMEOUT, unavailable};
@@ -236,7 +235,7 @@ impl Catalog {
                 return Err(no_such_exchange(host, name));
             };
             self.catch_up(deadline).await?;
-            let bound = self.binding_documents(host, name);
+            let bound = self.shared.tree().binding_documents(host, name);
             self.check_deletable(host, name, &record, &bound, unless)?;
             let unbinds = self.unbind_all(name, &bound, deadline).await?;
             let delete = [Write::Delete { path: path.clone(), version: Some(version) }];
@@ -275,7 +274,7 @@ impl Catalog {
         let path = paths::exchange(host, name);
         self.catch_up(deadline).await?;
         for _ in 0..RACES_MAX {
-            let bound = self.binding_documents(host, name);
+            let bound = self.shared.tree().binding_documents(host, name);
             if bound.is_empty() || self.find_exchange(host, name).is_some() {
                 return Ok(());
             }
@@ -303,7 +302,7 @@ impl Catalog {
             },
             Unless::Used if !bound.is_empty() => in_use(format!(
                 "exchange {name} has bindings to {} queues or exchanges",
-                bound.len()
+                self.shared.tree().binding_targets(host, name).len().max(1)
             )),
             Unless::Used => {
                 let of = self.alternate_of(host, name);
@@ -407,16 +406,6 @@ impl Catalog {
             }
         }
         Ok(writes)
-    }
-
-    /// The paths of the documents that hold bindings whose source is `exchange`.
-    fn binding_documents(&self, host: &VirtualHost, exchange: &ExchangeName) -> BTreeSet<Path> {
-        let tree = self.shared.tree();
-        let path = |target: &Target| match target {
-            Target::Queue(queue) => paths::bindings(*queue),
-            Target::Exchange(name) => paths::exchange(host, name),
-        };
-        tree.routing.bindings_from(host, exchange).map(|(_, target)| path(target)).collect()
     }
 
     fn alternate_of(&self, host: &VirtualHost, name: &ExchangeName) -> Vec<ExchangeName> {

@@ -3,6 +3,8 @@
 
 pub(super) mod auto_delete;
 pub(super) mod bind_locks;
+mod binding_ends;
+mod binding_pages;
 pub(super) mod bindings;
 pub(super) mod create;
 pub(super) mod deferred_create;

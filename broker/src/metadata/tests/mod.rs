@@ -15,6 +15,7 @@ use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_routing::Route;
 use uuid::Uuid;
 
+mod binding_pages;
 mod create;
 mod deferred;
 mod deleting;

@@ -200,6 +200,7 @@ fn every_record_comes_back_as_it_was() {
     };
     let bindings = BindingsRecord {
         bindings: vec![binding],
+        pages: None,
         entry_fields: UnknownEntryFields::default(),
         unknown: unknown.clone(),
     };

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::arguments::{arguments_from_json, arguments_to_json};
 use super::document;
 use crate::records::{
-    AmqpDeclaration, Binding, BindingsRecord, ExchangeRecord, UnknownEntryFields, UnknownFields,
+    AmqpDeclaration, Binding, BindingsRecord, ExchangeRecord, PageTable, UnknownEntryFields,
+    UnknownFields,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -32,6 +33,8 @@ struct ExchangeJson {
 #[derive(Serialize, Deserialize)]
 struct BindingsJson {
     bindings: Vec<BindingJson>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pages: Option<PageTable>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -92,15 +95,21 @@ impl TryFrom<ExchangeJson> for ExchangeRecord {
 impl From<&BindingsRecord> for BindingsJson {
     fn from(record: &BindingsRecord) -> Self {
         let bindings = bindings_json(&record.bindings, &record.entry_fields);
-        Self { bindings, unknown: record.unknown.clone() }
+        Self { bindings, pages: record.pages.clone(), unknown: record.unknown.clone() }
     }
 }
 
 impl TryFrom<BindingsJson> for BindingsRecord {
     type Error = String;
     fn try_from(json: BindingsJson) -> Result<Self, String> {
+        if let Some(PageTable { open, versions, .. }) = &json.pages
+            && (*open == 0 || !u8::try_from(versions.len()).is_ok_and(|pages| *open <= pages))
+        {
+            let pages = versions.len();
+            return Err(format!("the open page is {open} of {pages}; pages are numbered 1 to 255"));
+        }
         let (bindings, entry_fields) = bindings(json.bindings)?;
-        Ok(Self { bindings, entry_fields, unknown: json.unknown })
+        Ok(Self { bindings, pages: json.pages, entry_fields, unknown: json.unknown })
     }
 }
 

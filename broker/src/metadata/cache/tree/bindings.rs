@@ -2,41 +2,67 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use bellwether_coordinator::coordinator::Version;
-use bellwether_coordinator::records::{self, BindingsRecord};
+use bellwether_coordinator::coordinator::{Path, Version};
+use bellwether_coordinator::paths::{self, PathKind};
+use bellwether_coordinator::records;
 use bellwether_protocol::client::{Binding, Destination};
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::names::{ExchangeName, VirtualHost};
+use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use bellwether_routing::Target;
 
-use super::{Changes, Tree};
+use super::{Changes, Page, QueueBindings, Tree};
 
 impl Tree {
-    /// A queue's bindings document and its version.
-    pub fn queue_bindings(&self, id: QueueId) -> Option<&(BindingsRecord, Version)> {
+    /// A queue's bindings, if any of its pages is cached.
+    pub fn queue_bindings(&self, id: QueueId) -> Option<&QueueBindings> {
         self.bindings.get(&id)
+    }
+
+    /// Whether `path` is a page of bindings that is cached at `version` or later.
+    pub fn has_bindings_page(&self, path: &Path, version: Version) -> bool {
+        let Some(PathKind::Bindings(id, number)) = paths::parse(path) else { return false };
+        let page = self.bindings.get(&id).and_then(|stored| stored.page(number));
+        page.is_some_and(|page| page.version >= version)
     }
 
     /// The exchanges to which a queue is bound.
     pub fn binding_sources(&self, id: QueueId) -> BTreeSet<ExchangeName> {
-        let bindings = self.bindings.get(&id).into_iter().flat_map(|(record, _)| &record.bindings);
+        let bindings = self.bindings.get(&id).into_iter().flat_map(QueueBindings::iter);
         bindings.map(|binding| binding.exchange.clone()).collect()
+    }
+
+    /// The paths of the documents that hold bindings whose source is `exchange`.
+    pub fn binding_documents(&self, host: &VirtualHost, exchange: &ExchangeName) -> BTreeSet<Path> {
+        let mut found = BTreeSet::new();
+        for target in self.binding_targets(host, exchange) {
+            match target {
+                Target::Queue(id) => {
+                    let stored = self.bindings.get(id).into_iter();
+                    let pages = stored.flat_map(|stored| stored.pages_with_source(exchange));
+                    found.extend(pages.map(|number| paths::bindings_page(*id, number)));
+                }
+                Target::Exchange(name) => found.extend([paths::exchange(host, name)]),
+            }
+        }
+        found
+    }
+
+    /// The queues and exchanges that are bound to `exchange`.
+    pub fn binding_targets(&self, host: &VirtualHost, exchange: &ExchangeName) -> HashSet<&Target> {
+        self.routing.bindings_from(host, exchange).map(|(_, target)| target).collect()
     }
 
     /// Whether the binding exists, together with its source and its destination.
     pub fn has_binding(&self, host: &VirtualHost, binding: &Binding) -> bool {
+        let wanted = without_destination(binding);
         let is_stored = match &binding.destination {
             Destination::Queue(name) => {
-                let bound = self.routing.queue(host, name).and_then(|id| self.bound.get(&id));
-                bound.is_some_and(|(_, bound)| bound.contains(binding))
+                let id = self.routing.queue(host, name).filter(|id| self.bound.contains_key(id));
+                id.and_then(|id| self.bindings.get(&id)?.page_of(&wanted)).is_some()
             }
             Destination::Exchange(name) => {
-                let is_same = |stored: &records::Binding| {
-                    (&stored.exchange, &stored.routing_key, &stored.arguments)
-                        == (&binding.exchange, &binding.routing_key, &binding.arguments)
-                };
                 let record = self.exchanges.get(&(host.clone(), name.clone()));
-                record.is_some_and(|(record, _)| record.bindings.iter().any(is_same))
+                record.is_some_and(|(record, _)| record.bindings.contains(&wanted))
             }
         };
         is_stored && self.routing.options(host, &binding.exchange).is_some()
@@ -44,25 +70,40 @@ impl Tree {
 
     pub(super) fn apply_bindings(
         &mut self,
-        id: QueueId,
-        record: Option<(BindingsRecord, Version)>,
+        (id, number): (QueueId, u8),
+        page: Option<Page>,
         changes: &mut Changes,
     ) {
-        if self.bindings.get(&id) == record.as_ref() {
-            return;
+        let (stored, exists) = (self.bindings.entry(id).or_default(), page.is_some());
+        let existed = stored.page(number).is_some();
+        let difference = stored.replace(number, page);
+        let is_gone = stored.pages().next().is_none();
+        self.count_page_path(id, number, (existed, exists));
+        self.bindings_count += difference.added.len();
+        self.bindings_count -= difference.removed.len();
+        if let Some((host, name)) = self.bound.get(&id) {
+            for binding in &difference.removed {
+                self.routing.unbind(host, &to_queue(name, binding));
+            }
+            for binding in &difference.added {
+                self.routing.bind(host, to_queue(name, binding), Target::Queue(id));
+            }
         }
-        self.drop_bindings(id);
-        if let Some((record, version)) = record {
-            self.bindings_count += record.bindings.len();
-            self.bindings.insert(id, (record, version));
+        if is_gone {
+            self.bindings.remove(&id);
         }
         self.bind(id);
-        self.bump_routing_version(changes);
+        if !difference.added.is_empty() || !difference.removed.is_empty() {
+            self.bump_routing_version(changes);
+        }
     }
 
+    /// Forgets the pages of a queue that is no longer in the routing table.
     pub(super) fn drop_bindings(&mut self, id: QueueId) {
-        if let Some((before, _)) = self.bindings.remove(&id) {
-            self.bindings_count -= before.bindings.len();
+        let Some(stored) = self.bindings.remove(&id) else { return };
+        self.bindings_count -= stored.count();
+        for (number, _) in stored.pages() {
+            self.count_page_path(id, number, (true, false));
         }
     }
 
@@ -71,29 +112,25 @@ impl Tree {
         self.bindings_count
     }
 
-    /// Updates the routing table with a queue's current bindings, if the queue owns its name.
+    /// Puts a queue's bindings into the routing table if the queue owns its name, and takes them
+    /// out otherwise.
     pub(super) fn bind(&mut self, id: QueueId) {
-        let Some((host, bound)) = self.effective_bindings(id) else { return self.unbind(id) };
-        let before = match self.bound.remove(&id) {
-            Some((before_in, before)) if before_in == host => before,
-            Some(elsewhere) => {
-                self.bound.insert(id, elsewhere);
-                self.unbind(id);
-                HashSet::new()
-            }
-            None => HashSet::new(),
-        };
-        self.reroute(&host, &Target::Queue(id), before, &bound);
-        self.bound.insert(id, (host, bound));
+        let name = self.owned_name(id).filter(|_| self.bindings.contains_key(&id));
+        if name.as_ref() == self.bound.get(&id) {
+            return;
+        }
+        self.unbind(id);
+        let Some((host, name)) = name else { return };
+        for binding in self.bindings.get(&id).into_iter().flat_map(QueueBindings::iter) {
+            self.routing.bind(&host, to_queue(&name, binding), Target::Queue(id));
+        }
+        self.bound.insert(id, (host, name));
     }
 
-    fn effective_bindings(&self, id: QueueId) -> Option<(VirtualHost, HashSet<Binding>)> {
+    fn owned_name(&self, id: QueueId) -> Option<(VirtualHost, QueueName)> {
         let definition = self.queues.get(&id)?.definition.as_ref()?;
-        let (record, _) = self.bindings.get(&id)?;
         let (host, name) = (&definition.virtual_host, &definition.name);
-        let is_its_own = self.names.get(host)?.get(name)? == &id;
-        let to = |binding| with_destination(Destination::Queue(name.clone()), binding);
-        is_its_own.then(|| (host.clone(), record.bindings.iter().map(to).collect()))
+        (self.names.get(host)?.get(name)? == &id).then(|| (host.clone(), name.clone()))
     }
 
     /// Applies only the difference between two binding sets. Usually one of thousands has changed.
@@ -113,10 +150,19 @@ impl Tree {
     }
 
     pub(super) fn unbind(&mut self, id: QueueId) {
-        let Some((host, bound)) = self.bound.remove(&id) else { return };
-        for binding in &bound {
-            self.routing.unbind(&host, binding);
+        let Some((host, name)) = self.bound.remove(&id) else { return };
+        for binding in self.bindings.get(&id).into_iter().flat_map(QueueBindings::iter) {
+            self.routing.unbind(&host, &to_queue(&name, binding));
         }
+    }
+}
+
+/// A binding as it is stored with its destination.
+pub(crate) fn without_destination(binding: &Binding) -> records::Binding {
+    records::Binding {
+        exchange: binding.exchange.clone(),
+        routing_key: binding.routing_key.clone(),
+        arguments: binding.arguments.clone(),
     }
 }
 
@@ -127,4 +173,8 @@ pub(super) fn with_destination(destination: Destination, binding: &records::Bind
         routing_key: binding.routing_key.clone(),
         arguments: binding.arguments.clone(),
     }
+}
+
+fn to_queue(name: &QueueName, binding: &records::Binding) -> Binding {
+    with_destination(Destination::Queue(name.clone()), binding)
 }

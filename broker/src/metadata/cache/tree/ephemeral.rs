@@ -44,6 +44,16 @@ impl Tree {
         }
     }
 
+    /// Counts the path of an ephemeral queue's page that appeared or vanished. Page 0 is part of the
+    /// queue's [`path_cost`].
+    pub(super) fn count_page_path(&mut self, id: QueueId, page: u8, (was, is): (bool, bool)) {
+        if ephemeral::is(id) && page > 0 && was != is {
+            let cost = paths::bindings_page(id, page).0.len() + PATH_OVERHEAD;
+            let bytes = self.ephemeral_bytes.entry(ephemeral::broker(id)).or_default();
+            *bytes = if is { *bytes + cost } else { bytes.saturating_sub(cost) };
+        }
+    }
+
     /// Gives an ephemeral queue its state, once its definition and its owner are both cached.
     pub(super) fn derive_state(&mut self, id: QueueId, changes: &mut Changes) {
         let Some(entry) = self.queues.get_mut(&id).filter(|entry| entry.state.is_none()) else {
