@@ -40,6 +40,8 @@ pub struct BrokerOptions {
     pub amqp: bool,
     /// Whether it serves the management API. Release 0.1.0 does not know the flag.
     pub http: bool,
+    /// Whether it prepares journal segments, as `serve` does by default. That writes 640 MiB.
+    pub prepare_segments: bool,
     /// The binary; none: the one under test.
     pub binary: Option<PathBuf>,
     /// The folder of the control group that it is to run in.
@@ -61,6 +63,7 @@ impl Default for BrokerOptions {
             detours: false,
             amqp: false,
             http: false,
+            prepare_segments: false,
             binary: None,
             control_group: None,
             arguments: Vec::new(),
@@ -250,6 +253,10 @@ impl Broker {
             // For the tests only; the broker would take it for a misspelt setting.
             .env_remove("BELLWETHER_BIN")
             .env_remove("BELLWETHER_OLD_BIN");
+        if !self.options.prepare_segments {
+            // Release 0.1.0 ignores the variable, but would refuse the flag.
+            command.env("BELLWETHER_PREPARE_BYTES", "0");
+        }
         if self.options.amqp {
             command.args(["--amqp-listen", &self.amqp.address()]);
         }

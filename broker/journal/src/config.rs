@@ -17,6 +17,9 @@ pub struct JournalConfig {
     /// A higher value lets followers catch up from the log, without a snapshot, after a longer
     /// absence.
     pub dead_bytes_max: u64,
+    /// While idle, the journal fills its future files with zeros until it has this size in bytes,
+    /// once per start. 0, the default here, disables that.
+    pub prepare_bytes: u64,
     /// Size in bytes of the cache of recent batches, across all shards; default 64 MiB.
     pub cache_bytes: u64,
     /// Limit on appended bytes that are not yet durable, across all shards; default 32 MiB. At the
@@ -45,6 +48,7 @@ impl JournalConfig {
             dir: dir.into(),
             segment_bytes: 64 * MIB,
             dead_bytes_max: 384 * MIB,
+            prepare_bytes: 0,
             cache_bytes: 64 * MIB,
             waiting_bytes_max: 32 * MIB,
             checkpoint_bytes: 16 * MIB,

@@ -212,8 +212,7 @@ impl Journal {
         let logs =
             by_shard.map(|(shard, logs)| Logs::new(shard, Arc::clone(&shared), logs, &config));
         let logs = logs.collect();
-        let dead_bytes_max = config.dead_bytes_max;
-        let writer = Writer::new(Arc::clone(&shared), segments, metadata, dead_bytes_max, now);
+        let writer = Writer::new(Arc::clone(&shared), segments, metadata, &config, now);
         Ok(JournalParts { logs, writer, data_dir, shared })
     }
 }

@@ -7,6 +7,7 @@ mod crashes;
 mod history;
 mod identity;
 mod limits;
+mod preparation;
 mod real;
 mod scrubbing;
 mod setbacks;

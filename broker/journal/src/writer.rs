@@ -22,13 +22,14 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
-use crate::DiskLevel;
 use crate::format::{EntryKind, SegmentSeq, Stamp};
 use crate::index::Location;
 use crate::metadata_index::{MetadataIndex, MetadataRef};
 use crate::shared::{Completion, Copied, CopyItem, Entry, Shared, Work};
+use crate::{DiskLevel, JournalConfig};
 use compactor::{CompactionState, Compactor};
 use group_commit::{Group, Origin};
+use segments::{Preparer, release_surplus};
 
 /// Maximum payload bytes per group, which the last entry may exceed. Bounds the duration of one
 /// fdatasync, and so the wait of the next message.
@@ -37,7 +38,8 @@ const GROUP_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// Maximum entries per group. Bounds the size of its directory.
 const GROUP_ENTRIES_MAX: usize = 16 * 1024;
 
-/// Maintenance interval when nothing else wakes the thread.
+/// Maintenance interval when nothing else wakes the thread. Segment preparation starts after one
+/// such interval without work.
 const TICK: Duration = Duration::from_secs(1);
 
 /// An item in the writer's queue.
@@ -57,6 +59,7 @@ pub struct Writer {
     segments: Segments,
     metadata: MetadataIndex,
     compactor: Compactor,
+    preparer: Preparer,
     /// Submitted but not yet written. Bounded by `waiting_bytes_max`, through `has_capacity`.
     queue: VecDeque<Queued>,
     /// The start time of the current round.
@@ -76,12 +79,22 @@ impl Writer {
         shared: Arc<Shared>,
         segments: Segments,
         metadata: MetadataIndex,
-        dead_bytes_max: u64,
+        config: &JournalConfig,
         now: Instant,
     ) -> Writer {
-        let compactor = Compactor::new(dead_bytes_max);
+        let compactor = Compactor::new(config.dead_bytes_max);
+        let preparer = Preparer::new(config.prepare_bytes);
         let queue = VecDeque::new();
-        Writer { shared, segments, metadata, compactor, queue, now, last_maintenance: now }
+        Writer {
+            shared,
+            segments,
+            metadata,
+            compactor,
+            preparer,
+            queue,
+            now,
+            last_maintenance: now,
+        }
     }
 
     /// Runs until stopped. A failed write or sync also ends all writing: the disk's contents are
@@ -107,6 +120,7 @@ impl Writer {
     fn serve(&mut self) -> io::Result<()> {
         self.shared.metrics.mark_busy();
         self.maintain()?;
+        let mut idle_wait = TICK;
         loop {
             let busy = !self.queue.is_empty() || self.compactor.has_copies();
             let (mut work, mut stopping) = self.shared.take_work(Duration::ZERO);
@@ -114,12 +128,14 @@ impl Writer {
             if work.is_empty() && !stopping && (!busy || stalled) {
                 self.segments.write_sync_marker()?;
                 self.shared.metrics.mark_idle();
-                (work, stopping) = self.shared.take_work(TICK);
+                (work, stopping) = self.shared.take_work(idle_wait);
             }
             if !work.is_empty() && !busy && !stopping {
                 self.shared.linger_for_settles(&mut work);
             }
             self.shared.metrics.mark_busy();
+            let idle = work.is_empty() && !busy && !stopping;
+            idle_wait = if idle && self.prepare()? { Duration::ZERO } else { TICK };
             self.now = Instant::now();
             let written = self.write_some(work)?;
             let wrote = written.is_some();
@@ -133,6 +149,11 @@ impl Writer {
                 self.maintain()?;
             }
         }
+    }
+
+    /// Runs one step of segment preparation. Returns whether to go on.
+    fn prepare(&mut self) -> io::Result<bool> {
+        self.preparer.step(&mut self.segments, &self.shared)
     }
 
     fn maintenance_due(&self) -> bool {
@@ -283,6 +304,7 @@ impl Writer {
         self.segments.changed = false;
         self.segments.disk_low_bytes = self.shared.disk_low_bytes.load(Relaxed);
         self.compactor.dead_bytes_max = self.shared.dead_bytes_max.load(Relaxed);
+        release_surplus(&mut self.segments, &self.shared)?;
         let level = self.segments.refill()?;
         if self.shared.set_level(level) {
             let free = self.segments.free_bytes;

@@ -158,6 +158,9 @@ pub struct Storage {
     /// Dead bytes allowed before compaction relocates live messages. A lower value saves disk
     /// space, a higher one saves writes. Default: 384 MiB.
     pub dead_bytes_max: u64,
+    /// While idle, a broker fills future segments with zeros until its journal has this size; 0
+    /// disables that. Default: 640 MiB, which a busy journal with default settings reaches anyway.
+    pub prepare_bytes: u64,
     /// Cache of recent records of all queues, which serves consumers and followers. Raise it when
     /// consumers often lag by seconds and the disk is busy. Default: 64 MiB.
     pub cache_bytes: u64,
@@ -177,6 +180,7 @@ impl Default for Storage {
         Storage {
             segment_bytes: 64 * MIB,
             dead_bytes_max: 384 * MIB,
+            prepare_bytes: 640 * MIB,
             cache_bytes: 64 * MIB,
             disk_free_min: 256 * MIB,
             snapshot_bytes_per_second: 64 * MIB,
@@ -359,6 +363,7 @@ impl BrokerConfig {
             storage.segment_bytes,
             1024 * 1024 * MIB,
         )?;
+        check_range("prepare-bytes", storage.prepare_bytes, 0, 64 * 1024 * MIB)?;
         check_range("cache-bytes", storage.cache_bytes, MIB, 1024 * 1024 * MIB)?;
         check_range(
             "disk-free-min",

@@ -400,6 +400,7 @@ async fn open_journal(
     let mut journal = JournalConfig::new(&config.data);
     journal.segment_bytes = config.storage.segment_bytes;
     journal.dead_bytes_max = config.storage.dead_bytes_max;
+    journal.prepare_bytes = config.storage.prepare_bytes;
     journal.cache_bytes = pool_limits(config).of(memory::Pool::Cache);
     journal.scrub_bytes_per_second = config.storage.scrub_bytes_per_second;
     journal.disk_low_bytes = config.storage.disk_free_min;

@@ -144,6 +144,8 @@ fn command(spec: &BrokerSpec, log: File) -> std::io::Result<Command> {
         .args(["--embedded-coordinator", &spec.coordinator])
         .args(["--session-timeout-ms", &spec.session_timeout.as_millis().to_string()])
         .args(["--drain-timeout", &format!("{}ms", DRAIN_TIMEOUT.as_millis())])
+        // A development cluster is often short-lived, so it should not write gigabytes up front.
+        .args(["--prepare-bytes", "0"])
         .arg("--data")
         .arg(&spec.data)
         .stdin(Stdio::piped())

@@ -45,6 +45,7 @@ impl Service {
             .args(["serve", "--id", "1", "--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"])
             .args(["--embedded-coordinator", &coordinator.address().to_string(), "--data"])
             .arg(dir.path().join("data"))
+            .env("BELLWETHER_PREPARE_BYTES", "0")
             .env("NOTIFY_SOCKET", &socket)
             .env("WATCHDOG_USEC", "2000000")
             .stdout(Stdio::null())

@@ -11,7 +11,7 @@ use crate::shared::Entry;
 /// Maximum zero fill after a group, in bytes.
 pub const ZEROS_MAX: u64 = 1024 * 1024;
 
-static ZEROS: [u8; ZEROS_MAX as usize] = [0; ZEROS_MAX as usize];
+pub static ZEROS: [u8; ZEROS_MAX as usize] = [0; ZEROS_MAX as usize];
 
 /// The source of an entry, which determines who is notified when it is durable.
 #[derive(Clone, Copy, Debug)]

@@ -8,6 +8,10 @@
 //! - In a new file, a small group is followed by zeros, so that later syncs need not wait for the
 //!   file system's own journal. Recycled files need no zero fill.
 
+mod preparer;
+
+pub use preparer::{Preparer, release_surplus};
+
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, IoSlice};
 use std::sync::Arc;

@@ -72,6 +72,16 @@ impl SteppedJournal {
         }
     }
 
+    /// Runs one step of segment preparation, as the idle journal thread does. Returns whether to go
+    /// on.
+    pub fn prepare(&mut self) -> bool {
+        if self.failed || self.written.is_some() {
+            return false;
+        }
+        let prepared = self.writer.prepare();
+        self.or_fail(prepared) == Some(true)
+    }
+
     /// Shuts down as the journal thread does: writes and syncs all flushed entries, then a final
     /// sync marker.
     pub fn close(&mut self, now: Instant) {

@@ -239,6 +239,11 @@ pub struct StorageSettings {
     /// A lower value saves disk space. A higher value reduces write amplification.
     #[arg(long, value_name = "SIZE", env = "BELLWETHER_DEAD_BYTES_MAX", default_value_t = ByteSize(Storage::default().dead_bytes_max))]
     pub dead_bytes_max: ByteSize,
+    /// Journal size that an idle broker prepares by writing zeros; 0 disables it
+    ///
+    /// Prepared segments sync faster. Disable it on copy-on-write file systems.
+    #[arg(long, value_name = "SIZE", env = "BELLWETHER_PREPARE_BYTES", default_value_t = ByteSize(Storage::default().prepare_bytes))]
+    pub prepare_bytes: ByteSize,
     /// Size of the in-memory cache of recent records, which serves consumers and followers
     ///
     /// Raise it if consumers often lag by seconds and the disk is busy.
@@ -408,6 +413,7 @@ impl StorageSettings {
         Storage {
             segment_bytes: self.segment_bytes.0,
             dead_bytes_max: self.dead_bytes_max.0,
+            prepare_bytes: self.prepare_bytes.0,
             cache_bytes: self.cache_bytes.0,
             disk_free_min: self.disk_free_min.0,
             snapshot_bytes_per_second: self.snapshot_bytes_per_second.0,
