@@ -31,6 +31,7 @@ class PortTest(ClusterTest):
         broker_id, PortTest.next_id = self.next_id, self.next_id + 1
         command = [binary(), "serve", f"--id={broker_id}", "--embedded-coordinator", coordinator]
         command += [f"--{port}=127.0.0.1:0" for port in ("listen", "peer-listen", "http-listen")]
+        command += ["--prepare-bytes=0"]
         command += [f"--data={self.cluster.path}/extra-{broker_id}", "--exit-with-stdin", *flags]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
         process = subprocess.Popen(command, text=True, **pipes)
