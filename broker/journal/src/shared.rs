@@ -23,10 +23,6 @@ use crate::{DiskLevel, JournalConfig};
 /// Memory overhead of a waiting entry in bytes.
 pub const ENTRY_COST: u64 = 128;
 
-/// How long settles wait for other entries to share their group commit. About one sync on a fast
-/// disk.
-const SETTLE_LINGER: Duration = Duration::from_micros(150);
-
 /// An entry waiting to be written.
 #[derive(Clone, Debug)]
 pub struct Entry {
@@ -57,7 +53,7 @@ pub enum Work {
 impl Work {
     /// Whether the work holds only settles, which can wait because their messages are already
     /// consumed.
-    fn can_wait(&self) -> bool {
+    pub fn can_wait(&self) -> bool {
         match self {
             Work::Entries { entries, .. } => entries.iter().all(|entry| entry.header.is_settle()),
             Work::Plan { .. }
@@ -219,17 +215,11 @@ impl Shared {
         (std::mem::take(&mut inbox.work), inbox.stopping)
     }
 
-    /// Waits briefly for more work if `work` holds only settles. A consumer's settle and the next
-    /// publish tend to arrive almost together, and a publish that just misses one sync has to wait
-    /// for two.
-    pub fn linger_for_settles(&self, work: &mut Vec<Work>) {
-        if !work.iter().all(Work::can_wait) {
-            return;
-        }
-        let alone = |inbox: &mut Inbox| inbox.work.iter().all(Work::can_wait) && !inbox.stopping;
-        let waited = self.wake.wait_timeout_while(locked(&self.inbox), SETTLE_LINGER, alone);
-        let (mut inbox, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        work.append(&mut inbox.work);
+    /// Waits up to the timeout for work other than settles, or for a stop. Returns whether it came.
+    pub fn wait_for_urgent_work(&self, timeout: Duration) -> bool {
+        let can_wait = |inbox: &mut Inbox| inbox.work.iter().all(Work::can_wait) && !inbox.stopping;
+        let waited = self.wake.wait_timeout_while(locked(&self.inbox), timeout, can_wait);
+        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 
     /// Posts completions to the shards, waking each shard once.
@@ -283,40 +273,4 @@ impl Shared {
 /// consistent.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use bellwether_log::RecordKind;
-    use uuid::Uuid;
-
-    use super::*;
-    use crate::format::entry;
-
-    fn entries(record: RecordKind) -> Work {
-        let header = EntryHeader { record_kind: record as u8, ..entry() };
-        Work::Entries { shard: 0, entries: vec![Entry { header, payload: Bytes::new() }] }
-    }
-
-    /// A consumer settled a message as the next one was published: each had a sync of its own, and the message waited for both.
-    #[test]
-    fn a_settle_takes_along_what_comes_with_it_and_messages_wait_for_nobody() {
-        let config = JournalConfig::new("");
-        let shared = Shared::new(
-            1,
-            Box::new(|_| {}),
-            StoreId(Uuid::nil()),
-            Stamp(1),
-            &config,
-            Arc::default(),
-        );
-        let comes = || shared.send(entries(RecordKind::Enqueue));
-        comes();
-        let mut work = vec![entries(RecordKind::Settle)];
-        shared.linger_for_settles(&mut work);
-        assert_eq!(work.len(), 2);
-        comes();
-        shared.linger_for_settles(&mut work);
-        assert_eq!(work.len(), 2, "a message is among them");
-    }
 }

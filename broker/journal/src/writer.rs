@@ -5,6 +5,7 @@
 mod compactor;
 mod corruption;
 mod group_commit;
+mod linger;
 mod segments;
 
 #[cfg(any(test, feature = "simulation"))]
@@ -22,13 +23,14 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
-use crate::format::{EntryKind, SegmentSeq, Stamp};
+use crate::format::{EntryHeader, EntryKind, SegmentSeq, Stamp};
 use crate::index::Location;
 use crate::metadata_index::{MetadataIndex, MetadataRef};
 use crate::shared::{Completion, Copied, CopyItem, Entry, Shared, Work};
 use crate::{DiskLevel, JournalConfig};
 use compactor::{CompactionState, Compactor};
 use group_commit::{Group, Origin};
+use linger::SettleLinger;
 use segments::{Preparer, release_surplus};
 
 /// Maximum payload bytes per group, which the last entry may exceed. Bounds the duration of one
@@ -120,6 +122,7 @@ impl Writer {
     fn serve(&mut self) -> io::Result<()> {
         self.shared.metrics.mark_busy();
         self.maintain()?;
+        let mut linger = SettleLinger::default();
         let mut idle_wait = TICK;
         loop {
             let busy = !self.queue.is_empty() || self.compactor.has_copies();
@@ -131,7 +134,7 @@ impl Writer {
                 (work, stopping) = self.shared.take_work(idle_wait);
             }
             if !work.is_empty() && !busy && !stopping {
-                self.shared.linger_for_settles(&mut work);
+                linger.wait(&self.shared, &mut work);
             }
             self.shared.metrics.mark_busy();
             let idle = work.is_empty() && !busy && !stopping;
@@ -140,7 +143,11 @@ impl Writer {
             let written = self.write_some(work)?;
             let wrote = written.is_some();
             if let Some(written) = written {
+                let only_settles = written.group.headers.iter().all(EntryHeader::is_settle);
                 self.sync(written)?;
+                if only_settles {
+                    linger.settles_synced(&self.shared);
+                }
             }
             if stopping && !wrote {
                 return self.segments.close();
