@@ -1,10 +1,14 @@
 //! Message blocks: messages are encoded once by the producing client and passed on in that form.
 
+mod keys;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::error::{ErrorBody, ErrorCode};
 use crate::frame::{FrameError, Problem};
 use crate::wire::{Head, Reader, Rules, Wire, put_array, put_bin_header, put_nil, put_uint, walk};
+
+pub use keys::{KEYED_BYTES_MAX, KEYED_MESSAGES_MAX, KEYS_BYTES_MAX};
 
 /// Largest message, encoded headers and body together, in bytes: 16 MiB.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -49,6 +53,9 @@ pub const ASKING_MESSAGES_MAX: u32 = 65_536;
 /// optionally with [`Properties`] after the body. The socket, journal and peers share the bytes
 /// that the producing client wrote.
 ///
+/// A *keyed* block also holds a routing key for each message, which overrides the routing key of
+/// its frame or record. Slices keep their keys.
+///
 /// *Invariant:* `bytes` holds exactly `count` well-formed messages. If `plain` is set, they have
 /// only headers and a body.
 #[derive(Clone)]
@@ -56,6 +63,8 @@ pub struct MessageBlock {
     count: u32,
     bytes: Bytes,
     plain: bool,
+    /// Boxed, because most blocks have no keys and blocks are moved often.
+    keys: Option<Box<Bytes>>,
 }
 
 /// Per-message options, encoded after the body: the priority (`nil` for 0), then the TTL. Trailing
@@ -89,7 +98,7 @@ impl Properties {
 impl PartialEq for MessageBlock {
     /// Compares the messages only, ignoring the cached `plain` flag.
     fn eq(&self, other: &MessageBlock) -> bool {
-        (self.count, &self.bytes) == (other.count, &other.bytes)
+        (self.count, &self.bytes, &self.keys) == (other.count, &other.bytes, &other.keys)
     }
 }
 
@@ -125,7 +134,7 @@ impl MessageBlock {
         block.finish()
     }
 
-    /// Concatenates the blocks into a new buffer.
+    /// Concatenates the blocks into a new buffer, without their keys.
     #[must_use]
     pub fn concat<'a>(blocks: impl Iterator<Item = &'a MessageBlock> + Clone) -> MessageBlock {
         let mut bytes = Vec::with_capacity(blocks.clone().map(MessageBlock::len).sum());
@@ -135,7 +144,7 @@ impl MessageBlock {
             count += block.count;
             plain &= block.plain;
         }
-        MessageBlock { count, bytes: bytes.into(), plain }
+        MessageBlock { count, bytes: bytes.into(), plain, keys: None }
     }
 
     /// Returns an empty builder.
@@ -148,7 +157,7 @@ impl MessageBlock {
     /// validated block.
     #[must_use]
     pub fn from_trusted(count: u32, bytes: Bytes) -> MessageBlock {
-        MessageBlock { count, bytes, plain: false }
+        MessageBlock { count, bytes, plain: false, keys: None }
     }
 
     /// Checks that `bytes` holds exactly `count` well-formed messages.
@@ -174,7 +183,7 @@ impl MessageBlock {
         for _ in 0..count {
             plain &= check_message(reader)? == 2;
         }
-        Ok(MessageBlock { count, bytes: reader.since(start), plain })
+        Ok(MessageBlock { count, bytes: reader.since(start), plain, keys: None })
     }
 
     /// The number of messages.
@@ -275,14 +284,16 @@ impl MessageBlock {
         skip_messages(&mut reader, first);
         let start = reader.at();
         skip_messages(&mut reader, count);
-        MessageBlock { count, bytes: reader.since(start), plain: self.plain }
+        let keys = self.keys.as_ref().map(|all| Box::new(keys::slice(all, first, count)));
+        MessageBlock { count, bytes: reader.since(start), plain: self.plain, keys }
     }
 
     /// Copies the messages into a new buffer, so that they do not keep the original block in
     /// memory.
     #[must_use]
     pub fn detached(&self) -> MessageBlock {
-        MessageBlock { bytes: Bytes::copy_from_slice(&self.bytes), ..*self }
+        let keys = self.keys.as_ref().map(|keys| Box::new(Bytes::copy_from_slice(keys)));
+        MessageBlock { bytes: Bytes::copy_from_slice(&self.bytes), keys, ..*self }
     }
 
     /// Splits off the first `count` messages without copying. Repeated splitting scans the block
@@ -292,11 +303,19 @@ impl MessageBlock {
     /// If the block has fewer than `count` messages.
     #[must_use]
     pub fn split_to(&mut self, count: u32) -> MessageBlock {
+        let front = self.split_messages_to(count);
+        let keys = self.keys.as_mut().map(|all| Box::new(all.split_to(keys::end_of(all, count))));
+        MessageBlock { keys, ..front }
+    }
+
+    /// Splits off the first `count` messages, and leaves all keys here.
+    fn split_messages_to(&mut self, count: u32) -> MessageBlock {
         assert!(count <= self.count, "{count} of {} messages", self.count);
         let mut reader = Reader::new(self.bytes.clone());
         skip_messages(&mut reader, count);
         self.count -= count;
-        MessageBlock { count, bytes: self.bytes.split_to(reader.at()), plain: self.plain }
+        let bytes = self.bytes.split_to(reader.at());
+        MessageBlock { count, bytes, plain: self.plain, keys: None }
     }
 
     /// Refuses a block that holds a message over `bytes_max`.
@@ -426,17 +445,26 @@ fn skip_messages(reader: &mut Reader, count: u32) {
     }
 }
 
-/// Encoded as a non-empty array with one element per message.
+/// Encoded as a non-empty array with one element per message. A keyed block wraps that in a map, so
+/// that a decoder of protocol version 1 fails instead of ignoring the keys.
 impl Wire for MessageBlock {
     fn put(&self, out: &mut BytesMut) {
+        if let Some(keys) = &self.keys {
+            keys::put_prefix(out, keys);
+        }
         put_array(out, self.count);
         out.put_slice(&self.bytes);
     }
 
     fn take(reader: &mut Reader) -> Result<Self, FrameError> {
-        match reader.array()? {
-            0 => Err(Problem::None.into()),
-            count => MessageBlock::take_messages(reader, count),
+        let keys = keys::take_prefix(reader)?;
+        let block = match reader.array()? {
+            0 => return Err(Problem::None.into()),
+            count => MessageBlock::take_messages(reader, count)?,
+        };
+        match keys {
+            Some(keys) => block.with_keys(keys),
+            None => Ok(block),
         }
     }
 }
@@ -462,6 +490,8 @@ pub struct MessageBlockBuilder {
     bytes: BytesMut,
     /// Whether any message has properties.
     has_properties: bool,
+    /// Empty until the routing keys differ.
+    keys: Vec<u8>,
 }
 
 impl MessageBlockBuilder {
@@ -528,7 +558,8 @@ impl MessageBlockBuilder {
     pub fn finish(&mut self) -> MessageBlock {
         let count = std::mem::take(&mut self.count);
         let plain = !std::mem::take(&mut self.has_properties);
-        MessageBlock { count, bytes: self.bytes.split().freeze(), plain }
+        let keys = (!self.keys.is_empty()).then(|| Box::new(std::mem::take(&mut self.keys).into()));
+        MessageBlock { count, bytes: self.bytes.split().freeze(), plain, keys }
     }
 }
 

@@ -155,6 +155,13 @@ impl Default for ExchangeName {
     }
 }
 
+impl RoutingKey {
+    /// Validates a routing key without allocating one.
+    pub(crate) fn check(key: &str) -> Result<(), InvalidName> {
+        check("routing key", key, true)
+    }
+}
+
 impl ExchangeName {
     /// Whether this is the default exchange.
     #[must_use]

@@ -157,7 +157,8 @@ impl Batch {
         match kind {
             RecordKind::Enqueue
             | RecordKind::EnqueueWithAttributes
-            | RecordKind::EnqueueWithSizes => {
+            | RecordKind::EnqueueWithSizes
+            | RecordKind::EnqueueKeyed => {
                 if count == 0 {
                     return Err(BatchError::Count { kind: number, allowed: "one or more", count });
                 }

@@ -27,6 +27,12 @@ const EPOCH_START_BYTES: usize = 20;
 /// are the bytes that the producing client wrote; the batch header holds their count.
 const ENQUEUE_FIXED_BYTES: usize = 19;
 
+/// A keyed enqueue begins with its keys, followed by the payload of one of the other enqueue kinds:
+/// ```text
+/// | kind: u8 | keys_length: u32 | for each message: (length: u8 | routing key) | payload |
+/// ```
+const KEYS_FIXED_BYTES: usize = 5;
+
 /// Precedes the messages of an enqueue with attributes:
 /// ```text
 /// | number: u32 | number × (count: u32 | priority: u8 | expires_ms: u64) |
@@ -89,7 +95,9 @@ pub(crate) fn length(record: &Record) -> usize {
         Record::EpochStart { .. } => EPOCH_START_BYTES,
         Record::Enqueue(enqueue) => {
             let producer = enqueue.producer.as_ref().map_or(0, |mark| mark.name.as_str().len());
-            ENQUEUE_FIXED_BYTES
+            let keys = enqueue.messages.encoded_keys();
+            keys.map_or(0, |keys| KEYS_FIXED_BYTES + keys.len())
+                + ENQUEUE_FIXED_BYTES
                 + producer
                 + enqueue.exchange.as_str().len()
                 + enqueue.routing_key.as_str().len()
@@ -189,6 +197,11 @@ fn encode_enqueue(enqueue: &Enqueue, out: &mut BytesMut) {
         Some(mark) => (mark.name.as_str(), mark.first),
         None => ("", Seq(0)),
     };
+    if let Some(keys) = messages.encoded_keys() {
+        out.put_u8(enqueue.kind_without_keys() as u8);
+        out.put_u32(keys.len() as u32);
+        out.put_slice(keys);
+    }
     out.put_u64(*time_ms);
     out.put_u64(first.0);
     // The casts are lossless: see the assertion on `NAME_BYTES_MAX`.
@@ -232,8 +245,9 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
             Record::EpochStart { leader: BrokerLife { broker, incarnation }, time_ms }
         }
         RecordKind::Enqueue | RecordKind::EnqueueWithAttributes | RecordKind::EnqueueWithSizes => {
-            Record::Enqueue(payload.enqueue(count)?)
+            Record::Enqueue(payload.enqueue(kind, count)?)
         }
+        RecordKind::EnqueueKeyed => Record::Enqueue(payload.keyed_enqueue(count)?),
         RecordKind::Settle => {
             payload.require(SETTLE_FIXED_BYTES)?;
             let kind = match payload.rest.get_u8() {
@@ -274,7 +288,21 @@ struct PayloadReader {
 }
 
 impl PayloadReader {
-    fn enqueue(&mut self, count: u32) -> Result<Enqueue, RecordError> {
+    fn keyed_enqueue(&mut self, count: u32) -> Result<Enqueue, RecordError> {
+        self.require(KEYS_FIXED_BYTES)?;
+        let kind = RecordKind::from_number(self.rest.get_u8())
+            .filter(|kind| kind.holds_messages() && *kind != RecordKind::EnqueueKeyed)
+            .ok_or(self.error("unknown enqueue layout"))?;
+        let length = self.rest.get_u32() as usize;
+        self.require(length)?;
+        let keys = self.rest.split_to(length);
+        let enqueue = self.enqueue(kind, count)?;
+        let messages = enqueue.messages.with_keys(keys);
+        let messages = messages.map_err(|_| self.error("invalid routing keys"))?;
+        Ok(Enqueue { messages, ..enqueue })
+    }
+
+    fn enqueue(&mut self, kind: RecordKind, count: u32) -> Result<Enqueue, RecordError> {
         self.require(ENQUEUE_FIXED_BYTES)?;
         let time_ms = self.rest.get_u64();
         let first = Seq(self.rest.get_u64());
@@ -293,7 +321,7 @@ impl PayloadReader {
         };
         let exchange = self.name::<ExchangeName>(exchange, "invalid exchange name")?;
         let routing_key = self.name::<RoutingKey>(routing_key, "invalid routing key")?;
-        let attributes = match self.kind {
+        let attributes = match kind {
             RecordKind::EnqueueWithAttributes => self.attributes(count, false)?,
             RecordKind::EnqueueWithSizes => self.attributes(count, true)?,
             _ => Vec::new(),

@@ -25,11 +25,13 @@ pub enum RecordKind {
     DelayedRequeue = 12,
     /// A transfer of moved messages rather than dead letters.
     Move = 13,
+    /// An enqueue whose messages have their own routing keys. Release 0.1.0 cannot read it.
+    EnqueueKeyed = 14,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::Move as u8;
+    pub const NEWEST: u8 = RecordKind::EnqueueKeyed as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -48,6 +50,7 @@ impl RecordKind {
             11 => Some(RecordKind::CompleteTransfer),
             12 => Some(RecordKind::DelayedRequeue),
             13 => Some(RecordKind::Move),
+            14 => Some(RecordKind::EnqueueKeyed),
             _ => None,
         }
     }
@@ -58,7 +61,8 @@ impl RecordKind {
         match self {
             RecordKind::Enqueue
             | RecordKind::EnqueueWithAttributes
-            | RecordKind::EnqueueWithSizes => true,
+            | RecordKind::EnqueueWithSizes
+            | RecordKind::EnqueueKeyed => true,
             RecordKind::EpochStart
             | RecordKind::Settle
             | RecordKind::Requeue
@@ -177,7 +181,7 @@ pub struct ProducerSequence {
     pub first: Seq,
 }
 
-/// Published messages that share an exchange and a routing key.
+/// Published messages that share an exchange, and a routing key unless the block is keyed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Enqueue {
     pub producer: Option<ProducerSequence>,
@@ -188,6 +192,17 @@ pub struct Enqueue {
     pub messages: MessageBlock,
     /// Covers all messages in order, or is empty if no message has attributes.
     pub attributes: Vec<MessageAttributes>,
+}
+
+impl Enqueue {
+    /// The kind whose layout holds everything but the messages' own routing keys.
+    pub(crate) fn kind_without_keys(&self) -> RecordKind {
+        match self.attributes.first() {
+            None => RecordKind::Enqueue,
+            Some(MessageAttributes { bytes: 0, .. }) => RecordKind::EnqueueWithAttributes,
+            Some(_) => RecordKind::EnqueueWithSizes,
+        }
+    }
 }
 
 /// One record of a queue's log.
@@ -245,11 +260,8 @@ impl Record {
     pub fn kind(&self) -> RecordKind {
         match self {
             Record::EpochStart { .. } => RecordKind::EpochStart,
-            Record::Enqueue(enqueue) => match enqueue.attributes.first() {
-                None => RecordKind::Enqueue,
-                Some(MessageAttributes { bytes: 0, .. }) => RecordKind::EnqueueWithAttributes,
-                Some(_) => RecordKind::EnqueueWithSizes,
-            },
+            Record::Enqueue(enqueue) if enqueue.messages.is_keyed() => RecordKind::EnqueueKeyed,
+            Record::Enqueue(enqueue) => enqueue.kind_without_keys(),
             Record::Settle { .. } => RecordKind::Settle,
             Record::Requeue { .. } => RecordKind::Requeue,
             Record::Purge { .. } => RecordKind::Purge,

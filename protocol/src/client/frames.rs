@@ -30,7 +30,7 @@ pub enum ClientFrame {
         /// The decoding error.
         error: ErrorBody,
     },
-    /// Messages with the same exchange and routing key and consecutive sequence numbers.
+    /// Messages with the same exchange and consecutive sequence numbers.
     Publish(Publish),
     /// Settles deliveries.
     Settle(Settle),
@@ -191,7 +191,8 @@ pub struct Welcome {
     pub proof: Option<LoginData>,
 }
 
-/// Messages with the same exchange and routing key and consecutive sequence numbers.
+/// Messages with the same exchange and consecutive sequence numbers. They also share the routing
+/// key, unless the block is keyed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Publish {
     /// The producer's handle.

@@ -198,6 +198,21 @@ impl Reader {
         nil
     }
 
+    /// Consumes the next value's header if it is that of a map with `entries` entries, and returns
+    /// whether it was.
+    pub(crate) fn map_of(&mut self, entries: u8) -> bool {
+        let marker = self.bytes.get(self.at).copied().map(Marker::from_u8);
+        if !matches!(marker, Some(Marker::FixMap(_) | Marker::Map16 | Marker::Map32)) {
+            return false;
+        }
+        let start = self.at;
+        let found = self.head() == Ok(Head::Map(entries.into()));
+        if !found {
+            self.at = start;
+        }
+        found
+    }
+
     pub(crate) fn bool(&mut self) -> Result<bool, FrameError> {
         match self.head()? {
             Head::Bool(value) => Ok(value),

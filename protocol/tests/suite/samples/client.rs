@@ -62,6 +62,22 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
             }),
         ),
         (
+            "PublishKeyed",
+            ClientFrame::Publish(Publish {
+                producer: ProducerHandle(1),
+                first: Seq(1),
+                resent: false,
+                exchange: name("events"),
+                routing_key: name("a"),
+                messages: messages().with_keys(b"\x01a\x02bc"[..].into()).unwrap(),
+                mandatory: false,
+                route: None,
+                waited_ms: 0,
+                expected_route: None,
+                age_ms: None,
+            }),
+        ),
+        (
             "PublishWithTtl",
             ClientFrame::Publish(Publish {
                 producer: ProducerHandle(1),
