@@ -1,6 +1,7 @@
 //! Idempotent producer: assigns sequence numbers, sends messages in batches and reports each
 //! message's outcome.
 
+mod batch;
 mod driver;
 mod outcome;
 mod pipe;

@@ -11,26 +11,13 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::ROUTE_UNCERTAIN;
 use bellwether_protocol::ids::{Seq, SeqRange};
-use bellwether_protocol::message::{MessageBlock, MessageBlockBuilder, Properties};
+use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
+use super::batch::{Batch, MESSAGE_OVERHEAD_BYTES, OpenBatch, TTL_BATCH_SPAN_MAX};
 use super::outcome::{PublishOutcome, failure, note_failure};
-use super::route_history::RouteHistory;
+use super::route_history::{AddressId, RouteHistory};
 use crate::error::{FlushError, PublishError};
-
-/// The maximum bytes in a batch, which is sent as one frame. A larger message is sent alone.
-const BATCH_BYTES_MAX: usize = 64 * 1024;
-
-/// The maximum messages in a batch, which limits how many fragments a failure can split it into.
-const BATCH_MESSAGES_MAX: u32 = 4096;
-
-/// A message with a TTL does not join a batch older than this. A frame reports one client-side wait
-/// time for all its messages, reduced by this span so that none expires early.
-const TTL_BATCH_SPAN_MAX: Duration = Duration::from_millis(10);
-
-/// The maximum per-message overhead in a block, in bytes, for a message without properties.
-/// Properties add ten more.
-const MESSAGE_OVERHEAD_BYTES: usize = 7;
 
 /// Limits on unconfirmed messages.
 #[derive(Clone, Copy, Debug)]
@@ -40,7 +27,7 @@ pub(crate) struct WindowLimits {
 }
 
 /// A message's exchange and routing key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Address {
     pub(crate) exchange: ExchangeName,
     pub(crate) routing_key: RoutingKey,
@@ -108,10 +95,13 @@ pub(crate) struct Window {
     failures: HashMap<u64, PublishError>,
     failed: Option<FlushError>,
     routes: RouteHistory,
+    /// Whether the broker accepts keyed blocks.
+    mixes_keys: bool,
 }
 
 #[derive(Debug)]
 struct Slot {
+    address: AddressId,
     resolved: bool,
     /// Whether the message's receipt still exists.
     receipt: bool,
@@ -142,8 +132,9 @@ fn merge_routes(before: u64, stamp: u64) -> u64 {
 }
 
 impl Slot {
-    fn new() -> Slot {
+    fn new(address: AddressId) -> Slot {
         Slot {
+            address,
             resolved: false,
             receipt: true,
             in_flight: 0,
@@ -190,38 +181,6 @@ impl Slot {
     }
 }
 
-/// A sealed batch of messages with one address and consecutive sequence numbers.
-#[derive(Debug)]
-struct Batch {
-    first: u64,
-    address: Address,
-    block: MessageBlock,
-    opened: Instant,
-    /// Messages sent on this attachment since the last rewind.
-    sent: u32,
-    unresolved: u32,
-}
-
-/// The batch that is being filled.
-struct OpenBatch {
-    first: u64,
-    address: Address,
-    block: MessageBlockBuilder,
-    opened: Instant,
-}
-
-impl std::fmt::Debug for OpenBatch {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Open({} messages from {})", self.block.count(), self.first)
-    }
-}
-
-impl Batch {
-    fn end(&self) -> u64 {
-        self.first + u64::from(self.block.count())
-    }
-}
-
 impl Window {
     pub(crate) fn new(limits: WindowLimits, first: Seq) -> Window {
         Window {
@@ -236,7 +195,13 @@ impl Window {
             failures: HashMap::new(),
             failed: None,
             routes: RouteHistory::default(),
+            mixes_keys: false,
         }
+    }
+
+    /// Sets whether messages with different routing keys may share a frame.
+    pub(crate) fn mix_keys(&mut self, allowed: bool) {
+        self.mixes_keys = allowed;
     }
 
     /// Whether a message of `bytes` bytes fits. An empty window accepts any message.
@@ -258,11 +223,14 @@ impl Window {
     ) -> Seq {
         let bytes = headers.map_or(0, <[u8]>::len) + body.len() + MESSAGE_OVERHEAD_BYTES;
         let expires = properties.ttl_ms.is_some();
+        let same = self.open.as_ref().filter(|open| open.address == *address);
+        let address_id = same.map_or_else(|| self.routes.id_of(address), |open| open.address_id);
+        let may_mix =
+            |open: &OpenBatch| self.mixes_keys && open.may_share_route(address_id, &self.routes);
         if self.open.as_ref().is_some_and(|open| {
             (expires && now().saturating_duration_since(open.opened) > TTL_BATCH_SPAN_MAX)
-                || open.block.len() + bytes > BATCH_BYTES_MAX
-                || open.block.count() >= BATCH_MESSAGES_MAX
-                || open.address != *address
+                || !open.has_room(address, bytes)
+                || !(same.is_some() || may_mix(open))
         }) {
             self.seal();
         }
@@ -270,11 +238,13 @@ impl Window {
         let open = self.open.get_or_insert_with(|| OpenBatch {
             first: seq,
             address: address.clone(),
+            address_id,
             block: MessageBlock::builder(),
             opened: now(),
         });
+        open.block.push_key(&open.address.routing_key, &address.routing_key);
         open.block.push_with_properties(headers, body, properties);
-        self.slots.push_back(Slot::new());
+        self.slots.push_back(Slot::new(address_id));
         self.unresolved += 1;
         self.next += 1;
         Seq(seq)
@@ -282,17 +252,9 @@ impl Window {
 
     /// Seals the open batch.
     pub(crate) fn seal(&mut self) {
-        let Some(mut open) = self.open.take() else { return };
-        let block = open.block.finish();
-        self.bytes += block.len();
-        self.batches.push_back(Batch {
-            first: open.first,
-            address: open.address,
-            unresolved: block.count(),
-            block,
-            opened: open.opened,
-            sent: 0,
-        });
+        let Some(batch) = self.open.take().map(OpenBatch::seal) else { return };
+        self.bytes += batch.block.len();
+        self.batches.push_back(batch);
     }
 
     /// The next messages to send, within the credit.
@@ -311,17 +273,21 @@ impl Window {
             let first = batch.first + u64::from(from);
             let slots = (first - lowest) as usize..(first - lowest) as usize + count as usize;
             let is_told = !batch.address.exchange.is_default();
-            let ((count, route), expected_route) = match is_told {
-                true => (
-                    with_one_route(self.slots.range(slots)),
-                    self.routes.expected_stamp(&batch.address, batch.opened),
-                ),
-                false => ((count, None), None),
+            let (count, route) = match is_told {
+                true => with_one_route(self.slots.range(slots)),
+                false => (count, None),
             };
-            let messages = fitting(&batch.block, from, count, credit)?;
+            let mut messages = fitting(&batch.block, from, count, credit)?;
+            let mut address = batch.address.clone();
+            // The batch was filled while the producer was attached to a newer broker.
+            if messages.is_keyed() && !self.mixes_keys {
+                (address.routing_key, messages) = messages.split_by_key(&address.routing_key)?;
+            }
             batch.sent = from + messages.count();
             let slots =
                 (first - lowest) as usize..(first - lowest) as usize + messages.count() as usize;
+            let addresses = self.slots.range(slots.clone()).map(|slot| slot.address);
+            let expected_route = self.routes.common_stamp(addresses, batch.opened);
             let mut resent = false;
             for slot in self.slots.range_mut(slots) {
                 resent |= slot.may_be_stored();
@@ -330,7 +296,6 @@ impl Window {
                     slot.expect_route(expected_route);
                 }
             }
-            let address = batch.address.clone();
             let opened = batch.opened;
             let first = Seq(first);
             let piece = Chunk { first, resent, address, messages, route, expected_route, opened };
@@ -411,15 +376,18 @@ impl Window {
         let lowest = self.lowest();
         let first = range.first.0.max(lowest);
         let end = range.last.0.saturating_add(1).min(self.next);
-        for seq in first..end {
-            self.slots[(seq - lowest) as usize].record_route(stamp);
-        }
         if first >= end {
             return;
         }
         let at = self.batches.partition_point(|batch| batch.end() <= first);
-        if let Some(batch) = self.batches.get(at).filter(|batch| batch.first < end) {
-            self.routes.record_stamp(&batch.address, stamp, batch.opened);
+        let opened = self.batches.get(at).filter(|batch| batch.first < end).map(|one| one.opened);
+        let mut recorded = None;
+        for slot in self.slots.range_mut((first - lowest) as usize..(end - lowest) as usize) {
+            slot.record_route(stamp);
+            if let Some(opened) = opened.filter(|_| recorded != Some(slot.address)) {
+                self.routes.record_stamp(slot.address, stamp, opened);
+                recorded = Some(slot.address);
+            }
         }
         self.routes.record_queue_count(first, end - 1, queues);
     }
@@ -621,7 +589,8 @@ fn fitting(block: &MessageBlock, from: u32, count: u32, credit: Credit) -> Optio
     if count == 0 || credit.bytes == 0 {
         return None;
     }
-    let bytes = credit.bytes.min(credit.frame_bytes);
+    let keys = block.encoded_keys().map_or(0, |keys| keys.len() as u64);
+    let bytes = credit.bytes.min(credit.frame_bytes.saturating_sub(keys));
     if let Some(all) = fits(count, bytes) {
         return Some(all);
     }

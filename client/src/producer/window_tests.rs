@@ -479,3 +479,60 @@ proptest! {
         prop_assert!(window.is_empty() && window.slots.is_empty() && window.batches.is_empty());
     }
 }
+
+fn push_event(window: &mut Window, key: &str) {
+    let address = Address { exchange: ExchangeName::new("events").unwrap(), ..to(key) };
+    window.push(&address, None, key.as_bytes(), Properties::default(), Instant::now);
+}
+
+/// Sends everything. Returns each frame's keys and expected route, after checking that each
+/// message has the key that it was given.
+fn send_all(window: &mut Window) -> Vec<(String, Option<u64>)> {
+    let frames = std::iter::from_fn(|| window.next_chunk(PLENTY)).map(|mut chunk| {
+        let mut keys = String::new();
+        while let Some((key, run)) = chunk.messages.split_by_key(&chunk.address.routing_key) {
+            for message in run.iter() {
+                assert_eq!(message.body, key.as_str());
+                keys.push_str(key.as_str());
+            }
+        }
+        (keys, chunk.expected_route)
+    });
+    frames.collect()
+}
+
+#[test]
+fn keys_share_a_frame_only_if_they_expect_the_same_route() {
+    let mut window = window(100);
+    window.mix_keys(true);
+    ["a", "b", "c"].into_iter().for_each(|key| push_event(&mut window, key));
+    assert_eq!(send_all(&mut window), [("abc".to_owned(), None)]);
+    window.routed(range(1, 2), 1, 7);
+    window.routed(range(3, 3), 1, 8);
+    ["b", "a", "c", "d"].into_iter().for_each(|key| push_event(&mut window, key));
+    let expected = [("ba", Some(7)), ("c", Some(8)), ("d", None)];
+    assert_eq!(send_all(&mut window), expected.map(|(keys, route)| (keys.to_owned(), route)));
+}
+
+#[test]
+fn a_keyed_batch_is_resent_key_by_key_to_an_older_broker() {
+    let mut window = window(100);
+    window.mix_keys(true);
+    ["a", "b", "b", "c"].into_iter().for_each(|key| push_event(&mut window, key));
+    assert_eq!(send_all(&mut window).len(), 1);
+    window.resolve(range(1, 1), &PublishOutcome::Confirmed, &mut Vec::new());
+    window.detached();
+    window.mix_keys(false);
+    assert_eq!(send_all(&mut window), [("bb".to_owned(), None), ("c".to_owned(), None)]);
+}
+
+#[test]
+fn keys_share_frames_whatever_their_routes_once_there_are_too_many() {
+    let mut window = window(10_000);
+    window.mix_keys(true);
+    (0..2_000).for_each(|number| push_event(&mut window, &number.to_string()));
+    send_all(&mut window);
+    window.routed(range(1, 2_000), 1, 7);
+    ["1999", "new"].into_iter().for_each(|key| push_event(&mut window, key));
+    assert_eq!(send_all(&mut window), [("1999new".to_owned(), None)]);
+}

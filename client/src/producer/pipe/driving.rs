@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bellwether_protocol::client::VERSION_KEYED;
 use bellwether_protocol::ids::{ProducerHandle, Seq};
 
 use super::{Attachment, Flow, ProducerCore, Redirect, State, Work};
@@ -73,6 +74,7 @@ impl ProducerCore {
         };
         state.detach();
         state.attachment = Some(attachment);
+        state.window.mix_keys(link.welcome().version >= VERSION_KEYED);
         state.queued = false;
     }
 

@@ -1,0 +1,79 @@
+//! The batches of the send window: consecutive messages for one exchange, sent as one frame.
+
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::message::{MessageBlock, MessageBlockBuilder};
+
+use super::route_history::{AddressId, RouteHistory};
+use super::window::Address;
+
+/// The maximum bytes in a batch, which is sent as one frame. A larger message is sent alone.
+const BATCH_BYTES_MAX: usize = 64 * 1024;
+
+/// The maximum messages in a batch, which limits how many fragments a failure can split it into.
+const BATCH_MESSAGES_MAX: u32 = 4096;
+
+/// A message with a TTL does not join a batch older than this. A frame reports one client-side wait
+/// time for all its messages, reduced by this span so that none expires early.
+pub(super) const TTL_BATCH_SPAN_MAX: Duration = Duration::from_millis(10);
+
+/// The maximum per-message overhead in a block, in bytes, for a message without properties.
+/// Properties add ten more.
+pub(super) const MESSAGE_OVERHEAD_BYTES: usize = 7;
+
+/// A sealed batch of messages with consecutive sequence numbers.
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub first: u64,
+    /// The first message's address. Later ones have other routing keys if the block is keyed.
+    pub address: Address,
+    pub block: MessageBlock,
+    pub opened: Instant,
+    /// Messages sent on this attachment since the last rewind.
+    pub sent: u32,
+    pub unresolved: u32,
+}
+
+impl Batch {
+    pub fn end(&self) -> u64 {
+        self.first + u64::from(self.block.count())
+    }
+}
+
+/// The batch that is being filled.
+pub(super) struct OpenBatch {
+    pub first: u64,
+    pub address: Address,
+    pub address_id: AddressId,
+    pub block: MessageBlockBuilder,
+    pub opened: Instant,
+}
+
+impl std::fmt::Debug for OpenBatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Open({} messages from {})", self.block.count(), self.first)
+    }
+}
+
+impl OpenBatch {
+    /// Whether a message of `bytes` bytes with this address fits.
+    pub fn has_room(&self, address: &Address, bytes: usize) -> bool {
+        self.block.len() + bytes <= BATCH_BYTES_MAX
+            && self.block.count() < BATCH_MESSAGES_MAX
+            && self.address.exchange == address.exchange
+            && self.block.has_room_for_key(&self.address.routing_key, &address.routing_key)
+    }
+
+    /// Whether a message with another routing key may join. A frame states one expected route, so
+    /// keys with different routes stay apart, unless there are too many to know their routes.
+    pub fn may_share_route(&self, other: AddressId, routes: &RouteHistory) -> bool {
+        let expected = |address| routes.expected_stamp(address, self.opened);
+        routes.is_crowded(self.opened) || expected(other) == expected(self.address_id)
+    }
+
+    pub fn seal(mut self) -> Batch {
+        let OpenBatch { first, opened, .. } = self;
+        let block = self.block.finish();
+        Batch { first, address: self.address, unresolved: block.count(), block, opened, sent: 0 }
+    }
+}
