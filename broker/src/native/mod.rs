@@ -15,6 +15,7 @@ mod accounts;
 mod amqp_declarations;
 mod browse;
 mod consumer;
+mod delivery_frames;
 mod dry_run;
 mod ephemeral;
 mod exclusive;

@@ -19,6 +19,7 @@ use tokio::time::{Duration, timeout};
 
 use super::Service;
 use super::consumer::ClientConsumer;
+use super::delivery_frames;
 use super::inbox::Inbox;
 use super::outbox::{Delivery, Item, Outbox};
 use super::write_chunks::{Chunk, DeferredChunks, PendingDelivery};
@@ -218,8 +219,9 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             answers: None,
         };
         let consumer = pending.outlet.handle;
-        BrokerFrame::Deliver(Deliver { consumer, epoch: delivery.epoch, runs: delivery.runs })
-            .encode(&mut self.encoded);
+        let deliver = Deliver { consumer, epoch: delivery.epoch, runs: delivery.runs };
+        let bytes_max = usize::try_from(self.service.limits.frame_bytes_max).unwrap_or(usize::MAX);
+        delivery_frames::encode(deliver, bytes_max, &mut self.encoded);
         self.finish_chunk_as(Some(pending));
     }
 
