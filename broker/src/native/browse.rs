@@ -35,6 +35,7 @@ pub(super) async fn browse(
     }
     let messages_max = u64::from(messages_max.min(BROWSE_MESSAGES_MAX));
     let bytes_max = bytes_max.min(BROWSE_BYTES_MAX) as usize;
+    let bytes_max = bytes_max.min(service.publish_limits().message_bytes_max);
     let look = BrowseRange { from, until, messages_max, bytes_max };
     let ask = |queue, reply| ShardInput::Browse { queue, look, reply };
     let (id, browsing) = ask_shard(service, host, &queue, Outcome::NotDone, ask).await?;
@@ -90,8 +91,11 @@ fn build_response(
     let mut complete = true;
     'shown: for BrowsedRun { run: range, redelivered, returns } in shown {
         let mut behind = range.first;
+        let mut slices = Vec::new();
         for batch in overlapping(&batches, range.first, range.end) {
-            let Some(mut run) = slice_batch(batch, range, redelivered, returns)? else { continue };
+            slices.extend(slice_batch(batch, range, redelivered, returns)?);
+        }
+        for mut run in slices {
             if run.first != behind {
                 break;
             }

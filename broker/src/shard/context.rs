@@ -22,6 +22,7 @@ use super::log_bursts::LogBursts;
 use super::ports::{ClockAndIds, PeerLinks, SendOutcome};
 use super::removal_log::RemovalLog;
 use super::turn::QueueSet;
+use super::waves::Waves;
 use crate::telemetry::log_rate_limit::LogRateLimiter;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Traces;
@@ -67,6 +68,7 @@ pub(crate) struct ShardContext {
     pub guards: Guards,
     pub(super) log_bursts: LogBursts,
     pub(super) removals: RemovalLog,
+    pub(super) waves: Waves,
     /// Rate-limits the warnings about unroutable or rejected dead letters.
     pub dead_letter_warning: LogRateLimiter,
     /// A queue has work left over, so the next turn runs immediately.
@@ -110,6 +112,7 @@ impl ShardContext {
             guards: Guards::default(),
             log_bursts: LogBursts::default(),
             removals: RemovalLog::default(),
+            waves: Waves::default(),
             dead_letter_warning: LogRateLimiter::default(),
             has_more_work: false,
             touched: QueueSet::default(),

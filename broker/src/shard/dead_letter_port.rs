@@ -85,20 +85,21 @@ pub fn extract_messages(
             let end = letter_index.run.end.min(batch.end());
             // The casts cannot overflow: both ranges lie within the batch.
             drop(rest.split_to((first.0 - next.0) as u32));
-            let messages = rest.split_to((end.0 - first.0) as u32);
-            next = end;
-            let (exchange, routing_key) = (enqueue.exchange.clone(), enqueue.routing_key.clone());
-            let reason = letter_index.why;
-            let letter_index = place;
-            parts.push(DeadMessages {
-                letter_index,
-                first,
-                reason,
-                exchange,
-                routing_key,
-                from_dead_lettering,
-                messages,
-            });
+            let mut letters = rest.split_to((end.0 - first.0) as u32);
+            next = first;
+            while let Some((routing_key, messages)) = letters.split_by_key(&enqueue.routing_key) {
+                let first = next;
+                next = first.plus(u64::from(messages.count()));
+                parts.push(DeadMessages {
+                    letter_index: place,
+                    first,
+                    reason: letter_index.why,
+                    exchange: enqueue.exchange.clone(),
+                    routing_key,
+                    from_dead_lettering,
+                    messages,
+                });
+            }
         }
     }
     Ok(parts)

@@ -290,7 +290,7 @@ impl ExclusiveQueue {
         returns: u32,
     ) -> Result<(), ErrorBody> {
         let runs = self.batches_of(run).map(|batch| slice_batch(batch, run, redelivered, returns));
-        let runs = runs.filter_map(Result::transpose).collect::<Result<Vec<_>, _>>();
+        let runs = runs.collect::<Result<Vec<_>, _>>().map(|runs| runs.concat());
         let runs = runs.map_err(|why| ErrorBody::unknown(ErrorCode::Internal, why))?;
         let Some(consumer) = self.consumers.get_mut(&key) else { return Ok(()) };
         if consumer.is_window_closed() {

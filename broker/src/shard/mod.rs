@@ -37,6 +37,7 @@ mod status;
 mod task;
 mod timers;
 mod turn;
+mod waves;
 
 #[cfg(test)]
 mod tests;
@@ -58,6 +59,7 @@ pub use guard::{Guard, Guards};
 use input::ShardInput;
 use task::ShardTask;
 pub use turn::{Shard, WakeReason};
+pub use waves::WaveThreshold;
 
 /// The capacity of a shard's mailbox, in batched inputs. A full mailbox makes senders wait, which
 /// withholds publish credit (backpressure).

@@ -181,6 +181,7 @@ impl LocalQueue {
         let Some(mut leader) = self.leader.take() else { return };
         log_in_burst!(ctx.log_bursts.lost_leadership, ctx.now, queue = %self.definition.name, queue.id = %self.id, epoch = %leader.epoch, "this broker no longer leads the queue");
         leader.lease.end();
+        ctx.waves.committed(self.id, Offset(u64::MAX));
         ctx.environment.leases.remove(self.id);
         ctx.environment.metrics.queues_led.subtract(1);
         ctx.environment.metrics.leaderships_ended.increment();
@@ -295,9 +296,10 @@ impl LocalQueue {
         if self.leader.is_none() {
             return self.apply_committed(ctx);
         }
-        self.append_settles(ctx);
+        self.append_or_hold_settles(ctx);
         self.requeue_overdue(ctx);
         self.apply_committed(ctx);
+        ctx.waves.committed(self.id, self.machine.applied());
         self.move_messages(ctx);
         self.process_held_attaches(ctx);
         self.process_held_delete(ctx);

@@ -109,9 +109,15 @@ impl Shard {
             self.handle_completion(answer);
         }
         for input in inputs {
-            self.handle_input(input);
+            self.accept_input(input);
+        }
+        if self.context.waves.is_due(now) {
+            self.start_wave();
         }
         self.end_turn();
+        self.context.waves.end_turn(now);
+        // The commits of this turn may have completed the wave.
+        self.context.has_more_work |= self.context.waves.is_due(now);
     }
 
     /// Whether work was left over, so that the next turn should run immediately.
@@ -123,7 +129,7 @@ impl Shard {
     /// Whether no queue needs a tick within `time`.
     #[must_use]
     pub fn is_idle(&self, time: Duration) -> bool {
-        self.timers.is_idle(self.context.now + time)
+        self.timers.is_idle(self.context.now + time) && !self.context.waves.is_holding()
     }
 
     /// Lets every touched queue act, then flushes the turn's output.

@@ -1,4 +1,5 @@
-//! Batches: messages of one channel that share a route, and are stored and confirmed together.
+//! Batches: messages of one channel that share an exchange and target queues, and are stored and
+//! confirmed together.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub(crate) struct Receipt {
 
 /// A batch that still accepts messages.
 pub(super) struct Open {
+    /// The first message's route.
     pub route: Arc<Route>,
     pub receipt: Receipt,
     pub messages: MessageBlockBuilder,
@@ -55,7 +57,8 @@ impl Open {
         let limit =
             self.route.run_limit.unwrap_or(RunLimit { messages: u64::MAX, bytes: u64::MAX });
         self.receipt.channel == channel
-            && self.route == *route
+            && (&self.route.exchange, &self.route.queues) == (&route.exchange, &route.queues)
+            && self.messages.has_room_for_key(&self.route.routing_key, &route.routing_key)
             && self.receipt.messages < limit.messages
             && ((self.messages.len() + bytes) as u64) < limit.bytes.min(BATCH_BYTES_MAX)
     }

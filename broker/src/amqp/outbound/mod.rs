@@ -107,6 +107,8 @@ impl Outbound {
         let at = open.filter(accepts).unwrap_or_else(|| self.open_batch(now, channel, route));
         let batch = self.open[at].as_mut().expect("lanes name only unsealed batches");
         let before = batch.messages.len();
+        // Brokers that cannot read keyed blocks cannot be in a cluster that serves AMQP.
+        batch.messages.push_key(&batch.route.routing_key, &route.routing_key);
         batch.messages.push_with_properties(message.headers, message.body, message.properties);
         batch.count(tag);
         self.bytes += (batch.messages.len() - before) as u64;

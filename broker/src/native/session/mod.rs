@@ -1,6 +1,7 @@
 //! The reader task of a connection: decodes frames, handles publishes and settles, and starts
 //! requests. It blocks only on the socket, or on a shard's full mailbox when it hands over settles.
 
+mod keyed;
 mod linger;
 mod publish;
 mod settle;

@@ -35,7 +35,7 @@ pub(super) struct PublishState {
     dispatcher: Dispatcher,
     dispatches: Vec<Dispatch>,
     stalled: Stalled,
-    routes: RouteCache,
+    pub routes: RouteCache,
     /// Publishes to unknown names, and all later ones, waiting for a catalog refresh.
     parked: Vec<Publish>,
     parked_bytes: usize,
@@ -72,6 +72,10 @@ impl PublishState {
         metrics.producers_withheld.subtract(self.withheld_producers);
     }
 
+    pub fn has_parked(&self) -> bool {
+        !self.parked.is_empty()
+    }
+
     pub fn credit_owed(&self) -> bool {
         self.credit_owed
     }
@@ -91,6 +95,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// publish is parked while the catalog refreshes. Later publishes are parked behind it to
     /// preserve order. The first messages with a TTL are parked in the same way.
     pub(super) fn publish(&mut self, publish: Publish) {
+        if publish.messages.is_keyed() {
+            return self.publish_keyed(publish);
+        }
         if self.publishing.parked.is_empty() {
             let version = self.service.catalog.routing_version();
             let (exchange, routing_key) = self.publisher.address_of(&publish);
@@ -114,7 +121,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     /// Passes a publish to the publisher. With header routing, each message is routed separately.
-    fn publish_routed(&mut self, publish: Publish, route: Result<CachedRoute, ErrorBody>) {
+    pub(super) fn publish_routed(
+        &mut self,
+        publish: Publish,
+        route: Result<CachedRoute, ErrorBody>,
+    ) {
         let traced = traced(&self.service, &publish);
         let now = Instant::now();
         let route = self.service.catalog.check_ttls_allowed(&publish.messages).and(route);

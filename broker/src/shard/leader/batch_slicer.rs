@@ -22,7 +22,7 @@ impl BatchSlicer<'_> {
     }
 
     /// Returns the batch's messages in `range` with the given redelivery marks. Messages before the
-    /// end of the previous slice are skipped.
+    /// end of the previous slice are skipped. Pass the result through [`split_by_key`].
     pub fn slice(
         &mut self,
         range: OffsetRange,
@@ -87,12 +87,23 @@ impl BatchSlicer<'_> {
     }
 }
 
+/// Splits a slice of a keyed record into one run per routing key, as consumers expect.
+pub(crate) fn split_by_key(mut whole: DeliveredRun) -> impl Iterator<Item = DeliveredRun> {
+    std::iter::from_fn(move || {
+        let (routing_key, messages) = whole.messages.split_by_key(&whole.routing_key)?;
+        let run = DeliveredRun { exchange: whole.exchange.clone(), routing_key, messages, ..whole };
+        whole.first = run.first.plus(u64::from(run.messages.count()));
+        Some(run)
+    })
+}
+
 /// Returns the messages of `batch` in `range` with the given redelivery marks.
 pub(crate) fn slice_batch(
     batch: &Batch,
     range: OffsetRange,
     redelivered: bool,
     returns: u32,
-) -> Result<Option<DeliveredRun>, String> {
-    BatchSlicer::new(batch).slice(range, redelivered, returns)
+) -> Result<Vec<DeliveredRun>, String> {
+    let slice = BatchSlicer::new(batch).slice(range, redelivered, returns)?;
+    Ok(slice.into_iter().flat_map(split_by_key).collect())
 }

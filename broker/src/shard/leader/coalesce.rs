@@ -11,7 +11,7 @@ use std::iter::Peekable;
 use std::vec;
 
 use bellwether_protocol::ids::Seq;
-use bellwether_protocol::message::MessageBlock;
+use bellwether_protocol::message::{KEYED_MESSAGES_MAX, KEYS_BYTES_MAX, MessageBlock};
 
 use super::Waiter;
 use crate::shard::input::QueuePublish;
@@ -24,35 +24,73 @@ const COALESCED_BYTES_MAX: usize = 64 * 1024;
 pub(crate) type FollowingPublishes = Peekable<vec::IntoIter<QueuePublish>>;
 
 /// Appends the following publishes to `head` for as long as the queue would admit them in the same
-/// way. `head` must be admitted and entirely new. Returns the waiters of the merged publishes.
-pub(crate) fn coalesce(head: &mut QueuePublish, following: &mut FollowingPublishes) -> Vec<Waiter> {
+/// way. `head` must be admitted and entirely new. With `mix_keys`, their routing keys may differ.
+/// Returns the waiters of the merged publishes.
+pub(crate) fn coalesce(
+    head: &mut QueuePublish,
+    following: &mut FollowingPublishes,
+    mix_keys: bool,
+) -> Vec<Waiter> {
     // Sequence number 1 tells replicas that an expired producer has restarted, so it must appear in
     // the record unchanged.
     let Some(mut last) = last_seq(head).filter(|_| head.first > Seq(1)) else { return Vec::new() };
-    let mut bytes = head.messages.len();
+    let mut size = RecordSize::default().plus(head, head);
     let (mut blocks, mut waiters) = (Vec::new(), Vec::new());
     while let Some(next_last) = following.peek().and_then(last_seq)
         && let Some(next) = following.next_if(|next| {
-            let fits = bytes + next.messages.len() <= COALESCED_BYTES_MAX;
+            let fits = size.plus(head, next).fits(mix_keys);
             fits && is_compatible(head, next) && follows(last, next)
         })
     {
-        (last, bytes) = (next_last, bytes + next.messages.len());
-        blocks.push(next.messages);
+        (last, size) = (next_last, size.plus(head, &next));
+        blocks.push((next.routing_key, next.messages));
         waiters.push(Waiter::Publish { origin: next.origin, token: next.token });
     }
     if !blocks.is_empty() {
-        head.messages = MessageBlock::concat(std::iter::once(&head.messages).chain(&blocks));
+        let others = blocks.iter().map(|(key, block)| (key, block));
+        let all = std::iter::once((&head.routing_key, &head.messages)).chain(others);
+        head.messages = match size.is_keyed {
+            true => MessageBlock::concat_keyed(all),
+            false => MessageBlock::concat(all.map(|(_, block)| block)),
+        };
         head.first = Seq(last.0 + 1 - u64::from(head.messages.count()));
     }
     waiters
+}
+
+/// The size of a coalesced record.
+#[derive(Clone, Copy, Default)]
+struct RecordSize {
+    bytes: usize,
+    messages: u32,
+    /// The bytes of its keys, should it be keyed.
+    keys: usize,
+    is_keyed: bool,
+}
+
+impl RecordSize {
+    /// The size once `next` has joined a record that begins with `head`.
+    fn plus(self, head: &QueuePublish, next: &QueuePublish) -> RecordSize {
+        let has_other_keys = next.messages.is_keyed() || next.routing_key != head.routing_key;
+        RecordSize {
+            bytes: self.bytes + next.messages.len(),
+            messages: self.messages + next.messages.count(),
+            keys: self.keys + next.messages.keys_len(&next.routing_key),
+            is_keyed: self.is_keyed || has_other_keys,
+        }
+    }
+
+    fn fits(self, mix_keys: bool) -> bool {
+        let keys_fit = self.messages <= KEYED_MESSAGES_MAX && self.keys <= KEYS_BYTES_MAX;
+        self.bytes <= COALESCED_BYTES_MAX && (!self.is_keyed || mix_keys && keys_fit)
+    }
 }
 
 /// Whether both publishes can share a record's header. Messages with properties cannot, because
 /// TTLs count from each publish's own time.
 fn is_compatible(head: &QueuePublish, next: &QueuePublish) -> bool {
     (head.queue, &head.producer) == (next.queue, &next.producer)
-        && (&head.exchange, &head.routing_key) == (&next.exchange, &next.routing_key)
+        && head.exchange == next.exchange
         && head.messages.is_plain()
         && next.messages.is_plain()
 }

@@ -11,7 +11,7 @@ use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_queue::Effect;
 use bellwether_replication::Event;
 
-use super::batch_slicer::BatchSlicer;
+use super::batch_slicer::{BatchSlicer, split_by_key};
 use super::pull::{Pulls, ms_since};
 use super::relayed::Relayed;
 use crate::shard::background_io::ReadPurpose;
@@ -188,7 +188,7 @@ impl Consumer {
                 if next.range.count() == 0 {
                     self.pending.pop_front();
                 }
-                runs.push(run);
+                runs.extend(split_by_key(run));
             }
             // The rest of this batch must be delivered before any later batch.
             if low_memory && !runs.is_empty() {

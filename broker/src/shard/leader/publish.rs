@@ -86,7 +86,7 @@ impl LocalQueue {
             }
             // Do not coalesce under a length limit: each publish must be checked against it.
             Admission::Append { skip: 0 } if !self.has_length_limit() => {
-                joined = coalesce(&mut publish, following);
+                joined = coalesce(&mut publish, following, ctx.brokers.keyed_records);
                 self.enqueue(ctx, &publish, 0)
             }
             Admission::Append { skip } => {
@@ -95,9 +95,12 @@ impl LocalQueue {
             }
         };
         let waiter = Waiter::Publish { origin: publish.origin, token: publish.token };
+        let publishes = 1 + joined.len();
         for waiter in std::iter::once(waiter).chain(joined) {
             self.wait_for_commit(ctx, end, waiter);
         }
+        let waiting = self.leader.as_ref().map_or(0, |leader| leader.waiting.len());
+        ctx.waves.appended(self.id, publishes, waiting, end);
     }
 
     /// Handles held publishes in order.

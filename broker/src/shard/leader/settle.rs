@@ -81,6 +81,21 @@ impl LocalQueue {
         }
     }
 
+    /// Appends this turn's settles, unless they are acks that can wait for the next wave. An ack
+    /// frees its prefetch at once, whereas a requeued message cannot be delivered until its commit.
+    pub(crate) fn append_or_hold_settles(&mut self, ctx: &mut ShardContext) {
+        let Some(SettleBatch { acks, rejects, requeues, .. }) =
+            self.leader.as_ref().map(|leader| &leader.settling)
+        else {
+            return;
+        };
+        let are_acks = !acks.is_empty() && rejects.is_empty() && requeues.is_empty();
+        match are_acks && ctx.waves.is_holding() && self.replica.leader_epoch().is_some() {
+            true => ctx.waves.hold_acks(self.id),
+            false => self.append_settles(ctx),
+        }
+    }
+
     /// Appends this turn's settles as one record per kind of settlement, across all consumers and
     /// frames.
     pub(crate) fn append_settles(&mut self, ctx: &mut ShardContext) {

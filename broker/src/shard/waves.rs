@@ -1,0 +1,166 @@
+//! Group commit across queues. While many publishes to several queues wait for their commit, a
+//! shard holds new publishes and ack records back, and then appends them together as one *wave*.
+//!
+//! Most of the cost of a small publish is the round of replication, commit and delivery that it
+//! starts in its queue. In a wave, everything for one queue shares that round, and a producer's
+//! publishes share a record. A held publish is merely late, as if it were still in the mailbox, and
+//! a held ack is unconfirmed, so no guarantee is at stake.
+
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::ids::{Offset, QueueId};
+use indexmap::IndexMap;
+use rustc_hash::FxBuildHasher;
+
+use super::input::{PeerEvent, QueuePublish, ShardInput};
+use super::turn::{QueueSet, Shard};
+
+/// The longest that anything is held, so that stalled queues delay the others only this much.
+const HOLD_TIME_MAX: Duration = Duration::from_millis(100);
+
+/// The held message bytes that start the next wave at once.
+const HELD_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The held publishes that start the next wave at once.
+const HELD_PUBLISHES_MAX: usize = 8192;
+
+/// How much must wait for its commit before a shard holds anything back.
+#[derive(Clone, Copy, Debug)]
+pub struct WaveThreshold {
+    pub publishes: usize,
+    pub queues: usize,
+}
+
+impl Default for WaveThreshold {
+    /// Below this, the shard has time for every round, and holding would only add latency.
+    fn default() -> WaveThreshold {
+        WaveThreshold { publishes: 64, queues: 3 }
+    }
+}
+
+/// One queue's part of the current wave.
+#[derive(Clone, Copy, Default)]
+struct Uncommitted {
+    publishes: usize,
+    end: Offset,
+}
+
+/// The current wave, and what is held for the next.
+#[derive(Default)]
+pub(super) struct Waves {
+    pub threshold: WaveThreshold,
+    uncommitted: IndexMap<QueueId, Uncommitted, FxBuildHasher>,
+    /// The sum over `uncommitted`.
+    uncommitted_publishes: usize,
+    /// Set while the shard holds publishes and acks back.
+    holding_since: Option<Instant>,
+    held: IndexMap<QueueId, Vec<QueuePublish>, FxBuildHasher>,
+    held_publishes: usize,
+    held_bytes: usize,
+    /// The queues whose acks are held.
+    acked: QueueSet,
+}
+
+impl Waves {
+    pub fn is_holding(&self) -> bool {
+        self.holding_since.is_some()
+    }
+
+    pub fn hold_acks(&mut self, queue: QueueId) {
+        self.acked.insert(queue);
+    }
+
+    fn hold(&mut self, publish: QueuePublish) {
+        self.held_publishes += 1;
+        self.held_bytes += publish.messages.len();
+        self.held.entry(publish.queue).or_default().push(publish);
+    }
+
+    /// Records that `publishes` were appended up to `end`. `waiting` counts all uncommitted requests
+    /// of the queue: one that is never idle may have committed earlier publishes of this wave.
+    pub fn appended(&mut self, queue: QueueId, publishes: usize, waiting: usize, end: Offset) {
+        let part = self.uncommitted.entry(queue).or_default();
+        self.uncommitted_publishes -= part.publishes;
+        *part = Uncommitted { publishes: waiting.min(part.publishes + publishes), end };
+        self.uncommitted_publishes += part.publishes;
+    }
+
+    /// Records that a queue has committed everything below `end`.
+    pub fn committed(&mut self, queue: QueueId, end: Offset) {
+        if let Some(done) = self.uncommitted.get(&queue).filter(|part| part.end <= end) {
+            self.uncommitted_publishes -= done.publishes;
+            self.uncommitted.swap_remove(&queue);
+        }
+    }
+
+    fn is_large(&self) -> bool {
+        self.uncommitted_publishes >= self.threshold.publishes
+            && self.uncommitted.len() >= self.threshold.queues
+    }
+
+    /// Whether the next wave should start.
+    pub fn is_due(&self, now: Instant) -> bool {
+        self.holding_since.is_some_and(|since| {
+            !self.is_large()
+                || now >= since + HOLD_TIME_MAX
+                || self.held_bytes >= HELD_BYTES_MAX
+                || self.held_publishes >= HELD_PUBLISHES_MAX
+        })
+    }
+
+    /// Starts holding if the current wave is large.
+    pub fn end_turn(&mut self, now: Instant) {
+        if !self.is_holding() && self.is_large() {
+            self.holding_since = Some(now);
+        }
+    }
+}
+
+impl Shard {
+    /// Changes when waves form, so that a simulation with few publishes has them too.
+    pub fn set_wave_threshold(&mut self, threshold: WaveThreshold) {
+        self.context.waves.threshold = threshold;
+    }
+
+    /// Handles an input, or holds it for the next wave.
+    pub(super) fn accept_input(&mut self, input: ShardInput) {
+        if !self.context.waves.is_holding() {
+            return self.handle_input(input);
+        }
+        match input {
+            ShardInput::Publish(publishes) => {
+                publishes.into_iter().for_each(|publish| self.context.waves.hold(publish));
+            }
+            input if may_overtake_publishes(&input) => self.handle_input(input),
+            input => {
+                self.start_wave();
+                self.handle_input(input);
+            }
+        }
+    }
+
+    /// Appends everything that is held, and stops holding for the rest of the turn.
+    pub(super) fn start_wave(&mut self) {
+        let fresh = Waves { threshold: self.context.waves.threshold, ..Waves::default() };
+        let Waves { held, acked, .. } = std::mem::replace(&mut self.context.waves, fresh);
+        for queue in acked {
+            self.context.touch(queue);
+        }
+        for mut publishes in held.into_values() {
+            // Stable, so each producer's publishes stay in order (guarantee G5).
+            publishes.sort_by(|one, other| one.producer.cmp(&other.producer));
+            self.handle_input(ShardInput::Publish(publishes));
+        }
+    }
+}
+
+/// Whether the input does not depend on earlier publishes and acks. A purge or a count does.
+fn may_overtake_publishes(input: &ShardInput) -> bool {
+    matches!(
+        input,
+        ShardInput::Settle(_)
+            | ShardInput::Drained { .. }
+            | ShardInput::Regulate { .. }
+            | ShardInput::Peer(PeerEvent::Frames { .. } | PeerEvent::OutboxDrained { .. })
+    )
+}
