@@ -15,7 +15,7 @@ use bellwether_queue::BrowsedRun;
 use bytes::Bytes;
 
 use super::Service;
-use super::requests::ask_shard;
+use super::shard_requests::ask_shard;
 use crate::shard::input::ShardInput;
 use crate::shard::leader::batch_slicer::slice_batch;
 use crate::shard::leader::browse::{BrowseRange, BrowseResult, no_lease_error};

@@ -6,7 +6,7 @@ use bellwether_protocol::names::VirtualHost;
 
 use super::Service;
 use super::amqp_declarations::to_record;
-use super::requests::ask_shard;
+use super::shard_requests::ask_shard;
 use crate::shard::input::ShardInput;
 
 pub(super) async fn execute(

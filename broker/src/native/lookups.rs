@@ -13,9 +13,10 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Duration, Instant};
 
 use super::Service;
+use super::execute::execute;
 use super::frame_size::estimated_size;
 use super::outbox::Outbox;
-use super::requests::{answer, execute};
+use super::requests::answer;
 use crate::auth::Rights;
 use crate::listener::admission::TokenBucket;
 

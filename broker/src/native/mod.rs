@@ -13,12 +13,14 @@
 mod accept;
 mod accounts;
 mod amqp_declarations;
+mod attach;
 mod browse;
 mod consumer;
 mod delivery_frames;
 mod dry_run;
 mod ephemeral;
 mod exclusive;
+mod execute;
 mod frame_size;
 mod handshake;
 mod inbox;
@@ -33,6 +35,7 @@ mod relay;
 mod requests;
 mod sasl;
 mod session;
+mod shard_requests;
 #[cfg(test)]
 mod tests;
 mod tls_accept;

@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Service;
-use super::requests::{SHARD_REPLY_TIMEOUT, shard_timeout};
 use super::session::CATALOG_REFRESH_TIMEOUT;
+use super::shard_requests::{SHARD_REPLY_TIMEOUT, shard_timeout};
 use crate::shard::input::ShardInput;
 use crate::shard::ports::SnapshotBatches;
 use crate::telemetry::metrics::Gauge;

@@ -13,8 +13,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
 use super::consumer::ClientConsumer;
-use super::requests::{SHARD_REPLY_TIMEOUT, answer, shard_timeout};
+use super::requests::answer;
 use super::session::{Finished, Session, no_such_consumer};
+use super::shard_requests::{SHARD_REPLY_TIMEOUT, shard_timeout};
 use crate::names::exclusive;
 use crate::shard::input::{ConsumerExtend, ConsumerKey, ConsumerTake, ShardInput};
 

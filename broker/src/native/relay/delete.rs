@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::native::Service;
-use crate::native::requests::await_shard;
+use crate::native::shard_requests::await_shard;
 use crate::publish::{LeaderLookup, Leadership};
 use crate::shard::input::ShardInput;
 

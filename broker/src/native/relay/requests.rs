@@ -14,8 +14,10 @@ use tokio::time::Instant;
 use super::delete::delete;
 use crate::names::exclusive;
 use crate::native::Service;
-use crate::native::requests::{answer, await_attach, await_shard, check_prefetch};
+use crate::native::attach::{await_attach, check_prefetch};
+use crate::native::requests::answer;
 use crate::native::session::{Finished, Session};
+use crate::native::shard_requests::await_shard;
 use crate::shard::input::{AttachConsumer, ConsumerSink, ShardInput};
 
 /// How long a catch-up waits for the coordinator. The asking broker waits no longer either.
