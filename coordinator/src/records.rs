@@ -40,10 +40,10 @@ pub struct ClusterRecord {
     pub unknown: UnknownFields,
 }
 
-/// The newest metadata format that this version reads and writes.
+/// The newest metadata format that this version reads and writes, and that of a new cluster.
 pub const FORMAT: u32 = format_of(FEATURE_LEVEL);
 
-/// The format of a new cluster, which every version can join.
+/// The format that every version can join. Release 0.1.0 creates its clusters with it.
 pub const FORMAT_FIRST: u32 = format_of(0);
 
 /// The metadata format once a declaration or publish has used this [`FEATURE_LEVEL`]. It keeps out

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::coordinator::{Conflict, Coordinator, Path, ReadError, Write, WriteError};
 use crate::paths;
-use crate::records::{ClusterRecord, FORMAT_FIRST, UnknownFields};
+use crate::records::{ClusterRecord, FORMAT, UnknownFields};
 
 /// Maximum number of a broker's queues that are looked up in the tree.
 const QUEUES_CHECKED_MAX: usize = 256;
@@ -157,8 +157,9 @@ pub async fn accept(session: &dyn Coordinator, cluster: ClusterId) -> Result<(),
     Ok(())
 }
 
+/// The lost format is unknown, and the brokers may hold logs that need the newest one.
 fn new_record(cluster: ClusterId) -> Bytes {
-    ClusterRecord { cluster, format: FORMAT_FIRST, unknown: UnknownFields::new() }.to_bytes()
+    ClusterRecord { cluster, format: FORMAT, unknown: UnknownFields::new() }.to_bytes()
 }
 
 /// Treats a refusal for `harmless` as success.

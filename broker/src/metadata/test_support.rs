@@ -361,7 +361,7 @@ impl TestBroker {
     }
 }
 
-/// Creates the cluster record, unless it exists.
+/// Creates the cluster record as release 0.1.0 does, unless it exists.
 async fn create_cluster(session: &dyn Coordinator, cluster: ClusterId) {
     let record = ClusterRecord { cluster, format: FORMAT_FIRST, unknown: UnknownFields::new() };
     let (path, bytes) = (paths::cluster(), record.to_bytes());

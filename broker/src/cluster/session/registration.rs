@@ -8,7 +8,7 @@ use bellwether_coordinator::coordinator::{
 };
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    BrokerRecord, ClusterRecord, FORMAT, FORMAT_FIRST, StoreRecord, UnknownFields,
+    BrokerRecord, ClusterRecord, FORMAT, StoreRecord, UnknownFields,
 };
 use bellwether_coordinator::tombstone::registered;
 use bellwether_coordinator::users::LoginRecord;
@@ -133,7 +133,8 @@ async fn try_join(
         ));
     }
     let cluster = wanted.unwrap_or_else(|| ClusterId(Uuid::new_v4()));
-    let record = ClusterRecord { cluster, format: FORMAT_FIRST, unknown: UnknownFields::new() };
+    // A new cluster has no version to downgrade to.
+    let record = ClusterRecord { cluster, format: FORMAT, unknown: UnknownFields::new() };
     let create =
         Write::Create { path: paths::cluster(), bytes: record.to_bytes(), ephemeral: false };
     let written = coordinator.write(vec![create]).await;
@@ -345,13 +346,42 @@ mod tests {
         coordinator.write(vec![write]).await.unwrap();
     }
 
+    async fn format(coordinator: &Arc<dyn Coordinator>) -> u32 {
+        let document = coordinator.read(&paths::cluster()).await.unwrap().unwrap();
+        ClusterRecord::parse(&document.bytes).unwrap().format
+    }
+
+    #[tokio::test]
+    async fn new_cluster_has_the_newest_format_and_joining_never_raises_it() {
+        let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
+        let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
+        let cluster = join_cluster(&coordinator, None, None).await.unwrap();
+        assert_eq!(format(&coordinator).await, FORMAT);
+
+        set_format(&coordinator, FORMAT - 1).await;
+        join_cluster(&coordinator, None, None).await.unwrap();
+        join_cluster(&coordinator, Some(cluster), None).await.unwrap();
+        let incarnation = crate::metadata::test_support::life(1);
+        let record = crate::metadata::test_support::record(incarnation);
+        register(&coordinator, &Registration { record, cluster }, incarnation).await.unwrap();
+        assert_eq!(format(&coordinator).await, FORMAT - 1);
+    }
+
+    /// The brokers may hold logs that only this version can read.
+    #[tokio::test]
+    async fn cluster_record_recreated_after_state_loss_has_the_newest_format() {
+        let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
+        let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
+        bellwether_coordinator::state_loss::accept(&*coordinator, WANTED).await.unwrap();
+        assert_eq!(format(&coordinator).await, FORMAT);
+    }
+
     /// A broker that was frozen for an hour did not start anew: it comes back with another session, into a tree that the others have gone on with.
     #[tokio::test]
     async fn nobody_joins_or_comes_back_into_a_tree_that_it_does_not_understand() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
         let cluster = join_cluster(&coordinator, None, Some(WANTED)).await.unwrap();
-        set_format(&coordinator, FORMAT).await;
         join_cluster(&coordinator, None, None).await.unwrap();
         set_format(&coordinator, FORMAT + 1).await;
         let incarnation = crate::metadata::test_support::life(1);
