@@ -185,6 +185,14 @@ operation_error! {
 }
 
 operation_error! {
+    /// Why [`Client::finalize_upgrade`](crate::Client::finalize_upgrade) failed.
+    UpgradeError {
+        /// A live broker, named in the message, runs an older version. Not done.
+        OlderBroker = NotAllowed;
+    }
+}
+
+operation_error! {
     /// Why [`Client::drain`](crate::Client::drain) failed.
     DrainError {
         /// The broker does not exist. Not done.

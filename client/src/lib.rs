@@ -63,6 +63,7 @@ pub mod stats;
 mod tls;
 mod topology;
 mod typed;
+mod upgrade;
 mod users;
 
 pub use bellwether_protocol::arguments::{
@@ -103,7 +104,7 @@ pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,
     FlushError, InvalidName, ManageError, MoveError, MoveFailure, Outcome, PolicyError,
     ProducerError, PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError,
-    UserError,
+    UpgradeError, UserError,
 };
 pub use message::{InvalidMessage, Message};
 pub use producer::{Producer, ProducerBuilder, Receipt};
@@ -111,3 +112,4 @@ pub use properties::MessageProperties;
 pub use rpc::{CORRELATION_ID, REPLY_TO, Reply, ReplyError, RequestError};
 pub use tls::TlsOptions;
 pub use typed::{DecodeError, EncodeError, JSON, MSGPACK};
+pub use upgrade::FinalizedUpgrade;

@@ -326,6 +326,15 @@ impl TestBroker {
         timeout(TEST_TIMEOUT, waited).await.unwrap_or_else(|_| panic!("{fact}"));
     }
 
+    /// Overwrites the cluster format, as another broker or a restored backup would.
+    pub async fn set_format(&self, format: u32) {
+        let path = paths::cluster();
+        let document = self.session.read(&path).await.unwrap().unwrap();
+        let record = ClusterRecord { format, ..ClusterRecord::parse(&document.bytes).unwrap() };
+        let write = Write::Set { path, bytes: record.to_bytes(), version: document.version };
+        self.session.write(vec![write]).await.unwrap();
+    }
+
     /// Changes the declaration quotas.
     pub fn set_quotas(&self, change: impl FnOnce(&mut Quotas)) {
         self.settings.send_modify(|config| change(&mut Arc::make_mut(config).limits.quotas));

@@ -11,7 +11,7 @@ use super::explain::diagnosis::brokers;
 use super::table::{
     counted, grouped, print_json, print_line, print_notice, print_table, print_warning, table,
 };
-use super::{ClientArgs, blocked_moves, health};
+use super::{ClientArgs, blocked_moves, finalize_upgrade, health};
 use crate::outcome::Failure;
 use crate::progress;
 use crate::serve::reconfigure::{check_changeable, prepare_cluster_value};
@@ -74,6 +74,11 @@ enum ClusterCommand {
     /// Brokers with data wait when they find ZooKeeper empty. Use this only if its state cannot be
     /// restored.
     AcceptEmpty(Box<AcceptEmptyArgs>),
+    /// Enable the newest storage formats after an upgrade; downgrading is then no longer possible
+    ///
+    /// Refused while a live broker runs an older version. An older broker that is down must be
+    /// upgraded before it can rejoin.
+    FinalizeUpgrade,
     /// Show the number of queues, exchanges and bindings, and the limit on each
     Limits,
     /// Show or change cluster-wide settings at runtime
@@ -146,6 +151,7 @@ pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
                 _ => Ok(()),
             }
         }
+        ClusterCommand::FinalizeUpgrade => finalize_upgrade::run(&connect.await?, json).await,
         ClusterCommand::Limits => super::quotas::show(&connect.await?, json).await,
         ClusterCommand::Config { command } => configure(&connect.await?, json, command).await,
         ClusterCommand::Drain { broker, undo: true, how, .. } => {

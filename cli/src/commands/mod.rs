@@ -18,6 +18,7 @@ pub mod elections;
 pub mod exchange;
 mod exec;
 pub mod explain;
+mod finalize_upgrade;
 pub mod get;
 pub mod health;
 mod limits;
@@ -45,7 +46,7 @@ mod waiting;
 use bellwether_client::{
     BindError, Client, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError,
     FlushError, ManageError, MoveFailure, Outcome, PolicyError, ProducerError, PublishError,
-    PurgeError, QueryError, RecoverError, SettingError, SettleError, UserError,
+    PurgeError, QueryError, RecoverError, SettingError, SettleError, UpgradeError, UserError,
 };
 use bellwether_net::mask_credentials;
 use bellwether_protocol::names::VirtualHost;
@@ -153,7 +154,8 @@ failures!(
     PublishError,
     PurgeError,
     RecoverError,
-    SettleError
+    SettleError,
+    UpgradeError
 );
 
 /// Error conversions for read-only operations. These change nothing, so a missing response is

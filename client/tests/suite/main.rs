@@ -10,4 +10,5 @@ mod publishing;
 mod released_api;
 mod support;
 mod taking;
+mod upgrade;
 mod worker;

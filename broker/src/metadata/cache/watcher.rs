@@ -579,8 +579,10 @@ async fn sleep_until(at: Option<tokio::time::Instant>) {
 
 #[cfg(test)]
 mod tests {
+    use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_MOVES, FORMAT};
+
     use super::*;
-    use crate::metadata::test_support::TestBroker;
+    use crate::metadata::test_support::{TestBroker, life, record, register_with};
 
     /// What was read first may have changed again. A follower that missed a resignation so would never stand (promise G10).
     #[tokio::test]
@@ -595,5 +597,21 @@ mod tests {
         assert!(watcher.needs_full_read && caught_up.try_recv().is_err());
         watcher.catch_up(&world.session, &mut events).await.unwrap();
         assert!(!watcher.needs_full_read && caught_up.try_recv().is_ok());
+    }
+
+    /// Events of different directories can arrive in any order.
+    #[tokio::test]
+    async fn raised_format_is_not_trusted_before_the_brokers_are_listed_again() {
+        let world = TestBroker::without_watcher().await;
+        let ((_asks, commands), (tells, mut events)) = (mpsc::channel(1), mpsc::channel(1));
+        let mut watcher = Watcher::new(Arc::clone(&world.catalog.shared), commands);
+        watcher.catch_up(&world.session, &mut events).await.unwrap();
+        let older = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(life(2)) };
+        register_with(&*world.session, older).await;
+        world.set_format(FORMAT).await;
+        tells.try_send(SessionEvent::Changed(paths::cluster())).unwrap();
+        watcher.catch_up(&world.session, &mut events).await.unwrap();
+        assert_eq!(world.catalog.live_brokers().len(), 2);
+        assert!(!world.catalog.allows_keyed_records());
     }
 }

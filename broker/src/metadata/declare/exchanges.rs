@@ -183,7 +183,7 @@ impl Catalog {
             if self.decide(writes, deadline, is_raised).await? == Decision::Done {
                 info!(
                     format,
-                    "raised the cluster format for a newly used feature: older broker versions can no longer join"
+                    "raised the cluster format: older broker versions can no longer join"
                 );
                 return Ok(());
             }

@@ -26,6 +26,7 @@ mod large_writes;
 mod lifetimes;
 mod readiness;
 mod routing_keys;
+mod upgrade;
 mod virtual_hosts;
 
 use super::test_support::*;

@@ -27,7 +27,7 @@ impl Story {
     }
 
     /// At one broker: others may hear a moment later what its commands say is done.
-    fn operator_at(&mut self, broker: u32) -> Operator {
+    pub(super) fn operator_at(&mut self, broker: u32) -> Operator {
         Operator { addresses: vec![self.cluster.broker(broker).address()], login: None }
     }
 }

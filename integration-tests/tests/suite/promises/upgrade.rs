@@ -9,6 +9,7 @@ use bellwether_integration_tests::binary;
 use bellwether_integration_tests::broker::{Broker, READY_WITHIN};
 use bellwether_integration_tests::certificates::Certificates;
 use bellwether_integration_tests::cluster::Setup;
+use serde_json::json;
 
 use super::login::{Locked, locked_whole, permissions, take};
 use super::story::{Story, body, no_client_saw_an_error};
@@ -148,4 +149,34 @@ async fn an_earlier_version_does_not_start_where_it_would_misread_what_was_decla
     starts(broker, None).await;
     story.cluster.whole(&[QUEUE]).await.unwrap();
     assert_eq!(story.drain(QUEUE).await, waiting);
+}
+
+/// Without `BELLWETHER_OLD_BIN` the cluster is new, so there is nothing to finalize.
+#[tokio::test(flavor = "multi_thread")]
+async fn upgrade_is_finalized_under_load_once_no_older_broker_is_live() {
+    const FINALIZE: [&str; 3] = ["cluster", "finalize-upgrade", "--json"];
+    let old = binary::older().unwrap();
+    let mut story = Story::with_binary(old.clone()).await;
+    let load = story.under_load(QUEUE, 300).await;
+    for id in 1..=3 {
+        if old.is_some() && id == 3 {
+            // An upgraded broker names the older one, and so does the client that asks it directly.
+            for asked in [1, 3] {
+                let said = story.operator_at(asked).types(&FINALIZE).await.refused(1);
+                assert!(said.contains("broker 3 runs"), "{said}");
+            }
+        }
+        exchange(story.cluster.broker(id), None).await;
+        story.cluster.whole(&[QUEUE]).await.unwrap();
+    }
+
+    let operator = story.operator_at(1);
+    let result = operator.types(&FINALIZE).await.json();
+    assert_eq!((&result["format"], &result["changed"]), (&json!(8), &json!(old.is_some())));
+    let said = operator.types(&FINALIZE[..2]).await.done();
+    assert!(said.contains("nothing changed") && said.contains("no longer possible"), "{said}");
+    let logged = story.cluster.broker(1).logged().unwrap();
+    assert!(logged.contains("finalize the upgrade"), "no audit line: {logged}");
+    load.goes_on(300).await;
+    no_client_saw_an_error(&load.ends_well().await);
 }

@@ -1,0 +1,25 @@
+//! `bellwether cluster finalize-upgrade`: raises the metadata format of an upgraded cluster.
+
+use bellwether_client::{Client, FinalizedUpgrade};
+use serde_json::json;
+
+use super::table::{print_json, print_line};
+use crate::outcome::Failure;
+
+/// Runs the command.
+pub async fn run(client: &Client, json: bool) -> Result<(), Failure> {
+    let FinalizedUpgrade { previous_format, format, .. } = client.finalize_upgrade().await?;
+    let changed = previous_format != format;
+    if json {
+        let result =
+            json!({ "format": format, "previous_format": previous_format, "changed": changed });
+        return print_json(&result);
+    }
+    let result = match changed {
+        true => format!("Raised the metadata format from {previous_format} to {format}."),
+        false => format!("The cluster already has metadata format {format}: nothing changed."),
+    };
+    print_line(&format!(
+        "{result} Older brokers cannot join, so downgrading is no longer possible."
+    ))
+}
