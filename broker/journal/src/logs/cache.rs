@@ -20,11 +20,19 @@ pub struct Cache {
     tails: FxHashMap<QueueId, VecDeque<Batch>>,
     /// Insertion order. An entry is stale if its batch is not the first of its tail.
     order: VecDeque<(QueueId, Offset)>,
+    /// Batches dropped by truncation since `order` was last cleared of their entries.
+    truncated: usize,
 }
 
 impl Cache {
     pub fn new(bytes_max: u64) -> Cache {
-        Cache { bytes_max, bytes: 0, tails: FxHashMap::default(), order: VecDeque::new() }
+        Cache {
+            bytes_max,
+            bytes: 0,
+            tails: FxHashMap::default(),
+            order: VecDeque::new(),
+            truncated: 0,
+        }
     }
 
     /// Memory cost of all cached batches.
@@ -65,9 +73,18 @@ impl Cache {
         let Some(tail) = self.tails.get_mut(&queue) else { return };
         while tail.back().is_some_and(|last| last.base() >= end) {
             self.bytes -= tail.pop_back().map_or(0, |batch| cost(&batch));
+            self.truncated += 1;
         }
         if tail.is_empty() {
             self.tails.remove(&queue);
+        }
+        // Eviction removes stale entries too, but short-lived logs never fill the cache.
+        if self.truncated > self.order.len() / 2 {
+            self.truncated = 0;
+            self.order.retain(|(queue, base)| {
+                let tail = self.tails.get(queue);
+                tail.is_some_and(|tail| tail.binary_search_by_key(base, Batch::base).is_ok())
+            });
         }
     }
 
@@ -101,4 +118,34 @@ fn batches_below(tail: &VecDeque<Batch>, offset: Offset) -> usize {
 
 fn cost(batch: &Batch) -> u64 {
     BATCH_COST + batch.bytes().len() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_log::Record;
+    use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation};
+
+    use super::*;
+
+    fn queue(number: u128) -> QueueId {
+        QueueId(uuid::Uuid::from_u128(number))
+    }
+
+    fn first_batch(queue: QueueId) -> Batch {
+        let leader = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+        Batch::encode(queue, Epoch(1), Offset(0), &Record::EpochStart { leader, time_ms: 0 })
+    }
+
+    #[test]
+    fn removed_logs_leave_no_entries_and_the_others_are_still_evicted() {
+        let mut cache = Cache::new(0);
+        cache.push(first_batch(queue(0)));
+        for number in 1..1_000 {
+            cache.push(first_batch(queue(number)));
+            cache.remove(queue(number));
+            assert!(cache.order.len() <= 2);
+        }
+        cache.trim(|_, _| true);
+        assert_eq!((cache.bytes(), cache.first(queue(0))), (0, None));
+    }
 }
