@@ -120,12 +120,14 @@ impl ZooKeeperLink {
     /// Waits for the watcher tasks, which may still hold changes that arrived before a response.
     async fn flush_watchers(&self) -> Result<(), ReadError> {
         let watchers: Vec<_> = lock(&self.watched).values().cloned().collect();
-        for watcher in watchers {
+        // All at once, because each round trip to the worker costs two thread switches.
+        let flushes = watchers.iter().map(|watcher| async move {
             let (flush_done, done) = oneshot::channel();
             if watcher.send(flush_done).await.is_ok() {
-                drop(self.await_response(done).await?);
+                drop(done.await);
             }
-        }
+        });
+        self.await_response(join_all(flushes)).await?;
         Ok(())
     }
 
