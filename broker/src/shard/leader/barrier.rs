@@ -10,6 +10,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use tokio::sync::oneshot;
 
+use crate::names::ephemeral;
 use crate::shard::context::ShardContext;
 use crate::shard::input::ConsumerKey;
 use crate::shard::queue::{LocalQueue, send_reply};
@@ -86,7 +87,12 @@ impl LocalQueue {
             return send_reply(reply, Err(self.isolated_error(ctx)));
         }
         let leads = self.replica.leader_epoch().is_some();
-        let Some(leader) = self.leader.as_mut().filter(|one| leads && one.serving && !one.deleting)
+        // A new ephemeral queue serves after one local sync, which is sooner than any retry.
+        let serves_soon = ephemeral::is(self.id);
+        let Some(leader) = self
+            .leader
+            .as_mut()
+            .filter(|one| leads && (one.serving || serves_soon) && !one.deleting)
         else {
             return send_reply(reply, Err(self.not_leader(ctx)));
         };
@@ -153,7 +159,7 @@ impl LocalQueue {
     fn next_read(&mut self, now: Instant) -> Option<Read> {
         // A scheduled retry means that the dead letters are stuck, and waiting would not help.
         let transfers = self.has_pending_dead_letters() && self.next_transfer_at().is_none();
-        let leader = self.leader.as_mut().filter(|leader| !leader.deleting)?;
+        let leader = self.leader.as_mut().filter(|leader| leader.serving && !leader.deleting)?;
         let Barrier { since, end, .. } = leader.barriers.0.front()?;
         if (*end)? > self.machine.applied() || transfers && now < *since + DEAD_LETTER_WAIT_MAX {
             return None;

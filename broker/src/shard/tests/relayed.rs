@@ -265,6 +265,17 @@ async fn get_and_counts_see_earlier_publishes_and_requeues() {
 }
 
 #[tokio::test]
+async fn counts_wait_for_a_new_ephemeral_queue_to_serve() {
+    let (mut world, queue) = (World::new(), crate::names::ephemeral::id(BrokerId(1), 1));
+    world.reads_of(queue, state(Some(1), &[1]), 0);
+    let (reply, mut counts) = oneshot::channel();
+    world.shard.handle_input(ShardInput::Counts { queue, touch: false, committed: false, reply });
+    world.until(|world| !world.shard.queues[&queue].has_barriers()).await;
+    assert!(world.shard.queues[&queue].replica.serving_epoch().is_some());
+    assert_eq!(counts.try_recv().unwrap().unwrap(), RelayCounts::default());
+}
+
+#[tokio::test]
 async fn waiting_counts_fail_when_the_leadership_ends() {
     let mut queue = Served::new(|_| {}).await;
     queue.publish(1);
