@@ -131,6 +131,8 @@ enum Command {
     Refresh(Vec<bellwether_coordinator::coordinator::Path>, oneshot::Sender<()>),
     /// Apply a committed write of this broker, and reply once it is in the cache.
     Written(cache::own_write::OwnWrite, oneshot::Sender<()>),
+    /// Reply once the cache routes by the binding that another broker has announced.
+    Announced(Box<cache::announced::AnnouncedQueue>, oneshot::Sender<()>),
     /// Sync, apply every change committed so far, and reply.
     CatchUp(oneshot::Sender<()>),
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bellwether_protocol::client::{RelayRequest, Request};
+use bellwether_protocol::client::{Announcement, RelayRequest, Request};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerLife;
 use bellwether_protocol::names::VirtualHost;
@@ -27,8 +27,17 @@ impl Relay {
     /// Waits until every other live broker has loaded all committed declarations. Skips a broker
     /// that refuses the connection or stays silent for 2 s, and logs it.
     pub async fn propagate(&self) {
+        self.ask_others(&RelayRequest::CatchUp).await;
+    }
+
+    /// Like [`Relay::propagate`], but cheaper, and only for the announced binding.
+    pub async fn announce(&self, announcement: Announcement) {
+        self.ask_others(&RelayRequest::Announce(Box::new(announcement))).await;
+    }
+
+    async fn ask_others(&self, request: &RelayRequest) {
         let catch_up = |broker: BrokerLife| async move {
-            let done = tokio::time::timeout(CATCH_UP_TIMEOUT, self.catch_up(broker)).await;
+            let done = tokio::time::timeout(CATCH_UP_TIMEOUT, self.catch_up(broker, request)).await;
             let silent = |_| Err(format!("no answer in {} s", CATCH_UP_TIMEOUT.as_secs()));
             let reason = done.unwrap_or_else(silent).err()?;
             Some(format!("broker {}: {reason}", broker.broker))
@@ -78,12 +87,12 @@ impl Relay {
     }
 
     /// Asks one broker to catch up. The error is the reason why it may not have.
-    async fn catch_up(&self, broker: BrokerLife) -> Result<(), String> {
+    async fn catch_up(&self, broker: BrokerLife, request: &RelayRequest) -> Result<(), String> {
         let mut attempts = 0;
         loop {
             // The request covers all virtual hosts, so any link will do.
             let link = self.inner.links.to(broker, &VirtualHost::default());
-            let Err(error) = link.call(Request::Relay(RelayRequest::CatchUp)).await else {
+            let Err(error) = link.call(Request::Relay(request.clone())).await else {
                 return Ok(());
             };
             attempts += 1;

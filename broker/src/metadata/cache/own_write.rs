@@ -8,7 +8,7 @@ use super::tree::{Changes, Tree};
 /// The documents that a write leaves behind. Create it before the write is sent.
 #[derive(Debug)]
 pub(crate) struct OwnWrite {
-    /// [`Tree::updates`] before the write. `None` if no update can be newer.
+    /// The position of [`Tree::updates`] before the write. `None` if no update can be newer.
     updates_before: Option<u64>,
     /// `None` for a deleted document.
     documents: Vec<(Path, Option<Document>)>,
@@ -16,7 +16,7 @@ pub(crate) struct OwnWrite {
 
 impl OwnWrite {
     pub fn new(tree: &Tree, documents: Vec<(Path, Option<Document>)>) -> OwnWrite {
-        OwnWrite { updates_before: Some(tree.updates), documents }
+        OwnWrite { updates_before: Some(tree.updates.position()), documents }
     }
 
     /// The deletion of a document that every later read reports as missing.
@@ -24,11 +24,14 @@ impl OwnWrite {
         OwnWrite { updates_before: None, documents: vec![(path, None)] }
     }
 
-    /// Applies the committed write, unless the cache has been updated since before the write. That
-    /// update may be newer, and the cache must not move backwards (G8), so the caller then has to
-    /// read the returned paths.
+    /// Applies the committed write, unless one of its documents has been updated since before the
+    /// write. That update may be newer, and the cache must not move backwards (G8), so the caller
+    /// then has to read the returned paths.
     pub(super) fn apply(self, tree: &mut Tree, changes: &mut Changes) -> Result<(), Vec<Path>> {
-        if self.updates_before.is_some_and(|before| before != tree.updates) {
+        let is_outdated = |before| {
+            self.documents.iter().any(|(path, _)| tree.updates.may_have_changed_since(before, path))
+        };
+        if self.updates_before.is_some_and(is_outdated) {
             // The watch often loads a page of bindings before the write is answered.
             let is_loaded = |(path, document): &(Path, Option<Document>)| {
                 document.as_ref().is_some_and(|page| tree.has_bindings_page(path, page.version))
@@ -63,11 +66,21 @@ mod tests {
     }
 
     #[test]
-    fn write_enters_an_unchanged_cache() {
+    fn write_enters_a_cache_in_which_other_documents_changed() {
         let mut tree = Tree::default();
         let (_, write) = create_name(&tree);
+        tree.apply(&paths::controller(), None, false, &mut Changes::default());
         assert_eq!(write.apply(&mut tree, &mut Changes::default()), Ok(()));
         assert!(tree.routing.queue(&host(), &queue("replies")).is_some());
+    }
+
+    /// The session may have ended with the queue, and no watch event would then correct the cache.
+    #[test]
+    fn write_from_before_a_full_read_is_read_back() {
+        let mut tree = Tree::default();
+        let (path, write) = create_name(&tree);
+        tree.updates.record_gap();
+        assert_eq!(write.apply(&mut tree, &mut Changes::default()), Err(vec![path]));
     }
 
     #[test]

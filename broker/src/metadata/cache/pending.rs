@@ -2,7 +2,7 @@
 //!
 //! Ephemeral queues change thousands of times a minute, and a coordinator read costs far more than
 //! one more path in it. Their changes therefore wait briefly for a read that happens anyway. Nothing
-//! depends on them sooner: a bind and a lookup that misses both catch up, which reads everything.
+//! depends on them sooner: a bind is announced or catches up, and so does a lookup that misses.
 //!
 //! A tombstone changes once for each broker. One that is already cached is read again only after a
 //! second, or n brokers would make n² reads for each deleted queue.
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use crate::names::ephemeral;
 
 /// How long a change to an ephemeral queue waits for another read.
-const DEFER_MAX: Duration = Duration::from_millis(10);
+const DEFER_MAX: Duration = Duration::from_millis(25);
 
 /// How long a change to a cached tombstone waits.
 const POSTPONE_MAX: Duration = Duration::from_secs(1);
@@ -58,6 +58,10 @@ impl PendingReads {
             self.order.push(path);
         }
         self.due = Some(self.due.map_or(due, |earlier| earlier.min(due)));
+    }
+
+    pub fn contains(&self, path: &Path) -> bool {
+        self.paths.contains(path)
     }
 
     /// Makes all paths due.

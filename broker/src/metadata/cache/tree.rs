@@ -20,11 +20,14 @@ use tracing::{error, warn};
 
 use self::bindings::with_destination;
 pub(crate) use self::bindings::without_destination;
-pub(crate) use self::ephemeral::{document_paths, existence_path, path_cost};
+pub(crate) use self::ephemeral::{
+    document_paths, existence_path, initial_documents, only_binding, path_cost,
+};
 use self::load::Load;
 pub(crate) use self::load::PlacementCandidates;
 pub(crate) use self::queue_bindings::{Page, QueueBindings};
 use super::format::ClusterFormat;
+use super::recent_updates::RecentUpdates;
 use crate::metadata::declare::policies::Policies;
 use crate::metadata::declare::users::UserEntries;
 use crate::names::ephemeral::is as is_ephemeral;
@@ -80,9 +83,8 @@ pub(crate) struct Tree {
     pub routing: RoutingTable,
     /// Incremented on every change to `routing`.
     pub routing_version: u64,
-    /// The number of documents applied so far.
-    pub updates: u64,
-    /// Like `updates`, but without ephemeral queues and their names and bindings.
+    pub updates: RecentUpdates,
+    /// The number of documents applied, without ephemeral queues and their names and bindings.
     pub lasting_updates: u64,
     pub names: HashMap<VirtualHost, BTreeMap<QueueName, QueueId>>,
     pub queues: HashMap<QueueId, QueueEntry>,
@@ -134,7 +136,7 @@ impl Tree {
         changes: &mut Changes,
     ) {
         let Some(place) = paths::parse(path) else { return };
-        self.updates += 1;
+        self.updates.record(path);
         self.lasting_updates += u64::from(match &place {
             PathKind::Queue(id)
             | PathKind::QueueState(id)

@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use super::announced::AnnouncedQueues;
 use super::feed::{Feed, publish};
 use super::own_write::OwnWrite;
 use super::pending::PendingReads;
@@ -44,13 +45,14 @@ pub(crate) struct Watcher {
     feed: Feed,
     pending: PendingReads,
     /// Bounded by the number of declarations in flight.
-    own_writes: Vec<OwnWrite>,
+    own_writes: Vec<(OwnWrite, oneshot::Sender<()>)>,
+    announced: AnnouncedQueues,
     /// Events may have been missed, so the whole tree must be read.
     needs_full_read: bool,
     /// Notified once everything committed before their request is in the cache.
     catching_up: Vec<oneshot::Sender<()>>,
     session_expired: bool,
-    /// Notified once all due paths and own writes are in the cache.
+    /// Notified once all due paths are in the cache.
     waiting: Vec<oneshot::Sender<()>>,
 }
 
@@ -63,6 +65,7 @@ impl Watcher {
             feed,
             pending: PendingReads::default(),
             own_writes: Vec::new(),
+            announced: AnnouncedQueues::default(),
             needs_full_read: true,
             catching_up: Vec::new(),
             session_expired: false,
@@ -179,10 +182,8 @@ impl Watcher {
                 self.read_soon(paths);
                 self.waiting.push(reply);
             }
-            Command::Written(write, reply) => {
-                self.own_writes.push(write);
-                self.waiting.push(reply);
-            }
+            Command::Written(write, reply) => self.own_writes.push((write, reply)),
+            Command::Announced(queue, reply) => self.announced.push(queue, reply),
             Command::CatchUp(reply) => self.catching_up.push(reply),
         }
     }
@@ -221,6 +222,10 @@ impl Watcher {
             // The requester may have timed out.
             let _gone = reply.send(());
         }
+        // After a gap in the watch, the cached source exchange may be long gone.
+        if !self.needs_full_read && self.shared.up_to_date.load(Ordering::Acquire) {
+            self.announced.answer(&self.shared.tree());
+        }
         Ok(())
     }
 
@@ -235,6 +240,10 @@ impl Watcher {
         loop {
             self.drain_inputs(events);
             self.apply_own_writes(session).await?;
+            if !self.announced.is_empty() {
+                let changes = self.announced.apply(&mut self.shared.tree_mut(), &mut self.pending);
+                self.propagate(session, changes, false).await?;
+            }
             let rereads = std::mem::take(
                 &mut *self.shared.rereads.lock().unwrap_or_else(PoisonError::into_inner),
             );
@@ -252,13 +261,24 @@ impl Watcher {
     }
 
     async fn apply_own_writes(&mut self, session: &Arc<dyn Coordinator>) -> Result<(), ReadError> {
-        for write in std::mem::take(&mut self.own_writes) {
-            let mut changes = Changes::default();
+        if self.own_writes.is_empty() {
+            return Ok(());
+        }
+        let (mut changes, mut replies) = (Changes::default(), Vec::new());
+        for (write, reply) in std::mem::take(&mut self.own_writes) {
             let applied = write.apply(&mut self.shared.tree_mut(), &mut changes);
             match applied {
-                Ok(()) => self.propagate(session, changes, false).await?,
-                Err(paths) => self.read_soon(paths),
+                Ok(()) => replies.push(reply),
+                Err(paths) => self.handle_command(Command::Refresh(paths, reply)),
             }
+        }
+        if let Err(error) = self.propagate(session, changes, false).await {
+            self.waiting.extend(replies);
+            return Err(error);
+        }
+        for reply in replies {
+            // The requester may have timed out.
+            let _gone = reply.send(());
         }
         Ok(())
     }
@@ -431,6 +451,7 @@ impl Watcher {
         session: &Arc<dyn Coordinator>,
         events: &mut Events,
     ) -> Result<(), ReadError> {
+        self.shared.tree_mut().updates.record_gap();
         session.sync().await?;
         let mut listed = HashSet::new();
         // Virtual hosts and policies first, because the definitions sent to the shards include them.

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Conflict, Write, WriteError};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{self, BindingsRecord, QueueDefinition};
+use bellwether_coordinator::records::{BindingsRecord, QueueDefinition};
 use bellwether_protocol::client::Binding;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
@@ -27,7 +27,7 @@ use super::bindings::check_arguments;
 use super::quotas::{ObjectKind, QuotaReservation};
 use super::writes::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::metadata::Catalog;
-use crate::metadata::cache::tree::document_paths;
+use crate::metadata::cache::tree::{document_paths, only_binding};
 use crate::names::ephemeral;
 
 /// How long a create waits for the queue's first use.
@@ -194,10 +194,7 @@ impl Catalog {
         }
         let _quota = self.reserve_quota(ObjectKind::Binding, deadline).await.ok()?;
         let source_check = Write::Check { path: paths::exchange(host, &binding.exchange), version };
-        let Binding { exchange, routing_key, arguments, .. } = binding;
-        let mut record = BindingsRecord::default();
-        record.bindings.push(records::Binding { exchange, routing_key, arguments });
-        Some(FirstBinding { record, source_check, _quota })
+        Some(FirstBinding { record: only_binding(&binding), source_check, _quota })
     }
 
     /// Creates and caches the queue alone. An earlier attempt may already have created it.

@@ -13,11 +13,9 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bellwether_coordinator::coordinator::{
-    Conflict, Coordinator, Document, ReadError, Version, Write, WriteError,
-};
+use bellwether_coordinator::coordinator::{Conflict, Coordinator, ReadError, Write, WriteError};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{BindingsRecord, NameRecord, QueueDefinition, UnknownFields};
+use bellwether_coordinator::records::{BindingsRecord, QueueDefinition};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::QueueName;
@@ -29,7 +27,7 @@ use super::binding_pages::{delete_steps, may_have_pages};
 use super::writes::{REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
 use crate::metadata::Catalog;
 use crate::metadata::cache::own_write::OwnWrite;
-use crate::metadata::cache::tree::document_paths;
+use crate::metadata::cache::tree::{document_paths, initial_documents};
 use crate::metadata::session::IncarnationSession;
 use crate::names::ephemeral;
 
@@ -156,13 +154,14 @@ impl Catalog {
         definition: &QueueDefinition,
         bindings: &BindingsRecord,
     ) -> (Vec<Write>, OwnWrite) {
-        let name = NameRecord { queue: definition.queue, unknown: UnknownFields::new() };
-        let contents = [definition.to_bytes(), bindings.to_bytes(), name.to_bytes()];
-        let created = document_paths(definition).into_iter().zip(contents).map(|(path, bytes)| {
-            let document =
-                Document { bytes: bytes.clone(), version: Version(0), own_ephemeral: true };
-            (Write::Create { path: path.clone(), bytes, ephemeral: true }, (path, Some(document)))
-        });
+        let created =
+            initial_documents(definition, bindings, true).into_iter().map(|(path, document)| {
+                let bytes = document.bytes.clone();
+                (
+                    Write::Create { path: path.clone(), bytes, ephemeral: true },
+                    (path, Some(document)),
+                )
+            });
         let (writes, documents) = created.unzip();
         (writes, OwnWrite::new(&self.shared.tree(), documents))
     }

@@ -240,7 +240,8 @@ impl Catalog {
         self.update_cache(|reply| Command::Written(write, reply), deadline).await
     }
 
-    async fn update_cache(
+    /// Sends a command to the watcher. Returns whether it replied before the deadline.
+    pub(in crate::metadata) async fn update_cache(
         &self,
         command: impl FnOnce(oneshot::Sender<()>) -> Command,
         deadline: Instant,

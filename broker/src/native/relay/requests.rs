@@ -58,12 +58,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 });
             }
             // The catalog answers all catch-ups that are waiting with one coordinator sync.
-            RelayRequest::CatchUp | RelayRequest::Announce(_) => {
-                self.answer_later(id, async move {
-                    service.catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await?;
-                    Ok(Response::Done)
-                })
-            }
+            RelayRequest::CatchUp => self.answer_later(id, async move {
+                service.catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await?;
+                Ok(Response::Done)
+            }),
+            RelayRequest::Announce(announcement) => self.answer_later(id, async move {
+                let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+                service.catalog.load_announced(*announcement, deadline).await?;
+                Ok(Response::Done)
+            }),
             RelayRequest::Flush => self.answer_later(id, async move {
                 let is_written = service.catalog.flush_deferred(Instant::now() + CATCH_UP_TIMEOUT);
                 let text = "the coordinator cannot be reached";

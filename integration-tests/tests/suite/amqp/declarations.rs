@@ -43,6 +43,28 @@ async fn publish_through_another_broker_follows_a_bind_at_once() -> Result<()> {
     Ok(())
 }
 
+/// The first binding of a server-named queue reaches the other brokers as an announcement, and the
+/// second through a catch-up.
+#[tokio::test(flavor = "multi_thread")]
+async fn publish_through_another_broker_reaches_a_new_server_named_queue() -> Result<()> {
+    let mut cluster = start().await?;
+    let mut binder = connect(&mut cluster, 1).await?;
+    let mut publishers = [connect(&mut cluster, 2).await?, connect(&mut cluster, 3).await?];
+    binder.declare_exchange(EXCHANGE, "topic").await?;
+    binder.declare_queue("all", Table::default()).await?;
+    binder.bind(EXCHANGE, "all", "#").await?;
+    for round in 0..ROUNDS {
+        let queue = binder.declare_exclusive("").await?.name;
+        for key in ["first", "second"] {
+            binder.bind(EXCHANGE, &queue, key).await?;
+            publish(&mut publishers[round as usize % 2], EXCHANGE, key, key).await?;
+        }
+        assert_eq!(binder.queue_status(&queue).await?.messages, 2, "round {round}");
+        binder.delete_queue(&queue).await?;
+    }
+    Ok(())
+}
+
 /// What an application declares at every connect.
 async fn declare_topology(connection: &mut Connection) -> Result<()> {
     connection.declare_exchange(EXCHANGE, "direct").await?;

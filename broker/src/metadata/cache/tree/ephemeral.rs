@@ -2,12 +2,15 @@
 //! cache derives it from the definition and the owner's registration. They cannot move, so they
 //! do not count as a broker's load.
 
-use bellwether_coordinator::coordinator::{Path, Version};
+use bellwether_coordinator::coordinator::{Document, Path, Version};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{QueueDefinition, QueueState, UnknownFields};
+use bellwether_coordinator::records::{
+    BindingsRecord, NameRecord, QueueDefinition, QueueState, UnknownFields,
+};
+use bellwether_protocol::client::Binding;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, QueueId};
 
-use super::{Changes, QueueEntry, Tree};
+use super::{Changes, QueueEntry, Tree, without_destination};
 use crate::names::ephemeral;
 
 /// Bytes that ZooKeeper records in addition to a path: its length, and a chroot of up to 60 bytes.
@@ -17,6 +20,27 @@ const PATH_OVERHEAD: usize = 64;
 pub(crate) fn document_paths(definition: &QueueDefinition) -> [Path; 3] {
     let id = definition.queue;
     [paths::queue(id), paths::bindings(id), paths::name(&definition.virtual_host, &definition.name)]
+}
+
+/// The documents at [`document_paths`] as the write that creates the queue leaves them.
+pub(crate) fn initial_documents(
+    definition: &QueueDefinition,
+    bindings: &BindingsRecord,
+    own_ephemeral: bool,
+) -> [(Path, Document); 3] {
+    let [at_definition, at_bindings, at_name] = document_paths(definition);
+    let name = NameRecord { queue: definition.queue, unknown: UnknownFields::new() };
+    let document = |bytes| Document { bytes, version: Version(0), own_ephemeral };
+    [
+        (at_definition, document(definition.to_bytes())),
+        (at_bindings, document(bindings.to_bytes())),
+        (at_name, document(name.to_bytes())),
+    ]
+}
+
+/// The bindings document of a queue that has only this binding.
+pub(crate) fn only_binding(binding: &Binding) -> BindingsRecord {
+    BindingsRecord { bindings: vec![without_destination(binding)], ..BindingsRecord::default() }
 }
 
 /// The bytes that an ephemeral queue adds to the transaction that ends its owner's session.
