@@ -174,7 +174,8 @@ impl Trial {
         Ok(self.meter.traffic_when_quiet(self.cluster.ensemble()).await?.since(before))
     }
 
-    /// Kills the last broker. The traffic includes whatever follows the end of its session.
+    /// Kills the last broker. The traffic is counted until it has left every ISR. Leaders then go on
+    /// to record their commit positions at a fixed rate, so ZooKeeper does not become quiet.
     async fn fail_over(&mut self) -> Result<Failover> {
         let (victim, all) = (BrokerId(self.brokers), u64::from(self.queues));
         let is_victim = |broker: &&BrokerStatus| broker.address.broker == victim;
@@ -191,8 +192,7 @@ impl Trial {
         let led_seconds = begun.elapsed().as_secs_f64();
         self.until("smaller ISRs", |status| status.queues_under_replicated >= replicas).await?;
         let recovered_seconds = begun.elapsed().as_secs_f64();
-        self.until("the session's end", |status| !status.absent.is_empty()).await?;
-        let traffic = self.meter.traffic_when_quiet(self.cluster.ensemble()).await?.since(before);
+        let traffic = self.meter.traffic(self.cluster.ensemble()).await?.since(before);
         Ok(Failover { replicas, led_seconds, recovered_seconds, traffic })
     }
 
@@ -209,6 +209,8 @@ impl Trial {
     }
 
     async fn rejoin(&mut self) -> Result<Duration> {
+        self.until("the end of the killed broker's session", |status| !status.absent.is_empty())
+            .await?;
         let begun = Instant::now();
         self.cluster.start_brokers().await?;
         self.until("full ISRs", |status| status.queues_under_replicated == 0).await?;
