@@ -66,14 +66,25 @@ impl System {
     }
 }
 
+/// How to start a cluster.
+#[derive(Clone, Copy, Debug)]
+pub struct Launch<'a> {
+    pub system: System,
+    /// The directory in which the peers' servers are installed.
+    pub programs: &'a Path,
+    /// Whether a cold start is measured. Only then do Bellwether brokers prepare journal segments
+    /// while idle, as they do by default. Otherwise those writes could fall into a measurement.
+    pub is_cold: bool,
+}
+
 /// Three running servers, which end with this value.
 #[expect(async_fn_in_trait, reason = "one task drives a cluster: its futures go nowhere else")]
 pub trait Cluster: Sized {
     type Producer: Producer;
     type Consumer: Consumer;
 
-    /// Starts them in a temporary folder; `programs` is where those of the peers are. Returns when they serve.
-    async fn start(system: System, programs: &Path) -> Result<Self>;
+    /// Starts the servers in a temporary directory, and returns once they serve.
+    async fn start(launch: Launch<'_>) -> Result<Self>;
 
     /// What the servers say they are.
     fn version(&self) -> String;

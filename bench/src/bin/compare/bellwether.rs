@@ -1,14 +1,12 @@
 //! Bellwether: three brokers on a ZooKeeper ensemble of three, and the bundled client.
 
-use std::path::Path;
-
 use anyhow::{Context, Result, ensure};
-use bellwether_bench::system::{self, Queue, System};
+use bellwether_bench::system::{self, Launch, Queue};
 use bellwether_bench::workload::{Exchange, Workload, topic_key};
 use bellwether_client::{
     Client, Consumer, Delivery, ExchangeKind, Message, Producer, Receipt, Settled, Verdict,
 };
-use bellwether_integration_tests::cluster::Cluster;
+use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
@@ -28,8 +26,10 @@ impl system::Cluster for Bellwether {
     type Producer = Sending;
     type Consumer = Receiving;
 
-    async fn start(_: System, _: &Path) -> Result<Bellwether> {
-        let mut cluster = Cluster::start().await?;
+    async fn start(launch: Launch<'_>) -> Result<Bellwether> {
+        let mut setup = Setup::default();
+        setup.options.prepare_segments = launch.is_cold;
+        let mut cluster = Cluster::start_with(setup).await?;
         let ensemble = cluster.ensemble().whereabouts()?;
         let mut processes: Vec<u32> = ensemble.iter().map(|server| server.process_id).collect();
         for broker in cluster.brokers() {

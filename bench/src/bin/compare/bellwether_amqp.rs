@@ -1,12 +1,10 @@
 //! Bellwether over AMQP: the same cluster as for the native client, and the same client as for
 //! RabbitMQ. As there, a client of one queue connects to that queue's leader.
 
-use std::path::Path;
-
 use anyhow::Result;
 use bellwether_bench::amqp;
 use bellwether_bench::churn::Servers;
-use bellwether_bench::system::{self, Queue, System};
+use bellwether_bench::system::{self, Launch, Queue};
 use bellwether_bench::workload::{Exchange, Workload};
 use bellwether_integration_tests::amqp::Endpoint;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
@@ -29,8 +27,10 @@ impl system::Cluster for BellwetherAmqp {
     type Producer = amqp::Producer;
     type Consumer = amqp::Consumer;
 
-    async fn start(_: System, _: &Path) -> Result<BellwetherAmqp> {
-        let mut cluster = Cluster::start_with(Setup::default().with_amqp()).await?;
+    async fn start(launch: Launch<'_>) -> Result<BellwetherAmqp> {
+        let mut setup = Setup::default().with_amqp();
+        setup.options.prepare_segments = launch.is_cold;
+        let mut cluster = Cluster::start_with(setup).await?;
         let servers = Servers::of(&mut cluster)?;
         let ensemble = cluster.ensemble().whereabouts()?;
         let ensemble = ensemble.iter().map(|server| server.process_id);

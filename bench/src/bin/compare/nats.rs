@@ -10,7 +10,7 @@ use async_nats::jetstream::context::{ContextBuilder, PublishAckFuture};
 use async_nats::jetstream::stream::{Config, RetentionPolicy, StorageType};
 use async_nats::jetstream::{self, Message};
 use async_nats::{Client, Subject};
-use bellwether_bench::system::{self, Queue, System};
+use bellwether_bench::system::{self, Launch, Queue, System};
 use bellwether_bench::workload::{Exchange, REPLICAS, Workload};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::http;
@@ -51,7 +51,7 @@ impl system::Cluster for Nats {
     type Producer = Sending;
     type Consumer = Receiving;
 
-    async fn start(system: System, programs: &Path) -> Result<Nats> {
+    async fn start(Launch { system, programs, .. }: Launch<'_>) -> Result<Nats> {
         let dir = tempfile::Builder::new().prefix("bellwether-bench-nats-").tempdir()?;
         let program = programs.join("nats/nats-server").canonicalize();
         let program = program.context("NATS is not there: bench/compare.sh brings it")?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bellwether_bench::amqp;
 use bellwether_bench::churn::Servers;
-use bellwether_bench::system::{self, Queue, System};
+use bellwether_bench::system::{self, Launch, Queue};
 use bellwether_bench::workload::{Exchange, Workload};
 use bellwether_integration_tests::amqp::{Connection, Endpoint};
 use bellwether_integration_tests::eventually::eventually;
@@ -50,7 +50,7 @@ impl system::Cluster for RabbitMq {
     type Producer = amqp::Producer;
     type Consumer = amqp::Consumer;
 
-    async fn start(_: System, programs: &Path) -> Result<RabbitMq> {
+    async fn start(Launch { programs, .. }: Launch<'_>) -> Result<RabbitMq> {
         let dir = tempfile::Builder::new().prefix("bellwether-bench-rabbitmq-").tempdir()?;
         let places = Places::of(&programs.join("rabbitmq"), dir.path())?;
         let node = |number| {

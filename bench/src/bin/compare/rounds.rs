@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, ensure};
 use bellwether_bench::load::{self, Amount};
 use bellwether_bench::result::{Figures, Outcome, Run};
-use bellwether_bench::system::{Cluster, System};
+use bellwether_bench::system::{Cluster, Launch, System};
 use bellwether_bench::workload::{Course, Workload};
 use bellwether_bench::{churn, files};
 use serde_json::Value;
@@ -56,13 +56,14 @@ pub async fn turn(
 
 /// Measures churn on a fresh cluster. Returns `None` for a system that does not speak AMQP.
 pub async fn churn(system: System, amount: Amount, programs: &Path) -> Result<Option<Value>> {
+    let launch = Launch { system, programs, is_cold: false };
     match system {
         System::BellwetherAmqp => {
-            let cluster = BellwetherAmqp::start(system, programs).await?;
+            let cluster = BellwetherAmqp::start(launch).await?;
             churn::measure(system, &cluster.servers, amount).await.map(Some)
         }
         System::RabbitMq => {
-            let cluster = RabbitMq::start(system, programs).await?;
+            let cluster = RabbitMq::start(launch).await?;
             churn::measure(system, &cluster.servers, amount).await.map(Some)
         }
         System::Bellwether | System::NatsSyncing | System::Nats | System::Files => Ok(None),
@@ -140,7 +141,8 @@ impl Turn<'_> {
     }
 
     async fn start<C: Cluster>(&self, is_cold: bool) -> Result<C> {
-        let cluster = C::start(self.system, self.programs).await;
+        let cluster =
+            C::start(Launch { system: self.system, programs: self.programs, is_cold }).await;
         let cluster = cluster.with_context(|| format!("starting {}", self.system.name()))?;
         if !is_cold {
             load::warm_up(&cluster, self.amount).await?;
