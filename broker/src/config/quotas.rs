@@ -15,8 +15,8 @@ pub struct Quotas {
     pub exchanges_max: usize,
     /// Bindings across all virtual hosts. Default: 500,000.
     pub bindings_max: usize,
-    /// Bindings per queue. They share one document, so long names lower the effective limit.
-    /// Default: 10,000.
+    /// Bindings per queue. Their total size is limited too, so long names lower the effective
+    /// limit. Default: 10,000.
     pub bindings_per_queue_max: usize,
 }
 

@@ -34,9 +34,8 @@ pub struct QuotaSettings {
     pub bindings_max: usize,
     /// Maximum number of bindings per queue
     ///
-    /// A queue's bindings are stored in one znode, which is rewritten on every change and limited
-    /// to 900,000 bytes. With long names, that limit is reached first. Lower this setting to catch
-    /// clients that leak bindings.
+    /// A queue's bindings are also limited to 900,000 bytes in ZooKeeper. With long names, that
+    /// limit is reached first. Lower this setting to catch clients that leak bindings.
     #[arg(long, value_name = "N", env = "BELLWETHER_BINDINGS_PER_QUEUE_MAX", default_value_t = Quotas::default().bindings_per_queue_max)]
     pub bindings_per_queue_max: usize,
 }
