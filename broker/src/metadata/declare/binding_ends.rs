@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bellwether_coordinator::coordinator::{Coordinator, Document, Path, Version, Write};
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::records::{
-    self, BindingsRecord, ExchangeRecord, FEATURE_LEVEL_AMQP, NameRecord, RecordError,
+    self, BindingsRecord, ExchangeRecord, NameRecord, RecordError,
 };
 use bellwether_protocol::client::Destination;
 use bellwether_protocol::error::ErrorBody;
@@ -88,8 +88,6 @@ pub(super) struct DestinationState {
     /// The destination has the binding.
     pub is_bound: bool,
     pub is_ephemeral: bool,
-    /// The document is a new page other than page 0.
-    pub adds_page: bool,
     /// The number of the destination's bindings, in all of its documents.
     pub count: usize,
     /// The size of the bindings in its other documents.
@@ -118,10 +116,9 @@ impl Catalog {
     /// verify, or if a durable queue's bind has to rewrite the source.
     pub(super) fn cached_ends(&self, change: &BindingChange<'_>) -> Option<Ends> {
         let BindingChange { host, binding, .. } = *change;
-        let may_add_page = self.may_add_pages();
         let tree = self.shared.tree();
         let id = tree.routing.queue(host, binding.destination.queue()?)?;
-        let mut destination = self.cached_page(&tree, id, change, may_add_page)?;
+        let mut destination = self.cached_page(&tree, id, change)?;
         let is_usable = match destination.is_ephemeral {
             // Page 0 exists exactly as long as the queue has its name.
             true => ephemeral::broker(id) == self.me() && has_first_page(&tree, id),
@@ -171,7 +168,6 @@ impl Catalog {
             steps: Vec::new(),
             is_bound: record.bindings.contains(&change.stored),
             is_ephemeral: false,
-            adds_page: false,
             count: record.bindings.len(),
             bytes_elsewhere: 0,
             document: BindingsDocument::Exchange(Box::new(record)),
@@ -190,12 +186,11 @@ impl Catalog {
             return Err(held_exclusively(name, id));
         }
         for refreshes in 0..RACES_MAX {
-            let may_add_page = self.may_add_pages();
             let (page, is_missing) = {
                 let tree = self.shared.tree();
                 // An ephemeral queue is created and deleted together with its page 0.
                 let is_missing = ephemeral::is(id) && !has_first_page(&tree, id);
-                (self.cached_page(&tree, id, change, may_add_page), is_missing)
+                (self.cached_page(&tree, id, change), is_missing)
             };
             match page {
                 _ if is_missing && refreshes > 0 => return Err(no_such_queue(change.host, name)),
@@ -241,17 +236,13 @@ impl Catalog {
         tree: &Tree,
         id: QueueId,
         change: &BindingChange<'_>,
-        may_add_page: bool,
     ) -> Option<DestinationState> {
         let none = QueueBindings::default();
         let stored = tree.queue_bindings(id).unwrap_or(&none);
-        let may_add_page = may_add_page && (!ephemeral::is(id) || self.has_spare_paths(tree));
+        // Release 0.1.0 reads only page 0, so pages need the same guarantee as keyed records.
+        let may_add_page =
+            self.allows_keyed_records() && (!ephemeral::is(id) || self.has_spare_paths(tree));
         choose_page((id, stored), (&change.stored, change.wanted), may_add_page)
-    }
-
-    /// Whether every live broker reads pages other than page 0.
-    fn may_add_pages(&self) -> bool {
-        self.is_complete() && self.check_live_feature_level(FEATURE_LEVEL_AMQP, "pages").is_ok()
     }
 
     /// Reads a document. If it is missing, syncs and reads again, because another broker may have

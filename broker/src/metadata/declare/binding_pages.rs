@@ -21,7 +21,7 @@ use crate::metadata::cache::tree::QueueBindings;
 use crate::names::ephemeral;
 
 /// The size at which page 0 is full: about 300 bindings with short names. It is larger than the
-/// others because a second page raises the metadata format.
+/// others so that most queues have one document.
 const FIRST_PAGE_BYTES: usize = 16 * 1024;
 
 /// The size at which another page is full. Every broker parses a page for each change to it.
@@ -56,7 +56,6 @@ pub(super) fn choose_page(
         steps,
         is_bound: holder.is_some(),
         is_ephemeral: ephemeral::is(id),
-        adds_page: number > 0 && page.is_none(),
         count: stored.count(),
         bytes_elsewhere: stored.bytes() - page.map_or(0, |page| page.bytes),
     })

@@ -137,8 +137,8 @@ impl Catalog {
             self.refresh_paths(vec![end.path, source_path], deadline).await;
             return Ok(true);
         }
-        if change.wanted && !self.admit_binding(change, &end).await? {
-            return Ok(false);
+        if change.wanted {
+            self.admit_binding(change, &end).await?;
         }
         let is_guarded = end.is_guarded_by(&change.binding.exchange);
         let mut writes = destination_steps(change, &mut end)?;
@@ -156,13 +156,12 @@ impl Catalog {
         Ok(is_done)
     }
 
-    /// Checks the feature levels and quotas for a new binding. Returns `false` if it needs a page
-    /// that a broker which has just joined cannot read.
+    /// Checks the feature level and the quotas for a new binding.
     async fn admit_binding(
         &self,
         change: &mut BindingChange<'_>,
         end: &DestinationState,
-    ) -> Result<bool, ErrorBody> {
+    ) -> Result<(), ErrorBody> {
         let (destination, deadline) = (&change.binding.destination, change.deadline);
         if destination.queue().is_none() {
             let what = "exchange-to-exchange bindings";
@@ -172,13 +171,7 @@ impl Catalog {
         if change.reservation.is_none() {
             change.reservation = Some(self.reserve_quota(ObjectKind::Binding, deadline).await?);
         }
-        if !end.adds_page {
-            return Ok(true);
-        }
-        match self.require_amqp(deadline).await {
-            Err(error) if error.code == ErrorCode::NotAllowed => Ok(false),
-            raised => raised.map(|()| true),
-        }
+        Ok(())
     }
 
     /// Sends the write and updates the cache. Returns `false` if the write was refused.

@@ -147,9 +147,8 @@ impl Catalog {
         if dry_run { Ok(()) } else { self.require_amqp(deadline).await }
     }
 
-    /// Ensures that all current and future brokers support AMQP, ephemeral queues and paged
-    /// bindings.
-    pub(super) async fn require_amqp(&self, deadline: Instant) -> Result<(), ErrorBody> {
+    /// Ensures that all current and future brokers support AMQP and ephemeral queues.
+    async fn require_amqp(&self, deadline: Instant) -> Result<(), ErrorBody> {
         let shared = &self.shared;
         if shared.amqp_allowed.load(Ordering::Acquire) {
             return self.check_live_feature_level(FEATURE_LEVEL_AMQP, FEATURE);

@@ -2,8 +2,7 @@
 
 use bellwether_coordinator::coordinator::{Document, Path};
 use bellwether_coordinator::records::{
-    BINDINGS_BYTES_MAX, BindingsRecord, BrokerRecord, ClusterRecord, FEATURE_LEVEL_AMQP,
-    FEATURE_LEVEL_MOVES, FORMAT_FIRST, format_of,
+    BINDINGS_BYTES_MAX, BindingsRecord, ClusterRecord, FORMAT_FIRST,
 };
 use futures::future::{join_all, try_join_all};
 
@@ -21,6 +20,7 @@ fn long(to: &str, number: usize) -> Binding {
 
 async fn broker() -> TestBroker {
     let world = TestBroker::new().await;
+    world.catalog.finalize_upgrade().await.unwrap();
     declare_events(&world).await;
     world
 }
@@ -66,9 +66,8 @@ async fn bind_and_unbind_rewrite_one_small_page_and_new_brokers_load_all() {
     let world = broker().await;
     let id = world.declare("q").await;
     bind_all(&world, "q", 0..50).await;
-    assert_eq!((pages(&world, id).await.len(), format(&world).await), (1, FORMAT_FIRST));
+    assert_eq!(pages(&world, id).await.len(), 1);
     bind_all(&world, "q", 50..MANY).await;
-    assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_AMQP));
 
     let before = pages(&world, id).await;
     bind_all(&world, "q", MANY..MANY + 1).await;
@@ -194,13 +193,15 @@ async fn large_single_document_stays_in_place_and_counts_against_the_size_limit(
 
 /// Release 0.1.0 reads only page 0, and would confirm messages without routing them by the others.
 #[tokio::test]
-async fn cluster_with_an_older_broker_keeps_one_document() {
-    let world = broker().await;
+async fn cluster_that_an_older_broker_can_join_keeps_one_document() {
+    let world = TestBroker::new().await;
+    declare_events(&world).await;
     let id = world.declare("q").await;
-    let older = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(life(2)) };
-    register_with(&*world.session, older).await;
     bind_all(&world, "q", 0..MANY).await;
     assert_eq!((pages(&world, id).await.len(), format(&world).await), (1, FORMAT_FIRST));
+    world.catalog.finalize_upgrade().await.unwrap();
+    bind_all(&world, "q", MANY..MANY + 1).await;
+    assert_eq!(pages(&world, id).await.len(), 2);
 }
 
 /// G8.
@@ -246,7 +247,7 @@ async fn deleted_exchange_leaves_no_binding_in_any_page_even_with_a_racing_bind(
 }
 
 #[tokio::test]
-async fn pages_of_an_ephemeral_queue_end_with_it_or_with_its_session() {
+async fn pages_of_an_ephemeral_queue_are_ephemeral_and_deleted_with_it() {
     let world = broker().await;
     let name = crate::names::ephemeral::name(crate::names::ephemeral::id(world.me.broker, 1));
     let path_bytes = || world.catalog.shared.tree().ephemeral_path_bytes(world.me.broker);
