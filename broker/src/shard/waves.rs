@@ -16,10 +16,16 @@ use super::input::{PeerEvent, QueuePublish, ShardInput};
 use super::turn::{QueueSet, Shard};
 
 /// The longest that anything is held, so that stalled queues delay the others only this much.
-const HOLD_TIME_MAX: Duration = Duration::from_millis(100);
+const HOLD_TIME_MAX: Duration = Duration::from_millis(250);
+
+/// A wave that takes this long to commit is followed by a [`Gathering`].
+const SLOW_COMMIT: Duration = Duration::from_millis(5);
+
+/// The longest gathering, as a multiple of the time that the wave took to commit.
+const GATHERING_COMMIT_TIMES_MAX: u32 = 4;
 
 /// The held message bytes that start the next wave at once.
-const HELD_BYTES_MAX: usize = 2 * 1024 * 1024;
+const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The held publishes that start the next wave at once.
 const HELD_PUBLISHES_MAX: usize = 8192;
@@ -45,6 +51,27 @@ struct Uncommitted {
     end: Offset,
 }
 
+/// The wait after a slow wave, in which the producers that it confirmed publish again. Without it,
+/// most of their windows would be in transit at any time, and waves would stay small.
+#[derive(Clone, Copy)]
+struct Gathering {
+    commit_time: Duration,
+    since: Instant,
+    last_arrival: Instant,
+    /// The held publishes at which nearly all of them are back.
+    publishes: usize,
+}
+
+impl Gathering {
+    /// A pause also ends it: a producer may wait for all its confirms before it publishes again.
+    fn is_over(self, now: Instant, held: usize) -> bool {
+        self.commit_time < SLOW_COMMIT
+            || held >= self.publishes
+            || now >= self.last_arrival + self.commit_time
+            || now >= self.since + self.commit_time * GATHERING_COMMIT_TIMES_MAX
+    }
+}
+
 /// The current wave, and what is held for the next.
 #[derive(Default)]
 pub(super) struct Waves {
@@ -54,6 +81,9 @@ pub(super) struct Waves {
     uncommitted_publishes: usize,
     /// Set while the shard holds publishes and acks back.
     holding_since: Option<Instant>,
+    /// The publishes of the current wave when holding began.
+    size: usize,
+    gathering: Option<Gathering>,
     held: IndexMap<QueueId, Vec<QueuePublish>, FxBuildHasher>,
     held_publishes: usize,
     held_bytes: usize,
@@ -70,7 +100,10 @@ impl Waves {
         self.acked.insert(queue);
     }
 
-    fn hold(&mut self, publish: QueuePublish) {
+    fn hold(&mut self, now: Instant, publish: QueuePublish) {
+        if let Some(gathering) = &mut self.gathering {
+            gathering.last_arrival = now;
+        }
         self.held_publishes += 1;
         self.held_bytes += publish.messages.len();
         self.held.entry(publish.queue).or_default().push(publish);
@@ -100,18 +133,29 @@ impl Waves {
 
     /// Whether the next wave should start.
     pub fn is_due(&self, now: Instant) -> bool {
-        self.holding_since.is_some_and(|since| {
-            !self.is_large()
-                || now >= since + HOLD_TIME_MAX
-                || self.held_bytes >= HELD_BYTES_MAX
-                || self.held_publishes >= HELD_PUBLISHES_MAX
-        })
+        let Some(since) = self.holding_since else { return false };
+        self.gathering.is_some_and(|gathering| gathering.is_over(now, self.held_publishes))
+            || now >= since + HOLD_TIME_MAX
+            || self.held_bytes >= HELD_BYTES_MAX
+            || self.held_publishes >= HELD_PUBLISHES_MAX
     }
 
-    /// Starts holding if the current wave is large.
+    /// Starts holding if the current wave is large, and gathering once it has been committed.
     pub fn end_turn(&mut self, now: Instant) {
-        if !self.is_holding() && self.is_large() {
-            self.holding_since = Some(now);
+        match (self.holding_since, self.is_large()) {
+            (None, true) => {
+                self.holding_since = Some(now);
+                self.size = self.uncommitted_publishes;
+            }
+            (Some(since), false) if self.gathering.is_none() => {
+                self.gathering = Some(Gathering {
+                    commit_time: now.saturating_duration_since(since),
+                    since: now,
+                    last_arrival: now,
+                    publishes: self.held_publishes + self.size - self.size / 10,
+                });
+            }
+            (None, false) | (Some(_), _) => {}
         }
     }
 }
@@ -129,7 +173,8 @@ impl Shard {
         }
         match input {
             ShardInput::Publish(publishes) => {
-                publishes.into_iter().for_each(|publish| self.context.waves.hold(publish));
+                let now = self.context.now;
+                publishes.into_iter().for_each(|publish| self.context.waves.hold(now, publish));
             }
             input if may_overtake_publishes(&input) => self.handle_input(input),
             input => {
