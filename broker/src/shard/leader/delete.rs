@@ -44,6 +44,7 @@ impl LocalQueue {
     /// Stops the leader if the queue may be deleted. A blocked delete waits for up to
     /// `DELETE_WAIT_MAX`.
     pub fn prepare_delete(&mut self, ctx: &mut ShardContext, request: DeleteRequest) {
+        self.append_settles(ctx);
         if self.is_delete_pending() {
             // One delete at a time. If the first fails, the leader resumes, and a second must not
             // delete what it confirms then.

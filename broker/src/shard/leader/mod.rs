@@ -84,8 +84,10 @@ pub(crate) struct Leader {
     pub barriers: Barriers,
     /// Consumers with newly committed settles in this turn. Avoids a scan of all consumers.
     pub settles_to_confirm: Vec<ConsumerKey>,
-    /// This turn's settles, which become one record per kind.
+    /// The settles that are not appended yet, which become one record per kind.
     pub settling: SettleBatch,
+    /// The end of the last record of settles.
+    pub settles_end: Offset,
     pub streams: BTreeMap<BrokerLife, Stream>,
     /// For each follower that started from an empty log, the log end at that time. At most one
     /// entry per broker with a replica.
@@ -174,6 +176,7 @@ impl Leader {
             barriers: Barriers::default(),
             settles_to_confirm: Vec::new(),
             settling: SettleBatch::default(),
+            settles_end: Offset(0),
             streams: BTreeMap::new(),
             rebuild_until: BTreeMap::new(),
             high_watermark_moved: false,

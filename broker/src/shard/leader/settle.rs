@@ -81,18 +81,19 @@ impl LocalQueue {
         }
     }
 
-    /// Appends this turn's settles, unless they are acks that can wait for the next wave. An ack
-    /// frees its prefetch at once, whereas a requeued message cannot be delivered until its commit.
+    /// Appends this turn's settles, unless they are acks that can share a later record: with the
+    /// next wave, or once the previous settles are committed. An ack frees its prefetch at once,
+    /// whereas a requeued message cannot be delivered until its commit.
     pub(crate) fn append_or_hold_settles(&mut self, ctx: &mut ShardContext) {
-        let Some(SettleBatch { acks, rejects, requeues, .. }) =
-            self.leader.as_ref().map(|leader| &leader.settling)
-        else {
-            return;
-        };
+        let Some(leader) = &self.leader else { return };
+        let SettleBatch { acks, rejects, requeues, .. } = &leader.settling;
         let are_acks = !acks.is_empty() && rejects.is_empty() && requeues.is_empty();
-        match are_acks && ctx.waves.is_holding() && self.replica.leader_epoch().is_some() {
-            true => ctx.waves.hold_acks(self.id),
-            false => self.append_settles(ctx),
+        if !are_acks || self.has_barriers() || self.replica.leader_epoch().is_none() {
+            self.append_settles(ctx);
+        } else if ctx.waves.is_holding() {
+            ctx.waves.hold_acks(self.id);
+        } else if leader.settles_end <= self.replica.log().high_watermark {
+            self.append_settles(ctx);
         }
     }
 
@@ -126,6 +127,9 @@ impl LocalQueue {
             end = self.append_machine_record(ctx, &record);
         }
         self.trace_settles_appended(end);
+        if let Some(leader) = &mut self.leader {
+            leader.settles_end = end;
+        }
         for (consumer, number) in settling.to_confirm {
             self.wait_for_commit(ctx, end, Waiter::Settle { consumer, number });
         }
