@@ -7,6 +7,7 @@ use std::time::Instant;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{ProducerHandle, QueueId};
 use bellwether_protocol::names::{ProducerName, RoutingKey};
+use rustc_hash::FxHashMap;
 
 use super::LANES_MAX;
 use super::lane::{Dispatch, Lane, Part, PartOutcome};
@@ -21,7 +22,7 @@ const TOKEN_COUNTER_BITS: u32 = 40;
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
     lanes: Vec<Option<Lane>>,
-    by_pair: HashMap<(ProducerHandle, QueueId), usize>,
+    by_pair: FxHashMap<(ProducerHandle, QueueId), usize>,
     /// The lane that each producer last reached through a queue name. At most one entry per lane.
     by_name: HashMap<(ProducerHandle, RoutingKey), usize>,
     free: Vec<usize>,

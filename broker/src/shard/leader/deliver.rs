@@ -224,18 +224,15 @@ impl LocalQueue {
     pub(crate) fn deliver(&mut self, ctx: &mut ShardContext) {
         let now = ctx.now;
         let Some(leader) = &mut self.leader else { return };
-        if !leader.serving || leader.deleting || leader.consumers.is_empty() {
+        if !leader.serving || leader.deleting || !self.machine.wants_dispatch() {
             return;
         }
         let waits = now < leader.dispatch_from;
         if waits || !leader.lease.is_valid(now) {
-            if self.machine.wants_dispatch() {
-                ctx.guards.held(match waits {
-                    true => Guard::DeliveryWaitsForClaims,
-                    false => Guard::DeliveryWithoutLease,
-                });
-            }
-            return;
+            return ctx.guards.held(match waits {
+                true => Guard::DeliveryWaitsForClaims,
+                false => Guard::DeliveryWithoutLease,
+            });
         }
         let mut effects = Vec::new();
         while self.machine.wants_dispatch() {
