@@ -215,11 +215,15 @@ impl Shared {
         (std::mem::take(&mut inbox.work), inbox.stopping)
     }
 
-    /// Waits up to the timeout for work other than settles, or for a stop. Returns whether it came.
-    pub fn wait_for_urgent_work(&self, timeout: Duration) -> bool {
+    /// Waits up to the timeout for work other than settles, or for a stop.
+    pub fn wait_for_urgent_work(&self, timeout: Duration) {
         let can_wait = |inbox: &mut Inbox| inbox.work.iter().all(Work::can_wait) && !inbox.stopping;
         let waited = self.wake.wait_timeout_while(locked(&self.inbox), timeout, can_wait);
-        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
+        drop(waited.unwrap_or_else(PoisonError::into_inner));
+    }
+
+    pub fn has_work(&self) -> bool {
+        !locked(&self.inbox).work.is_empty()
     }
 
     /// Posts completions to the shards, waking each shard once.

@@ -1,9 +1,8 @@
-//! The group commit delay for settles. A consumer's settle and the next publish tend to arrive
-//! almost together, and a publish that just misses the settle's sync has to wait for two.
+//! The group commit delay for settles. A publish that just misses a settle's sync has to wait for
+//! two, and pipelined acks would each take a sync of their own.
 //!
-//! The delay only costs time if no publish follows, as when a worker drains a backlog or waits for
-//! its ack before it publishes. So it starts once a publish has waited behind settles, and ends
-//! when it expires without one.
+//! The delay only costs time if nothing follows, as when a worker waits for its ack's commit. So
+//! settles linger only if more work arrived while the last group of settles was being synced.
 
 use std::time::Duration;
 
@@ -19,16 +18,16 @@ pub struct SettleLinger {
 
 impl SettleLinger {
     /// Waits briefly for more work if `work` holds only settles, and adds it.
-    pub fn wait(&mut self, shared: &Shared, work: &mut Vec<Work>) {
+    pub fn wait(&self, shared: &Shared, work: &mut Vec<Work>) {
         if self.enabled && work.iter().all(Work::can_wait) {
-            self.enabled = shared.wait_for_urgent_work(LINGER_MAX);
+            shared.wait_for_urgent_work(LINGER_MAX);
             work.append(&mut shared.take_work(Duration::ZERO).0);
         }
     }
 
     /// Call it after the sync of a group that held only settles.
     pub fn settles_synced(&mut self, shared: &Shared) {
-        self.enabled |= shared.wait_for_urgent_work(Duration::ZERO);
+        self.enabled = shared.has_work();
     }
 }
 
@@ -59,24 +58,20 @@ mod tests {
     }
 
     /// The size of a group that starts with `first` while `next` arrives.
-    fn group_size(linger: &mut SettleLinger, first: RecordKind, next: Option<RecordKind>) -> usize {
+    fn group_size(linger: &SettleLinger, first: RecordKind, next: RecordKind) -> usize {
         let mut work = vec![entries(first)];
-        linger.wait(&inbox_with(next), &mut work);
+        linger.wait(&inbox_with(Some(next)), &mut work);
         work.len()
     }
 
     #[test]
-    fn settles_linger_from_a_delayed_publish_until_none_follows() {
+    fn settles_linger_only_if_work_arrived_during_their_last_sync() {
         let mut linger = SettleLinger::default();
-        linger.settles_synced(&inbox_with(Some(Settle)));
-        assert_eq!(group_size(&mut linger, Settle, Some(Enqueue)), 1);
-
-        linger.settles_synced(&inbox_with(Some(Enqueue)));
-        assert_eq!(group_size(&mut linger, Enqueue, Some(Enqueue)), 1, "publishes never wait");
-        assert_eq!(group_size(&mut linger, Settle, Some(Enqueue)), 2);
-        assert_eq!(group_size(&mut linger, Settle, Some(Enqueue)), 2);
-
-        assert_eq!(group_size(&mut linger, Settle, None), 1);
-        assert_eq!(group_size(&mut linger, Settle, Some(Enqueue)), 1);
+        for (arrived, size) in [(Some(Enqueue), 2), (None, 1), (Some(Settle), 2)] {
+            linger.settles_synced(&inbox_with(arrived));
+            assert_eq!(group_size(&linger, Settle, Enqueue), size);
+            assert_eq!(group_size(&linger, Settle, Settle), size);
+            assert_eq!(group_size(&linger, Enqueue, Enqueue), 1, "publishes never wait");
+        }
     }
 }
