@@ -446,7 +446,7 @@ fn skip_messages(reader: &mut Reader, count: u32) {
 }
 
 /// Encoded as a non-empty array with one element per message. A keyed block wraps that in a map, so
-/// that a decoder of protocol version 1 fails instead of ignoring the keys.
+/// that the decoder of release 0.1.0 fails instead of ignoring the keys.
 impl Wire for MessageBlock {
     fn put(&self, out: &mut BytesMut) {
         if let Some(keys) = &self.keys {

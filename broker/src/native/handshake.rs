@@ -268,6 +268,7 @@ fn welcome(service: &Service, version: u16, proof: Option<LoginData>) -> Welcome
         message_bytes_max: narrow(service.limits.message_bytes_max),
         brokers: service.catalog.addresses(),
         proof,
+        keyed: true,
     }
 }
 

@@ -189,6 +189,8 @@ pub struct Welcome {
     pub brokers: Vec<BrokerAddress>,
     /// The last message of the login: the broker's proof that it knows the user's credentials.
     pub proof: Option<LoginData>,
+    /// Whether the broker accepts publishes with a keyed [`MessageBlock`].
+    pub keyed: bool,
 }
 
 /// Messages with the same exchange and consecutive sequence numbers. They also share the routing

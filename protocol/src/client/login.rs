@@ -170,7 +170,9 @@ pub(super) fn take_hello(items: &mut Items<'_>) -> Result<Hello, FrameError> {
 }
 
 pub(super) fn put_welcome(out: &mut BytesMut, kind: u8, welcome: &Welcome) {
-    put_array(out, 8 + u32::from(welcome.proof.is_some()));
+    let optional: [&dyn Wire; 2] = [&welcome.proof, &welcome.keyed];
+    let optional = &optional[..if welcome.keyed { 2 } else { welcome.proof.is_some().into() }];
+    put_array(out, 8 + optional.len() as u32);
     put_uint(out, kind.into());
     let fields: [&dyn Wire; 7] = [
         &welcome.version,
@@ -181,10 +183,7 @@ pub(super) fn put_welcome(out: &mut BytesMut, kind: u8, welcome: &Welcome) {
         &welcome.message_bytes_max,
         &welcome.brokers,
     ];
-    fields.iter().for_each(|field| field.put(out));
-    if let Some(proof) = &welcome.proof {
-        proof.put(out);
-    }
+    fields.iter().chain(optional).for_each(|field| field.put(out));
 }
 
 pub(super) fn take_welcome(items: &mut Items<'_>) -> Result<Welcome, FrameError> {
@@ -197,5 +196,6 @@ pub(super) fn take_welcome(items: &mut Items<'_>) -> Result<Welcome, FrameError>
         message_bytes_max: items.next("Welcome.message_bytes_max")?,
         brokers: items.next("Welcome.brokers")?,
         proof: items.next_or_default("Welcome.proof")?,
+        keyed: items.next_or_default("Welcome.keyed")?,
     })
 }

@@ -76,8 +76,4 @@ pub use quotas::NumberOf as QuotaKind;
 pub use response::Moved as MoveKind;
 
 /// The client protocol versions that this build supports.
-pub const VERSIONS: std::ops::RangeInclusive<u16> = 1..=VERSION_KEYED;
-
-/// The protocol version from which a client may publish keyed blocks: see
-/// [`MessageBlock`](crate::message::MessageBlock).
-pub const VERSION_KEYED: u16 = 2;
+pub const VERSIONS: std::ops::RangeInclusive<u16> = 1..=1;

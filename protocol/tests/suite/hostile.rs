@@ -214,8 +214,10 @@ fn fields_of_a_later_version_are_skipped() {
             name,
             "Hello"
                 | "Welcome"
+                | "WelcomeWithProof"
                 | "PublishCredit"
                 | "Publish"
+                | "PublishKeyed"
                 | "PublishWithTtl"
                 | "PublishWaited"
                 | "PublishMandatory"

@@ -128,6 +128,7 @@ impl Fixture {
             message_bytes_max: u32::MAX,
             brokers: Vec::new(),
             proof: None,
+            keyed: false,
         };
         far.send(BrokerFrame::Welcome(welcome)).await;
         far

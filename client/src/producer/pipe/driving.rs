@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::client::VERSION_KEYED;
 use bellwether_protocol::ids::{ProducerHandle, Seq};
 
 use super::{Attachment, Flow, ProducerCore, Redirect, State, Work};
@@ -74,7 +73,7 @@ impl ProducerCore {
         };
         state.detach();
         state.attachment = Some(attachment);
-        state.window.mix_keys(link.welcome().version >= VERSION_KEYED);
+        state.window.mix_keys(link.welcome().keyed);
         state.queued = false;
     }
 

@@ -118,6 +118,7 @@ impl FakeBroker {
             message_bytes_max: self.message_bytes_max,
             brokers: self.peers.clone(),
             proof: None,
+            keyed: false,
         }
     }
 }

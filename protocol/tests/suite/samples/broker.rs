@@ -67,6 +67,21 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 message_bytes_max: 16_777_216,
                 brokers: vec![address(1), address(2)],
                 proof: None,
+                keyed: false,
+            }),
+        ),
+        (
+            "WelcomeKeyed",
+            BrokerFrame::Welcome(Welcome {
+                version: 1,
+                cluster: cluster(),
+                broker: BrokerId(1),
+                heartbeat_ms: 10_000,
+                frame_bytes_max: 16_842_752,
+                message_bytes_max: 16_777_216,
+                brokers: vec![address(1)],
+                proof: None,
+                keyed: true,
             }),
         ),
         (
@@ -82,6 +97,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 proof: Some(LoginData::from(
                     "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=".to_owned(),
                 )),
+                keyed: false,
             }),
         ),
         (
