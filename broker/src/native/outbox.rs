@@ -38,8 +38,12 @@ pub(super) struct Delivery {
 }
 
 impl Delivery {
+    /// Approximate memory. With small messages and changing keys, most of it is in the runs.
     pub fn bytes(&self) -> usize {
-        self.runs.iter().map(|run| run.messages.len()).sum()
+        let names =
+            |run: &DeliveredRun| run.exchange.as_str().len() + run.routing_key.as_str().len();
+        let contents: usize = self.runs.iter().map(|run| names(run) + run.messages.len()).sum();
+        size_of_val(self.runs.as_slice()) + contents
     }
 }
 

@@ -6,13 +6,18 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_protocol::ids::{QueueId, Seq};
-use bellwether_protocol::message::{MessageBlock, MessageBlockBuilder};
+use bellwether_protocol::message::{
+    HEADERS_BYTES_MAX, KEYED_BYTES_MAX, MessageBlock, MessageBlockBuilder,
+};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use crate::publish::RunLimit;
 
 /// A batch is sealed at this size. Larger records must be read whole for any one message.
 const BATCH_BYTES_MAX: u64 = 128 * 1024;
+
+// The last message's headers can exceed that size. Followers refuse a keyed record over its limit.
+const _: () = assert!(BATCH_BYTES_MAX as usize + HEADERS_BYTES_MAX < KEYED_BYTES_MAX);
 
 /// Identifies one opening of a channel, so that a late confirm never reaches its successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

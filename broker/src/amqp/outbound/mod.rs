@@ -134,10 +134,13 @@ impl Outbound {
         let first = producer.next;
         producer.next = Seq(first.0 + receipt.messages);
         let unanswered_queues = route.queues.len();
-        let bytes = messages.len() as u64 + LANE_ENTRY_BYTES * unanswered_queues as u64;
+        let messages = messages.finish();
+        let keys = messages.encoded_keys().map_or(0, |keys| keys.len() as u64);
+        self.bytes += keys;
+        let bytes = messages.len() as u64 + keys + LANE_ENTRY_BYTES * unanswered_queues as u64;
         let finished = Finished { receipt, created_at: now, refusal: None };
         self.pending.insert(first.0, Pending { finished, unanswered_queues, bytes });
-        let batch = Arc::new(Sealed { route, first, messages: messages.finish(), created_at: now });
+        let batch = Arc::new(Sealed { route, first, messages, created_at: now });
         for queue in &batch.route.queues {
             let lane = self.lanes.entry(*queue).or_default();
             lane.open = None;

@@ -56,6 +56,9 @@ const READ_BYTES_IDLE: usize = 2 * 1024;
 /// Publish and settle frames handled before yielding to other tasks.
 const FRAMES_PER_YIELD: usize = 64;
 
+/// This many messages of a keyed publish count as one more frame, because each key is routed.
+const KEYS_PER_FRAME_COST: usize = 16;
+
 /// A request counts as this many frames. Each is separate work, and a client that floods requests
 /// should slow only itself.
 const REQUEST_COST_IN_FRAMES: usize = 16;
@@ -384,6 +387,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     turn += match frame {
                         ClientFrame::Request { .. } | ClientFrame::UnreadableRequest { .. } => {
                             REQUEST_COST_IN_FRAMES
+                        }
+                        ClientFrame::Publish(ref publish) if publish.messages.is_keyed() => {
+                            1 + publish.messages.count() as usize / KEYS_PER_FRAME_COST
                         }
                         _ => 1,
                     };
