@@ -254,12 +254,20 @@ pub struct Sender {
 impl Sender {
     /// Sends a message; waits while the window is full.
     pub async fn send(&self, body: Bytes) -> Result<Pending, Failure> {
-        self.send_urgent(body, 0).await
+        self.send_with(body, 0, None).await
     }
 
-    /// The same, with a priority from 0 to 9.
-    pub async fn send_urgent(&self, body: Bytes, priority: u8) -> Result<Pending, Failure> {
-        let message = Message::new(body).with_priority(priority);
+    /// The same, with a priority from 0 to 9, and a routing key other than the producer's.
+    pub async fn send_with(
+        &self,
+        body: Bytes,
+        priority: u8,
+        key: Option<String>,
+    ) -> Result<Pending, Failure> {
+        let mut message = Message::new(body).with_priority(priority);
+        if let Some(key) = key {
+            message = message.and_then(|message| message.with_key(key));
+        }
         let message = message
             .map_err(|error| Failure { outcome: Outcome::NotDone, why: error.to_string() })?;
         Ok(Pending { receipt: self.producer.send(message).await.map_err(publish_failure)? })
@@ -358,6 +366,11 @@ impl Parcel {
     #[must_use]
     pub fn body(&self) -> &Bytes {
         self.delivery.body()
+    }
+
+    #[must_use]
+    pub fn routing_key(&self) -> &str {
+        self.delivery.routing_key()
     }
 
     #[must_use]

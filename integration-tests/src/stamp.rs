@@ -22,6 +22,23 @@ pub fn body(message: MessageId, bytes: usize) -> Bytes {
     body.freeze()
 }
 
+/// A routing key that begins with `prefix` and changes with every second message.
+#[must_use]
+pub fn key(prefix: &str, message: MessageId) -> String {
+    format!("{prefix}~{}", message.number / 2 % 5)
+}
+
+/// Like [`read`], and also checks that a routing key made by [`key`] is this message's.
+pub fn read_with_key(body: &[u8], routing_key: &str) -> Result<MessageId, String> {
+    let message = read(body)?;
+    match routing_key.rsplit_once('~') {
+        Some((prefix, _)) if key(prefix, message) != routing_key => {
+            Err(format!("{message} with another message's routing key, {routing_key}"))
+        }
+        _ => Ok(message),
+    }
+}
+
 /// Whose body this is, or what is wrong with it.
 pub fn read(body: &[u8]) -> Result<MessageId, String> {
     if body.len() < BYTES_MIN || &body[..4] != MAGIC {
@@ -56,5 +73,13 @@ mod tests {
             }
         }
         assert!(read(b"").is_err());
+    }
+
+    #[test]
+    fn another_messages_key_is_detected() {
+        let [one, other] = [1, 2].map(|number| MessageId { producer: 3, number });
+        assert_eq!(read_with_key(&body(one, 0), &key("k", one)), Ok(one));
+        assert_eq!(read_with_key(&body(one, 0), "fixed"), Ok(one));
+        assert!(read_with_key(&body(one, 0), &key("k", other)).is_err());
     }
 }

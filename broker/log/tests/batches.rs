@@ -61,6 +61,33 @@ fn sized(bodies: &[Vec<u8>]) -> Record {
     Record::Enqueue(Enqueue { attributes: bodies.iter().map(mark).collect(), ..enqueue })
 }
 
+/// The same enqueue with a routing key for each message.
+fn keyed(record: Record, keys: &[impl AsRef<str>]) -> Record {
+    let Record::Enqueue(enqueue) = record else { unreachable!("it is one") };
+    let encode = |key: &str| [&[key.len() as u8], key.as_bytes()].concat();
+    let keys: Vec<u8> = keys.iter().flat_map(|key| encode(key.as_ref())).collect();
+    Record::Enqueue(Enqueue {
+        messages: enqueue.messages.with_keys(keys.into()).unwrap(),
+        ..enqueue
+    })
+}
+
+/// A keyed enqueue in one of the three layouts. Each message has its key as its body.
+fn keyed_in_layout(layout: u8, keys: &[String]) -> Record {
+    let bodies: Vec<_> = keys.iter().map(|key| key.clone().into_bytes()).collect();
+    let deadlines: Vec<_> = keys.iter().map(|key| Some(1 + key.len() as u64)).collect();
+    let record = match layout {
+        0 => enqueue(None, &bodies),
+        1 => marked(&bodies, &deadlines),
+        _ => sized(&bodies),
+    };
+    keyed(record, keys)
+}
+
+fn keys() -> impl Strategy<Value = Vec<String>> {
+    proptest::collection::vec("[aé.]{0,3}", 1..9)
+}
+
 fn ranges() -> impl Strategy<Value = Vec<OffsetRange>> {
     proptest::collection::vec((0..1000_u64, 1..1000_u64), 0..8).prop_map(|steps| {
         let mut at = 0;
@@ -89,6 +116,7 @@ fn record() -> impl Strategy<Value = Record> {
         (bodies(), proptest::collection::vec(proptest::option::of(1..9_u64), 6))
             .prop_map(|(bodies, deadlines)| marked(&bodies, &deadlines[..bodies.len()])),
         bodies().prop_map(|bodies| sized(&bodies)),
+        (0..3_u8, keys()).prop_map(|(layout, keys)| keyed_in_layout(layout, &keys)),
         ranges().prop_map(|ranges| Record::Remove { why: RemovalReason::Expired, ranges }),
         ranges().prop_map(|ranges| Record::Remove { why: RemovalReason::Dropped, ranges }),
         ranges().prop_map(|ranges| Record::DeadLetter { why: RemovalReason::Rejected, ranges }),
@@ -176,7 +204,7 @@ proptest! {
     /// The checksum guards against accidents, not against a peer that writes nonsense under a right one.
     #[test]
     fn nonsense_under_a_right_checksum_is_an_error_and_not_a_panic(
-        kind in 0..9_u8, count in 0..3_u32, payload in proptest::collection::vec(any::<u8>(), 0..120)
+        kind in 0..=RecordKind::NEWEST, count in 0..3_u32, payload in proptest::collection::vec(any::<u8>(), 0..120)
     ) {
         let mut bytes = vec![0; HEADER_BYTES];
         bytes.extend(payload);
@@ -202,6 +230,21 @@ proptest! {
         let part = whole.slice(OffsetRange::new(first, first.plus(length as u64))).unwrap();
         let expected = enqueue(Some(("p", 40 + from as u64)), &bodies[from..from + length]);
         prop_assert_eq!(part, Batch::encode(QUEUE, Epoch(2), first, &expected));
+    }
+
+    #[test]
+    fn a_part_of_a_keyed_enqueue_keeps_the_keys_and_attributes_of_its_messages(
+        layout in 0..3_u8, keys in keys(),
+        from in any::<prop::sample::Index>(), length in any::<prop::sample::Index>(),
+    ) {
+        let whole = Batch::encode(QUEUE, Epoch(2), Offset(100), &keyed_in_layout(layout, &keys));
+        let from = from.index(keys.len());
+        let length = 1 + length.index(keys.len() - from);
+        let first = Offset(100 + from as u64);
+        let part = whole.slice(OffsetRange::new(first, first.plus(length as u64))).unwrap();
+        let expected = keyed_in_layout(layout, &keys[from..from + length]);
+        prop_assert_eq!(part.record().unwrap(), expected);
+        prop_assert_eq!(part.validate_received(QUEUE, Epoch(2)), Ok(()));
     }
 }
 
@@ -328,6 +371,48 @@ fn the_layout_is_the_one_that_is_drawn() {
     assert_eq!(batch.bytes()[9], 7);
     let payload = "01 00000001 0000000000000001 0000000000000003";
     assert_eq!(hex(&batch.bytes()[HEADER_BYTES..]), unspaced(payload));
+}
+
+/// A batch of kind 14 as it is stored. These bytes must never change.
+const STORED_KEYED_ENQUEUE: &str = "
+    0000007d fd41bab2 01 0e 0000 0123456789abcdef0011223344556677
+    0000000000000005 000000000000000c 00000002
+    06 00000005 0161 026263
+    0000018bcfe56800 0000000000000000 00 06 02 6f7264657273 6575
+    00000002 00000001 00 0000000000000077 00000001 00 0000000000000078
+    92c0c40108 92c0c40109";
+
+#[test]
+fn a_stored_keyed_enqueue_still_decodes_and_is_what_this_version_writes() {
+    let record = keyed(marked(&[vec![8], vec![9]], &[Some(0x77), Some(0x78)]), &["a", "bc"]);
+    let stored = Batch::decode(&mut unhex(STORED_KEYED_ENQUEUE).into()).unwrap();
+    assert_eq!(stored.record().unwrap(), record);
+    assert_eq!(Batch::encode(QUEUE, Epoch(5), Offset(12), &record), stored);
+}
+
+#[test]
+fn a_keyed_enqueue_with_a_wrong_layout_or_wrong_keys_is_refused() {
+    for (at, byte, what) in [
+        (0, 14, "unknown enqueue layout"),
+        (0, 3, "unknown enqueue layout"),
+        (5, 4, "invalid routing keys"),
+        (5, 0xff, "invalid routing keys"),
+        (6, 0xff, "invalid routing keys"),
+    ] {
+        let mut bytes = unhex(STORED_KEYED_ENQUEUE);
+        bytes[HEADER_BYTES + at] = byte;
+        let batch = Batch::decode(&mut sealed(bytes)).unwrap();
+        assert_eq!(batch.record().unwrap_err().what, what);
+        assert!(batch.validate_received(QUEUE, Epoch(5)).is_err());
+    }
+}
+
+fn unhex(text: &str) -> Vec<u8> {
+    let text = unspaced(text);
+    (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -248,3 +248,26 @@ async fn what_this_version_writes_is_of_the_newest_format_that_is_kept() {
     }
     opens_with_every_message_that_was_not_settled(dir.path()).await;
 }
+
+/// The log crate's tests fix the bytes of a keyed record. The journal's format is the same with it.
+#[tokio::test]
+async fn a_keyed_record_added_to_format_1_keeps_its_keys_after_a_restart() {
+    let dir = copied(&fixture(1));
+    let Record::Enqueue(plain) = messages(4, 2) else { unreachable!() };
+    let keyed = plain.messages.with_keys(Bytes::from_static(b"\x01a\x02bc")).unwrap();
+    let record = Record::Enqueue(Enqueue { messages: keyed, ..plain });
+    let mut opened = Opened::open(dir.path());
+    opened.append(2, &record);
+    opened.durable(2).await;
+    opened.thread.stop();
+
+    let opened = Opened::open(dir.path());
+    assert_eq!(opened.machine(2).unsettled().collect::<Vec<_>>(), [range(1, 6)]);
+    let batches = match opened.logs.read_live(queue(2), &[range(4, 6)], usize::MAX) {
+        ReadResult::Ready(batches) => batches,
+        ReadResult::OnDisk(request) => request.run().unwrap(),
+        ReadResult::Gone => panic!("the messages are unsettled"),
+    };
+    assert_eq!(batches[0].record().unwrap(), record);
+    opened.thread.stop();
+}

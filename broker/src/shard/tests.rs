@@ -12,6 +12,7 @@ mod expiring;
 mod filling;
 mod hostile;
 mod joined;
+mod keyed;
 mod late;
 mod lengths;
 mod relayed;
@@ -23,6 +24,7 @@ mod taken_over;
 mod taking;
 mod unused;
 mod urgent;
+mod waves;
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;

@@ -199,7 +199,7 @@ impl Consumer {
 
     async fn deal_with(&mut self, parcel: Parcel) -> Result<()> {
         let (offset, epoch) = (parcel.offset(), parcel.epoch());
-        let message = stamp::read(parcel.body());
+        let message = stamp::read_with_key(parcel.body(), parcel.routing_key());
         let marks = (parcel.redelivered(), parcel.returns());
         let told = message.clone();
         self.recorder.delivered(self.queue, self.me, told, offset, epoch, marks);

@@ -30,6 +30,8 @@ pub struct ProducerSpec {
     pub mandatory: bool,
     /// Its messages have priorities, one after the other.
     pub urgent: bool,
+    /// `key` is only a prefix: see [`stamp::key`].
+    pub varies_key: bool,
 }
 
 impl ProducerSpec {
@@ -45,6 +47,7 @@ impl ProducerSpec {
             window: 500,
             mandatory: false,
             urgent: false,
+            varies_key: false,
         }
     }
 }
@@ -68,7 +71,8 @@ pub(super) async fn run(
         pace.next().await;
         let (message, begun) = (recorder.publish(producer), Instant::now());
         let priority = if spec.urgent { (message.number % 10) as u8 } else { 0 };
-        match sender.send_urgent(stamp::body(message, spec.bytes), priority).await {
+        let key = spec.varies_key.then(|| stamp::key(key, message));
+        match sender.send_with(stamp::body(message, spec.bytes), priority, key).await {
             Ok(receipt) => pending.send((message, begun, receipt)).await?,
             Err(failure) => {
                 recorder.published(message, failure.outcome, &failure.why);

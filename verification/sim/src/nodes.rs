@@ -95,8 +95,9 @@ impl World {
             let empty = || (Store::empty(broker, identity.member.store), false);
             let (store, installed) = it.store.take().unwrap_or_else(empty);
             let disk = &mut it.disk;
-            let whole = Whole::start(now, broker, timing, store, stores, disk, installed);
+            let mut whole = Whole::start(now, broker, timing, store, stores, disk, installed);
             whole.has_room(disk.room());
+            whole.choose_waves(self.seed);
             Running::Whole(Box::new(whole))
         } else {
             let began = self.schedule.began();

@@ -191,3 +191,71 @@ fn a_producer_name_is_reused_only_after_everything_was_answered() {
     assert_eq!(connection(false), (name.clone(), Seq(2)));
     assert_ne!(connection(true).0, name);
 }
+
+fn publish_with_key(outbound: &mut Outbound, address: (&str, &str), to: u128, message: &Message) {
+    let route = Arc::new(Route {
+        exchange: ExchangeName::new(address.0).unwrap(),
+        routing_key: RoutingKey::new(address.1).unwrap(),
+        queues: vec![queue(to)],
+        run_limit: None,
+    });
+    outbound.publish(Instant::now(), (CHANNEL, None), &route, message);
+}
+
+fn with_body(body: &[u8]) -> Message<'_> {
+    Message { headers: None, properties: Properties::default(), body }
+}
+
+/// Each message's routing key, as the leader would store it.
+fn keys(attempt: &Dispatch) -> Vec<String> {
+    let (mut rest, mut keys) = (attempt.messages.clone(), Vec::new());
+    while let Some((key, run)) = rest.split_by_key(&attempt.routing_key) {
+        keys.extend(run.iter().map(|_| key.to_string()));
+    }
+    keys
+}
+
+#[test]
+fn keys_share_a_batch_while_the_exchange_and_the_queues_stay_the_same() {
+    let (mut outbound, cluster) = (Outbound::new(Arc::default()), Cluster::default());
+    let sent = [("e", "a", 1), ("e", "x", 2), ("e", "b", 1), ("e", "a", 1), ("f", "c", 1)];
+    for (exchange, key, to) in sent {
+        publish_with_key(&mut outbound, (exchange, key), to, &with_body(b""));
+    }
+    // The second round is a retry at a new leader.
+    for epoch in [1, 2] {
+        cluster.epoch.set(epoch);
+        outbound.recheck_leaders();
+        outbound.dispatch(Instant::now(), &cluster);
+        let mut attempts = cluster.in_flight.take();
+        attempts.sort_by_key(|attempt| attempt.queue);
+        let batches: Vec<_> = attempts.iter().map(|attempt| keys(attempt).concat()).collect();
+        assert_eq!(batches, ["aba", "c", "x"]);
+    }
+}
+
+#[test]
+fn keyed_batches_stay_within_what_followers_accept_and_count_their_keys() {
+    // The map {"a": 60,000 zero bytes}.
+    let headers = [&[0x81, 0xa1, b'a', 0xc5, 0xea, 0x60][..], &[0; 60_000]].concat();
+    let large = Message { headers: Some(&headers), ..with_body(b"") };
+    for (count, width, message) in
+        [(3_000, 1, with_body(b"")), (3_000, 255, with_body(b"")), (20, 1, large)]
+    {
+        let (mut outbound, cluster) = (Outbound::new(Arc::default()), Cluster::default());
+        let sent: Vec<_> = (0..count).map(|number| format!("{number:width$}")).collect();
+        for key in &sent {
+            publish_with_key(&mut outbound, ("e", key), 1, &message);
+        }
+        outbound.dispatch(Instant::now(), &cluster);
+        assert!(outbound.bytes() > (count * width) as u64);
+        let attempts = cluster.in_flight.take();
+        assert_eq!(attempts.iter().flat_map(keys).collect::<Vec<_>>(), sent);
+        for attempt in attempts {
+            let encoded = attempt.messages.encoded_keys().unwrap().clone();
+            attempt.messages.with_keys(encoded).unwrap();
+            outbound.handle_outcome(Instant::now(), (attempt.token, Ok(())), &cluster);
+        }
+        assert_eq!(outbound.bytes(), 0);
+    }
+}

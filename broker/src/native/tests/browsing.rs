@@ -159,3 +159,15 @@ async fn an_ask_for_nothing_and_one_that_ends_before_it_begins_are_refused() {
     });
     assert_eq!(world.refused(backwards).await.code, ErrorCode::InvalidOption);
 }
+
+#[tokio::test]
+async fn a_keyed_record_is_shown_as_one_run_per_key() {
+    let mut world = World::new().await;
+    let messages = keyed::keyed(1, "events", &["a", "b", "c", "c", "d"]).messages;
+    let batches = vec![batch(&world, 3, messages)];
+    let browsed = world.browses(browse(3, BROWSE_BYTES_MAX), vec![shown(4, 8)], batches).await;
+    assert_eq!((offsets(&browsed), browsed.next), (vec![(4, 5), (5, 7)], Offset(7)));
+    let keys: Vec<_> = browsed.runs.iter().map(|run| run.routing_key.as_str()).collect();
+    assert_eq!(keys, ["b", "c"]);
+    assert!(browsed.runs.iter().all(|run| !run.messages.is_keyed()));
+}

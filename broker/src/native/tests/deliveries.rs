@@ -247,3 +247,17 @@ async fn a_message_is_not_taken_back_before_it_has_come() {
         assert!(matches!(world.answer().await, BrokerFrame::TakenBack { .. }));
     }
 }
+
+#[tokio::test]
+async fn routing_keys_count_toward_the_outbox_limit() {
+    let limits = Limits { outbox_bytes_max: 100_000, ..Limits::default() };
+    let mut world = World::with(timing(), limits).await;
+    let consumer = world.attach_consumer().await;
+    let runs = (0..400).map(|first| DeliveredRun {
+        routing_key: RoutingKey::new(format!("{first:255}")).unwrap(),
+        ..run(first, block(1))
+    });
+    assert!(!consumer.sink.deliver(Epoch(1), lease(), runs.collect()));
+    assert_eq!(world.delivered().await, Offset(0));
+    world.shard_hears_that_it_may_go_on().await;
+}

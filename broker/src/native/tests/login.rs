@@ -12,6 +12,7 @@ use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::{self, ClientFirst, Credentials, Password, SaltedPassword};
 use bellwether_tls::{CertificateIdentity, IdentitySource};
 
+use super::keyed::{describe, keyed};
 use super::*;
 
 const SALT: [u8; scram::RANDOM_BYTES] = [7; scram::RANDOM_BYTES];
@@ -597,4 +598,29 @@ async fn a_derivation_counts_until_it_is_done_and_not_until_the_client_is_gone()
     while free(&world) < all {
         tokio::task::yield_now().await;
     }
+}
+
+#[tokio::test]
+async fn a_keyed_publish_needs_the_permission_for_its_exchange_or_for_each_queue() {
+    let mut world = World::locked(near()).await;
+    let catalog = world.around.catalog.clone();
+    let events = ExchangeName::new("events").unwrap();
+    let fanout = bellwether_protocol::client::ExchangeKind::Fanout;
+    catalog.declare_exchange(&host(), &events, fanout).await.unwrap();
+    let key = RoutingKey::new("").unwrap();
+    let binding = bellwether_protocol::client::Binding::of_queue(events, queue("orders"), key);
+    catalog.bind(&host(), &binding).await.unwrap();
+    world.around.declare("secret").await;
+    world.allow_keyed_records().await;
+    world.permit("alice", Some(permissions("", "orders", ""))).await;
+    world.scram("alice", "pencil").await.unwrap();
+    world.attach_producer().await;
+
+    world.send(ClientFrame::Publish(keyed(1, "events", &["a", "b"]))).await;
+    assert_eq!(world.failed_publish().await, (1, ErrorCode::AccessRefused));
+    assert_eq!(world.failed_publish().await, (2, ErrorCode::OutOfSequence));
+    world.send(ClientFrame::Publish(keyed(1, "", &["orders", "secret"]))).await;
+    assert_eq!(world.failed_publish().await, (2, ErrorCode::AccessRefused));
+    let stored: Vec<_> = world.shard_takes_publishes().await.iter().map(describe).collect();
+    assert_eq!(stored, ["1 orders"]);
 }

@@ -7,6 +7,7 @@ mod delegation;
 mod deliveries;
 mod ephemeral;
 mod keeping;
+mod keyed;
 mod login;
 mod propagation;
 mod publishing;

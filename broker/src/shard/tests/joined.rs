@@ -12,7 +12,7 @@ use super::rerouted::Heard;
 use super::*;
 
 /// One message, which says its number.
-fn message(number: u8) -> QueuePublish {
+pub(super) fn message(number: u8) -> QueuePublish {
     QueuePublish {
         queue: QUEUE,
         token: number.into(),
@@ -31,7 +31,7 @@ fn message(number: u8) -> QueuePublish {
     }
 }
 
-async fn leader(limits: QueueLimits) -> World {
+pub(super) async fn leader(limits: QueueLimits) -> World {
     let mut world = World::with(|journal| journal.segment_bytes = 1 << 20);
     world.limits = limits;
     world.reads(state(Some(1), &[1]), 0);
@@ -41,7 +41,10 @@ async fn leader(limits: QueueLimits) -> World {
 
 impl World {
     /// These come at once; says which were refused, when all are answered.
-    async fn refuses<const N: usize>(&mut self, all: [QueuePublish; N]) -> Vec<(u64, ErrorCode)> {
+    pub(super) async fn refuses<const N: usize>(
+        &mut self,
+        all: [QueuePublish; N],
+    ) -> Vec<(u64, ErrorCode)> {
         let heard = Arc::new(Heard::default());
         let all = all.map(|publish| QueuePublish { origin: heard.clone(), ..publish });
         self.shard.handle_input(ShardInput::Publish(all.into()));
@@ -54,7 +57,7 @@ impl World {
     }
 
     /// The messages in the log, record by record.
-    fn numbers_by_record(&self) -> Vec<Vec<u8>> {
+    pub(super) fn numbers_by_record(&self) -> Vec<Vec<u8>> {
         let ReadResult::Ready(batches) = self.shard.context.logs.read(QUEUE, Offset(0), usize::MAX)
         else {
             panic!("the log is not in memory");

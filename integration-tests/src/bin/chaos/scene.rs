@@ -217,7 +217,7 @@ impl Scene {
             })
             .collect();
         let mut to_all = spec(ProducerSpec::to_queue(&name("fanout"), ""));
-        to_all.exchange = self.fanout();
+        (to_all.exchange, to_all.varies_key) = (self.fanout(), true);
         producers.push((to_all, vec![0, 1, 2]));
         for (key, targets) in [("order.eu", vec![0, 1, 2]), ("invoice.us", vec![3])] {
             let mut by_topic = spec(ProducerSpec::to_queue(&name(key), key));

@@ -63,7 +63,12 @@ async fn publish(
     while !client.stop.is_cancelled() && opened.elapsed() < CONNECTION_LIFETIME {
         pace.next().await;
         let (message, sent) = (recorder.publish(producer), Instant::now());
-        match publisher.send(&route, stamp::body(message, spec.bytes)).await {
+        let varied =
+            spec.varies_key.then(|| Route::new(&spec.exchange, &stamp::key(&spec.key, message)));
+        match publisher
+            .send(varied.as_ref().unwrap_or(&route), stamp::body(message, spec.bytes))
+            .await
+        {
             Ok(confirm) => pending.send((message, sent, confirm)).await?,
             Err(error) => {
                 recorder.published(message, Outcome::NotDone, &error.to_string());

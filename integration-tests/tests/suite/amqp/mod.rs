@@ -8,6 +8,7 @@ mod declarations;
 mod exclusive;
 mod failover;
 mod interop;
+mod keys;
 mod migrate;
 mod partitions;
 mod publishing;

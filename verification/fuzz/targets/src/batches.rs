@@ -57,6 +57,7 @@ fn part(batch: &Batch, record: &Record, range: OffsetRange) {
     let skip = (range.first.0 - batch.base().0) as usize;
     let expected = whole.messages.iter().skip(skip).take(range.count() as usize);
     assert!(some.messages.iter().eq(expected));
+    assert!(some.messages.keys().eq(whole.messages.keys().skip(skip).take(range.count() as usize)));
     let shifted = |first: u64| first + skip as u64;
     assert_eq!(
         some.producer.as_ref().map(|mark| mark.first.0),

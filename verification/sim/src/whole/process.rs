@@ -10,7 +10,9 @@ use bellwether_broker::http::Health;
 use bellwether_broker::shard::input::{
     ForceLeaderRequest, Leases, LiveBrokers, PeerEvent, QueueUpdate, ShardInput,
 };
-use bellwether_broker::shard::{Environment, Guards, IoCompletion, ReadPurpose, Shard, WakeReason};
+use bellwether_broker::shard::{
+    Environment, Guards, IoCompletion, ReadPurpose, Shard, WakeReason, WaveThreshold,
+};
 use bellwether_broker::telemetry::metrics::Metrics;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{
@@ -151,6 +153,17 @@ impl Whole {
         }
         whole.note_durable(disk);
         whole
+    }
+
+    /// Lowers the wave threshold if the seed's hundreds digit is 7, 8 or 9. The simulated cluster
+    /// has one queue, so it never reaches the default.
+    pub(crate) fn choose_waves(&mut self, seed: u64) {
+        let publishes = match seed / 100 % 10 {
+            7 | 8 => 1,
+            9 => 2,
+            _ => return,
+        };
+        self.shard.set_wave_threshold(WaveThreshold { publishes, queues: 1 });
     }
 
     /// The process dies: what is on its disk then, and whether a snapshot was about to take the log's place.

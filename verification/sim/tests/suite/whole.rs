@@ -40,6 +40,13 @@ fn every_promise_holds_with_whole_brokers_4() {
     every_promise_holds(4);
 }
 
+/// The hundreds digit of these seeds makes the shards hold publishes and acks back.
+#[test]
+fn every_guarantee_holds_with_waves() {
+    let outcomes = [20_700, 20_701, 20_900, 20_901].map(|seed| must_hold(seed, Mode::of(seed)));
+    assert!(outcomes.iter().map(|outcome| outcome.confirmed).sum::<u64>() > 1_000);
+}
+
 /// Their histories come by every guard of the shards that the simulator can bring about: `sim-soak --whole --cover` names such.
 const COVER: [u64; 21] = [
     25697, 25639, 25274, 25253, 25208, 25207, 25187, 25159, 25157, 25117, 25114, 25097, 25086,

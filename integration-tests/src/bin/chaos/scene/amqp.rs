@@ -26,7 +26,11 @@ impl Scene {
             ..ProducerSpec::to_queue(&format!("chaos-{}-amqp-{name}", self.seed), key)
         };
         let slow = |spec| ProducerSpec { per_second: SLOW_PER_SECOND * 2, ..spec };
-        let fanout = ProducerSpec { exchange: self.fanout(), ..slow(producer("fanout", "")) };
+        let fanout = ProducerSpec {
+            exchange: self.fanout(),
+            varies_key: true,
+            ..slow(producer("fanout", ""))
+        };
         // Larger than `frame_max`, so that bodies are split and joined.
         let large =
             ProducerSpec { per_second: 2, bytes: LARGE_BYTES, ..producer("large", &shared) };

@@ -103,9 +103,22 @@ fn records() -> Vec<(&'static str, Record)> {
     ]
 }
 
+fn keyed_enqueue() -> Record {
+    let messages = MessageBlock::from_messages(vec![(None, Bytes::from_static(b"m")); 4]);
+    let keys = Bytes::from_static(b"\x01a\x02bc\x02bc\x00");
+    Record::Enqueue(Enqueue {
+        producer: None,
+        time_ms: 5,
+        exchange: ExchangeName::new("events").expect("it is a name"),
+        routing_key: RoutingKey::new("a").expect("it is a key"),
+        messages: messages.with_keys(keys).expect("there is one key per message"),
+        attributes: Vec::new(),
+    })
+}
+
 fn batches(corpus: &Corpus) -> std::io::Result<()> {
     let queue = QueueId(Uuid::from_u128(0x1000));
-    for (name, record) in records() {
+    for (name, record) in records().into_iter().chain([("enqueue-keyed", keyed_enqueue())]) {
         let batch = Batch::encode(queue, Epoch(3), Offset(9), &record);
         for (sealed, how) in [(0, "as-it-is"), (1, "sealed")] {
             corpus.put("batches", &format!("{name}-{how}"), &[&[sealed, 1, 3], batch.bytes()])?;
