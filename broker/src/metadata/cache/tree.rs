@@ -144,6 +144,8 @@ impl Tree {
             | PathKind::Deleted(id) => !is_ephemeral(*id),
             // `apply_name` counts these.
             PathKind::Name(..) => false,
+            // The first ephemeral queue may raise the format, which no statistic shows.
+            PathKind::Cluster => false,
             _ => true,
         });
         if let Err(error) = self.apply_at(place, document, synced, changes) {
