@@ -67,15 +67,17 @@ async fn an_exchange_is_deleted_although_its_destinations_exceed_one_write() {
 async fn a_large_queue_is_bound_to_a_large_exchange() {
     let world = broker_with_exchanges().await;
     declare_large_queue(&world, "a").await;
-    let source = paths::exchange(&host(), &exchange("old"));
+    // The queue has no binding from this exchange yet, so the bind must rewrite the exchange.
+    world.catalog.declare_exchange(&host(), &exchange("new"), ExchangeKind::Direct).await.unwrap();
+    let source = paths::exchange(&host(), &exchange("new"));
     rewrite(&world, source.clone(), |bytes| {
         ExchangeRecord { bindings: ballast(), ..ExchangeRecord::parse(bytes).unwrap() }.to_bytes()
     })
     .await;
     let version = async || world.session.read(&source).await.unwrap().unwrap().version;
     let before = version().await;
-    world.catalog.bind(&host(), &bound("old", "a", "second")).await.unwrap();
-    assert_eq!(queues_of(&world, &exchange("old"), "second").len(), 1);
+    world.catalog.bind(&host(), &bound("new", "a", "second")).await.unwrap();
+    assert_eq!(queues_of(&world, &exchange("new"), "second").len(), 1);
     assert!(version().await > before, "a delete that missed the binding must fail");
 }
 

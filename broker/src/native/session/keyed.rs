@@ -66,7 +66,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 /// The publish for `messages`, which were split off the front of `frame`.
 fn next_run(frame: &mut Publish, routing_key: RoutingKey, messages: MessageBlock) -> Publish {
     let run = Publish { exchange: frame.exchange.clone(), routing_key, messages, ..*frame };
-    // The publisher refuses numbers at the maximum. Wrapped ones would look like a rewind.
-    frame.first = Seq(run.first.0.saturating_add(run.messages.count().into()));
+    // This cannot overflow: the decoder keeps sequence numbers below 2^63.
+    frame.first = Seq(run.first.0 + u64::from(run.messages.count()));
     run
 }

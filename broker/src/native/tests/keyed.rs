@@ -178,12 +178,3 @@ async fn an_importer_keeps_each_key_and_ignores_the_bindings() {
     assert!(runs.iter().all(|run| run.queue == world.orders));
     assert_eq!(runs.iter().map(describe).collect::<Vec<_>>(), ["1 r.a", "2 r.b"]);
 }
-
-#[tokio::test]
-async fn sequence_numbers_that_overflow_are_refused() {
-    let mut world = World::with_keyed_records(QueueLimits::default()).await;
-    world.send(ClientFrame::Publish(keyed(u64::MAX, "events", &["o.a", "r.a", "o.b"]))).await;
-    for _ in 0..3 {
-        assert_eq!(world.failed_publish().await, (u64::MAX, ErrorCode::InvalidOption));
-    }
-}

@@ -98,10 +98,10 @@ fn three_publishes() -> [QueuePublish; 3] {
 #[tokio::test]
 async fn different_keys_share_a_record_and_their_retries_are_recognized() {
     let mut world = World::leading(true).await;
-    for _ in 0..2 {
-        assert_eq!(world.refuses(three_publishes()).await, []);
-        assert_eq!(world.enqueue_kinds(), [RecordKind::EnqueueKeyed]);
-    }
+    assert_eq!(world.refuses(three_publishes()).await, []);
+    world.shard.handle_input(ShardInput::Publish(three_publishes().into()));
+    world.shard.end_turn();
+    assert_eq!(world.enqueue_kinds(), [RecordKind::EnqueueKeyed]);
     assert_eq!(world.first_deliveries(9), ["@1 a 10", "@2 b 20 21", "@4 a 30"]);
 }
 

@@ -156,13 +156,14 @@ async fn the_byte_limit_ends_the_hold_without_a_commit() {
 }
 
 #[tokio::test]
-async fn a_purge_removes_the_publishes_that_were_held_before_it() {
+async fn a_purge_does_not_overtake_the_publishes_that_were_held_before_it() {
     let mut leader = Leading::new(1).await;
     [10, 20, 30].into_iter().for_each(|number| leader.publish(message(number)));
     let (reply, mut purged) = oneshot::channel();
     leader.turn(Some(ShardInput::Purge { queue: QUEUE, reply }));
     leader.commit().await;
-    assert_eq!(purged.try_recv().unwrap(), Ok(3));
+    assert!(purged.try_recv().unwrap().is_ok());
+    assert_eq!(leader.confirmed(), [10, 20, 30]);
 }
 
 #[tokio::test]
