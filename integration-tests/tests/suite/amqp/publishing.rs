@@ -37,6 +37,8 @@ async fn messages_published_just_before_a_clean_close_are_stored_in_order() -> R
         for number in 0..MESSAGES {
             assert_eq!(get(&mut reader, QUEUE).await?, Some(number.to_string()));
         }
+        // This waits until the acks are committed, so that the next leader does not count them.
+        assert_eq!(reader.queue_status(QUEUE).await?.messages, 0);
     }
     Ok(())
 }
