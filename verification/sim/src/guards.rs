@@ -97,6 +97,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("shard PartReportRefused", "no simulated broker lies: ring 3, src/shard/tests"),
     ("shard PartSubscriptionRefused", "no simulated broker lies: ring 3, src/shard/tests"),
     ("shard DamageOfReplacedIgnored", "seldom: ring 3, src/shard/tests"),
+    ("shard NothingWhileInstalling", "seldom: ring 3, src/shard/tests/replaced.rs"),
+    ("shard SupersededGivenUp", "seldom: ring 3, src/shard/tests/replaced.rs"),
     ("shard RegisterWrittenAgain", "there is no scrub: ring 3, src/shard/tests"),
     ("shard PublishWithoutMemoryRefused", "memory has no limit there: ring 3, src/shard/tests"),
     ("shard ClaimOfForcedAwayIgnored", "seldom: ring 3, src/shard/tests"),

@@ -10,6 +10,7 @@ use bellwether_replication::{ForceError, ForceRequest};
 
 use super::hostile::{EPOCH, batch, epoch_start, messages};
 use super::*;
+use crate::shard::guard::Guard;
 use crate::shard::input::ForceLeaderRequest;
 use crate::shard::ports::SnapshotPart;
 
@@ -57,6 +58,17 @@ async fn a_copy_agrees_with_nobody_while_a_snapshot_takes_its_logs_place() {
     world.hears(Side::Dialed, answer);
     assert_eq!(*world.told.0.lock().unwrap(), [], "it reports nothing");
     world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
+    assert_eq!(world.end(), Offset(1));
+}
+
+/// The batch would be appended to the log that is about to be discarded (guarantee G1).
+#[tokio::test]
+async fn a_batch_that_arrives_while_a_snapshot_is_installed_is_dropped() {
+    let mut world = World::follows();
+    world.streamed(&[batch(EPOCH, 0, &epoch_start())], 1);
+    assert!(world.fetches(of_an_empty_queue()));
+    world.streamed(&[batch(EPOCH, 1, &messages(4))], 1);
+    assert_eq!(world.shard.context.guards.times(Guard::NothingWhileInstalling), 1);
     assert_eq!(world.end(), Offset(1));
 }
 
@@ -221,6 +233,7 @@ async fn a_copy_with_what_a_forced_leader_lacks_is_fetched_anew_as_another_membe
     let last_epoch = Some(EPOCH);
     let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch, last_epoch, end, number };
     world.hears(Side::Dialed, answer);
+    assert_eq!(world.shard.context.guards.times(Guard::SupersededGivenUp), 1);
     let replica = &world.shard.queues[&QUEUE].replica;
     assert!(replica.awaits_snapshot());
     assert_ne!(replica.member(), member(1));

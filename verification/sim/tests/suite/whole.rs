@@ -48,9 +48,9 @@ fn every_guarantee_holds_with_waves() {
 }
 
 /// Their histories come by every guard of the shards that the simulator can bring about: `sim-soak --whole --cover` names such.
-const COVER: [u64; 21] = [
-    25697, 25639, 25274, 25253, 25208, 25207, 25187, 25159, 25157, 25117, 25114, 25097, 25086,
-    25074, 25045, 25040, 25030, 25013, 25009, 25006, 25005,
+const COVER: [u64; 17] = [
+    25770, 25762, 25742, 25740, 25739, 25734, 25731, 25726, 25723, 25722, 25721, 25720, 25718,
+    25714, 25710, 25702, 25700,
 ];
 
 #[test]
