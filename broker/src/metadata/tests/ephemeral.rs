@@ -284,6 +284,8 @@ async fn paths_of_one_session_are_bounded() {
 #[tokio::test]
 async fn only_other_queues_change_the_lasting_version() {
     let world = TestBroker::new().await;
+    // The first one raises the cluster format, after which the brokers are read again.
+    exclusive(&world, "first").await;
     world.catalog.try_catch_up(Duration::from_secs(60)).await;
     let before = world.catalog.lasting_version();
     exclusive(&world, "reply").await;

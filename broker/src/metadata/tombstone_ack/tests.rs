@@ -135,8 +135,8 @@ async fn a_broker_that_was_off_through_it_all_drops_its_old_copy_whenever_it_com
         attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
     }
     assert_eq!(brokers(waits_for(&one.session, id).await), [2]);
-    let is_listed = |catalog: &Catalog| catalog.status().tombstones == [(BrokerId(2), 1)];
-    one.until("the status lists only broker 2", is_listed).await;
+    one.catalog.try_catch_up(TEST_TIMEOUT).await;
+    assert_eq!(one.catalog.status().tombstones, [(BrokerId(2), 1)]);
 
     let two = TestBroker::join(one.embedded.clone(), 2, vec![id]).await;
     assert_eq!(told(&two, id).await, "deleted");
