@@ -134,20 +134,18 @@ impl Shard {
 
     /// Lets every touched queue act, then flushes the turn's output.
     pub(super) fn end_turn(&mut self) {
-        let touched = self.context.take_touched();
-        for id in &touched {
-            if let Some(queue) = self.queues.get_mut(id) {
-                queue.finish_turn(&mut self.context);
-            }
+        // One pass, because with thousands of queues each visit misses the processor's cache.
+        for id in self.context.take_touched() {
+            let Some(queue) = self.queues.get_mut(&id) else {
+                self.timers.remove(id);
+                continue;
+            };
+            queue.finish_turn(&mut self.context);
+            self.timers.update(queue);
         }
         for id in self.context.take_removed() {
             self.remove_replica(id);
-        }
-        for id in touched {
-            match self.queues.get(&id) {
-                Some(queue) => self.timers.update(queue),
-                None => self.timers.remove(id),
-            }
+            self.timers.remove(id);
         }
         self.context.flush();
     }

@@ -30,6 +30,10 @@ const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The held publishes that start the next wave at once.
 const HELD_PUBLISHES_MAX: usize = 8192;
 
+/// The average of held publishes per queue that starts the next wave at once. Larger waves save
+/// little more, and leave the processor idle while they are synced.
+const HELD_PUBLISHES_PER_QUEUE: usize = 32;
+
 /// How much must wait for its commit before a shard holds anything back.
 #[derive(Clone, Copy, Debug)]
 pub struct WaveThreshold {
@@ -138,6 +142,7 @@ impl Waves {
             || now >= since + HOLD_TIME_MAX
             || self.held_bytes >= HELD_BYTES_MAX
             || self.held_publishes >= HELD_PUBLISHES_MAX
+            || self.held_publishes >= HELD_PUBLISHES_PER_QUEUE * self.held.len().max(1)
     }
 
     /// Starts holding if the current wave is large, and gathering once it has been committed.

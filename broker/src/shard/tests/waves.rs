@@ -156,6 +156,16 @@ async fn the_byte_limit_ends_the_hold_without_a_commit() {
 }
 
 #[tokio::test]
+async fn enough_publishes_per_queue_start_a_wave_before_the_previous_one_commits() {
+    let mut leader = Leading::new(1).await;
+    (10..42).for_each(|number| leader.publish(message(number)));
+    assert_eq!(leader.world.numbers_by_record(), [[10]]);
+    leader.publish(message(42));
+    assert_eq!(leader.world.numbers_by_record(), [vec![10], (11..=42).collect()]);
+    assert!(leader.confirmed().is_empty(), "G1");
+}
+
+#[tokio::test]
 async fn a_purge_does_not_overtake_the_publishes_that_were_held_before_it() {
     let mut leader = Leading::new(1).await;
     [10, 20, 30].into_iter().for_each(|number| leader.publish(message(number)));
