@@ -46,9 +46,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bellwether_protocol::client::Response;
+use bellwether_protocol::client::{Binding, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{BrokerId, QueueId};
+use bellwether_protocol::names::VirtualHost;
 
 use crate::auth::Login;
 use crate::config::reload::{ClusterSettings, NoClusterSettings};
@@ -228,6 +229,13 @@ impl Service {
     async fn propagate(&self) {
         if let Some(relay) = &self.relay {
             relay.propagate().await;
+        }
+    }
+
+    /// Waits until the other brokers route by a binding that this broker has just committed.
+    async fn propagate_binding(&self, host: &VirtualHost, binding: &Binding) {
+        if let Some(relay) = &self.relay {
+            relay.propagate_with(&self.catalog.request_to_load(host, binding)).await;
         }
     }
 

@@ -137,6 +137,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.requests.spawn(async move {
                     let audit_event = audit_event_for(&request);
                     let changes_routing = changes_routing(&request);
+                    let bound = match &request {
+                        Request::Bind(binding) => Some(binding.clone()),
+                        _ => None,
+                    };
                     let done = match permitted {
                         Ok(()) => execute(&service, &host, &rights, request).await,
                         Err(refused) => Err(refused),
@@ -145,7 +149,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                         audit_event.log(&rights, from, &done, &audit_limiter);
                     }
                     if changes_routing && done.is_ok() {
-                        service.propagate().await;
+                        match bound {
+                            Some(binding) => service.propagate_binding(&host, &binding).await,
+                            None => service.propagate().await,
+                        }
                     }
                     outbox.push(answer(id, done));
                     Finished::Other

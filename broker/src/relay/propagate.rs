@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bellwether_protocol::client::{Announcement, RelayRequest, Request};
+use bellwether_protocol::client::{RelayRequest, Request};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerLife;
 use bellwether_protocol::names::VirtualHost;
@@ -27,15 +27,11 @@ impl Relay {
     /// Waits until every other live broker has loaded all committed declarations. Skips a broker
     /// that refuses the connection or stays silent for 2 s, and logs it.
     pub async fn propagate(&self) {
-        self.ask_others(&RelayRequest::CatchUp).await;
+        self.propagate_with(&RelayRequest::CatchUp).await;
     }
 
-    /// Like [`Relay::propagate`], but cheaper, and only for the announced binding.
-    pub async fn announce(&self, announcement: Announcement) {
-        self.ask_others(&RelayRequest::Announce(Box::new(announcement))).await;
-    }
-
-    async fn ask_others(&self, request: &RelayRequest) {
+    /// Like [`Relay::propagate`], with a request that may load less and cost less.
+    pub async fn propagate_with(&self, request: &RelayRequest) {
         let catch_up = |broker: BrokerLife| async move {
             let done = tokio::time::timeout(CATCH_UP_TIMEOUT, self.catch_up(broker, request)).await;
             let silent = |_| Err(format!("no answer in {} s", CATCH_UP_TIMEOUT.as_secs()));

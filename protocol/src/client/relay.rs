@@ -51,6 +51,23 @@ pub enum RelayRequest {
     /// Loads one committed declaration, usually without a request to the coordinator. Answered with
     /// `Done`.
     Announce(Box<Announcement>),
+    /// The same for a binding that was added to a page of a durable queue's bindings.
+    AnnounceBinding(Box<AddedBinding>),
+}
+
+/// A binding that was committed to a page of a queue's bindings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AddedBinding {
+    /// The binding's destination.
+    pub queue: QueueId,
+    /// The page's number.
+    pub page: u8,
+    /// A version of the page that holds the binding.
+    pub version: u32,
+    /// The binding.
+    pub binding: Binding,
+    /// The kind of the binding's source exchange.
+    pub source_kind: ExchangeKind,
 }
 
 /// A server-named exclusive queue that was created in the coordinator with one binding.

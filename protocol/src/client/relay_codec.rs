@@ -1,15 +1,16 @@
-//! Encoding of relay requests. They use the request kinds 90 to 95, 107 and 109.
+//! Encoding of relay requests. They use the request kinds 90 to 95, 107, 109 and 111.
 
 use bytes::BytesMut;
 
 use super::request_codec::check_claim;
 use super::wire::unknown;
-use super::{Announcement, Flow, RelayAttach, RelayCounts, RelayRequest};
+use super::{AddedBinding, Announcement, Flow, RelayAttach, RelayCounts, RelayRequest};
 use crate::frame::FrameError;
 use crate::wire::{Items, put_struct_variant, put_variant, wire_struct};
 
 wire_struct!(RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow });
 wire_struct!(Announcement { definition, binding, source_kind });
+wire_struct!(AddedBinding { queue, page, version, binding, source_kind });
 wire_struct!(Flow { prefetch, bytes_total, cancelled });
 wire_struct!(RelayCounts { ready, consumers });
 
@@ -22,6 +23,7 @@ mod kind {
     pub(super) const CATCH_UP: u8 = 95;
     pub(super) const ANNOUNCE: u8 = 107;
     pub(super) const FLUSH: u8 = 109;
+    pub(super) const ANNOUNCE_BINDING: u8 = 111;
 }
 
 pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
@@ -40,6 +42,9 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
         RelayRequest::CatchUp => put_variant(out, kind::CATCH_UP, &[]),
         RelayRequest::Flush => put_variant(out, kind::FLUSH, &[]),
         RelayRequest::Announce(new) => put_struct_variant(out, kind::ANNOUNCE, &**new),
+        RelayRequest::AnnounceBinding(added) => {
+            put_struct_variant(out, kind::ANNOUNCE_BINDING, &**added)
+        }
     }
 }
 
@@ -71,6 +76,7 @@ pub(super) fn take_relay_request(
         kind::CATCH_UP => RelayRequest::CatchUp,
         kind::FLUSH => RelayRequest::Flush,
         kind::ANNOUNCE => RelayRequest::Announce(Box::new(items.fields()?)),
+        kind::ANNOUNCE_BINDING => RelayRequest::AnnounceBinding(Box::new(items.fields()?)),
         kind => return Err(unknown("request", kind)),
     })
 }

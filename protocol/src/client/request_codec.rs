@@ -225,7 +225,9 @@ impl Wire for Request {
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
             kind @ 112..=121 => Request::Stats(take_stats_request(&mut items, kind)?),
-            kind @ (90..=95 | 107 | 109) => Request::Relay(take_relay_request(&mut items, kind)?),
+            kind @ (90..=95 | 107 | 109 | 111) => {
+                Request::Relay(take_relay_request(&mut items, kind)?)
+            }
             kind @ 96..=99 => Request::Amqp(take_amqp_request(&mut items, kind)?),
             kind @ 100..=106 => Request::Accounts(take_account_request(&mut items, kind)?),
             DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),

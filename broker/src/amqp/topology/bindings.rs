@@ -59,10 +59,7 @@ impl Client {
             return self.service.relay.check_coordinator_is_down().await.map_err(exception);
         }
         // Also for an existing binding: the client that created it may still be waiting for this.
-        match catalog.announcement(&binding) {
-            Some(announcement) => self.service.relay.announce(announcement).await,
-            None => self.service.relay.propagate().await,
-        }
+        self.service.relay.propagate_with(&catalog.request_to_load(&self.host, &binding)).await;
         Ok(())
     }
 

@@ -122,7 +122,7 @@ fn live_brokers(tree: &Tree) -> LiveBrokers {
 pub(crate) fn publish(shared: &Shared, changes: &Changes) {
     if changes.routing {
         let version = shared.tree().routing_version;
-        shared.routing_version.store(version, Ordering::Release);
+        shared.routing_version.fetch_max(version, Ordering::AcqRel);
     }
     if changes.routing || changes.leaders || changes.brokers {
         shared.notify_changed();

@@ -1,8 +1,9 @@
 //! Changed paths that the watcher has not read yet.
 //!
-//! Ephemeral queues change thousands of times a minute, and a coordinator read costs far more than
-//! one more path in it. Their changes therefore wait briefly for a read that happens anyway. Nothing
-//! depends on them sooner: a bind is announced or catches up, and so does a lookup that misses.
+//! Ephemeral queues and bindings change thousands of times a minute, and a coordinator read costs
+//! far more than one more path in it. Their changes therefore wait briefly for a read that happens
+//! anyway. Nothing depends on them sooner: a bind is announced or catches up, and so does a lookup
+//! that misses.
 //!
 //! A tombstone changes once for each broker. One that is already cached is read again only after a
 //! second, or n brokers would make n² reads for each deleted queue.
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 
 use crate::names::ephemeral;
 
-/// How long a change to an ephemeral queue waits for another read.
+/// How long a change to an ephemeral queue or to bindings waits for another read.
 const DEFER_MAX: Duration = Duration::from_millis(25);
 
 /// How long a change to a cached tombstone waits.
@@ -37,7 +38,8 @@ impl PendingReads {
     /// Adds the path of a watch event.
     pub fn changed(&mut self, path: Path, now: Instant) {
         let may_wait = match paths::parse(&path) {
-            Some(PathKind::Queue(id) | PathKind::Bindings(id, _)) => ephemeral::is(id),
+            Some(PathKind::Queue(id)) => ephemeral::is(id),
+            Some(PathKind::Bindings(..)) => true,
             Some(PathKind::Name(_, name)) => name.as_str().starts_with(ephemeral::NAME_PREFIX),
             _ => false,
         };

@@ -212,6 +212,10 @@ impl Tree {
                     changes,
                 );
             }
+            // After an announcement, the cache may be ahead of the coordinator's server.
+            PathKind::Bindings(id, number)
+                if !synced
+                    && document.is_some_and(|read| self.has_newer_page(id, number, read)) => {}
             PathKind::Bindings(id, number) => {
                 let record = bytes.map(BindingsRecord::parse).transpose()?;
                 let page = record.zip(document).map(|(record, document)| {
@@ -438,6 +442,12 @@ impl Tree {
     pub fn is_auto_deletable(&self, host: &VirtualHost, name: &ExchangeName) -> bool {
         self.auto_delete.contains(&(host.clone(), name.clone()))
             && self.routing.bindings_from(host, name).next().is_none()
+    }
+
+    /// Whether an auto-delete exchange still has a binding.
+    pub fn is_auto_delete_in_use(&self, host: &VirtualHost, name: &ExchangeName) -> bool {
+        self.auto_delete.contains(&(host.clone(), name.clone()))
+            && !self.is_auto_deletable(host, name)
     }
 
     /// All auto-delete exchanges that have lost their last binding.

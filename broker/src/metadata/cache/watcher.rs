@@ -160,6 +160,12 @@ impl Watcher {
                 Some(PathKind::Deleted(id)) if self.shared.tree().tombstones.contains_key(&id) => {
                     self.pending.postpone(path, Instant::now());
                 }
+                // Until the upgrade is final, a bind may come from a broker that announces nothing.
+                Some(PathKind::Bindings(id, _))
+                    if !ephemeral::is(id) && !self.shared.keyed_records.load(Ordering::Acquire) =>
+                {
+                    self.pending.add(path, Instant::now());
+                }
                 _ => self.pending.changed(path, Instant::now()),
             },
         }

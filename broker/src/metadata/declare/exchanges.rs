@@ -331,6 +331,10 @@ impl Catalog {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let mut ahead: Vec<ExchangeName> = names.into_iter().collect();
         while let Some(name) = ahead.pop().filter(|_| Instant::now() < deadline) {
+            // Another broker may have just removed the last of the other bindings.
+            if self.shared.tree().is_auto_delete_in_use(host, &name) {
+                self.try_catch_up(deadline.saturating_duration_since(Instant::now())).await;
+            }
             if !self.shared.tree().is_auto_deletable(host, &name) {
                 continue;
             }

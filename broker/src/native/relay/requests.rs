@@ -67,6 +67,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 service.catalog.load_announced(*announcement, deadline).await?;
                 Ok(Response::Done)
             }),
+            RelayRequest::AnnounceBinding(added) => self.answer_later(id, async move {
+                let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+                service.catalog.load_added_binding(&added, deadline).await?;
+                Ok(Response::Done)
+            }),
             RelayRequest::Flush => self.answer_later(id, async move {
                 let is_written = service.catalog.flush_deferred(Instant::now() + CATCH_UP_TIMEOUT);
                 let text = "the coordinator cannot be reached";

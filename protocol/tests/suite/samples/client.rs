@@ -522,6 +522,8 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
         binding: Binding::of_queue(name("events"), name("orders"), name("order.new")),
         source_kind: ExchangeKind::Direct,
     };
+    let (binding, source_kind) = (announcement.binding.clone(), announcement.source_kind);
+    let added = AddedBinding { queue, page: 2, version: 5, binding, source_kind };
     vec![
         ("RelayAttach", RelayRequest::Attach(attach)),
         ("RelayRegulate", RelayRequest::Regulate { consumer, flow }),
@@ -531,6 +533,7 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
         ("RelayCatchUp", RelayRequest::CatchUp),
         ("RelayFlush", RelayRequest::Flush),
         ("RelayAnnounce", RelayRequest::Announce(Box::new(announcement))),
+        ("RelayAnnounceBinding", RelayRequest::AnnounceBinding(Box::new(added))),
     ]
 }
 

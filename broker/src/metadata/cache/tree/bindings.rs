@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use bellwether_coordinator::coordinator::{Path, Version};
+use bellwether_coordinator::coordinator::{Document, Path, Version};
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::records;
 use bellwether_protocol::client::{Binding, Destination};
@@ -23,6 +23,12 @@ impl Tree {
         let Some(PathKind::Bindings(id, number)) = paths::parse(path) else { return false };
         let page = self.bindings.get(&id).and_then(|stored| stored.page(number));
         page.is_some_and(|page| page.version >= version)
+    }
+
+    /// Whether the cached page is newer than `read`.
+    pub(super) fn has_newer_page(&self, id: QueueId, number: u8, read: &Document) -> bool {
+        let page = self.bindings.get(&id).and_then(|stored| stored.page(number));
+        page.is_some_and(|page| page.version > read.version)
     }
 
     /// The exchanges to which a queue is bound.
