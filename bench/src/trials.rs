@@ -1,10 +1,10 @@
-//! What Bellwether alone is measured for: what waiting messages and thousands of queues cost, and how long a killed leader is felt. The
-//! program `trial` of the integration tests does it, and ends with a line of JSON.
+//! The trials: measurements of Bellwether alone, such as failover pauses and the cost of a backlog.
+//! The program `trial` runs each one, and ends with a line of JSON.
 
 use clap::ValueEnum;
 use serde_json::Value;
 
-/// A trial, with the amounts that the goals speak of.
+/// A trial, with the arguments that the goals and the manual refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Trial {
     /// Ten million messages of 100 B wait: memory, restarts, and the speed of another queue
@@ -13,26 +13,46 @@ pub enum Trial {
     Queues,
     /// The leader of a queue is killed 20 times under load
     KilledLeader,
+    /// The leader is frozen 4 times
+    FrozenLeader,
+    /// A follower is killed 5 times
+    KilledFollower,
+    /// A follower is frozen 3 times
+    FrozenFollower,
+    /// Each broker is restarted once
+    RollingRestart,
+    /// The leader is killed 10 times under pika clients
+    AmqpFailover,
+    /// ZooKeeper is down for 30 seconds
+    EnsembleDown,
+    /// The web UI's requests among 10,000 queues
+    Management,
+    /// The publish rate with each queue feature
+    Prices,
 }
 
 impl Trial {
-    /// What its report calls it.
+    /// The name in its report.
     pub fn name(self) -> &'static str {
-        match self {
-            Trial::Waiting => "backlog",
-            Trial::Queues => "many-queues",
-            Trial::KilledLeader => "kill-leader",
-        }
+        self.arguments()[0]
     }
 
-    /// What the program is started with.
+    /// The arguments of the program `trial`.
     pub fn arguments(self) -> Vec<&'static str> {
-        let amounts: &[&'static str] = match self {
-            Trial::Waiting => &["--messages", "10000000", "--size", "100", "--beside-seconds", "5"],
-            Trial::Queues => &["--queues", "10000", "--idle-seconds", "20", "--led", "half"],
-            Trial::KilledLeader => &["--times", "20"],
+        let command = match self {
+            Trial::Waiting => "backlog --messages 10000000 --size 100 --beside-seconds 5",
+            Trial::Queues => "many-queues --queues 10000 --idle-seconds 20 --led half",
+            Trial::KilledLeader => "kill-leader --times 20",
+            Trial::FrozenLeader => "freeze-leader --times 4",
+            Trial::KilledFollower => "kill-follower --times 5",
+            Trial::FrozenFollower => "freeze-follower --times 3",
+            Trial::RollingRestart => "rolling-restart --rounds 1",
+            Trial::AmqpFailover => "amqp-failover --times 10",
+            Trial::EnsembleDown => "ensemble-down --seconds 30 --before 15",
+            Trial::Management => "management --rounds 4",
+            Trial::Prices => "prices --rounds 3",
         };
-        std::iter::once(self.name()).chain(amounts.iter().copied()).collect()
+        command.split(' ').collect()
     }
 }
 

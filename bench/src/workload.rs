@@ -41,6 +41,8 @@ pub struct Workload {
 pub enum Routing {
     /// Through the default exchange, to each queue in rotation.
     RoundRobin,
+    /// Through the default exchange, from each producer to a queue of its own.
+    OwnQueue,
     /// Through a topic exchange to one queue, with this many routing keys in rotation.
     Topic { keys: usize },
     /// The same with a new routing key for every message.
@@ -131,16 +133,23 @@ impl Workload {
     /// The exchange to publish to, or `None` for the default exchange.
     pub fn exchange(&self) -> Option<Exchange> {
         match self.routing {
-            Routing::RoundRobin => None,
+            Routing::RoundRobin | Routing::OwnQueue => None,
             Routing::Topic { .. } | Routing::TopicNewKeys => Some(Exchange::Topic),
             Routing::Fanout => Some(Exchange::Fanout),
         }
     }
 
+    /// The queues to which a producer sends.
+    pub fn targets<'a>(&self, producer: usize, queues: &'a [Queue]) -> &'a [Queue] {
+        if self.routing == Routing::OwnQueue { &queues[producer..=producer] } else { queues }
+    }
+
     /// The routing keys that a producer can prepare, by index. A higher index is a [`topic_key`].
     pub fn routing_keys(&self, queues: &[Queue]) -> Vec<String> {
         match self.routing {
-            Routing::RoundRobin => queues.iter().map(|queue| queue.name.clone()).collect(),
+            Routing::RoundRobin | Routing::OwnQueue => {
+                queues.iter().map(|queue| queue.name.clone()).collect()
+            }
             Routing::Topic { keys } => (0..keys).map(topic_key).collect(),
             Routing::TopicNewKeys | Routing::Fanout => vec![topic_key(0)],
         }
@@ -156,12 +165,15 @@ impl Workload {
             }
             Routing::Topic { keys } => (message as usize % keys, message),
             Routing::TopicNewKeys => (message as usize, message),
-            Routing::Fanout => (0, message),
+            Routing::OwnQueue | Routing::Fanout => (0, message),
         }
     }
 
     /// How many of a producer's first `sent` messages go to `queue`.
     pub fn share(&self, producer: usize, sent: u64, queue: usize) -> u64 {
+        if self.routing == Routing::OwnQueue && producer != queue {
+            return 0;
+        }
         if self.routing != Routing::RoundRobin {
             return sent;
         }
@@ -219,6 +231,12 @@ mod tests {
         assert_eq!(place("topic-1-key", 205), (0, 205));
         assert_eq!(place("topic-100-keys", 205), (5, 205));
         assert_eq!(place("topic-new-keys", 205), (205, 205));
+    }
+
+    #[test]
+    fn only_its_own_queue_expects_the_messages_of_a_producer() {
+        let own = Workload::named("50-producers").unwrap();
+        assert_eq!((own.share(3, 7, 3), own.share(3, 7, 4), own.deliveries(7)), (7, 0, 7));
     }
 
     #[test]

@@ -20,6 +20,9 @@ const APPLICATIONS: &[Goal] = &[
     }),
     at_least(0.8, "Topic exchange, new keys ÷ one key", |m, s| m.of_baseline(s, "topic-new-keys")),
     at_least(0.75, "50 queues ÷ one queue", |m, s| m.of_baseline(s, "50-queues")),
+    at_least(0.75, "A producer for each of 50 queues ÷ one queue", |m, s| {
+        m.of_baseline(s, "50-producers")
+    }),
     at_least(0.35, "1,024 queues ÷ one queue", |m, s| m.of_baseline(s, "1024-queues")),
     at_least(0.2, "Fanout to 10 queues ÷ one queue", |m, s| m.of_baseline(s, "fanout-10")),
     at_least(0.75, "One queue ÷ three synced files", |m, s| {

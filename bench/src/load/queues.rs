@@ -127,7 +127,8 @@ impl<'a, C: Cluster> Queues<'a, C> {
     async fn connect_producers(&self) -> Result<Vec<C::Producer>> {
         let mut ready = Vec::with_capacity(self.workload.producers);
         for number in 0..self.workload.producers {
-            let producer = self.cluster.producer(number, &self.queues, &self.workload);
+            let targets = self.workload.targets(number, &self.queues);
+            let producer = self.cluster.producer(number, targets, &self.workload);
             let producer = producer.await.with_context(|| format!("connecting producer {number}"));
             ready.push(producer?);
         }

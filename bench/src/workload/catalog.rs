@@ -121,6 +121,16 @@ pub const WORKLOADS: &[Workload] = &[
         ..ONE_KIB
     },
     Workload {
+        name: "50-producers",
+        what: "50 queues, each with its own producer, window 80",
+        queues: 50,
+        producers: 50,
+        routing: Routing::OwnQueue,
+        window: 80,
+        baseline: Some("1k"),
+        ..ONE_KIB
+    },
+    Workload {
         name: "fanout-10",
         what: "Fanout to 10 queues, messages published",
         queues: 10,

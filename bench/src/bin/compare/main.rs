@@ -23,7 +23,7 @@ use bellwether_bench::system::System;
 use bellwether_bench::trials::Trial;
 use bellwether_bench::workload::{WORKLOADS, Workload};
 use bellwether_integration_tests::binary;
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::filter::{EnvFilter, LevelFilter};
@@ -81,7 +81,7 @@ struct Options {
         value_name = "NAMES",
         num_args = 0..=1,
         require_equals = true,
-        default_missing_values = ["waiting", "queues", "killed-leader"]
+        default_missing_values = Trial::value_variants().iter().filter_map(flag_value)
     )]
     trials: Vec<Trial>,
     /// After the rounds, measures AMQP churn on bellwether-amqp and rabbitmq: connect-publish-close
@@ -108,6 +108,11 @@ impl Options {
             backlog: self.messages,
         }
     }
+}
+
+/// The trial's name on the command line.
+fn flag_value(trial: &Trial) -> Option<String> {
+    Some(trial.to_possible_value()?.get_name().to_owned())
 }
 
 /// What `--help` says of the workloads.

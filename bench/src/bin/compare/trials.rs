@@ -9,7 +9,7 @@ use bellwether_bench::trials::Trial;
 use bellwether_integration_tests::process::Process;
 use serde_json::Value;
 
-/// Each takes two to four minutes on a machine that does nothing else.
+/// Each takes at most four minutes on an idle machine.
 const ENDS_WITHIN: Duration = Duration::from_secs(1_800);
 
 /// Runs it to its end. What it prints goes into the folder.
