@@ -12,6 +12,7 @@ mod keys;
 mod migrate;
 mod partitions;
 mod publishing;
+mod secure_tutorial;
 mod tutorials;
 
 use std::fmt::Debug;

@@ -11,12 +11,12 @@ use tokio::process::Command;
 
 use super::{TIMEOUT, connect, get, start};
 
-const TUTORIALS: &str = include_str!("../../../../docs/tutorials.md");
+pub(super) const TUTORIALS: &str = include_str!("../../../../docs/tutorials.md");
 const README: &str = include_str!("../../../../README.md");
 const AMQP: &str = include_str!("../../../../docs/amqp.md");
 
 /// The contents of a page's code blocks in one language.
-fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
+pub(super) fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
     let fenced = page.split("```").skip(1).step_by(2);
     fenced.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
 }
