@@ -26,7 +26,9 @@ done";
 /// The tutorial's last paragraph, and a check that a client without a login is refused.
 const KILL_LEADER: &str = r#"program=$!
 describe() { bellwether queue describe ticks --json | python -c "import json, sys; print($1)"; }
-until [ "$(describe 'json.load(sys.stdin)["ready"] >= 10')" = True ]; do kill -0 $program; done
+until [ "$(describe 'json.load(sys.stdin)["counts"]["ready"] >= 10')" = True ]; do
+    kill -0 $program
+done
 kill -9 $(cat broker-$(describe 'json.load(sys.stdin)["leader"]').pid)
 wait $program
 if env -u BELLWETHER_USER -u BELLWETHER_PASSWORD bellwether queue list; then exit 1; fi"#;
