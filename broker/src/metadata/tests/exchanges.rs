@@ -231,6 +231,22 @@ async fn an_alternate_is_in_use_and_gone_all_the_same_when_that_is_wanted() {
     assert_eq!(queues_of(&world, &exchange("events"), "strange"), []);
 }
 
+/// Neither broker has read the other's unbind when its own is done.
+#[tokio::test]
+async fn auto_delete_exchange_is_deleted_when_two_brokers_remove_its_last_bindings() {
+    let one = TestBroker::new().await;
+    one.catalog.finalize_upgrade().await.unwrap();
+    declare(&one, "events", auto_delete()).await;
+    for name in ["a", "b"] {
+        one.declare(name).await;
+        bind(&one, bound("events", name, "")).await;
+    }
+    let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
+    one.catalog.unbind(&host(), &bound("events", "a", "")).await.unwrap();
+    two.catalog.unbind(&host(), &bound("events", "b", "")).await.unwrap();
+    assert_eq!(names(&two), [""; 0]);
+}
+
 #[tokio::test]
 async fn an_auto_delete_exchange_goes_with_its_last_binding_however_that_goes() {
     let world = TestBroker::new().await;

@@ -60,7 +60,7 @@ fn queues_of(world: &TestBroker, to: &ExchangeName, by: &str) -> Vec<QueueId> {
 }
 
 /// Answers the next prepared delete as a shard would, with the version of the state that it knows.
-async fn allow_delete(world: &TestBroker, queue: QueueId) {
+pub(super) async fn allow_delete(world: &TestBroker, queue: QueueId) {
     let version = world.shared_version(queue);
     let reply = world.shard.next(|input| match input {
         ShardInput::PrepareDelete { reply, .. } => Some(reply),

@@ -6,6 +6,7 @@ use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use super::*;
 use crate::metadata::test_support::{TEST_TIMEOUT, TestBroker, host, queue};
+use crate::metadata::tests::allow_delete;
 
 /// Broker 1 binds, and announces to broker 2. Both know the queue and its binding `first`.
 struct Cluster {
@@ -141,7 +142,9 @@ async fn late_announcement_restores_no_removed_binding() {
 async fn late_announcement_does_not_bind_a_new_queue_of_the_same_name() {
     let cluster = Cluster::new().await;
     let added = cluster.bind("second").await;
-    cluster.binder.catalog.delete_queue(&host(), &queue("q"), false, false).await.unwrap();
+    let (virtual_host, name) = (host(), queue("q"));
+    let deleting = cluster.binder.catalog.delete_queue(&virtual_host, &name, false, false);
+    tokio::join!(deleting, allow_delete(&cluster.binder, cluster.id)).0.unwrap();
     cluster.binder.declare("q").await;
     cluster.bind("first").await;
     cluster.peer.catalog.catch_up(deadline()).await.unwrap();
