@@ -432,21 +432,31 @@ async fn at_the_deadline_a_sent_message_is_unknown_and_an_unsent_one_is_not_done
 
 #[tokio::test]
 async fn a_message_refused_for_now_until_the_deadline_is_not_done() {
-    // One whose time ends while it is on its way once more may be stored: then the story begins anew.
+    // If the deadline passes during a resend, the producer detaches and the outcome is unknown.
+    // The test then starts again.
     let error = loop {
         let [broker] = brokers().await;
         let mut given = given_with(&broker, Duration::from_millis(400)).await;
         let receipt = given.producer.send("1").await.unwrap();
         let refusing = async {
             loop {
-                given.session.publish().await;
+                match given.session.next().await {
+                    ClientFrame::Publish(_) => {}
+                    ClientFrame::Request { request: Request::DetachProducer { .. }, .. } => return,
+                    ClientFrame::Request { id, request: Request::DescribeQueue { queue } } => {
+                        given.session.describe(id, &queue, 7).await;
+                        continue;
+                    }
+                    other => panic!("a publish was expected, not {other:?}"),
+                }
                 let error = ErrorBody::not_done(ErrorCode::DiskFull, "the disk is nearly full");
                 given.session.fail_publish(given.handle, 1, 1, error).await;
             }
         };
         let error = tokio::select! {
+            biased;
             outcome = soon("an outcome", receipt) => outcome.unwrap_err(),
-            () = refusing => unreachable!("refuses for ever"),
+            () = refusing => continue,
         };
         if error.outcome() != Outcome::Unknown {
             break error;
