@@ -107,8 +107,8 @@ pub const FEATURE_LEVEL_MOVES: u32 = 6;
 /// declarations accept. Also adds pages of bindings.
 pub const FEATURE_LEVEL_AMQP: u32 = 7;
 
-/// Adds relayed requeues that state their cause, a relayed prefetch of 0, and bindings of an
-/// exchange to itself.
+/// Adds relayed requeues that state their cause, a relayed prefetch of 0, bindings of an exchange
+/// to itself, and the takeover: `Consumers` records and `AwaitConsumers` requests.
 pub const FEATURE_LEVEL_REQUEUE_CAUSES: u32 = 8;
 
 /// The feature level that this version supports.

@@ -172,6 +172,7 @@ impl Batch {
             | RecordKind::Transfer
             | RecordKind::CompleteTransfer
             | RecordKind::DelayedRequeue
+            | RecordKind::Consumers
             | RecordKind::Move => {
                 if count != 1 {
                     return Err(BatchError::Count { kind: number, allowed: "one", count });
@@ -281,6 +282,7 @@ impl Batch {
             | Record::DeadLetter { .. }
             | Record::Transfer(_)
             | Record::CompleteTransfer { .. }
+            | Record::Consumers(_)
             | Record::DelayedRequeue { .. } => Err(self.error("only an enqueue can be sliced")),
         }
     }

@@ -10,6 +10,9 @@ impl DeliveryWindow {
     pub const UNBOUNDED: DeliveryWindow = DeliveryWindow(0);
     /// The previous batch's window stays in force.
     pub const UNCHANGED: DeliveryWindow = DeliveryWindow(u16::MAX);
+    /// On the epoch start at offset 0: the queue starts sealed, and its leaders log their consumers.
+    /// This saves every new queue a record. Elsewhere it is an ordinary size.
+    pub const NEW_QUEUE: DeliveryWindow = DeliveryWindow(u16::MAX - 1);
     /// Every other value counts in steps of this many messages.
     pub const STEP: u64 = 32;
 

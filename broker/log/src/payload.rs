@@ -10,8 +10,8 @@ use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, ProducerName, Rou
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::record::{
-    DelayedRun, Enqueue, MessageAttributes, ProducerSequence, Record, RecordError, RecordKind,
-    RemovalReason, SettleKind, Transfer, TransferRun,
+    Attached, Consumers, DelayedRun, Enqueue, MessageAttributes, ProducerSequence, Record,
+    RecordError, RecordKind, RemovalReason, SettleKind, Transfer, TransferRun,
 };
 
 /// ```text
@@ -79,6 +79,11 @@ const TRANSFER_RUN_BYTES: usize = 21;
 const DELAYED_REQUEUE_FIXED_BYTES: usize = 4;
 const DELAYED_RUN_BYTES: usize = 24;
 
+/// ```text
+/// | native: u32 | relayed: u8 = 0 or 1 | sealed: u8 = 0 or 1 | ranges, only if sealed |
+/// ```
+const CONSUMERS_FIXED_BYTES: usize = 6;
+
 /// Ranges always come last in a payload. `Requeue` and `CompleteTransfer` hold nothing else.
 /// ```text
 /// | number: u32 | number × (first: u64 | end: u64) |
@@ -116,6 +121,9 @@ pub(crate) fn length(record: &Record) -> usize {
             TRANSFER_FIXED_BYTES + routes.sum::<usize>() + post.runs.len() * TRANSFER_RUN_BYTES
         }
         Record::CompleteTransfer { reroute } => ranges_length(reroute),
+        Record::Consumers(Consumers { delivered, .. }) => {
+            CONSUMERS_FIXED_BYTES + delivered.as_deref().map_or(0, ranges_length)
+        }
         Record::DelayedRequeue { runs } => {
             DELAYED_REQUEUE_FIXED_BYTES + runs.len() * DELAYED_RUN_BYTES
         }
@@ -160,6 +168,14 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
         }
         Record::Transfer(post) => encode_transfer(post, out),
         Record::CompleteTransfer { reroute } => encode_ranges(reroute, out),
+        Record::Consumers(Consumers { attached, delivered }) => {
+            out.put_u32(attached.native);
+            out.put_u8(attached.relayed.into());
+            out.put_u8(delivered.is_some().into());
+            if let Some(delivered) = delivered {
+                encode_ranges(delivered, out);
+            }
+        }
         Record::DelayedRequeue { runs } => {
             out.put_u32(runs.len() as u32);
             for DelayedRun { run, until_ms } in runs {
@@ -274,6 +290,7 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
         RecordKind::Transfer | RecordKind::Move => Record::Transfer(payload.transfer()?),
         RecordKind::CompleteTransfer => Record::CompleteTransfer { reroute: payload.ranges()? },
         RecordKind::DelayedRequeue => Record::DelayedRequeue { runs: payload.delayed_runs()? },
+        RecordKind::Consumers => Record::Consumers(payload.consumers()?),
     };
     if payload.rest.has_remaining() {
         return Err(payload.error("trailing bytes"));
@@ -444,6 +461,17 @@ impl PayloadReader {
             runs.push(DelayedRun { run, until_ms });
         }
         Ok(runs)
+    }
+
+    fn consumers(&mut self) -> Result<Consumers, RecordError> {
+        self.require(CONSUMERS_FIXED_BYTES)?;
+        let (native, relayed, sealed) =
+            (self.rest.get_u32(), self.rest.get_u8(), self.rest.get_u8());
+        if relayed > 1 || sealed > 1 {
+            return Err(self.error("a flag is neither 0 nor 1"));
+        }
+        let delivered = if sealed == 1 { Some(self.ranges()?) } else { None };
+        Ok(Consumers { attached: Attached { native, relayed: relayed == 1 }, delivered })
     }
 
     /// `count`, capped at the number of items of at least `bytes` bytes that fit in the rest of the

@@ -27,11 +27,13 @@ pub enum RecordKind {
     Move = 13,
     /// An enqueue whose messages have their own routing keys. Release 0.1.0 cannot read it.
     EnqueueKeyed = 14,
+    /// The leader's consumers. Written only at metadata format 9.
+    Consumers = 15,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::EnqueueKeyed as u8;
+    pub const NEWEST: u8 = RecordKind::Consumers as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -51,6 +53,7 @@ impl RecordKind {
             12 => Some(RecordKind::DelayedRequeue),
             13 => Some(RecordKind::Move),
             14 => Some(RecordKind::EnqueueKeyed),
+            15 => Some(RecordKind::Consumers),
             _ => None,
         }
     }
@@ -72,6 +75,7 @@ impl RecordKind {
             | RecordKind::Transfer
             | RecordKind::CompleteTransfer
             | RecordKind::DelayedRequeue
+            | RecordKind::Consumers
             | RecordKind::Move => false,
         }
     }
@@ -205,6 +209,24 @@ impl Enqueue {
     }
 }
 
+/// The consumers that are attached to a leader, which its successor waits for (guarantee G13).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Attached {
+    /// The number of native consumers.
+    pub native: u32,
+    /// Whether there are relayed consumers. They need no count, because their brokers can be asked.
+    pub relayed: bool,
+}
+
+/// What a leader tells its successors about its consumers. It holds until the next such record.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Consumers {
+    pub attached: Attached,
+    /// `Some` *seals* the queue: nothing is delivered, and a message outside these ascending ranges
+    /// was never delivered, unless it has a requeue count.
+    pub delivered: Option<Vec<OffsetRange>>,
+}
+
 /// One record of a queue's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
@@ -253,6 +275,7 @@ pub enum Record {
     CompleteTransfer {
         reroute: Vec<OffsetRange>,
     },
+    Consumers(Consumers),
 }
 
 impl Record {
@@ -271,6 +294,7 @@ impl Record {
             Record::Transfer(_) => RecordKind::Transfer,
             Record::CompleteTransfer { .. } => RecordKind::CompleteTransfer,
             Record::DelayedRequeue { .. } => RecordKind::DelayedRequeue,
+            Record::Consumers(_) => RecordKind::Consumers,
         }
     }
 
@@ -287,6 +311,7 @@ impl Record {
             | Record::DeadLetter { .. }
             | Record::Transfer(_)
             | Record::CompleteTransfer { .. }
+            | Record::Consumers(_)
             | Record::DelayedRequeue { .. } => 1,
         }
     }

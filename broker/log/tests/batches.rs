@@ -125,6 +125,12 @@ fn record() -> impl Strategy<Value = Record> {
         ranges().prop_map(|ranges| Record::Remove { why: RemovalReason::Dropped, ranges }),
         ranges().prop_map(|ranges| Record::DeadLetter { why: RemovalReason::Rejected, ranges }),
         ranges().prop_map(|reroute| Record::CompleteTransfer { reroute }),
+        (any::<u32>(), any::<bool>(), proptest::option::of(ranges())).prop_map(
+            |(native, relayed, delivered)| {
+                let attached = bellwether_log::Attached { native, relayed };
+                Record::Consumers(bellwether_log::Consumers { attached, delivered })
+            }
+        ),
         (any::<u64>(), ranges(), proptest::collection::vec(0..4_usize, 1..4), any::<bool>())
             .prop_map(|(first, ranges, routes, moved)| {
                 let letter = |(n, run)| TransferRun {

@@ -5,7 +5,7 @@
 //! In every version, a bounded delivery window follows the state as a big-endian `u16`. Release
 //! 0.1.0 ignores those bytes and writes none, which means an unbounded window.
 
-use bellwether_log::{DeliveryWindow, RemovalReason, Transfer, TransferRun};
+use bellwether_log::{Attached, Consumers, DeliveryWindow, RemovalReason, Transfer, TransferRun};
 use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX, QueueId, Seq};
 use bellwether_protocol::message::PRIORITY_MAX;
 use bellwether_protocol::names::ProducerName;
@@ -23,7 +23,7 @@ use crate::sizes::Sizes;
 use crate::state::State;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 6;
+pub const CHECKPOINT_VERSION: u8 = 7;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -38,6 +38,8 @@ const VERSION_MOVES: u8 = 5;
 /// Has the layout of version 5, but with priorities above [`PRIORITY_MAX`], which earlier builds
 /// would report as corruption.
 const VERSION_HIGH_PRIORITIES: u8 = 6;
+/// Adds the last `Consumers` record, in front of a checkpoint of an earlier version.
+const VERSION_CONSUMERS: u8 = 7;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]
@@ -112,6 +114,41 @@ struct StateV4 {
     delays: Vec<(u64, u64, i64)>,
 }
 
+/// ```text
+/// | version: u8 = 7 | ConsumersV7 in postcard | a checkpoint of version 1 to 6 |
+/// ```
+#[derive(Serialize, Deserialize)]
+struct ConsumersV7 {
+    native: u32,
+    relayed: bool,
+    /// (First offset, end offset), ascending.
+    delivered: Option<Vec<(u64, u64)>>,
+}
+
+impl ConsumersV7 {
+    fn of(Consumers { attached, delivered }: &Consumers) -> ConsumersV7 {
+        let pair = |range: &OffsetRange| (range.first.0, range.end.0);
+        let delivered = delivered.as_ref().map(|ranges| ranges.iter().map(pair).collect());
+        ConsumersV7 { native: attached.native, relayed: attached.relayed, delivered }
+    }
+
+    fn decode(self) -> Result<Consumers, RestoreError> {
+        let mut behind = 0;
+        for &(first, end) in self.delivered.iter().flatten() {
+            if first < behind || end <= first {
+                return Err(RestoreError::Malformed("delivered ranges".to_owned()));
+            }
+            behind = end;
+        }
+        let range = |(first, end)| OffsetRange::new(Offset(first), Offset(end));
+        let delivered = self.delivered.map(|pairs| pairs.into_iter().map(range).collect());
+        Ok(Consumers {
+            attached: Attached { native: self.native, relayed: self.relayed },
+            delivered,
+        })
+    }
+}
+
 #[derive(Default, Serialize, Deserialize)]
 struct DeadLettersV3 {
     dead_lettered: u64,
@@ -171,6 +208,7 @@ impl Queue {
             dead_lettered,
             time_ms,
             window,
+            consumers,
         } = &self.state;
         let requeue_counts =
             requeue_counts.iter().map(|(range, count)| (range.first.0, range.end.0, count));
@@ -225,6 +263,10 @@ impl Queue {
         if *window != DeliveryWindow::UNBOUNDED {
             bytes.extend(window.0.to_be_bytes());
         }
+        if let Some(consumers) = consumers {
+            let head = postcard::to_extend(&ConsumersV7::of(consumers), vec![VERSION_CONSUMERS]);
+            bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
+        }
         bytes
     }
 
@@ -243,6 +285,13 @@ impl Queue {
     /// [`RestoreError`] if the bytes are not a valid checkpoint.
     pub fn restore(bytes: &[u8]) -> Result<Queue, RestoreError> {
         let malformed = |what: &str| RestoreError::Malformed(what.to_owned());
+        let (consumers, bytes) = match bytes {
+            [VERSION_CONSUMERS, rest @ ..] => {
+                let mut rest = rest;
+                (Some(take::<ConsumersV7>(&mut rest)?.decode()?), rest)
+            }
+            _ => (None, bytes),
+        };
         let (version, mut rest) = bytes.split_first().ok_or_else(|| malformed("no bytes"))?;
         let with_lengths = |limits| StateV3 {
             limits,
@@ -299,6 +348,7 @@ impl Queue {
             dropped,
             time_ms: read.time_ms,
             window: DeliveryWindow(rest.try_into().map_or(0, u16::from_be_bytes)),
+            consumers,
         };
         validate(&state)?;
         let restored = state.applied;

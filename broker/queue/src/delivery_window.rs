@@ -53,15 +53,20 @@ pub(crate) struct Window {
 impl Window {
     pub fn new(state: &State) -> Window {
         let size = state.window.messages();
+        let (inherited, released) = split_by_seal(maybe_delivered(state), state);
         Window {
             appended: size,
             limit: size,
             shrunk_at: Offset(0),
             peak: 0,
             reviewed_ms: None,
-            inherited: maybe_delivered(state),
-            released: OffsetSet::default(),
+            inherited,
+            released,
         }
+    }
+
+    pub fn inherited(&self) -> impl Iterator<Item = OffsetRange> + '_ {
+        self.inherited.iter()
     }
 
     /// Whether an earlier leader may have delivered the first message of `run`, and the end of the
@@ -123,8 +128,8 @@ impl Queue {
         serving.window.next(base, demand, out, now_ms)
     }
 
-    /// Applies the window of the batch that was just passed to [`Queue::apply`].
-    pub fn apply_window(&mut self, window: DeliveryWindow) {
+    /// See [`Queue::apply_header`].
+    pub(crate) fn apply_window(&mut self, window: DeliveryWindow) {
         if window == DeliveryWindow::UNCHANGED {
             return;
         }
@@ -147,7 +152,7 @@ impl Queue {
         is_narrow.then(|| Record::Settle { kind: SettleKind::Ack, ranges: Vec::new() })
     }
 
-    /// Whether ready messages wait for a wider window to be committed.
+    /// Whether ready messages wait for a wider window, or the end of a seal, to be committed.
     #[must_use]
     pub fn waits_for_window(&self) -> bool {
         self.serving.as_ref().is_some_and(|serving| {
@@ -157,8 +162,11 @@ impl Queue {
 }
 
 impl LeaderState {
-    /// How many more messages the window lets the leader dispatch.
+    /// How many more messages the window lets the leader dispatch: none while the queue is sealed.
     pub fn window_room(&self) -> u64 {
+        if self.consumer_log.is_sealed() {
+            return 0;
+        }
         self.window.limit.saturating_sub(self.out())
     }
 
@@ -173,6 +181,22 @@ impl LeaderState {
         let supply = self.ready(state) + self.length.uncommitted() + arriving;
         self.out() + supply.min(self.capacity).min(CAPACITY_COUNTED_MAX)
     }
+}
+
+/// Splits the messages within the window into those that were delivered, and the undelivered ones
+/// ahead of them. Without a seal, all count as delivered.
+fn split_by_seal(within: OffsetSet, state: &State) -> (OffsetSet, OffsetSet) {
+    let Some(delivered) = state.consumers.as_ref().and_then(|last| last.delivered.as_ref()) else {
+        return (within, OffsetSet::default());
+    };
+    let (mut inherited, mut ahead) = (OffsetSet::default(), OffsetSet::default());
+    let mut end = Offset(0);
+    for run in delivered.iter().flat_map(|range| within.runs(*range)) {
+        within.runs(OffsetRange::new(end, run.first)).for_each(|gap| _ = ahead.insert(gap));
+        inherited.insert(run);
+        end = run.end;
+    }
+    (inherited, ahead)
 }
 
 /// The messages within the committed window: the first fresh ones of each priority.

@@ -10,6 +10,7 @@ use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, Seq};
 use bellwether_protocol::names::ProducerName;
 
 use crate::ack_timeout::AckTimeouts;
+use crate::consumer_log::ConsumerLog;
 use crate::delivery_window::Window;
 use crate::expiry::Expiry;
 use crate::length_limit::LengthTracker;
@@ -50,12 +51,13 @@ const DEAL_SINGLY_MAX: u64 = 100;
 pub(crate) struct LeaderState {
     pub epoch: Epoch,
     pub window: Window,
+    pub consumer_log: ConsumerLog,
     pub consumers: HashMap<u64, Consumer>,
     round_robin: RoundRobin,
     /// The total capacity of the consumers in the round robin.
     pub capacity: u64,
     /// The number of consumers that have attached in this epoch.
-    attach_count: u64,
+    attach_count: i64,
     /// How many times a single active consumer was replaced for an ack timeout in this epoch.
     pub demotions: u64,
     /// `Some` in single active consumer mode, holding the active consumer if there is one.
@@ -107,8 +109,10 @@ pub(crate) struct LeaderState {
 pub(crate) struct Consumer {
     pub prefetch: u64,
     pub priority: i16,
-    /// Its position in the order of attachment.
-    pub attach_order: u64,
+    /// Its position in the order of attachment. Negative if it attached under an earlier leader.
+    pub attach_order: i64,
+    /// An earlier leader delivered to it.
+    pub was_served: bool,
     /// The number of its latest demotion, or 0.
     pub demoted: u64,
     /// It missed an ack timeout as the single active consumer, and has not pulled since.
@@ -145,6 +149,7 @@ impl LeaderState {
         let mut serving = LeaderState {
             epoch,
             window: Window::new(state),
+            consumer_log: ConsumerLog::new(state),
             consumers: HashMap::new(),
             round_robin: RoundRobin::default(),
             capacity: 0,

@@ -47,6 +47,7 @@ impl LeaderState {
             Record::Requeue { ranges } => {
                 ranges.iter().for_each(|range| self.returning.insert(*range, &state.priorities));
             }
+            Record::Consumers(consumers) => self.consumer_log.on_appended(consumers),
             // These became pending when the request arrived.
             Record::Settle { .. } | Record::DelayedRequeue { .. } => {}
         }
@@ -74,6 +75,7 @@ impl LeaderState {
         self.window.on_removed(gone);
         match record {
             Record::EpochStart { .. } => {}
+            Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),
             Record::Enqueue(enqueue) => {
                 if let Some(mark) = &enqueue.producer
                     && self.appended.get(&mark.name).copied()

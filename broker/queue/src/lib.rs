@@ -4,7 +4,7 @@
 //!
 //! The caller appends each record that the state machine asks for (a settle, a requeue, a purge or
 //! an admitted enqueue). It calls [`Queue::appended`] at once, and [`Queue::apply`] when the record
-//! is committed. [`Queue::stamp_window`] and [`Queue::apply_window`] accompany these two calls.
+//! is committed. [`Queue::stamp_window`] and [`Queue::apply_header`] accompany these two calls.
 //!
 //! Entry points: `Queue::admit` deduplicates publishes, `Queue::dispatch` delivers, `Queue::settle`
 //! and `Queue::requeue` handle acks and nacks, and `Queue::advance_time` expires messages.
@@ -13,6 +13,7 @@ mod ack_timeout;
 mod browse;
 mod checkpoint;
 mod claims;
+mod consumer_log;
 mod dead_letter_transfer;
 mod dead_letters;
 mod deduplication;

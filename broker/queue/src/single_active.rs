@@ -1,7 +1,31 @@
 //! Single active consumer mode: which consumer is active, and how its successor takes over without
 //! reordering messages (guarantee G5).
 
+use crate::Queue;
 use crate::leader::{Consumer, LeaderState};
+
+impl Queue {
+    /// Gives a consumer of an earlier leader its place again. It first attached `age_ms` before
+    /// this epoch began, and `was_served` tells whether it has received messages.
+    pub fn restore_place(&mut self, key: u64, age_ms: u64, was_served: bool) {
+        if let Some(consumer) = self.serving.as_mut().and_then(|all| all.consumers.get_mut(&key)) {
+            consumer.attach_order = -1 - i64::try_from(age_ms).unwrap_or(i64::MAX);
+            consumer.was_served = was_served;
+        }
+    }
+
+    /// Makes the previous leader's single active consumer active again, whatever the order in which
+    /// the consumers returned (guarantee G13). Call it once, before the epoch's first dispatch.
+    pub fn restore_active(&mut self) {
+        let Some(serving) = &mut self.serving else { return };
+        let active = (serving.next_active(|one| !one.held.is_empty()))
+            .or_else(|| serving.next_active(|one| one.was_served))
+            .or_else(|| serving.next_active(|one| one.attach_order < 0));
+        if let Some(key) = active {
+            serving.activate(key);
+        }
+    }
+}
 
 impl LeaderState {
     /// Replaces the single active consumer if it is `key`, which must be excluded or passive.
@@ -77,8 +101,8 @@ impl LeaderState {
     /// Picks the next single active consumer: the highest priority, and then the earliest attached.
     /// Demoted consumers come last, in turn, so that hung ones cannot shut out a working one.
     fn next_active(&self, is_eligible: impl Fn(&Consumer) -> bool) -> Option<u64> {
-        let first = |(_, one): &(&u64, &Consumer)| {
-            (one.demoted, std::cmp::Reverse(one.priority), one.attach_order)
+        let first = |(key, one): &(&u64, &Consumer)| {
+            (one.demoted, std::cmp::Reverse(one.priority), one.attach_order, **key)
         };
         let served = self.consumers.iter().filter(|(_, one)| !one.excluded && !one.passive);
         served.filter(|(_, one)| is_eligible(one)).min_by_key(first).map(|(key, _)| *key)

@@ -1,7 +1,9 @@
 //! The replicated state of a queue, and how each committed record changes it. Identical on every
 //! replica.
 
-use bellwether_log::{DelayedRun, DeliveryWindow, Enqueue, Record, RemovalReason, Transfer};
+use bellwether_log::{
+    Consumers, DelayedRun, DeliveryWindow, Enqueue, Record, RemovalReason, Transfer,
+};
 use bellwether_protocol::error::BrokenInvariant;
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
 
@@ -52,6 +54,8 @@ pub(crate) struct State {
     pub time_ms: u64,
     /// The delivery window in force.
     pub window: DeliveryWindow,
+    /// The last `Consumers` record. `None`: the log does not say who consumes.
+    pub consumers: Option<Consumers>,
 }
 
 impl State {
@@ -74,6 +78,7 @@ impl State {
         match record {
             Record::EpochStart { time_ms, .. } => self.advance_time(*time_ms),
             Record::Enqueue(enqueue) => self.enqueue(base, enqueue)?,
+            Record::Consumers(consumers) => self.consumers = Some(consumers.clone()),
             Record::Settle { ranges, .. } => {
                 expect_below(base, ranges)?;
                 self.settled += self.remove_messages(ranges, gone);

@@ -30,6 +30,12 @@ pub(crate) struct PreVotes {
 }
 
 impl Replica {
+    /// Whether dialing `broker` has kept failing of late.
+    #[must_use]
+    pub fn is_unreachable(&self, broker: BrokerId, now: Instant) -> bool {
+        is_unreachable(&self.unreachable, broker, now)
+    }
+
     pub(crate) fn handle_peer_unreachable(
         &mut self,
         now: Instant,

@@ -120,6 +120,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::DetachProducer { .. }
         | Request::AttachConsumer { .. }
         | Request::AttachConsumerWith(_)
+        | Request::AttachConsumerWithHistory(..)
         | Request::Pull { .. }
         | Request::Extend(_)
         | Request::Take { .. }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bellwether_coordinator::records::FEATURE_LEVEL_AMQP;
-use bellwether_protocol::client::{AttachConsumerWith, ConsumerTerms, Response};
+use bellwether_protocol::client::{AttachConsumerWith, ConsumerHistory, ConsumerTerms, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, ProducerHandle, QueueId, RequestId};
 use bellwether_protocol::names::{ProducerName, QueueName, RoutingKey, VirtualHost};
@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use super::Service;
 use super::consumer::ClientConsumer;
 use super::ephemeral::EphemeralQueues;
+use super::pull::check_terms;
 use super::session::{Finished, Session, no_such_consumer};
 use super::shard_requests::{SHARD_REPLY_TIMEOUT, find_led_queue, shard_timeout};
 use crate::shard::input::{AttachConsumer, ConsumerSink, ShardInput};
@@ -58,7 +59,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         check_broker_limit(self.service.metrics.producers.get(), max, "producers", "producers-max")
     }
 
-    pub(super) fn attach_consumer(&mut self, id: RequestId, mut wanted: AttachConsumerWith) {
+    pub(super) fn attach_consumer(
+        &mut self,
+        id: RequestId,
+        mut wanted: AttachConsumerWith,
+        history: Option<ConsumerHistory>,
+    ) {
+        if let Err(error) = check_terms(&wanted) {
+            return self.answer(id, Err(error));
+        }
         let outlet = self.find_owned_exclusive(&wanted.queue).and_then(|own| {
             if own.is_some() && wanted.terms != ConsumerTerms::default() {
                 let text = "consumers of exclusive queues cannot pull or set an ack timeout: an exclusive queue pushes its messages at once";
@@ -76,7 +85,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         wanted.prefetch = wanted.prefetch.min(service.limits.prefetch_max);
         let ephemeral = Arc::clone(&self.ephemeral);
         self.requests.spawn(async move {
-            attach(&service, &host, &ephemeral, outlet, own, wanted).await;
+            attach(&service, &host, &ephemeral, outlet, own, wanted, history).await;
             Finished::Other
         });
     }
@@ -157,6 +166,7 @@ async fn attach(
     outlet: Arc<ClientConsumer>,
     own: Option<QueueId>,
     wanted: AttachConsumerWith,
+    history: Option<ConsumerHistory>,
 ) {
     let AttachConsumerWith { queue, prefetch, prefetch_bytes, claim, priority, terms, .. } = wanted;
     let found = match own {
@@ -181,6 +191,7 @@ async fn attach(
         prefetch,
         prefetch_bytes,
         claim: claim.map(Box::new),
+        history,
         priority,
         terms,
         sink,

@@ -161,6 +161,7 @@ pub(super) async fn execute(
         | Request::DeleteEphemeral { .. }
         | Request::Relay(_)
         | Request::AttachConsumerWith(_)
+        | Request::AttachConsumerWithHistory(..)
         | Request::Pull { .. }
         | Request::Extend(_)
         | Request::Take { .. }

@@ -12,7 +12,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::execute::execute;
 use super::lookups::{Lookup, LookupQueue};
-use super::pull::check_terms;
 use super::relay;
 use super::session::{Finished, Session};
 use crate::auth::audit_event_for;
@@ -103,12 +102,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     priority,
                     terms,
                 };
-                self.attach_consumer(id, attach);
+                self.attach_consumer(id, attach, None);
             }
-            Request::AttachConsumerWith(attach) => match check_terms(&attach) {
-                Ok(()) => self.attach_consumer(id, attach),
-                Err(error) => self.answer(id, Err(error)),
-            },
+            Request::AttachConsumerWith(attach) => self.attach_consumer(id, attach, None),
+            Request::AttachConsumerWithHistory(attach, history) => {
+                self.attach_consumer(id, attach, Some(history));
+            }
             Request::Pull { consumer, messages, waits } => {
                 self.pull(id, consumer, messages, waits).await;
             }

@@ -20,7 +20,7 @@ const PAUSE_FACTOR: u32 = 10;
 /// A shorter pause is skipped, because the timer would round it up.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// Keeps the pause well within the 100 ms that a new leader waits for claims.
+/// Keeps the pause short, because a new leader delivers nothing until its consumers are back.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The relay's view of the cluster metadata.

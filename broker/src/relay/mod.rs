@@ -6,6 +6,7 @@
 //! - `leaders` wakes those who wait for a queue's leader to change.
 //! - `requests`, `propagate`, `flush` and `direct` send single requests.
 //! - `subscription` keeps a consumer attached, and `state` is its pure state machine.
+//! - `takeover` tells a new leader when this broker's consumers have returned.
 //!
 //! *Invariant:* no lock of this module is held while another is taken or a callback runs.
 
@@ -18,6 +19,7 @@ mod requests;
 mod retry;
 mod state;
 mod subscription;
+mod takeover;
 #[cfg(test)]
 mod tests;
 
@@ -61,6 +63,7 @@ pub struct Relay {
 struct Inner {
     leaders: Arc<Leaders>,
     links: Arc<Links>,
+    subscriptions: takeover::Subscriptions,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
     missed_declarations: SharedLogRateLimiter,
@@ -111,6 +114,7 @@ impl Relay {
         let inner = Inner {
             leaders: Leaders::start(cluster, shutdown.clone()),
             links: Links::new(dialer, shutdown.clone()),
+            subscriptions: takeover::Subscriptions::default(),
             metrics,
             shutdown,
             missed_declarations: SharedLogRateLimiter::default(),

@@ -17,8 +17,8 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
-/// The delay between attempts: a quarter of the time spent on the current leader. A new leader that
-/// is slow to start therefore still receives a claim within the 100 ms that it waits.
+/// The delay between attempts: a quarter of the time spent on the current leader, so that a
+/// short wait stays short.
 pub(super) struct Backoff {
     since: Instant,
 }

@@ -191,6 +191,14 @@ async fn serve(
         &tracker,
         stop.clone(),
     );
+    let dialer = relay::Dialer::new(config.id, peers.clone());
+    let relay = Relay::new(catalog.clone(), dialer.clone(), metrics.clone(), stop.clone());
+    let relays = Arc::new(relay::ShardRelay {
+        relay: relay.clone(),
+        shards: Arc::new(shards.clone()),
+        runtime: tokio::runtime::Handle::current(),
+        stop: stop.clone(),
+    });
     let environment = Arc::new(Environment {
         member: Member { broker: config.id, store },
         timing: timing(&config),
@@ -198,6 +206,7 @@ async fn serve(
         clock_and_ids: Arc::new(SystemClockAndIds),
         peers: peers.clone(),
         dead_letters,
+        relays,
         leases,
         metrics: metrics.clone(),
         traces: traces.clone(),
@@ -260,8 +269,6 @@ async fn serve(
         incarnations.clone(),
         stop.clone(),
     ));
-    let dialer = relay::Dialer::new(config.id, peers.clone());
-    let relay = Relay::new(catalog.clone(), dialer.clone(), metrics.clone(), stop.clone());
     let sources = stats::Sources {
         catalog: catalog.clone(),
         shards: Arc::new(shards.clone()),

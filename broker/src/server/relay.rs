@@ -5,14 +5,17 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::listener::Duplex;
 use crate::native::{self, Service};
 use crate::peers::Peers;
-use crate::relay::RelayDialer;
+use crate::publish::ShardPort;
+use crate::relay::{Relay, RelayDialer};
+use crate::shard::input::ShardInput;
+use crate::shard::ports::RelayPort;
 
 /// The capacity of the pipe to a local leader, in each direction.
 const PIPE_BYTES: usize = 256 * 1024;
@@ -67,5 +70,30 @@ impl RelayDialer for Dialer {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         accept(Box::new(far));
         Ok(Box::new(near))
+    }
+}
+
+/// Carries a shard's questions to the relay, and the answers back.
+pub(super) struct ShardRelay {
+    pub relay: Relay,
+    pub shards: Arc<dyn ShardPort>,
+    pub runtime: tokio::runtime::Handle,
+    pub stop: CancellationToken,
+}
+
+impl RelayPort for ShardRelay {
+    fn await_consumers(
+        &self,
+        broker: BrokerLife,
+        queue: QueueId,
+        leader: BrokerLife,
+        epoch: Epoch,
+    ) {
+        let (relay, shards) = (self.relay.clone(), Arc::clone(&self.shards));
+        self.runtime.spawn(self.stop.clone().run_until_cancelled_owned(async move {
+            let answered = relay.await_consumers(broker, queue, leader, epoch).await;
+            let input = ShardInput::ConsumersAwaited { queue, epoch, broker, answered };
+            shards.send(shards.shard_of(queue), input).await;
+        }));
     }
 }

@@ -81,7 +81,7 @@ impl LocalQueue {
         self.machine
             .apply(batch.base(), &record, &mut effects)
             .map_err(|error| error.to_string())?;
-        self.machine.apply_window(batch.window());
+        self.machine.apply_header(&record, batch.window());
         if let Some(why) = Removal::of(&record) {
             self.note_removed(ctx, why, effects.iter().map(removed_messages).sum());
         }

@@ -19,7 +19,7 @@ use super::dead_letter_port::DeadLetterPort;
 use super::guard::Guards;
 use super::input::{LeaseGrants, Leases, LiveBrokers, PublishOrigin};
 use super::log_bursts::LogBursts;
-use super::ports::{ClockAndIds, PeerLinks, SendOutcome};
+use super::ports::{ClockAndIds, PeerLinks, RelayPort, SendOutcome};
 use super::removal_log::RemovalLog;
 use super::turn::QueueSet;
 use super::waves::Waves;
@@ -36,6 +36,7 @@ pub struct Environment {
     pub peers: Arc<dyn PeerLinks>,
     /// Routes and sends dead letters.
     pub dead_letters: Arc<dyn DeadLetterPort>,
+    pub relays: Arc<dyn RelayPort>,
     pub leases: Arc<Leases>,
     pub metrics: Arc<Metrics>,
     /// The span exporter, if tracing is enabled.

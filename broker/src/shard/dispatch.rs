@@ -101,6 +101,9 @@ impl Shard {
             ShardInput::Drained { queue, consumer } => {
                 self.with_queue(queue, |queue, ctx| queue.on_outbox_drained(ctx, consumer))
             }
+            ShardInput::ConsumersAwaited { queue, epoch, broker, answered } => {
+                self.with_queue(queue, |queue, _| queue.on_relay_answer(epoch, broker, answered));
+            }
             ShardInput::TransferFinished { queue, carried } => {
                 self.with_queue(queue, |queue, ctx| queue.on_transfer_finished(ctx, carried));
             }
@@ -212,9 +215,7 @@ impl Shard {
                 if begin {
                     self.context.draining = true;
                     self.for_each_queue(|queue, ctx| {
-                        // Append this turn's settles first. After the handover their outcome would
-                        // be unknown.
-                        queue.append_settles(ctx);
+                        queue.prepare_handover(ctx);
                         queue.step(ctx, Event::HandOver);
                     });
                 }
@@ -226,9 +227,13 @@ impl Shard {
         }
     }
 
-    fn attach(&mut self, attach: AttachConsumer, relayed: Option<Relayed>) {
+    fn attach(&mut self, mut attach: AttachConsumer, relayed: Option<Relayed>) {
         match self.queues.get_mut(&attach.queue) {
             Some(queue) => {
+                // Ages are compared as of the start of the leader term, whenever they arrive.
+                if let Some(age_ms) = attach.history.as_mut().and_then(|one| one.age_ms.as_mut()) {
+                    *age_ms = age_ms.saturating_sub(queue.led_for_ms(self.context.now));
+                }
                 self.context.touch(attach.queue);
                 queue.attach(&mut self.context, attach, relayed)
             }
@@ -344,6 +349,10 @@ impl Shard {
     /// Applies the list of live brokers, which was read after the queue states already applied.
     fn apply_live_brokers(&mut self, live: Arc<LiveBrokers>) {
         let before = std::mem::replace(&mut self.context.brokers, live.clone());
+        if live.consumer_records && !before.consumer_records {
+            // Idle queues must log their consumers too.
+            self.for_each_queue(|queue, ctx| ctx.touch(queue.id));
+        }
         let unready = live.unready();
         if unready != self.unready {
             self.for_each_queue(|queue, ctx| {

@@ -36,7 +36,7 @@ bellwether_log::guards! {
     PublishElsewhereRefused: "a publish to a broker that is not the leader is rejected",
     ServesAfterReplay: "a leader serves only after applying all committed records",
     DeliveryWithoutLease: "a leader with messages and consumers but no valid lease delivers nothing",
-    DeliveryWaitsForClaims: "a new leader delivers nothing until consumers have had time to claim their messages",
+    DeliveryWaitsForClaims: "a new leader delivers nothing until its predecessor's consumers have returned or are gone",
     ConsumerAttachedLater: "a consumer is attached, and its claim accepted, only once the leader may deliver",
     ClaimOfForcedAwayIgnored: "a claim from before an unclean leader election is ignored",
     SettleHeldDuringMove: "a settle is held while the leadership may be about to move",

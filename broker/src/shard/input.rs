@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
-    Claim, ConsumerAttached, ConsumerTerms, CopyStatus, DeliveredRun, Flow, QueueCounts,
-    RelayCounts, RequeueCause, Settlement, StoppedCopy,
+    Claim, ConsumerAttached, ConsumerHistory, ConsumerTerms, CopyStatus, DeliveredRun, Flow,
+    QueueCounts, RelayCounts, RequeueCause, Settlement, StoppedCopy,
 };
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{
@@ -68,6 +68,9 @@ pub enum ShardInput {
     Take(ConsumerTake),
     /// A consumer's outbox has capacity again.
     Drained { queue: QueueId, consumer: ConsumerKey },
+    /// The consumers that `broker` relays have returned to the leader of `epoch`, or have ended
+    /// with their broker. Without `answered`, that is unknown.
+    ConsumersAwaited { queue: QueueId, epoch: Epoch, broker: BrokerLife, answered: bool },
     /// A dead-letter transfer was delivered or rejected.
     TransferFinished { queue: QueueId, carried: TransferResult },
     /// A connection has declared an exclusive queue.
@@ -171,6 +174,8 @@ pub struct LiveBrokers {
     /// No broker of release 0.1.0 is a member or can become one, so messages with different routing
     /// keys may share a log record.
     pub keyed_records: bool,
+    /// Every present and future member can read `Consumers` records.
+    pub consumer_records: bool,
 }
 
 impl LiveBrokers {
@@ -255,6 +260,8 @@ pub struct AttachConsumer {
     pub prefetch_bytes: u64,
     /// The unsettled messages that it received from an earlier leader.
     pub claim: Option<Box<Claim>>,
+    /// `None` from an older client or broker, and on a relay's first attach.
+    pub history: Option<ConsumerHistory>,
     /// It receives nothing while a consumer with a higher priority has capacity.
     pub priority: i16,
     pub terms: ConsumerTerms,

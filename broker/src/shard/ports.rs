@@ -71,6 +71,13 @@ pub trait PeerLinks: Send + Sync {
     ) -> FetchGuard;
 }
 
+/// Reaches the brokers that relay consumers.
+pub trait RelayPort: Send + Sync {
+    /// Asks `broker` to answer once its consumers of `queue` have attached to `leader` in `epoch`.
+    /// The result arrives as [`crate::shard::input::ShardInput::ConsumersAwaited`].
+    fn await_consumers(&self, broker: BrokerLife, queue: QueueId, leader: BrokerLife, epoch: Epoch);
+}
+
 /// Cancels a snapshot fetch when dropped. Few fetches run at once, so an abandoned one would delay
 /// the others. Parts already in flight may still arrive. The default value cancels nothing.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{QueueDefinition, QueueState};
@@ -26,10 +26,6 @@ use super::leader::deliver::Consumer;
 use super::leader::{HeldSettle, Leader, Waiter, handover_error};
 use super::log_bursts::log_in_burst;
 use super::sample::{ElectionTrigger, QueueCounters};
-
-/// How long a new leader delays delivery so that the previous leader's consumers can claim their
-/// messages and avoid redelivery. Most reconnect within a few milliseconds.
-const CLAIM_WINDOW: Duration = Duration::from_millis(100);
 
 /// The reason given for unknown outcomes.
 const LEADERSHIP_LOST: &str = "its leadership was lost";
@@ -79,6 +75,7 @@ impl LocalQueue {
     /// Whether the queue has time-driven work.
     pub fn wants_ticks(&self) -> bool {
         self.replica.wants_ticks()
+            || self.is_taking_over()
             || self.waits_to_deliver()
             || self.has_held_delete()
             || self.has_barriers()
@@ -119,18 +116,18 @@ impl LocalQueue {
     pub fn begin_serving(&mut self, ctx: &mut ShardContext, epoch: Epoch, deliver_from: Instant) {
         let Some(leader) = &mut self.leader else { return };
         leader.serving = true;
-        let is_new = epoch <= Epoch(1) && !self.definition.used;
-        leader.usage = UsageTracker::new(ctx.now, is_new);
+        leader.usage = UsageTracker::new(ctx.now);
+        if epoch > Epoch(1) || self.definition.used {
+            // A client that redeclared the queue at the previous leader may be about to consume.
+            leader.usage.declared(ctx.now);
+        }
         // Purges from earlier epochs have no waiters here.
         leader.purged.clear();
         leader.deliver_from = deliver_from;
-        leader.dispatch_from = match self.machine.has_messages() {
-            true => deliver_from.max(ctx.now + CLAIM_WINDOW),
-            false => deliver_from,
-        };
         let held = std::mem::take(&mut leader.held_publishes);
         let options = self.queue_options();
         self.machine.start_leading(epoch, options);
+        self.begin_takeover(ctx);
         self.publish_all(ctx, held);
         self.process_held_attaches(ctx);
     }
@@ -313,7 +310,9 @@ impl LocalQueue {
         ctx.waves.committed(self.id, self.machine.applied());
         self.move_messages(ctx);
         self.process_held_attaches(ctx);
+        self.advance_takeover(ctx);
         self.process_held_delete(ctx);
+        self.log_consumers(ctx);
         self.expire(ctx);
         self.expire_immediate(ctx);
         self.drop_oldest(ctx);

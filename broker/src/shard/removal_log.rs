@@ -50,6 +50,7 @@ impl Removal {
             | Record::Requeue { .. }
             | Record::DelayedRequeue { .. }
             | Record::Transfer(_)
+            | Record::Consumers(_)
             | Record::CompleteTransfer { .. } => None,
         }
     }

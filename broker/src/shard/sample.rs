@@ -60,7 +60,8 @@ impl Shard {
         let queues = self.queues.values().map(Box::as_ref);
         for queue in queues.filter(|queue: &&LocalQueue| queue.leader.is_some()) {
             queue.add_to(&mut sample, now);
-            if wanted.matches(&queue.definition.name) {
+            // An autoscaler must not read held messages as ready (guarantee G13).
+            if wanted.matches(&queue.definition.name) && !queue.is_taking_over() {
                 selected.push(queue);
             }
         }

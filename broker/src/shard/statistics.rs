@@ -76,7 +76,7 @@ impl Shard {
 
 impl LocalQueue {
     fn serving_leader(&self) -> Option<&Leader> {
-        self.leader.as_deref().filter(|leader| leader.serving)
+        self.leader.as_deref().filter(|leader| leader.knows_consumers())
     }
 
     fn leader_sample(&self, ctx: &ShardContext) -> Option<LeaderSample> {

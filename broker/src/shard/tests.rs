@@ -21,6 +21,7 @@ mod replaced;
 mod rerouted;
 mod streaming;
 mod taken_over;
+mod takeover;
 mod taking;
 mod unused;
 mod urgent;
@@ -57,7 +58,7 @@ use super::input::{
     QueueUpdate, Side,
 };
 use super::ports::{
-    ClockAndIds, FetchGuard, PeerLinks, QueueStateStore, SendOutcome, SystemClockAndIds,
+    ClockAndIds, FetchGuard, PeerLinks, QueueStateStore, RelayPort, SendOutcome, SystemClockAndIds,
 };
 use super::*;
 use crate::shard::pacer::Pacer;
@@ -115,6 +116,16 @@ impl PeerLinks for Told {
     }
 }
 
+/// Records the brokers that a new leader asks for their consumers. A test supplies the answers.
+#[derive(Default)]
+struct AskedRelays(Mutex<Vec<BrokerLife>>);
+
+impl RelayPort for AskedRelays {
+    fn await_consumers(&self, broker: BrokerLife, _: QueueId, _: BrokerLife, _: Epoch) {
+        self.0.lock().unwrap().push(broker);
+    }
+}
+
 /// A coordinator that hears everything and answers nothing.
 #[derive(Default)]
 struct Silent {
@@ -158,6 +169,8 @@ struct World {
     clock: Arc<SetAhead>,
     told: Arc<Told>,
     mail: Arc<dying::Kept>,
+    relays: Arc<AskedRelays>,
+    single_active_consumer: bool,
     /// Of the queues that are read.
     dead_letters: DeadLetters,
     limits: QueueLimits,
@@ -209,7 +222,9 @@ impl World {
         let (metrics, told) = (Arc::new(Metrics::default()), Arc::new(Told::default()));
         let clock = Arc::new(SetAhead::default());
         let mail = Arc::new(dying::Kept::default());
+        let relays = Arc::new(AskedRelays::default());
         let environment = Arc::new(Environment {
+            relays: relays.clone(),
             member: member(1),
             timing: Timing::default(),
             started: Instant::now(),
@@ -243,6 +258,8 @@ impl World {
             clock,
             told,
             mail,
+            relays,
+            single_active_consumer: false,
             dead_letters,
             limits,
             lifetime,
@@ -269,7 +286,7 @@ impl World {
             replicas_wanted: 2,
             min_isr: 1,
             class: bellwether_protocol::client::QueueClass::Standard,
-            single_active_consumer: false,
+            single_active_consumer: self.single_active_consumer,
             limits: self.limits,
             dead_letters: self.dead_letters.clone(),
             lifetime: self.lifetime,
@@ -295,6 +312,13 @@ impl World {
     /// Until the journal has synced so much that the queue is served here.
     async fn serves(&mut self) {
         self.until(|world| world.shard.queues[&QUEUE].replica.serving_epoch().is_some()).await;
+    }
+
+    /// Runs a turn at a time when a takeover without logged consumers is over.
+    fn finish_takeover(&mut self) {
+        self.shard.context.begin(Instant::now() + Duration::from_secs(1));
+        self.shard.context.touch(QUEUE);
+        self.shard.end_turn();
     }
 
     /// Turns, whenever the journal has done something, until a fact holds.
@@ -384,9 +408,11 @@ async fn an_idle_queue_is_to_be_led_elsewhere_too_when_the_disk_here_is_full() {
     let mut full = crate::metadata::test_support::record(life(1));
     full.disk_full = true;
     let brokers = vec![full, crate::metadata::test_support::record(life(2))];
-    world
-        .shard
-        .handle_input(ShardInput::Brokers(Arc::new(LiveBrokers { brokers, keyed_records: false })));
+    world.shard.handle_input(ShardInput::Brokers(Arc::new(LiveBrokers {
+        brokers,
+        keyed_records: false,
+        consumer_records: false,
+    })));
     world.shard.end_turn();
     assert_eq!(world.shard.timers.misplaced(), [QUEUE]);
 }
@@ -595,6 +621,7 @@ async fn a_consumer_is_attached_only_when_no_older_leader_delivers_any_more() {
     let sink = Arc::new(Attached::default());
     let (reply, mut answered) = oneshot::channel();
     world.shard.handle_input(ShardInput::Attach(AttachConsumer {
+        history: None,
         queue: QUEUE,
         consumer: ConsumerKey(1),
         prefetch: 1,

@@ -196,17 +196,7 @@ impl PrepareRequest for Attach<'_> {
         let Driver { queue, prefetch, prefetch_bytes, priority, terms, .. } = self.driver;
         let (queue, claim) = (queue.clone(), self.driver.inbox.claim());
         let (prefetch, prefetch_bytes, priority) = (*prefetch, *prefetch_bytes, *priority);
-        if *terms == ConsumerTerms::default() {
-            return Request::AttachConsumer {
-                consumer,
-                queue,
-                prefetch,
-                prefetch_bytes,
-                claim,
-                priority,
-            };
-        }
-        Request::AttachConsumerWith(AttachConsumerWith {
+        let attach = AttachConsumerWith {
             consumer,
             queue,
             prefetch,
@@ -214,7 +204,8 @@ impl PrepareRequest for Attach<'_> {
             claim,
             priority,
             terms: *terms,
-        })
+        };
+        Request::AttachConsumerWithHistory(attach, self.driver.inbox.history())
     }
 
     fn cancel(&mut self, link: &Arc<Link>, unanswered: bool) {

@@ -172,6 +172,15 @@ async fn failover() -> Failover {
 }
 
 #[tokio::test]
+async fn reattach_states_the_consumers_history() {
+    let [broker] = brokers().await;
+    let first = given(&broker, 1).await.session.history;
+    assert_eq!(first.map(|history| (history.age_ms, history.was_served)), Some((None, false)));
+    let again = failover().await.session.history.unwrap();
+    assert!(again.age_ms.is_some() && again.was_served, "{again:?}");
+}
+
+#[tokio::test]
 async fn a_consumer_claims_its_messages_at_the_next_leader_and_settles_them_there() {
     let mut given = failover().await;
     let (handle, claim) =

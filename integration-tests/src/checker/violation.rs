@@ -49,6 +49,8 @@ pub enum Violation {
     RequeueOvertaken { queue: String, message: MessageId, offset: u64, after: u64 },
     /// Delivered again without the `redelivered` flag (G5).
     NotMarkedRedelivered { queue: String, message: MessageId, offset: u64 },
+    /// Marked as redelivered, although its queue never had a consumer (G13).
+    FalselyMarked { queue: String },
     /// Delivered twice in one epoch with the same requeue count (G5).
     ReturnNotCounted { queue: String, message: MessageId, epoch: u64, returns: u32 },
     /// Held by two consumers at once in one epoch (G6).
@@ -80,8 +82,8 @@ pub enum Violation {
     SyncRetried { what: String },
     /// A broker panicked or exited unexpectedly.
     Crashed { what: String },
-    /// Seen by an AMQP client, which knows no offsets. `kind` is that of the native equivalent, or
-    /// `amqp_error` for a channel error or a cancelled consumer.
+    /// Seen by an AMQP client, which knows no offsets. `kind` is that of the native equivalent,
+    /// `amqp_error` for a channel error or a cancelled consumer, or `consumer_forgotten` (G13).
     Amqp { kind: &'static str, queue: String, what: String },
 }
 
@@ -101,6 +103,7 @@ impl Violation {
             Violation::DeliveredOutOfOrder { .. } => "delivered_out_of_order",
             Violation::RequeueOvertaken { .. } => "requeue_overtaken",
             Violation::NotMarkedRedelivered { .. } => "not_marked_redelivered",
+            Violation::FalselyMarked { .. } => "falsely_marked",
             Violation::ReturnNotCounted { .. } => "return_not_counted",
             Violation::HeldTwice { .. } => "held_twice",
             Violation::TakenAway { .. } => "taken_away",
@@ -186,6 +189,12 @@ impl fmt::Display for Violation {
                 write!(
                     f,
                     "{queue}: {message} at offset {offset} was delivered again without the redelivered flag"
+                )
+            }
+            Violation::FalselyMarked { queue } => {
+                write!(
+                    f,
+                    "{queue}: it never had a consumer, but its oldest message is marked as redelivered"
                 )
             }
             Violation::ReturnNotCounted { queue, message, epoch, returns } => {

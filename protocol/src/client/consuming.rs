@@ -64,6 +64,17 @@ pub struct AttachConsumerWith {
     pub terms: ConsumerTerms,
 }
 
+/// A consumer's past, by which a new leader recognises its predecessor's consumers and gives each
+/// its place again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ConsumerHistory {
+    /// Milliseconds since the consumer took its place among the queue's consumers, which it does
+    /// when it attaches other than after a change of leader. `None` on its first attach.
+    pub age_ms: Option<u64>,
+    /// Whether it has received a message since then.
+    pub was_served: bool,
+}
+
 /// Extends the ack timeout of messages that a consumer holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Extend {
@@ -87,4 +98,5 @@ wire_struct!(AttachConsumerWith {
     priority,
     terms,
 });
+wire_struct!(ConsumerHistory { age_ms, was_served });
 wire_struct!(Extend { consumer, epoch, for_ms, ranges });

@@ -29,7 +29,9 @@ pub use accounts::{
 };
 pub use amqp::{AmqpDeclaration, AmqpRequest};
 pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed};
-pub use consuming::{ACK_TIMEOUT_MS, AttachConsumerWith, ConsumerTerms, Extend, MOVE_MESSAGES_MAX};
+pub use consuming::{
+    ACK_TIMEOUT_MS, AttachConsumerWith, ConsumerHistory, ConsumerTerms, Extend, MOVE_MESSAGES_MAX,
+};
 pub use diagnostics::{
     Attention, CommittedNote, CopyHealth, CopyRole, CopyStatus, ElectionReport, LiveBroker,
     QueueCondition, Recover, ReplicaStatus, Resigned, StoppedCopy, TaintCleared, TaintNote,

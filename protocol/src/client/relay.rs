@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 
-use super::{Binding, Claim, ExchangeKind};
-use crate::ids::{ConsumerHandle, Epoch, OffsetRange, QueueId};
+use super::{Binding, Claim, ConsumerHistory, ExchangeKind};
+use crate::ids::{BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
 
 /// A request of a relay connection. Queues are named by id, so that a retry never reaches a newer
 /// queue of the same name.
@@ -63,6 +63,18 @@ pub enum RelayRequest {
         consumer: ConsumerHandle,
         /// The unsettled offsets that were written to the client, ascending. May be empty.
         delivered: Vec<OffsetRange>,
+    },
+    /// `Attach` for a consumer that was attached before. Older brokers read it as `Attach`.
+    Reattach(RelayAttach, ConsumerHistory),
+    /// Sent by a new leader. Answered with `Done` once every consumer that the receiving broker
+    /// relays from the queue has attached to that leader or has ended.
+    AwaitConsumers {
+        /// The queue.
+        queue: QueueId,
+        /// The new leader.
+        leader: BrokerLife,
+        /// Its epoch.
+        epoch: Epoch,
     },
 }
 

@@ -1,5 +1,5 @@
-//! Encoding of relay requests. They use the request kinds 90 to 95, 107, 109, 111, 122 and
-//! 123.
+//! Encoding of relay requests. They use the request kinds 90 to 95, 107, 109, 111 and 122 to
+//! 124.
 
 use bytes::BytesMut;
 
@@ -33,6 +33,7 @@ mod kind {
     pub(super) const ANNOUNCE_BINDING: u8 = 111;
     pub(super) const REQUEUE: u8 = 122;
     pub(super) const CLOSE: u8 = 123;
+    pub(super) const AWAIT_CONSUMERS: u8 = 124;
 }
 
 pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
@@ -58,6 +59,17 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
         RelayRequest::Close { consumer, delivered } => {
             put_variant(out, kind::CLOSE, &[consumer, delivered]);
         }
+        RelayRequest::Reattach(attach, history) => {
+            let RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow } = attach;
+            put_variant(
+                out,
+                kind::ATTACH,
+                &[consumer, queue, claim, priority, pulls, exclusive, flow, history],
+            );
+        }
+        RelayRequest::AwaitConsumers { queue, leader, epoch } => {
+            put_variant(out, kind::AWAIT_CONSUMERS, &[queue, leader, epoch]);
+        }
     }
 }
 
@@ -69,8 +81,16 @@ pub(super) fn take_relay_request(
         kind::ATTACH => {
             let mut attach: RelayAttach = items.fields()?;
             attach.claim = check_claim(attach.claim)?;
-            RelayRequest::Attach(attach)
+            match items.next_or_default("RelayAttach.history")? {
+                Some(history) => RelayRequest::Reattach(attach, history),
+                None => RelayRequest::Attach(attach),
+            }
         }
+        kind::AWAIT_CONSUMERS => RelayRequest::AwaitConsumers {
+            queue: items.next("RelayAwaitConsumers.queue")?,
+            leader: items.next("RelayAwaitConsumers.leader")?,
+            epoch: items.next("RelayAwaitConsumers.epoch")?,
+        },
         kind::REGULATE => RelayRequest::Regulate {
             consumer: items.next("RelayRegulate.consumer")?,
             flow: items.next("RelayRegulate.flow")?,

@@ -260,6 +260,9 @@ pub enum Request {
     /// Starts a consumer that pulls, has an ack timeout or moves messages. Older brokers reject
     /// this request.
     AttachConsumerWith(AttachConsumerWith),
+    /// Starts a consumer and states its history. It travels as one of the other two attach requests
+    /// with a further field, which older brokers ignore.
+    AttachConsumerWithHistory(AttachConsumerWith, super::ConsumerHistory),
     /// Requests messages for a pull consumer and ends its previous pull. The response is sent once
     /// the messages are assigned.
     Pull {

@@ -9,8 +9,8 @@ use super::relay_codec::{put_relay_request, take_relay_request};
 use super::stats::{put_stats_request, take_stats_request};
 use super::wire::{check_ranges, unknown};
 use super::{
-    AttachConsumerWith, Binding, Claim, DeadLetters, Drain, ExchangeKind, Extend, Overflow,
-    QueueClass, QueueLimits, QueueOptions, Request, RetryDelays,
+    AttachConsumerWith, Binding, Claim, ConsumerHistory, ConsumerTerms, DeadLetters, Drain,
+    ExchangeKind, Extend, Overflow, QueueClass, QueueLimits, QueueOptions, Request, RetryDelays,
 };
 use crate::frame::FrameError;
 use crate::ids::OffsetRange;
@@ -161,6 +161,7 @@ impl Wire for Request {
             Request::AttachConsumerWith(attach) => {
                 put_struct_variant(out, kind::ATTACH_CONSUMER_WITH, attach);
             }
+            Request::AttachConsumerWithHistory(attach, history) => put_attach(out, attach, history),
             Request::Pull { consumer, messages, waits } => {
                 put_variant(out, kind::PULL, &[consumer, messages, waits]);
             }
@@ -225,7 +226,7 @@ impl Wire for Request {
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
             kind @ 112..=121 => Request::Stats(take_stats_request(&mut items, kind)?),
-            kind @ (90..=95 | 107 | 109 | 111 | 122 | 123) => {
+            kind @ (90..=95 | 107 | 109 | 111 | 122..=124) => {
                 Request::Relay(take_relay_request(&mut items, kind)?)
             }
             kind @ 96..=99 => Request::Amqp(take_amqp_request(&mut items, kind)?),
@@ -350,14 +351,7 @@ fn take_other_request(items: &mut Items<'_>, kind: u8) -> Result<Request, FrameE
         kind::DETACH_PRODUCER => {
             Request::DetachProducer { producer: items.next("DetachProducer.producer")? }
         }
-        kind::ATTACH_CONSUMER => Request::AttachConsumer {
-            consumer: items.next("AttachConsumer.consumer")?,
-            queue: items.next("AttachConsumer.queue")?,
-            prefetch: items.next("AttachConsumer.prefetch")?,
-            prefetch_bytes: items.next("AttachConsumer.prefetch_bytes")?,
-            claim: check_claim(items.next_or_default("AttachConsumer.claim")?)?,
-            priority: items.next_or_default("AttachConsumer.priority")?,
-        },
+        kind::ATTACH_CONSUMER => take_plain_attach(items)?,
         kind::DRAIN => Request::Drain {
             broker: items.next("Drain.broker")?,
             drain: items.next("Drain.drain")?,
@@ -402,6 +396,44 @@ fn take_other_request(items: &mut Items<'_>, kind: u8) -> Result<Request, FrameE
     })
 }
 
+/// Writes the oldest request kind that can carry the consumer's terms.
+fn put_attach(out: &mut BytesMut, attach: &AttachConsumerWith, history: &ConsumerHistory) {
+    let AttachConsumerWith { consumer, queue, prefetch, prefetch_bytes, claim, priority, terms } =
+        attach;
+    let mut fields: Vec<&dyn Wire> =
+        vec![consumer, queue, prefetch, prefetch_bytes, claim, priority];
+    let mut kind = request_kind::ATTACH_CONSUMER;
+    if *terms != ConsumerTerms::default() {
+        fields.push(terms);
+        kind = request_kind::ATTACH_CONSUMER_WITH;
+    }
+    fields.push(history);
+    put_variant(out, kind, &fields);
+}
+
+fn take_plain_attach(items: &mut Items<'_>) -> Result<Request, FrameError> {
+    let consumer = items.next("AttachConsumer.consumer")?;
+    let queue = items.next("AttachConsumer.queue")?;
+    let prefetch = items.next("AttachConsumer.prefetch")?;
+    let prefetch_bytes = items.next("AttachConsumer.prefetch_bytes")?;
+    let claim = check_claim(items.next_or_default("AttachConsumer.claim")?)?;
+    let priority = items.next_or_default("AttachConsumer.priority")?;
+    let Some(history) = items.next_or_default("AttachConsumer.history")? else {
+        return Ok(Request::AttachConsumer {
+            consumer,
+            queue,
+            prefetch,
+            prefetch_bytes,
+            claim,
+            priority,
+        });
+    };
+    let terms = ConsumerTerms::default();
+    let attach =
+        AttachConsumerWith { consumer, queue, prefetch, prefetch_bytes, claim, priority, terms };
+    Ok(Request::AttachConsumerWithHistory(attach, history))
+}
+
 /// Decodes requests for pull consumers, ack timeouts and moves.
 fn take_consumer_request(items: &mut Items<'_>, kind: u8) -> Result<Request, FrameError> {
     use request_kind as kind;
@@ -409,7 +441,10 @@ fn take_consumer_request(items: &mut Items<'_>, kind: u8) -> Result<Request, Fra
         kind::ATTACH_CONSUMER_WITH => {
             let mut attach: AttachConsumerWith = items.fields()?;
             attach.claim = check_claim(attach.claim)?;
-            Request::AttachConsumerWith(attach)
+            match items.next_or_default("AttachConsumerWith.history")? {
+                Some(history) => Request::AttachConsumerWithHistory(attach, history),
+                None => Request::AttachConsumerWith(attach),
+            }
         }
         kind::PULL => Request::Pull {
             consumer: items.next("Pull.consumer")?,

@@ -11,6 +11,7 @@ use crate::client_protocol::{MessageId, messages_of};
 use crate::coordinator::Ensemble;
 use crate::disk::Image;
 use crate::mode::Mode;
+use crate::takeover_rule::{ConsumerFact, TakeoverRule};
 
 /// A violated guarantee, with a description.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,6 +54,7 @@ pub struct InvariantChecker {
     resigned: Option<Epoch>,
     /// The latest first delivery, per ordering scope (one consumer, or 0 for all).
     last_first: BTreeMap<u64, (Epoch, Offset)>,
+    pub takeovers: TakeoverRule,
     pub violation: Option<Violation>,
     pub deliveries: u64,
     pub redeliveries: u64,
@@ -137,7 +139,7 @@ impl InvariantChecker {
         if let Err(error) = self.reference.apply(base, &record, &mut effects) {
             return self.violated("G7", error.to_string());
         }
-        self.reference.apply_window(batch.window());
+        self.reference.apply_header(&record, batch.window());
         for (offset, id) in messages_of(batch) {
             if let Some(before) = self.messages.insert(id, offset) {
                 self.violated("G7", format!("message {} is at {before} and {offset}", id.0));
@@ -290,6 +292,7 @@ impl InvariantChecker {
             return self.violated("G3", what);
         }
         self.highest_delivered_in = epoch;
+        self.takeovers.delivers(epoch, within);
         let found: BTreeMap<Offset, MessageId> = messages.iter().copied().collect();
         for offset in (run.first.0..run.end.0).map(Offset) {
             self.deliveries += 1;
@@ -322,6 +325,13 @@ impl InvariantChecker {
                     self.violated("G5", format!("b{by} delivers {offset} after {before:?}"));
                 }
             }
+        }
+    }
+
+    /// An unclean election loses what the log said about consumers, so it suspends the rule.
+    pub fn consumer_fact(&mut self, epoch: Epoch, fact: ConsumerFact, now_us: u64) {
+        if let Some(what) = self.takeovers.check(epoch, fact, now_us).filter(|_| self.forced == 0) {
+            self.violated("G13", what);
         }
     }
 

@@ -89,7 +89,13 @@ impl World {
         let Some(incarnation) = self.nodes[node].incarnation else { return };
         match fact {
             Fact::Leads { epoch } => self.checker.leads(incarnation, epoch),
-            Fact::Serves { epoch, applied } => self.checker.serves(incarnation, epoch, applied),
+            Fact::Serves { epoch, applied } => {
+                self.checker.serves(incarnation, epoch, applied);
+                self.checker.takeovers.serves(epoch, self.schedule.now_us());
+            }
+            Fact::Consumers { epoch, fact } => {
+                self.checker.consumer_fact(epoch, fact, self.schedule.now_us());
+            }
             Fact::Applied { batch } => self.checker.applied(incarnation, &batch),
             Fact::Confirms { epoch, end } => {
                 let nodes = &self.nodes;

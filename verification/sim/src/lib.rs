@@ -39,6 +39,7 @@ pub mod schedule;
 mod serving;
 mod stalling;
 mod streaming;
+pub mod takeover_rule;
 mod trace;
 mod unclean_election;
 pub mod world;

@@ -182,6 +182,10 @@ pub enum Fact {
         messages: Vec<(Offset, MessageId)>,
         redelivered: bool,
     },
+    Consumers {
+        epoch: Epoch,
+        fact: crate::takeover_rule::ConsumerFact,
+    },
     Stopped {
         why: String,
     },

@@ -210,6 +210,9 @@ impl World {
                 let (first, end) = (run.first, run.end);
                 self.log_data(|| format!("b{me} delivers {first}..{end}{again}, in epoch {epoch}"));
             }
+            Fact::Consumers { epoch, fact } => {
+                self.log_step(|| format!("b{me} in epoch {epoch}: {fact:?}"));
+            }
             Fact::Applied { .. } | Fact::Guarded(_) => {}
         }
     }

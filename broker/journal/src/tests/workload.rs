@@ -45,6 +45,7 @@ impl Expected {
                 | Record::Purge { .. }
                 | Record::DeadLetter { .. }
                 | Record::Transfer(_)
+                | Record::Consumers(_)
                 | Record::CompleteTransfer { .. } => {}
             }
         }

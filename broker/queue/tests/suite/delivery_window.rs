@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use bellwether_log::{DeliveryWindow, MessageAttributes, Record, SettleKind};
+use bellwether_log::{Attached, DeliveryWindow, MessageAttributes, Record, SettleKind};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_queue::{Effect, LeaderOptions, Queue};
 
@@ -41,7 +41,7 @@ impl Leader {
     fn commit(&mut self, records: usize) {
         for (record, window) in self.uncommitted.drain(..records.min(self.uncommitted.len())) {
             self.queue.apply(self.queue.applied(), &record, &mut Vec::new()).unwrap();
-            self.queue.apply_window(window);
+            self.queue.apply_header(&record, window);
         }
     }
 
@@ -59,6 +59,16 @@ impl Leader {
             self.append(record);
         }
         effects
+    }
+
+    /// Logs this many native consumers, and seals the queue if `hands_over`.
+    fn log_consumers(&mut self, native: usize, hands_over: bool) {
+        let attached = Attached { native: native as u32, relayed: false };
+        let record = match hands_over {
+            true => self.queue.seal(attached),
+            false => self.queue.log_consumers(attached),
+        };
+        record.into_iter().for_each(|record| self.append(record));
     }
 
     /// Dispatches and sends, and returns the number of messages.
@@ -190,7 +200,8 @@ fn whole_backlog_stays_marked_after_a_leader_of_release_0_1_0() {
 
 #[test]
 fn delivered_messages_stay_marked_in_random_histories() {
-    for seed in 1..=60_u64 {
+    for seed in 1..=120_u64 {
+        let logs_consumers = seed > 60;
         let mut state = seed;
         let mut below = |end: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -214,9 +225,14 @@ fn delivered_messages_stay_marked_in_random_histories() {
                     leader.append(purge);
                 }
                 (12, _) => {
+                    if logs_consumers && below(2) == 0 {
+                        leader.log_consumers(keys.len(), true);
+                        leader.deliver();
+                    }
                     leader.fail_over(below(4) as usize);
                     keys.clear();
                 }
+                (19, _) if logs_consumers => leader.log_consumers(keys.len(), false),
                 (13..=18, _) => leader.commit(1 + below(3) as usize),
                 _ => _ = leader.deliver(),
             }
@@ -235,4 +251,62 @@ fn stored_checkpoint_keeps_its_window() {
     assert_eq!(leader.queue.checkpoint(), CHECKPOINT_WITH_WINDOW);
     leader.queue = Queue::restore(CHECKPOINT_WITH_WINDOW).unwrap();
     assert_eq!(leader.fail_over(0), 32);
+}
+
+/// A leader whose first consumer never received the 500 messages that it was assigned, and whose
+/// second holds the one behind them.
+fn sealed_behind_recalled_messages() -> Leader {
+    let mut leader = Leader::new();
+    leader.queue.attach(1, 500, 0);
+    leader.publish(600, 0);
+    leader.commit(1);
+    leader.dispatch();
+    leader.queue.attach(2, 1, 0);
+    assert_eq!(leader.deliver(), 1);
+    leader.queue.recall(1, &[range(1, 501)]);
+    leader.log_consumers(2, true);
+    leader.commit(usize::MAX);
+    leader
+}
+
+#[test]
+fn sealed_queue_marks_exactly_what_was_delivered() {
+    let mut leader = sealed_behind_recalled_messages();
+    assert_eq!(leader.deliver(), 0, "the seal stops deliveries");
+    assert_eq!([leader.fail_over(0), leader.fail_over(0)], [0, 0]);
+}
+
+#[test]
+fn window_keeps_covering_a_delivered_message_after_the_seal_is_lifted() {
+    let mut leader = sealed_behind_recalled_messages();
+    leader.fail_over(0);
+    leader.now_ms += 2_000;
+    leader.log_consumers(1, false);
+    assert!(leader.fail_over(1) >= 500, "the window must reach past the recalled messages");
+}
+
+#[test]
+fn unclean_election_lifts_the_seal() {
+    let mut leader = sealed_behind_recalled_messages();
+    // Such an epoch starts with an unbounded window, as those of release 0.1.0 do.
+    leader.is_old = true;
+    assert_eq!((leader.fail_over(0), leader.queue.logged_consumers()), (599, None));
+}
+
+/// The queue of [`sealed_behind_recalled_messages`], and a batch with its last record.
+const CHECKPOINT_VERSION_7: &[u8] = include_bytes!("../../fixtures/checkpoint-version-7");
+const BATCH_KIND_15: &[u8] = include_bytes!("../../fixtures/batch-kind-15");
+
+#[test]
+fn stored_checkpoint_and_batch_keep_their_consumers() {
+    let mut leader = sealed_behind_recalled_messages();
+    assert_eq!(leader.queue.checkpoint(), CHECKPOINT_VERSION_7);
+    leader.queue = Queue::restore(CHECKPOINT_VERSION_7).unwrap();
+    let attached = Attached { native: 2, relayed: false };
+    assert_eq!((CHECKPOINT_VERSION_7[0], leader.queue.logged_consumers()), (7, Some(attached)));
+    assert_eq!(leader.fail_over(0), 0);
+
+    let batch = bellwether_log::Batch::decode(&mut BATCH_KIND_15.into()).unwrap();
+    let consumers = bellwether_log::Consumers { attached, delivered: Some(vec![range(501, 502)]) };
+    assert_eq!((batch.kind() as u8, batch.record()), (15, Ok(Record::Consumers(consumers))));
 }

@@ -453,7 +453,7 @@ fn a_checkpoint_that_was_cut_changed_or_comes_from_the_future_is_refused() {
     let mut future = bytes.clone();
     future[0] = CHECKPOINT_VERSION + 1;
     let error = Queue::restore(&future).err().unwrap().to_string();
-    let text = "the queue state has version 7; this build reads versions up to 6";
+    let text = "the queue state has version 8; this build reads versions up to 7";
     assert_eq!(error, text);
     for (at, bit) in (0..bytes.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         let mut changed = bytes.clone();

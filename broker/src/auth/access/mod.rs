@@ -148,6 +148,7 @@ impl Rights {
                 self.may_read(queue)
             }
             Request::AttachConsumer { queue, .. }
+            | Request::AttachConsumerWithHistory(AttachConsumerWith { queue, .. }, _)
             | Request::AttachConsumerWith(AttachConsumerWith { queue, .. }) => self.may_read(queue),
             Request::DescribeQueue { queue } if self.can_see(queue.as_str()) => Ok(()),
             Request::DescribeQueue { queue } => self.may_read(queue),

@@ -67,6 +67,7 @@ fn needs(request: &Request) -> Needs {
         Request::PurgeQueue { .. }
         | Request::AttachConsumer { .. }
         | Request::AttachConsumerWith(_)
+        | Request::AttachConsumerWithHistory(..)
         | Request::Browse(_) => Patterns(["", "", "q"]),
         Request::Amqp(AmqpRequest::DeclareQueue { .. }) => Patterns(["q", "", ""]),
         Request::Amqp(AmqpRequest::DeclareExchange { .. }) => Patterns(["e", "", ""]),
@@ -243,6 +244,18 @@ fn requests() -> Vec<Request> {
             priority: 0,
             terms: ConsumerTerms::default(),
         }),
+        Request::AttachConsumerWithHistory(
+            AttachConsumerWith {
+                consumer,
+                queue: q(),
+                prefetch: 1,
+                prefetch_bytes: 0,
+                claim: None,
+                priority: 0,
+                terms: ConsumerTerms::default(),
+            },
+            Default::default(),
+        ),
         Request::Pull { consumer, messages: 1, waits: false },
         Request::Take { consumer, ranges: Vec::new() },
         Request::Extend(Extend { consumer, epoch: Epoch(1), for_ms: 1, ranges: Vec::new() }),
@@ -267,7 +280,7 @@ fn requests() -> Vec<Request> {
 fn nothing_is_permitted_by_default_and_each_request_by_what_it_needs() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 55, "one of each: add what is missing, and count it");
+    assert_eq!(kinds.len(), 56, "one of each: add what is missing, and count it");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

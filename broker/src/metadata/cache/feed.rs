@@ -4,7 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_AMQP, QueueState};
+use bellwether_coordinator::records::{
+    BrokerRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_REQUEUE_CAUSES, QueueState,
+};
 use bellwether_protocol::ids::{BrokerId, QueueId};
 
 use super::tree::{Changes, Tree};
@@ -115,7 +117,11 @@ fn has_replica_on(state: &QueueState, broker: BrokerId) -> bool {
 
 fn live_brokers(tree: &Tree) -> LiveBrokers {
     let brokers: Vec<_> = tree.brokers.values().map(|record| BrokerRecord::clone(record)).collect();
-    LiveBrokers { keyed_records: tree.format.guarantees(FEATURE_LEVEL_AMQP, &brokers), brokers }
+    LiveBrokers {
+        keyed_records: tree.format.guarantees(FEATURE_LEVEL_AMQP, &brokers),
+        consumer_records: tree.format.guarantees(FEATURE_LEVEL_REQUEUE_CAUSES, &brokers),
+        brokers,
+    }
 }
 
 /// Makes applied changes visible to publishers and requests.

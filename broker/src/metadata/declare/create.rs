@@ -25,6 +25,7 @@ use super::queues::{
     RACES_MAX, REPLICAS_MAX, check_options, checked_native, create, raced, reject_reserved,
 };
 use super::quotas::ObjectKind;
+use super::virtual_host_deletion::HostAtStart;
 use super::writes::{Decision, REQUEST_TIMEOUT, unavailable};
 use crate::metadata::Catalog;
 
@@ -109,7 +110,7 @@ impl Catalog {
     ) -> Result<(ExchangeOptions, Option<AmqpDeclaration>, bool), ErrorBody> {
         reject_default(name, "it always exists and cannot be declared")?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let path = &paths::exchange(host, name);
+        let (path, at_start) = (&paths::exchange(host, name), self.host_at_start(host));
         let record = ExchangeRecord { amqp: Some(amqp), ..ExchangeRecord::from(options) };
         for _ in 0..RACES_MAX {
             if let Some((options, amqp)) = self.find_exchange(host, name) {
@@ -134,7 +135,7 @@ impl Catalog {
                     return Ok((options, amqp, created));
                 }
                 Decision::Refused { conflict: Conflict::Missing, .. } => {
-                    self.create_parents(std::slice::from_ref(path)).await?;
+                    self.create_parents_in(at_start, std::slice::from_ref(path), deadline).await?;
                 }
                 Decision::Refused { .. } => self.catch_up(deadline).await?,
             }
@@ -178,6 +179,7 @@ impl Catalog {
     ) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (host, name) = (&wanted.virtual_host, &wanted.name);
+        let at_start = self.host_at_start(host);
         let kind = if exclusive { ObjectKind::EphemeralQueue } else { ObjectKind::Queue };
         for _ in 0..RACES_MAX {
             if let Some(id) = self.queue_named(host, name) {
@@ -197,7 +199,9 @@ impl Catalog {
             }
             let created = match exclusive {
                 true => self.try_create_ephemeral(wanted, deadline).await?,
-                false => self.try_create_durable(wanted, options, deadline, in_doubt).await?,
+                false => {
+                    self.try_create_durable(wanted, options, at_start, deadline, in_doubt).await?
+                }
             };
             if let Some(definition) = created {
                 return Ok((definition, true));
@@ -212,6 +216,7 @@ impl Catalog {
         &self,
         wanted: &QueueDefinition,
         options: &QueueOptions,
+        at_start: HostAtStart<'_>,
         deadline: Instant,
         in_doubt: &mut bool,
     ) -> Result<Option<Arc<QueueDefinition>>, ErrorBody> {
@@ -219,7 +224,7 @@ impl Catalog {
         let mut plan = self.plan(id, &wanted.virtual_host, &wanted.name, options)?;
         let QueueDefinition { replicas_wanted, min_isr, .. } = plan.definition;
         plan.definition = QueueDefinition { queue: id, replicas_wanted, min_isr, ..wanted.clone() };
-        match self.write_queue(&plan, deadline).await? {
+        match self.write_queue(&plan, at_start, deadline).await? {
             Some(Decision::Done) => return Ok(Some(Arc::new(plan.definition))),
             Some(Decision::Refused { .. }) => self.catch_up(deadline).await?,
             None => *in_doubt = true,

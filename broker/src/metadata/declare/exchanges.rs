@@ -74,7 +74,7 @@ impl Catalog {
         check_options(name, options)?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let path = paths::exchange(host, name);
-        let mut reservation = None;
+        let (mut reservation, at_start) = (None, self.host_at_start(host));
         for _ in 0..RACES_MAX {
             let mut found = self.read_exchange(&path, deadline).await?;
             if found.is_some() {
@@ -114,7 +114,7 @@ impl Catalog {
                 // Another client may have created it. The next round compares the options.
                 Decision::Done | Decision::Refused { conflict: Conflict::Exists, .. } => {}
                 Decision::Refused { index: 0, .. } => {
-                    self.create_parents(std::slice::from_ref(&path)).await?;
+                    self.create_parents_in(at_start, std::slice::from_ref(&path), deadline).await?;
                 }
                 // The alternate exchange got a binding or was deleted.
                 Decision::Refused { .. } => {}

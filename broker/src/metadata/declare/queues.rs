@@ -22,6 +22,7 @@ use super::ephemeral::held_exclusively;
 use super::placement::{Plan, min_isr};
 use super::queue_limits;
 use super::quotas::ObjectKind;
+use super::virtual_host_deletion::HostAtStart;
 use super::writes::{Decision, REQUEST_TIMEOUT};
 use crate::metadata::Catalog;
 use crate::metadata::report::listings::summary;
@@ -86,7 +87,7 @@ impl Catalog {
         in_doubt: &mut bool,
     ) -> Result<Response, ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let mut reservation = None;
+        let (mut reservation, at_start) = (None, self.host_at_start(host));
         for _ in 0..RACES_MAX {
             if let Some(existing) = self.existing_queue(host, name, deadline).await? {
                 match existing.compare(self, options, deadline).await? {
@@ -117,7 +118,7 @@ impl Catalog {
             }
             let id = QueueId(Uuid::new_v4());
             let plan = self.plan(id, host, name, options)?;
-            match self.write_queue(&plan, deadline).await? {
+            match self.write_queue(&plan, at_start, deadline).await? {
                 Some(Decision::Done) => {
                     let made = || summary(&plan.definition, &plan.state);
                     let queue = Box::new(self.summary(id).unwrap_or_else(made));
@@ -139,6 +140,7 @@ impl Catalog {
     pub(super) async fn write_queue(
         &self,
         plan: &Plan,
+        at_start: HostAtStart<'_>,
         deadline: Instant,
     ) -> Result<Option<Decision>, ErrorBody> {
         let QueueDefinition { queue: id, virtual_host: host, name, .. } = &plan.definition;
@@ -155,7 +157,8 @@ impl Catalog {
         let mut decision = self.decide_once(writes.clone(), deadline, &is_mine).await?;
         if let Some(Decision::Refused { conflict: Conflict::Missing, .. }) = decision {
             // Keep the id, because another one would need another bucket.
-            self.create_parents(&[name_path.clone(), paths::queue(id)]).await?;
+            self.create_parents_in(at_start, &[name_path.clone(), paths::queue(id)], deadline)
+                .await?;
             decision = self.decide_once(writes, deadline, &is_mine).await?;
         }
         if decision == Some(Decision::Done) {

@@ -6,7 +6,8 @@
 //! - Nothing is removed unless the marker still exists, so a slow broker cannot harm a virtual host
 //!   that was added again. Queues are deleted by id, and each id is read before the marker is.
 //! - The last write also removes the directories of queue names and exchanges, and fails unless
-//!   they are empty. A declaration that was in flight is therefore deleted too.
+//!   they are empty. A declaration that was in flight is therefore deleted too, or finds them
+//!   missing and fails in [`Catalog::create_parents_in`].
 
 use std::sync::Arc;
 
@@ -36,7 +37,56 @@ pub enum DeletionStep {
     Finished,
 }
 
+/// A virtual host as the cache showed it when a declaration began.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::metadata) struct HostAtStart<'a> {
+    host: &'a VirtualHost,
+    users_version: u64,
+    /// It had a document or a marker. A paused broker may see them vanish, and nothing in between.
+    was_added: bool,
+}
+
 impl Catalog {
+    pub(in crate::metadata) fn host_at_start<'a>(&self, host: &'a VirtualHost) -> HostAtStart<'a> {
+        let was_added = self.shared.tree().virtual_hosts.contains_key(host);
+        let was_added = was_added || self.is_being_deleted(host);
+        HostAtStart { host, users_version: self.users_version(), was_added }
+    }
+
+    /// Creates the directories that a declaration lacks, and fails if its virtual host was deleted
+    /// since it began. The first check keeps the directories from other slow declarations. After
+    /// the second, a deletion would remove them again.
+    pub(in crate::metadata) async fn create_parents_in(
+        &self,
+        at_start: HostAtStart<'_>,
+        paths: &[Path],
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        self.check_host_remains(at_start, deadline).await?;
+        self.create_parents(paths).await?;
+        self.check_host_remains(at_start, deadline).await
+    }
+
+    async fn check_host_remains(
+        &self,
+        HostAtStart { host, users_version, was_added }: HostAtStart<'_>,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        if *host == VirtualHost::default() {
+            return Ok(());
+        }
+        self.catch_up(deadline).await?;
+        let has_vanished = was_added && !self.shared.tree().virtual_hosts.contains_key(host);
+        // A deletion that is still running will remove the new object too.
+        if (has_vanished || self.was_deleted_since(host, users_version))
+            && !self.is_being_deleted(host)
+        {
+            let text = format!("virtual host {host} was deleted; add it again, then declare");
+            return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
+        }
+        Ok(())
+    }
+
     /// Marks a virtual host as being deleted, unless it already is. Returns whether it exists.
     ///
     /// # Errors

@@ -132,3 +132,20 @@ async fn the_default_host_stays_and_nothing_new_is_stored_beside_an_old_broker()
         assert!(refused.unwrap_err().message.contains("upgrade all brokers"));
     }
 }
+
+#[tokio::test]
+async fn slow_declaration_does_not_recreate_a_deleted_host() {
+    let (world, host) = (TestBroker::new().await, shop());
+    let catalog = &world.catalog;
+    catalog.put_virtual_host(&host, None, false).await.unwrap();
+    let name = [bellwether_coordinator::paths::name(&host, &queue("late"))];
+    let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
+    let at_start = catalog.host_at_start(&host);
+    assert_eq!(catalog.create_parents_in(at_start, &name, deadline).await, Ok(()));
+
+    assert_eq!(catalog.begin_virtual_host_deletion(&host).await, Ok(true));
+    assert_eq!(step(&world).await, DeletionStep::Finished);
+    let refused = catalog.create_parents_in(at_start, &name, deadline).await.unwrap_err();
+    assert_eq!(refused.code, ErrorCode::NotAllowed);
+    assert!(!catalog.virtual_host_exists(&host));
+}

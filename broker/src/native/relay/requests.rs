@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::client::{
-    ConsumerTerms, Flow, RelayAttach, RelayRequest, RelayRequeue, Response, Settle, Settlement,
+    ConsumerHistory, ConsumerTerms, Flow, RelayAttach, RelayRequest, RelayRequeue, Response,
+    Settle, Settlement,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, QueueId, RequestId};
@@ -34,7 +35,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     ) {
         let service = Arc::clone(&self.service);
         match request {
-            RelayRequest::Attach(attach) => self.attach_relayed(id, attach).await,
+            RelayRequest::Attach(attach) => self.attach_relayed(id, attach, None).await,
+            RelayRequest::Reattach(attach, history) => {
+                self.attach_relayed(id, attach, Some(history)).await;
+            }
+            RelayRequest::AwaitConsumers { queue, leader, epoch } => {
+                self.answer_later(id, async move {
+                    if let Some(relay) = &service.relay {
+                        relay.reattached(queue, leader, epoch).await?;
+                    }
+                    Ok(Response::Done)
+                });
+            }
             RelayRequest::Regulate { consumer, flow } => self.regulate(id, consumer, flow).await,
             RelayRequest::Requeue(RelayRequeue { consumer, number, epoch, cause, ranges }) => {
                 let (settlement, to, take_backs) = (Settlement::Return, None, None);
@@ -95,7 +107,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
     }
 
-    async fn attach_relayed(&mut self, id: RequestId, wanted: RelayAttach) {
+    async fn attach_relayed(
+        &mut self,
+        id: RequestId,
+        wanted: RelayAttach,
+        history: Option<ConsumerHistory>,
+    ) {
         let RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow } = wanted;
         let terms = ConsumerTerms { pulls, ..ConsumerTerms::default() };
         let name = self.service.display_name(queue);
@@ -111,6 +128,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             prefetch: flow.prefetch,
             prefetch_bytes: 0,
             claim: claim.map(Box::new),
+            history,
             priority,
             terms,
             sink: Arc::clone(&outlet) as Arc<dyn ConsumerSink>,

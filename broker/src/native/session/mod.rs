@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
 use bellwether_protocol::client::{BrokerFrame, ClientFrame, RequeueCause};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{ConsumerHandle, QueueId};
@@ -70,6 +71,10 @@ const READ_SPARE_DIVISOR: usize = 8;
 
 /// How often the deadlines of unconfirmed publishes are checked.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long the relay connection of a broker without a coordinator session may be silent. A broker
+/// that has only lost the coordinator sends heartbeats more often, and keeps its consumers.
+const EXPIRED_RELAY_SILENCE_MAX: Duration = Duration::from_millis(1500);
 
 /// How long a catalog refresh for an unknown name may take.
 pub(super) const CATALOG_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -249,11 +254,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         if let Err(end) = self.handle_frames().await {
             return end;
         }
+        let mut beats_often = false;
+        let mut is_expired = self.has_expired_origin(&mut beats_often);
         loop {
+            let silence_max =
+                if is_expired { EXPIRED_RELAY_SILENCE_MAX } else { self.service.heartbeat * 2 };
             let wake = self.wake_at();
             let shards = Arc::clone(&self.service.shards);
             let stalled = self.publishing.stalled_shard();
-            let deadline = self.last_received_at + self.service.heartbeat * 2;
+            let deadline = self.last_received_at + silence_max;
             let frame_deadline = self.read_limiter.deadline();
             let reads = self.read_limiter.may_read();
             if reads {
@@ -273,6 +282,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                         return CloseReason::Error(shutting_down());
                     }
                     self.publisher.recheck_leaders();
+                    is_expired = self.has_expired_origin(&mut beats_often);
                     if let Err(error) = self.apply_user_changes().await {
                         return CloseReason::LoggedOut(error);
                     }
@@ -291,7 +301,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     // one more read.
                     let read = self.socket.read_buf(&mut self.read_buffer);
                     let Ok(read) = timeout(Duration::ZERO, read).await else {
-                        return CloseReason::Error(heartbeat_missed(self.service.heartbeat * 2));
+                        if let Some(origin) = self.service.relay_origin.filter(|_| is_expired) {
+                            tracing::warn!(broker.id = %origin, "closing the silent relay link of an expired broker");
+                        }
+                        return CloseReason::Error(heartbeat_missed(silence_max));
                     };
                     if let Err(end) = self.handle_read(read).await {
                         return end;
@@ -318,6 +331,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             self.pump();
             self.start_next_lookup();
         }
+    }
+
+    /// Whether this is the relay connection of a broker whose session has expired, so that its
+    /// consumers must soon release their messages (guarantee G13). `beats_often` remembers whether
+    /// that broker's release sends heartbeats often enough to tell it from a frozen one.
+    fn has_expired_origin(&self, beats_often: &mut bool) -> bool {
+        let Some(origin) = self.service.relay_origin else { return false };
+        let live = self.service.catalog.live_brokers();
+        let Some(record) = live.iter().find(|record| record.incarnation.broker == origin) else {
+            return *beats_often;
+        };
+        *beats_often = record.feature_level >= FEATURE_LEVEL_REQUEUE_CAUSES;
+        false
     }
 
     /// Handles the result of a socket read, then lingers for more publishes.

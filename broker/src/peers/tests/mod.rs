@@ -151,14 +151,21 @@ impl Broker {
     }
 
     fn dials(&self, broker: u32, address: SocketAddr) {
-        self.peers
-            .brokers(&LiveBrokers { brokers: vec![record(broker, address)], keyed_records: false });
+        self.peers.brokers(&LiveBrokers {
+            brokers: vec![record(broker, address)],
+            keyed_records: false,
+            consumer_records: false,
+        });
     }
 
     /// The same, where the other one says that it speaks TLS.
     fn dials_who_speaks_tls(&self, broker: u32, address: SocketAddr) {
         let record = BrokerRecord { peer_tls: true, ..record(broker, address) };
-        self.peers.brokers(&LiveBrokers { brokers: vec![record], keyed_records: false });
+        self.peers.brokers(&LiveBrokers {
+            brokers: vec![record],
+            keyed_records: false,
+            consumer_records: false,
+        });
     }
 
     /// The next thing heard of which `wanted` makes something; what comes before it is let go.

@@ -33,9 +33,10 @@ const HEARTBEAT_MS: u32 = 10_000;
 /// A link is dead after two silent heartbeat intervals.
 const SILENCE_MAX: Duration = Duration::from_millis(2 * HEARTBEAT_MS as u64);
 
-/// Bounds on the interval between this side's heartbeats.
+/// Bounds on the interval between this side's heartbeats, which it sends only when it has nothing
+/// else to send. A leader soon drops the silent link of a broker whose session has expired.
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(10);
-const SEND_INTERVAL_MAX: Duration = Duration::from_secs(5);
+const SEND_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
 /// A link without requests or consumers closes after this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -221,9 +222,13 @@ async fn write(
     let mut ticks = tokio::time::interval_at(Instant::now() + heartbeat, heartbeat);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut used_at, mut last_request) = (Instant::now(), 0);
+    let mut has_sent = false;
     loop {
         tokio::select! {
-            () = link.queued.notified() => encode_queued(link, &mut bytes),
+            () = link.queued.notified() => {
+                encode_queued(link, &mut bytes);
+                has_sent |= !bytes.is_empty();
+            }
             now = ticks.tick() => {
                 let state = link.state();
                 if !state.is_unused() || state.last_request != last_request {
@@ -232,7 +237,9 @@ async fn write(
                 if now.saturating_duration_since(used_at) >= IDLE_MAX {
                     break;
                 }
-                ClientFrame::Heartbeat.encode(&mut bytes);
+                if !std::mem::take(&mut has_sent) {
+                    ClientFrame::Heartbeat.encode(&mut bytes);
+                }
             }
         }
         output.write_all(&bytes).await?;

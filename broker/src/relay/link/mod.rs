@@ -7,7 +7,7 @@ mod table;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bellwether_protocol::client::{RelayAttach, RelayRequest, Request, Response};
+use bellwether_protocol::client::{ConsumerHistory, RelayAttach, RelayRequest, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, RequestId};
 use rustc_hash::FxHashMap;
@@ -111,9 +111,13 @@ impl Link {
     }
 
     /// Attaches a registered consumer, which receives the result as an event.
-    pub fn attach(&self, attach: RelayAttach) {
+    pub fn attach(&self, attach: RelayAttach, history: Option<ConsumerHistory>) {
         let pending = Pending::Attach(attach.consumer);
-        self.submit(Request::Relay(RelayRequest::Attach(attach)), pending);
+        let request = match history {
+            Some(history) => RelayRequest::Reattach(attach, history),
+            None => RelayRequest::Attach(attach),
+        };
+        self.submit(Request::Relay(request), pending);
     }
 
     /// Unregisters a consumer. Its leader requeues what it holds, and counts that only for

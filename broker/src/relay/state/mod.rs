@@ -22,7 +22,7 @@ use bellwether_protocol::client::{
     Settlement,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{ConsumerHandle, Epoch, OffsetRange, QueueId};
+use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
 use bellwether_queue::merged;
 
 use super::{SubscribeOptions, Taken};
@@ -67,6 +67,13 @@ pub(super) struct SubscriptionState {
     attachment: AttachmentId,
     /// The epoch of the latest successful attachment.
     epoch: Option<Epoch>,
+    /// The broker that the current attachment goes to.
+    leader: Option<BrokerLife>,
+    /// How often the subscription has taken a new place among the queue's consumers. A new leader
+    /// keeps its place, but a leader that has lost it puts it behind the others.
+    places: u64,
+    /// Whether a message has arrived since it took its place.
+    was_served: bool,
     /// The limits last sent on this attachment.
     flow: Flow,
     /// How many of those the leader has not confirmed.
@@ -114,6 +121,9 @@ impl SubscriptionState {
             phase: Phase::Detached,
             attachment: AttachmentId::default(),
             epoch: None,
+            leader: None,
+            places: 0,
+            was_served: false,
             flow: Flow { prefetch: options.prefetch, bytes_total: 0, cancelled: false },
             unconfirmed_flows: 0,
             states_causes: false,
@@ -142,6 +152,28 @@ impl SubscriptionState {
         self.states_causes = states_causes;
     }
 
+    pub fn set_leader(&mut self, leader: BrokerLife) {
+        self.leader = Some(leader);
+    }
+
+    /// Whether `leader`, which leads in `epoch`, need not wait for this subscription. A first attach
+    /// to an earlier leader may still succeed, so it counts.
+    pub fn is_known_to(&self, leader: BrokerLife, epoch: Epoch) -> bool {
+        match self.epoch {
+            _ if self.phase == Phase::Ended => true,
+            Some(attached_in) => attached_in >= epoch,
+            None => self.phase == Phase::Detached || self.leader == Some(leader),
+        }
+    }
+
+    pub fn places(&self) -> u64 {
+        self.places
+    }
+
+    pub fn was_served(&self) -> bool {
+        self.was_served
+    }
+
     /// The request that opens the current attachment. `window` is the byte window: the most that
     /// may be in transit and in the inbox together.
     pub fn attach_request(&mut self, consumer: ConsumerHandle, window: u64) -> RelayAttach {
@@ -167,6 +199,7 @@ impl SubscriptionState {
         match event {
             Event::Attached(answer) if !attached => self.handle_attached(&answer),
             Event::Delivered(epoch, runs) if attached && Some(epoch) == self.epoch => {
+                self.was_served = true;
                 for run in runs {
                     self.received.messages += u64::from(run.messages.count());
                     self.received.bytes += run.messages.len() as u64;
@@ -350,6 +383,9 @@ impl SubscriptionState {
         if self.epoch.is_some_and(|newest| answer.epoch < newest) {
             let text = "the broker that answered no longer leads the queue";
             return self.lose(ErrorBody::not_done(ErrorCode::NotLeader, text));
+        }
+        if self.epoch.is_none_or(|before| before == answer.epoch) {
+            (self.places, self.was_served) = (self.places + 1, false);
         }
         (self.phase, self.epoch) = (Phase::Attached, Some(answer.epoch));
         self.failure = None;

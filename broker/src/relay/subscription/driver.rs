@@ -29,6 +29,7 @@ const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// Drives the subscription until it ends or `closing` is cancelled. Drops `_finished` once it has
 /// detached.
 pub(super) async fn run(shared: Arc<Shared>, closing: CancellationToken, _finished: DropGuard) {
+    shared.relay.inner.subscriptions.insert(&shared);
     let error = tokio::select! {
         biased;
         () = shared.relay.inner.shutdown.cancelled() => retry::shutting_down(),
@@ -39,6 +40,7 @@ pub(super) async fn run(shared: Arc<Shared>, closing: CancellationToken, _finish
     };
     shared.detach(shared.read(SubscriptionState::delivered));
     shared.end(error);
+    shared.relay.inner.subscriptions.remove(&shared);
 }
 
 /// Detaching requeues the unsettled messages, so it waits for the settles, if necessary across a
@@ -91,8 +93,7 @@ async fn keep_attached(shared: &Arc<Shared>) -> ErrorBody {
 /// the link to fail, because a frozen leader's socket stays open.
 async fn stay_attached(shared: &Arc<Shared>, leader: BrokerLife) -> ErrorBody {
     let relay = &shared.relay.inner;
-    let states_causes = relay.leaders.cluster.knows_requeue_causes(leader);
-    let attachment = shared.attach(relay.links.to(leader, &shared.host), states_causes);
+    let attachment = shared.attach(leader);
     tokio::select! {
         () = shared.lost(attachment) => {}
         () = relay.leaders.replaced(shared.queue, leader) => {

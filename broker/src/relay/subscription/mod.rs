@@ -20,7 +20,7 @@ use super::retry::{self, REQUEST_TIMEOUT};
 use super::state::SubscriptionState;
 use super::{Relay, SubscribeOptions, Taken};
 use driver::CLOSE_TIMEOUT;
-use shared::Shared;
+pub(super) use shared::Shared;
 
 /// Handle to a subscription. Dropping the last clone detaches it in the background, once the
 /// settles already made are committed or after 30 s. Its unsettled messages are then requeued.

@@ -3,10 +3,12 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use bellwether_protocol::client::ConsumerHistory;
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, QueueId};
+use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, OffsetRange, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::relay::link::{Link, LinkConsumer};
 use crate::relay::state::{AttachmentId, Event, Output, SubscriptionState};
@@ -19,7 +21,7 @@ const WINDOW_BYTES: u64 = 1024 * 1024;
 /// The window while the outbox memory pool is full.
 const WINDOW_BYTES_LOW_MEMORY: u64 = 64 * 1024;
 
-pub(super) struct Shared {
+pub(in crate::relay) struct Shared {
     pub relay: Relay,
     pub host: VirtualHost,
     pub queue: QueueId,
@@ -37,11 +39,13 @@ struct Locked {
     /// The route's link is going to poll for output.
     scheduled: bool,
     charge: MemoryCharge,
+    /// When the subscription took its place among the queue's consumers.
+    placed_at: Option<Instant>,
 }
 
 /// Where an attachment's frames go.
 #[derive(Clone)]
-pub(super) struct Route {
+pub(in crate::relay) struct Route {
     pub link: Arc<Link>,
     pub consumer: ConsumerHandle,
     pub attachment: AttachmentId,
@@ -65,6 +69,7 @@ impl Shared {
             state: SubscriptionState::new(queue, options),
             route: None,
             scheduled: false,
+            placed_at: None,
             charge: MemoryCharge::new(&relay.inner.metrics, Pool::Outboxes, 0),
         });
         let (progress, losses) = (Notify::new(), Notify::new());
@@ -78,7 +83,11 @@ impl Shared {
     /// Changes the state, and schedules any resulting output on the link.
     pub fn update<T>(&self, change: impl FnOnce(&mut SubscriptionState) -> T) -> T {
         let mut locked = self.lock();
+        let places = locked.state.places();
         let result = change(&mut locked.state);
+        if locked.state.places() != places {
+            locked.placed_at = Some(Instant::now());
+        }
         let bytes = locked.state.inbox_bytes();
         locked.charge.set(bytes);
         if !locked.scheduled
@@ -113,8 +122,11 @@ impl Shared {
         self.lock().route.clone()
     }
 
-    /// Starts an attachment on `link`. The caller must [`Shared::detach`] before the next one.
-    pub fn attach(self: &Arc<Self>, link: Arc<Link>, states_causes: bool) -> AttachmentId {
+    /// Starts an attachment to `leader`. The caller must [`Shared::detach`] before the next one.
+    pub fn attach(self: &Arc<Self>, leader: BrokerLife) -> AttachmentId {
+        let states_causes = self.relay.inner.leaders.cluster.knows_requeue_causes(leader);
+        let link = self.relay.inner.links.to(leader, &self.host);
+        self.lock().state.set_leader(leader);
         let attachment = self.lock().state.begin_attachment();
         match link.register(Arc::new(Attachment { shared: Arc::clone(self), id: attachment })) {
             Ok(consumer) => {
@@ -123,8 +135,12 @@ impl Shared {
                 let request = locked.state.attach_request(consumer, self.window());
                 locked.route = Some(Route { link: Arc::clone(&link), consumer, attachment });
                 locked.scheduled = false;
+                let history = locked.placed_at.map(|at| ConsumerHistory {
+                    age_ms: Some(u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
+                    was_served: locked.state.was_served(),
+                });
                 drop(locked);
-                link.attach(request);
+                link.attach(request, history);
             }
             Err(error) => self.handle_event(attachment, Event::Lost(error)),
         }

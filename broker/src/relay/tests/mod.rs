@@ -226,7 +226,9 @@ impl Far {
     /// Accepts the next request, which must be an attach, and grants its whole claim.
     async fn accept_attach(&mut self, epoch: u64) -> RelayAttach {
         let (id, request) = self.request().await;
-        let Request::Relay(RelayRequest::Attach(attach)) = request else {
+        let Request::Relay(RelayRequest::Attach(attach) | RelayRequest::Reattach(attach, _)) =
+            request
+        else {
             panic!("expected an attach, got {request:?}");
         };
         let held = attach.claim.clone().map(|claim| claim.ranges).unwrap_or_default();

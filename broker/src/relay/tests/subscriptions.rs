@@ -225,3 +225,24 @@ async fn get_pulls_again_at_the_new_leader_unless_its_message_has_arrived() {
     assert!(matches!(request, Request::Relay(RelayRequest::Counts { .. })));
     assert_eq!(contents(&getting.await.unwrap().unwrap().unwrap().0), [(0, 0)]);
 }
+
+/// G13: the new leader's question is answered only once it has accepted the subscription.
+#[tokio::test(start_paused = true)]
+async fn new_leader_is_told_when_the_subscriptions_have_returned() {
+    let mut fixture = Fixture::new();
+    let (_subscription, _frozen, _) = fixture.attached(PUSH).await;
+    let relay = fixture.relay.clone();
+    let answer = tokio::spawn(async move { relay.reattached(QUEUE, life(3), Epoch(2)).await });
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    fixture.elect(3, 2);
+    let mut far = fixture.accept(3).await;
+    let (id, request) = far.request().await;
+    let Request::Relay(RelayRequest::Reattach(_, history)) = request else { panic!("{request:?}") };
+    assert_eq!((history.age_ms, history.was_served), (Some(1_000), false));
+    assert!(!answer.is_finished());
+
+    let attached =
+        ConsumerAttached { epoch: Epoch(2), queue: QUEUE, held: vec![], settled: vec![] };
+    far.send(BrokerFrame::Response { id, response: Response::ConsumerAttached(attached) }).await;
+    assert_eq!(answer.await.unwrap(), Ok(()));
+}

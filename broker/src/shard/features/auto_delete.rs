@@ -17,8 +17,9 @@ use crate::shard::input::DeletePermit;
 use crate::shard::leader::delete::DeleteRequest;
 use crate::shard::queue::LocalQueue;
 
-/// How long an auto-delete queue waits for consumers that lost their leader or were redirected, and
-/// for a consumer after a declare. This is twice the client's default timeout for finding a leader.
+/// How long an auto-delete queue waits for consumers that missed a takeover or were
+/// redirected, and for a consumer after a declare. This is twice the client's default timeout for
+/// finding a leader.
 const RECONNECT_GRACE: Duration = Duration::from_secs(60);
 
 /// How long an auto-delete queue waits after a relayed consumer has left, in case only its relay
@@ -50,13 +51,11 @@ pub(crate) struct UsageTracker {
 }
 
 impl UsageTracker {
-    /// Starts tracking for a new leader term. Unless the queue is new, it may have consumers that
-    /// will reconnect.
-    pub fn new(now: Instant, is_new: bool) -> UsageTracker {
-        let reconnect_deadline = if is_new { now } else { now + RECONNECT_GRACE };
+    /// Starts tracking for a new leader term.
+    pub fn new(now: Instant) -> UsageTracker {
         UsageTracker {
             since: now,
-            reconnect_deadline,
+            reconnect_deadline: now,
             relay_deadline: now,
             attach_deadline: now,
             had_consumer: false,
@@ -135,7 +134,9 @@ impl LocalQueue {
             return None;
         }
         let leader = self.leader.as_ref().filter(|leader| {
-            leader.serving && leader.active.count() == 0 && leader.held_attaches.is_empty()
+            leader.knows_consumers()
+                && leader.active.count() == 0
+                && leader.held_attaches.is_empty()
         })?;
         let is_kept = self.is_delete_pending() || self.has_pending_dead_letters();
         (!is_kept).then(|| leader.usage.delete_at(lifetime, used)).flatten()
@@ -242,7 +243,7 @@ mod tests {
     fn a_queue_expires_so_long_after_it_was_used_last() {
         let now = Instant::now();
         let hour = Duration::from_secs(3_600);
-        let mut unused = UsageTracker::new(now, false);
+        let mut unused = UsageTracker::new(now);
         assert_eq!(unused.delete_at(HOUR, false), Some(now + hour));
         unused.declared(now + hour / 2);
         assert_eq!(unused.delete_at(HOUR, false), Some(now + hour + hour / 2));
@@ -253,7 +254,7 @@ mod tests {
     #[test]
     fn a_queue_goes_as_soon_as_its_last_consumer_has_left() {
         let now = Instant::now();
-        let mut unused = UsageTracker::new(now, true);
+        let mut unused = UsageTracker::new(now);
         assert_eq!(unused.delete_at(WITH_ITS_LAST, false), None, "it never had one");
         unused.consumer_attached(now + SECOND, true);
         unused.consumer_detached(now + SECOND * 2);
@@ -264,7 +265,8 @@ mod tests {
     #[test]
     fn one_that_leaves_says_nothing_of_those_that_are_looking_for_the_leader() {
         let now = Instant::now();
-        let mut unused = UsageTracker::new(now, false);
+        let mut unused = UsageTracker::new(now);
+        unused.consumers_redirected(now);
         assert_eq!(unused.delete_at(WITH_ITS_LAST, true), Some(now + RECONNECT_GRACE));
         unused.consumer_attached(now + SECOND, true);
         unused.consumer_detached(now + SECOND * 2);
@@ -277,7 +279,7 @@ mod tests {
     #[test]
     fn somebody_who_declared_it_has_time_to_come() {
         let now = Instant::now();
-        let mut unused = UsageTracker::new(now, true);
+        let mut unused = UsageTracker::new(now);
         unused.consumer_attached(now, true);
         unused.declared(now + SECOND);
         unused.consumer_detached(now + SECOND * 2);
@@ -287,7 +289,7 @@ mod tests {
     #[test]
     fn a_passer_by_neither_keeps_a_queue_nor_takes_it_along() {
         let now = Instant::now();
-        let mut unused = UsageTracker::new(now, true);
+        let mut unused = UsageTracker::new(now);
         unused.consumer_attached(now, false);
         unused.consumer_detached(now);
         assert_eq!(unused.delete_at(WITH_ITS_LAST, false), None);

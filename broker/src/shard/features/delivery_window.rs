@@ -15,6 +15,9 @@ impl LocalQueue {
         base: Offset,
         record: &Record,
     ) -> DeliveryWindow {
+        if base == Offset(0) && self.logs_consumers(ctx) {
+            return DeliveryWindow::NEW_QUEUE;
+        }
         // An unclean election may have lost the batches that allowed a delivery (guarantee G5).
         if let Record::EpochStart { .. } = record
             && Some(self.replica.last_forced_epoch()) > ctx.logs.epochs(self.id).last()

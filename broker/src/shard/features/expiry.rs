@@ -105,7 +105,7 @@ impl LocalQueue {
         let interval = self.remove_interval();
         let Some(leader) = &self.leader else { return };
         // Give the previous leader's consumers time to claim their messages.
-        if !leader.serving || leader.deleting || ctx.now < leader.dispatch_from {
+        if leader.deleting || !leader.may_dispatch(ctx.now) {
             return;
         }
         let now_ms = self.next_time(ctx);
@@ -152,19 +152,20 @@ impl LocalQueue {
 
     /// When the queue must next check for expired messages.
     pub(crate) fn expires_at(&self) -> Option<Instant> {
-        let leader = self.leader.as_ref().filter(|leader| leader.serving && !leader.deleting)?;
+        let leader =
+            self.leader.as_ref().filter(|leader| leader.knows_consumers() && !leader.deleting)?;
         if self.machine.has_immediate() {
-            return Some(leader.dispatch_from);
+            return Some(leader.deliver_from);
         }
         if self.machine.has_expired() && !self.machine.has_expiry_backlog() {
             let removes = leader
                 .expiry
                 .removed_at
-                .map_or(leader.dispatch_from, |at| at + self.remove_interval());
+                .map_or(leader.deliver_from, |at| at + self.remove_interval());
             return Some(leader.expiry.next_at.map_or(removes, |next| next.min(removes)));
         }
         self.machine.next_deadline()?;
-        Some(leader.expiry.next_at.unwrap_or(leader.dispatch_from))
+        Some(leader.expiry.next_at.unwrap_or(leader.deliver_from))
     }
 }
 

@@ -82,8 +82,8 @@ impl LocalQueue {
     }
 
     /// Drops the oldest messages while the queue exceeds its limit, after delivering what the
-    /// consumers have capacity for. Waits until the previous leader's consumers have had time to
-    /// claim, because until then their messages look ready and are the oldest.
+    /// consumers have capacity for. Waits for the takeover, because until then the messages of the
+    /// previous leader's consumers look ready and are the oldest.
     pub(crate) fn drop_oldest(&mut self, ctx: &mut ShardContext) {
         if !self.drops_head() || !self.deliver_before_removal(ctx) {
             return;

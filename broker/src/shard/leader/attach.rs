@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bellwether_journal::ReadResult;
 use bellwether_log::EpochHistory;
-use bellwether_protocol::client::{Claim, ConsumerAttached};
+use bellwether_protocol::client::{Claim, ConsumerAttached, ConsumerHistory};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId};
 
 use super::deliver::Consumer;
@@ -27,7 +27,8 @@ impl LocalQueue {
         if self.is_isolated(ctx) {
             return send_reply(attach.reply, Err(self.isolated_error(ctx)));
         }
-        let error = self.not_leader(ctx);
+        let (error, is_unlogged) =
+            (self.not_leader(ctx), self.must_log_first(ctx, relayed.is_some()));
         let Some(leader) = self.leader.as_mut().filter(|leader| !leader.deleting) else {
             return send_reply(attach.reply, Err(error));
         };
@@ -45,7 +46,11 @@ impl LocalQueue {
         }
         // A relay whose connection broke is back before the requeue of its messages has committed.
         // Its claim would fail, and its client would get them a second time (G6).
-        if relayed.is_some() && attach.claim.is_some() && self.machine.has_uncommitted_requeues() {
+        let is_early =
+            relayed.is_some() && attach.claim.is_some() && self.machine.has_uncommitted_requeues();
+        let must_yield =
+            leader.takeover.as_ref().is_some_and(|one| one.holds(&attach, relayed.as_ref()));
+        if is_early || is_unlogged || must_yield {
             if let Some(attach) = leader.hold_attach(attach, relayed) {
                 send_reply(attach.reply, Err(error));
             }
@@ -85,8 +90,8 @@ impl LocalQueue {
         if attach.claim.as_ref().is_some_and(|claim| !is_same_log(claim)) {
             ctx.guards.held(Guard::ClaimOfForcedAwayIgnored);
         }
-        let claimed = attach.claim.filter(|claim| is_same_log(claim));
-        let ranges = claimed.map(|claim| valid_claim_ranges(&claim, ctx.logs.epochs(self.id)));
+        let claimed = attach.claim.as_deref().filter(|claim| is_same_log(claim));
+        let ranges = claimed.map(|claim| valid_claim_ranges(claim, ctx.logs.epochs(self.id)));
         if let Some(ranges) = ranges.filter(|ranges| !ranges.is_empty()) {
             match self.machine.claim(attach.consumer.0, &ranges) {
                 Ok(claimed) => {
@@ -109,7 +114,9 @@ impl LocalQueue {
         consumer.pulls =
             self.apply_consumer_terms(ctx.now, attach.consumer, attach.terms, &attached.held);
         consumer.relayed = relayed;
+        self.count_return(&attach, relayed.is_none());
         if let Some(leader) = &mut self.leader {
+            leader.native_consumers += usize::from(relayed.is_none());
             let is_passive = relayed.is_some_and(|relayed| relayed.is_passive());
             leader.usage.consumer_attached(ctx.now, attach.terms.stays() && !is_passive);
             leader.active.add(attach.consumer, relayed.as_ref());
@@ -121,7 +128,19 @@ impl LocalQueue {
         ctx.touch(self.id);
     }
 
-    /// Attaches the consumers that arrived before this leader was allowed to deliver.
+    /// During a takeover, counts a consumer that has attached and restores its place.
+    fn count_return(&mut self, attach: &AttachConsumer, is_native: bool) {
+        let takeover = self.leader.as_mut().and_then(|leader| leader.takeover.as_mut());
+        let Some(takeover) = takeover else { return };
+        if is_native {
+            takeover.count_native(attach);
+        }
+        if let Some(ConsumerHistory { age_ms: Some(age_ms), was_served }) = attach.history {
+            self.machine.restore_place(attach.consumer.0, age_ms, was_served);
+        }
+    }
+
+    /// Attaches the held consumers that need not wait any longer.
     pub(crate) fn process_held_attaches(&mut self, ctx: &mut ShardContext) {
         let Some(leader) = &mut self.leader else { return };
         if leader.held_attaches.is_empty() || !leader.serving || ctx.now < leader.deliver_from {

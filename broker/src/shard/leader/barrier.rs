@@ -161,7 +161,8 @@ impl LocalQueue {
     fn next_read(&mut self, now: Instant) -> Option<Read> {
         // A scheduled retry means that the dead letters are stuck, and waiting would not help.
         let transfers = self.has_pending_dead_letters() && self.next_transfer_at().is_none();
-        let leader = self.leader.as_mut().filter(|leader| leader.serving && !leader.deleting)?;
+        let leader =
+            self.leader.as_mut().filter(|leader| leader.knows_consumers() && !leader.deleting)?;
         let Barrier { since, end, .. } = leader.barriers.0.front()?;
         if (*end)? > self.machine.applied() || transfers && now < *since + DEAD_LETTER_WAIT_MAX {
             return None;

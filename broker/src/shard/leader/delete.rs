@@ -91,6 +91,9 @@ impl LocalQueue {
         if_empty: bool,
     ) -> Result<DeletePermit, ErrorBody> {
         let name = &self.definition.name;
+        if if_unused || if_empty {
+            self.check_takeover_is_over()?;
+        }
         match (&self.leader, self.state_version(), self.replica.leader_epoch()) {
             (Some(leader), Some(version), Some(epoch)) if leader.serving => {
                 let counts = self.machine.counts();

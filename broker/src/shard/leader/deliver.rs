@@ -227,7 +227,7 @@ impl LocalQueue {
         if !leader.serving || leader.deleting || !self.machine.wants_dispatch() {
             return;
         }
-        let waits = now < leader.dispatch_from;
+        let waits = !leader.may_dispatch(now);
         if waits || !leader.lease.is_valid(now) {
             return ctx.guards.held(match waits {
                 true => Guard::DeliveryWaitsForClaims,
@@ -268,7 +268,7 @@ impl LocalQueue {
     /// `false` if the removal must wait, because such a delivery is not possible yet.
     pub(crate) fn deliver_before_removal(&mut self, ctx: &mut ShardContext) -> bool {
         self.deliver(ctx);
-        self.leader.as_ref().is_some_and(|leader| ctx.now >= leader.dispatch_from)
+        self.leader.as_ref().is_some_and(|leader| leader.may_dispatch(ctx.now))
             && !self.machine.wants_dispatch()
             && !self.machine.is_dispatch_deferred()
     }

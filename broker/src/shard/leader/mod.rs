@@ -6,6 +6,7 @@ pub(crate) mod batch_slicer;
 pub mod browse;
 pub(super) mod clock;
 pub(super) mod coalesce;
+mod consumer_log;
 pub(super) mod delete;
 pub(super) mod deliver;
 pub(super) mod isolation;
@@ -16,6 +17,7 @@ pub(super) mod relayed;
 pub(super) mod requests;
 mod settle;
 pub(super) mod stream;
+pub mod takeover;
 pub(super) mod trace;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -41,6 +43,7 @@ use delete::HeldDelete;
 use deliver::Consumer;
 use relayed::{ActiveConsumers, Relayed};
 use stream::Stream;
+use takeover::Takeover;
 use trace::TracedMessages;
 
 /// Maximum publishes held until a new leader serves, which takes one round trip to its followers.
@@ -69,9 +72,8 @@ pub(crate) struct Leader {
     pub serve_at: Option<(Epoch, Instant, Offset)>,
     /// When consumers may attach. By then every deposed leader's lease has expired.
     pub deliver_from: Instant,
-    /// When delivery may start. By then the previous leader's consumers have had time to claim
-    /// their messages.
-    pub dispatch_from: Instant,
+    /// Set while the previous leader's consumers may still return.
+    pub takeover: Option<Takeover>,
     pub lease: Lease,
     /// Requests whose records are appended but not committed, in log order.
     pub waiting: VecDeque<CommitWait>,
@@ -79,6 +81,8 @@ pub(crate) struct Leader {
     pub held_attaches: Vec<(AttachConsumer, Option<Relayed>)>,
     pub held_settles: Vec<HeldSettle>,
     pub consumers: BTreeMap<ConsumerKey, Consumer>,
+    /// How many of `consumers` are not relayed.
+    pub native_consumers: usize,
     /// The subset of `consumers` that counts as using the queue.
     pub active: ActiveConsumers,
     pub barriers: Barriers,
@@ -165,13 +169,14 @@ impl Leader {
             serving: false,
             serve_at: None,
             deliver_from: now,
-            dispatch_from: now,
+            takeover: None,
             lease: Lease::default(),
             waiting: VecDeque::new(),
             held_publishes: Vec::new(),
             held_attaches: Vec::new(),
             held_settles: Vec::new(),
             consumers: BTreeMap::new(),
+            native_consumers: 0,
             active: ActiveConsumers::default(),
             barriers: Barriers::default(),
             settles_to_confirm: Vec::new(),
@@ -185,7 +190,7 @@ impl Leader {
             purged: VecDeque::new(),
             expiry: ExpiryTimers::default(),
             transfer: TransferState::default(),
-            usage: UsageTracker::new(now, false),
+            usage: UsageTracker::new(now),
             moves: PendingMoves::default(),
             pulling: BTreeSet::new(),
             traced: TracedMessages::default(),
@@ -327,6 +332,7 @@ mod tests {
         let ranges = vec![OffsetRange::new(Offset(0), Offset(1)); ranges];
         let (reply, _) = oneshot::channel();
         AttachConsumer {
+            history: None,
             queue,
             consumer: ConsumerKey(1),
             prefetch: 1,

@@ -52,7 +52,8 @@ impl LocalQueue {
             return ctx.outcome(&publish.origin, publish.token, Err(error));
         }
         let Some(leader) = &mut self.leader else { return };
-        if !leader.serving {
+        // A publish that waits for the takeover must not be overtaken.
+        if !leader.serving || leader.takeover.is_some() && !leader.held_publishes.is_empty() {
             return self.hold_or_reject_publish(ctx, publish);
         }
         if let Err(error) = self.check_message_options(ctx, &publish.messages) {
@@ -74,6 +75,10 @@ impl LocalQueue {
             Admission::Append { skip: 0 } => self.check_capacity(publish.producer.as_ref()),
             _ => Ok(()),
         };
+        // Messages that the previous leader's consumers hold still count toward the limit (G13).
+        if room.is_err() && self.is_taking_over() {
+            return self.hold_or_reject_publish(ctx, publish);
+        }
         let mut joined = Vec::new();
         let end = match room.map_or_else(Admission::Refused, |()| admission) {
             Admission::Refused(error) => {

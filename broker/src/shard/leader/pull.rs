@@ -120,7 +120,7 @@ impl LocalQueue {
         if leader.pulling.is_empty() {
             return;
         }
-        // Without a lease, during the claim window or behind an uncommitted requeue, messages may
+        // Without a lease, during a takeover or behind an uncommitted requeue, messages may
         // be available but not yet dispatched.
         let may_come = self.machine.wants_dispatch()
             || self.machine.has_expiry_backlog()
@@ -156,10 +156,10 @@ impl LocalQueue {
 
     pub(crate) fn take_by_offset(&mut self, ctx: &mut ShardContext, request: ConsumerTake) {
         let ConsumerTake { consumer: key, ranges, reply, .. } = request;
-        // Wait for the claim window, so that messages held by the previous leader's consumers are
+        // Wait for the takeover, so that messages held by the previous leader's consumers are
         // not taken from them.
         let leader = self.leader.as_ref().filter(|one| one.serving && !one.deleting);
-        let leader = leader.filter(|one| ctx.now >= one.dispatch_from);
+        let leader = leader.filter(|one| one.may_dispatch(ctx.now));
         let epoch = leader.filter(|one| one.consumers.contains_key(&key)).map(|one| one.epoch);
         let Some(epoch) = epoch.filter(|_| self.replica.leader_epoch().is_some()) else {
             return send_reply(reply, Err(self.not_leader(ctx)));

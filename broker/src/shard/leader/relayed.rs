@@ -32,6 +32,10 @@ impl Relayed {
         self.pulls || self.flow.cancelled
     }
 
+    pub fn is_exclusive(&self) -> bool {
+        self.exclusive
+    }
+
     /// The prefetch to enforce, which is 0 once the consumer is cancelled.
     pub fn prefetch(&self) -> u32 {
         if self.flow.cancelled { 0 } else { self.flow.prefetch }

@@ -60,6 +60,10 @@ impl LocalQueue {
         self.recall_unsent(consumer);
         let Some(leader) = &mut self.leader else { return };
         let Some(Consumer { relayed, .. }) = leader.consumers.remove(&consumer) else { return };
+        if let Some(takeover) = &mut leader.takeover {
+            takeover.on_detach(consumer);
+        }
+        leader.native_consumers -= usize::from(relayed.is_none());
         if leader.active.remove(consumer, relayed.as_ref()) {
             match relayed {
                 Some(_) => leader.usage.relayed_consumer_left(ctx.now),
@@ -97,6 +101,9 @@ impl LocalQueue {
         if self.is_isolated(ctx) {
             return send_reply(reply, Err(self.isolated_error(ctx)));
         }
+        if let Err(error) = self.check_takeover_is_over() {
+            return send_reply(reply, Err(error));
+        }
         let record = self.machine.purge();
         let base = ctx.logs.end(self.id);
         let end = self.append(ctx, &record);
@@ -111,6 +118,7 @@ impl LocalQueue {
         if self.is_isolated(ctx) {
             return Err(self.isolated_error(ctx));
         }
+        self.check_takeover_is_over()?;
         let log = self.replica.log();
         Ok(QueueCounts {
             consumers: self.consumers(),
@@ -131,8 +139,7 @@ impl LocalQueue {
     }
 
     pub fn move_leadership(&mut self, ctx: &mut ShardContext) {
-        // Append this turn's settles first. After the handover their outcome would be unknown.
-        self.append_settles(ctx);
+        self.prepare_handover(ctx);
         self.step(ctx, Event::MoveLeadership);
     }
 

@@ -154,6 +154,7 @@ impl World {
         let (reply, answered) = oneshot::channel();
         self.shard.context.begin(Instant::now() + Duration::from_secs(1));
         self.shard.handle_input(ShardInput::Attach(AttachConsumer {
+            history: None,
             queue: QUEUE,
             consumer: ConsumerKey(1),
             prefetch: 1,

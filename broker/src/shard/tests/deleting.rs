@@ -49,6 +49,7 @@ async fn a_leader_that_does_not_serve_yet_does_not_say_that_its_queue_is_empty()
     assert!(world.shard.queues[&QUEUE].leader.as_ref().is_some_and(|leader| !leader.serving));
     assert_eq!(world.refuses_delete_if_empty(), ErrorCode::NotLeader);
     world.serves().await;
+    world.finish_takeover();
     assert_eq!(world.refuses_delete_if_empty(), ErrorCode::InUse);
 }
 

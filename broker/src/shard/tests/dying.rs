@@ -198,7 +198,11 @@ async fn nothing_dies_while_a_live_broker_could_not_read_of_it() {
         let mut other = crate::metadata::test_support::record(life(2));
         other.feature_level = model;
         let brokers = vec![crate::metadata::test_support::record(life(1)), other];
-        ShardInput::Brokers(Arc::new(LiveBrokers { brokers, keyed_records: false }))
+        ShardInput::Brokers(Arc::new(LiveBrokers {
+            brokers,
+            keyed_records: false,
+            consumer_records: false,
+        }))
     };
     world.shard.handle_input(brokers(FEATURE_LEVEL_LIMITS));
     world.takes(&[Some(1); 3]).await.unwrap();

@@ -89,6 +89,7 @@ impl Own {
         let sink = Arc::new(Taking::default());
         let (reply, mut answered) = oneshot::channel();
         self.world.shard.handle_input(ShardInput::Attach(AttachConsumer {
+            history: None,
             queue: self.queue,
             consumer: ConsumerKey(key),
             prefetch,

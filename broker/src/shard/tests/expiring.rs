@@ -112,9 +112,11 @@ async fn a_time_to_live_is_refused_while_a_live_broker_does_not_know_it() {
     let mut old = crate::metadata::test_support::record(life(2));
     (old.feature_level, old.version) = (FEATURE_LEVEL_EXCHANGES, "0.0.9".to_owned());
     let brokers = vec![crate::metadata::test_support::record(life(1)), old];
-    world
-        .shard
-        .handle_input(ShardInput::Brokers(Arc::new(LiveBrokers { brokers, keyed_records: false })));
+    world.shard.handle_input(ShardInput::Brokers(Arc::new(LiveBrokers {
+        brokers,
+        keyed_records: false,
+        consumer_records: false,
+    })));
     let refused = world.takes(&[None, Some(5)]).await.unwrap_err();
     assert_eq!((refused.code, refused.outcome), (ErrorCode::NotAllowed, Outcome::NotDone));
     assert!(refused.message.contains("broker 2 runs version 0.0.9"), "{}", refused.message);

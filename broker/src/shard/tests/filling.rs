@@ -100,6 +100,7 @@ async fn publishes_are_refused_where_a_member_is_full_that_the_queue_cannot_do_w
         world.shard.handle_input(ShardInput::Brokers(Arc::new(LiveBrokers {
             brokers: brokers.into(),
             keyed_records: false,
+            consumer_records: false,
         })));
         let (producer, end) = (Arc::new(Listening::default()), world.end());
         world.publishes_for(&producer, 1);
@@ -153,6 +154,7 @@ async fn who_comes_while_clients_leave_much_unread_is_given_little_of_a_large_ba
     let (reply, mut answered) = oneshot::channel();
     world.shard.context.begin(Instant::now() + Duration::from_secs(1));
     world.shard.handle_input(ShardInput::Attach(AttachConsumer {
+        history: None,
         queue: QUEUE,
         consumer: ConsumerKey(1),
         prefetch: 1000,

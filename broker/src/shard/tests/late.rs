@@ -110,6 +110,7 @@ async fn a_delete_of_an_earlier_leadership_that_is_refused_lets_no_later_one_go_
     for (epoch, version) in [(Epoch(1), 0), (Epoch(2), 1)] {
         world.reads(QueueState { epoch, ..state(Some(1), &[1]) }, version);
         world.serves().await;
+        world.finish_takeover();
         let (reply, mut prepared) = oneshot::channel();
         let (if_unused, if_empty) = (false, true);
         world.shard.handle_input(ShardInput::PrepareDelete {

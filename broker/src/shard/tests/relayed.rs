@@ -18,6 +18,11 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
+    /// The offsets received since the last call, each with its redelivered flag.
+    pub fn take_with_flags(&self) -> Vec<(u64, bool)> {
+        std::mem::take(&mut *self.messages.lock().unwrap())
+    }
+
     /// The offsets received since the last call.
     pub fn take(&self) -> Vec<u64> {
         self.messages.lock().unwrap().drain(..).map(|(offset, _)| offset).collect()
@@ -135,6 +140,7 @@ impl Served {
     ) -> Result<Arc<Inbox>, ErrorCode> {
         let (inbox, (reply, mut answer)) = (Arc::new(Inbox::default()), oneshot::channel());
         let attach = AttachConsumer {
+            history: None,
             queue: self.queue,
             consumer: ConsumerKey(key),
             prefetch: flow.prefetch,
@@ -174,7 +180,7 @@ impl Served {
         self.input(ShardInput::Pull { queue: self.queue, consumer, messages: 1, waits: false });
     }
 
-    fn detach(&mut self, key: u64) {
+    pub fn detach(&mut self, key: u64) {
         self.input(ShardInput::Detach { queue: self.queue, consumer: ConsumerKey(key) });
     }
 
@@ -194,7 +200,7 @@ impl Served {
         (counts.ready, counts.consumers)
     }
 
-    fn is_auto_deleted(&self) -> bool {
+    pub fn is_auto_deleted(&self) -> bool {
         !self.world.keeper.unused.lock().unwrap().is_empty()
     }
 }
@@ -386,6 +392,7 @@ async fn a_relay_that_reconnects_at_once_keeps_its_messages() {
     let ranges = vec![OffsetRange::new(Offset(1), Offset(3))];
     let claim = bellwether_protocol::client::Claim { queue: QUEUE, epoch: Epoch(1), ranges };
     let attach = AttachConsumer {
+        history: None,
         queue: QUEUE,
         consumer: ConsumerKey(3),
         prefetch: 2,
@@ -408,6 +415,9 @@ async fn a_relay_that_reconnects_at_once_keeps_its_messages() {
 async fn an_auto_delete_queue_is_not_unused_right_after_a_failover() {
     let mut queue =
         Served::new(|world| (world.lifetime.auto_delete, world.used) = (true, true)).await;
+    queue.world.reads(QueueState { epoch: Epoch(2), ..state(Some(1), &[1]) }, 1);
+    queue.commit().await;
+    queue.advance(1_000);
     let (reply, mut answer) = oneshot::channel();
     queue.input(ShardInput::PrepareDelete {
         queue: QUEUE,

@@ -57,6 +57,7 @@ impl World {
         let (reply, mut answered) = oneshot::channel();
         self.shard.context.begin(now);
         self.shard.handle_input(ShardInput::Attach(AttachConsumer {
+            history: None,
             queue: QUEUE,
             consumer: ConsumerKey(1),
             prefetch,

@@ -114,6 +114,7 @@ impl World {
         let (reply, mut answered) = oneshot::channel();
         self.at(1_000);
         self.shard.handle_input(ShardInput::Attach(AttachConsumer {
+            history: None,
             queue: QUEUE,
             consumer,
             prefetch: 100,

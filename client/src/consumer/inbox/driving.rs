@@ -1,9 +1,10 @@
 //! The driver side of the inbox: attaching, claiming earlier deliveries and detaching.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bellwether_protocol::client::{
-    CLAIM_MESSAGES_MAX, Claim, ConsumerAttached, Request, SETTLE_RANGES_MAX,
+    CLAIM_MESSAGES_MAX, Claim, ConsumerAttached, ConsumerHistory, Request, SETTLE_RANGES_MAX,
 };
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::ConsumerHandle;
@@ -45,8 +46,15 @@ impl Inbox {
         let link = Arc::clone(link);
         state.attachment = Some(Attachment { link, handle, epoch: None, claim_resolved: false });
         state.queued = false;
-        state.received = 0;
+        state.was_served |= std::mem::take(&mut state.received) > 0;
         self.unlock_and_wake(state, wake);
+    }
+
+    /// What a new leader needs to give this consumer its place again.
+    pub(in crate::consumer) fn history(&self) -> ConsumerHistory {
+        let state = self.state.lock();
+        let age_ms = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        ConsumerHistory { age_ms: state.placed_at.map(age_ms), was_served: state.was_served }
     }
 
     /// The offsets from earlier leaders that this consumer wants to keep, including those with
@@ -101,7 +109,10 @@ impl Inbox {
         let mut wake = Vec::new();
         state.held.retain_earlier(&verdict.held);
         state.settles.apply_claim_result(&verdict, &mut wake);
-        state.known = Some((queue, epoch));
+        // A leader puts a consumer that it has lost and seen again behind the others.
+        if state.known.replace((queue, epoch)).is_none_or(|(_, before)| before == epoch) {
+            (state.placed_at, state.was_served) = (Some(Instant::now()), false);
+        }
         if let Some(here) = &mut state.attachment {
             here.claim_resolved = true;
         }

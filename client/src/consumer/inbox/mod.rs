@@ -53,6 +53,10 @@ struct State {
     arrived: VecDeque<Run>,
     /// The number of messages received on this attachment.
     received: u64,
+    /// When the consumer took its place among the queue's consumers. A new leader keeps that place.
+    placed_at: Option<std::time::Instant>,
+    /// Whether it has received a message since then, on an earlier attachment.
+    was_served: bool,
     /// The number of messages in `arrived`.
     buffered: u64,
     /// The unsettled offsets held by the application.

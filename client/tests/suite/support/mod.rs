@@ -8,8 +8,9 @@ use std::time::Duration;
 use bellwether_client::{Client, ClientBuilder};
 use bellwether_protocol::FrameCodec;
 use bellwether_protocol::client::{
-    BrokerFrame, Claim, ClientFrame, ConsumerAttached, Deliver, DeliveredRun, Hello, Publish,
-    QueueClass, QueueSummary, Request, Response, Settle, Welcome, Withheld,
+    AttachConsumerWith, BrokerFrame, Claim, ClientFrame, ConsumerAttached, ConsumerHistory,
+    ConsumerTerms, Deliver, DeliveredRun, Hello, Publish, QueueClass, QueueSummary, Request,
+    Response, Settle, Welcome, Withheld,
 };
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::frame::Limits;
@@ -45,6 +46,8 @@ pub struct FakeBroker {
 
 /// One accepted connection, past the handshake.
 pub struct Session {
+    /// The history in the latest consumer attach.
+    pub history: Option<ConsumerHistory>,
     framed: Framed<TcpStream, FrameCodec<ClientFrame>>,
     broker: BrokerAddress,
 }
@@ -103,6 +106,7 @@ impl FakeBroker {
         let stream = self.accept_silently().await;
         stream.set_nodelay(true).unwrap();
         Session {
+            history: None,
             framed: Framed::new(stream, FrameCodec::new(Limits::CLIENT)),
             broker: self.address(),
         }
@@ -145,12 +149,44 @@ impl Session {
             loop {
                 match self.framed.next().await {
                     Some(Ok(ClientFrame::Heartbeat)) => {}
-                    Some(Ok(frame)) => return Some(frame),
+                    Some(Ok(frame)) => return Some(self.without_history(frame)),
                     Some(Err(_)) | None => return None,
                 }
             }
         })
         .await
+    }
+
+    /// Reads an attach as an older broker does, and keeps the history that it would ignore.
+    fn without_history(&mut self, frame: ClientFrame) -> ClientFrame {
+        let ClientFrame::Request {
+            id,
+            request: Request::AttachConsumerWithHistory(attach, history),
+        } = frame
+        else {
+            return frame;
+        };
+        self.history = Some(history);
+        let request = match attach {
+            AttachConsumerWith {
+                consumer,
+                queue,
+                prefetch,
+                prefetch_bytes,
+                claim,
+                priority,
+                terms,
+            } if terms == ConsumerTerms::default() => Request::AttachConsumer {
+                consumer,
+                queue,
+                prefetch,
+                prefetch_bytes,
+                claim,
+                priority,
+            },
+            attach => Request::AttachConsumerWith(attach),
+        };
+        ClientFrame::Request { id, request }
     }
 
     pub async fn next(&mut self) -> ClientFrame {

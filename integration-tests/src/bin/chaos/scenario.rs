@@ -20,6 +20,8 @@ use bellwether_client::{
 use bellwether_integration_tests::driver::Driver;
 use bellwether_integration_tests::load::{ConsumerSpec, ProducerSpec, QueueSpec, Removal};
 
+/// The index into [`Scenario::permanent_queues`] of the queue that has no consumer until the end.
+const RESTING: usize = 4;
 /// Indexes into [`Scenario::permanent_queues`] of the queues with priorities and retry delays, with
 /// a delivery limit, for dead letters, and with a TTL and a length limit.
 const URGENT: usize = 5;
@@ -198,7 +200,7 @@ impl Scenario {
         queues[ORDERLY].raw_consumers = vec![in_turn(24), in_turn(25), in_turn(26)];
         queues[ORDERLY].single_active = true;
         // These queues keep a backlog, so that dead letters are available to redrive.
-        for at in [4, LETTERS, RULED] {
+        for at in [RESTING, LETTERS, RULED] {
             queues[at].rests = true;
         }
         queues[FAILING].removal_policy = Removal::Letter(LETTERS);
@@ -243,7 +245,7 @@ impl Scenario {
         producers.push((large, vec![3]));
         // A backlog pins segments, so a low rate is enough.
         for (spec, targets) in &mut producers {
-            if matches!(targets[..], [4 | RULED]) {
+            if matches!(targets[..], [RESTING | RULED]) {
                 spec.per_second = SLOW_PER_SECOND;
             }
         }

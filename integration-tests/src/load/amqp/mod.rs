@@ -4,6 +4,7 @@
 mod consume;
 mod exclusive;
 mod produce;
+mod takeover;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,6 +32,8 @@ pub struct AmqpSpec {
     pub native_producers: Vec<(ProducerSpec, String)>,
     /// Whether a client keeps declaring, using and dropping exclusive queues.
     pub exclusive_queues: bool,
+    /// The name prefix of queues on which a rival competes with a consumer during failovers.
+    pub contested_queues: Option<String>,
 }
 
 impl Load {
@@ -68,6 +71,16 @@ impl Load {
         }
         if spec.exclusive_queues {
             self.background.spawn(exclusive::run(client(&self.stop_background)));
+        }
+        if let Some(prefix) = spec.contested_queues {
+            for (kind, has_standby) in [("held", false), ("held-too", false), ("active", true)] {
+                let client = client(&self.stop_background);
+                self.background.spawn(takeover::run(
+                    client,
+                    format!("{prefix}-{kind}"),
+                    has_standby,
+                ));
+            }
         }
         Ok(self)
     }

@@ -6,6 +6,7 @@ mod exclusive;
 mod moves;
 mod policies;
 mod requests;
+mod untouched;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +38,8 @@ pub enum Workload {
     /// Changes the limit policy of `queue`, which has a dead-letter queue and no consumers, and the
     /// ordering policy of the `in_use` queues.
     Rules { queue: usize, in_use: Vec<usize> },
+    /// Browses a queue that has no consumer until the end.
+    Untouched { queue: usize },
     /// Creates exclusive queues, one after another.
     Exclusive { name: String, producer: ProducerSpec },
     /// Declares auto-delete and expiring queues, one after another.
@@ -74,6 +77,7 @@ impl Runner {
             Workload::Asks { queue, per_second } => self.run_requests(queue, per_second).await,
             Workload::Moves { letters, from } => self.run_moves(letters, &from).await,
             Workload::Rules { queue, in_use } => self.run_policy_changes(queue, &in_use).await,
+            Workload::Untouched { queue } => self.watch_untouched(queue).await,
             Workload::Exclusive { name, producer } => self.make_exclusive(&name, &producer).await,
             Workload::Passing { name, replicas, producer, consumer } => {
                 self.run_auto_delete(&name, replicas, &producer, &consumer).await

@@ -1,4 +1,4 @@
-//! Tests of the guarantees (G1 to G12) with real broker processes, a real ZooKeeper ensemble and
+//! Tests of the guarantees (G1 to G13) with real broker processes, a real ZooKeeper ensemble and
 //! real faults. They need the `bellwether` binary (`cargo build`, or `BELLWETHER_BIN`).
 
 mod backups;

@@ -172,6 +172,18 @@ pub struct RunningLoad {
 }
 
 impl RunningLoad {
+    /// Adds an AMQP producer and two AMQP consumers of `queue`, which move between the brokers.
+    pub async fn and_amqp(self, cluster: &Cluster, queue: &str) -> RunningLoad {
+        let producer = ProducerSpec { per_second: 300, ..ProducerSpec::to_queue("amqp", queue) };
+        let spec = bellwether_integration_tests::load::AmqpSpec {
+            queues: vec![(queue.to_owned(), vec![ConsumerSpec::default(); 2])],
+            producers: vec![(producer, vec![queue.to_owned()])],
+            ..Default::default()
+        };
+        let load = self.load.and_amqp(cluster.amqp_endpoints(), spec).await.unwrap();
+        RunningLoad { load, recorder: self.recorder }
+    }
+
     /// Starts measuring gaps between confirms and between deliveries.
     pub fn watch(&self) {
         self.recorder.watch();

@@ -81,6 +81,34 @@ async fn rolling_upgrade_and_rollback_under_load_lose_nothing() {
     load.finish_clean().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn amqp_clients_lose_nothing_in_a_rollback_an_upgrade_and_the_failover_after_it() {
+    let old = binary::older().unwrap();
+    let help = |old| std::process::Command::new(old).args(["serve", "--help"]).output().unwrap();
+    if old.as_ref().is_some_and(|old| !String::from_utf8_lossy(&help(old).stdout).contains("amqp"))
+    {
+        return eprintln!("skipped, because the earlier version has no AMQP port");
+    }
+    let mut setup = Setup { servers: 1, ..Setup::default() }.with_amqp();
+    setup.options.binary = old.clone();
+    let mut scenario = Scenario::set_up(setup).await;
+    let load = scenario.start_load(QUEUE, 100).await.and_amqp(&scenario.cluster, "relayed").await;
+    // Without an earlier version, one round covers the restarts.
+    let rounds = if old.is_some() { vec![None, old.as_ref(), None] } else { vec![None] };
+    for binary in rounds {
+        for id in 1..=3 {
+            restart_with(scenario.cluster.broker(id), binary).await;
+            scenario.cluster.whole(&[QUEUE, "relayed"]).await.unwrap();
+            load.watch();
+            load.wait_for_traffic().await;
+        }
+    }
+    scenario.operator_at(1).run_cli(&["cluster", "finalize-upgrade"]).await.expect_success();
+    scenario.cluster.kill_leader_of("relayed").await.unwrap();
+    load.wait_for_confirms(500).await;
+    load.finish_clean().await;
+}
+
 /// Brokers of both versions verify each other's certificates, and both read the TLS state in the
 /// coordinator.
 #[tokio::test(flavor = "multi_thread")]

@@ -408,6 +408,11 @@ fn requests() -> Vec<(&'static str, Request)> {
                 terms: ConsumerTerms { pulls: true, ack_timeout_ms: 30_000, moves: false },
             }),
         ),
+        ("AttachConsumerWithHistory", attach_with_history(ConsumerTerms::default())),
+        (
+            "AttachConsumerWithTermsAndHistory",
+            attach_with_history(ConsumerTerms { pulls: true, ack_timeout_ms: 0, moves: false }),
+        ),
         ("Pull", Request::Pull { consumer: ConsumerHandle(3), messages: 10, waits: true }),
         (
             "Take",
@@ -505,6 +510,16 @@ fn amqp_requests() -> Vec<(&'static str, AmqpRequest)> {
     ]
 }
 
+const HISTORY: ConsumerHistory = ConsumerHistory { age_ms: Some(1500), was_served: true };
+
+fn attach_with_history(terms: ConsumerTerms) -> Request {
+    let (consumer, queue) = (ConsumerHandle(3), name("orders"));
+    let (prefetch, prefetch_bytes, claim, priority) = (200, 0, None, 0);
+    let attach =
+        AttachConsumerWith { consumer, queue, prefetch, prefetch_bytes, claim, priority, terms };
+    Request::AttachConsumerWithHistory(attach, HISTORY)
+}
+
 fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
     let (consumer, queue) = (ConsumerHandle(1), super::queue());
     let flow = Flow { prefetch: 100, bytes_total: 1 << 20, cancelled: false };
@@ -523,9 +538,15 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
         source_kind: ExchangeKind::Direct,
     };
     let (binding, source_kind) = (announcement.binding.clone(), announcement.source_kind);
+    let leader = bellwether_protocol::ids::BrokerLife {
+        broker: BrokerId(2),
+        incarnation: bellwether_protocol::ids::Incarnation(9),
+    };
     let added = AddedBinding { queue, page: 2, version: 5, binding, source_kind };
     vec![
+        ("RelayReattach", RelayRequest::Reattach(attach.clone(), HISTORY)),
         ("RelayAttach", RelayRequest::Attach(attach)),
+        ("RelayAwaitConsumers", RelayRequest::AwaitConsumers { queue, leader, epoch: Epoch(3) }),
         ("RelayRegulate", RelayRequest::Regulate { consumer, flow }),
         ("RelayCounts", RelayRequest::Counts { queue, touch: false, committed: true }),
         ("RelayPurge", RelayRequest::Purge { queue }),

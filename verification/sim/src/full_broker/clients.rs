@@ -9,7 +9,7 @@ use bellwether_broker::shard::input::{
     AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, Lease, PublishOrigin, QueuePublish,
     ShardInput,
 };
-use bellwether_protocol::client::{Claim, ConsumerAttached, DeliveredRun};
+use bellwether_protocol::client::{Claim, ConsumerAttached, ConsumerHistory, DeliveredRun};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
@@ -21,6 +21,7 @@ use super::process::FullBroker;
 use crate::client_protocol::{ClientId, Publish, Reply, Request, block_of, ids_in, priority_of};
 use crate::ports::{Fact, Output};
 use crate::process::QUEUE;
+use crate::takeover_rule::ConsumerFact;
 
 /// Where the outcomes of a client's publishes go.
 pub(super) struct Origin {
@@ -95,6 +96,7 @@ impl Sink {
 impl ConsumerSink for Sink {
     fn attached(&self, attached: ConsumerAttached) {
         let ConsumerAttached { epoch, held, settled, .. } = attached;
+        self.asked.emit(Output::Fact(Fact::Consumers { epoch, fact: ConsumerFact::Attached }));
         if !held.is_empty() {
             self.asked.emit(Output::Fact(Fact::Claimed { epoch, held: held.clone() }));
         }
@@ -166,6 +168,7 @@ impl FullBroker {
             }
             Request::Detach { consumer } => {
                 self.consumers.remove(&consumer);
+                self.report_left(consumer);
                 ShardInput::Detach { queue: QUEUE, consumer: ConsumerKey(consumer) }
             }
             Request::Settle { consumer, number, epoch, settlement, ranges } => {
@@ -236,6 +239,10 @@ impl FullBroker {
             prefetch,
             prefetch_bytes: 0,
             claim: Some(claim).filter(|claim| !claim.ranges.is_empty()).map(Box::new),
+            history: Some(ConsumerHistory {
+                age_ms: (epoch > Epoch(0)).then_some(0),
+                was_served: false,
+            }),
             priority: priority_of(consumer),
             terms: bellwether_protocol::client::ConsumerTerms::default(),
             sink,
@@ -250,6 +257,7 @@ impl FullBroker {
             if let Some(consumer) = self.consumers.remove(&key) {
                 locked(&consumer.sink.waiting).closed = true;
             }
+            self.report_left(key);
             let consumer = ConsumerKey(key);
             self.mailbox.push_back(ShardInput::Detach { queue: QUEUE, consumer });
         }

@@ -83,6 +83,7 @@ impl FullBroker {
         if let Some(epoch) = serves.filter(|_| serves != self.reported.serves) {
             facts.push(Fact::Serves { epoch, applied });
         }
+        let began = serves.filter(|_| serves != self.reported.serves);
         self.reported.serves = serves;
         if let Some(epoch) = led.or(leads).filter(|_| confirmed) {
             let end = replica.log().high_watermark.min(applied);
@@ -95,6 +96,9 @@ impl FullBroker {
             facts.push(Fact::Stopped { why: why.to_owned() });
         }
         self.reported.stopped = stopped.is_some();
+        if let Some(epoch) = began {
+            self.probe(epoch);
+        }
         facts.into_iter().map(Output::Fact).collect()
     }
 

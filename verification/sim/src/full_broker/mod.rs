@@ -23,6 +23,7 @@ mod facts;
 mod journal;
 mod links;
 mod ports;
+mod probes;
 mod process;
 mod requeue_order;
 mod shadow;

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use bellwether_broker::shard::leader::browse::{BrowseReply, BrowseResult};
-use bellwether_broker::shard::ports::{ClockAndIds, FetchGuard, PeerLinks, SendOutcome};
+use bellwether_broker::shard::ports::{ClockAndIds, FetchGuard, PeerLinks, RelayPort, SendOutcome};
 use bellwether_broker::shard::{BackgroundIo, ReadPurpose};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
@@ -80,6 +80,8 @@ pub(super) struct Inner {
     pub confirmed: bool,
     /// Consumers whose outbox was full.
     pub held_back: Vec<u64>,
+    /// The brokers that a new leader has asked for their consumers.
+    pub awaited: Vec<(BrokerLife, Epoch)>,
 }
 
 impl Requests {
@@ -151,6 +153,15 @@ impl PeerLinks for SimPeers {
         // Dropping the guard does not cancel the fetch, as if the whole snapshot were already in
         // flight.
         FetchGuard::default()
+    }
+}
+
+/// Every simulated consumer is native, so a broker that is asked for relayed ones answers at once.
+pub(super) struct SimRelays(pub Arc<Requests>);
+
+impl RelayPort for SimRelays {
+    fn await_consumers(&self, broker: BrokerLife, _: QueueId, _: BrokerLife, epoch: Epoch) {
+        self.0.lock().awaited.push((broker, epoch));
     }
 }
 

@@ -32,7 +32,7 @@ use super::clients::{Consumer, Origin};
 use super::facts::{DiskMonitor, Reported};
 use super::journal::Store;
 use super::links::Link;
-use super::ports::{Requests, SimBackgroundIo, SimClockAndIds, SimPeers};
+use super::ports::{Requests, SimBackgroundIo, SimClockAndIds, SimPeers, SimRelays};
 use super::snapshots::OutgoingSnapshot;
 use crate::client_protocol::ClientId;
 use crate::disk::{Disk, FreeSpace};
@@ -63,6 +63,7 @@ pub struct FullBroker {
     pub(super) next_ask: u64,
     pub(super) origins: BTreeMap<ClientId, Arc<Origin>>,
     pub(super) consumers: BTreeMap<u64, Consumer>,
+    pub(super) probes: Vec<(Epoch, super::probes::Probe)>,
     pub(super) outgoing: Vec<OutgoingSnapshot>,
     /// The latest state version received. The catalog never goes back to an older one.
     known: Option<Version>,
@@ -105,6 +106,7 @@ impl FullBroker {
             clock_and_ids: clock.clone(),
             peers: Arc::new(SimPeers(Arc::clone(&asked))),
             dead_letters: Arc::new(bellwether_broker::shard::dead_letter_port::NullDeadLetterPort),
+            relays: Arc::new(SimRelays(Arc::clone(&asked))),
             leases: leases.clone(),
             metrics,
             traces: None,
@@ -135,6 +137,7 @@ impl FullBroker {
             next_ask: 0,
             origins: BTreeMap::new(),
             consumers: BTreeMap::new(),
+            probes: Vec::new(),
             outgoing: Vec::new(),
             known: None,
             named: BTreeSet::new(),
@@ -275,6 +278,7 @@ impl FullBroker {
                 self.incarnation = incarnation;
                 self.asked.lock().incarnation = incarnation;
                 self.mailbox.push_back(ShardInput::Incarnation(incarnation));
+                self.brokers_changed();
             }
             Input::Connected(connected) => {
                 self.mailbox.push_back(ShardInput::CoordinatorConnected(connected));
@@ -316,6 +320,11 @@ impl FullBroker {
             let outcome = CasOutcome::NotSent;
             self.answers.push(IoCompletion::Cas { queue: QUEUE, version, state, outcome });
         }
+        for (broker, epoch) in std::mem::take(&mut self.asked.lock().awaited) {
+            let answer =
+                ShardInput::ConsumersAwaited { queue: QUEUE, epoch, broker, answered: true };
+            self.mailbox.push_back(answer);
+        }
         let woken = self.asked.woken.load(Relaxed);
         let waits = woken || !self.mailbox.is_empty() || !self.answers.is_empty();
         if waits && !self.turn_is_asked {
@@ -355,6 +364,7 @@ impl FullBroker {
         asked.out.extend(during);
         drop(asked);
         self.write_to_clients();
+        self.collect_probes();
         self.give_snapshots();
         self.begin_sync();
     }
@@ -402,6 +412,7 @@ impl FullBroker {
         self.mailbox.push_back(ShardInput::Brokers(Arc::new(LiveBrokers {
             brokers,
             keyed_records: false,
+            consumer_records: true,
         })));
     }
 

@@ -364,6 +364,7 @@ impl World {
                     }
                 }
             }
+            Record::Consumers(_) => {}
             Record::CompleteTransfer { reroute } => {
                 for (offset, (_, posted)) in &mut self.dead {
                     match covers(reroute, *offset) {

@@ -47,6 +47,7 @@ impl Scenario {
                 (shared, vec![consumer(41, 200, 0), consumer(42, 50, 500), consumer(43, 5, 2_000)]),
             ],
             exclusive_queues: true,
+            contested_queues: Some(format!("{}-contested", self.prefix)),
         }
     }
 }

@@ -4,7 +4,7 @@ use bellwether_integration_tests::load::{
     ConsumerSpec, Load, ProducerSpec, RedeclareSpec, Workload,
 };
 
-use super::{ASKED, FAILING, LETTERS, ORDERLY, RULED, SLOW_PER_SECOND, Scenario, URGENT};
+use super::{ASKED, FAILING, LETTERS, ORDERLY, RESTING, RULED, SLOW_PER_SECOND, Scenario, URGENT};
 
 /// How long each incarnation of that queue lasts, in milliseconds. No broker is frozen for longer.
 const LASTS_MS: std::ops::RangeInclusive<u64> = 9_000..=20_000;
@@ -51,6 +51,7 @@ impl Scenario {
                     producer: producer("passing"),
                     consumer: ConsumerSpec { seed: self.seed.wrapping_add(27), ..consumer },
                 },
+                Workload::Untouched { queue: RESTING },
             ]);
         }
         workloads
