@@ -94,17 +94,55 @@ impl<'a> ClusterView<'a> {
         ClusterView { brokers, queues }
     }
 
-    /// The next replica reassignment, if any. In priority order: leaving brokers, missing replicas,
-    /// rack spread, even load.
+    /// The next replica reassignment, if any.
     #[must_use]
     pub fn next_replica_change(&self) -> Option<Change> {
-        let loads = self.loads(|state| &state.replicas);
-        self.queues
-            .iter()
-            .find_map(|view| self.replace(view, &loads))
-            .or_else(|| self.queues.iter().find_map(|view| self.add(view, &loads)))
-            .or_else(|| self.next_rack_change(&loads))
-            .or_else(|| self.balance_replicas(&loads))
+        self.next_replica_changes(1, |_| false).pop()
+    }
+
+    /// Up to `max` reassignments of different queues, none of which `is_moving` already. In priority
+    /// order: leaving brokers and missing replicas, least redundant queue first; rack spread; even
+    /// load.
+    #[must_use]
+    pub fn next_replica_changes(
+        &self,
+        max: usize,
+        is_moving: impl Fn(QueueId) -> bool,
+    ) -> Vec<Change> {
+        let mut loads = self.loads(|state| &state.replicas);
+        let mut queues: Vec<_> =
+            self.queues.iter().copied().filter(|view| !is_moving(view.queue)).collect();
+        queues.sort_by_key(
+            |view| if self.needs_repair(view) { view.state.isr.len() } else { usize::MAX },
+        );
+        let mut rest = ClusterView { brokers: self.brokers.clone(), queues };
+        let mut changes = Vec::new();
+        while changes.len() < max
+            && let Some(change) = rest.first_replica_change(&loads)
+            && let Some(at) = rest.queues.iter().position(|view| view.queue == change.queue)
+        {
+            for broker in &rest.queues.remove(at).state.replicas {
+                loads.entry(*broker).and_modify(|load| *load -= 1);
+            }
+            for broker in &change.state.replicas {
+                loads.entry(*broker).and_modify(|load| *load += 1);
+            }
+            changes.push(change);
+        }
+        changes
+    }
+
+    fn needs_repair(&self, view: &QueueView<'_>) -> bool {
+        let leaves = |broker: &BrokerId| self.availability(*broker) == BrokerAvailability::Leaving;
+        view.state.replicas.len() < usize::from(view.wanted)
+            || view.state.replicas.iter().any(leaves)
+    }
+
+    fn first_replica_change(&self, loads: &BTreeMap<BrokerId, u32>) -> Option<Change> {
+        let repair = |view| self.replace(view, loads).or_else(|| self.add(view, loads));
+        (self.queues.iter().find_map(repair))
+            .or_else(|| self.next_rack_change(loads))
+            .or_else(|| self.balance_replicas(loads))
     }
 
     /// Up to `max` changes of preferred leader.
@@ -389,6 +427,19 @@ mod tests {
 
     fn replicas(change: &Change) -> Vec<u32> {
         change.state.replicas.iter().map(|broker| broker.0).collect()
+    }
+
+    #[test]
+    fn parallel_moves_start_with_the_least_redundant_queue_and_share_the_targets() {
+        let leaving = with(3, BrokerAvailability::Leaving);
+        let brokers = [serving(1), serving(2), leaving, serving(4), serving(5)];
+        let mut states = vec![placed_on(&[1, 2, 3]); 8];
+        states[6].isr.truncate(2);
+        let cluster = ClusterView::new(brokers, views(&states));
+        let moves = cluster.next_replica_changes(4, |queue| queue.0.as_u128() == 0);
+        let queues: Vec<_> = moves.iter().map(|change| change.queue.0.as_u128()).collect();
+        assert_eq!(queues, [6, 1, 2, 3]);
+        assert_eq!(moves.iter().filter(|change| replicas(change).contains(&4)).count(), 2);
     }
 
     /// Applies changes until none is left, and returns the number of rounds.

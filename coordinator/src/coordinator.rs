@@ -187,6 +187,8 @@ pub struct SessionInfo {
     pub timeout: Duration,
     /// The requested session timeout.
     pub timeout_requested: Duration,
+    /// The length of the prefix that the ensemble adds to every path.
+    pub chroot_bytes: usize,
 }
 
 /// One session with a coordinator. Dropping the last handle does not end the session;

@@ -185,7 +185,9 @@ impl Driver {
 
     /// Where clients reach the leader of a queue.
     pub async fn leader_address(&self, queue: &str) -> Result<String> {
-        let leader = self.describe(queue).await?.leader.context("the queue has no leader")?;
+        // A describe would wait for the takeover, which in turn waits for the caller to attach.
+        let listed = self.client.queues().await?.into_iter().find(|one| one.name.as_str() == queue);
+        let leader = listed.and_then(|one| one.leader).context("the queue has no leader")?.0;
         let brokers = self.client.cluster_status().await?.brokers;
         let found = brokers.into_iter().find(|broker| broker.address.broker.0 == leader);
         Ok(found.with_context(|| format!("broker {leader} is not live"))?.address.address)

@@ -29,6 +29,10 @@ pub struct Log {
     /// Offset and high watermark of the last checkpoint.
     pub checkpointed: Option<(Offset, Offset)>,
     pub since_checkpoint: SinceCheckpoint,
+    /// Compaction keeps dead records from here on, for a replica that lacks them.
+    pub retain_from: Option<Offset>,
+    /// The dead bytes that compaction has copied for that reason.
+    pub retained_bytes: u64,
     index: Index,
     /// Batches that are appended but not yet known to be durable, in order.
     pending: VecDeque<PendingBatch>,
@@ -108,6 +112,8 @@ impl Log {
             kept_corrupt: false,
             checkpointed: None,
             since_checkpoint: SinceCheckpoint::default(),
+            retain_from: None,
+            retained_bytes: 0,
             index: Index::default(),
             pending: VecDeque::new(),
             usage: BTreeMap::new(),

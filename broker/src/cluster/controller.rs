@@ -33,7 +33,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Replan at this interval, in polls, even without a change notification. ISR changes send none.
 const REPLAN_EVERY_POLLS: u32 = 5;
-/// How long to wait for a new replica to join the ISR before starting other moves.
+/// Maximum concurrent replica moves. They share each sender's `snapshot-bytes-per-second`, so more
+/// of them help only small replicas, whose moves consist of round trips.
+const MOVES_MAX: usize = 16;
+/// How long a move whose new replica does not join the ISR counts toward [`MOVES_MAX`].
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Campaigns for the controller role, and does the controller's work while this broker holds it.
@@ -72,7 +75,9 @@ pub async fn run(
         let changed = changes.has_changed().unwrap_or(false);
         changes.mark_unchanged();
         // Planning iterates over all queues, so skip it unless there may be work.
-        if state.poll_move_finished(&catalog) || changed || polls.is_multiple_of(REPLAN_EVERY_POLLS)
+        if state.poll_moves_finished(&catalog)
+            || changed
+            || polls.is_multiple_of(REPLAN_EVERY_POLLS)
         {
             let replace_after = config.borrow().timing.replace_after;
             state.reconcile(&catalog, &incarnation, replace_after).await;
@@ -91,14 +96,30 @@ async fn campaign(incarnation: &IncarnationSession) {
     }
 }
 
+/// Whether a move that has run for `took` has finished or timed out, which is logged.
+fn is_move_over(catalog: &Catalog, queue: QueueId, took: Duration) -> bool {
+    match catalog.is_fully_replicated(queue) {
+        Some(false) if took < MOVE_TIMEOUT => return false,
+        Some(false) => {
+            let command = catalog.queue_command("describe", queue);
+            warn!(queue = catalog.name_of(queue), queue.id = %queue, took_s = took.as_secs(), "a new replica is still not in sync; continuing with other moves. `{command}` shows the missing replica");
+        }
+        Some(true) => {
+            info!(queue = catalog.name_of(queue), queue.id = %queue, took_ms = took.as_millis() as u64, "replica move finished")
+        }
+        None => {}
+    }
+    true
+}
+
 /// The controller's state between polls.
 #[derive(Default)]
 struct Controller {
     /// When each offline broker was first seen missing. A new controller starts these timers from
     /// zero.
     absent_since: HashMap<BrokerId, Instant>,
-    /// The replica move in progress and its start time. Moves run one at a time.
-    replica_move: Option<(QueueId, Instant)>,
+    /// The replica moves in progress, and when each started.
+    moves: HashMap<QueueId, Instant>,
     /// Replaced stores that tombstones still list.
     replaced: ReplacedStores,
     metrics: Arc<Metrics>,
@@ -114,7 +135,7 @@ impl Controller {
 
     /// The delay until the next poll.
     fn poll_interval(&self) -> Duration {
-        if self.replica_move.is_some() { MOVE_POLL_INTERVAL } else { POLL_INTERVAL }
+        if self.moves.is_empty() { POLL_INTERVAL } else { MOVE_POLL_INTERVAL }
     }
 
     async fn reconcile(
@@ -133,7 +154,8 @@ impl Controller {
             let gone_for = since.map(|since| now.saturating_duration_since(*since));
             may_replace && gone_for.zip(replace_after).is_some_and(|(gone, after)| gone >= after)
         };
-        let plan = catalog.balance(given_up, self.replica_move.is_none());
+        let is_moving = |queue| self.moves.contains_key(&queue);
+        let plan = catalog.balance(given_up, MOVES_MAX - self.moves.len(), is_moving);
         self.metrics.controller_planning.observe(now.elapsed());
         // Concurrent changes share coordinator writes.
         let writes = plan.into_iter().map(|Change { queue, version, state, why }| async move {
@@ -156,24 +178,12 @@ impl Controller {
         }
     }
 
-    /// Whether the current replica move has just finished or timed out.
-    fn poll_move_finished(&mut self, catalog: &Catalog) -> bool {
-        let Some((queue, since)) = self.replica_move else { return false };
-        let (name, took) = (catalog.name_of(queue), since.elapsed());
-        match catalog.is_fully_replicated(queue) {
-            Some(false) if took < MOVE_TIMEOUT => return false,
-            Some(false) => {
-                let command = catalog.queue_command("describe", queue);
-                warn!(queue = name, queue.id = %queue, took_s = took.as_secs(), "a new replica is still not in sync; continuing with other moves. `{command}` shows the missing replica");
-            }
-            Some(true) => {
-                info!(queue = name, queue.id = %queue, took_ms = took.as_millis() as u64, "replica move finished")
-            }
-            None => {}
-        }
-        self.replica_move = None;
-        self.metrics.controller_copying.set(0);
-        true
+    /// Whether any replica move has just finished or timed out.
+    fn poll_moves_finished(&mut self, catalog: &Catalog) -> bool {
+        let before = self.moves.len();
+        self.moves.retain(|queue, since| !is_move_over(catalog, *queue, since.elapsed()));
+        self.metrics.controller_copying.set(self.moves.len() as u64);
+        self.moves.len() < before
     }
 
     fn record_change(
@@ -197,11 +207,11 @@ impl Controller {
             | ChangeReason::BalanceReplicas { from, to }
             | ChangeReason::SpreadRacks { from, to } => {
                 info!(queue = name, queue.id = %queue, from = from.0, to = to.0, "moving a replica");
-                self.replica_move = Some((queue, now));
+                self.moves.insert(queue, now);
             }
             ChangeReason::AddReplica { to } => {
                 info!(queue = name, queue.id = %queue, to = to.0, "adding a missing replica");
-                self.replica_move = Some((queue, now));
+                self.moves.insert(queue, now);
             }
             ChangeReason::MoveLeader { from, to } => {
                 debug!(queue.id = %queue, from = from.0, to = to.0, "changed a queue's preferred leader");
@@ -224,7 +234,7 @@ impl Controller {
         };
         counter.increment();
         if copies {
-            metrics.controller_copying.set(1);
+            metrics.controller_copying.add(1);
         }
     }
 }

@@ -99,16 +99,19 @@ impl Catalog {
     }
 
     /// Plans the next changes, at most one per queue. `given_up` selects the brokers that have been
-    /// offline for too long. A replica move is planned only if `copies` is true.
+    /// offline for too long. It plans up to `moves` replica moves, of queues that are not moving.
     #[must_use]
-    pub fn balance(&self, given_up: impl Fn(BrokerId) -> bool, copies: bool) -> Vec<Change> {
+    pub fn balance(
+        &self,
+        given_up: impl Fn(BrokerId) -> bool,
+        moves: usize,
+        is_moving: impl Fn(QueueId) -> bool,
+    ) -> Vec<Change> {
         let tree = self.shared.tree();
         let views = queue_views(&tree);
         let picture = ClusterView::new(broker_views(&tree, given_up), views);
         let mut changes = picture.min_isr_to_raise();
-        if copies {
-            changes.extend(picture.next_replica_change());
-        }
+        changes.extend(picture.next_replica_changes(moves, is_moving));
         changes.extend(picture.next_leader_changes(LEADERS_MAX));
         let mut changed = HashSet::new();
         changes.retain(|change| changed.insert(change.queue));

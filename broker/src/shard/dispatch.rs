@@ -178,8 +178,8 @@ impl Shard {
             }
             ShardInput::Peer(update) => self.handle_peer_event(update),
             ShardInput::SnapshotRequested { queue, epoch, reply } => {
-                let head = match self.queues.get(&queue) {
-                    Some(queue) => queue.snapshot_head(&self.context, epoch),
+                let head = match self.queues.get_mut(&queue) {
+                    Some(queue) => queue.snapshot_head(&mut self.context, epoch),
                     None => Err(no_replica_error()),
                 };
                 send_reply(reply, head);

@@ -14,6 +14,7 @@ pub(super) struct LogBursts {
     pub lost_leadership: BurstLogLimiter,
     pub isr_changed: BurstLogLimiter,
     pub truncated: BurstLogLimiter,
+    pub missed_takeover: BurstLogLimiter,
 }
 
 /// Logs at `info` for the first events of a burst and at `debug` for the rest.
@@ -39,6 +40,9 @@ impl LogBursts {
         }
         if let Some(changes) = self.isr_changed.suppressed(now) {
             info!(changes, "more in-sync sets changed (log lines suppressed)");
+        }
+        if let Some(queues) = self.missed_takeover.suppressed(now) {
+            info!(queues, "more takeovers ended without some consumers (log lines suppressed)");
         }
         if let Some(queues) = self.truncated.suppressed(now) {
             info!(queues, "truncated more logs to match their leaders (log lines suppressed)");

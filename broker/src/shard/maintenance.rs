@@ -154,6 +154,9 @@ impl Shard {
 
     fn compact(&mut self, evacuation: CompactionRequest) {
         let live = self.live_ranges(&evacuation.queues);
+        for queue in live.iter().filter_map(|live| self.queues.get(&live.queue)) {
+            self.context.logs.retain_from(queue.id, queue.tail_needed_from(&self.context));
+        }
         self.context.logs.compact(evacuation, &live);
         self.update_log_starts(&live);
     }

@@ -49,9 +49,9 @@ pub async fn show(client: &Client, json: bool) -> Result<(), Failure> {
     let text = summarize_moves(&moves);
     print_line(&match more {
         true => {
-            format!("\n{text} and more; the controller moves replicas automatically, one at a time")
+            format!("\n{text} and more; the controller moves replicas automatically")
         }
-        false => format!("\n{text}; the controller moves replicas automatically, one at a time"),
+        false => format!("\n{text}; the controller moves replicas automatically"),
     })
 }
 

@@ -41,7 +41,8 @@ impl Dialer for LocalDialer {
         })?;
         *session = Some((connection.session, connection.secret));
         let (id, timeout) = (connection.session.0, connection.timeout);
-        let info = SessionInfo { id, timeout, timeout_requested: self.requested_timeout };
+        let info =
+            SessionInfo { id, timeout, timeout_requested: self.requested_timeout, chroot_bytes: 0 };
         Ok(Attached { link: Arc::new(LocalLink { connection }), info, changes })
     }
 

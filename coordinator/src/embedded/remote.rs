@@ -62,7 +62,12 @@ impl RemoteDialer {
             Response::Welcome { session: id, secret, timeout_ms } => {
                 *lock(&self.session) = Some((id, secret));
                 let timeout = Duration::from_millis(timeout_ms);
-                let info = SessionInfo { id, timeout, timeout_requested: self.requested_timeout };
+                let info = SessionInfo {
+                    id,
+                    timeout,
+                    timeout_requested: self.requested_timeout,
+                    chroot_bytes: 0,
+                };
                 let (link, changes) = RemoteLink::start(requests, answers, timeout);
                 Ok(Attached { link, info, changes })
             }

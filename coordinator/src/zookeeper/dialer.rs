@@ -254,6 +254,7 @@ impl Dialer for ZooKeeperDialer {
                         id,
                         timeout,
                         timeout_requested: self.config.session_timeout(),
+                        chroot_bytes: client.path().trim_end_matches('/').len(),
                     };
                     let (link, changes) = ZooKeeperLink::new(worker, client, self.acls());
                     return Ok(Attached { link: Arc::new(link), info, changes });

@@ -38,7 +38,7 @@ const PULLED_MAX: u32 = 65_535;
 /// The time between two settles, in milliseconds. It is long enough for a faulty leader to deliver
 /// the held messages to another consumer.
 const HOLDS_MS: std::ops::RangeInclusive<u64> = 10..=200;
-/// The retry delay after a failed attach. A new leader waits only 100 ms for claims.
+/// The retry delay after a failed attach. A new leader waits at most 2 s for claims.
 const RETRY_DELAY: Duration = Duration::from_millis(30);
 
 pub(super) async fn run(

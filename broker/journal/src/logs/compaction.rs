@@ -8,20 +8,32 @@ use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use super::Logs;
 use crate::format::{SegmentSeq, Stamp};
 use crate::index::IndexEntry;
-use crate::log::{Log, parts};
+use crate::log::{Log, overlap, parts};
 use crate::segment::Segment;
 use crate::shared::{Copied, CopyItem, Keep, Work};
-use crate::{CompactionRequest, JournalEvent, LiveMessages, LogCondition, QueueExtent};
+use crate::{CompactionRequest, DiskLevel, JournalEvent, LiveMessages, LogCondition, QueueExtent};
 
-/// A log that is about to lose records to compaction. Its start offset will advance to at least
-/// `start`.
+/// A log whose dead records compaction is about to drop or copy. Its start offset will advance to at
+/// least `start`.
 pub struct PendingTrim {
     queue: QueueId,
     root: Stamp,
     start: Offset,
+    /// Settled messages that are copied for a lagging replica, and must not count as live.
+    settled: Vec<OffsetRange>,
 }
 
 impl Logs {
+    /// Asks compaction to keep the log contiguous from `from` on, so that a lagging replica needs no
+    /// snapshot. It copies at most as many dead bytes for that as the log has live ones, which is
+    /// what a snapshot would cost, and none while disk space is low. `None` renews that allowance.
+    pub fn retain_from(&mut self, queue: QueueId, from: Option<Offset>) {
+        if let Some(log) = self.logs.get_mut(&queue) {
+            log.retain_from = from;
+            log.retained_bytes = from.map_or(0, |_| log.retained_bytes);
+        }
+    }
+
     /// Builds the compaction request for the shard. If the shard has nothing in the segment,
     /// answers the compactor at once and returns `None`.
     pub(super) fn compaction_request(&mut self, segment: Arc<Segment>) -> Option<JournalEvent> {
@@ -40,10 +52,12 @@ impl Logs {
         let segment = request.segment.seq;
         let mut items = Vec::new();
         let mut leaving = Vec::new();
-        for (queue, log) in &self.logs {
+        let has_space = self.disk_level() == DiskLevel::Ok;
+        for (queue, log) in &mut self.logs {
             let live = live.iter().find(|live| live.queue == *queue);
             let unsettled = live.map(|live| live.unsettled.as_slice());
-            leaving.extend(plan(*queue, log, segment, unsettled, &mut items));
+            let from = unsettled.filter(|_| has_space).and_then(|live| retain(log, segment, live));
+            leaving.extend(plan(*queue, log, segment, unsettled, from, &mut items));
         }
         for (queue, staging) in &self.staging {
             let all = staging.log.in_segment(segment).into_iter();
@@ -72,13 +86,14 @@ impl Logs {
         for copy in copies {
             self.apply_copy(copy, targets);
         }
-        for PendingTrim { queue, root, start } in
+        for PendingTrim { queue, root, start, settled } in
             self.pending_trims.remove(&segment).unwrap_or_default()
         {
             if let Some(log) = self.logs.get_mut(&queue)
                 && log.lineage.root() == root
             {
                 log.start = log.start.max(start);
+                settled.into_iter().for_each(|run| log.mark_settled(run));
             }
         }
         self.shared.send(Work::Released { segment });
@@ -113,21 +128,56 @@ pub(super) fn extent_of(queue: QueueId, there: &[IndexEntry]) -> Option<QueueExt
     Some(QueueExtent { queue, offsets })
 }
 
+/// The offset from which the log's dead records in `segment` are kept, if its allowance covers them.
+fn retain(log: &mut Log, segment: SegmentSeq, unsettled: &[OffsetRange]) -> Option<Offset> {
+    let from = log.retain_from.filter(|from| *from >= log.start)?;
+    let at = log.checkpointed.map_or(Offset(0), |(at, _)| at);
+    let dead_bytes = |located: &IndexEntry| {
+        let (length, count) = (located.location.length, located.location.count);
+        u64::from(length) * (u64::from(count) - overlap(located, unsettled)) / u64::from(count)
+    };
+    let needed =
+        log.in_segment(segment).into_iter().filter(|one| one.end() > from && one.end() <= at);
+    let bytes = log.retained_bytes + needed.map(|located| dead_bytes(&located)).sum::<u64>();
+    (bytes <= log.live_bytes()).then(|| {
+        log.retained_bytes = bytes;
+        from
+    })
+}
+
+/// The runs of a batch that are not in the ascending `unsettled` ranges.
+fn settled_runs(located: &IndexEntry, unsettled: &[OffsetRange]) -> Vec<OffsetRange> {
+    let end = OffsetRange::new(located.end(), located.end());
+    let mut from = located.base;
+    let gap =
+        |live: OffsetRange| OffsetRange::new(std::mem::replace(&mut from, live.end), live.first);
+    parts(located, unsettled).chain([end]).map(gap).filter(|gap| gap.count() > 0).collect()
+}
+
 /// Adds to `items` the batches of a log that must be copied out of a segment.
 fn plan(
     queue: QueueId,
     log: &Log,
     segment: SegmentSeq,
     unsettled: Option<&[OffsetRange]>,
+    retain_from: Option<Offset>,
     items: &mut Vec<CopyItem>,
 ) -> Option<PendingTrim> {
     let at = log.checkpointed.map_or(Offset(0), |(at, _)| at);
     let trusted = log.condition == LogCondition::Ok;
-    let mut start = None;
+    let (mut start, mut settled) = (None, Vec::new());
     for located in log.in_segment(segment) {
         // Replay needs everything from the checkpoint on, and an operator may need all of a corrupt
         // log.
         if located.end() > at || !trusted {
+            items.push(item(queue, log, located, Keep::Whole));
+            continue;
+        }
+        if retain_from.is_some_and(|from| located.end() > from) {
+            start = start.max(Some(log.start));
+            if located.location.has_messages {
+                settled.extend(settled_runs(&located, unsettled.unwrap_or_default()));
+            }
             items.push(item(queue, log, located, Keep::Whole));
             continue;
         }
@@ -138,7 +188,7 @@ fn plan(
             );
         }
     }
-    start.map(|start| PendingTrim { queue, root: log.lineage.root(), start })
+    start.map(|start| PendingTrim { queue, root: log.lineage.root(), start, settled })
 }
 
 /// The parts to keep of a batch of messages that is below the checkpoint.

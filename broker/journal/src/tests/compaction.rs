@@ -275,3 +275,43 @@ fn a_full_disk_refuses_publishes_while_settles_free_it() {
         }
     }
 }
+
+/// A backlog of `live` messages, then `dead` settled ones from the returned offset on, while another
+/// queue's traffic compacts every segment.
+fn compact_beside_a_lagging_replica(live: u64, dead: u64) -> (Fixture, QueueId, u64) {
+    let mut fixture = Fixture::on(CrashDisk::default(), tight());
+    let (quiet, busy, body) = (queue(1), queue(2), "x".repeat(900));
+    fixture.logs.create(quiet);
+    fixture.logs.create(busy);
+    (0..live).for_each(|_| _ = fixture.publish(quiet, 1, &body));
+    fixture.logs.retain_from(quiet, Some(Offset(live)));
+    for _ in 0..dead {
+        let base = fixture.publish(quiet, 1, &body);
+        fixture.logs.append(settle(quiet, 1, base + 1, &[range(base, base + 1)]));
+        fixture.wait_durable(quiet);
+        fixture.logs.mark_settled(quiet, range(base, base + 1));
+        churn(&mut fixture, busy, &[(quiet, vec![range(0, live)])], 200 / dead);
+    }
+    churn(&mut fixture, busy, &[(quiet, vec![range(0, live)])], 1_000);
+    assert!(fixture.logs.start(busy) > Offset(1_000), "the first segments are compacted");
+    (fixture, quiet, live)
+}
+
+/// G10: a replica that missed a few records fetches those, and not the whole backlog.
+#[test]
+fn records_that_a_replica_lacks_survive_compaction() {
+    let (fixture, quiet, from) = compact_beside_a_lagging_replica(100, 2);
+    assert_eq!(fixture.read(quiet, from).len(), 4);
+    let backlog = fixture.read(quiet, from)[0].bytes().len() as u64 * 100;
+    assert_eq!(fixture.logs.live_bytes(quiet), backlog, "the retained messages are not live");
+    let fixture = fixture.restart();
+    assert_eq!(fixture.bodies(quiet, range(0, from)).len(), 100);
+    assert_eq!(fixture.logs.end(quiet), Offset(from + 4));
+}
+
+#[test]
+fn records_that_cost_more_than_a_snapshot_are_not_retained() {
+    let (fixture, quiet, from) = compact_beside_a_lagging_replica(2, 50);
+    assert!(matches!(fixture.logs.read(quiet, Offset(from), 4096), ReadResult::Gone));
+    assert_eq!(fixture.bodies(quiet, range(0, from)).len(), 2);
+}

@@ -102,7 +102,7 @@ pub(crate) struct Tree {
     newest: HashMap<BrokerId, BrokerLife>,
     loads: HashMap<BrokerId, Load>,
     /// The total [`path_cost`] of each broker's ephemeral queues.
-    ephemeral_bytes: HashMap<BrokerId, usize>,
+    ephemeral_bytes: HashMap<BrokerId, ephemeral::PathCost>,
     /// Brokers that an operator is draining.
     pub drained: BTreeMap<BrokerId, Drain>,
     /// The drained brokers that are being removed permanently.

@@ -42,16 +42,20 @@ impl Catalog {
         &self,
         definition: &QueueDefinition,
     ) -> Result<PathReservation, ErrorBody> {
-        let (in_flight, bytes) = (&self.shared.ephemeral_bytes_in_flight, path_cost(definition));
+        let chroot_bytes = self.chroot_bytes();
+        let in_flight = &self.shared.ephemeral_bytes_in_flight;
+        let bytes = path_cost(definition).bytes(chroot_bytes);
         let reserved = in_flight.fetch_add(bytes, Ordering::AcqRel) + bytes;
         let reservation = PathReservation { in_flight: Arc::clone(in_flight), bytes };
-        if self.shared.tree().ephemeral_path_bytes(self.me()) + reserved <= PATH_BYTES_MAX {
+        if self.shared.tree().ephemeral_path_bytes(self.me(), chroot_bytes) + reserved
+            <= PATH_BYTES_MAX
+        {
             return Ok(reservation);
         }
         self.shared.refused_by_quota.increment();
         let text = format!(
-            "broker {} has as many exclusive queues as one ZooKeeper session can hold (about 5,000, \
-             fewer with long names); delete some, or connect to another broker",
+            "broker {} has as many exclusive queues as one ZooKeeper session can hold (about 9,000, \
+             fewer with long names or a long chroot); delete some, or connect to another broker",
             self.me()
         );
         Err(ErrorBody::not_done(ErrorCode::LimitReached, text))
@@ -60,7 +64,13 @@ impl Catalog {
     /// Whether an ephemeral queue of this broker may get another page of bindings. The few that are
     /// added at once fit in the margin of the budget.
     pub(super) fn has_spare_paths(&self, tree: &Tree) -> bool {
-        tree.ephemeral_path_bytes(self.me()) < PATH_BYTES_MAX
+        tree.ephemeral_path_bytes(self.me(), self.chroot_bytes()) < PATH_BYTES_MAX
+    }
+
+    /// Without a session no document can be created, so the value does not matter then.
+    fn chroot_bytes(&self) -> usize {
+        let incarnation = self.shared.incarnations.borrow();
+        incarnation.as_ref().map_or(0, |current| current.coordinator.session().chroot_bytes)
     }
 
     /// Creates the buckets of these documents together with all other buckets of their directories.

@@ -250,7 +250,7 @@ async fn deleted_exchange_leaves_no_binding_in_any_page_even_with_a_racing_bind(
 async fn pages_of_an_ephemeral_queue_are_ephemeral_and_deleted_with_it() {
     let world = broker().await;
     let name = crate::names::ephemeral::name(crate::names::ephemeral::id(world.me.broker, 1));
-    let path_bytes = || world.catalog.shared.tree().ephemeral_path_bytes(world.me.broker);
+    let path_bytes = || world.catalog.shared.tree().ephemeral_path_bytes(world.me.broker, 60);
     let id = exclusive(&world, &name).await;
     assert!(world.catalog.flush_deferred(tokio::time::Instant::now() + TEST_TIMEOUT).await);
     let unbound = path_bytes();

@@ -154,7 +154,7 @@ async fn cycles_leave_nothing_behind() {
     world.catalog.try_catch_up(TEST_TIMEOUT).await;
     let tree = world.catalog.shared.tree();
     assert!(tree.queues.is_empty() && tree.names.is_empty());
-    assert_eq!((tree.bindings_count(), tree.ephemeral_path_bytes(world.me.broker)), (0, 0));
+    assert_eq!((tree.bindings_count(), tree.ephemeral_path_bytes(world.me.broker, 60)), (0, 0));
 }
 
 #[tokio::test]

@@ -115,7 +115,7 @@ async fn cycles_leave_nothing_in_the_coordinator_or_the_cache() {
     world.catalog.try_catch_up(TEST_TIMEOUT).await;
     let tree = world.catalog.shared.tree();
     assert!(tree.queues.is_empty() && tree.names.is_empty() && tree.tombstones.is_empty());
-    assert_eq!((tree.bindings_count(), tree.ephemeral_path_bytes(world.me.broker)), (0, 0));
+    assert_eq!((tree.bindings_count(), tree.ephemeral_path_bytes(world.me.broker, 60)), (0, 0));
 }
 
 #[tokio::test]
@@ -123,7 +123,7 @@ async fn balancer_drain_health_and_backups_skip_it() {
     let world = three_brokers().await;
     let id = exclusive(&world, "mine").await;
     world.catalog.shared.tree_mut().drained.insert(world.me.broker, Drain::Copies);
-    assert!(world.catalog.balance(|_| false, true).is_empty());
+    assert!(world.catalog.balance(|_| false, 1, |_| false).is_empty());
     assert!(world.catalog.definitions(&host(), None, 10, |_| true).is_empty());
     let status = world.catalog.status();
     assert!(status.brokers.iter().all(|broker| broker.copies + broker.leads == 0));

@@ -36,14 +36,19 @@ pub(crate) struct IncomingSnapshot {
 impl LocalQueue {
     /// Builds the head of a snapshot: the state at the applied offset, which is committed.
     pub(crate) fn snapshot_head(
-        &self,
-        ctx: &ShardContext,
+        &mut self,
+        ctx: &mut ShardContext,
         epoch: Epoch,
     ) -> Result<SnapshotHead, ErrorBody> {
         if self.replica.leader_epoch() != Some(epoch) {
             return Err(self.not_leader(ctx));
         }
         let at = self.machine.applied();
+        if let Some(leader) = &mut self.leader {
+            // The tail of this snapshot gets a full allowance of its own.
+            leader.snapshot_at = Some(at);
+            ctx.logs.retain_from(self.id, None);
+        }
         let epochs =
             self.replica.log().epochs.starts().iter().copied().filter(|(_, start)| *start < at);
         Ok(SnapshotHead {

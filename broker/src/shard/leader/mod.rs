@@ -96,6 +96,8 @@ pub(crate) struct Leader {
     /// For each follower that started from an empty log, the log end at that time. At most one
     /// entry per broker with a replica.
     pub rebuild_until: BTreeMap<BrokerId, Offset>,
+    /// The offset of the latest snapshot that was served. Its receiver needs the log from there on.
+    pub snapshot_at: Option<Offset>,
     /// Followers must be sent the new high watermark.
     pub high_watermark_moved: bool,
     /// The queue is being deleted: nothing is accepted, confirmed or delivered.
@@ -184,6 +186,7 @@ impl Leader {
             settles_end: Offset(0),
             streams: BTreeMap::new(),
             rebuild_until: BTreeMap::new(),
+            snapshot_at: None,
             high_watermark_moved: false,
             deleting: false,
             held_delete: None,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bellwether_journal::ReadResult;
 use bellwether_log::Batch;
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Offset};
 use bellwether_protocol::peer::{AppendRun, PeerFrame};
 use bellwether_replication::Event;
 
@@ -54,6 +54,24 @@ impl LocalQueue {
         };
         leader.streams.insert(to, stream);
         ctx.touch(self.id);
+    }
+
+    /// The lowest offset that a lagging replica still needs from this leader's log.
+    pub(crate) fn tail_needed_from(&self, ctx: &ShardContext) -> Option<Offset> {
+        let (leader, (state, _)) = self.leader.as_ref().zip(self.replica.state())?;
+        let (start, end) = (ctx.logs.start(self.id), self.replica.log().end);
+        let needed_by = |broker: &BrokerId| {
+            let lag = self.replica.lags(ctx.now).filter(|lag| lag.broker == *broker).last();
+            let durable = lag.and_then(|lag| lag.records).map(|behind| Offset(end.0 - behind));
+            let snapshot_at = leader.snapshot_at.filter(|at| *at >= start);
+            match durable {
+                Some(durable) if durable >= start => Some(durable),
+                Some(_) => snapshot_at,
+                None => snapshot_at.or(Some(start)),
+            }
+        };
+        let others = state.replicas.iter().filter(|one| **one != ctx.environment.member.broker);
+        others.filter_map(needed_by).min().filter(|from| *from < self.machine.applied())
     }
 
     pub(crate) fn end_stream(&mut self, to: BrokerLife) {

@@ -17,6 +17,7 @@ use super::Leader;
 use super::relayed::Relayed;
 use crate::shard::context::ShardContext;
 use crate::shard::input::{AttachConsumer, ConsumerKey};
+use crate::shard::log_bursts::log_in_burst;
 use crate::shard::queue::LocalQueue;
 
 /// How long native consumers have to return. A consumer that died with the leader pauses the queue's
@@ -175,6 +176,9 @@ impl LocalQueue {
         });
         if now < leader.deliver_from || !takeover.is_over(now) {
             return;
+        }
+        if takeover.lost_relay || takeover.natives > Some(0) {
+            log_in_burst!(ctx.log_bursts.missed_takeover, now, queue = %self.definition.name, native = takeover.natives, lost_broker = takeover.lost_relay, "the takeover ends without some of the previous leader's consumers");
         }
         // An auto-delete cannot be undone, so it waits longer for consumers that were given up.
         leader.usage.restart(now);

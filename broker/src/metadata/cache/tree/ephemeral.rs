@@ -13,8 +13,35 @@ use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, QueueId};
 use super::{Changes, QueueEntry, Tree, without_destination};
 use crate::names::ephemeral;
 
-/// Bytes that ZooKeeper records in addition to a path: its length, and a chroot of up to 60 bytes.
-const PATH_OVERHEAD: usize = 64;
+/// Bytes that ZooKeeper records in addition to a path and its chroot: their length.
+const PATH_OVERHEAD: usize = 4;
+
+/// What ephemeral documents add to the transaction that ends their owner's session.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PathCost {
+    paths: usize,
+    bytes: usize,
+}
+
+impl PathCost {
+    /// The cost under a chroot of `chroot_bytes`, which lengthens every path.
+    pub fn bytes(self, chroot_bytes: usize) -> usize {
+        self.bytes + self.paths * (PATH_OVERHEAD + chroot_bytes)
+    }
+
+    fn of(paths: &[Path]) -> PathCost {
+        PathCost { paths: paths.len(), bytes: paths.iter().map(|path| path.0.len()).sum() }
+    }
+
+    fn add(&mut self, other: PathCost) {
+        (self.paths, self.bytes) = (self.paths + other.paths, self.bytes + other.bytes);
+    }
+
+    fn subtract(&mut self, other: PathCost) {
+        self.paths = self.paths.saturating_sub(other.paths);
+        self.bytes = self.bytes.saturating_sub(other.bytes);
+    }
+}
 
 /// The paths of an ephemeral queue's definition, bindings and name, in this order.
 pub(crate) fn document_paths(definition: &QueueDefinition) -> [Path; 3] {
@@ -43,9 +70,9 @@ pub(crate) fn only_binding(binding: &Binding) -> BindingsRecord {
     BindingsRecord { bindings: vec![without_destination(binding)], ..BindingsRecord::default() }
 }
 
-/// The bytes that an ephemeral queue adds to the transaction that ends its owner's session.
-pub(crate) fn path_cost(definition: &QueueDefinition) -> usize {
-    document_paths(definition).iter().map(|path| path.0.len() + PATH_OVERHEAD).sum()
+/// The cost of an ephemeral queue's documents.
+pub(crate) fn path_cost(definition: &QueueDefinition) -> PathCost {
+    PathCost::of(&document_paths(definition))
 }
 
 /// The document whose absence shows that a queue may be gone.
@@ -55,8 +82,8 @@ pub(crate) fn existence_path(id: QueueId) -> Path {
 
 impl Tree {
     /// The total [`path_cost`] of a broker's ephemeral queues.
-    pub fn ephemeral_path_bytes(&self, broker: BrokerId) -> usize {
-        self.ephemeral_bytes.get(&broker).copied().unwrap_or(0)
+    pub fn ephemeral_path_bytes(&self, broker: BrokerId, chroot_bytes: usize) -> usize {
+        self.ephemeral_bytes.get(&broker).map_or(0, |cost| cost.bytes(chroot_bytes))
     }
 
     /// Releases the path bytes of a deleted queue. They were counted when it got its state.
@@ -64,7 +91,7 @@ impl Tree {
         if let (Some(definition), Some(_)) = (&entry.as_declared, &entry.state)
             && let Some(bytes) = self.ephemeral_bytes.get_mut(&ephemeral::broker(definition.queue))
         {
-            *bytes = bytes.saturating_sub(path_cost(definition));
+            bytes.subtract(path_cost(definition));
         }
     }
 
@@ -72,9 +99,9 @@ impl Tree {
     /// queue's [`path_cost`].
     pub(super) fn count_page_path(&mut self, id: QueueId, page: u8, (was, is): (bool, bool)) {
         if ephemeral::is(id) && page > 0 && was != is {
-            let cost = paths::bindings_page(id, page).0.len() + PATH_OVERHEAD;
+            let cost = PathCost::of(&[paths::bindings_page(id, page)]);
             let bytes = self.ephemeral_bytes.entry(ephemeral::broker(id)).or_default();
-            *bytes = if is { *bytes + cost } else { bytes.saturating_sub(cost) };
+            if is { bytes.add(cost) } else { bytes.subtract(cost) }
         }
     }
 
@@ -88,7 +115,7 @@ impl Tree {
             return;
         };
         let broker = record.incarnation.broker;
-        *self.ephemeral_bytes.entry(broker).or_default() += path_cost(definition);
+        self.ephemeral_bytes.entry(broker).or_default().add(path_cost(definition));
         let state = QueueState {
             epoch: Epoch(1),
             leader: Some(record.incarnation),
