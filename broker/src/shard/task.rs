@@ -105,7 +105,8 @@ async fn batch_inputs_after_settles(
 mod tests {
     use super::*;
 
-    /// How many inputs a turn has that began with `first` while a connection was about to hand in so many, and how many are left for the next.
+    /// Starts a turn with `first` while a connection is about to submit `coming` inputs. Returns
+    /// the number of inputs in the turn and the number left in the mailbox.
     async fn turn_of(first: ShardInput, coming: usize) -> (usize, usize) {
         let (sender, mut mailbox) = mpsc::channel(coming);
         let connection = tokio::spawn(async move {
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_settle_shares_its_turn_with_what_is_right_behind_it_as_far_as_there_is_room() {
+    async fn settle_shares_its_turn_with_following_inputs_up_to_the_limit() {
         let settle = || ShardInput::Settle(Vec::new());
         assert_eq!(turn_of(settle(), 1).await, (2, 0));
         assert_eq!(turn_of(settle(), TURN_INPUTS_MAX).await, (TURN_INPUTS_MAX, 1));
@@ -135,7 +136,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_message_lets_nobody_go_first() {
+    async fn publish_does_not_wait_for_more_inputs() {
         assert_eq!(turn_of(ShardInput::Publish(Vec::new()), 1).await, (1, 1));
     }
 }

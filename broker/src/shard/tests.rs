@@ -1,4 +1,5 @@
-//! A shard by itself, with a journal on a real disk: what its queues are told, and what it answers for those that it does not have.
+//! Tests of one shard with a journal on a real disk: which events reach its queues, and how it
+//! answers for queues that it does not host.
 
 mod babble;
 mod cleaning;
@@ -65,7 +66,7 @@ use crate::shard::pacer::Pacer;
 use crate::telemetry::health::Health;
 use crate::telemetry::metrics::Metrics;
 
-/// Nothing here takes that long; a test that waits longer has failed.
+/// The timeout for every wait. A test that reaches it has failed.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn life(broker: u32) -> BrokerLife {
@@ -78,11 +79,11 @@ fn member(broker: u32) -> Member {
 
 const QUEUE: QueueId = QueueId(Uuid::from_u128(7));
 
-/// Peers that are told things and never say any.
+/// Peer links that record the frames sent and never reply.
 #[derive(Default)]
 struct Told(
     Mutex<Vec<PeerFrame>>,
-    /// Whether the outboxes of followers take nothing more of a log.
+    /// Whether the followers' outboxes are full and reject `Append` frames.
     AtomicBool,
 );
 
@@ -126,10 +127,10 @@ impl RelayPort for AskedRelays {
     }
 }
 
-/// A coordinator that hears everything and answers nothing.
+/// A coordinator that accepts every request and never replies.
 #[derive(Default)]
 struct Silent {
-    /// Queues that are to go because nobody uses them.
+    /// The queues that the shard asked to delete as unused.
     unused: Mutex<Vec<QueueId>>,
 }
 
@@ -146,7 +147,7 @@ impl QueueStateStore for Silent {
     fn reread(&self, _queues: Vec<QueueId>) {}
 }
 
-/// The machine's clock, set ahead by so many milliseconds.
+/// The system clock, with the wall time advanced by the stored number of milliseconds.
 #[derive(Default)]
 struct SetAhead(AtomicU64);
 
@@ -171,7 +172,7 @@ struct World {
     mail: Arc<dying::Kept>,
     relays: Arc<AskedRelays>,
     single_active_consumer: bool,
-    /// Of the queues that are read.
+    /// This field and those down to `amqp` go into the queue definition that `reads_of` builds.
     dead_letters: DeadLetters,
     limits: QueueLimits,
     lifetime: Lifetime,
@@ -180,14 +181,14 @@ struct World {
     declared: Version,
     keeper: Arc<Silent>,
     wake: Arc<Notify>,
-    /// What is answered to the shard, and not heard unless a test sees to it.
+    /// Background I/O completions. The shard sees them only when a test passes them on.
     answers: mpsc::Receiver<IoCompletion>,
     thread: Option<JournalThread>,
     folder: tempfile::TempDir,
 }
 
 impl Drop for World {
-    /// Before its folder goes: it would go on making files there.
+    /// Stops the journal thread first, or it would create files in the directory being removed.
     fn drop(&mut self) {
         if let Some(thread) = self.thread.take() {
             thread.stop();
@@ -200,7 +201,7 @@ impl World {
         self.amqp.as_ref().is_some_and(|amqp| amqp.arguments.contains_key(name))
     }
 
-    /// Broker 1 in its first life, with the coordinator, and no queue.
+    /// Broker 1 in its first incarnation, connected to the coordinator, with no queues.
     fn new() -> World {
         World::with(|_| {})
     }
@@ -238,15 +239,15 @@ impl World {
         });
         let runtime = tokio::runtime::Handle::current();
         let keeper = Arc::new(Silent::default());
-        let means = Arc::new(IoHandles::new(
+        let io_handles = Arc::new(IoHandles::new(
             keeper.clone(),
             runtime,
             metrics,
             Arc::new(Pacer::new(u64::MAX)),
         ));
         let (answer, answers) = mpsc::channel(ANSWERS_MAX);
-        let errands = Box::new(TokioBackgroundIo::new(means, answer));
-        let mut shard = Shard::new(logs.remove(0), environment, errands, 1);
+        let background_io = Box::new(TokioBackgroundIo::new(io_handles, answer));
+        let mut shard = Shard::new(logs.remove(0), environment, background_io, 1);
         shard.handle_input(ShardInput::CoordinatorConnected(true));
         shard.handle_input(ShardInput::Incarnation(Some(life(1))));
         let dead_letters = DeadLetters::default();
@@ -304,12 +305,12 @@ impl World {
         };
         let (definition, version) = (Arc::new(definition), Version(version));
         let declared = self.declared;
-        let news = QueueUpdate::State { definition, declared, state, version, synced: true };
-        self.shard.handle_input(ShardInput::Queues(vec![news]));
+        let update = QueueUpdate::State { definition, declared, state, version, synced: true };
+        self.shard.handle_input(ShardInput::Queues(vec![update]));
         self.shard.end_turn();
     }
 
-    /// Until the journal has synced so much that the queue is served here.
+    /// Waits until the journal has synced enough for this broker to serve the queue.
     async fn serves(&mut self) {
         self.until(|world| world.shard.queues[&QUEUE].replica.serving_epoch().is_some()).await;
     }
@@ -321,7 +322,7 @@ impl World {
         self.shard.end_turn();
     }
 
-    /// Turns, whenever the journal has done something, until a fact holds.
+    /// Runs a turn whenever the journal makes progress, until `holds` returns true.
     async fn until(&mut self, holds: impl Fn(&World) -> bool) {
         let waits = async {
             while !holds(self) {
@@ -331,7 +332,7 @@ impl World {
                 self.shard.end_turn();
             }
         };
-        tokio::time::timeout(PATIENCE, waits).await.expect("it comes about");
+        tokio::time::timeout(PATIENCE, waits).await.expect("timed out waiting for the condition");
     }
 
     fn asked_for_positions(&mut self) -> PeerFrame {
@@ -345,11 +346,11 @@ impl World {
             frames,
         }));
         let told = self.told.0.lock().unwrap().pop();
-        told.expect("it answers")
+        told.expect("the shard should answer the position request")
     }
 }
 
-/// Brokers 1 and 2 are to hold copies; these are in sync.
+/// A queue state with replicas on brokers 1 and 2, and the given leader and ISR.
 fn state(leader: Option<u32>, isr: &[u32]) -> QueueState {
     QueueState {
         epoch: Epoch(1),
@@ -363,9 +364,9 @@ fn state(leader: Option<u32>, isr: &[u32]) -> QueueState {
     }
 }
 
-/// The order of a hash said who acts first, and no history could be lived through a second time.
+/// With hash order, a run could not be reproduced.
 #[tokio::test]
-async fn queues_act_in_the_order_in_which_they_came() {
+async fn queues_act_in_insertion_order() {
     let mut world = World::new();
     let queues: Vec<QueueId> = (0..40).rev().map(|id| QueueId(Uuid::from_u128(id))).collect();
     for queue in &queues {
@@ -385,9 +386,10 @@ async fn queues_act_in_the_order_in_which_they_came() {
     assert_eq!(subscribed.collect::<Vec<_>>(), queues);
 }
 
-/// A copy that began while the disk stalled was not told, and led nobody anywhere (promise G10).
+/// A leader with a stalled disk cannot commit, so a new replica must learn of a stall that has
+/// already begun (guarantee G10).
 #[tokio::test]
-async fn a_copy_that_begins_while_the_disk_stalls_knows_that_it_does() {
+async fn replica_created_during_a_disk_stall_declines_leadership() {
     let leads = |stalls: bool| {
         let mut world = World::new();
         world.shard.handle_input(ShardInput::DiskStalls(stalls));
@@ -395,12 +397,13 @@ async fn a_copy_that_begins_while_the_disk_stalls_knows_that_it_does() {
         world.shard.queues[&QUEUE].replica.leader_epoch().is_some()
     };
     assert!(leads(false));
-    assert!(!leads(true), "it is named, and declines");
+    assert!(!leads(true), "a replica with a stalled disk should decline leadership");
 }
 
-/// Only what was busy was handed over: the first who published to an idle queue was refused, though another broker had room.
+/// Otherwise the first publish to an idle queue would be rejected although another broker has free
+/// space.
 #[tokio::test]
-async fn an_idle_queue_is_to_be_led_elsewhere_too_when_the_disk_here_is_full() {
+async fn idle_queue_is_marked_for_handover_when_the_disk_is_full() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     world.is_followed().await;
@@ -417,9 +420,10 @@ async fn an_idle_queue_is_to_be_led_elsewhere_too_when_the_disk_here_is_full() {
     assert_eq!(world.shard.timers.misplaced(), [QUEUE]);
 }
 
-/// A note of what is committed moved the version that the delete names, and the delete was refused.
+/// Recording the commit in the coordinator would change the version that the delete is conditional
+/// on, and the delete would fail.
 #[tokio::test]
-async fn a_queue_that_is_being_deleted_notes_nothing_down() {
+async fn commit_is_not_recorded_while_a_delete_is_pending() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -440,12 +444,16 @@ async fn a_queue_that_is_being_deleted_notes_nothing_down() {
         deleted: false,
     });
     world.shard.record_commits();
-    assert!(world.shard.queues[&QUEUE].commit_recorded_at.is_some(), "copy 2 is missing");
+    assert!(
+        world.shard.queues[&QUEUE].commit_recorded_at.is_some(),
+        "the commit should be recorded, because replica 2 is out of the ISR"
+    );
 }
 
-/// A note was under way when the delete was asked for: the version that the delete named was moved by it, and the delete refused.
+/// The pending change bumps the state's version, so a delete conditional on the earlier version
+/// would fail.
 #[tokio::test]
-async fn a_delete_waits_for_a_change_of_the_state_that_is_under_way() {
+async fn delete_waits_for_a_pending_state_change() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -459,19 +467,24 @@ async fn a_delete_waits_for_a_change_of_the_state_that_is_under_way() {
     let (reply, mut prepared) = oneshot::channel();
     world.shard.handle_input(delete(reply));
     world.shard.end_turn();
-    assert!(prepared.try_recv().is_err(), "the note is not decided");
+    assert!(prepared.try_recv().is_err(), "the delete should wait for the pending state change");
     let (reply, mut second) = oneshot::channel();
     world.shard.handle_input(delete(reply));
     assert_eq!(second.try_recv().unwrap().unwrap_err().code, ErrorCode::InUse);
     world.reads(state(Some(1), &[1]), 1);
     world.shard.tick(false);
     world.shard.end_turn();
-    assert_eq!(prepared.try_recv().unwrap().unwrap().version, Version(1), "and not the one before");
+    assert_eq!(
+        prepared.try_recv().unwrap().unwrap().version,
+        Version(1),
+        "the delete should use the version after the state change"
+    );
 }
 
-/// Its process stood still for longer than a follower may be silent. The first thing that the leader heard then was that one goes, and comes back: it took it for lost.
+/// After a pause longer than the follower timeout, a leader that handled a follower's reconnect
+/// first would mistake its own pause for that follower's failure.
 #[tokio::test]
-async fn a_shard_that_stood_still_notices_that_before_it_hears_anything() {
+async fn shard_detects_a_process_pause_before_handling_any_event() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -484,12 +497,16 @@ async fn a_shard_that_stood_still_notices_that_before_it_hears_anything() {
     assert_eq!(forgives(began, WakeReason::Tick), 0);
     let later = began + Duration::from_secs(5);
     assert_eq!(forgives(later, WakeReason::Event), 1);
-    assert_eq!(forgives(later + Duration::from_millis(10), WakeReason::Tick), 0, "it is told once");
+    assert_eq!(
+        forgives(later + Duration::from_millis(10), WakeReason::Tick),
+        0,
+        "a pause should be reported only once"
+    );
 }
 
-/// Nothing stops for a delete that the coordinator will not hear of.
+/// A delete that cannot reach the coordinator must not block the queue.
 #[tokio::test]
-async fn a_delete_does_not_wait_for_ever_for_a_change_that_is_not_decided() {
+async fn delete_times_out_if_a_pending_state_change_is_never_decided() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -510,9 +527,9 @@ async fn a_delete_does_not_wait_for_ever_for_a_change_that_is_not_decided() {
     assert!(!world.shard.queues[&QUEUE].is_delete_pending());
 }
 
-/// The queue is gone by then, and the confirmed message with it (promise G8).
+/// The queue may already be deleted, and the confirmed message with it (guarantee G8).
 #[tokio::test]
-async fn a_leader_confirms_nothing_while_its_queue_is_being_deleted() {
+async fn leader_confirms_nothing_while_a_delete_is_pending() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -537,17 +554,18 @@ async fn a_leader_confirms_nothing_while_its_queue_is_being_deleted() {
         deleted: false,
     });
     world.shard.end_turn();
-    assert_eq!(producer.told(), [(1, None)], "it was not deleted after all");
+    assert_eq!(producer.told(), [(1, None)], "a failed delete should release the confirm");
 }
 
-/// Led on by a broker that can make nothing durable any more, a queue would stand still beside sound copies (promise G10).
+/// A leader that can no longer sync would block the queue although other replicas are intact
+/// (guarantee G10).
 #[tokio::test]
-async fn when_the_journal_fails_its_queues_stop_and_say_why() {
+async fn journal_failure_stops_the_queues_with_its_reason() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
     std::fs::remove_dir_all(world.folder.path()).unwrap();
-    // More than the segment takes that is open: there is no other.
+    // Overflow the open segment. The journal cannot create another one.
     for _ in 0..8 {
         world.publishes(16, 1024);
     }
@@ -559,24 +577,28 @@ async fn when_the_journal_fails_its_queues_stop_and_say_why() {
     );
 }
 
-/// From the silence of a broker that was starting it was concluded that it had nothing (promise G1).
+/// A candidate must not mistake a starting broker's silence for an empty log (guarantee G1).
 #[tokio::test]
-async fn a_broker_that_cannot_say_where_a_log_ends_says_why() {
+async fn broker_without_a_log_position_reports_whether_its_replica_stopped() {
     let mut world = World::new();
     let starting = NoPosition { queue: QUEUE, member: member(1), stopped: false };
     assert_eq!(
         world.asked_for_positions(),
         PeerFrame::Positions(Vec::new(), vec![starting]),
-        "there is no copy, and one of its own store may begin"
+        "a missing replica may still start, so it should not be reported as stopped"
     );
     world.reads(state(None, &[1, 2]), 0);
     let PeerFrame::Positions(positions, without) = world.asked_for_positions() else {
-        panic!("it answers something else");
+        panic!("expected a Positions frame");
     };
     assert_eq!((positions.len(), without.len()), (1, 0));
     world.shard.handle_input(ShardInput::Incarnation(None));
     let silent = PeerFrame::Positions(Vec::new(), vec![starting]);
-    assert_eq!(world.asked_for_positions(), silent, "not before it has read its states anew");
+    assert_eq!(
+        world.asked_for_positions(),
+        silent,
+        "no position should be reported until the queue states are reloaded"
+    );
     let why = "its log is damaged".to_owned();
     world.shard.with_queue(QUEUE, |queue, ctx| {
         queue.step(ctx, bellwether_replication::Event::InvariantViolated { why });
@@ -585,7 +607,7 @@ async fn a_broker_that_cannot_say_where_a_log_ends_says_why() {
     assert_eq!(world.asked_for_positions(), PeerFrame::Positions(Vec::new(), vec![stopped]));
 }
 
-/// Hears that it is attached.
+/// A consumer that records whether it was attached.
 #[derive(Default)]
 struct Attached(std::sync::atomic::AtomicBool);
 
@@ -594,28 +616,33 @@ impl ConsumerSink for Attached {
         self.0.store(true, std::sync::atomic::Ordering::Relaxed);
     }
     fn deliver(&self, _epoch: Epoch, _lease: Lease, _runs: Vec<DeliveredRun>) -> bool {
-        panic!("the queue is empty");
+        panic!("unexpected delivery from an empty queue");
     }
     fn settled(&self, up_to: u64) {
-        panic!("nothing was settled, and not up to {up_to}");
+        panic!("unexpected settle confirmation up to {up_to}");
     }
     fn settle_failed(&self, number: u64, error: ErrorBody) {
-        panic!("nothing was settled, and not {number}: {error:?}");
+        panic!("unexpected failure of settle {number}: {error:?}");
     }
     fn closed(&self, error: ErrorBody) {
         panic!("{error:?}");
     }
 }
 
-/// What it claims it may settle at once. Attached sooner it could settle what a deposed leader, cut off, delivers once more within its
-/// lease (promise G3).
+/// A consumer may settle its claim at once. If it attached sooner, it could settle a message that
+/// an isolated, deposed leader then redelivers under its lease (guarantee G3).
 #[tokio::test]
-async fn a_consumer_is_attached_only_when_no_older_leader_delivers_any_more() {
+async fn consumer_attaches_only_after_earlier_leases_have_expired() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    let deliver_from =
-        |world: &World| world.shard.queues[&QUEUE].leader.as_ref().expect("it leads").deliver_from;
+    let deliver_from = |world: &World| {
+        world.shard.queues[&QUEUE]
+            .leader
+            .as_ref()
+            .expect("broker 1 should be the leader")
+            .deliver_from
+    };
     let may = deliver_from(&world);
     world.shard.context.begin(may.checked_sub(Duration::from_millis(1)).unwrap());
     let sink = Arc::new(Attached::default());
@@ -634,7 +661,10 @@ async fn a_consumer_is_attached_only_when_no_older_leader_delivers_any_more() {
     }));
     world.shard.end_turn();
     let is_attached = || sink.0.load(std::sync::atomic::Ordering::Relaxed);
-    assert!(!is_attached(), "a broker that has just started has forgotten what it promised");
+    assert!(
+        !is_attached(),
+        "a restarted broker should wait out the lease grants that it may have made"
+    );
     world.shard.context.begin(may);
     world.shard.with_queue(QUEUE, |_, ctx| ctx.touch(QUEUE));
     world.shard.end_turn();

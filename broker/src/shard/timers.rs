@@ -141,16 +141,16 @@ mod tests {
 
     use super::*;
 
-    /// All of them get their turn, however many there are and whichever come and go meanwhile.
+    /// Every queue gets checked, however many there are and whichever are added or removed.
     #[test]
-    fn queues_that_belong_elsewhere_take_turns() {
+    fn misplaced_queues_are_checked_round_robin() {
         let id = |number: u128| QueueId(uuid::Uuid::from_u128(number));
-        let mut attention = Timers::default();
-        assert!(attention.misplaced().is_empty());
-        attention.misplaced.extend((0..1_000).map(id));
+        let mut timers = Timers::default();
+        assert!(timers.misplaced().is_empty());
+        timers.misplaced.extend((0..1_000).map(id));
         let mut looks: HashMap<QueueId, u32> = HashMap::new();
         for round in 0..8 {
-            let looked = attention.misplaced();
+            let looked = timers.misplaced();
             assert_eq!(looked.len(), MISPLACED_CHECKS_MAX, "round {round}");
             for id in looked {
                 *looks.entry(id).or_default() += 1;
@@ -159,14 +159,18 @@ mod tests {
         assert_eq!(looks.len(), 1_000);
         assert!(looks.values().all(|looks| (2..=3).contains(looks)));
 
-        let last = attention.misplaced_cursor.expect("some were looked at");
-        attention.remove(last);
-        attention.misplaced.retain(|other| *other > last);
-        let rest = attention.misplaced.len();
-        assert_eq!(attention.misplaced().len(), rest.min(MISPLACED_CHECKS_MAX));
-        attention.misplaced.clear();
-        attention.misplaced.insert(id(7));
-        assert_eq!(attention.misplaced(), [id(7)]);
-        assert_eq!(attention.misplaced(), [id(7)], "again in the next round");
+        let last = timers.misplaced_cursor.expect("a check should have set the cursor");
+        timers.remove(last);
+        timers.misplaced.retain(|other| *other > last);
+        let rest = timers.misplaced.len();
+        assert_eq!(timers.misplaced().len(), rest.min(MISPLACED_CHECKS_MAX));
+        timers.misplaced.clear();
+        timers.misplaced.insert(id(7));
+        assert_eq!(timers.misplaced(), [id(7)]);
+        assert_eq!(
+            timers.misplaced(),
+            [id(7)],
+            "the queue should be checked again in the next round"
+        );
     }
 }

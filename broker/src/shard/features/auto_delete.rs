@@ -236,11 +236,11 @@ mod tests {
     use super::*;
 
     const HOUR: Lifetime = Lifetime { expires_ms: Some(3_600_000), auto_delete: false };
-    const WITH_ITS_LAST: Lifetime = Lifetime { expires_ms: None, auto_delete: true };
+    const AUTO_DELETE: Lifetime = Lifetime { expires_ms: None, auto_delete: true };
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn a_queue_expires_so_long_after_it_was_used_last() {
+    fn expiry_counts_from_the_last_use() {
         let now = Instant::now();
         let hour = Duration::from_secs(3_600);
         let mut unused = UsageTracker::new(now);
@@ -252,46 +252,51 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_goes_as_soon_as_its_last_consumer_has_left() {
+    fn auto_delete_is_due_when_the_last_consumer_detaches() {
         let now = Instant::now();
         let mut unused = UsageTracker::new(now);
-        assert_eq!(unused.delete_at(WITH_ITS_LAST, false), None, "it never had one");
+        assert_eq!(
+            unused.delete_at(AUTO_DELETE, false),
+            None,
+            "a queue that never had a consumer should not be deleted"
+        );
         unused.consumer_attached(now + SECOND, true);
         unused.consumer_detached(now + SECOND * 2);
-        assert_eq!(unused.delete_at(WITH_ITS_LAST, false), Some(now + SECOND * 2));
+        assert_eq!(unused.delete_at(AUTO_DELETE, false), Some(now + SECOND * 2));
     }
 
-    /// Its leader died, and its consumers were looking for the next one. The first that found it left at once, and took the queue along that the others held messages of.
+    /// After a failover, the first consumer to find the new leader may detach at once. The queue
+    /// must survive, because the others still hold its messages.
     #[test]
-    fn one_that_leaves_says_nothing_of_those_that_are_looking_for_the_leader() {
+    fn detach_does_not_shorten_the_reconnect_grace() {
         let now = Instant::now();
         let mut unused = UsageTracker::new(now);
         unused.consumers_redirected(now);
-        assert_eq!(unused.delete_at(WITH_ITS_LAST, true), Some(now + RECONNECT_GRACE));
+        assert_eq!(unused.delete_at(AUTO_DELETE, true), Some(now + RECONNECT_GRACE));
         unused.consumer_attached(now + SECOND, true);
         unused.consumer_detached(now + SECOND * 2);
-        assert_eq!(unused.delete_at(WITH_ITS_LAST, true), Some(now + RECONNECT_GRACE));
+        assert_eq!(unused.delete_at(AUTO_DELETE, true), Some(now + RECONNECT_GRACE));
         unused.consumers_redirected(now + SECOND * 3);
         unused.consumer_detached(now + SECOND * 4);
-        assert_eq!(unused.delete_at(WITH_ITS_LAST, true), Some(now + SECOND * 3 + RECONNECT_GRACE));
+        assert_eq!(unused.delete_at(AUTO_DELETE, true), Some(now + SECOND * 3 + RECONNECT_GRACE));
     }
 
     #[test]
-    fn somebody_who_declared_it_has_time_to_come() {
+    fn declare_delays_auto_delete_by_the_reconnect_grace() {
         let now = Instant::now();
         let mut unused = UsageTracker::new(now);
         unused.consumer_attached(now, true);
         unused.declared(now + SECOND);
         unused.consumer_detached(now + SECOND * 2);
-        assert_eq!(unused.delete_at(WITH_ITS_LAST, true), Some(now + SECOND + RECONNECT_GRACE));
+        assert_eq!(unused.delete_at(AUTO_DELETE, true), Some(now + SECOND + RECONNECT_GRACE));
     }
 
     #[test]
-    fn a_passer_by_neither_keeps_a_queue_nor_takes_it_along() {
+    fn pulling_or_moving_consumer_does_not_arm_auto_delete() {
         let now = Instant::now();
         let mut unused = UsageTracker::new(now);
         unused.consumer_attached(now, false);
         unused.consumer_detached(now);
-        assert_eq!(unused.delete_at(WITH_ITS_LAST, false), None);
+        assert_eq!(unused.delete_at(AUTO_DELETE, false), None);
     }
 }

@@ -303,7 +303,7 @@ mod tests {
         assert_eq!(expiry(100, Some(1), None, 0), Some(102));
     }
 
-    fn asking(ttls: &[Option<u64>]) -> MessageBlock {
+    fn with_ttls(ttls: &[Option<u64>]) -> MessageBlock {
         let mut block = MessageBlock::builder();
         for ttl_ms in ttls {
             block.push_with_properties(
@@ -319,39 +319,48 @@ mod tests {
         MessageAttributes { count, expires_ms: Some(at), ..MessageAttributes::default() }
     }
 
-    fn living(message_ttl_ms: Option<u64>) -> QueueLimits {
+    fn queue_ttl(message_ttl_ms: Option<u64>) -> QueueLimits {
         QueueLimits { message_ttl_ms, ..QueueLimits::default() }
     }
 
     #[test]
-    fn a_message_expires_at_the_sooner_of_its_own_time_and_its_queues() {
+    fn message_expires_at_the_shorter_of_its_own_ttl_and_the_queues() {
         let never = MessageAttributes { count: 1, ..MessageAttributes::default() };
         assert_eq!(
-            marks(&asking(&[None, None]), living(None), 100, NONE),
+            marks(&with_ttls(&[None, None]), queue_ttl(None), 100, NONE),
             [],
-            "nothing is said of plain ones"
+            "messages without a TTL should have no attributes"
         );
-        assert_eq!(marks(&asking(&[None, None]), living(Some(7)), 100, NONE), [mark(2, 108)]);
-        let mixed = asking(&[Some(5), Some(5), None, Some(9)]);
-        assert_eq!(marks(&mixed, living(None), 100, NONE), [mark(2, 106), never, mark(1, 110)]);
-        assert_eq!(marks(&mixed, living(Some(7)), 100, NONE), [mark(2, 106), mark(2, 108)]);
-        assert_eq!(marks(&asking(&[Some(u64::MAX)]), living(None), 100, NONE), [mark(1, u64::MAX)]);
+        assert_eq!(marks(&with_ttls(&[None, None]), queue_ttl(Some(7)), 100, NONE), [mark(2, 108)]);
+        let mixed = with_ttls(&[Some(5), Some(5), None, Some(9)]);
+        assert_eq!(marks(&mixed, queue_ttl(None), 100, NONE), [mark(2, 106), never, mark(1, 110)]);
+        assert_eq!(marks(&mixed, queue_ttl(Some(7)), 100, NONE), [mark(2, 106), mark(2, 108)]);
+        assert_eq!(
+            marks(&with_ttls(&[Some(u64::MAX)]), queue_ttl(None), 100, NONE),
+            [mark(1, u64::MAX)]
+        );
     }
 
-    /// A broker held a request while its queue had no leader, and it was worked on half a minute after whoever asked had given up.
+    /// A broker may hold a request while its queue has no leader. The request must not be processed
+    /// long after its sender has given up.
     #[test]
-    fn what_a_message_waited_before_its_queue_had_it_counts_for_its_own_time_and_not_for_its_queues()
-     {
-        let asking = asking(&[Some(50), None]);
+    fn wait_before_enqueue_counts_toward_the_message_ttl_but_not_the_queue_ttl() {
+        let with_ttls = with_ttls(&[Some(50), None]);
         let waited = Duration::from_millis(20);
-        assert_eq!(marks(&asking, living(Some(40)), 100, waited), [mark(1, 131), mark(1, 141)]);
-        let late = marks(&asking, living(Some(40)), 100, Duration::from_secs(1));
-        assert_eq!(late, [mark(1, 101), mark(1, 141)], "it is gone at once, and not refused");
+        assert_eq!(
+            marks(&with_ttls, queue_ttl(Some(40)), 100, waited),
+            [mark(1, 131), mark(1, 141)]
+        );
+        let late = marks(&with_ttls, queue_ttl(Some(40)), 100, Duration::from_secs(1));
+        assert_eq!(
+            late,
+            [mark(1, 101), mark(1, 141)],
+            "an overdue message should be accepted and expire at once"
+        );
     }
 
     #[test]
-    fn where_bytes_are_limited_the_size_of_each_message_is_said_and_neighbours_of_one_size_are_one()
-    {
+    fn byte_limit_records_message_sizes_and_merges_equal_neighbours() {
         let mut block = MessageBlock::builder();
         for body in ["", "ab", "cd", "efg"] {
             block.push(None, body.as_bytes());
@@ -363,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_priority_counts_where_the_queue_has_any_and_up_to_its_highest() {
+    fn priority_is_recorded_only_on_priority_queues_and_capped_at_the_maximum() {
         let mut block = MessageBlock::builder();
         for priority in [0, 3, 9, 5] {
             block.push_with_properties(
@@ -373,16 +382,16 @@ mod tests {
             );
         }
         let block = block.finish();
-        assert_eq!(marks(&block, living(None), 100, NONE), []);
+        assert_eq!(marks(&block, queue_ttl(None), 100, NONE), []);
         let limits = QueueLimits { max_priority: Some(5), ..QueueLimits::default() };
         let mark =
             |count, priority| MessageAttributes { count, priority, ..MessageAttributes::default() };
         assert_eq!(marks(&block, limits, 100, NONE), [mark(1, 0), mark(1, 3), mark(2, 5)]);
     }
 
-    /// A deadline of its own for each of millions would be in memory and in each checkpoint.
+    /// Otherwise millions of separate deadlines would be kept in memory and in every checkpoint.
     #[test]
-    fn messages_of_about_the_same_time_expire_together_and_none_too_early() {
+    fn close_deadlines_are_grouped_and_never_rounded_down() {
         const HOUR: u64 = 3_600_000;
         let mut deadlines: Vec<u64> = Vec::new();
         for time_ms in 1_700_000_000_000..1_700_000_010_000 {
@@ -395,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_a_run_is_what_was_not_taken_out() {
+    fn subtract_ranges_returns_the_uncovered_parts() {
         let range = |first, end| OffsetRange::new(Offset(first), Offset(end));
         let parts = [range(3, 5), range(7, 8)];
         assert_eq!(subtract_ranges(range(3, 10), &parts), [range(5, 7), range(8, 10)]);

@@ -63,23 +63,25 @@ mod tests {
     }
 
     #[test]
-    fn only_a_settle_that_names_what_it_has_crossed_is_refused() {
-        let mut taken = Revocations::default();
-        taken.add(&[range(1, 2), range(4, 6)]);
-        taken.add(&[range(8, 9)]);
-        assert!(taken.check(0, &[range(0, 1), range(2, 4), range(6, 8), range(9, 20)]).is_ok());
-        assert!(taken.check(0, &[range(0, 1), range(5, 7)]).is_err());
-        assert!(taken.check(1, &[range(0, 8)]).is_ok());
-        assert!(taken.check(1, &[range(0, 20)]).is_err());
-        assert!(taken.check(2, &[range(0, 20)]).is_ok());
+    fn settle_is_rejected_only_if_it_overlaps_an_unseen_revocation() {
+        let mut revocations = Revocations::default();
+        revocations.add(&[range(1, 2), range(4, 6)]);
+        revocations.add(&[range(8, 9)]);
+        assert!(
+            revocations.check(0, &[range(0, 1), range(2, 4), range(6, 8), range(9, 20)]).is_ok()
+        );
+        assert!(revocations.check(0, &[range(0, 1), range(5, 7)]).is_err());
+        assert!(revocations.check(1, &[range(0, 8)]).is_ok());
+        assert!(revocations.check(1, &[range(0, 20)]).is_err());
+        assert!(revocations.check(2, &[range(0, 20)]).is_ok());
     }
 
     #[test]
-    fn a_settle_that_has_crossed_more_than_is_remembered_is_refused() {
-        let mut taken = Revocations::default();
-        (0..=RANGES_MAX as u64).for_each(|offset| taken.add(&[range(offset, offset + 1)]));
-        assert_eq!(taken.recent.len(), RANGES_MAX);
-        assert!(taken.check(0, &[range(0, 1)]).is_err());
-        assert!(taken.check(1, &[range(0, 1)]).is_ok());
+    fn settle_older_than_the_tracked_revocations_is_rejected() {
+        let mut revocations = Revocations::default();
+        (0..=RANGES_MAX as u64).for_each(|offset| revocations.add(&[range(offset, offset + 1)]));
+        assert_eq!(revocations.recent.len(), RANGES_MAX);
+        assert!(revocations.check(0, &[range(0, 1)]).is_err());
+        assert!(revocations.check(1, &[range(0, 1)]).is_ok());
     }
 }

@@ -195,17 +195,17 @@ mod tests {
         valid_claim_ranges(&claim, &EpochHistory::new(starts.to_vec()).unwrap())
     }
 
-    /// Messages 20 to 30 were delivered in epoch 5 and then lost in a forced election; epoch 6 has others from 25 on. An ack of
-    /// what was delivered must not settle those.
+    /// Messages 20 to 30 were delivered in epoch 5 and then lost in an unclean election. Epoch 6
+    /// has other messages from offset 25, which an ack of the old deliveries must not settle.
     #[test]
-    fn what_a_later_epoch_wrote_cannot_be_claimed_by_who_was_there_before() {
+    fn claim_excludes_offsets_written_in_a_later_epoch() {
         assert_eq!(claimed(5, &[range(20, 30)]), [range(20, 25)]);
         assert_eq!(claimed(5, &[range(2, 4), range(26, 30)]), [range(2, 4)]);
         assert_eq!(claimed(1, &[range(2, 12)]), [range(2, 10)]);
     }
 
     #[test]
-    fn what_the_present_epoch_delivered_can_be_claimed_whole() {
+    fn deliveries_of_the_current_epoch_can_be_claimed_in_full() {
         assert_eq!(claimed(6, &[range(2, 4), range(26, 30)]), [range(2, 4), range(26, 30)]);
     }
 }

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_of_a_log_runs_on_and_never_goes_back() {
+    fn log_clock_advances_and_never_goes_backwards() {
         let (mut clock, began) = (LogClock::default(), Instant::now());
         let after = |micros| began + Duration::from_micros(micros);
         clock.advance_to(after(0), 90_000);
@@ -72,9 +72,10 @@ mod tests {
         clock.advance_to(after(11_000), 100_000);
         assert_eq!(clock.time_ms(after(12_000)), 100_001);
     }
-    /// It was an hour behind, and the first leadership after it was put right ended an hour of messages at once.
+    /// The wall clock is corrected by an hour. A jump at the start of the next term would expire an
+    /// hour of messages at once.
     #[test]
-    fn a_clock_that_was_set_is_followed_slowly_from_one_leadership_to_the_next() {
+    fn wall_clock_step_is_followed_gradually_across_leader_terms() {
         const HOUR: u64 = 3_600_000;
         let (mut clock, began) = (LogClock::default(), Instant::now());
         let after = |ms| began + Duration::from_millis(ms);
@@ -89,6 +90,10 @@ mod tests {
         clock.start_leading(after(HOUR), 1_000 + 2 * HOUR);
         assert_eq!(clock.time_ms(after(HOUR)), before);
         clock.slew_toward(after(100 * HOUR), 1_000 + 101 * HOUR);
-        assert_eq!(clock.time_ms(after(100 * HOUR)), 1_000 + 101 * HOUR, "and no further");
+        assert_eq!(
+            clock.time_ms(after(100 * HOUR)),
+            1_000 + 101 * HOUR,
+            "the log clock should not overtake the wall clock"
+        );
     }
 }

@@ -239,18 +239,25 @@ mod tests {
         leases.grant(QUEUE, &lease, Vec::new());
         assert!(lease.is_valid(Instant::now()));
         leases.withdraw(QUEUE, PEER);
-        assert!(!lease.is_valid(Instant::now()), "the reader withdraws it at once");
+        assert!(
+            !lease.is_valid(Instant::now()),
+            "the connection's reader should withdraw the lease at once"
+        );
         leases.grant(QUEUE, &lease, Vec::new());
-        assert!(!lease.is_valid(Instant::now()), "its promises no longer cover the queue");
+        assert!(
+            !lease.is_valid(Instant::now()),
+            "the peer's lease grants should no longer cover the queue"
+        );
         leases.handled(QUEUE, PEER);
         leases.grant(QUEUE, &lease, Vec::new());
         assert!(lease.is_valid(Instant::now()));
     }
 
-    /// The follower left, came back, and left again to stand for leader; the shard has got as far as its coming back. Granted now, the lease
-    /// would rest on promises that no longer cover the queue (promise G3).
+    /// The follower unsubscribed, resubscribed, and unsubscribed again to campaign. The shard has
+    /// handled only the first two. A lease granted now would rest on lease grants that no longer
+    /// cover the queue (guarantee G3).
     #[test]
-    fn a_lease_is_withheld_until_the_shard_has_heard_every_unsubscribe_of_a_connection() {
+    fn lease_is_withheld_until_every_unsubscribe_of_a_connection_is_handled() {
         let (leases, lease) = (Leases::default(), Lease::default());
         leases.withdraw(QUEUE, PEER);
         leases.withdraw(QUEUE, PEER);
@@ -271,9 +278,10 @@ mod tests {
         assert!(lease.is_valid(Instant::now()));
     }
 
-    /// The shards lagged: they heard of the end of the first connection after the second had withdrawn the lease.
+    /// A lagging shard learns that the first connection closed after the second has withdrawn the
+    /// lease.
     #[test]
-    fn an_unsubscribe_of_the_next_connection_is_not_lost_with_the_last() {
+    fn closing_a_connection_keeps_the_unsubscribes_of_the_next_one() {
         let (leases, lease) = (Leases::default(), Lease::default());
         leases.withdraw(QUEUE, PEER_AGAIN);
         leases.connection_closed(PEER);
@@ -285,14 +293,14 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_joins_is_needed_at_once_also_by_what_was_handed_out_before() {
+    fn existing_lease_handles_need_a_new_members_grant_at_once() {
         let (leases, lease) = (Leases::default(), Lease::default());
         let handed_out = lease.clone();
         leases.grant(QUEUE, &lease, Vec::new());
         let joins = Arc::new(LeaseGrants::none());
         leases.grant(QUEUE, &lease, vec![joins.clone()]);
         let now = Instant::now();
-        assert!(!handed_out.is_valid(now), "it has not promised yet");
+        assert!(!handed_out.is_valid(now), "the new member has not granted a lease yet");
         joins.extend(now + Duration::from_secs(1));
         assert!(handed_out.is_valid(now));
     }

@@ -272,10 +272,10 @@ mod tests {
             true
         }
         fn settled(&self, up_to: u64) {
-            panic!("settles up to {up_to} are held, not done");
+            panic!("held settles up to {up_to} should not be confirmed");
         }
         fn settle_failed(&self, number: u64, _error: ErrorBody) {
-            panic!("settle {number} must not be told apart from its neighbours");
+            panic!("settle {number} failed alone; the consumer should be closed instead");
         }
         fn closed(&self, error: ErrorBody) {
             assert_eq!(error.code, ErrorCode::NotLeader);
@@ -297,10 +297,11 @@ mod tests {
         }
     }
 
-    /// While a move is undecided more settles come than are held. If it is given up, a later settle of the same consumer is
-    /// confirmed with "everything up to this": one in between that was only refused would seem settled as well (promise G3).
+    /// More settles arrive during a pending handover than the leader can hold. Confirmations are
+    /// cumulative, so if the handover were abandoned, confirming a later settle would also confirm
+    /// one that was merely rejected (guarantee G3).
     #[test]
-    fn a_consumer_whose_settles_find_no_room_is_closed_and_none_of_its_later_ones_is_taken() {
+    fn consumer_is_closed_when_its_settles_exceed_the_hold_limit() {
         let queue = QueueName::new("orders").unwrap();
         let now = Instant::now();
         let mut leader = Leader::new(Epoch(1), now);
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn consumers_that_wait_for_a_leader_are_few_and_so_are_the_ranges_that_they_claim() {
+    fn held_attaches_and_their_claimed_ranges_are_bounded() {
         let mut leader = Leader::new(Epoch(1), Instant::now());
         let few =
             (0..2 * HELD_ATTACHES_MAX).filter(|_| leader.hold_attach(attach(1), None).is_none());

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_leadership_ends_what_it_had_begun_as_broken_off() {
+    fn lost_leadership_ends_open_spans_with_an_error() {
         let (sample, metrics) =
             (crate::telemetry::traces::ratio::Ratio::ALL, Arc::new(Metrics::default()));
         let (traces, mut spans) = Traces::new(sample, metrics);
@@ -213,14 +213,14 @@ mod tests {
                 uuid::Uuid::nil(),
             )),
         );
-        let mut told = Vec::new();
+        let mut ended = Vec::new();
         while let Ok(span) = spans.try_recv() {
             assert!(matches!(span.status, Status::Error { .. }), "{span:?}");
             let id = span.attributes.iter().find(|it| it.key.as_str() == "messaging.message.id");
-            told.push((span.name.to_string(), id.unwrap().value.as_str().into_owned()));
+            ended.push((span.name.to_string(), id.unwrap().value.as_str().into_owned()));
         }
         let expected = [("commit", "7"), ("append", "8"), ("settle", "1"), ("settle", "2")];
         let expected = expected.map(|(step, id)| (format!("bellwether {step}"), id.to_owned()));
-        assert_eq!(told, expected);
+        assert_eq!(ended, expected);
     }
 }

@@ -1,5 +1,5 @@
-//! A peer with a broker's certificate that says anything, in any order. Its queue may stop, or go on; the shard does not die of it, and the
-//! queues that it has nothing to do with are served.
+//! Fuzzes a shard with random frames from a peer that has a broker's certificate. The targeted
+//! queue may stop, but the shard must survive and keep serving its other queues.
 
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::peer::{AppendRun, Position, Subscription};
@@ -11,17 +11,17 @@ use rand::{Rng as _, SeedableRng as _};
 use super::hostile::{batch, epoch_start, messages};
 use super::*;
 
-/// Seeds that `cargo test` goes through. `BABBLE_SEEDS=1000..9000` for others.
+/// The seeds that `cargo test` runs. Set `BABBLE_SEEDS=1000..9000` to run others.
 const SEEDS: std::ops::Range<u64> = 0..60;
-/// What it says in each history.
-const WORDS: usize = 80;
+/// The number of frames that the peer sends per seed.
+const FRAMES_PER_SEED: usize = 80;
 
 const OTHER: QueueId = QueueId(Uuid::from_u128(8));
 
-struct Babble(StdRng);
+struct FrameFuzzer(StdRng);
 
-impl Babble {
-    /// Mostly small, so that it means something now and then; sometimes as far off as can be.
+impl FrameFuzzer {
+    /// Usually small, so that some frames are meaningful, and sometimes extreme.
     fn number(&mut self) -> u64 {
         match self.0.random_range(0..20) {
             0 => u64::MAX,
@@ -59,7 +59,7 @@ impl Babble {
                 0 => epoch_start(),
                 count => messages(count),
             };
-            // What no log can hold is not what a journal writes; the decoder is fuzzed with such bytes.
+            // Avoid offset overflow, which no journal writes. The decoder's fuzz tests cover it.
             base = base.min(u64::MAX - 10);
             let next = batch(self.epoch(), base, &record);
             bytes.extend_from_slice(next.bytes());
@@ -111,12 +111,12 @@ impl Babble {
     }
 }
 
-async fn history(seed: u64) {
-    let mut babble = Babble(StdRng::seed_from_u64(seed));
+async fn run_seed(seed: u64) {
+    let mut fuzzer = FrameFuzzer(StdRng::seed_from_u64(seed));
     let mut world = World::new();
     world.reads_of(OTHER, state(Some(1), &[1]), 0);
-    // It is led here, or by the one that babbles, or by nobody.
-    let leader = [Some(1), Some(2), None].choose(&mut babble.0).copied().flatten();
+    // The leader is this broker, the fuzzing peer, or nobody.
+    let leader = [Some(1), Some(2), None].choose(&mut fuzzer.0).copied().flatten();
     world.reads(QueueState { epoch: Epoch(5), ..state(leader, &[1, 2]) }, 0);
     let connection = ConnectionId::next();
     for side in [Side::Dialed, Side::Accepted] {
@@ -128,9 +128,10 @@ async fn history(seed: u64) {
             promises: None,
         }));
     }
-    for _ in 0..WORDS {
-        let side = *[Side::Dialed, Side::Accepted].choose(&mut babble.0).expect("there are two");
-        let (peer, frames) = (life(2), vec![babble.frame()]);
+    for _ in 0..FRAMES_PER_SEED {
+        let side =
+            *[Side::Dialed, Side::Accepted].choose(&mut fuzzer.0).expect("the array is not empty");
+        let (peer, frames) = (life(2), vec![fuzzer.frame()]);
         world.shard.handle_input(ShardInput::Peer(PeerEvent::Frames {
             peer,
             side,
@@ -138,7 +139,7 @@ async fn history(seed: u64) {
             frames,
         }));
         world.shard.end_turn();
-        if babble.0.random_bool(0.2) {
+        if fuzzer.0.random_bool(0.2) {
             tokio::task::yield_now().await;
             world.shard.context.begin(Instant::now());
             world.shard.handle_journal_progress();
@@ -149,16 +150,17 @@ async fn history(seed: u64) {
 }
 
 #[tokio::test]
-async fn whatever_a_peer_says_in_whatever_order_the_other_queues_are_served() {
+async fn random_peer_frames_do_not_stop_other_queues() {
     let seeds = match std::env::var("BABBLE_SEEDS") {
         Err(_) => SEEDS,
         Ok(given) => {
             let (from, to) = given.split_once("..").expect("BABBLE_SEEDS=from..to");
-            from.parse().expect("a number")..to.parse().expect("a number")
+            from.parse().expect("BABBLE_SEEDS should be two integers, as in 1000..9000")
+                ..to.parse().expect("BABBLE_SEEDS should be two integers, as in 1000..9000")
         }
     };
     for seed in seeds {
         println!("seed {seed}");
-        history(seed).await;
+        run_seed(seed).await;
     }
 }

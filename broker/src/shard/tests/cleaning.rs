@@ -1,4 +1,4 @@
-//! What the cleaner lets go of a queue, beside what a restart would begin with.
+//! Compaction, and the checkpoint that a restart depends on.
 
 use bellwether_protocol::ids::{Offset, Seq};
 use bellwether_protocol::message::MessageBlock;
@@ -8,10 +8,10 @@ use bytes::Bytes;
 use super::super::input::{PublishOrigin, QueuePublish};
 use super::*;
 
-/// A producer that does not listen.
-struct Deaf;
+/// A producer that ignores its confirms.
+struct IgnoringProducer;
 
-impl PublishOrigin for Deaf {
+impl PublishOrigin for IgnoringProducer {
     fn outcomes(&self, _outcomes: Vec<(u64, Result<(), ErrorBody>)>) {}
 }
 
@@ -20,7 +20,7 @@ impl World {
         let publish = QueuePublish {
             queue: QUEUE,
             token: 1,
-            origin: Arc::new(Deaf),
+            origin: Arc::new(IgnoringProducer),
             producer: None,
             previous: Seq(0),
             chained: false,
@@ -43,55 +43,57 @@ impl World {
         self.shard.queues[&QUEUE].machine.applied()
     }
 
-    /// Everything in the log is committed, and applied.
-    async fn settles_down(&mut self) {
+    /// Waits until the whole log is committed and applied.
+    async fn wait_until_applied(&mut self) {
         self.until(|world| world.applied() == world.shard.context.logs.end(QUEUE)).await;
     }
 
-    /// Takes messages for several segments.
+    /// Publishes enough messages to fill several segments.
     pub(super) async fn fills_segments(&mut self) {
         for _ in 0..8 {
             self.publishes(16, 1024);
-            self.settles_down().await;
+            self.wait_until_applied().await;
         }
     }
 
-    /// None of them is needed any more, and the cleaner lets go of some.
+    /// Purges the queue and waits until compaction has advanced the start of the log.
     pub(super) async fn is_purged_and_cleaned(&mut self) {
         let (reply, _purged) = oneshot::channel();
         self.shard.handle_input(ShardInput::Purge { queue: QUEUE, reply });
         self.shard.end_turn();
-        self.settles_down().await;
+        self.wait_until_applied().await;
         self.until(|world| world.shard.context.logs.start(QUEUE) > Offset(0)).await;
     }
 }
 
-/// Messages were settled after the last checkpoint, and the cleaner took them. A leader that restarted with that checkpoint counted on them
-/// and could give nobody a snapshot before their settles were committed again; where that needed the very copy that asked for the
-/// snapshot, the queue stood still for good (promise G10).
+/// A leader that restarted from the old checkpoint would need the compacted messages, and could
+/// serve no snapshot until their settles were committed again. If that commit needed the replica
+/// that is waiting for the snapshot, the queue would deadlock (guarantee G10).
 #[tokio::test]
-async fn what_was_settled_after_the_last_checkpoint_is_let_go_only_with_a_checkpoint_behind_it() {
+async fn messages_settled_after_a_checkpoint_are_compacted_only_after_a_newer_one() {
     let mut world = World::with(|config| config.dead_bytes_max = 0);
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
     world.fills_segments().await;
-    // It covers all of them, and none is settled.
+    // This checkpoint covers every message, and none is settled yet.
     world.shard.checkpoint(QUEUE);
-    let (covered, _) = world.shard.context.logs.checkpointed(QUEUE).expect("one was taken");
+    let (covered, _) =
+        world.shard.context.logs.checkpointed(QUEUE).expect("a checkpoint should exist");
     assert_eq!(covered, world.applied());
-    assert_eq!(world.shard.context.logs.start(QUEUE), Offset(0), "nothing is gone yet");
+    assert_eq!(world.shard.context.logs.start(QUEUE), Offset(0), "nothing should be compacted yet");
 
     world.is_purged_and_cleaned().await;
     let checkpointed = world.shard.context.logs.checkpointed(QUEUE).map(|(at, _)| at);
     assert!(
         checkpointed > Some(covered),
-        "a restart would count on what is gone: {checkpointed:?}"
+        "the checkpoint still refers to compacted messages: {checkpointed:?}"
     );
 }
 
-/// Nothing else of the log was lost. Given up for it, the copy would be fetched anew, and the queue have one fewer meanwhile (promise G1).
+/// The rest of the log is intact. Rebuilding the replica instead would leave the queue one replica
+/// short in the meantime (guarantee G1).
 #[tokio::test]
-async fn a_state_that_the_disk_has_lost_is_written_again() {
+async fn corrupt_checkpoint_is_rewritten() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;

@@ -1,4 +1,4 @@
-//! A leader that is cut off: what it says to those who wait, and that it stays what it is.
+//! An isolated leader: how it answers waiting clients, and that it keeps its leadership.
 
 use bellwether_log::{Record, RemovalReason};
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::super::input::{LeaseGrants, PublishOrigin, QueuePublish};
 use super::*;
 
-/// A producer that writes down what it is told.
+/// A producer that records publish outcomes.
 #[derive(Default)]
 pub(super) struct Listening(Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
 
@@ -25,7 +25,7 @@ impl Listening {
         !self.0.lock().unwrap().is_empty()
     }
 
-    /// What was told since this was asked last, by token.
+    /// The outcomes since the last call, by token. `None` is a confirm.
     pub(super) fn told(&self) -> Vec<(u64, Option<(ErrorCode, Outcome)>)> {
         let told = std::mem::take(&mut *self.0.lock().unwrap());
         let short = |result: Result<(), ErrorBody>| result.err().map(|e| (e.code, e.outcome));
@@ -33,20 +33,20 @@ impl Listening {
     }
 }
 
-/// A consumer that only hears that it has to go.
+/// A consumer that expects no deliveries and records why it was closed.
 #[derive(Default)]
-struct Leaving(Mutex<Vec<ErrorCode>>);
+struct CloseRecorder(Mutex<Vec<ErrorCode>>);
 
-impl ConsumerSink for Leaving {
+impl ConsumerSink for CloseRecorder {
     fn attached(&self, _attached: ConsumerAttached) {}
     fn deliver(&self, _epoch: Epoch, _lease: Lease, _runs: Vec<DeliveredRun>) -> bool {
-        panic!("nothing is committed");
+        panic!("unexpected delivery: nothing is committed");
     }
     fn settled(&self, _up_to: u64) {
-        panic!("nothing was settled");
+        panic!("unexpected settle outcome: the test settles nothing");
     }
     fn settle_failed(&self, _number: u64, _error: ErrorBody) {
-        panic!("nothing was settled");
+        panic!("unexpected settle outcome: the test settles nothing");
     }
     fn closed(&self, error: ErrorBody) {
         self.0.lock().unwrap().push(error.code);
@@ -112,7 +112,7 @@ impl World {
         self.shard.end_turn();
     }
 
-    /// Broker 2 follows and has everything.
+    /// Subscribes broker 2 as a follower that has synced the whole log.
     pub(super) async fn is_followed(&mut self) -> ConnectionId {
         let connection = ConnectionId::next();
         let promises = Some(Arc::new(LeaseGrants::none()));
@@ -150,7 +150,7 @@ impl World {
         self.shard.end_turn();
     }
 
-    fn attaches(&mut self, sink: &Arc<Leaving>) -> oneshot::Receiver<Result<(), ErrorBody>> {
+    fn attaches(&mut self, sink: &Arc<CloseRecorder>) -> oneshot::Receiver<Result<(), ErrorBody>> {
         let (reply, answered) = oneshot::channel();
         self.shard.context.begin(Instant::now() + Duration::from_secs(1));
         self.shard.handle_input(ShardInput::Attach(AttachConsumer {
@@ -170,19 +170,19 @@ impl World {
     }
 }
 
-/// Cut off from everything a leader kept its clients waiting until the network was back, while another one served the queue. Of what it
-/// had appended it may not say "not done": when nobody else was elected it is committed yet (promise G11).
+/// Clients must not wait on an isolated leader while another may be serving the queue. An appended
+/// publish must not get `NotDone`, because it still commits if no other leader is elected
+/// (guarantee G11).
 #[tokio::test]
-async fn a_leader_that_is_cut_off_sends_its_clients_away_and_calls_nothing_undone_that_it_appended()
-{
+async fn isolated_leader_redirects_clients_and_reports_appended_publishes_as_unknown() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
-    let (producer, consumer) = (Arc::new(Listening::default()), Arc::new(Leaving::default()));
+    let (producer, consumer) = (Arc::new(Listening::default()), Arc::new(CloseRecorder::default()));
     assert!(world.attaches(&consumer).try_recv().unwrap().is_ok());
     world.publishes_for(&producer, 1);
     world.goes_down(connection);
-    assert_eq!(producer.told(), [], "it may come back at any moment");
+    assert_eq!(producer.told(), [], "the publish should wait, because the follower may reconnect");
     world.in_touch(false);
     assert_eq!(producer.told(), [(1, Some((ErrorCode::Unconfirmed, Outcome::Unknown)))]);
     assert_eq!(*consumer.0.lock().unwrap(), [ErrorCode::NotLeader]);
@@ -190,7 +190,7 @@ async fn a_leader_that_is_cut_off_sends_its_clients_away_and_calls_nothing_undon
     let before = world.end();
     world.publishes_for(&producer, 2);
     assert_eq!(producer.told(), [(2, Some((ErrorCode::NotLeader, Outcome::NotDone)))]);
-    assert_eq!(world.end(), before, "it was not appended");
+    assert_eq!(world.end(), before, "a rejected publish should not be appended");
     let mut attached = world.attaches(&consumer);
     assert_eq!(attached.try_recv().unwrap().unwrap_err().code, ErrorCode::NotLeader);
     let (reply, mut described) = oneshot::channel();
@@ -198,17 +198,18 @@ async fn a_leader_that_is_cut_off_sends_its_clients_away_and_calls_nothing_undon
     assert_eq!(described.try_recv().unwrap().unwrap_err().code, ErrorCode::NotLeader);
     assert!(
         world.shard.queues[&QUEUE].replica.serving_epoch().is_some(),
-        "nobody else may lead yet"
+        "an isolated leader should keep its leadership"
     );
 
-    // The network is back, and nobody was elected: everything goes on here.
+    // The partition heals and no other leader was elected, so this one resumes.
     world.in_touch(true);
     world.publishes_for(&producer, 3);
-    assert_eq!(producer.told(), [], "appended again");
+    assert_eq!(producer.told(), [], "the publish should be accepted and wait for its commit");
 }
 
-/// Told that nobody knows, the producer sends it again, and the leader is back in touch before its follower has the batch. Nobody waits
-/// before the retry any more: confirmed at once, the message would have one copy (promise G1).
+/// After an unknown outcome the producer resends, and the leader reconnects before its follower has
+/// the batch. No publish is waiting ahead of the retry, but an immediate confirm would leave the
+/// message on one replica only (guarantee G1).
 #[tokio::test]
 async fn a_retry_is_not_confirmed_before_its_original_is_committed() {
     let mut world = World::new();
@@ -242,13 +243,14 @@ async fn a_retry_is_not_confirmed_before_its_original_is_committed() {
     world.in_touch(true);
     let before = world.end();
     sends(&mut world, 2);
-    assert_eq!(world.end(), before, "it is known for a retry");
-    assert_eq!(producer.told(), [], "broker 2 is in sync, and does not have it");
+    assert_eq!(world.end(), before, "the retry should be deduplicated");
+    assert_eq!(producer.told(), [], "the confirm should wait for broker 2, which is in the ISR");
 }
 
-/// Its consumers are sent away through no fault of a message: a network that failed now and then used its deliveries up.
+/// Its consumers are redirected through no fault of the messages. Otherwise a flaky network would
+/// make them look like poison messages.
 #[tokio::test]
-async fn a_leader_that_is_cut_off_gives_no_message_up() {
+async fn isolated_leader_requeues_messages_that_reach_the_delivery_limit() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
@@ -264,9 +266,10 @@ async fn a_leader_that_is_cut_off_gives_no_message_up() {
     assert_eq!(given_up(&mut world), Record::Requeue { ranges: ranges.clone() });
 }
 
-/// With five thousand idle queues it took a core: a text for each of them, a hundred times a second, that nobody was told.
+/// The check runs for each queue a hundred times a second. Formatting an unused error message each
+/// time would cost a whole core at five thousand idle queues.
 #[tokio::test]
-async fn a_leader_that_is_cut_off_and_has_nobody_to_send_away_does_nothing_about_it() {
+async fn isolated_leader_without_clients_does_not_allocate() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
@@ -284,14 +287,14 @@ async fn a_leader_that_is_cut_off_and_has_nobody_to_send_away_does_nothing_about
     assert_eq!(allocated.count_total, 0);
 }
 
-/// A consumer had left while the leadership was about to move, and the leader was cut off for a moment. That it had left was forgotten with
-/// what others waited for, and what it held was with nobody, and came to nobody else.
+/// A consumer detaches during a handover, and the leader is briefly isolated. If the detach were
+/// dropped with the other held requests, that consumer's messages would never be redelivered.
 #[tokio::test]
-async fn who_left_during_a_move_is_not_forgotten_when_the_leader_is_cut_off() {
+async fn detach_held_during_a_handover_survives_isolation() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
-    let (producer, consumer) = (Arc::new(Listening::default()), Arc::new(Leaving::default()));
+    let (producer, consumer) = (Arc::new(Listening::default()), Arc::new(CloseRecorder::default()));
     assert!(world.attaches(&consumer).try_recv().unwrap().is_ok());
     let leader = |world: &mut World| {
         let queue = world.shard.queues.get_mut(&QUEUE).unwrap();
@@ -307,9 +310,9 @@ async fn who_left_during_a_move_is_not_forgotten_when_the_leader_is_cut_off() {
     assert!(leader.consumers.is_empty());
 }
 
-/// With the ensemble away from everybody, queues whose copies follow go on.
+/// When no broker can reach the ensemble, queues with connected followers keep working.
 #[tokio::test]
-async fn a_leader_that_is_followed_keeps_its_clients_without_the_coordinator() {
+async fn leader_with_followers_keeps_its_clients_without_the_coordinator() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
@@ -322,9 +325,9 @@ async fn a_leader_that_is_followed_keeps_its_clients_without_the_coordinator() {
     assert_eq!(producer.told(), [(1, None)]);
 }
 
-/// One copy needs nobody else, and nobody else can lead it.
+/// A sole replica needs no peer, and no other broker can lead its queue.
 #[tokio::test]
-async fn the_only_copy_keeps_its_clients_without_the_coordinator() {
+async fn sole_replica_keeps_its_clients_without_the_coordinator() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;

@@ -1,4 +1,4 @@
-//! A log that is found damaged while it is in use: for whom it is given up, and until when it is not.
+//! Log corruption: when a replica discards its corrupt log, and when it must keep it.
 
 use bellwether_journal::{LogCondition, ReadError, RecoveredLog};
 use bellwether_protocol::ids::Offset;
@@ -9,14 +9,14 @@ use super::*;
 use crate::shard::background_io::ReadReservation;
 
 impl World {
-    /// Broker 2, which leads, answers the last subscription: it has all that is in the log here.
+    /// Answers the latest subscription as leader broker 2, which has every record of this log.
     fn is_answered(&mut self) {
         let Subscription { epoch, last_epoch, log_end: end, number, .. } = self.subscription();
         let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch, last_epoch, end, number };
         self.hears(Side::Dialed, answer);
     }
 
-    /// The start finds a log of this store, with nothing in it that can be read.
+    /// Recovers a log of `store` that has no readable records, as at startup.
     pub(super) fn starts_with_log(&mut self, store: StoreId, condition: LogCondition) {
         self.shard.context.logs.create_as(QUEUE, store);
         let (checkpoint, start, end) = (None, Offset(0), Offset(0));
@@ -24,28 +24,31 @@ impl World {
         self.shard.end_turn();
     }
 
-    fn finds_damage(&mut self) {
+    fn report_corruption(&mut self) {
         let what = "a bit has turned".to_owned();
         self.shard.handle_input(ShardInput::CorruptionFound { queue: QUEUE, what });
         self.shard.end_turn();
     }
 }
 
-/// The only copy was given up for one damaged message, and all the others with it.
+/// Discarding the only replica for one corrupt message would lose all the others.
 #[tokio::test]
-async fn the_last_copy_goes_on_being_served_though_it_is_damaged() {
+async fn last_replica_keeps_serving_although_it_is_corrupt() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    world.finds_damage();
-    world.finds_damage();
+    world.report_corruption();
+    world.report_corruption();
     let queue = &world.shard.queues[&QUEUE];
     assert!(queue.replica.serving_epoch().is_some() && !queue.replica.awaits_snapshot());
-    let why = queue.replica_status(&world.shard.context).why.expect("it says so");
+    let why = queue
+        .replica_status(&world.shard.context)
+        .why
+        .expect("the status should explain the corruption");
     assert!(why.contains("a bit has turned") && why.contains("No other in-sync replica"), "{why}");
     let metrics = world.shard.context.environment.metrics.clone();
     assert_eq!((metrics.damaged_copies.get(), metrics.damaged_copies_kept.get()), (1, 1));
-    // Somebody else leads by now, and says so: it is not the last any more.
+    // Once another leader answers, this replica is no longer the last one.
     let elected = QueueState { epoch: Epoch(2), ..state(Some(2), &[1, 2]) };
     world.reads(elected, 1);
     assert!(!world.shard.queues[&QUEUE].replica.awaits_snapshot());
@@ -54,41 +57,44 @@ async fn the_last_copy_goes_on_being_served_though_it_is_damaged() {
     assert_eq!(metrics.damaged_copies_kept.get(), 0);
 }
 
-/// A sync returned in the turn in which the damage was found. Its report came behind the new subscription, so that the leader took the copy
-/// for sound: each could give its log up for the other's (promise G1).
+/// A sync completes in the turn that finds the corruption. If its report followed the new
+/// subscription, the leader would consider the replica intact, and each could discard its log in
+/// favour of the other's (guarantee G1).
 #[tokio::test]
-async fn no_report_follows_the_subscription_of_a_damaged_copy() {
+async fn corrupt_replica_sends_no_durable_report_after_resubscribing() {
     let mut world = World::follows();
     world.told.0.lock().unwrap().clear();
     world.shard.context.report_durable(life(2), QUEUE, hostile::EPOCH, world.end());
-    world.finds_damage();
+    world.report_corruption();
     let told = world.told.0.lock().unwrap();
     assert!(matches!(told[..], [PeerFrame::Durable(_), PeerFrame::Subscribe(_)]), "{told:?}");
 }
 
-/// The machine of the leader may be lost for good, and nobody know that yet: then there is nowhere to fetch it from (promise G10).
+/// The leader's machine may be permanently lost without anyone knowing yet. There would then be no
+/// source for the rebuild (guarantee G10).
 #[tokio::test]
-async fn a_copy_that_follows_is_given_up_when_its_leader_answers_after_it_was_found_damaged() {
+async fn corrupt_follower_is_rebuilt_only_after_its_leader_answers_again() {
     let mut world = World::new();
     world.reads(state(Some(2), &[1, 2]), 0);
     world.is_answered();
-    world.finds_damage();
+    world.report_corruption();
     let queue = &world.shard.queues[&QUEUE];
     assert!(!queue.replica.awaits_snapshot() && queue.retained_corrupt.is_some());
     world.is_answered();
     let queue = &world.shard.queues[&QUEUE];
     assert!(queue.replica.awaits_snapshot() && queue.retained_corrupt.is_none());
-    assert_ne!(queue.replica.member(), member(1), "as another member");
+    assert_ne!(queue.replica.member(), member(1), "the replica should be rebuilt as a new member");
 }
 
-/// What had waited for the other copy was committed by the very word that ended the leadership, and nobody was told.
+/// One follower report both commits the waiting publishes and ends the leadership. The producers
+/// must still get their confirms.
 #[tokio::test]
-async fn what_another_copy_has_is_confirmed_before_a_damaged_log_is_given_up_for_it() {
+async fn corrupt_leader_confirms_replicated_publishes_before_resigning() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
     world.goes_down(connection);
-    world.finds_damage();
+    world.report_corruption();
     let (producer, log_end) = (Arc::new(Listening::default()), world.end());
     world.publishes_for(&producer, 1);
     let end = world.end();
@@ -99,16 +105,17 @@ async fn what_another_copy_has_is_confirmed_before_a_damaged_log_is_given_up_for
     world.hears_on(PeerFrame::Subscribe(vec![subscription]), connection);
     assert!(
         world.shard.queues[&QUEUE].replica.leader_epoch().is_some(),
-        "it has not said what it holds"
+        "the leader should stay until the follower reports its durable offset"
     );
     world.has_everything(connection);
     assert_eq!(producer.told(), [(1, None)]);
     assert_eq!(world.shard.queues[&QUEUE].replica.leader_epoch(), None);
 }
 
-/// The follower lacked just the batch that cannot be read, and so lagged for ever: the leader waited for it to catch up (promise G10).
+/// The follower needs the unreadable batch, so a leader that waited for it to catch up would wait
+/// forever (guarantee G10).
 #[tokio::test]
-async fn a_leader_gives_way_to_a_follower_whose_stream_is_held_up_by_the_damage() {
+async fn leader_resigns_for_a_follower_whose_stream_is_blocked_by_corruption() {
     let mut world = World::new();
     world.reads(QueueState { min_isr: 2, ..state(Some(1), &[1, 2]) }, 0);
     world.is_followed().await;
@@ -122,14 +129,18 @@ async fn a_leader_gives_way_to_a_follower_whose_stream_is_held_up_by_the_damage(
     let purpose = ReadPurpose::Stream { to: life(2), ticket, anew: false };
     let held = ReadReservation::default();
     world.shard.handle_completion(IoCompletion::Read { queue: QUEUE, purpose, result, held });
-    assert!(world.shard.queues[&QUEUE].retained_corrupt.is_some(), "2 lags");
+    assert!(
+        world.shard.queues[&QUEUE].retained_corrupt.is_some(),
+        "the corrupt log should be kept while broker 2 lags"
+    );
     world.shard.end_turn();
     assert_eq!(world.shard.queues[&QUEUE].replica.leader_epoch(), None);
 }
 
-/// It may be settled by then, or mended by hand: else all that is behind it would wait for ever (promise G10).
+/// The record may have been settled or repaired by then. Without a retry, every later record would
+/// wait forever (guarantee G10).
 #[tokio::test]
-async fn what_cannot_be_read_of_the_last_copy_is_tried_again() {
+async fn failed_read_on_the_last_replica_is_retried() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -140,14 +151,16 @@ async fn what_cannot_be_read_of_the_last_copy_is_tried_again() {
     let (purpose, held) = (ReadPurpose::Apply { ticket }, ReadReservation::default());
     world.shard.handle_completion(IoCompletion::Read { queue: QUEUE, purpose, result, held });
     let again = tokio::time::timeout(PATIENCE, world.answers.recv()).await;
-    world.shard.handle_completion(again.expect("it is tried again").unwrap());
+    world
+        .shard
+        .handle_completion(again.expect("timed out waiting for the read to be retried").unwrap());
     assert_eq!(world.shard.queues[&QUEUE].applying_from_disk, None);
 }
 
-/// Damage may hide the end of the log, with confirmed messages. As the in-sync member that it was, the copy could be elected without them
-/// (promise G1).
+/// Corruption may hide confirmed messages at the end of the log. Under its old member id, which is
+/// in the ISR, the replica could be elected without them (guarantee G1).
 #[tokio::test]
-async fn a_log_that_is_found_corrupt_at_the_start_is_fetched_anew_as_another_member() {
+async fn log_found_corrupt_at_startup_is_rebuilt_as_a_new_member() {
     let mut world = World::new();
     world.starts_with_log(member(1).store, LogCondition::Corrupt("a bit has turned".to_owned()));
     let replica = &world.shard.queues[&QUEUE].replica;

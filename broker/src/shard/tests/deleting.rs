@@ -1,4 +1,4 @@
-//! When a queue counts as empty for a delete, and what is no delete at all.
+//! Queue deletion: when a queue counts as empty, and what must not be treated as a delete.
 
 use bellwether_protocol::client::Settlement;
 
@@ -6,7 +6,7 @@ use super::hostile::{EPOCH, batch, epoch_start, messages};
 use super::*;
 
 impl World {
-    /// Why it is not deleted on condition that it is empty.
+    /// Requests a delete with `if_empty` and returns the error code.
     fn refuses_delete_if_empty(&mut self) -> ErrorCode {
         let (reply, mut prepared) = oneshot::channel();
         let (if_unused, if_empty) = (false, true);
@@ -16,11 +16,16 @@ impl World {
             if_empty,
             reply,
         });
-        prepared.try_recv().expect("it is answered").expect_err("it has a message").code
+        prepared
+            .try_recv()
+            .expect("the delete should be answered at once")
+            .expect_err("the delete should fail, because the queue has a message")
+            .code
     }
 }
 
-/// Nothing is ready: the one confirmed message is with a consumer, and then waits as a dead letter. It would go with the queue (promise G1).
+/// No message is ready: the only confirmed one is unacked, and later waits as a dead letter.
+/// Deleting the queue would lose it (guarantee G1).
 #[tokio::test]
 async fn a_queue_is_not_empty_while_a_message_is_held_or_waits_as_a_dead_letter() {
     let mut world = World::new().with_dead_letters().await;
@@ -39,10 +44,10 @@ async fn a_queue_is_not_empty_while_a_message_is_held_or_waits_as_a_dead_letter(
     assert_eq!(world.refuses_delete_if_empty(), ErrorCode::InUse);
 }
 
-/// Broker 2 confirmed a message, and died before it said so here. Its successor has not applied the message yet: it would find the queue
-/// empty, and delete it (promise G1).
+/// Broker 2 may have confirmed a message and died before announcing the commit. Its successor has
+/// not applied the message yet, so it would find the queue empty and delete it (guarantee G1).
 #[tokio::test]
-async fn a_leader_that_does_not_serve_yet_does_not_say_that_its_queue_is_empty() {
+async fn leader_rejects_delete_if_empty_until_it_serves() {
     let mut world = World::follows();
     world.streamed(&[batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(1))], 1);
     world.reads(QueueState { epoch: Epoch(EPOCH.0 + 1), ..state(Some(1), &[1]) }, 1);
@@ -53,7 +58,8 @@ async fn a_leader_that_does_not_serve_yet_does_not_say_that_its_queue_is_empty()
     assert_eq!(world.refuses_delete_if_empty(), ErrorCode::InUse);
 }
 
-/// The ensemble was restored empty. Were that taken for a delete, every copy of every confirmed message would go (promises G1, G12).
+/// The ensemble was restored empty. Treating that as a delete would remove every replica of every
+/// confirmed message (guarantees G1, G12).
 #[tokio::test]
 async fn a_queue_that_has_vanished_without_a_tombstone_stops_and_keeps_its_log() {
     let mut world = World::follows();
@@ -62,14 +68,15 @@ async fn a_queue_that_has_vanished_without_a_tombstone_stops_and_keeps_its_log()
     world.shard.end_turn();
     assert!(world.shard.context.logs.contains(QUEUE));
     assert_eq!(world.end().0, 5);
-    let why = world.shard.queues[&QUEUE].replica.stop_reason().expect("it has stopped");
+    let why =
+        world.shard.queues[&QUEUE].replica.stop_reason().expect("the replica should have stopped");
     assert!(why.contains("neither its state nor a tombstone"), "{why}");
 }
 
-/// Both find the queue empty. The first comes to nothing, so the leader goes on and confirms a message: the second would delete that
-/// (promise G1).
+/// Both would find the queue empty. If the first then failed, the leader would resume and confirm a
+/// message, which the second would delete (guarantee G1).
 #[tokio::test]
-async fn a_leader_that_has_stopped_for_one_delete_refuses_a_second() {
+async fn second_delete_is_rejected_while_one_is_pending() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -82,7 +89,11 @@ async fn a_leader_that_has_stopped_for_one_delete_refuses_a_second() {
             if_empty,
             reply,
         });
-        prepared.try_recv().expect("it is answered").err().map(|error| error.code)
+        prepared
+            .try_recv()
+            .expect("the delete should be answered at once")
+            .err()
+            .map(|error| error.code)
     };
     assert_eq!(prepares(), None);
     assert_eq!(prepares(), Some(ErrorCode::InUse));

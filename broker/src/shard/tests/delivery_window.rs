@@ -1,4 +1,4 @@
-//! The delivery window of a queue that is led here.
+//! The delivery window on a queue's leader.
 
 use bellwether_coordinator::records::UncleanElection;
 use bellwether_log::DeliveryWindow;

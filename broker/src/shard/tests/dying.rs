@@ -1,4 +1,4 @@
-//! Dead letters of a queue that is led here.
+//! Dead-lettering on a queue's leader.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -14,14 +14,15 @@ use crate::shard::dead_letter_port::{
     DeadLetterRoute, DeadMessages, SourceQueue, TransferOutcome, TransferRequest, TransferResult,
 };
 
-/// A post office that keeps what it is given. There are ways as soon as something is bound, and always from the exchange `found`.
+/// A dead-letter router that records the transfers submitted to it. Messages are routable once
+/// `bound` is nonzero, and always through the exchange `found`.
 #[derive(Default)]
 pub struct Kept {
     bound: AtomicU64,
-    /// The letter at this offset has no way whatever is bound.
+    /// The dead letter at this offset is unroutable whatever the bindings are.
     stray: AtomicU64,
     letters: Mutex<Vec<TransferRequest>>,
-    /// Refuses so many.
+    /// The number of submissions still to reject.
     refuses: AtomicU64,
 }
 
@@ -31,13 +32,13 @@ impl DeadLetterPort for Kept {
     }
 
     fn routes(&self, sender: &SourceQueue, dead: &DeadMessages) -> Vec<(u32, DeadLetterRoute)> {
-        let way = match self.routing_version() {
+        let route = match self.routing_version() {
             0 if sender.drops_unroutable => DeadLetterRoute::Dropped,
             0 if sender.exchange.as_str() != "found" => DeadLetterRoute::Unroutable,
             _ if dead.first.0 == self.stray.load(Ordering::Relaxed) => DeadLetterRoute::Unroutable,
             _ => DeadLetterRoute::To(vec![QueueId(Uuid::from_u128(0xdead))]),
         };
-        vec![(dead.messages.count(), way)]
+        vec![(dead.messages.count(), route)]
     }
 
     fn submit(&self, letters: TransferRequest) -> bool {
@@ -51,7 +52,7 @@ impl DeadLetterPort for Kept {
 }
 
 impl Kept {
-    /// The last that were posted.
+    /// Removes and returns the latest transfer.
     pub fn taken(&self) -> Option<TransferRequest> {
         self.letters.lock().unwrap().pop()
     }
@@ -77,7 +78,7 @@ impl World {
         (counts.dead_letters_waiting, counts.dead_lettered)
     }
 
-    /// Turns as the clock goes, until a fact holds.
+    /// Runs ticks 500 ms of shard time apart, until `holds` returns true.
     pub(super) async fn in_time(&mut self, holds: impl Fn(&World) -> bool) {
         let mut now = Instant::now();
         let waits = async {
@@ -88,7 +89,7 @@ impl World {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, waits).await.expect("it comes about");
+        tokio::time::timeout(PATIENCE, waits).await.expect("timed out waiting for the condition");
     }
 
     pub(super) fn posted(&self) -> usize {
@@ -96,9 +97,9 @@ impl World {
     }
 }
 
-/// What was handed over is not handed over again by the same leader, and goes when all of its queues have it.
+/// A leader submits a transfer once, and completes it when every target queue has the messages.
 #[tokio::test]
-async fn dead_letters_are_handed_over_once_and_buried_when_their_queues_have_them() {
+async fn dead_letters_are_transferred_once_and_removed_when_delivered() {
     let mut world = World::with_dead(3).await;
     world.mail.bound.store(1, Ordering::Relaxed);
     world.in_time(|world| world.posted() == 1).await;
@@ -123,9 +124,9 @@ async fn dead_letters_are_handed_over_once_and_buried_when_their_queues_have_the
     assert!(world.shard.queues[&QUEUE].replica.stop_reason().is_none());
 }
 
-/// An exchange that was forgotten, or a queue that was deleted: nothing is lost for that.
+/// A missing exchange or a deleted target queue must not lose messages.
 #[tokio::test]
-async fn letters_that_no_queue_takes_are_kept_and_go_when_something_is_bound() {
+async fn unroutable_dead_letters_are_kept_until_a_binding_exists() {
     let mut world = World::with_dead(2).await;
     world.in_time(|world| world.shard.queues[&QUEUE].machine.unroutable_count() == 2).await;
     assert_eq!((world.dead(), world.posted()), ((2, 0), 0));
@@ -133,9 +134,10 @@ async fn letters_that_no_queue_takes_are_kept_and_go_when_something_is_bound() {
     world.in_time(|world| world.posted() == 1).await;
 }
 
-/// A read from the disk may come back when other letters are in the post than those that it was for. What it does not hold would be buried, and never sent.
+/// A disk read may complete after its transfer was replaced by another. Messages missing from that
+/// read would be removed without ever being sent.
 #[tokio::test]
-async fn letters_that_are_posted_are_sent_as_a_whole_or_not_at_all() {
+async fn transfer_is_submitted_in_full_or_not_at_all() {
     let mut world = World::with_dead(3).await;
     world.mail.refuses.store(1, Ordering::Relaxed);
     world.mail.bound.store(1, Ordering::Relaxed);
@@ -147,9 +149,9 @@ async fn letters_that_are_posted_are_sent_as_a_whole_or_not_at_all() {
     assert_eq!(letters[0].batches.iter().map(|batch| batch.count()).sum::<u32>(), 3);
 }
 
-/// They keep nobody else's letters waiting meanwhile: whoever carries them has let them go.
+/// The forwarder drops a rejected transfer so that it blocks no other, and the leader resubmits it.
 #[tokio::test]
-async fn letters_that_were_refused_are_handed_over_again_under_the_same_numbers() {
+async fn rejected_transfer_is_retried_with_the_same_sequence_numbers() {
     let mut world = World::with_dead(3).await;
     world.mail.bound.store(1, Ordering::Relaxed);
     world.in_time(|world| world.posted() == 1).await;
@@ -160,14 +162,15 @@ async fn letters_that_were_refused_are_handed_over_again_under_the_same_numbers(
     let carried = TransferResult { epoch, first, outcome };
     world.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
     world.shard.end_turn();
-    assert_eq!((world.dead(), world.posted()), ((3, 0), 0), "not at once");
+    assert_eq!((world.dead(), world.posted()), ((3, 0), 0), "the retry should be delayed");
     world.in_time(|world| world.posted() == 1).await;
     assert_eq!(world.mail.letters.lock().unwrap()[0].transfer, refused.transfer);
 }
 
-/// What is in memory ends where it likes. Read only from the disk, or only from memory, such letters were never whole, and never sent.
+/// The cache boundary can fall inside a transfer. A read from only the disk or only the cache would
+/// then be incomplete, and the transfer would never be sent.
 #[tokio::test]
-async fn letters_that_lie_partly_in_memory_and_partly_on_the_disk_are_sent() {
+async fn dead_letters_split_between_cache_and_disk_are_sent() {
     for cache_bytes in (1_000..2_200).step_by(100) {
         let world = World::with(|config| config.cache_bytes = cache_bytes);
         let mut world = world.with_dead_letters().await;
@@ -190,9 +193,10 @@ async fn letters_that_lie_partly_in_memory_and_partly_on_the_disk_are_sent() {
     }
 }
 
-/// One that was frozen while such queues were declared comes back unasked, and could not read what is written of them.
+/// An older broker that was paused while the queue was declared can rejoin at any time, and cannot
+/// read dead-letter records.
 #[tokio::test]
-async fn nothing_dies_while_a_live_broker_could_not_read_of_it() {
+async fn nothing_is_dead_lettered_while_a_live_broker_lacks_the_feature_level() {
     let mut world = World::new().with_dead_letters().await;
     let brokers = |model| {
         let mut other = crate::metadata::test_support::record(life(2));
@@ -217,15 +221,16 @@ async fn nothing_dies_while_a_live_broker_could_not_read_of_it() {
     world.in_time(|world| world.dead() == (3, 0)).await;
 }
 
-/// That one was set aside under the new bindings, and the earlier ones were taken to be so, too (promise G10).
+/// Parking one dead letter under the new bindings must not mark the earlier ones as checked against
+/// those bindings (guarantee G10).
 #[tokio::test]
-async fn letters_that_have_a_way_by_now_go_though_a_later_one_has_none() {
+async fn newly_routable_dead_letters_are_sent_although_a_later_one_is_unroutable() {
     let mut world = World::with_dead(2).await;
     let aside = |world: &World| world.shard.queues[&QUEUE].machine.unroutable_count();
     world.in_time(|world| aside(world) == 2).await;
     let third = world.end().0;
     world.takes(&[None]).await.unwrap();
-    // Whatever time that took: the next look is a second away.
+    // Run a routing check now, so that the next is a second away however long the setup took.
     let looked = Instant::now() + Duration::from_secs(600);
     world.shard.turn(looked, WakeReason::Tick, [], []);
     world.mail.stray.store(third, Ordering::Relaxed);
@@ -238,9 +243,9 @@ async fn letters_that_have_a_way_by_now_go_though_a_later_one_has_none() {
     world.in_time(|world| world.posted() == 1).await;
 }
 
-/// The shard may hear of a policy after it has looked at the bindings that came with it.
+/// A policy may reach the shard after it has already checked the bindings that came with it.
 #[tokio::test]
-async fn letters_that_no_queue_takes_go_when_their_queue_gets_another_exchange() {
+async fn unroutable_dead_letters_are_sent_when_the_dead_letter_exchange_changes() {
     let mut world = World::with_dead(2).await;
     world.in_time(|world| world.shard.queues[&QUEUE].machine.unroutable_count() == 2).await;
     world.dead_letters.exchange = Some(ExchangeName::new("found").unwrap());

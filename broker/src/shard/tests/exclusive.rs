@@ -1,4 +1,4 @@
-//! Exclusive queues: what a shard keeps for a connection, in memory alone.
+//! Exclusive queues, which belong to one connection and live only in the shard's memory.
 
 use bellwether_protocol::client::{ConsumerTerms, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
@@ -11,14 +11,14 @@ use super::cut_off::Listening;
 use super::*;
 use crate::names::exclusive;
 
-/// A consumer that writes down what it gets.
+/// A consumer that records its deliveries.
 #[derive(Default)]
-struct Taking {
+struct DeliveryRecorder {
     got: Mutex<Vec<(Offset, bool)>>,
     settled: AtomicU64,
 }
 
-impl ConsumerSink for Taking {
+impl ConsumerSink for DeliveryRecorder {
     fn attached(&self, _attached: ConsumerAttached) {}
     fn deliver(&self, _epoch: Epoch, lease: Lease, runs: Vec<DeliveredRun>) -> bool {
         assert!(lease.is_valid(Instant::now()));
@@ -39,28 +39,28 @@ impl ConsumerSink for Taking {
     }
 }
 
-impl Taking {
+impl DeliveryRecorder {
     fn took(&self) -> Vec<(u64, bool)> {
         let got = std::mem::take(&mut *self.got.lock().unwrap());
         got.into_iter().map(|(at, redelivered)| (at.0, redelivered)).collect()
     }
 }
 
-struct Own {
+struct ExclusiveFixture {
     world: World,
     queue: QueueId,
     producer: Arc<Listening>,
 }
 
-impl Own {
-    fn new() -> Own {
+impl ExclusiveFixture {
+    fn new() -> ExclusiveFixture {
         let mut world = World::new();
         let queue = exclusive::id(BrokerId(1), &VirtualHost::default(), rand::random());
         world.shard.handle_input(ShardInput::OpenExclusive { queue });
-        Own { world, queue, producer: Arc::default() }
+        ExclusiveFixture { world, queue, producer: Arc::default() }
     }
 
-    /// Publishes so many messages from this number on; what is answered.
+    /// Publishes `count` messages from sequence number `first`. Returns the error, if any.
     fn publishes(&mut self, first: u64, count: u64) -> Option<(ErrorCode, Outcome)> {
         let body = Bytes::from_static(b"body");
         let publish = QueuePublish {
@@ -81,12 +81,14 @@ impl Own {
         };
         self.world.shard.handle_input(ShardInput::Publish(vec![publish]));
         self.world.shard.end_turn();
-        let [(_, answer)] = self.producer.told()[..] else { panic!("it is answered at once") };
+        let [(_, answer)] = self.producer.told()[..] else {
+            panic!("expected exactly one immediate answer")
+        };
         answer
     }
 
-    fn consumes(&mut self, key: u64, prefetch: u32) -> Arc<Taking> {
-        let sink = Arc::new(Taking::default());
+    fn consumes(&mut self, key: u64, prefetch: u32) -> Arc<DeliveryRecorder> {
+        let sink = Arc::new(DeliveryRecorder::default());
         let (reply, mut answered) = oneshot::channel();
         self.world.shard.handle_input(ShardInput::Attach(AttachConsumer {
             history: None,
@@ -121,43 +123,51 @@ impl Own {
 }
 
 #[tokio::test]
-async fn what_is_published_to_an_exclusive_queue_goes_to_its_consumer_as_far_as_that_has_room() {
-    let mut own = Own::new();
-    assert_eq!(own.publishes(1, 3), None);
-    let consumer = own.consumes(1, 2);
+async fn exclusive_queue_delivers_up_to_the_consumers_prefetch() {
+    let mut fixture = ExclusiveFixture::new();
+    assert_eq!(fixture.publishes(1, 3), None);
+    let consumer = fixture.consumes(1, 2);
     assert_eq!(consumer.took(), [(0, false), (1, false)]);
-    own.settles(Settlement::Ack, (0, 1));
+    fixture.settles(Settlement::Ack, (0, 1));
     assert_eq!((consumer.took(), consumer.settled.load(Relaxed)), (vec![(2, false)], 1));
-    own.settles(Settlement::Return, (1, 2));
+    fixture.settles(Settlement::Return, (1, 2));
     assert_eq!(consumer.took(), [(1, true)]);
-    assert_eq!(own.publishes(1, 3), None, "sent again it is known for what it is");
-    own.settles(Settlement::Ack, (1, 3));
+    assert_eq!(fixture.publishes(1, 3), None, "a resend should be confirmed as a duplicate");
+    fixture.settles(Settlement::Ack, (1, 3));
     assert_eq!(consumer.took(), []);
-    own.world.shard.handle_input(ShardInput::Detach { queue: own.queue, consumer: ConsumerKey(1) });
-    assert_eq!(own.publishes(4, 1), None);
-    // Three messages and three settlements came before it.
-    assert_eq!(own.consumes(2, 2).took(), [(6, false)]);
+    fixture
+        .world
+        .shard
+        .handle_input(ShardInput::Detach { queue: fixture.queue, consumer: ConsumerKey(1) });
+    assert_eq!(fixture.publishes(4, 1), None);
+    // Three messages and three settles occupy offsets 0 to 5.
+    assert_eq!(fixture.consumes(2, 2).took(), [(6, false)]);
 }
 
-/// A client that asks and never reads would take the broker's memory.
+/// Otherwise a client that sends requests and never reads the replies would exhaust the broker's
+/// memory.
 #[tokio::test]
-async fn an_exclusive_queue_holds_so_much_and_no_more() {
-    let mut own = Own::new();
-    assert_eq!(own.publishes(1, 10_000), None);
-    assert_eq!(own.publishes(10_001, 1), Some((ErrorCode::QueueFull, Outcome::NotDone)));
-    let consumer = own.consumes(1, 100);
+async fn exclusive_queue_rejects_publishes_at_its_length_limit() {
+    let mut fixture = ExclusiveFixture::new();
+    assert_eq!(fixture.publishes(1, 10_000), None);
+    assert_eq!(fixture.publishes(10_001, 1), Some((ErrorCode::QueueFull, Outcome::NotDone)));
+    let consumer = fixture.consumes(1, 100);
     assert_eq!(consumer.took().len(), 100);
-    own.settles(Settlement::Ack, (5, 6));
-    assert_eq!(own.publishes(10_001, 1), None, "what is settled takes no room");
+    fixture.settles(Settlement::Ack, (5, 6));
+    assert_eq!(
+        fixture.publishes(10_001, 1),
+        None,
+        "a settled message should not count toward the limit"
+    );
 }
 
 #[tokio::test]
-async fn an_exclusive_queue_that_is_gone_says_so_and_leaves_nothing() {
-    let mut own = Own::new();
-    assert_eq!(own.publishes(1, 5), None);
-    let metrics = own.world.shard.context.environment.metrics.clone();
+async fn deleted_exclusive_queue_frees_its_memory_and_rejects_publishes() {
+    let mut fixture = ExclusiveFixture::new();
+    assert_eq!(fixture.publishes(1, 5), None);
+    let metrics = fixture.world.shard.context.environment.metrics.clone();
     assert_eq!(metrics.exclusive_queues.get(), 1);
-    own.world.shard.handle_input(ShardInput::EndExclusive { queues: vec![own.queue] });
+    fixture.world.shard.handle_input(ShardInput::EndExclusive { queues: vec![fixture.queue] });
     assert_eq!((metrics.exclusive_queues.get(), metrics.memory.total()), (0, 0));
-    assert_eq!(own.publishes(6, 1), Some((ErrorCode::NoSuchQueue, Outcome::NotDone)));
+    assert_eq!(fixture.publishes(6, 1), Some((ErrorCode::NoSuchQueue, Outcome::NotDone)));
 }

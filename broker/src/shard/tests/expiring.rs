@@ -1,4 +1,4 @@
-//! Messages with a time to live in a queue that is led here.
+//! Message expiry (TTL) on a queue's leader.
 
 use bellwether_coordinator::records::FEATURE_LEVEL_EXCHANGES;
 use bellwether_protocol::ids::Seq;
@@ -8,7 +8,7 @@ use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use super::super::input::{PublishOrigin, QueuePublish};
 use super::*;
 
-/// What became of publishes.
+/// A producer that records publish outcomes.
 #[derive(Default)]
 pub(super) struct Heard(Mutex<Vec<Result<(), ErrorBody>>>);
 
@@ -69,9 +69,9 @@ impl World {
     }
 }
 
-/// A queue that nobody asks for anything is not looked at, but for this.
+/// The shard does not visit an idle queue, so the expiry timer must wake it.
 #[tokio::test]
-async fn what_expires_is_removed_though_nothing_else_happens() {
+async fn expired_message_is_removed_from_an_idle_queue() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -79,17 +79,25 @@ async fn what_expires_is_removed_though_nothing_else_happens() {
     let began = Instant::now();
     let after = |seconds| began + Duration::from_secs(seconds);
     world.shard.turn(after(50), WakeReason::Tick, [], []);
-    assert!(!world.shard.queues[&QUEUE].machine.has_expired(), "not before its time");
+    assert!(
+        !world.shard.queues[&QUEUE].machine.has_expired(),
+        "no message should expire before its TTL"
+    );
     world.shard.turn(after(61), WakeReason::Tick, [], []);
     world.until(|world| world.counts() == (2, 1)).await;
     assert_eq!(world.shard.context.environment.metrics.expired_messages.get(), 1);
-    let next = world.shard.queues[&QUEUE].expires_at().expect("another one expires");
-    assert!(next > after(3_000) && next <= after(3_604), "it need not look before");
+    let next = world.shard.queues[&QUEUE]
+        .expires_at()
+        .expect("the one-hour message should have a deadline");
+    assert!(
+        next > after(3_000) && next <= after(3_604),
+        "the next check should be due in about an hour"
+    );
 }
 
-/// It was a minute behind, and was put right: whatever was confirmed in that minute expired at once.
+/// Correcting a slow wall clock must not expire messages that were just confirmed.
 #[tokio::test]
-async fn a_clock_that_is_set_ahead_expires_nothing() {
+async fn forward_wall_clock_step_expires_nothing() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -103,9 +111,9 @@ async fn a_clock_that_is_set_ahead_expires_nothing() {
     world.until(|world| world.counts() == (0, 2)).await;
 }
 
-/// It would write what a follower of an earlier version cannot read.
+/// The leader would write records that an older follower cannot read.
 #[tokio::test]
-async fn a_time_to_live_is_refused_while_a_live_broker_does_not_know_it() {
+async fn ttl_is_rejected_while_a_live_broker_lacks_the_feature_level() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;

@@ -1,4 +1,4 @@
-//! A queue that fills its broker.
+//! Backpressure when a broker runs short of memory or disk space.
 
 use bellwether_journal::DiskLevel;
 use bellwether_protocol::message::MessageBlock;
@@ -8,7 +8,7 @@ use super::cut_off::Listening;
 use super::*;
 use crate::telemetry::memory::{Pool, PoolLimits};
 
-/// It leads a queue, and has little memory.
+/// A broker with small memory limits that leads one queue.
 async fn small_broker() -> (World, Arc<Metrics>) {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
@@ -18,9 +18,9 @@ async fn small_broker() -> (World, Arc<Metrics>) {
     (world, metrics)
 }
 
-/// An abandoned queue with millions of messages stopped every producer of the broker.
+/// One abandoned queue with millions of messages must not block every producer on the broker.
 #[tokio::test]
-async fn a_queue_that_fills_the_memory_for_what_waits_is_refused_more_and_no_other_is() {
+async fn full_queue_memory_rejects_publishes_only_to_large_queues() {
     let (mut world, metrics) = small_broker().await;
     let limit = metrics.memory.limit_of(Pool::Queues).unwrap();
     metrics.memory.held(Pool::Queues).set(limit);
@@ -35,14 +35,14 @@ async fn a_queue_that_fills_the_memory_for_what_waits_is_refused_more_and_no_oth
         }
     };
     assert_eq!(refused, (ErrorCode::QueueFull, Outcome::NotDone));
-    assert!(stored > 10, "{stored}: one with little goes on");
+    assert!(stored > 10, "a small queue should accept publishes, but stored only {stored}");
     metrics.memory.held(Pool::Queues).set(limit - 1);
     world.publishes_for(&producer, stored);
     world.until(|_| producer.has_heard()).await;
     assert_eq!(producer.told(), [(stored, None)]);
 }
 
-/// A hundred of them, each with a little, would have filled it all the same.
+/// Otherwise a hundred small queues could exhaust the memory together.
 #[tokio::test]
 async fn many_queues_that_fill_the_memory_together_are_all_refused_more() {
     let (mut world, metrics) = small_broker().await;
@@ -74,7 +74,7 @@ async fn a_stored_message_is_never_refused_as_not_done_for_lack_of_memory() {
     assert_eq!(publish(3, 1).await, (Some((ErrorCode::QueueFull, Outcome::NotDone)), end));
 }
 
-/// Settles and deletes need some room as well, and nothing else makes more of it (promise G10).
+/// Settles and deletes also need disk space, and only they can free more (guarantee G10).
 #[tokio::test]
 async fn where_the_disk_is_nearly_full_publishes_are_refused_before_they_are_appended() {
     let mut world = World::with(|config| config.disk_low_bytes = u64::MAX);
@@ -87,10 +87,10 @@ async fn where_the_disk_is_nearly_full_publishes_are_refused_before_they_are_app
     assert_eq!(world.end(), end);
 }
 
-/// The leader had room, and went on taking publishes. Its follower wrote them into what it kept for settles; then nothing could be committed any
-/// more, and the queue could not be drained (promise G10).
+/// Otherwise the follower would write them into the space that it reserves for settles. Nothing
+/// could then commit, and the queue could not be drained (guarantee G10).
 #[tokio::test]
-async fn publishes_are_refused_where_a_member_is_full_that_the_queue_cannot_do_without() {
+async fn publishes_are_rejected_when_a_follower_needed_for_min_isr_is_full() {
     for (min_isr, is_refused) in [(2, true), (1, false)] {
         let mut world = World::new();
         world.reads(QueueState { min_isr, ..state(Some(1), &[1, 2]) }, 0);
@@ -109,17 +109,17 @@ async fn publishes_are_refused_where_a_member_is_full_that_the_queue_cannot_do_w
     }
 }
 
-/// Nobody told the queues: one without room stood as soon as any other.
+/// A replica with free space should get to campaign first.
 #[tokio::test]
-async fn a_copy_without_room_leaves_it_to_the_others_to_stand() {
+async fn replica_with_a_full_disk_leaves_the_election_to_others() {
     let mut world = World::new();
     world.shard.disk_exhausted = true;
     world.reads(state(None, &[1, 2]), 0);
     let told = world.told.0.lock().unwrap();
-    assert!(told.is_empty(), "it asks nobody where their logs end: {told:?}");
+    assert!(told.is_empty(), "the replica should not ask for log positions: {told:?}");
 }
 
-/// Takes what it is given and reads none of it: its outbox is full from the first run on.
+/// A consumer that never reads: its outbox is full after every delivery.
 #[derive(Default)]
 struct Unread(Mutex<Vec<DeliveredRun>>);
 
@@ -130,7 +130,7 @@ impl ConsumerSink for Unread {
         false
     }
     fn settled(&self, up_to: u64) {
-        panic!("settled up to {up_to}");
+        panic!("unexpected settle confirmation up to {up_to}");
     }
     fn settle_failed(&self, number: u64, error: ErrorBody) {
         panic!("settle {number}: {error:?}");
@@ -140,9 +140,10 @@ impl ConsumerSink for Unread {
     }
 }
 
-/// A hundred of them came at once, each was given a batch of a megabyte, and the broker had twice the memory that it may have.
+/// Otherwise a hundred new consumers could each be sent a 1 MB batch and push the broker past its
+/// memory limit.
 #[tokio::test]
-async fn who_comes_while_clients_leave_much_unread_is_given_little_of_a_large_batch() {
+async fn new_consumer_gets_a_large_batch_in_slices_while_outboxes_are_full() {
     const BODY: usize = 1000;
     let (mut world, metrics) = small_broker().await;
     let producer = Arc::new(Listening::default());
@@ -170,8 +171,8 @@ async fn who_comes_while_clients_leave_much_unread_is_given_little_of_a_large_ba
     let count = |run: &DeliveredRun| u64::from(run.messages.count());
     let given = || sink.0.lock().unwrap().iter().map(count).sum::<u64>();
     world.until(|_| given() > 0).await;
-    assert!(given() <= 17, "{} of fifty", given());
-    // Each time it has read what it was given the next ones come; then there is memory, and the rest comes at once.
+    assert!(given() <= 17, "first delivery too large: {} of 50 messages", given());
+    // Each drain releases the next messages. Once memory is free, the rest arrives in one run.
     while given() < 50 {
         let before = given();
         if before > 20 {
@@ -183,6 +184,6 @@ async fn who_comes_while_clients_leave_much_unread_is_given_little_of_a_large_ba
     }
     let runs = sink.0.lock().unwrap();
     let follows = |pair: &[DeliveredRun]| pair[0].first.plus(count(&pair[0])) == pair[1].first;
-    assert!(runs.windows(2).all(follows), "none is passed over, and none comes twice");
+    assert!(runs.windows(2).all(follows), "the runs should have no gaps or duplicates");
     assert!(runs.len() <= 4, "{} runs", runs.len());
 }

@@ -1,5 +1,6 @@
-//! A peer that is no sound broker, with the certificate of one: its batches have the right checksums, and lie. What it sends is refused, or
-//! stops the queue that it is about and says why; nothing of it is applied, and the broker goes on.
+//! A malicious peer with a broker's certificate, whose batches have valid checksums and invalid
+//! contents. The shard rejects such input, or stops the affected queue with a reason. It applies
+//! none of the input, and the broker keeps running.
 
 use bellwether_log::{Batch, Enqueue, ProducerSequence, Record, SettleKind};
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
@@ -22,7 +23,7 @@ pub(super) fn epoch_start() -> Record {
     Record::EpochStart { leader: life(2), time_ms: 1 }
 }
 
-/// So many messages, as these bytes are said to be.
+/// An enqueue record that claims `bytes` holds `count` messages, without validation.
 fn messages_in(count: u32, bytes: impl AsRef<[u8]>) -> Record {
     Record::Enqueue(Enqueue {
         producer: None,
@@ -47,7 +48,7 @@ fn range(first: u64, end: u64) -> OffsetRange {
 }
 
 impl World {
-    /// Broker 2 leads in its epoch; both logs are empty, and agree on that.
+    /// A follower of broker 2 in [`EPOCH`]. Both logs are empty, and the subscription is accepted.
     pub(super) fn follows() -> World {
         World::follows_with(|_| {})
     }
@@ -72,14 +73,14 @@ impl World {
         world
     }
 
-    /// What it subscribed with last.
+    /// The latest subscription that the shard sent.
     pub(super) fn subscription(&self) -> Subscription {
         let told = self.told.0.lock().unwrap();
         let subscribed = told.iter().rev().find_map(|frame| match frame {
             PeerFrame::Subscribe(subscriptions) => subscriptions.first().copied(),
             _ => None,
         });
-        subscribed.expect("it subscribes")
+        subscribed.expect("the follower should have subscribed")
     }
 
     pub(super) fn hears(&mut self, side: Side, frame: PeerFrame) {
@@ -93,7 +94,7 @@ impl World {
         self.shard.end_turn();
     }
 
-    /// Broker 2 streams these, all of them committed up to there.
+    /// Receives `batches` from broker 2, committed up to `high_watermark`.
     pub(super) fn streamed(&mut self, batches: &[Batch], high_watermark: u64) {
         let mut bytes = BytesMut::new();
         batches.iter().for_each(|batch| bytes.extend_from_slice(batch.bytes()));
@@ -111,12 +112,12 @@ impl World {
         self.shard.queues[&QUEUE].replica.stop_reason().map(str::to_owned)
     }
 
-    /// The same, by a copy that has nothing.
+    /// Runs [`World::fetches`] on a new, empty follower.
     fn fetched(parts: Vec<SnapshotPart>) -> bool {
         World::follows().fetches(parts)
     }
 
-    /// A snapshot of broker 2's arrives in these parts. Whether it is on its way into the log's place.
+    /// Receives `parts` of a snapshot from broker 2. Returns whether it is being installed.
     pub(super) fn fetches(&mut self, parts: Vec<SnapshotPart>) -> bool {
         self.hears(Side::Dialed, PeerFrame::SnapshotNeeded { queue: QUEUE, epoch: EPOCH });
         let fetch = self.shard.queues[&QUEUE].fetch;
@@ -125,13 +126,14 @@ impl World {
             self.shard.handle_input(ShardInput::Peer(news));
             self.shard.end_turn();
         }
-        assert_eq!(self.stopped(), None, "another snapshot may be sound");
+        assert_eq!(self.stopped(), None, "a bad snapshot should not stop the replica");
         self.shard.queues[&QUEUE].is_installing()
     }
 }
 
-/// What no sound leader streams behind an epoch start and four messages, and what is said of it.
-fn lies() -> Vec<(Batch, &'static str)> {
+/// Batches that are invalid after an epoch start and four messages, each with a part of the
+/// expected stop reason.
+fn invalid_batches() -> Vec<(Batch, &'static str)> {
     let start = |epoch| batch(Epoch(epoch), 5, &epoch_start());
     let of_five = |record: &Record| batch(EPOCH, 5, record);
     let settle = |ranges| Record::Settle { kind: SettleKind::Ack, ranges };
@@ -143,11 +145,11 @@ fn lies() -> Vec<(Batch, &'static str)> {
         }),
         ..match messages(1) {
             Record::Enqueue(enqueue) => enqueue,
-            _ => unreachable!("messages are an enqueue"),
+            _ => unreachable!("`messages` returns an enqueue record"),
         }
     });
     vec![
-        // Its messages: taken, they were a panic of whoever led later and delivered them.
+        // Invalid messages. If accepted, they would panic a later leader on delivery.
         (of_five(&messages_in(3, MESSAGE.repeat(2))), "messages are malformed"),
         (of_five(&messages_in(2, MESSAGE.repeat(3))), "messages are malformed"),
         (
@@ -158,59 +160,66 @@ fn lies() -> Vec<(Batch, &'static str)> {
         (of_five(&messages_in(u32::MAX, [])), "messages are malformed"),
         (of_five(&messages_in(1, [0xff; 9])), "messages are malformed"),
         (of_five(&marked), "sequence numbers"),
-        // What it says of others.
+        // Invalid settle ranges.
         (of_five(&settle(vec![range(3, 4), range(1, 2)])), "overlapping or out of order"),
         (of_five(&settle(vec![range(4, 2)])), "empty, overlap"),
-        // Its place.
+        // Wrong offset or queue.
         (batch(EPOCH, 4, &messages(3)), "the log ends at 5"),
         (Batch::encode(other, EPOCH, Offset(5), &messages(1)), "belongs to queue"),
-        // Its epoch.
+        // Wrong epoch.
         (start(4), "epoch 4 cannot follow the log's epoch 5"),
         (start(6), "newer than the leader's epoch 5"),
     ]
 }
 
-/// The lengths, counts and ranges of a batch were counted on because its checksum was right. A peer that made both up stopped the shard of
-/// every broker that followed it, with all its queues (promise G12).
+/// A valid checksum does not vouch for a batch's lengths, counts and ranges. If followers trusted
+/// them, one peer could crash their shards and every queue on them (guarantee G12).
 #[tokio::test]
-async fn a_batch_that_no_sound_leader_sends_stops_the_queue_and_nothing_of_it_is_taken() {
-    for (lie, text) in lies() {
+async fn invalid_batch_stops_the_queue_and_is_not_appended() {
+    for (invalid, text) in invalid_batches() {
         let mut world = World::follows();
-        let sound = [batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))];
-        world.streamed(&sound, 5);
+        let valid = [batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))];
+        world.streamed(&valid, 5);
         assert_eq!((world.log_end(), world.stopped()), (Offset(5), None));
-        world.streamed(std::slice::from_ref(&lie), lie.end().0.min(i64::MAX as u64));
-        let why = world.stopped().unwrap_or_else(|| panic!("it goes on after {lie:?}"));
-        assert!(why.contains(text) && why.contains("broker 2"), "{lie:?}: {why}");
-        assert_eq!((world.log_end(), world.applied()), (Offset(5), Offset(5)), "{lie:?}");
+        world.streamed(std::slice::from_ref(&invalid), invalid.end().0.min(i64::MAX as u64));
+        let why =
+            world.stopped().unwrap_or_else(|| panic!("the queue did not stop after {invalid:?}"));
+        assert!(why.contains(text) && why.contains("broker 2"), "{invalid:?}: {why}");
+        assert_eq!((world.log_end(), world.applied()), (Offset(5), Offset(5)), "{invalid:?}");
         let position = world.asked_for_positions();
         let PeerFrame::Positions(_, without) = position else { panic!("{position:?}") };
-        assert!(without[0].stopped, "it stands for nothing any more");
+        assert!(without[0].stopped, "the replica should report that it has stopped");
     }
 }
 
-/// By where epochs begin, logs are told apart: one that began without its start, or ended where no log ends, would be told apart wrongly.
+/// Replicas compare logs by their epoch boundaries. An epoch without a start record would make that
+/// comparison wrong.
 #[tokio::test]
-async fn an_epoch_begins_with_its_start_and_ends_where_a_log_can() {
+async fn epoch_without_an_epoch_start_record_stops_the_queue() {
     let mut world = World::follows();
     world.streamed(&[batch(EPOCH, 0, &messages(1))], 0);
     assert!(world.stopped().unwrap().contains("not an epoch start record"));
     assert_eq!(world.log_end(), Offset(0));
 }
 
-/// Tried again and again it came no further, and its shard did nothing else any more.
+/// Part of a batch cannot be applied, so retrying would keep the shard busy forever.
 #[tokio::test]
-async fn a_leader_that_calls_a_part_of_a_batch_committed_stops_the_queue() {
+async fn high_watermark_inside_a_batch_stops_the_queue() {
     let mut world = World::follows();
     world.streamed(&[batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))], 3);
-    let why = world.stopped().expect("it stops");
+    let why = world.stopped().expect("the replica should have stopped");
     assert!(why.contains("inside the batch"), "{why}");
-    assert_eq!(world.applied(), Offset(1), "what is whole below is applied");
+    assert_eq!(
+        world.applied(),
+        Offset(1),
+        "complete batches below the high watermark should be applied"
+    );
 }
 
-/// What is committed was reckoned from such a report, in the middle of a batch, and the leader's shard did nothing else any more.
+/// Such a report would put the high watermark inside a batch, and the leader's shard would spin
+/// trying to apply it.
 #[tokio::test]
-async fn a_follower_that_reports_a_part_of_a_batch_counts_for_nothing() {
+async fn follower_report_inside_a_batch_is_ignored() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let durable = |world: &World| world.shard.context.logs.durable(QUEUE);
@@ -233,20 +242,30 @@ async fn a_follower_that_reports_a_part_of_a_batch_counts_for_nothing() {
     world.until(|world| durable(world) == Offset(5)).await;
     world.hears(side, reports(3));
     assert_eq!((world.applied(), world.stopped()), (Offset(1), None));
-    let streams =
-        |world: &World| world.shard.queues[&QUEUE].leader.as_ref().expect("it leads").streams.len();
+    let streams = |world: &World| {
+        world.shard.queues[&QUEUE]
+            .leader
+            .as_ref()
+            .expect("broker 1 should be the leader")
+            .streams
+            .len()
+    };
     assert_eq!(streams(&world), 0);
 
-    // Nor is a log streamed to that ends inside of a batch of this one: there is nothing that joins it.
+    // A follower whose log ends inside a batch gets no stream either: no batch starts there.
     world.hears(side, PeerFrame::Subscribe(vec![subscribed(3)]));
     assert_eq!(streams(&world), 0);
     world.hears(side, PeerFrame::Subscribe(vec![subscribed(5)]));
     world.hears(side, reports(5));
-    assert_eq!((streams(&world), world.applied()), (1, Offset(5)), "what is sound counts again");
+    assert_eq!(
+        (streams(&world), world.applied()),
+        (1, Offset(5)),
+        "a valid report should count again"
+    );
 }
 
-/// The state of a queue with an epoch start and four messages, and its end.
-fn kept() -> (Bytes, Offset) {
+/// The checkpoint and end offset of a queue with an epoch start and four messages.
+fn checkpoint_and_end() -> (Bytes, Offset) {
     let mut queue = Queue::new();
     queue.apply(Offset(0), &epoch_start(), &mut Vec::new()).unwrap();
     queue.apply(Offset(1), &messages(4), &mut Vec::new()).unwrap();
@@ -258,20 +277,23 @@ fn live(batches: &[Batch]) -> SnapshotPart {
     SnapshotPart::Live(bytes.into())
 }
 
-/// A snapshot replaced the log with one that contradicted itself: the first checkpoint, append or delivery was a panic.
+/// An inconsistent log would panic on its first checkpoint, append or delivery.
 #[tokio::test]
-async fn a_snapshot_whose_parts_contradict_one_another_takes_no_place() {
-    let (state, end) = kept();
+async fn inconsistent_snapshot_is_not_installed() {
+    let (state, end) = checkpoint_and_end();
     let head = |at: u64, committed: u64, epochs: &[(u64, u64)]| SnapshotPart::Head {
         at: Offset(at),
         high_watermark: Offset(committed),
         epochs: epochs.iter().map(|(epoch, at)| (Epoch(*epoch), Offset(*at))).collect(),
         state: state.clone(),
     };
-    let sound = || head(end.0, end.0, &[(5, 0)]);
+    let valid = || head(end.0, end.0, &[(5, 0)]);
     let four = batch(EPOCH, 1, &messages(4));
     let all = || live(std::slice::from_ref(&four));
-    assert!(World::fetched(vec![sound(), all(), SnapshotPart::End]), "a sound one does");
+    assert!(
+        World::fetched(vec![valid(), all(), SnapshotPart::End]),
+        "a valid snapshot should be installed"
+    );
 
     let heads = [
         head(end.0 + 1, end.0 + 1, &[(5, 0)]),
@@ -286,9 +308,9 @@ async fn a_snapshot_whose_parts_contradict_one_another_takes_no_place() {
             state: vec![1; 64 * 1024].into(),
         },
     ];
-    for lie in heads {
-        let told = format!("{lie:?}");
-        assert!(!World::fetched(vec![lie, all(), SnapshotPart::End]), "{told:.200}");
+    for invalid in heads {
+        let told = format!("{invalid:?}");
+        assert!(!World::fetched(vec![invalid, all(), SnapshotPart::End]), "{told:.200}");
     }
     let batches = [
         vec![],
@@ -298,18 +320,21 @@ async fn a_snapshot_whose_parts_contradict_one_another_takes_no_place() {
         vec![batch(Epoch(6), 1, &messages(4))],
         vec![batch(EPOCH, 1, &messages(5))],
     ];
-    for lie in batches {
-        assert!(!World::fetched(vec![sound(), live(&lie), SnapshotPart::End]), "{lie:?}");
+    for invalid in batches {
+        assert!(!World::fetched(vec![valid(), live(&invalid), SnapshotPart::End]), "{invalid:?}");
     }
 }
 
-/// One entry of the journal holds the whole state: one longer than a segment would wait for ever, and everything behind it.
+/// One journal entry holds the whole state. An entry larger than a segment would wait forever and
+/// block every entry behind it.
 #[tokio::test]
-async fn a_state_that_no_segment_takes_is_not_fetched() {
+async fn snapshot_with_a_state_larger_than_a_segment_is_not_installed() {
     let mut queue = Queue::new();
     for number in 0..400 {
         let name = ProducerName::new(format!("{number:0>200}")).unwrap();
-        let Record::Enqueue(enqueue) = messages(1) else { unreachable!("messages are an enqueue") };
+        let Record::Enqueue(enqueue) = messages(1) else {
+            unreachable!("`messages` returns an enqueue record")
+        };
         let producer = Some(ProducerSequence { name, first: Seq(1) });
         let record = Record::Enqueue(Enqueue { producer, ..enqueue });
         queue.apply(Offset(number), &record, &mut Vec::new()).unwrap();

@@ -1,4 +1,5 @@
-//! Publishes that come together become one record, and each is answered as it would have been alone.
+//! Coalescing: publishes that arrive together share a record, and each gets the outcome that it
+//! would have had alone.
 
 use bellwether_journal::ReadResult;
 use bellwether_log::Record;
@@ -11,7 +12,7 @@ use super::super::input::QueuePublish;
 use super::rerouted::Heard;
 use super::*;
 
-/// One message, which says its number.
+/// A publish of one message whose body, token and sequence number are `number`.
 pub(super) fn message(number: u8) -> QueuePublish {
     QueuePublish {
         queue: QUEUE,
@@ -40,7 +41,7 @@ pub(super) async fn leader(limits: QueueLimits) -> World {
 }
 
 impl World {
-    /// These come at once; says which were refused, when all are answered.
+    /// Submits `all` in one turn, waits for every outcome, and returns the rejected tokens.
     pub(super) async fn refuses<const N: usize>(
         &mut self,
         all: [QueuePublish; N],
@@ -50,7 +51,7 @@ impl World {
         self.shard.handle_input(ShardInput::Publish(all.into()));
         self.shard.end_turn();
         let is_confirmed = heard.0.lock().unwrap().iter().any(|(_, said)| said.is_ok());
-        assert!(!is_confirmed, "nothing is durable yet");
+        assert!(!is_confirmed, "nothing should be confirmed before it is durable");
         self.until(|_| heard.0.lock().unwrap().len() == N).await;
         let heard = std::mem::take(&mut *heard.0.lock().unwrap());
         heard.into_iter().filter_map(|(token, said)| Some((token, said.err()?.code))).collect()
@@ -72,9 +73,10 @@ impl World {
     }
 }
 
-/// Counted on from 10, the record would end with 12, and the retries of 20 and 30 be stored again (promise G7).
+/// If numbered from 10, the record would end at 12, and retries of 20 and 30 would be stored again
+/// (guarantee G7).
 #[tokio::test]
-async fn numbers_with_gaps_become_one_record_and_a_retry_of_each_is_recognised() {
+async fn sequence_numbers_with_gaps_share_a_record_and_retries_are_deduplicated() {
     let mut world = leader(QueueLimits::default()).await;
     assert_eq!(world.refuses([10, 20, 30].map(message)).await, []);
     let other = QueuePublish { producer: None, ..message(2) };
@@ -92,9 +94,10 @@ async fn a_retry_that_comes_right_behind_its_original_is_stored_once() {
     assert_eq!(world.numbers_by_record(), [vec![10, 20], vec![30]]);
 }
 
-/// Number 20 was refused on its way. Were 30 taken, its retry would be confirmed and nowhere (promise G1).
+/// Message 20 was rejected on its way here. If 30 were stored, a retry of 20 would be confirmed but
+/// stored nowhere (guarantee G1).
 #[tokio::test]
-async fn what_overtakes_a_message_does_not_slip_in_with_the_one_before_that() {
+async fn out_of_sequence_publish_is_not_coalesced_with_an_earlier_one() {
     let mut world = leader(QueueLimits::default()).await;
     let overtakes = QueuePublish { chained: true, previous: Seq(20), ..message(30) };
     assert_eq!(world.refuses([message(10), overtakes]).await, [(30, ErrorCode::OutOfSequence)]);
@@ -102,7 +105,7 @@ async fn what_overtakes_a_message_does_not_slip_in_with_the_one_before_that() {
 }
 
 #[tokio::test]
-async fn what_one_record_cannot_say_has_a_record_of_its_own() {
+async fn incompatible_publishes_get_separate_records() {
     let mut expiring = MessageBlock::builder();
     expiring.push_with_properties(None, &[20], Properties { ttl_ms: Some(3_600_000), priority: 0 });
     let long = MessageBlock::from_messages([(None, vec![20; 64 * 1024].into())]);
@@ -120,7 +123,7 @@ async fn what_one_record_cannot_say_has_a_record_of_its_own() {
 }
 
 #[tokio::test]
-async fn what_would_be_refused_alone_is_refused_in_company() {
+async fn coalescing_does_not_bypass_publish_checks() {
     let mut world = leader(QueueLimits::default()).await;
     let elsewhere = QueuePublish { queue: QueueId(Uuid::from_u128(8)), ..message(20) };
     let endless = QueuePublish { first: Seq(u64::MAX), ..message(40) };

@@ -1,4 +1,4 @@
-//! Answers that take so long that what they are about is no more.
+//! Completions that arrive after the log or leadership that they refer to has changed.
 
 use bellwether_log::{Batch, Record};
 use bellwether_protocol::ids::Offset;
@@ -13,21 +13,25 @@ impl World {
         self.until(|world| world.shard.context.logs.durable(QUEUE) == world.end()).await;
     }
 
-    /// The answer to a read, which the shard has not heard yet.
+    /// Waits for a read to complete and returns the completion without passing it to the shard.
     async fn has_read(&mut self) -> IoCompletion {
-        tokio::time::timeout(PATIENCE, self.answers.recv()).await.expect("it reads").unwrap()
+        tokio::time::timeout(PATIENCE, self.answers.recv())
+            .await
+            .expect("timed out waiting for a disk read")
+            .unwrap()
     }
 
-    fn hears_late(&mut self, answer: IoCompletion) {
+    fn handle_late_completion(&mut self, answer: IoCompletion) {
         self.shard.handle_completion(answer);
         self.shard.end_turn();
     }
 
-    /// Broker 2 leads the next epoch with only the first record of the log here, and commits one message.
-    fn is_cut_by_the_leader_after(&mut self, last: Epoch) {
+    /// Makes broker 2 lead the next epoch. It shares only the first record with this log, and
+    /// commits one message.
+    fn truncate_for_leader_after(&mut self, last: Epoch) {
         let epoch = Epoch(last.0 + 1);
         self.reads(QueueState { epoch, ..state(Some(2), &[1, 2]) }, 1);
-        // Once to cut, once to agree.
+        // The first answer truncates the log, and the second confirms that the logs match.
         for _ in 0..2 {
             let (number, last_epoch, end) = (self.subscription().number, Some(last), Offset(1));
             let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch, last_epoch, end, number };
@@ -62,9 +66,10 @@ impl World {
     }
 }
 
-/// A read goes to the end of the log. What was cut meanwhile was applied in the place of a confirmed message (promise G1).
+/// A read extends to the end of the log. Records truncated in the meantime would be applied in
+/// place of a confirmed message (guarantee G1).
 #[tokio::test]
-async fn what_was_read_before_a_cut_is_not_applied() {
+async fn read_started_before_a_truncation_is_not_applied() {
     let mut world = World::follows_with(|config| config.cache_bytes = 0);
     let purge = Record::Purge { below: Offset(1), held: Vec::new() };
     let log = [batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &purge), batch(EPOCH, 2, &purge)];
@@ -72,18 +77,19 @@ async fn what_was_read_before_a_cut_is_not_applied() {
     world.has_synced().await;
     world.streamed(&[], 1);
     let late = world.has_read().await;
-    world.is_cut_by_the_leader_after(EPOCH);
-    world.hears_late(late);
+    world.truncate_for_leader_after(EPOCH);
+    world.handle_late_completion(late);
     while world.applied() < Offset(3) {
         let read = world.has_read().await;
-        world.hears_late(read);
+        world.handle_late_completion(read);
     }
     assert_eq!(world.shard.queues[&QUEUE].machine.counts().ready, 1);
 }
 
-/// The follower would hold records that were cut, in the place of a confirmed message, and be taken into the in-sync set (promise G1).
+/// The follower would store truncated records in place of a confirmed message, and then join the
+/// ISR (guarantee G1).
 #[tokio::test]
-async fn what_was_read_in_an_earlier_leadership_is_not_streamed() {
+async fn read_started_in_an_earlier_epoch_is_not_streamed() {
     let mut world = World::with(|config| config.cache_bytes = 0);
     world.reads(state(Some(1), &[1, 2]), 0);
     world.shard.with_queue(QUEUE, |queue, ctx| _ = queue.append(ctx, &messages(2)));
@@ -91,21 +97,22 @@ async fn what_was_read_in_an_earlier_leadership_is_not_streamed() {
     world.has_synced().await;
     world.is_followed_from_the_start(Epoch(1));
     let late = world.has_read().await;
-    world.is_cut_by_the_leader_after(Epoch(1));
+    world.truncate_for_leader_after(Epoch(1));
     world.reads(QueueState { epoch: Epoch(3), ..state(Some(1), &[1, 2]) }, 2);
     world.has_synced().await;
     world.is_followed_from_the_start(Epoch(3));
-    world.hears_late(late);
+    world.handle_late_completion(late);
     while world.epochs_streamed().last() != Some(&3) {
         let read = world.has_read().await;
-        world.hears_late(read);
+        world.handle_late_completion(read);
     }
     assert_eq!(world.epochs_streamed(), [1, 2, 2, 3]);
 }
 
-/// The leader would go on confirming, into a queue that the second delete has found empty (promise G1).
+/// The leader would resume confirming publishes to a queue that the second delete has found empty
+/// (guarantee G1).
 #[tokio::test]
-async fn a_delete_of_an_earlier_leadership_that_is_refused_lets_no_later_one_go_on() {
+async fn failed_delete_of_an_earlier_epoch_does_not_clear_the_pending_one() {
     let mut world = World::new();
     for (epoch, version) in [(Epoch(1), 0), (Epoch(2), 1)] {
         world.reads(QueueState { epoch, ..state(Some(1), &[1]) }, version);

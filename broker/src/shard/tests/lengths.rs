@@ -1,4 +1,4 @@
-//! Queues that may have only so much and are led here.
+//! Length and byte limits on a queue's leader.
 
 use bellwether_protocol::client::Overflow;
 use bellwether_protocol::ids::Seq;
@@ -18,7 +18,7 @@ impl World {
         world
     }
 
-    /// One producer publishes messages from this number on.
+    /// Publishes `count` messages from sequence number `first` and waits for the outcome.
     async fn sends(&mut self, first: u64, count: usize) -> Result<(), ErrorBody> {
         let heard = Arc::new(Heard::default());
         let publish = QueuePublish {
@@ -44,9 +44,10 @@ impl World {
     }
 }
 
-/// A producer that has not heard its confirm sends again. Refused now, the message would be "not done" and there (promise G11).
+/// A producer that missed its confirm resends. Rejecting the resend would report `NotDone` for a
+/// stored message (guarantee G11).
 #[tokio::test]
-async fn a_full_queue_refuses_what_is_new_and_confirms_what_it_has() {
+async fn full_queue_rejects_new_messages_and_confirms_duplicates() {
     let overflow = Overflow::RejectPublish;
     let limits = QueueLimits { max_length: Some(2), overflow, ..QueueLimits::default() };
     let mut world = World::limited_to(limits).await;
@@ -56,13 +57,13 @@ async fn a_full_queue_refuses_what_is_new_and_confirms_what_it_has() {
     assert_eq!((refused.code, refused.outcome), (ErrorCode::QueueFull, Outcome::NotDone));
     let text = "queue orders is full: 2 messages are waiting in it, and max_length is 2";
     assert!(refused.message.starts_with(text), "{}", refused.message);
-    world.sends(2, 2).await.expect("it has one of them already");
+    world.sends(2, 2).await.expect("a partly stored resend should be accepted");
     let counts = world.shard.queues[&QUEUE].machine.counts();
     assert_eq!((counts.ready, counts.enqueued), (3, 3));
 }
 
 #[tokio::test]
-async fn the_oldest_messages_go_where_there_are_too_many_bytes() {
+async fn byte_limit_drops_the_oldest_messages() {
     let limits = QueueLimits { max_bytes: Some(10), ..QueueLimits::default() };
     let mut world = World::limited_to(limits).await;
     world.sends(1, 5).await.unwrap();
@@ -72,18 +73,19 @@ async fn the_oldest_messages_go_where_there_are_too_many_bytes() {
     assert_eq!(world.shard.context.environment.metrics.dropped_messages.get(), 3);
 }
 
-/// With credit for a million messages, one frame of them and their sizes were more than a record holds: that stopped one leader after the other.
+/// With enough credit, one frame's messages and their sizes can exceed the record size limit. Such
+/// a record would stop each leader in turn.
 #[tokio::test]
-async fn a_frame_with_more_sizes_than_can_be_written_down_is_refused() {
+async fn publish_with_more_message_sizes_than_a_record_holds_is_rejected() {
     let limits = QueueLimits { max_bytes: Some(10), ..QueueLimits::default() };
     let mut world = World::limited_to(limits).await;
     let refused = world.sends(1, ASKING_MESSAGES_MAX as usize + 1).await.unwrap_err();
     assert_eq!((refused.code, refused.outcome), (ErrorCode::InvalidOption, Outcome::NotDone));
 }
 
-/// A policy was set. Before, a limit held from the next leader on.
+/// A limit set by a policy must not wait for the next leader change.
 #[tokio::test]
-async fn a_queue_that_gets_a_limit_while_it_is_served_keeps_to_it() {
+async fn limit_set_while_serving_applies_at_once() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;

@@ -1,4 +1,4 @@
-//! Relayed consumers and counts on a queue that is led here, and on an in-memory exclusive queue.
+//! Relayed consumers and counts, on a queue's leader and on an in-memory exclusive queue.
 
 use bellwether_protocol::client::{ConsumerTerms, Flow, RelayCounts, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
@@ -93,7 +93,9 @@ impl Served {
     /// Runs turns until every appended record is applied.
     pub async fn commit(&mut self) {
         while self.world.applied() < self.world.end() {
-            tokio::time::timeout(PATIENCE, self.world.wake.notified()).await.expect("it syncs");
+            tokio::time::timeout(PATIENCE, self.world.wake.notified())
+                .await
+                .expect("timed out waiting for a journal sync");
             self.world.shard.handle_journal_progress();
             self.world.shard.end_turn();
         }

@@ -1,4 +1,4 @@
-//! A log whose place a snapshot takes.
+//! Replacing a replica's log with a snapshot.
 
 use bellwether_coordinator::records::{LeaderHistory, UncleanElection};
 use bellwether_journal::{LogCondition, QueueExtent};
@@ -14,7 +14,7 @@ use crate::shard::guard::Guard;
 use crate::shard::input::ForceLeaderRequest;
 use crate::shard::ports::SnapshotPart;
 
-/// The beginning of a snapshot of a queue with these records.
+/// The head of a snapshot of a queue with these records.
 fn head_of(records: &[Record]) -> SnapshotPart {
     let mut queue = Queue::new();
     for record in records {
@@ -25,14 +25,15 @@ fn head_of(records: &[Record]) -> SnapshotPart {
     SnapshotPart::Head { at, high_watermark: at, epochs, state }
 }
 
-/// A snapshot of a queue in which there was never anything but the start of its epoch.
+/// A snapshot of a queue whose only record is an epoch start.
 fn of_an_empty_queue() -> Vec<SnapshotPart> {
     vec![head_of(&[epoch_start()]), SnapshotPart::End]
 }
 
-/// Whoever gives it lacks confirmed messages, and came to lead all the same: the log here may be the last that has them (promise G1).
+/// Its sender became leader although it lacks confirmed messages. This log may be the last that has
+/// them (guarantee G1).
 #[tokio::test]
-async fn a_snapshot_that_ends_below_what_is_committed_here_takes_no_place() {
+async fn snapshot_that_ends_below_the_high_watermark_is_not_installed() {
     let log = [batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))];
     let mut world = World::follows();
     world.streamed(&log, 5);
@@ -40,12 +41,13 @@ async fn a_snapshot_that_ends_below_what_is_committed_here_takes_no_place() {
     assert_eq!(world.end(), Offset(5));
     let mut world = World::follows();
     world.streamed(&log, 1);
-    assert!(world.fetches(of_an_empty_queue()), "nobody says that the messages were confirmed");
+    assert!(world.fetches(of_an_empty_queue()), "a snapshot may replace uncommitted messages");
 }
 
-/// It would report what the log holds, and a moment later end where the snapshot does (promise G1).
+/// The replica would report the old log's end, and then lose those records to the snapshot
+/// (guarantee G1).
 #[tokio::test]
-async fn a_copy_agrees_with_nobody_while_a_snapshot_takes_its_logs_place() {
+async fn replica_reports_no_position_while_a_snapshot_is_installed() {
     let mut world = World::follows();
     world.streamed(&[batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))], 1);
     assert!(world.fetches(of_an_empty_queue()));
@@ -56,7 +58,11 @@ async fn a_copy_agrees_with_nobody_while_a_snapshot_takes_its_logs_place() {
     let (last_epoch, end) = (Some(EPOCH), Offset(5));
     let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch: next, last_epoch, end, number };
     world.hears(Side::Dialed, answer);
-    assert_eq!(*world.told.0.lock().unwrap(), [], "it reports nothing");
+    assert_eq!(
+        *world.told.0.lock().unwrap(),
+        [],
+        "the replica should send nothing during the install"
+    );
     world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
     assert_eq!(world.end(), Offset(1));
 }
@@ -72,9 +78,10 @@ async fn a_batch_that_arrives_while_a_snapshot_is_installed_is_dropped() {
     assert_eq!(world.end(), Offset(1));
 }
 
-/// The answer was not heard, and it waited for one as long as that leader led: the queue had a copy fewer (promise G10).
+/// The answer to a subscription is ignored during an install. Without a new subscription, the queue
+/// would be one replica short until its leader changed (guarantee G10).
 #[tokio::test]
-async fn a_copy_that_subscribed_while_a_snapshot_took_its_logs_place_subscribes_again() {
+async fn replica_resubscribes_after_installing_a_snapshot() {
     let mut world = World::follows();
     assert!(world.fetches(of_an_empty_queue()));
     let before = world.subscription().number;
@@ -84,16 +91,17 @@ async fn a_copy_that_subscribed_while_a_snapshot_took_its_logs_place_subscribes_
         ..life(1)
     })));
     world.reads(QueueState { epoch: EPOCH, ..state(Some(2), &[2]) }, 1);
-    assert!(world.subscription().number > before, "it has asked in its new life");
+    assert!(world.subscription().number > before, "the new incarnation should have subscribed");
     world.hears(Side::Dialed, PeerFrame::SnapshotNeeded { queue: QUEUE, epoch: EPOCH });
     world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
     assert_eq!(world.subscription().log_end, Offset(1));
 }
 
-/// A damaged copy asks each new leader for a snapshot. If the one before is installed after all, it follows from there, and is counted on
-/// for what it reports: the late snapshot would take that away again (promise G1).
+/// A corrupt replica asks each new leader for a snapshot. If an earlier one is installed after all,
+/// the replica follows from there and the leader relies on its reports. The late snapshot would
+/// discard the reported records (guarantee G1).
 #[tokio::test]
-async fn a_snapshot_that_comes_when_the_copy_follows_again_takes_no_place() {
+async fn late_snapshot_is_not_installed_once_the_replica_follows_again() {
     let mut world = World::follows();
     world.shard.with_queue(QUEUE, |queue, ctx| queue.on_log_unusable(ctx, "a turned bit"));
     world.reads(QueueState { epoch: EPOCH, ..state(Some(2), &[2]) }, 1);
@@ -115,12 +123,13 @@ async fn a_snapshot_that_comes_when_the_copy_follows_again_takes_no_place() {
 
     world.fetches(of_an_empty_queue());
     world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
-    assert_eq!(world.end(), Offset(6), "it has what it reported");
+    assert_eq!(world.end(), Offset(6), "the replica should keep the records that it reported");
 }
 
-/// They are of another state. With parts of the next one they would make up a log that there never was (promise G1).
+/// They describe another state. Mixed with the next snapshot's parts, they would form a log that
+/// never existed (guarantee G1).
 #[tokio::test]
-async fn parts_of_a_snapshot_that_was_given_up_do_not_get_into_the_next_one() {
+async fn parts_of_an_abandoned_snapshot_are_ignored() {
     let mut world = World::follows();
     world.fetches(vec![head_of(&[epoch_start()])]);
     let given_up = world.shard.queues[&QUEUE].fetch;
@@ -142,10 +151,10 @@ async fn parts_of_a_snapshot_that_was_given_up_do_not_get_into_the_next_one() {
     assert!(arrives(&mut world, given_up + 1));
 }
 
-/// No checkpoint is written while a snapshot comes. Should it not arrive, the next start begins with the last one, and counts on what was settled
-/// since (promise G10).
+/// No checkpoint is written during a fetch. If the fetch fails, a restart uses the last checkpoint
+/// and needs the messages settled since (guarantee G10).
 #[tokio::test]
-async fn nothing_is_let_go_while_a_snapshot_comes() {
+async fn nothing_is_compacted_while_a_snapshot_is_fetched() {
     let mut world = World::follows();
     let purge = Record::Purge { below: Offset(5), held: Vec::new() };
     let log = [epoch_start(), messages(4), purge];
@@ -153,19 +162,20 @@ async fn nothing_is_let_go_while_a_snapshot_comes() {
     let batches = log.iter().zip(bases).map(|(record, base)| batch(EPOCH, base, record));
     world.streamed(&batches.collect::<Vec<_>>(), 6);
     let offsets = OffsetRange::new(Offset(0), Offset(6));
-    let let_go = |world: &mut World| {
+    let may_compact = |world: &mut World| {
         let needs = [QueueExtent { queue: QUEUE, offsets }];
         !world.shard.live_ranges(&needs).is_empty()
     };
     world.fetches(vec![head_of(&[epoch_start(), messages(9)])]);
-    assert!(!let_go(&mut world));
+    assert!(!may_compact(&mut world));
     world.fetches(vec![SnapshotPart::Failed("its connection broke".to_owned())]);
-    assert!(let_go(&mut world));
+    assert!(may_compact(&mut world));
 }
 
-/// The journal may have put the new log in place between asking and being answered: what the answer does not name would go (promise G1).
+/// The journal may install the new log between the compactor's request and the answer. It would
+/// then discard every record that the answer omits (guarantee G1).
 #[tokio::test]
-async fn the_cleaner_is_told_nothing_of_a_log_that_is_being_replaced() {
+async fn compactor_gets_no_live_ranges_for_a_log_that_is_being_replaced() {
     let mut world = World::follows();
     world.streamed(&[batch(EPOCH, 0, &epoch_start())], 1);
     let needs = [QueueExtent { queue: QUEUE, offsets: OffsetRange::new(Offset(0), Offset(1)) }];
@@ -175,8 +185,11 @@ async fn the_cleaner_is_told_nothing_of_a_log_that_is_being_replaced() {
 }
 
 impl World {
-    /// Broker 2 is gone, and the empty copy here is to lead without the in-sync set, once broker 3 has said that it is of no use.
-    fn is_ordered_to_lead(&mut self) -> oneshot::Receiver<Result<Box<QueueState>, ForceError>> {
+    /// Requests an unclean election of this empty replica, with broker 2 gone. The election waits
+    /// for broker 3 to report that it has no better log.
+    fn request_unclean_election(
+        &mut self,
+    ) -> oneshot::Receiver<Result<Box<QueueState>, ForceError>> {
         let (state, version) = (QueueState { epoch: EPOCH, ..state(Some(2), &[2, 3]) }, Version(1));
         let (last_epoch, log_end) = (Epoch(0), Offset(0));
         let (given_up, must_reply) = (state.isr.clone(), vec![life(3)]);
@@ -196,28 +209,37 @@ impl World {
     }
 }
 
-/// It would begin its epoch in a log that the journal is replacing, and lead with another than the operator was shown (promise G12).
+/// The replica would start its epoch in a log that the journal is replacing, and lead with a
+/// different log from the one that the operator was shown (guarantee G12).
 #[tokio::test]
-async fn an_order_to_lead_and_a_snapshot_never_both_take_effect() {
+async fn unclean_election_and_snapshot_install_exclude_each_other() {
     let mut world = World::follows();
     assert!(world.fetches(of_an_empty_queue()));
-    let refused = world.is_ordered_to_lead().try_recv().expect("it is answered").unwrap_err();
+    let refused = world
+        .request_unclean_election()
+        .try_recv()
+        .expect("the request should be answered at once")
+        .unwrap_err();
     assert!(refused.to_string().contains("a snapshot is replacing"), "{refused}");
 
     let mut world = World::follows();
     world.fetches(vec![head_of(&[epoch_start()])]);
-    assert!(world.is_ordered_to_lead().try_recv().is_err(), "it waits for broker 3");
+    assert!(
+        world.request_unclean_election().try_recv().is_err(),
+        "the election should wait for broker 3"
+    );
     assert!(!world.fetches(vec![SnapshotPart::End]));
 }
 
-/// Kept for itself it would follow nobody, and the queue have a copy fewer for good (promise G10).
+/// If it kept its log, it could follow no leader, and the queue would stay one replica short
+/// (guarantee G10).
 #[tokio::test]
-async fn a_copy_with_what_a_forced_leader_lacks_is_fetched_anew_as_another_member() {
+async fn replica_ahead_of_an_unclean_leader_is_rebuilt_as_a_new_member() {
     let mut world = World::follows();
     world.streamed(&[batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))], 5);
     let epoch = Epoch(EPOCH.0 + 1);
     let (by, end) = (life(2), Offset(1));
-    let taint = UncleanElection {
+    let election = UncleanElection {
         epoch,
         by,
         at_ms: 1,
@@ -227,7 +249,7 @@ async fn a_copy_with_what_a_forced_leader_lacks_is_fetched_anew_as_another_membe
         cleared: None,
     };
     let history =
-        Box::new(LeaderHistory { unclean_election: Some(taint), ..LeaderHistory::default() });
+        Box::new(LeaderHistory { unclean_election: Some(election), ..LeaderHistory::default() });
     world.reads(QueueState { epoch, history, ..state(Some(2), &[2]) }, 1);
     let number = world.subscription().number;
     let last_epoch = Some(EPOCH);
@@ -239,10 +261,11 @@ async fn a_copy_with_what_a_forced_leader_lacks_is_fetched_anew_as_another_membe
     assert_ne!(replica.member(), member(1));
 }
 
-/// The copy lost its log, began anew as another member, and restarts before it has caught up. The member that it was is still in the in-sync
-/// set: as that one it could be elected, and lack confirmed messages (promise G1).
+/// The replica lost its log, is being rebuilt as a new member, and restarts before catching up. Its
+/// old member id is still in the ISR, so under that id it could be elected without confirmed
+/// messages (guarantee G1).
 #[tokio::test]
-async fn a_copy_that_began_anew_is_not_the_member_that_it_was_after_a_restart() {
+async fn rebuilt_replica_keeps_its_new_member_id_after_a_restart() {
     let mut world = World::new();
     let store = StoreId(Uuid::from_u128(0xa2));
     world.starts_with_log(store, LogCondition::Ok);

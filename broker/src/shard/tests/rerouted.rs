@@ -1,4 +1,4 @@
-//! What a queue says of messages that are sent again by other bindings than before (promise G1).
+//! Deduplication of resends, including those routed by changed bindings (guarantee G1).
 
 use bellwether_protocol::ids::Seq;
 use bellwether_protocol::message::MessageBlock;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::super::input::{PublishOrigin, QueuePublish};
 use super::*;
 
-/// What leaders said, by token.
+/// A producer that records publish outcomes by token.
 #[derive(Default)]
 pub(super) struct Heard(pub Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
 
@@ -19,8 +19,13 @@ impl PublishOrigin for Heard {
 }
 
 impl World {
-    /// Publishes messages and waits for what becomes of them.
-    async fn hears_of(&mut self, first: u64, count: usize, unsure: bool) -> Result<(), ErrorBody> {
+    /// Publishes `count` messages from sequence number `first` and waits for the outcome.
+    async fn publish_and_wait(
+        &mut self,
+        first: u64,
+        count: usize,
+        unsure: bool,
+    ) -> Result<(), ErrorBody> {
         self.outcome_of(first, count, unsure, |_| {}).await
     }
 
@@ -55,7 +60,7 @@ impl World {
         self.shard.end_turn();
         self.until(|_| !heard.0.lock().unwrap().is_empty()).await;
         let mut heard = heard.0.lock().unwrap();
-        assert_eq!(heard.len(), 1, "one answer");
+        assert_eq!(heard.len(), 1, "expected exactly one outcome");
         heard.pop().unwrap().1
     }
 
@@ -64,38 +69,44 @@ impl World {
     }
 }
 
-/// Number 5 was routed to another queue and got lost there; number 6 came here. Then the bindings were changed, and number 5 comes here, too:
-/// taken for a copy of what is here it would be confirmed, and be nowhere.
+/// Message 5 was routed to another queue and lost there, and message 6 was stored here. After a
+/// binding change, the resend of 5 arrives here too. Treated as a duplicate, it would be confirmed
+/// but stored nowhere.
 #[tokio::test]
-async fn what_may_be_new_here_is_not_confirmed_for_the_sake_of_later_messages() {
+async fn rerouted_resend_is_not_confirmed_as_a_duplicate() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    world.hears_of(6, 1, false).await.unwrap();
-    let refused = world.hears_of(5, 1, true).await.unwrap_err();
+    world.publish_and_wait(6, 1, false).await.unwrap();
+    let refused = world.publish_and_wait(5, 1, true).await.unwrap_err();
     assert_eq!((refused.code, refused.outcome), (ErrorCode::Rerouted, Outcome::Unknown));
     for part in ["message 5", "\"events\"", "later messages"] {
         assert!(refused.message.contains(part), "{}", refused.message);
     }
-    let refused = world.hears_of(6, 2, true).await.unwrap_err();
-    assert_eq!(refused.code, ErrorCode::Rerouted, "of a part of them nobody knows");
+    let refused = world.publish_and_wait(6, 2, true).await.unwrap_err();
+    assert_eq!(
+        refused.code,
+        ErrorCode::Rerouted,
+        "a batch that is only partly new should be rejected too"
+    );
     assert_eq!(world.stored(), 1);
-    // What is certainly new is taken, and what went by the same bindings is known for a copy.
-    world.hears_of(7, 1, true).await.unwrap();
-    world.hears_of(6, 2, false).await.unwrap();
+    // A message that is certainly new is stored. A resend by the same bindings is a duplicate.
+    world.publish_and_wait(7, 1, true).await.unwrap();
+    world.publish_and_wait(6, 2, false).await.unwrap();
     assert_eq!(world.stored(), 2);
 }
 
-/// Number 2 is here, and comes again together with 3 and 4. Were those written down from 2 on, the queue would know its producer only up to 3,
-/// and store a retry of 4 again (promise G7).
+/// Message 2 is stored, and is resent with 3 and 4. If those two were numbered from 2, the
+/// producer's last sequence number would be 3, and a retry of 4 would be stored twice
+/// (guarantee G7).
 #[tokio::test]
-async fn what_is_new_of_a_retry_keeps_its_own_numbers() {
+async fn new_part_of_a_retry_keeps_its_sequence_numbers() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    world.hears_of(1, 2, false).await.unwrap();
-    world.hears_of(2, 3, false).await.unwrap();
-    world.hears_of(4, 1, false).await.unwrap();
+    world.publish_and_wait(1, 2, false).await.unwrap();
+    world.publish_and_wait(2, 3, false).await.unwrap();
+    world.publish_and_wait(4, 1, false).await.unwrap();
     assert_eq!(world.stored(), 4);
 }
 
@@ -105,7 +116,7 @@ async fn a_recent_resend_of_a_new_producer_is_stored_by_a_queue_that_has_forgott
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    world.hears_of(1, 1, false).await.unwrap();
+    world.publish_and_wait(1, 1, false).await.unwrap();
     let queue = world.shard.queues.get_mut(&QUEUE).unwrap();
     queue.clock.advance_to(Instant::now(), queue.machine.time_ms() + 2 * WEEK_MS);
     let of = |name: &'static str, resent, age_ms| {

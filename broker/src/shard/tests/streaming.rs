@@ -1,4 +1,4 @@
-//! What a follower is sent of a log that is led here, when it does not keep up.
+//! Replication from a leader to a follower that falls behind.
 
 use bellwether_log::Batch;
 use bellwether_protocol::ids::Offset;
@@ -8,8 +8,8 @@ use super::super::input::LeaseGrants;
 use super::*;
 
 impl World {
-    /// Broker 2 follows, with nothing yet, and its outbox takes nothing of the log.
-    fn is_followed_slowly(&mut self) {
+    /// Subscribes broker 2 with an empty log and a full outbox.
+    fn subscribe_blocked_follower(&mut self) {
         self.told.1.store(true, Relaxed);
         let promises = Some(Arc::new(LeaseGrants::none()));
         let (peer, side, store) = (life(2), Side::Accepted, member(2).store);
@@ -25,8 +25,8 @@ impl World {
         self.hears(side, PeerFrame::Subscribe(vec![subscription]));
     }
 
-    /// Its outbox is empty. What it is sent then.
-    fn has_room_for_more(&mut self) -> Vec<PeerFrame> {
+    /// Drains the follower's outbox and returns the frames that the leader then sends.
+    fn drain_follower_outbox(&mut self) -> Vec<PeerFrame> {
         self.told.1.store(false, Relaxed);
         self.told.0.lock().unwrap().clear();
         self.shard.handle_input(ShardInput::Peer(PeerEvent::OutboxDrained { peer: life(2) }));
@@ -35,15 +35,15 @@ impl World {
     }
 }
 
-/// Passed over it would leave a hole, at which the follower begins anew, each time (promise G10).
+/// Skipping them would leave a gap, and the follower would restart at every gap (guarantee G10).
 #[tokio::test]
-async fn what_a_full_outbox_did_not_take_is_sent_when_it_has_room() {
+async fn batches_rejected_by_a_full_outbox_are_sent_once_it_drains() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    world.is_followed_slowly();
+    world.subscribe_blocked_follower();
     world.publishes(2, 10);
-    let runs = world.has_room_for_more().into_iter().flat_map(|frame| match frame {
+    let runs = world.drain_follower_outbox().into_iter().flat_map(|frame| match frame {
         PeerFrame::Append(runs) => runs,
         _ => Vec::new(),
     });
@@ -51,15 +51,16 @@ async fn what_a_full_outbox_did_not_take_is_sent_when_it_has_room() {
     assert_eq!(bases.collect::<Vec<_>>(), [Offset(0), Offset(1)]);
 }
 
-/// What it needs next was settled and let go while its outbox was full. Told nothing, it would wait for that for good (promise G10).
+/// The records were settled and compacted while the follower's outbox was full. Without a notice,
+/// the follower would wait for them forever (guarantee G10).
 #[tokio::test]
-async fn a_follower_whose_next_records_are_gone_is_sent_for_a_snapshot() {
+async fn follower_is_told_to_fetch_a_snapshot_when_its_next_records_are_compacted() {
     let mut world = World::with(|config| config.dead_bytes_max = 0);
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    world.is_followed_slowly();
+    world.subscribe_blocked_follower();
     world.fills_segments().await;
     world.is_purged_and_cleaned().await;
     let needed = PeerFrame::SnapshotNeeded { queue: QUEUE, epoch: Epoch(1) };
-    assert_eq!(world.has_room_for_more(), [needed]);
+    assert_eq!(world.drain_follower_outbox(), [needed]);
 }

@@ -1,4 +1,4 @@
-//! What a new leader waits for before it serves, and what one that leaves does not take any more.
+//! Leader changes: what a new leader waits for before serving, and what an outgoing leader rejects.
 
 use bellwether_coordinator::records::{LeaderHistory, UncleanElection};
 use bellwether_protocol::client::{Claim, Settlement};
@@ -9,7 +9,7 @@ use super::cut_off::Listening;
 use super::hostile::{EPOCH, batch, epoch_start, messages};
 use super::*;
 
-/// A consumer that writes down what it holds.
+/// A consumer that records the ranges that it holds.
 #[derive(Default)]
 pub(super) struct Holding(Mutex<Vec<OffsetRange>>);
 
@@ -25,7 +25,7 @@ impl ConsumerSink for Holding {
         true
     }
     fn settled(&self, up_to: u64) {
-        panic!("settled up to {up_to}");
+        panic!("unexpected settle confirmation up to {up_to}");
     }
     fn settle_failed(&self, number: u64, error: ErrorBody) {
         panic!("settle {number}: {error:?}");
@@ -36,7 +36,7 @@ impl ConsumerSink for Holding {
 }
 
 impl World {
-    /// It comes when nothing has to be waited for any more.
+    /// Attaches a consumer one second from now, when a new leader has finished waiting.
     pub(super) fn attaches_holding(&mut self, prefetch: u32, claim: Option<Claim>) -> Arc<Holding> {
         self.attaches_at(Instant::now() + Duration::from_secs(1), prefetch, claim)
     }
@@ -73,7 +73,7 @@ impl World {
     }
 
     fn leader_serves(&self) -> bool {
-        self.shard.queues[&QUEUE].leader.as_ref().expect("it leads").serving
+        self.shard.queues[&QUEUE].leader.as_ref().expect("broker 1 should be the leader").serving
     }
 
     fn hands_over(&mut self) {
@@ -83,9 +83,10 @@ impl World {
     }
 }
 
-/// Its state is that of its last checkpoint: it would hand out what was settled since, and take retries for new (promises G3, G7).
+/// Until then its state is that of the last checkpoint. It would redeliver messages settled since,
+/// and store retries as new messages (guarantees G3, G7).
 #[tokio::test]
-async fn a_leader_whose_log_has_to_be_read_from_the_disk_serves_when_that_is_done() {
+async fn leader_serves_only_after_replaying_its_log_from_disk() {
     let mut world = World::follows_with(|config| config.cache_bytes = 0);
     let mut log = vec![batch(EPOCH, 0, &epoch_start())];
     log.extend((0..10).map(|number| batch(EPOCH, 1 + 4 * number, &messages(4))));
@@ -95,25 +96,30 @@ async fn a_leader_whose_log_has_to_be_read_from_the_disk_serves_when_that_is_don
     world.reads(QueueState { epoch: Epoch(EPOCH.0 + 1), ..state(Some(1), &[1]) }, 1);
     let committed = |world: &World| world.shard.queues[&QUEUE].replica.log().high_watermark;
     world.until(|world| committed(world) == Offset(42)).await;
-    assert!(!world.leader_serves(), "{} is applied", world.applied());
+    assert!(
+        !world.leader_serves(),
+        "the leader serves with its log applied only up to {}",
+        world.applied()
+    );
     while !world.leader_serves() {
         let answer = tokio::time::timeout(PATIENCE, world.answers.recv()).await;
-        world.shard.handle_completion(answer.expect("the disk answers").unwrap());
+        world.shard.handle_completion(answer.expect("timed out waiting for a disk read").unwrap());
         world.shard.end_turn();
     }
     assert_eq!(world.applied(), Offset(42));
 }
 
-/// Messages 3 and 4 were delivered in epoch 6 and lost with the disks that had them. The copy that was forced to lead in epoch 7 has others at
-/// these offsets: to settle what was delivered would be to settle what nobody has seen (promise G1).
+/// Messages 3 and 4 were delivered in epoch 6 and lost with their disks. The leader elected
+/// uncleanly in epoch 7 has other messages at those offsets, so the claim would settle messages
+/// that no consumer has seen (guarantee G1).
 #[tokio::test]
-async fn what_was_delivered_before_a_leader_was_forced_cannot_be_claimed_from_it() {
+async fn deliveries_from_before_an_unclean_election_cannot_be_claimed() {
     let held = |delivered_in: u64| {
         let mut world = World::follows();
         world.streamed(&[batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))], 5);
         let epoch = Epoch(EPOCH.0 + 2);
         let (by, end) = (life(1), Offset(5));
-        let taint = UncleanElection {
+        let election = UncleanElection {
             epoch,
             by,
             at_ms: 1,
@@ -122,8 +128,10 @@ async fn what_was_delivered_before_a_leader_was_forced_cannot_be_claimed_from_it
             maybe_more_lost: false,
             cleared: None,
         };
-        let history =
-            Box::new(LeaderHistory { unclean_election: Some(taint), ..LeaderHistory::default() });
+        let history = Box::new(LeaderHistory {
+            unclean_election: Some(election),
+            ..LeaderHistory::default()
+        });
         world.reads(QueueState { epoch, history, ..state(Some(1), &[1]) }, 1);
         async move {
             world.serves().await;
@@ -134,12 +142,17 @@ async fn what_was_delivered_before_a_leader_was_forced_cannot_be_claimed_from_it
         }
     };
     assert_eq!(held(6).await, []);
-    assert_eq!(held(7).await, [OffsetRange::new(Offset(3), Offset(5))], "its own deliveries are");
+    assert_eq!(
+        held(7).await,
+        [OffsetRange::new(Offset(3), Offset(5))],
+        "deliveries of the current epoch should be claimable"
+    );
 }
 
-/// At every change of a leadership its producers would be sent away from the leader that they have just found (promise G10).
+/// Otherwise every leader change would redirect producers away from the leader that they have just
+/// found (guarantee G10).
 #[tokio::test]
-async fn what_is_published_to_a_leader_that_does_not_serve_yet_waits_for_that() {
+async fn publish_waits_until_a_new_leader_serves() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     assert!(!world.leader_serves());
@@ -150,15 +163,16 @@ async fn what_is_published_to_a_leader_that_does_not_serve_yet_waits_for_that() 
     assert_eq!(producer.told(), [(1, None)]);
 }
 
-/// Consumers know what they hold, and say so when they come. Handed out at once, it would be with two of them (promise G6).
+/// Consumers claim their unacked messages when they reattach. Delivering at once would give one
+/// message to two consumers (guarantee G6).
 #[tokio::test]
-async fn a_new_leader_hands_nothing_out_before_there_was_time_to_claim_it() {
+async fn new_leader_delivers_nothing_until_consumers_could_claim_their_messages() {
     let mut world = World::follows();
     world.streamed(&[batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))], 5);
     let epoch = Epoch(EPOCH.0 + 1);
     world.reads(QueueState { epoch, ..state(Some(1), &[1]) }, 1);
     world.serves().await;
-    // When no older leader delivers any more.
+    // By this time every earlier leader's lease has expired.
     let serves = Instant::now() + Duration::from_secs(1);
     world.shard.context.begin(serves);
     world.shard.with_queue(QUEUE, |queue, ctx| queue.begin_serving(ctx, epoch, serves));
@@ -171,9 +185,10 @@ async fn a_new_leader_hands_nothing_out_before_there_was_time_to_claim_it() {
     assert_eq!(held(), [OffsetRange::new(Offset(1), Offset(5))]);
 }
 
-/// Behind what its successor has everything has an unknown fate, though nothing failed (promise G11).
+/// Records beyond the successor's log would have an unknown outcome although nothing failed
+/// (guarantee G11).
 #[tokio::test]
-async fn a_leader_that_hands_over_takes_neither_publishes_nor_settles() {
+async fn leader_accepts_no_publishes_or_settles_during_a_handover() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -184,7 +199,7 @@ async fn a_leader_that_hands_over_takes_neither_publishes_nor_settles() {
     assert_eq!(producer.told(), [(1, None)]);
     let consumer = world.attaches_holding(1, None);
     let ranges = consumer.0.lock().unwrap().clone();
-    assert_eq!(ranges.len(), 1, "it was delivered");
+    assert_eq!(ranges.len(), 1, "the message should have been delivered");
 
     world.hands_over();
     world.publishes_for(&producer, 2);
@@ -204,34 +219,39 @@ async fn a_leader_that_hands_over_takes_neither_publishes_nor_settles() {
     };
     world.shard.handle_input(ShardInput::Settle(vec![settle]));
     world.shard.end_turn();
-    assert_eq!(world.end(), end, "nothing was appended");
+    assert_eq!(world.end(), end, "nothing should be appended during a handover");
 }
 
-/// A delivery waits in the outbox of a slow consumer when the leader is deposed. Written later, it might have been settled at the successor
-/// meanwhile (promise G3).
+/// A delivery may still be in a slow consumer's outbox. By the time it is written, the message
+/// could have been settled on the new leader (guarantee G3).
 #[tokio::test]
-async fn the_lease_of_a_leader_ends_with_its_deposition() {
+async fn lease_ends_when_the_leader_is_deposed() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    let lease = world.shard.queues[&QUEUE].leader.as_ref().expect("it leads").lease.clone();
+    let lease = world.shard.queues[&QUEUE]
+        .leader
+        .as_ref()
+        .expect("broker 1 should be the leader")
+        .lease
+        .clone();
     assert!(lease.is_valid(Instant::now()));
     world.reads(QueueState { epoch: Epoch(2), ..state(Some(2), &[1, 2]) }, 1);
     assert!(!lease.is_valid(Instant::now()));
-    assert!(lease.has_ended(), "what waits under it is dropped");
+    assert!(lease.has_ended(), "the lease should end, so that queued deliveries are dropped");
 }
 
-/// A consumer that writes down which of its settles failed, and how.
+/// A consumer that records its failed settles and their errors.
 #[derive(Default)]
-struct Doubting(Mutex<Vec<(u64, ErrorCode, Outcome)>>);
+struct FailedSettles(Mutex<Vec<(u64, ErrorCode, Outcome)>>);
 
-impl ConsumerSink for Doubting {
+impl ConsumerSink for FailedSettles {
     fn attached(&self, _attached: ConsumerAttached) {}
     fn deliver(&self, _epoch: Epoch, _lease: Lease, _runs: Vec<DeliveredRun>) -> bool {
         true
     }
     fn settled(&self, up_to: u64) {
-        panic!("settled up to {up_to}");
+        panic!("unexpected settle confirmation up to {up_to}");
     }
     fn settle_failed(&self, number: u64, error: ErrorBody) {
         self.0.lock().unwrap().push((number, error.code, error.outcome));
@@ -239,19 +259,23 @@ impl ConsumerSink for Doubting {
     fn closed(&self, _error: ErrorBody) {}
 }
 
-/// The ack is in the log when the leader is deposed, and a successor may commit it. Told "not done", the consumer would count on a message
-/// that never comes again (promise G11).
+/// The ack is in the log, and a successor may commit it. After `NotDone`, the consumer would expect
+/// a redelivery that never comes (guarantee G11).
 #[tokio::test]
-async fn a_deposed_leader_does_not_call_a_settle_undone_that_it_appended() {
+async fn deposed_leader_reports_an_appended_settle_as_unknown() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
     world.publishes(1, 4);
     world.until(|world| world.applied() == world.end()).await;
-    let consumer = Arc::new(Doubting::default());
+    let consumer = Arc::new(FailedSettles::default());
     world.attaches_sink(Instant::now() + Duration::from_secs(1), consumer.clone(), 1, None);
     world.settles(1, Settlement::Ack, (1, 2));
-    assert_eq!((world.applied(), world.end()), (Offset(2), Offset(3)), "it is only appended");
+    assert_eq!(
+        (world.applied(), world.end()),
+        (Offset(2), Offset(3)),
+        "the ack should be appended but not committed"
+    );
     world.reads(QueueState { epoch: Epoch(2), ..state(Some(2), &[1, 2]) }, 1);
     assert_eq!(*consumer.0.lock().unwrap(), [(1, ErrorCode::Unsettled, Outcome::Unknown)]);
 }

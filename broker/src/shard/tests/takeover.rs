@@ -45,7 +45,11 @@ impl Served {
     }
 
     fn epoch(&self) -> Epoch {
-        self.world.shard.queues[&QUEUE].leader.as_ref().expect("it leads").epoch
+        self.world.shard.queues[&QUEUE]
+            .leader
+            .as_ref()
+            .expect("broker 1 should be the leader")
+            .epoch
     }
 
     /// Starts the next epoch on the same log, which discards the leader's state.

@@ -1,4 +1,4 @@
-//! Consumers that pull, have so much time, or move messages, from a queue that is led here.
+//! Pulls, ack timeouts and message moves on a queue's leader.
 
 use bellwether_protocol::client::{Claim, ConsumerTerms, Extend, Settlement};
 use bellwether_protocol::ids::{ConsumerHandle, Offset, OffsetRange};
@@ -12,63 +12,63 @@ use crate::shard::dead_letter_port::{TransferOutcome, TransferResult};
 use crate::shard::features::message_move::MOVE_BYTES_MAX;
 use crate::telemetry::memory::{Pool, PoolLimits};
 
-/// What a consumer was told, in order.
+/// An event that a consumer received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Heard {
+enum ConsumerEvent {
     ClaimSettled(u64, u64),
     Given(u64, u64),
     Pulled(u64),
-    TakenBack(u64, u64),
+    Revoked(u64, u64),
     Settled(u64),
     Failed(u64, ErrorCode),
 }
 
 #[derive(Default)]
-struct Ear(
-    Mutex<Vec<Heard>>,
-    /// Whether it has room for no more than one run.
+struct EventRecorder(
+    Mutex<Vec<ConsumerEvent>>,
+    /// Whether the consumer's outbox is full after every delivery.
     AtomicBool,
 );
 
-impl Ear {
-    fn hears(&self, heard: Heard) {
-        self.0.lock().unwrap().push(heard);
+impl EventRecorder {
+    fn record(&self, event: ConsumerEvent) {
+        self.0.lock().unwrap().push(event);
     }
 
-    fn told(&self) -> Vec<Heard> {
+    fn told(&self) -> Vec<ConsumerEvent> {
         std::mem::take(&mut *self.0.lock().unwrap())
     }
 
-    fn knows(&self, heard: &Heard) -> bool {
-        self.0.lock().unwrap().contains(heard)
+    fn has_received(&self, event: &ConsumerEvent) -> bool {
+        self.0.lock().unwrap().contains(event)
     }
 }
 
-impl ConsumerSink for Ear {
+impl ConsumerSink for EventRecorder {
     fn attached(&self, attached: ConsumerAttached) {
         for range in attached.settled {
-            self.hears(Heard::ClaimSettled(range.first.0, range.end.0));
+            self.record(ConsumerEvent::ClaimSettled(range.first.0, range.end.0));
         }
     }
     fn deliver(&self, _epoch: Epoch, _lease: Lease, runs: Vec<DeliveredRun>) -> bool {
         for run in runs {
             let end = run.first.0 + u64::from(run.messages.count());
-            self.hears(Heard::Given(run.first.0, end));
+            self.record(ConsumerEvent::Given(run.first.0, end));
         }
         !self.1.load(Relaxed)
     }
     fn settled(&self, up_to: u64) {
-        self.hears(Heard::Settled(up_to));
+        self.record(ConsumerEvent::Settled(up_to));
     }
     fn settle_failed(&self, number: u64, error: ErrorBody) {
-        self.hears(Heard::Failed(number, error.code));
+        self.record(ConsumerEvent::Failed(number, error.code));
     }
     fn pulled(&self, total: u64) {
-        self.hears(Heard::Pulled(total));
+        self.record(ConsumerEvent::Pulled(total));
     }
     fn revoked(&self, ranges: Vec<OffsetRange>) {
         for range in ranges {
-            self.hears(Heard::TakenBack(range.first.0, range.end.0));
+            self.record(ConsumerEvent::Revoked(range.first.0, range.end.0));
         }
     }
     fn closed(&self, error: ErrorBody) {
@@ -76,12 +76,12 @@ impl ConsumerSink for Ear {
     }
 }
 
-const GRAVEYARD: QueueId = QueueId(Uuid::from_u128(0xdead));
+const MOVE_TARGET: QueueId = QueueId(Uuid::from_u128(0xdead));
 
 impl World {
-    /// A queue that is led here, with so many messages, each of a batch of its own.
+    /// A leader whose queue holds `messages` messages, one per batch.
     async fn with_messages(messages: u64) -> World {
-        // Some are large.
+        // Some tests publish large messages.
         let mut world = World::with(|config| config.segment_bytes = 16 * 1024 * 1024);
         world.reads(state(Some(1), &[1]), 0);
         world.serves().await;
@@ -94,12 +94,12 @@ impl World {
         world
     }
 
-    fn attaches_with(&mut self, terms: ConsumerTerms) -> Arc<Ear> {
-        self.attaches_as(Ear::default(), terms)
+    fn attaches_with(&mut self, terms: ConsumerTerms) -> Arc<EventRecorder> {
+        self.attaches_as(EventRecorder::default(), terms)
     }
 
-    fn attaches_as(&mut self, ear: Ear, terms: ConsumerTerms) -> Arc<Ear> {
-        let sink = Arc::new(ear);
+    fn attaches_as(&mut self, recorder: EventRecorder, terms: ConsumerTerms) -> Arc<EventRecorder> {
+        let sink = Arc::new(recorder);
         self.attaches_claiming(ConsumerKey(1), sink.clone(), terms, None);
         sink
     }
@@ -107,7 +107,7 @@ impl World {
     fn attaches_claiming(
         &mut self,
         consumer: ConsumerKey,
-        sink: Arc<Ear>,
+        sink: Arc<EventRecorder>,
         terms: ConsumerTerms,
         claim: Option<Claim>,
     ) {
@@ -129,7 +129,7 @@ impl World {
         answered.try_recv().unwrap().unwrap();
     }
 
-    /// It is so many milliseconds later than when the test began, more or less.
+    /// Sets the shard's clock to `ms` milliseconds from now.
     fn at(&mut self, ms: u64) {
         self.shard.context.begin(Instant::now() + Duration::from_millis(ms));
     }
@@ -168,42 +168,53 @@ fn settle(number: u64, settlement: Settlement, (first, end): (u64, u64)) -> Cons
         epoch: Epoch(1),
         settlement,
         ranges: vec![OffsetRange::new(Offset(first), Offset(end))],
-        to: (settlement == Settlement::Move).then_some(GRAVEYARD),
+        to: (settlement == Settlement::Move).then_some(MOVE_TARGET),
         revocations_seen: None,
         cause: Default::default(),
     }
 }
 
 #[tokio::test]
-async fn a_pull_is_answered_when_it_has_what_there_is_and_one_that_waits_when_something_comes() {
+async fn pull_returns_the_ready_messages_and_waits_only_if_asked_to() {
     let mut world = World::with_messages(3).await;
     let pulls = ConsumerTerms { pulls: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(pulls);
-    assert_eq!(consumer.told(), [], "nothing comes unasked");
+    assert_eq!(consumer.told(), [], "nothing should be delivered without a pull");
     world.pulls(2, true);
-    assert_eq!(consumer.told(), [Heard::Given(1, 2), Heard::Given(2, 3), Heard::Pulled(2)]);
+    assert_eq!(
+        consumer.told(),
+        [ConsumerEvent::Given(1, 2), ConsumerEvent::Given(2, 3), ConsumerEvent::Pulled(2)]
+    );
     world.pulls(10, false);
-    assert_eq!(consumer.told(), [Heard::Given(3, 4), Heard::Pulled(3)]);
+    assert_eq!(consumer.told(), [ConsumerEvent::Given(3, 4), ConsumerEvent::Pulled(3)]);
     world.pulls(10, false);
-    assert_eq!(consumer.told(), [Heard::Pulled(3)], "there is nothing");
+    assert_eq!(
+        consumer.told(),
+        [ConsumerEvent::Pulled(3)],
+        "a pull on an empty queue should complete with no messages"
+    );
     world.pulls(10, true);
     assert_eq!(consumer.told(), []);
     let producer = Arc::new(Listening::default());
     world.publishes_for(&producer, 9);
-    world.in_time(|_| consumer.knows(&Heard::Pulled(4))).await;
-    assert_eq!(consumer.told(), [Heard::Given(4, 5), Heard::Pulled(4)]);
+    world.in_time(|_| consumer.has_received(&ConsumerEvent::Pulled(4))).await;
+    assert_eq!(consumer.told(), [ConsumerEvent::Given(4, 5), ConsumerEvent::Pulled(4)]);
     producer.told();
     world.pulls(10, true);
     world.pulls(0, false);
-    assert_eq!(consumer.told(), [Heard::Pulled(4), Heard::Pulled(4)], "it was withdrawn");
+    assert_eq!(
+        consumer.told(),
+        [ConsumerEvent::Pulled(4), ConsumerEvent::Pulled(4)],
+        "the second pull should cancel the waiting one"
+    );
     world.publishes_for(&producer, 10);
     world.in_time(|_| producer.has_heard()).await;
     assert_eq!(consumer.told(), []);
 }
 
-/// Ten thousand clients waited for one message each, and all of them were looked at whenever one pulled or something came.
+/// With ten thousand waiting clients, checking every pull on each pull or publish is too slow.
 #[tokio::test]
-async fn a_pull_that_waits_is_looked_at_only_when_something_is_handed_out_to_it() {
+async fn waiting_pull_is_checked_only_when_it_is_assigned_messages() {
     let mut world = World::with_messages(0).await;
     let consumer = world.attaches_with(ConsumerTerms { pulls: true, ..ConsumerTerms::default() });
     let looked_at =
@@ -211,22 +222,22 @@ async fn a_pull_that_waits_is_looked_at_only_when_something_is_handed_out_to_it(
     world.pulls(10, true);
     assert_eq!((consumer.told(), looked_at(&world)), (vec![], 0));
     world.publishes_for(&Arc::new(Listening::default()), 1);
-    world.in_time(|_| consumer.knows(&Heard::Pulled(1))).await;
+    world.in_time(|_| consumer.has_received(&ConsumerEvent::Pulled(1))).await;
     assert_eq!(
         (consumer.told(), looked_at(&world)),
-        (vec![Heard::Given(1, 2), Heard::Pulled(1)], 0)
+        (vec![ConsumerEvent::Given(1, 2), ConsumerEvent::Pulled(1)], 0)
     );
 }
 
-/// Nothing happens to the queue meanwhile: the clock alone has to see to it.
+/// The queue is otherwise idle, so a timer alone must trigger the revocation.
 #[tokio::test]
-async fn what_a_consumer_does_not_settle_in_time_goes_back_and_it_is_told() {
+async fn ack_timeout_requeues_the_message_and_notifies_the_consumer() {
     let mut world = World::with_messages(2).await;
     let consumer =
         world.attaches_with(ConsumerTerms { ack_timeout_ms: 5_000, ..ConsumerTerms::default() });
-    assert_eq!(consumer.told(), [Heard::Given(1, 2), Heard::Given(2, 3)]);
+    assert_eq!(consumer.told(), [ConsumerEvent::Given(1, 2), ConsumerEvent::Given(2, 3)]);
     world.settles(1, Settlement::Ack, (1, 2));
-    world.until(|_| consumer.knows(&Heard::Settled(1))).await;
+    world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
     consumer.told();
     let later = |world: &mut World, ms| {
         let now = Instant::now() + Duration::from_millis(ms);
@@ -235,115 +246,137 @@ async fn what_a_consumer_does_not_settle_in_time_goes_back_and_it_is_told() {
     later(&mut world, 4_000);
     assert_eq!(consumer.told(), []);
     later(&mut world, 7_000);
-    assert_eq!(consumer.told(), [Heard::TakenBack(2, 3)]);
+    assert_eq!(consumer.told(), [ConsumerEvent::Revoked(2, 3)]);
     world.settles(2, Settlement::Ack, (2, 3));
-    assert!(consumer.knows(&Heard::Failed(2, ErrorCode::Stale)), "{:?}", consumer.told());
+    assert!(
+        consumer.has_received(&ConsumerEvent::Failed(2, ErrorCode::Stale)),
+        "{:?}",
+        consumer.told()
+    );
     let returned = |world: &World| world.shard.queues[&QUEUE].machine.counts().delivered;
     world.until(|world| returned(world) == 1).await;
 }
 
-/// It gave the second delivery back, which went to another consumer while this one worked on it (promise G6).
+/// Otherwise the stale settle would requeue the redelivery, and another consumer could receive the
+/// message while this one is processing it (guarantee G6).
 #[tokio::test]
-async fn a_settle_that_crosses_a_take_back_does_not_settle_the_next_delivery() {
+async fn settle_that_races_a_revocation_does_not_settle_the_redelivery() {
     let mut world = World::with_messages(1).await;
     let consumer =
         world.attaches_with(ConsumerTerms { ack_timeout_ms: 600_000, ..ConsumerTerms::default() });
     consumer.told();
     world.shard.turn(Instant::now() + Duration::from_secs(1_000), WakeReason::Tick, [], []);
-    world.in_time(|_| consumer.knows(&Heard::Given(1, 2))).await;
-    assert_eq!(consumer.told(), [Heard::TakenBack(1, 2), Heard::Given(1, 2)]);
+    world.in_time(|_| consumer.has_received(&ConsumerEvent::Given(1, 2))).await;
+    assert_eq!(consumer.told(), [ConsumerEvent::Revoked(1, 2), ConsumerEvent::Given(1, 2)]);
     let of_first =
         ConsumerSettle { revocations_seen: Some(0), ..settle(1, Settlement::Return, (1, 2)) };
     let of_second =
         ConsumerSettle { revocations_seen: Some(1), ..settle(2, Settlement::Ack, (1, 2)) };
     world.shard.handle_input(ShardInput::Settle(vec![of_first, of_second]));
     world.shard.end_turn();
-    assert_eq!(consumer.told(), [Heard::Failed(1, ErrorCode::Stale)]);
-    world.until(|_| consumer.knows(&Heard::Settled(2))).await;
+    assert_eq!(consumer.told(), [ConsumerEvent::Failed(1, ErrorCode::Stale)]);
+    world.until(|_| consumer.has_received(&ConsumerEvent::Settled(2))).await;
 }
 
-/// Its client does not read: the rest waits for room in its outbox. Settled, or given to another consumer, before that is there, the messages were gone from the log when it was
-/// their turn to be read; the replica stopped for that, and the next leader's after it.
+/// The client is not reading, so its remaining messages wait for outbox space. If they were settled
+/// or reassigned first, they could be gone from the log when their read starts, which would stop
+/// this replica and each later leader.
 #[tokio::test]
-async fn who_speaks_of_messages_that_are_still_on_the_way_to_it_is_refused() {
+async fn settle_or_extend_of_messages_not_yet_sent_is_rejected() {
     let mut world = World::with_messages(3).await;
-    // Little is given at once.
+    // Memory pressure keeps each delivery small.
     let metrics = world.shard.context.environment.metrics.clone();
     metrics.memory.set_limits(PoolLimits::split(64 * 1024, 1, 1));
     metrics.memory.held(Pool::Outboxes).set(1024 * 1024);
     let terms = ConsumerTerms { ack_timeout_ms: 5_000, moves: true, ..ConsumerTerms::default() };
-    let consumer = world.attaches_as(Ear(Mutex::default(), AtomicBool::new(true)), terms);
-    assert_eq!(consumer.told(), [Heard::Given(1, 2)]);
+    let consumer = world.attaches_as(EventRecorder(Mutex::default(), AtomicBool::new(true)), terms);
+    assert_eq!(consumer.told(), [ConsumerEvent::Given(1, 2)]);
     assert_eq!(world.extends((1, 3)), Err(ErrorCode::Stale));
     assert_eq!(world.extends((1, 2)), Ok(()));
     let refused = [Settlement::Ack, Settlement::Return, Settlement::Move];
     for (number, settlement) in (1..).zip(refused) {
         world.settles(number, settlement, (2, 4));
-        assert_eq!(consumer.told(), [Heard::Failed(number, ErrorCode::Stale)], "{settlement:?}");
+        assert_eq!(
+            consumer.told(),
+            [ConsumerEvent::Failed(number, ErrorCode::Stale)],
+            "{settlement:?}"
+        );
     }
     for offset in 2..4 {
         world.shard.handle_input(ShardInput::Drained { queue: QUEUE, consumer: ConsumerKey(1) });
-        assert_eq!(consumer.told(), [Heard::Given(offset, offset + 1)]);
+        assert_eq!(consumer.told(), [ConsumerEvent::Given(offset, offset + 1)]);
     }
     world.settles(9, Settlement::Ack, (1, 4));
-    world.until(|_| consumer.knows(&Heard::Settled(9))).await;
+    world.until(|_| consumer.has_received(&ConsumerEvent::Settled(9))).await;
 }
 
-/// Answers are cumulative: were the ack behind a move told before the move is done, the move would seem to be done as well.
+/// Settle confirmations are cumulative. Confirming an ack ahead of an earlier move would confirm
+/// the move too.
 #[tokio::test]
-async fn moved_messages_are_posted_and_what_was_settled_behind_them_waits_for_its_turn() {
+async fn settles_behind_a_pending_move_wait_for_it() {
     let mut world = World::with_messages(4).await;
     let moves = ConsumerTerms { moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(moves);
     consumer.told();
     world.settles(1, Settlement::Move, (1, 2));
     world.in_time(|world| world.posted() == 1).await;
-    world.until(|_| consumer.knows(&Heard::Settled(1))).await;
+    world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
     world.settles(2, Settlement::Move, (2, 4));
     world.settles(3, Settlement::Ack, (4, 5));
-    assert_eq!(consumer.told(), [Heard::Settled(1)], "one post at a time");
-    let letters = world.takes_letters();
-    assert_eq!((letters.transfer.count(), &letters.transfer.routes), (1, &vec![vec![GRAVEYARD]]));
-    world.carries(&letters, TransferOutcome::Delivered { back: vec![] });
-    world.until(|_| consumer.knows(&Heard::Settled(3))).await;
+    assert_eq!(
+        consumer.told(),
+        [ConsumerEvent::Settled(1)],
+        "only one transfer should be in flight"
+    );
+    let letters = world.take_transfer();
+    assert_eq!((letters.transfer.count(), &letters.transfer.routes), (1, &vec![vec![MOVE_TARGET]]));
+    world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
+    world.until(|_| consumer.has_received(&ConsumerEvent::Settled(3))).await;
     world.in_time(|world| world.posted() == 1).await;
-    let letters = world.takes_letters();
+    let letters = world.take_transfer();
     assert_eq!(letters.transfer.count(), 2);
     let counts = |world: &World| world.shard.queues[&QUEUE].machine.counts();
     assert_eq!((counts(&world).settled, counts(&world).dead_letters_waiting), (2, 2));
-    world.carries(&letters, TransferOutcome::Delivered { back: vec![] });
+    world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
     world.in_time(|world| counts(world).settled == 4).await;
     let metrics = &world.shard.context.environment.metrics;
     assert_eq!((metrics.settled_messages.get(), metrics.dead_lettered_messages.get()), (4, 0));
 }
 
-/// Its ack was lost, and somebody else moved the message. It heard that the ack was done; then the other queue was deleted, and the message came again (promise G3).
+/// A consumer's ack is lost, and another client moves the message. If the target queue is then
+/// deleted, the message returns, so the consumer must not be told that its ack succeeded
+/// (guarantee G3).
 #[tokio::test]
-async fn what_is_on_its_way_to_another_queue_is_settled_only_to_who_moves() {
+async fn message_being_moved_is_reported_as_settled_only_to_moving_consumers() {
     let mut world = World::with_messages(2).await;
     let mover = world.attaches_with(ConsumerTerms { moves: true, ..ConsumerTerms::default() });
     world.settles(1, Settlement::Ack, (1, 2));
     world.settles(2, Settlement::Move, (2, 3));
-    world.in_time(|_| mover.knows(&Heard::Settled(2))).await;
+    world.in_time(|_| mover.has_received(&ConsumerEvent::Settled(2))).await;
     for (key, moves, settled_below) in [(2, false, 2), (3, true, 3)] {
         let ranges = vec![OffsetRange::new(Offset(1), Offset(3))];
         let claim = Claim { queue: QUEUE, epoch: Epoch(1), ranges };
         let terms = ConsumerTerms { moves, ..ConsumerTerms::default() };
-        let consumer = Arc::new(Ear::default());
+        let consumer = Arc::new(EventRecorder::default());
         world.attaches_claiming(ConsumerKey(key), consumer.clone(), terms, Some(claim));
-        assert_eq!(consumer.told(), [Heard::ClaimSettled(1, settled_below)], "moves: {moves}");
+        assert_eq!(
+            consumer.told(),
+            [ConsumerEvent::ClaimSettled(1, settled_below)],
+            "moves: {moves}"
+        );
     }
 }
 
-/// One message goes to a queue that is full; what was settled behind it waits, and its time ran out meanwhile: work that was done in time came again.
+/// A move to a full queue delays later settles. If their ack timeout still ran, work that was
+/// finished in time would be redelivered.
 #[tokio::test]
-async fn what_was_settled_in_time_is_not_taken_back_while_it_waits_behind_a_move() {
+async fn timely_settle_is_not_revoked_while_it_waits_behind_a_move() {
     let mut world = World::with_messages(5).await;
     let terms = ConsumerTerms { ack_timeout_ms: 600_000, moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(terms);
     world.settles(1, Settlement::Move, (1, 2));
     world.in_time(|world| world.posted() == 1).await;
-    world.until(|_| consumer.knows(&Heard::Settled(1))).await;
+    world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
     consumer.told();
     world.settles(2, Settlement::Move, (2, 3));
     world.settles(3, Settlement::Ack, (3, 4));
@@ -352,19 +385,22 @@ async fn what_was_settled_in_time_is_not_taken_back_while_it_waits_behind_a_move
     let began = Instant::now();
     let after = |seconds| began + Duration::from_secs(seconds);
     world.shard.turn(after(1_000), WakeReason::Tick, [], []);
-    assert_eq!(consumer.told(), [Heard::TakenBack(5, 6)]);
-    let letters = world.takes_letters();
-    world.carries(&letters, TransferOutcome::Delivered { back: vec![] });
-    world.until(|_| consumer.knows(&Heard::Settled(3))).await;
-    assert!(consumer.knows(&Heard::Failed(4, ErrorCode::InvalidOption)));
-    assert!(!consumer.knows(&Heard::TakenBack(4, 5)));
+    assert_eq!(consumer.told(), [ConsumerEvent::Revoked(5, 6)]);
+    let letters = world.take_transfer();
+    world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
+    world.until(|_| consumer.has_received(&ConsumerEvent::Settled(3))).await;
+    assert!(consumer.has_received(&ConsumerEvent::Failed(4, ErrorCode::InvalidOption)));
+    assert!(!consumer.has_received(&ConsumerEvent::Revoked(4, 5)));
     world.shard.turn(after(2_000), WakeReason::Tick, [], []);
-    assert!(consumer.knows(&Heard::TakenBack(4, 5)), "what was refused is not settled");
+    assert!(
+        consumer.has_received(&ConsumerEvent::Revoked(4, 5)),
+        "a message whose settle was rejected should still time out"
+    );
 }
 
-/// `queue move a b`, then `queue delete a`: b was full, and what had been moved was in neither.
+/// After `queue move a b` with b full, `queue delete a` would leave the messages in neither queue.
 #[tokio::test]
-async fn a_queue_is_not_deleted_while_messages_that_were_moved_from_it_are_on_their_way() {
+async fn queue_is_not_deleted_while_a_move_from_it_is_pending() {
     let mut world = World::with_messages(2).await;
     // A slow disk lets enough ticks pass to record the commit in the coordinator. That change would
     // stay pending here, and block the delete for another reason.
@@ -375,23 +411,24 @@ async fn a_queue_is_not_deleted_while_messages_that_were_moved_from_it_are_on_th
     let consumer = world.attaches_with(moves);
     world.settles(1, Settlement::Move, (1, 3));
     world.in_time(|world| world.posted() == 1).await;
-    world.until(|_| consumer.knows(&Heard::Settled(1))).await;
+    world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
     let mut first = world.deletes();
     world.shard.context.begin(Instant::now() + Duration::from_secs(20));
     world.shard.tick(false);
     world.shard.end_turn();
     assert_eq!(first.try_recv().unwrap().unwrap_err().code, ErrorCode::InUse);
     let mut second = world.deletes();
-    assert!(second.try_recv().is_err(), "it may be over in a moment");
-    let letters = world.takes_letters();
-    world.carries(&letters, TransferOutcome::Delivered { back: vec![] });
+    assert!(second.try_recv().is_err(), "the delete should wait for the move");
+    let letters = world.take_transfer();
+    world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
     world.until(|world| !world.shard.queues[&QUEUE].machine.is_moving()).await;
     assert!(second.try_recv().unwrap().is_ok());
 }
 
-/// For each of thousands of small frames the leader looked up every batch of the log, in one turn, while all other queues of its shard waited.
+/// Each move may scan every batch of the log. Handling thousands in one turn would stall the
+/// shard's other queues.
 #[tokio::test]
-async fn settles_that_cannot_be_moved_are_refused_a_few_at_a_time() {
+async fn invalid_moves_are_rejected_a_few_per_turn() {
     let mut world = World::with_messages(1).await;
     let moves = ConsumerTerms { moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(moves);
@@ -399,31 +436,31 @@ async fn settles_that_cannot_be_moved_are_refused_a_few_at_a_time() {
     let settles = (0..20).map(|number| settle(number, Settlement::Move, (0, 1 << 60)));
     world.shard.handle_input(ShardInput::Settle(settles.collect()));
     let mut refused = Vec::new();
-    for most in [8, 8, 4] {
+    for expected_count in [8, 8, 4] {
         world.shard.end_turn();
         let told = consumer.told();
-        assert_eq!(told.len(), most);
+        assert_eq!(told.len(), expected_count);
         refused.extend(told);
     }
-    let expected = (0..20).map(|number| Heard::Failed(number, ErrorCode::InvalidOption));
+    let expected = (0..20).map(|number| ConsumerEvent::Failed(number, ErrorCode::InvalidOption));
     assert_eq!(refused, expected.collect::<Vec<_>>());
 }
 
 #[tokio::test]
-async fn what_a_consumer_takes_is_not_delivered_to_it_and_can_be_settled() {
+async fn taken_messages_are_not_delivered_and_can_be_settled() {
     let mut world = World::with_messages(5).await;
     let pulls = ConsumerTerms { pulls: true, moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(pulls);
     assert_eq!(world.takes_chosen((2, 4)), [OffsetRange::new(Offset(2), Offset(4))]);
     world.settles(1, Settlement::Move, (2, 4));
-    world.until(|_| consumer.knows(&Heard::Settled(1))).await;
-    assert_eq!(consumer.told(), [Heard::Settled(1)]);
+    world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
+    assert_eq!(consumer.told(), [ConsumerEvent::Settled(1)]);
 }
 
-/// What was on its way already counted for what a take gives at most. So the second take of the same messages gave nothing, and whoever moved them stopped half-way,
-/// and said that it was done.
+/// Messages being moved must not count toward the size limit of a take. Otherwise the second take
+/// would return nothing, and the client would report success halfway through the move.
 #[tokio::test]
-async fn who_takes_the_same_messages_again_gets_those_behind_what_it_has_moved() {
+async fn repeated_take_skips_messages_that_are_being_moved() {
     let mut world = World::with_messages(0).await;
     let producer = Arc::new(Listening::default());
     let body = Bytes::from(vec![7; MOVE_BYTES_MAX / 2 + 1]);
@@ -438,9 +475,9 @@ async fn who_takes_the_same_messages_again_gets_those_behind_what_it_has_moved()
     for next in 1..4 {
         assert_eq!(world.takes_chosen((1, 4)), [OffsetRange::new(Offset(next), Offset(next + 1))]);
         if next == 1 {
-            // The others are taken while this one waits to be brought to the other queue.
+            // The others are taken while this message's transfer is pending.
             world.settles(1, Settlement::Move, (1, 2));
-            world.until(|_| consumer.knows(&Heard::Settled(1))).await;
+            world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
         }
     }
     assert_eq!(world.takes_chosen((1, 4)), []);
@@ -451,7 +488,7 @@ impl World {
         let (reply, mut answered) = oneshot::channel();
         let ranges = vec![OffsetRange::new(Offset(first), Offset(end))];
         let take = ConsumerTake { queue: QUEUE, consumer: ConsumerKey(1), ranges, reply };
-        // Behind the time that is left to consumers of the leader before this one.
+        // Skip the time in which the previous leader's consumers may claim their messages.
         self.at(1_000);
         self.shard.handle_input(ShardInput::Take(take));
         let (epoch, held) = answered.try_recv().unwrap().unwrap();
@@ -472,11 +509,11 @@ impl World {
         prepared
     }
 
-    fn takes_letters(&self) -> crate::shard::dead_letter_port::TransferRequest {
-        self.mail.taken().expect("they were posted")
+    fn take_transfer(&self) -> crate::shard::dead_letter_port::TransferRequest {
+        self.mail.taken().expect("a transfer should have been submitted")
     }
 
-    fn carries(
+    fn finish_transfer(
         &mut self,
         letters: &crate::shard::dead_letter_port::TransferRequest,
         outcome: TransferOutcome,
@@ -488,8 +525,8 @@ impl World {
     }
 }
 
-/// An ack and a reject of one turn are two records, and the follower has synced only the first. Were the leader to die now, its successor
-/// would deliver the rejected message again (promise G3).
+/// An ack and a reject in one turn are two records, and the follower has synced only the first. If
+/// the leader died now, its successor would redeliver the rejected message (guarantee G3).
 #[tokio::test]
 async fn a_reject_is_not_confirmed_when_only_the_ack_of_its_turn_is_committed() {
     let mut world = World::new();
@@ -499,10 +536,10 @@ async fn a_reject_is_not_confirmed_when_only_the_ack_of_its_turn_is_committed() 
     world.publishes(2, 4);
     world.until(is_synced).await;
     world.has_everything(connection);
-    // Broker 2 promises nothing, so that nothing is delivered: the consumer claims them.
+    // Broker 2 grants no lease, so nothing is delivered. The consumer claims the messages instead.
     let ranges = vec![OffsetRange::new(Offset(1), Offset(3))];
     let claim = Some(Claim { queue: QUEUE, epoch: Epoch(1), ranges });
-    let consumer = Arc::new(Ear::default());
+    let consumer = Arc::new(EventRecorder::default());
     world.attaches_claiming(ConsumerKey(1), consumer.clone(), ConsumerTerms::default(), claim);
 
     let settles = vec![settle(1, Settlement::Ack, (1, 2)), settle(2, Settlement::Reject, (2, 3))];
@@ -511,7 +548,7 @@ async fn a_reject_is_not_confirmed_when_only_the_ack_of_its_turn_is_committed() 
     world.until(is_synced).await;
     world.hears_on(PeerFrame::Durable(vec![(QUEUE, Epoch(1), Offset(4))]), connection);
     assert_eq!((world.applied(), world.end()), (Offset(4), Offset(5)));
-    assert!(!consumer.knows(&Heard::Settled(2)));
+    assert!(!consumer.has_received(&ConsumerEvent::Settled(2)));
     world.has_everything(connection);
-    assert!(consumer.knows(&Heard::Settled(2)));
+    assert!(consumer.has_received(&ConsumerEvent::Settled(2)));
 }

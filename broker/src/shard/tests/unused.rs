@@ -1,4 +1,4 @@
-//! Queues that go by themselves.
+//! Auto-delete and queue expiry.
 
 use bellwether_protocol::client::Settlement;
 
@@ -8,15 +8,15 @@ use super::*;
 const HOUR: Duration = Duration::from_secs(3_600);
 
 impl World {
-    /// What the leader is asked before its queue goes.
-    fn may_end(&mut self) -> Result<DeletePermit, ErrorCode> {
+    /// Asks the leader for permission to auto-delete the queue.
+    fn prepare_auto_delete(&mut self) -> Result<DeletePermit, ErrorCode> {
         let (reply, mut prepared) = oneshot::channel();
         self.shard.handle_input(ShardInput::PrepareAutoDelete { queue: QUEUE, reply });
         prepared.try_recv().unwrap().map_err(|error| error.code)
     }
 
-    /// Queues that were to be deleted since this was asked last.
-    fn ended(&self) -> usize {
+    /// The number of auto-deletes requested since the last call.
+    fn auto_deletes_requested(&self) -> usize {
         std::mem::take(&mut *self.keeper.unused.lock().unwrap()).len()
     }
 
@@ -27,7 +27,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn a_queue_that_nobody_uses_for_an_hour_goes_and_one_that_has_a_consumer_stays() {
+async fn queue_expires_only_after_an_hour_without_consumers() {
     let mut world = World::new();
     world.lifetime.expires_ms = Some(3_600_000);
     world.reads(state(Some(1), &[1]), 0);
@@ -35,39 +35,40 @@ async fn a_queue_that_nobody_uses_for_an_hour_goes_and_one_that_has_a_consumer_s
     let _consumer = world.attaches_holding(1, None);
     let left = Instant::now() + HOUR * 3;
     world.shard.turn(left, WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 0, "it has a consumer");
+    assert_eq!(world.auto_deletes_requested(), 0, "a queue with a consumer should not expire");
     world.detaches();
     world.shard.turn(left + HOUR - Duration::from_secs(1), WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 0);
+    assert_eq!(world.auto_deletes_requested(), 0);
     world.shard.turn(left + HOUR, WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 1);
+    assert_eq!(world.auto_deletes_requested(), 1);
     world.shard.turn(left + HOUR + Duration::from_secs(1), WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 0, "it is under way");
-    assert_eq!(world.may_end().unwrap().declared, Some(Version(0)));
+    assert_eq!(world.auto_deletes_requested(), 0, "a pending delete should not be requested again");
+    assert_eq!(world.prepare_auto_delete().unwrap().declared, Some(Version(0)));
 }
 
-/// Between the moment at which its leader found it unused and the delete somebody declared it, and was told that it is there (promise G8 is about what was deleted; this is
-/// about what was not to be).
+/// A client redeclares the queue after the leader has found it unused, but before the delete. The
+/// client was told that the queue exists, so the delete must fail. Guarantee G8 covers deleted
+/// queues; this test covers a queue that must not be deleted.
 #[tokio::test]
-async fn a_queue_that_is_declared_again_begins_its_hour_anew() {
+async fn redeclare_restarts_the_expiry_timer() {
     let mut world = World::new();
     world.lifetime.expires_ms = Some(3_600_000);
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
     let now = Instant::now() + HOUR * 2;
     world.shard.turn(now, WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 1);
+    assert_eq!(world.auto_deletes_requested(), 1);
     world.declared = Version(1);
     world.reads(state(Some(1), &[1]), 0);
-    assert_eq!(world.may_end().unwrap_err(), ErrorCode::InUse);
+    assert_eq!(world.prepare_auto_delete().unwrap_err(), ErrorCode::InUse);
     world.shard.turn(now + HOUR - Duration::from_secs(1), WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 0);
+    assert_eq!(world.auto_deletes_requested(), 0);
     world.shard.turn(now + HOUR, WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 1);
+    assert_eq!(world.auto_deletes_requested(), 1);
 }
 
 #[tokio::test]
-async fn a_queue_goes_with_its_last_consumer_and_not_because_its_broker_stops() {
+async fn last_detach_triggers_auto_delete_except_during_shutdown() {
     for stops in [false, true] {
         let mut world = World::new();
         world.lifetime.auto_delete = true;
@@ -79,27 +80,28 @@ async fn a_queue_goes_with_its_last_consumer_and_not_because_its_broker_stops() 
             world.shard.handle_input(ShardInput::HandOver { begin: true, reply });
         }
         world.detaches();
-        assert_eq!(world.ended(), usize::from(!stops));
+        assert_eq!(world.auto_deletes_requested(), usize::from(!stops));
     }
 }
 
-/// The consumers of the leader before this one are looking for it.
+/// The previous leader's consumers are still looking for the new one.
 #[tokio::test]
-async fn a_new_leader_waits_for_the_consumers_of_the_last() {
+async fn auto_delete_waits_for_the_previous_leaders_consumers() {
     let mut world = World::new();
     (world.lifetime.auto_delete, world.used) = (true, true);
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
     let began = Instant::now();
     world.shard.turn(began + Duration::from_secs(59), WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 0);
+    assert_eq!(world.auto_deletes_requested(), 0);
     world.shard.turn(began + Duration::from_secs(61), WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 1);
+    assert_eq!(world.auto_deletes_requested(), 1);
 }
 
-/// A leader that loses its followers sends its consumers away. One of them was still there when another left, and took the queue along that the rest held messages of.
+/// A leader that loses its followers redirects its consumers. If a remaining consumer then
+/// detaches, the queue must survive, because the others still hold its messages.
 #[tokio::test]
-async fn consumers_that_were_sent_away_find_their_queue_though_another_leaves_meanwhile() {
+async fn auto_delete_waits_for_redirected_consumers_although_another_detaches() {
     let mut world = World::new();
     world.lifetime.auto_delete = true;
     world.reads(state(Some(1), &[1]), 0);
@@ -118,15 +120,16 @@ async fn consumers_that_were_sent_away_find_their_queue_though_another_leaves_me
         .consumers_redirected(now);
     world.detaches();
     world.shard.turn(now + Duration::from_secs(59), WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 0);
+    assert_eq!(world.auto_deletes_requested(), 0);
     world.shard.turn(now + Duration::from_secs(61), WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 1);
+    assert_eq!(world.auto_deletes_requested(), 1);
 }
 
-/// A network failed for two minutes. The leader had sent its consumers away and refused them whenever they came back; when everything was there again, the queue went with its
-/// confirmed messages before any of them could (promise G1).
+/// During a two-minute partition the leader redirects its consumers and rejects their attaches.
+/// They need time to return afterwards, or the queue would be deleted with its confirmed messages
+/// (guarantee G1).
 #[tokio::test]
-async fn a_queue_does_not_go_because_nobody_could_come_to_it() {
+async fn time_spent_isolated_does_not_count_as_unused() {
     let (minutes, second) = (Duration::from_secs(120), Duration::from_secs(1));
     for expires_ms in [None, Some(60_000)] {
         let mut world = World::new();
@@ -141,15 +144,15 @@ async fn a_queue_does_not_go_because_nobody_could_come_to_it() {
         world.shard.turn(healed - second, WakeReason::Tick, [], []);
         world.shard.turn(healed, WakeReason::Event, [], [ShardInput::CoordinatorReachable(true)]);
         world.shard.turn(healed + second * 59, WakeReason::Tick, [], []);
-        assert_eq!(world.ended(), 0, "{expires_ms:?}");
+        assert_eq!(world.auto_deletes_requested(), 0, "{expires_ms:?}");
         world.shard.turn(healed + second * 61, WakeReason::Tick, [], []);
-        assert_eq!(world.ended(), 1, "{expires_ms:?}");
+        assert_eq!(world.auto_deletes_requested(), 1, "{expires_ms:?}");
     }
 }
 
-/// Somebody sets a policy for all queues, an hour after they were used last. They went at once, with what they held.
+/// Otherwise a new policy would at once delete every long-idle queue, with its messages.
 #[tokio::test]
-async fn a_queue_that_comes_under_a_policy_has_its_whole_time_from_then_on() {
+async fn expiry_set_by_a_policy_counts_from_when_the_policy_applies() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
@@ -159,12 +162,12 @@ async fn a_queue_that_comes_under_a_policy_has_its_whole_time_from_then_on() {
     world.shard.context.begin(later);
     world.reads(state(Some(1), &[1]), 0);
     world.shard.turn(later + HOUR - Duration::from_secs(1), WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 0);
+    assert_eq!(world.auto_deletes_requested(), 0);
     world.shard.turn(later + HOUR + Duration::from_secs(1), WakeReason::Tick, [], []);
-    assert_eq!(world.ended(), 1);
+    assert_eq!(world.auto_deletes_requested(), 1);
 }
 
-/// A shard that is told the time a hundred times a second, whether anybody waits for it or not, costs a processor more than ten thousand idle queues do.
+/// Ticking a hundred times a second with no timer due costs more CPU than ten thousand idle queues.
 #[tokio::test]
 async fn a_shard_is_idle_until_shortly_before_one_of_its_queues_has_to_act() {
     let mut world = World::new();
@@ -183,9 +186,9 @@ async fn a_shard_is_idle_until_shortly_before_one_of_its_queues_has_to_act() {
     assert!(!is_idle(soon, long));
 }
 
-/// The queue went before the reject was committed, and the letter with it.
+/// Deleting the queue before the reject commits would lose the dead letter.
 #[tokio::test]
-async fn what_the_last_consumer_rejects_as_it_leaves_keeps_the_queue() {
+async fn reject_by_the_last_consumer_blocks_auto_delete() {
     let mut world = World::new();
     world.lifetime.auto_delete = true;
     let mut world = world.with_dead_letters().await;
@@ -193,7 +196,7 @@ async fn what_the_last_consumer_rejects_as_it_leaves_keeps_the_queue() {
     let _consumer = world.attaches_holding(1, None);
     world.settles(1, Settlement::Reject, (1, 2));
     world.detaches();
-    assert_eq!(world.may_end().err(), Some(ErrorCode::InUse));
+    assert_eq!(world.prepare_auto_delete().err(), Some(ErrorCode::InUse));
     world.until(|world| world.shard.queues[&QUEUE].machine.has_dead_letters()).await;
-    assert_eq!(world.ended(), 0);
+    assert_eq!(world.auto_deletes_requested(), 0);
 }

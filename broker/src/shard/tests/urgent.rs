@@ -1,4 +1,4 @@
-//! Messages of different priorities in a queue that is led here.
+//! Message priorities on a queue's leader.
 
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::{MessageBlock, Properties};
@@ -6,11 +6,11 @@ use bellwether_protocol::message::{MessageBlock, Properties};
 use super::cut_off::Listening;
 use super::*;
 
-/// The first offsets of the runs that came together.
+/// A consumer that records, for each delivery, the first offset of every run.
 #[derive(Default)]
-struct Together(Mutex<Vec<Vec<Offset>>>);
+struct DeliveryRecorder(Mutex<Vec<Vec<Offset>>>);
 
-impl ConsumerSink for Together {
+impl ConsumerSink for DeliveryRecorder {
     fn attached(&self, _attached: ConsumerAttached) {}
     fn deliver(&self, _epoch: Epoch, _lease: Lease, runs: Vec<DeliveredRun>) -> bool {
         assert!(runs.iter().all(|run| run.messages.iter().next().unwrap().body == "body"));
@@ -18,7 +18,7 @@ impl ConsumerSink for Together {
         true
     }
     fn settled(&self, up_to: u64) {
-        panic!("settled up to {up_to}");
+        panic!("unexpected settle confirmation up to {up_to}");
     }
     fn settle_failed(&self, number: u64, error: ErrorBody) {
         panic!("settle {number}: {error:?}");
@@ -28,10 +28,10 @@ impl ConsumerSink for Together {
     }
 }
 
-/// For each message its whole batch was read from the disk, and all that lay before it in that.
+/// Reading them one at a time would load and scan a whole batch for each message.
 #[tokio::test]
-async fn messages_of_one_priority_are_read_together_however_others_lie_between_them() {
-    const URGENCIES: u64 = 4;
+async fn interleaved_messages_of_one_priority_are_read_together() {
+    const PRIORITIES: u64 = 4;
     const MESSAGES: u64 = 200;
     for in_memory in [true, false] {
         let mut world = World::with(|config| {
@@ -46,7 +46,7 @@ async fn messages_of_one_priority_are_read_together_however_others_lie_between_t
         for batch in 0..2 {
             let mut messages = MessageBlock::builder();
             for number in 0..MESSAGES / 2 {
-                let priority = (number % URGENCIES) as u8;
+                let priority = (number % PRIORITIES) as u8;
                 messages.push_with_properties(
                     None,
                     b"body",
@@ -57,15 +57,15 @@ async fn messages_of_one_priority_are_read_together_however_others_lie_between_t
             world.in_time(|_| producer.has_heard()).await;
             assert_eq!(producer.told(), [(batch, None)]);
         }
-        let sink = Arc::new(Together::default());
+        let sink = Arc::new(DeliveryRecorder::default());
         let soon = Instant::now() + Duration::from_secs(1);
         world.attaches_sink(soon, sink.clone(), MESSAGES as u32, None);
         let came = || sink.0.lock().unwrap().iter().map(Vec::len).sum::<usize>() as u64;
         world.in_time(|_| came() == MESSAGES).await;
         let together = sink.0.lock().unwrap();
-        assert!(together.len() as u64 <= 2 * URGENCIES, "{} times", together.len());
-        let of = |urgency| (1..=MESSAGES).filter(move |at| (at - 1) % URGENCIES == urgency);
-        let expected: Vec<_> = (0..URGENCIES).rev().flat_map(of).map(Offset).collect();
+        assert!(together.len() as u64 <= 2 * PRIORITIES, "too many deliveries: {}", together.len());
+        let of = |urgency| (1..=MESSAGES).filter(move |at| (at - 1) % PRIORITIES == urgency);
+        let expected: Vec<_> = (0..PRIORITIES).rev().flat_map(of).map(Offset).collect();
         assert_eq!(together.concat(), expected, "in memory: {in_memory}");
     }
 }

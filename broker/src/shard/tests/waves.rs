@@ -85,7 +85,9 @@ impl Leading {
     async fn commit(&mut self) {
         let end = self.world.end();
         while self.world.shard.queues[&QUEUE].replica.log().durable < end {
-            tokio::time::timeout(PATIENCE, self.world.wake.notified()).await.expect("it syncs");
+            tokio::time::timeout(PATIENCE, self.world.wake.notified())
+                .await
+                .expect("timed out waiting for a journal sync");
             self.turn(None);
         }
         let frames = vec![PeerFrame::Durable(vec![(QUEUE, Epoch(1), end)])];
@@ -108,7 +110,11 @@ async fn publishes_beyond_the_threshold_wait_for_the_commit_and_then_share_a_rec
     assert_eq!(leader.world.numbers_by_record(), [[10], [20]]);
     leader.commit().await;
     assert_eq!(leader.world.numbers_by_record(), [vec![10], vec![20], vec![30, 40]]);
-    assert_eq!(leader.confirmed(), [10, 20], "G1");
+    assert_eq!(
+        leader.confirmed(),
+        [10, 20],
+        "only committed publishes may be confirmed (guarantee G1)"
+    );
     leader.commit().await;
     assert_eq!(leader.confirmed(), [30, 40]);
 
@@ -163,7 +169,10 @@ async fn enough_publishes_per_queue_start_a_wave_before_the_previous_one_commits
     assert_eq!(leader.world.numbers_by_record(), [[10]]);
     leader.publish(message(42));
     assert_eq!(leader.world.numbers_by_record(), [vec![10], (11..=42).collect()]);
-    assert!(leader.confirmed().is_empty(), "G1");
+    assert!(
+        leader.confirmed().is_empty(),
+        "only committed publishes may be confirmed (guarantee G1)"
+    );
 }
 
 #[tokio::test]
