@@ -300,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_outlasts_a_connection_is_written_down_and_no_key_with_it() {
+    fn persistent_changes_are_audited_without_key_material() {
         let user = UserName::new("bob").unwrap();
         let credentials =
             Credentials { stored_key: [0xAB; 32], ..Credentials::decoy(b"secret", "bob") };
@@ -320,10 +320,11 @@ mod tests {
         assert_eq!(audit_event_for(&Request::DescribeQueue { queue }), None);
     }
 
-    /// One `purge` of a queue below min-isr left thirty lines a second, and a delete that was done a line "not done" at the broker that
-    /// had sent the client on.
+    /// A client retries a `purge` below min-isr many times a second, which would flood the audit
+    /// log. A redirect is not logged, because "not done" would be misleading for a request that
+    /// then succeeds on the leader.
     #[test]
-    fn what_is_tried_again_is_written_down_seldom_and_a_redirect_not_at_all() {
+    fn repeated_failures_are_rate_limited_and_redirects_are_not_audited() {
         use std::time::Duration;
 
         use bellwether_protocol::error::BrokerAddress;
@@ -350,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn what_became_of_users_is_told_whoever_did_it() {
+    fn user_changes_are_derived_by_comparing_user_lists() {
         let user = |name: &str, tags: &[UserTag], password: &[u8]| {
             let record = UserRecord {
                 secret: Credentials::decoy(password, name).into(),

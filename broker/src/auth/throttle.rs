@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn mistyping_costs_nothing_and_guessing_more_each_time() {
+    fn first_failures_cause_no_delay_and_later_ones_an_increasing_delay() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         let mut waits = Vec::new();
         for _ in 0..9 {
@@ -243,13 +243,13 @@ mod tests {
         let turns: Vec<Decision> =
             (0..30).map(|n| throttle.begin_attempt(now, HERE, &user(&format!("v{n}")))).collect();
         let looked_at = turns.iter().filter(|turn| **turn != Decision::Refused).count();
-        assert_eq!(looked_at, 10, "2 s hold ten pauses of 200 ms");
+        assert_eq!(looked_at, 10, "exactly ten delays of 200 ms fit into 2 s");
         let later = now + Duration::from_secs(2);
         assert!(matches!(throttle.begin_attempt(later, HERE, &user("v")), Decision::Wait(_)));
     }
 
     #[test]
-    fn a_user_whom_others_guess_at_waits_a_little_and_is_never_locked_out() {
+    fn targeted_user_is_delayed_but_never_locked_out() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         for n in 0..1_000 {
             throttle.record_failure(now, there(n), &user("alice"));
@@ -269,9 +269,9 @@ mod tests {
         );
     }
 
-    /// One of many behind one address who mistyped, or guessed on purpose, kept all others of that address out.
+    /// Many clients can share an address. Failures of one must not lock out the others.
     #[test]
-    fn who_logged_in_from_an_address_lately_does_not_wait_there_for_the_failures_of_others() {
+    fn recent_login_from_an_address_exempts_the_user_from_others_failures_there() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         throttle.record_success(now, HERE, &user("alice"));
         for n in 0..1_000 {
@@ -289,7 +289,7 @@ mod tests {
             throttle.begin_attempt(now, there(7), &user("bob")),
             Decision::Wait(Duration::ZERO)
         );
-        // It is no way to guess at alice.
+        // The exemption does not allow guessing alice's own password.
         (0..20).for_each(|_| throttle.record_failure(now, HERE, &user("alice")));
         assert_ne!(
             throttle.begin_attempt(now, HERE, &user("alice")),
@@ -300,9 +300,10 @@ mod tests {
         assert!(turns.contains(&Decision::Refused), "{turns:?}");
     }
 
-    /// Thousands of connections asked before the first failure was known, and all of them were looked at.
+    /// Without a concurrency limit, thousands of attempts could start before the first failure is
+    /// recorded.
     #[test]
-    fn a_burst_is_looked_at_a_few_at_a_time_and_its_first_failures_slow_the_rest() {
+    fn concurrent_attempts_are_limited_and_early_failures_delay_the_rest() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         let turns: Vec<Decision> =
             (0..1_000).map(|_| throttle.begin_attempt(now, HERE, &user("u"))).collect();
@@ -311,7 +312,7 @@ mod tests {
         assert_eq!(
             throttle.begin_attempt(now, there(7), &user("v")),
             Decision::Wait(Duration::ZERO),
-            "others"
+            "other addresses must not be delayed"
         );
         for _ in 0..let_through {
             throttle.record_failure(now, HERE, &user("u"));
@@ -335,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_names_and_addresses_fills_no_memory_and_keeps_the_latest() {
+    fn tracked_names_and_addresses_are_bounded_and_the_latest_are_kept() {
         let mut throttle = Throttle::default();
         let begin = Instant::now();
         for n in 0..30_000_u32 {
@@ -351,11 +352,11 @@ mod tests {
             (0..30_000_u32).for_each(|n| throttle.record_failure(begin, there(n), &user("u")));
             throttle
         };
-        assert!(same.addresses.len() <= TRACKED_MAX, "also when all come at once");
+        assert!(same.addresses.len() <= TRACKED_MAX, "the bound must hold for equal timestamps");
     }
 
     #[test]
-    fn the_addresses_of_one_network_of_ipv6_count_as_one() {
+    fn addresses_of_one_ipv6_network_count_as_one() {
         let (mut throttle, now) = (Throttle::default(), Instant::now());
         let address = |n: u16| Some(IpAddr::V6([0x2001, 0xdb8, 0, 1, 0, 0, 0, n].into()));
         (0..5).for_each(|n| throttle.record_failure(now, address(n), &user(&n.to_string())));

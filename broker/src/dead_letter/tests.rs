@@ -1,4 +1,4 @@
-//! Stories of letters on their way.
+//! Tests of dead-letter transfers: batching, retries and outcomes.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -29,20 +29,20 @@ const JOBS: QueueId = QueueId(uuid::Uuid::from_u128(1));
 const GRAVEYARD: QueueId = QueueId(uuid::Uuid::from_u128(2));
 const AUDIT: QueueId = QueueId(uuid::Uuid::from_u128(3));
 
-/// The queues that there are; each is led, unless it is vacant.
+/// A fake catalog: the existing queues and their leadership.
 #[derive(Default)]
-struct Known {
+struct FakeCatalog {
     queues: HashMap<QueueId, Leadership>,
-    out_of_touch: bool,
+    isolated: bool,
 }
 
-impl LeaderLookup for Known {
+impl LeaderLookup for FakeCatalog {
     fn leader(&self, queue: QueueId) -> Leadership {
         self.queues.get(&queue).copied().unwrap_or(Leadership::Deleted)
     }
 
     fn is_current(&self) -> bool {
-        !self.out_of_touch
+        !self.isolated
     }
 
     fn default_routing_key(&self, _queue: QueueId) -> Option<RoutingKey> {
@@ -54,7 +54,7 @@ impl LeaderLookup for Known {
     }
 }
 
-impl TargetLookup for Known {
+impl TargetLookup for FakeCatalog {
     fn has_all_queues(&self) -> bool {
         true
     }
@@ -73,7 +73,7 @@ fn led() -> Leadership {
     Leadership::Led(LeaderTerm { incarnation, epoch: Epoch(1) })
 }
 
-/// What is to be posted: so many messages in each batch, all to these queues under numbers from 100 on.
+/// A transfer of `batches` of message bodies to all of `queues`, with sequence numbers from 100.
 fn letters(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest {
     let (mut base, mut all) = (Offset(1), Vec::new());
     for bodies in batches {
@@ -120,13 +120,13 @@ fn letters(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest {
     }
 }
 
-/// Queues that take letters, or refuse them.
+/// The transfers under test, with fake target queues that store or refuse dead letters.
 struct World {
     rounds: Transfers,
-    known: Known,
+    known: FakeCatalog,
     refusing: HashSet<QueueId>,
     now: Instant,
-    /// Queue, producer, number, body.
+    /// Each stored message as (queue, producer, sequence number, body).
     stored: Vec<(QueueId, String, u64, String)>,
     over: Vec<(QueueId, TransferResult)>,
 }
@@ -135,9 +135,9 @@ impl World {
     fn new(queues: &[QueueId]) -> World {
         World {
             rounds: Transfers::new(),
-            known: Known {
+            known: FakeCatalog {
                 queues: queues.iter().map(|queue| (*queue, led())).collect(),
-                out_of_touch: false,
+                isolated: false,
             },
             refusing: HashSet::new(),
             now: Instant::now(),
@@ -146,22 +146,22 @@ impl World {
         }
     }
 
-    fn posts(&mut self, letters: TransferRequest) {
+    fn start_transfer(&mut self, letters: TransferRequest) {
         self.rounds.start(self.now, &self.known, letters).unwrap();
-        self.goes_on();
+        self.step();
     }
 
-    fn goes_on(&mut self) {
+    fn step(&mut self) {
         let World { rounds, known, now, .. } = self;
         rounds.retry_due(*now, known);
         let mut dispatches = Vec::new();
         rounds.publisher.dispatch(*now, known, &mut dispatches);
-        let outcomes: Vec<_> = dispatches.into_iter().map(|sent| self.takes(sent)).collect();
+        let outcomes: Vec<_> = dispatches.into_iter().map(|sent| self.receive(sent)).collect();
         self.rounds.publisher.handle_outcomes(self.now, outcomes);
         self.rounds.collect_finished(self.now, &mut self.over);
     }
 
-    fn takes(&mut self, sent: Dispatch) -> (u64, Result<(), ErrorBody>) {
+    fn receive(&mut self, sent: Dispatch) -> (u64, Result<(), ErrorBody>) {
         if self.refusing.contains(&sent.queue) {
             let full = ErrorBody::not_done(ErrorCode::QueueFull, "it is full");
             return (sent.token, Err(full));
@@ -174,11 +174,11 @@ impl World {
         (sent.token, Ok(()))
     }
 
-    fn passes(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         let until = self.now + time;
         while let Some(at) = self.rounds.wake_at().filter(|at| *at <= until) {
             self.now = self.now.max(at);
-            self.goes_on();
+            self.step();
         }
         self.now = until;
     }
@@ -196,9 +196,9 @@ fn delivered(back: &[(u64, u64)]) -> (QueueId, TransferResult) {
 }
 
 #[test]
-fn letters_go_to_all_of_their_queues_by_the_name_of_the_queue_in_which_they_died() {
+fn dead_letters_reach_all_targets_under_the_source_queues_producer_name() {
     let mut world = World::new(&[GRAVEYARD, AUDIT]);
-    world.posts(letters(&[&["a", "b"], &["c"]], &[GRAVEYARD, AUDIT]));
+    world.start_transfer(letters(&[&["a", "b"], &["c"]], &[GRAVEYARD, AUDIT]));
     for queue in [GRAVEYARD, AUDIT] {
         assert_eq!(world.has_stored(queue), [(100, "a"), (101, "b"), (102, "c")]);
     }
@@ -207,117 +207,124 @@ fn letters_go_to_all_of_their_queues_by_the_name_of_the_queue_in_which_they_died
     assert_eq!(world.over, [delivered(&[])]);
 }
 
-/// A few queues that nobody reads would hold up the dead letters of all others on this broker.
+/// Otherwise a few full queues would block the dead letters of every other queue on this broker.
 #[test]
-fn letters_that_are_refused_are_sent_some_times_and_then_given_back() {
+fn refused_transfer_is_retried_and_then_rejected() {
     let mut world = World::new(&[GRAVEYARD, AUDIT]);
     world.refusing.insert(GRAVEYARD);
-    world.posts(letters(&[&["a"]], &[GRAVEYARD, AUDIT]));
+    world.start_transfer(letters(&[&["a"]], &[GRAVEYARD, AUDIT]));
     assert_eq!(world.over, []);
-    world.passes(Duration::from_secs(1));
+    world.advance(Duration::from_secs(1));
     let [(JOBS, TransferResult { outcome: TransferOutcome::Rejected(error), .. })] =
         world.over.as_slice()
     else {
-        panic!("{:?}", world.over);
+        panic!("expected one rejected transfer, got {:?}", world.over);
     };
     assert_eq!(error.code, ErrorCode::QueueFull);
-    assert_eq!(world.rounds.wake_at(), None, "nothing is left of them");
+    assert_eq!(world.rounds.wake_at(), None, "a rejected transfer must leave no timer");
     world.over.clear();
     world.refusing.clear();
-    world.posts(letters(&[&["a"]], &[GRAVEYARD, AUDIT]));
+    world.start_transfer(letters(&[&["a"]], &[GRAVEYARD, AUDIT]));
     assert_eq!(world.over, [delivered(&[])]);
-    assert!(world.has_stored(AUDIT).iter().all(|stored| *stored == (100, "a")), "always as itself");
+    assert!(
+        world.has_stored(AUDIT).iter().all(|stored| *stored == (100, "a")),
+        "a retry must keep its sequence number"
+    );
 }
 
-/// A client waits half a minute for a queue that nobody leads; letters would keep the place of others for as long.
+/// A client waits 30 s for a queue without a leader. A transfer that waited as long would hold a
+/// slot that other transfers need.
 #[test]
-fn letters_for_a_queue_without_a_leader_are_given_back_soon() {
+fn transfer_to_a_queue_without_a_leader_is_rejected_quickly() {
     let mut world = World::new(&[GRAVEYARD]);
     world.known.queues.insert(GRAVEYARD, Leadership::Vacant);
-    world.posts(letters(&[&["a"]], &[GRAVEYARD]));
-    world.passes(Duration::from_secs(1));
+    world.start_transfer(letters(&[&["a"]], &[GRAVEYARD]));
+    world.advance(Duration::from_secs(1));
     assert!(matches!(
         world.over.as_slice(),
         [(JOBS, TransferResult { outcome: TransferOutcome::Rejected(_), .. })]
     ));
 }
 
-/// The queue was deleted while they were on their way to it. What another has is not sent to a third: the sender decides again only where none has them.
+/// A target queue is deleted during the transfer. The source routes a dead letter again only if no
+/// target stored it.
 #[test]
-fn letters_whose_queues_are_gone_come_back_as_a_whole_after_a_while_and_others_do_without() {
+fn dead_letters_are_handed_back_after_a_delay_only_if_all_targets_are_deleted() {
     for (queues, back) in
         [(vec![GRAVEYARD], vec![(1, 3), (3, 4)]), (vec![GRAVEYARD, AUDIT], vec![])]
     {
         let mut world = World::new(&[AUDIT]);
-        world.posts(letters(&[&["a", "b"], &["c"]], &queues));
-        world.passes(Duration::from_secs(9));
+        world.start_transfer(letters(&[&["a", "b"], &["c"]], &queues));
+        world.advance(Duration::from_secs(9));
         assert!(
             world.over.iter().all(|(_, over)| matches!(over.outcome, TransferOutcome::Rejected(_))),
-            "what is known here may be behind: {:?}",
+            "the catalog may be stale, so the transfer must not complete yet: {:?}",
             world.over
         );
-        world.passes(Duration::from_secs(2));
+        world.advance(Duration::from_secs(2));
         world.over.clear();
-        world.posts(letters(&[&["a", "b"], &["c"]], &queues));
-        world.passes(Duration::from_secs(1));
+        world.start_transfer(letters(&[&["a", "b"], &["c"]], &queues));
+        world.advance(Duration::from_secs(1));
         assert_eq!(world.over, [delivered(&back)]);
     }
 }
 
 #[test]
-fn who_is_out_of_touch_takes_no_queue_for_gone() {
+fn isolated_broker_does_not_treat_an_unknown_target_as_deleted() {
     let mut world = World::new(&[]);
-    world.known.out_of_touch = true;
+    world.known.isolated = true;
     for _ in 0..3 {
-        world.posts(letters(&[&["a"]], &[GRAVEYARD]));
-        world.passes(Duration::from_secs(60));
+        world.start_transfer(letters(&[&["a"]], &[GRAVEYARD]));
+        world.advance(Duration::from_secs(60));
     }
     assert!(
         world.over.iter().all(|(_, over)| matches!(over.outcome, TransferOutcome::Rejected(_)))
     );
 }
 
-/// The next leader posts them again before this broker has heard that it leads no more.
+/// The next leader restarts the transfer before this broker learns that the earlier epoch has
+/// ended.
 #[test]
-fn letters_of_a_later_leadership_take_the_place_of_those_before() {
+fn transfer_from_a_later_epoch_replaces_the_earlier_one() {
     let mut world = World::new(&[GRAVEYARD]);
     world.refusing.insert(GRAVEYARD);
-    world.posts(letters(&[&["a"]], &[GRAVEYARD]));
+    world.start_transfer(letters(&[&["a"]], &[GRAVEYARD]));
     world.refusing.clear();
-    world.posts(TransferRequest { epoch: Epoch(4), ..letters(&[&["a"]], &[GRAVEYARD]) });
-    world.passes(Duration::from_secs(60));
+    world.start_transfer(TransferRequest { epoch: Epoch(4), ..letters(&[&["a"]], &[GRAVEYARD]) });
+    world.advance(Duration::from_secs(60));
     assert_eq!(world.over.iter().map(|(_, over)| over.epoch).collect::<Vec<_>>(), [Epoch(4)]);
 }
 
-/// They died of it: with the same time to live they would die again where they come to.
+/// A message that kept the TTL that expired it would expire again in the target queue.
 #[test]
-fn a_letter_has_a_history_and_no_time_to_live() {
-    let sheets = build_batches(&letters(&[&["a"]], &[GRAVEYARD]), |_| None).unwrap();
-    let messages = &sheets[0].messages;
+fn dead_letter_gains_a_death_history_and_loses_its_ttl() {
+    let built = build_batches(&letters(&[&["a"]], &[GRAVEYARD]), |_| None).unwrap();
+    let messages = &built[0].messages;
     assert!(messages.properties().all(|properties| properties == Properties::default()));
     let headers = messages.iter().next().unwrap().headers.unwrap();
     let headers = Headers::decode(&headers).unwrap();
     assert_eq!(headers.0["x-first-death-queue"], HeaderValue::Text("jobs".to_owned()));
 }
 
-/// Histories make them longer: a thousand letters of one batch might not fit into one any more, and the leader would panic over that.
+/// Death histories make messages larger. The dead letters from one batch might no longer fit into
+/// one, and an oversized batch would panic the leader.
 #[test]
-fn many_letters_are_sent_in_pieces_and_the_largest_message_in_one() {
+fn large_transfer_is_split_into_batches_and_the_largest_message_goes_alone() {
     let text = "x".repeat(100 * 1024);
     let bodies = vec![text.as_str(); 9];
     let large = "x".repeat(MESSAGE_BYTES_MAX);
-    let sheets = build_batches(&letters(&[&bodies, &[&large]], &[GRAVEYARD]), |_| None).unwrap();
-    let counts: Vec<_> = sheets.iter().map(|sheet| sheet.messages.count()).collect();
+    let built = build_batches(&letters(&[&bodies, &[&large]], &[GRAVEYARD]), |_| None).unwrap();
+    let counts: Vec<_> = built.iter().map(|batch| batch.messages.count()).collect();
     assert_eq!(counts, [2, 2, 2, 2, 1, 1]);
-    let numbers: Vec<_> = sheets.iter().map(|sheet| sheet.first.0).collect();
+    let numbers: Vec<_> = built.iter().map(|batch| batch.first.0).collect();
     assert_eq!(numbers, [100, 102, 104, 106, 108, 109]);
-    assert!(sheets[0].messages.iter().all(|message| message.body == text));
+    assert!(built[0].messages.iter().all(|message| message.body == text));
 }
 
-/// Somebody moves what died in `jobs` back there. Its consumers look at the key that a message came by, and would take one by the key of the graveyard for another
-/// kind of message.
+/// An operator moves dead letters back to `jobs`. Its consumers dispatch on the routing key, so
+/// they must see the original key and not the dead-letter key.
 #[test]
-fn what_is_moved_goes_as_it_is_and_by_the_address_by_which_it_came_where_it_goes_back() {
+fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_queue() {
     let died = build_batches(&letters(&[&["a"]], &[GRAVEYARD]), |_| None).unwrap().remove(0);
     let moved = |to: QueueId, by: ProducerName| {
         let mut letters = letters(&[], &[to]);
@@ -336,9 +343,9 @@ fn what_is_moved_goes_as_it_is_and_by_the_address_by_which_it_came_where_it_goes
     };
     let name_of = |queue| (queue == JOBS).then(|| QueueName::new("jobs").unwrap());
     let address = |letters: &TransferRequest| {
-        let sheet = build_batches(letters, name_of).unwrap().remove(0);
-        assert_eq!(sheet.messages, died.messages, "nothing is added, and nothing taken off");
-        (sheet.exchange.to_string(), sheet.routing_key.to_string())
+        let batch = build_batches(letters, name_of).unwrap().remove(0);
+        assert_eq!(batch.messages, died.messages, "a move must not change the messages");
+        (batch.exchange.to_string(), batch.routing_key.to_string())
     };
     let (letter, client) = (ProducerName::of_dead_letters(JOBS), ProducerName::new("p").unwrap());
     assert_eq!(address(&moved(JOBS, letter.clone())), ("shop".to_owned(), "order.new".to_owned()));
@@ -346,20 +353,21 @@ fn what_is_moved_goes_as_it_is_and_by_the_address_by_which_it_came_where_it_goes
         assert_eq!(address(&other), ("lost".to_owned(), "dead".to_owned()));
     }
     let mut world = World::new(&[GRAVEYARD]);
-    world.posts(moved(GRAVEYARD, ProducerName::new("p").unwrap()));
+    world.start_transfer(moved(GRAVEYARD, ProducerName::new("p").unwrap()));
     let name = ProducerName::of_moved(JOBS);
     assert!(world.stored.iter().all(|(_, producer, ..)| producer == name.as_str()));
     assert_eq!(world.over, [delivered(&[])]);
 }
 
-/// Nothing looked at the time, and with enough of them there was no place for the letters of any other queue (promise G10).
+/// The timeout must fire without any other event. Otherwise unanswered transfers could fill every
+/// slot and block the dead letters of other queues (guarantee G10).
 #[test]
-fn letters_that_are_never_answered_give_their_place_up_though_nothing_else_happens() {
+fn unanswered_transfer_times_out_on_an_idle_broker() {
     let mut world = World::new(&[GRAVEYARD]);
     world.rounds.start(world.now, &world.known, letters(&[&["a"]], &[GRAVEYARD])).unwrap();
     world.rounds.publisher.dispatch(world.now, &world.known, &mut Vec::new());
-    world.goes_on();
-    world.passes(Duration::from_secs(60));
+    world.step();
+    world.advance(Duration::from_secs(60));
     assert!(matches!(
         world.over[..],
         [(JOBS, TransferResult { outcome: TransferOutcome::Rejected(_), .. })]
@@ -367,10 +375,11 @@ fn letters_that_are_never_answered_give_their_place_up_though_nothing_else_happe
     assert_eq!(world.rounds.wake_at(), None);
 }
 
-/// One post has a letter for each of two queues, and the second answers first. Were both buried then, and the first queue full, its letter
-/// would be nowhere (promise G1).
+/// One transfer has a dead letter for each of two queues, and the second queue answers first. If
+/// that completed the transfer and the first queue were full, its dead letter would be lost
+/// (guarantee G1).
 #[test]
-fn letters_that_go_different_ways_are_delivered_only_when_each_is_confirmed() {
+fn transfer_with_several_routes_completes_only_when_each_is_confirmed() {
     let mut world = World::new(&[GRAVEYARD, AUDIT]);
     let mut both = letters(&[&["a"], &["b"]], &[GRAVEYARD]);
     let letter = |at: u64, route: u32| {
@@ -384,9 +393,10 @@ fn letters_that_go_different_ways_are_delivered_only_when_each_is_confirmed() {
     world.rounds.publisher.dispatch(world.now, &world.known, &mut dispatches);
     for queue in [AUDIT, GRAVEYARD] {
         assert_eq!(world.over, []);
-        let sent = dispatches.iter().find(|sent| sent.queue == queue).expect("it has a letter");
+        let sent =
+            dispatches.iter().find(|sent| sent.queue == queue).expect("no dispatch to the queue");
         world.rounds.publisher.handle_outcomes(world.now, [(sent.token, Ok(()))]);
-        world.goes_on();
+        world.step();
     }
     assert_eq!(world.over, [delivered(&[])]);
 }

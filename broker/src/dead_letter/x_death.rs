@@ -240,7 +240,7 @@ mod tests {
         Headers::decode(&with_death(headers, &death).unwrap()).unwrap()
     }
 
-    fn told(headers: &Headers) -> Vec<(String, u64, u64, u64)> {
+    fn death_summary(headers: &Headers) -> Vec<(String, u64, u64, u64)> {
         let each = deaths(headers).map(|death| {
             let number = |name: &str| match &death[name] {
                 HeaderValue::UInt(number) => *number,
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn deaths_of_one_reason_in_one_queue_are_one_with_a_count_and_the_last_comes_first() {
+    fn deaths_with_the_same_queue_and_reason_are_merged_and_the_latest_comes_first() {
         let mut headers = Headers([("color".to_owned(), text("red"))].into());
         for (queue, why, at) in [
             ("jobs", RemovalReason::Rejected, 10),
@@ -267,7 +267,7 @@ mod tests {
             headers = dies(headers, queue, why, at);
         }
         assert_eq!(
-            told(&headers),
+            death_summary(&headers),
             [("jobs rejected".to_owned(), 2, 10, 30), ("later expired".to_owned(), 1, 20, 20)]
         );
         assert_eq!(headers.0["color"], text("red"));
@@ -277,9 +277,10 @@ mod tests {
         assert_eq!(headers.0["x-last-death-reason"], text("expired"));
     }
 
-    /// Retrying by way of a queue in which messages expire is what people do; without a rejection nobody would ever end it.
+    /// Delayed retry through a queue with a TTL is a common pattern and must keep working. A loop
+    /// without a rejection involves no consumer, so nothing would ever end it.
     #[test]
-    fn a_circle_without_a_rejection_ends_and_one_with_a_rejection_goes_on() {
+    fn loop_is_a_cycle_only_without_a_rejection() {
         let fresh = Headers::default();
         assert!(is_cycle(&fresh, true, "jobs", RemovalReason::Expired, "jobs"));
         assert!(!is_cycle(&fresh, true, "jobs", RemovalReason::Rejected, "jobs"));
@@ -289,7 +290,7 @@ mod tests {
         assert!(is_cycle(&expired, true, "later", RemovalReason::Expired, "jobs"));
         assert!(
             !is_cycle(&expired, false, "later", RemovalReason::Expired, "jobs"),
-            "moved by hand"
+            "a manually moved message is not in a cycle"
         );
         assert!(!is_cycle(&expired, true, "later", RemovalReason::Expired, "graveyard"));
         assert!(!is_cycle(&expired, true, "later", RemovalReason::Rejected, "jobs"));
@@ -315,18 +316,18 @@ mod tests {
     }
 
     #[test]
-    fn the_history_stays_small_and_never_takes_the_room_of_the_messages_own_headers() {
+    fn death_history_is_bounded_and_never_displaces_the_messages_own_headers() {
         let mut headers = Headers::default();
         for n in 0..40 {
             headers = dies(headers, &format!("queue {n}"), RemovalReason::Expired, n);
         }
-        assert_eq!(told(&headers).len(), DEATHS_MAX);
-        assert_eq!(told(&headers)[0].0, "queue 39 expired");
+        assert_eq!(death_summary(&headers).len(), DEATHS_MAX);
+        assert_eq!(death_summary(&headers)[0].0, "queue 39 expired");
         let large = HeaderValue::Binary(Bytes::from(vec![7; HEADERS_BYTES_MAX - 500]));
         headers.0.insert("large".to_owned(), large.clone());
         headers.0.remove(X_DEATH);
         let headers = dies(headers, "jobs", RemovalReason::Dropped, 1);
         assert_eq!(headers.0["large"], large);
-        assert!(told(&headers).len() <= 1);
+        assert!(death_summary(&headers).len() <= 1);
     }
 }

@@ -131,14 +131,14 @@ mod tests {
 
     /// A change of settings cancels the pending accept. That must not cost a client its connection.
     #[tokio::test]
-    async fn a_client_that_waits_for_its_turn_is_still_there_after_settings_have_changed() {
+    async fn rate_limited_connection_survives_a_cancelled_accept() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let mut acceptor = Acceptor::new(listener, 0, Arc::default());
         acceptor.not_before = Some(tokio::time::Instant::now() + Duration::from_secs(3600));
         tokio::select! {
             biased;
-            _ = acceptor.accept() => panic!("it is not its turn"),
+            _ = acceptor.accept() => panic!("accepted before the rate limit allowed it"),
             () = tokio::task::yield_now() => {}
         }
         acceptor.not_before = None;

@@ -335,7 +335,7 @@ mod tests {
     }
 
     fn refused(admission: &Arc<Admission>, from: IpAddr) -> ErrorBody {
-        admission.admit(from).expect_err("one too many")
+        admission.admit(from).expect_err("a connection over the limit must be refused")
     }
 
     #[test]
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_of_one_address_leave_room_for_those_of_another() {
+    fn per_address_handshake_limit_leaves_slots_for_other_addresses() {
         let bounds =
             Bounds { handshakes_max: 3, handshakes_per_address_max: 2, ..Bounds::default() };
         let admission = admission(10, bounds);
@@ -359,7 +359,7 @@ mod tests {
         assert!(error.message.contains("2 connections from 10.0.0.1"), "{}", error.message);
         let _third = admission.admit(B).unwrap();
         assert!(refused(&admission, B).message.contains("handshakes-max"));
-        // Who says hello makes room for the next.
+        // A finished handshake frees its slot.
         first.finish_handshake();
         let _fourth = admission.admit(B).unwrap();
         assert_eq!(admission.metrics.memory.held(Pool::Handshakes).get(), 3 * HANDSHAKE_BYTES);
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_counted_until_they_are_gone_and_nothing_is_remembered_of_them() {
+    fn connection_limits_apply_and_closed_connections_leave_no_state() {
         let bounds = Bounds { connections_per_address_max: 2, ..Bounds::default() };
         let admission = admission(3, bounds);
         let mut held = vec![admission.admit(A).unwrap(), admission.admit(A).unwrap()];
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handshake_with_tls_takes_more_of_its_pool_and_a_used_up_pool_lets_nobody_in() {
+    fn tls_handshake_is_charged_more_memory_and_a_full_pool_refuses_connections() {
         let metrics: Arc<Metrics> = Arc::default();
         metrics.memory.set_limits(crate::telemetry::memory::PoolLimits::split(
             96 << 20,
@@ -412,7 +412,7 @@ mod tests {
         assert_eq!(refusal.code, ErrorCode::TooManyHandshakes);
         assert!(refusal.message.contains("memory-limit"), "{}", refusal.message);
         assert_eq!(admitted.len() as u64, max / (HANDSHAKE_BYTES + TLS_HANDSHAKE_BYTES));
-        // Who says hello makes room, and keeps what its TLS takes.
+        // A finished handshake frees its handshake memory, but its TLS buffers stay charged.
         admitted[0].finish_handshake();
         let _next = admission.admit(B).unwrap();
         let connections = metrics.memory.held(Pool::Connections).get();
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn accepts_come_in_a_burst_and_then_at_their_rate() {
+    async fn token_bucket_allows_a_burst_and_then_its_rate() {
         let mut pace = TokenBucket::new(100);
         for _ in 0..25 {
             assert_eq!(pace.acquire(), None);

@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_network_of_version_6_is_one_address_and_a_mapped_one_is_of_version_4() {
+    fn ipv6_network_is_one_key_and_a_mapped_address_counts_as_ipv4() {
         let of = |text: &str| address_key(text.parse().unwrap());
         assert_eq!(of("2001:db8:1:2:3::4"), of("2001:db8:1:2::9"));
         assert_ne!(of("2001:db8:1:2::9"), of("2001:db8:1:3::9"));

@@ -79,15 +79,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quarter_is_kept_back_within_bounds() {
+    fn quarter_of_the_file_descriptors_is_reserved_within_bounds() {
         assert_eq!(connections_within(1_024), 768);
         assert_eq!(connections_within(1_048_576), 1_048_576 - 4_096);
         assert_eq!(connections_within(100), 36);
-        assert_eq!(connections_within(10), 1, "it starts, and says so");
+        assert_eq!(connections_within(10), 1, "a tiny limit must still allow one connection");
     }
 
     #[test]
-    fn what_fits_is_what_was_asked_for() {
+    fn connection_limit_that_fits_is_unchanged() {
         assert_eq!(fit_connections(3), 3);
     }
 }

@@ -228,53 +228,57 @@ mod tests {
     const MIB: u64 = 1024 * 1024;
 
     #[test]
-    fn two_of_the_longest_frames_leave_room_for_short_ones() {
-        let room = FrameBudget::new(36 * MIB);
+    fn two_maximum_size_frames_leave_budget_for_short_ones() {
+        let budget = FrameBudget::new(36 * MIB);
         let longest = 16 * MIB + 65_536;
-        let _held = [room.reserve(longest).unwrap(), room.reserve(longest).unwrap()];
-        let mut third = room.reserve(longest).unwrap_err();
-        let short = room.reserve(MIB).expect("a tenth is kept for them");
+        let _held = [budget.reserve(longest).unwrap(), budget.reserve(longest).unwrap()];
+        let mut third = budget.reserve(longest).unwrap_err();
+        let short =
+            budget.reserve(MIB).expect("a tenth of the budget is reserved for short frames");
         assert!(third.wait().now_or_never().is_none() && short.is_contended());
     }
 
     #[test]
-    fn a_short_frame_does_not_wait_behind_long_ones_and_nobody_else_is_overtaken() {
-        let room = FrameBudget::new(10 * MIB);
-        let all = room.reserve(9 * MIB).unwrap();
-        let most_of_the_rest = room.reserve(MIB - 4096).unwrap();
-        let _a_little = room.reserve(4096).unwrap();
-        let mut long = room.reserve(2 * MIB).unwrap_err();
-        let mut short = room.reserve(MIB).unwrap_err();
-        let mut tiny = room.reserve(2048).unwrap_err();
+    fn waiters_are_served_in_order_except_that_short_frames_bypass_long_ones() {
+        let budget = FrameBudget::new(10 * MIB);
+        let all = budget.reserve(9 * MIB).unwrap();
+        let most_of_the_rest = budget.reserve(MIB - 4096).unwrap();
+        let _a_little = budget.reserve(4096).unwrap();
+        let mut long = budget.reserve(2 * MIB).unwrap_err();
+        let mut short = budget.reserve(MIB).unwrap_err();
+        let mut tiny = budget.reserve(2048).unwrap_err();
         drop(most_of_the_rest);
-        assert!(short.wait().now_or_never().is_none(), "a little is missing");
-        assert!(tiny.wait().now_or_never().is_none(), "it came later");
+        assert!(short.wait().now_or_never().is_none(), "too little budget is free for this frame");
+        assert!(
+            tiny.wait().now_or_never().is_none(),
+            "it must not overtake an earlier short frame"
+        );
         drop(all);
         assert_eq!(short.wait().now_or_never().unwrap().bytes, MIB);
         assert!(tiny.wait().now_or_never().is_some() && long.wait().now_or_never().is_some());
     }
 
     #[test]
-    fn whoever_goes_gives_back_its_place_or_the_room_that_it_was_given() {
-        let room = FrameBudget::new(4 * MIB);
-        let held = room.reserve(MIB).unwrap();
-        let more = room.reserve(3 * MIB - 410 * 1024).unwrap();
-        let gone = room.reserve(2 * MIB).unwrap_err();
-        let unheard = room.reserve(MIB).unwrap_err();
+    fn dropped_waiter_releases_its_queue_position_or_its_reservation() {
+        let budget = FrameBudget::new(4 * MIB);
+        let held = budget.reserve(MIB).unwrap();
+        let more = budget.reserve(3 * MIB - 410 * 1024).unwrap();
+        let gone = budget.reserve(2 * MIB).unwrap_err();
+        let unheard = budget.reserve(MIB).unwrap_err();
         assert!(held.is_contended());
         drop(gone);
         drop(more);
-        // It was told of its room, and leaves before it hears it.
+        // This waiter was granted a reservation, and is dropped before it receives it.
         drop(unheard);
         assert!(!held.is_contended());
         drop(held);
-        assert_eq!(room.free(), 4 * MIB);
+        assert_eq!(budget.free(), 4 * MIB);
     }
 
     #[test]
-    fn a_frame_longer_than_the_room_gets_what_there_is() {
-        let room = FrameBudget::new(4 * MIB);
-        assert!(room.reserve(16 * MIB).is_ok());
-        assert_eq!(room.free(), 4 * MIB);
+    fn frame_larger_than_the_budget_still_gets_a_reservation() {
+        let budget = FrameBudget::new(4 * MIB);
+        assert!(budget.reserve(16 * MIB).is_ok());
+        assert_eq!(budget.free(), 4 * MIB);
     }
 }

@@ -83,29 +83,29 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_takes_nothing_is_gone_after_the_timeout_and_sooner_when_it_holds_others_up() {
-        let mut uptake = SlowClientDetector::new(Duration::from_secs(3));
+    async fn stalled_client_fails_after_the_timeout_or_sooner_when_memory_is_exhausted() {
+        let mut detector = SlowClientDetector::new(Duration::from_secs(3));
         for _ in 0..2 {
             seconds(1).await;
-            uptake.record_stall(false).unwrap();
+            detector.record_stall(false).unwrap();
         }
         seconds(1).await;
-        assert!(uptake.record_stall(false).unwrap_err().to_string().contains("does not read"));
-        let mut uptake = SlowClientDetector::new(Duration::from_secs(3));
+        assert!(detector.record_stall(false).unwrap_err().to_string().contains("does not read"));
+        let mut detector = SlowClientDetector::new(Duration::from_secs(3));
         seconds(1).await;
-        assert!(uptake.record_stall(true).unwrap_err().to_string().contains("used up"));
+        assert!(detector.record_stall(true).unwrap_err().to_string().contains("used up"));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_few_bytes_a_second_are_not_enough_only_while_memory_is_used_up() {
-        let mut uptake = SlowClientDetector::new(Duration::from_secs(3));
+    async fn trickling_client_fails_only_while_memory_is_exhausted() {
+        let mut detector = SlowClientDetector::new(Duration::from_secs(3));
         for _ in 0..20 {
             seconds(1).await;
-            uptake.record_write(1, || false).unwrap();
+            detector.record_write(1, || false).unwrap();
         }
         seconds(1).await;
-        uptake.record_write(WINDOW_BYTES_MIN, || true).unwrap();
+        detector.record_write(WINDOW_BYTES_MIN, || true).unwrap();
         seconds(1).await;
-        uptake.record_write(1, || true).unwrap_err();
+        detector.record_write(1, || true).unwrap_err();
     }
 }

@@ -212,9 +212,10 @@ mod tests {
         estimated_size(&BrokerFrame::Response { id: RequestId(1), response })
     }
 
-    /// They weighed nothing: a client that attached with large claims and read no answer held memory that no limit knew of.
+    /// The estimate must count list entries. Otherwise a client that attaches with large claims and
+    /// reads no responses holds memory outside every limit.
     #[test]
-    fn answers_weigh_by_the_length_of_their_lists() {
+    fn response_size_grows_with_the_length_of_its_lists() {
         let range = OffsetRange::new(Offset(0), Offset(1));
         let queue = QueueId(uuid::Uuid::from_u128(1));
         let (held, settled) = (vec![range; 10_000], vec![range; 10_000]);
@@ -233,9 +234,10 @@ mod tests {
         assert!(of(Response::Done) < 1_000);
     }
 
-    /// Names weighed the same whatever their length: lists of the longest took four times what was counted.
+    /// The estimate must count the bytes of each name, or it is far too low for a list of long
+    /// names.
     #[test]
-    fn answers_weigh_by_the_length_of_the_names_in_them() {
+    fn response_size_grows_with_the_length_of_its_names() {
         let longest = "n".repeat(255);
         let binding = QueueBinding {
             exchange: ExchangeName::new(&*longest).unwrap(),

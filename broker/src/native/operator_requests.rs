@@ -207,7 +207,7 @@ mod tests {
 
     /// Three messages take offsets 5 to 8, an epoch start 8 to 9, two more 9 to 11.
     #[test]
-    fn messages_below_an_offset_are_counted_apart_also_within_a_batch() {
+    fn messages_below_an_offset_are_counted_separately_even_within_a_batch() {
         let queue = QueueId(uuid::Uuid::from_u128(7));
         let enqueue = |base, count: u32| {
             let message = [0x92, 0xc0, 0xc4, 0x01, b'x'];

@@ -374,9 +374,10 @@ mod tests {
 
     use super::*;
 
-    /// A refusal found no room. The client took the next answer for that of the refused settle, too (promise G3).
+    /// If a `SettleFailed` is dropped, the client would read the next cumulative `Settled` as
+    /// confirming the failed settle too (guarantee G3).
     #[test]
-    fn nothing_follows_a_frame_that_found_no_room() {
+    fn no_frame_is_queued_after_an_overflow() {
         let (outbox, consumer) = (Outbox::new(1024, Arc::default()), ConsumerHandle(1));
         while !outbox.has_overflowed() {
             outbox.push(BrokerFrame::Settled { consumer, up_to: 4 });
@@ -389,10 +390,11 @@ mod tests {
         assert!(taken.items.is_empty() && taken.overflowed);
     }
 
-    /// Settle 1 is committed and 2 refused, and both answers still wait when 3 is committed. Told of 3 first, the client would take 2
-    /// for done, and its message would come again (promise G3).
+    /// Settle 1 is committed and settle 2 refused, and both replies are still queued when settle 3
+    /// commits. A client that received 3 first would treat 2 as confirmed, and then see its message
+    /// redelivered (guarantee G3).
     #[test]
-    fn answers_to_settles_are_not_joined_across_a_refusal() {
+    fn settle_confirms_are_not_merged_across_a_failure() {
         let (outbox, consumer) = (Outbox::new(1024, Arc::default()), ConsumerHandle(1));
         let error = ErrorBody::not_done(ErrorCode::Stale, "of an earlier epoch");
         let refusal = BrokerFrame::SettleFailed { consumer, number: 2, error };
@@ -408,9 +410,9 @@ mod tests {
         assert_eq!(told, [settled(1), refusal, settled(3)]);
     }
 
-    /// The number of one would confirm settles of the other that are not committed (promise G3).
+    /// One consumer's settle number would confirm uncommitted settles of the other (guarantee G3).
     #[test]
-    fn answers_to_settles_are_joined_only_for_one_consumer() {
+    fn settle_confirms_are_merged_only_for_the_same_consumer() {
         let outbox = Outbox::new(1024, Arc::default());
         for (consumer, up_to) in [(1, 1), (1, 2), (2, 9), (1, 3)] {
             outbox.push_settled(ConsumerHandle(consumer), up_to);

@@ -53,19 +53,19 @@ mod tests {
 
     const T: Duration = Duration::from_millis(300);
 
-    /// The answer was under way for longer than the promise holds: the peer may deliver as a successor by now.
+    /// The grant was in transit for longer than it is valid, so the peer may already be delivering
+    /// as the new leader.
     #[test]
-    fn a_promise_counts_from_when_it_was_asked_for_however_late_the_answer_comes() {
+    fn lease_grant_counts_from_the_request_however_late_it_arrives() {
         let mut clock = LeaseRequests::default();
         let sent = Instant::now().checked_sub(Duration::from_secs(10)).unwrap();
         let number = clock.record_request(sent);
         assert_eq!(clock.record_grant(number, T), Some(sent + Duration::from_millis(200)));
-        assert_eq!(clock.record_grant(number, T), None, "an answer counts once");
+        assert_eq!(clock.record_grant(number, T), None, "a grant must count only once");
     }
 
     #[test]
-    fn an_answer_to_a_later_ask_ends_the_earlier_ones_and_what_nobody_asked_for_counts_for_nothing()
-    {
+    fn superseded_and_unrequested_grants_are_ignored() {
         let mut clock = LeaseRequests::default();
         let now = Instant::now();
         let (first, second) = (clock.record_request(now), clock.record_request(now + T));
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_brokers_with_another_t_the_shorter_counts() {
+    fn shorter_of_two_grant_durations_applies() {
         assert_eq!(effective_grant_duration(T, 2 * T), T);
         assert_eq!(effective_grant_duration(2 * T, T), T);
     }

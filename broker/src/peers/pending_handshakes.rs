@@ -82,55 +82,55 @@ mod tests {
         IpAddr::V4(Ipv4Addr::new(192, 0, 2, u8::try_from(last).unwrap()))
     }
 
-    fn is_over(stranger: &mut oneshot::Receiver<()>) -> bool {
-        stranger.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+    fn is_evicted(handshake: &mut oneshot::Receiver<()>) -> bool {
+        handshake.try_recv() == Err(oneshot::error::TryRecvError::Closed)
     }
 
     #[test]
-    fn of_too_many_from_one_address_the_oldest_goes() {
-        let strangers = PendingHandshakes::default();
-        let mut other = strangers.register(address(1));
+    fn oldest_handshake_is_evicted_at_the_per_address_limit() {
+        let handshakes = PendingHandshakes::default();
+        let mut other = handshakes.register(address(1));
         let mut here: Vec<_> =
-            (0..=PER_ADDRESS_MAX).map(|_| strangers.register(address(2))).collect();
-        assert!(is_over(&mut here[0]) && !is_over(&mut here[1]) && !is_over(&mut other));
+            (0..=PER_ADDRESS_MAX).map(|_| handshakes.register(address(2))).collect();
+        assert!(is_evicted(&mut here[0]) && !is_evicted(&mut here[1]) && !is_evicted(&mut other));
         here.clear();
-        let mut again = strangers.register(address(2));
-        assert!(!is_over(&mut again), "who has gone takes no place");
+        let mut again = handshakes.register(address(2));
+        assert!(!is_evicted(&mut again), "closed connections must not count toward the limit");
     }
 
-    /// Whoever has one address of version 6 has 2^64 of them.
+    /// A host with one IPv6 address usually controls all 2^64 addresses of its network.
     #[test]
-    fn a_network_of_version_6_is_one_stranger_but_for_the_brokers_in_it() {
+    fn ipv6_network_counts_as_one_address_except_for_known_brokers() {
         let address = |last: usize| format!("2001:db8::{last:x}").parse().unwrap();
-        let strangers = PendingHandshakes::default();
-        strangers.add_known_address(address(1));
-        let mut broker = strangers.register(address(1));
+        let handshakes = PendingHandshakes::default();
+        handshakes.add_known_address(address(1));
+        let mut broker = handshakes.register(address(1));
         let mut others: Vec<_> =
-            (2..3 + PER_ADDRESS_MAX).map(|n| strangers.register(address(n))).collect();
-        assert!(is_over(&mut others[0]) && !is_over(&mut others[1]));
-        assert!(!is_over(&mut broker), "it is known, and the oldest all the same");
+            (2..3 + PER_ADDRESS_MAX).map(|n| handshakes.register(address(n))).collect();
+        assert!(is_evicted(&mut others[0]) && !is_evicted(&mut others[1]));
+        assert!(!is_evicted(&mut broker), "a known broker must not be evicted, even as the oldest");
     }
 
-    /// 64 sockets that said nothing kept brokers apart for as long as somebody held them.
+    /// Otherwise idle unauthenticated sockets could keep brokers from connecting to each other.
     #[test]
-    fn a_broker_comes_in_however_many_strangers_there_are_and_stays() {
-        let strangers = PendingHandshakes::default();
-        strangers.add_known_address(address(1));
-        let mut broker = strangers.register(address(1));
+    fn known_broker_is_not_evicted_by_unauthenticated_connections() {
+        let handshakes = PendingHandshakes::default();
+        handshakes.add_known_address(address(1));
+        let mut broker = handshakes.register(address(1));
         let mut others: Vec<_> =
-            (0..2 * PENDING_MAX).map(|n| strangers.register(address(2 + n % 100))).collect();
-        assert!(!is_over(&mut broker), "it is known, and the oldest all the same");
-        let present = others.iter_mut().map(is_over).filter(|is_over| !is_over);
+            (0..2 * PENDING_MAX).map(|n| handshakes.register(address(2 + n % 100))).collect();
+        assert!(!is_evicted(&mut broker), "a known broker must not be evicted, even as the oldest");
+        let present = others.iter_mut().map(is_evicted).filter(|is_evicted| !is_evicted);
         assert_eq!(present.count(), PENDING_MAX - 1);
     }
 
     #[test]
-    fn the_addresses_that_are_remembered_are_bounded() {
-        let strangers = PendingHandshakes::default();
+    fn known_addresses_are_bounded() {
+        let handshakes = PendingHandshakes::default();
         for n in 0..2 * KNOWN_MAX as u32 {
-            strangers.add_known_address(IpAddr::V4(Ipv4Addr::from_bits(n)));
+            handshakes.add_known_address(IpAddr::V4(Ipv4Addr::from_bits(n)));
         }
-        let state = strangers.locked();
+        let state = handshakes.locked();
         assert_eq!(state.known.len(), KNOWN_MAX);
         assert_eq!(
             state.known.back(),

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn credit_comes_in_halves_of_the_window_and_not_with_every_confirm() {
+    fn credit_is_granted_per_half_window_and_not_per_confirm() {
         let mut credit = Credit::new(100, 10_000);
         assert_eq!(credit.grant(), Some(Grant { messages: 100, bytes: 10_000 }));
         assert_eq!(credit.grant(), None);
@@ -107,9 +107,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_granted_is_noticed() {
+    fn publish_beyond_the_granted_credit_is_detected() {
         let mut credit = Credit::new(10, 1_000);
-        assert!(!credit.publish(1, 1), "before the first grant");
+        assert!(!credit.publish(1, 1), "there must be no credit before the first grant");
         let mut credit = Credit::new(10, 1_000);
         credit.grant();
         assert!(credit.publish(10, 10));
@@ -121,7 +121,7 @@ mod tests {
         let mut credit = Credit::new(10, 1_000);
         credit.grant();
         assert!(credit.publish(1, 5_000));
-        assert!(!credit.publish(1, 1), "the bytes are used up");
+        assert!(!credit.publish(1, 1), "the large message must use up the byte credit");
         credit.complete(1, 5_000);
         assert_eq!(credit.grant(), Some(Grant { messages: 11, bytes: 6_000 }));
     }

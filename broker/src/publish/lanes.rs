@@ -274,9 +274,10 @@ mod tests {
 
     use super::*;
 
-    /// A message that goes to twenty thousand queues has as many busy lanes. All of them were gone through for each further one.
+    /// A message routed to 20,000 queues has as many busy lanes. Scanning all of them for each new
+    /// lane would take quadratic time.
     #[test]
-    fn where_most_lanes_are_busy_idle_ones_are_looked_for_seldom() {
+    fn eviction_scans_take_linear_time_when_all_lanes_are_busy() {
         let many = 20 * LANES_MAX;
         let producer = ProducerHandle(1);
         let frame = Publish {
@@ -305,7 +306,7 @@ mod tests {
                     .is_none()
             );
         }
-        assert_eq!(lanes.by_pair.len(), many, "none was idle");
-        assert!(looked_at <= 2 * many, "{looked_at} lanes were looked at");
+        assert_eq!(lanes.by_pair.len(), many, "busy lanes must not be evicted");
+        assert!(looked_at <= 2 * many, "eviction scanned {looked_at} lanes");
     }
 }

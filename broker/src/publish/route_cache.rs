@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_is_cut_into_runs_that_are_small_beside_what_a_queue_may_have() {
+    fn frame_is_split_into_runs_within_the_run_limit() {
         let body = bytes::Bytes::from_static(&[0; 96]);
         let frame = Publish {
             producer: bellwether_protocol::ids::ProducerHandle(1),

@@ -72,9 +72,10 @@ impl SequenceGap {
 mod tests {
     use super::*;
 
-    /// A producer that goes on publishing beyond its credit breaks the lane with each frame: what was remembered of them grew for as long as it did.
+    /// A producer that keeps publishing beyond its credit adds a cause with each frame, so the list
+    /// of causes must be bounded.
     #[test]
-    fn of_what_broke_a_lane_the_lowest_numbers_are_remembered_and_no_more() {
+    fn gap_keeps_only_the_lowest_failed_sequence_numbers() {
         let broken = (1..=1_000_u64).rev().map(|n| SequenceGap::at(Seq(n), 0, n));
         let broken = broken.reduce(SequenceGap::merge).unwrap();
         assert_eq!(broken.causes.len(), CAUSES_MAX);

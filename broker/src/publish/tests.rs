@@ -1,4 +1,4 @@
-//! Stories of a publisher: order through failovers, fan-out, credit.
+//! Tests of the publisher: ordering across failovers, fan-out and credit.
 
 mod failures;
 mod history;
@@ -24,7 +24,7 @@ use crate::names::exclusive;
 
 const P: ProducerHandle = ProducerHandle(7);
 const ORDERS: QueueId = QueueId(uuid::Uuid::from_u128(1));
-/// Declared under the name of `ORDERS`, when that was deleted.
+/// A queue redeclared under the name of `ORDERS` after that one was deleted.
 const ORDERS_ANEW: QueueId = QueueId(uuid::Uuid::from_u128(u128::MAX >> 64));
 const AUDIT: QueueId = QueueId(uuid::Uuid::from_u128(2));
 
@@ -62,7 +62,7 @@ fn to(queues: &[QueueId]) -> Targets {
     Targets { queues: queues.to_vec(), stamp: 1 }
 }
 
-/// A publisher with one producer, and the world around it.
+/// A publisher with one producer, a fake leader lookup and a manual clock.
 struct World {
     publisher: Publisher,
     leaders: Led,
@@ -75,7 +75,7 @@ struct World {
 struct Seen {
     broker: u32,
     first: u64,
-    /// The number it says it follows.
+    /// The sequence number that this dispatch is chained to.
     follows: Option<u64>,
     resent: bool,
 }
@@ -137,7 +137,7 @@ impl World {
         self.publisher.publish(self.now, frame, route.as_ref().map_err(Clone::clone));
     }
 
-    /// What goes to leaders now.
+    /// Returns the dispatches that are due now.
     fn dispatch(&mut self) -> Vec<Seen> {
         let mut out = Vec::new();
         self.publisher.dispatch(self.now, &self.leaders, &mut out);
@@ -155,7 +155,7 @@ impl World {
     /// The leader answers the latest attempt at the batch beginning at `first` for `queue`.
     fn answer(&mut self, queue: QueueId, first: u64, result: Result<(), ErrorBody>) {
         let is_it = |dispatch: &&Dispatch| dispatch.queue == queue && dispatch.first == Seq(first);
-        let token = self.sent.iter().rev().find(is_it).expect("it was sent").token;
+        let token = self.sent.iter().rev().find(is_it).expect("no such batch was dispatched").token;
         self.publisher.handle_outcomes(self.now, [(token, result)]);
     }
 
@@ -214,7 +214,7 @@ fn a_message_is_confirmed_only_when_every_queue_it_was_routed_to_has_it() {
 }
 
 #[test]
-fn a_message_that_no_binding_takes_is_confirmed_at_once() {
+fn unroutable_message_is_confirmed_at_once() {
     let mut world = World::named();
     world.publish(1, 1, &[]);
     assert_eq!(world.dispatch(), []);
@@ -222,7 +222,7 @@ fn a_message_that_no_binding_takes_is_confirmed_at_once() {
 }
 
 #[test]
-fn what_part_of_the_fanout_stored_is_not_called_not_done() {
+fn outcome_is_unknown_if_only_part_of_a_fanout_stored_the_message() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS, AUDIT]);
     world.dispatch();
@@ -231,10 +231,10 @@ fn what_part_of_the_fanout_stored_is_not_called_not_done() {
     assert_eq!(world.failed(), [(1, ErrorCode::DiskFull, Outcome::Unknown)]);
 }
 
-/// One queue is full and refuses; the other has appended the message and does not answer in time. It may be delivered from there: "not done"
-/// could be wrong (promise G11).
+/// One queue is full and refuses. The other appends the message but does not answer in time. It may
+/// still deliver the message, so `NotDone` could be wrong (guarantee G11).
 #[test]
-fn what_part_of_the_fanout_may_have_stored_is_unknown_though_another_refused_first() {
+fn outcome_is_unknown_if_one_queue_refuses_and_then_another_times_out() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS, AUDIT]);
     world.dispatch();
@@ -245,7 +245,7 @@ fn what_part_of_the_fanout_may_have_stored_is_unknown_though_another_refused_fir
 }
 
 #[test]
-fn batches_under_way_say_what_they_follow_and_confirmed_ones_are_not_named() {
+fn batch_is_chained_only_to_an_unconfirmed_predecessor() {
     let mut world = World::named();
     world.publish(1, 5, &[ORDERS]);
     world.publish(6, 5, &[ORDERS]);
@@ -257,7 +257,7 @@ fn batches_under_way_say_what_they_follow_and_confirmed_ones_are_not_named() {
 }
 
 #[test]
-fn when_another_broker_leads_everything_unconfirmed_goes_there_again_in_order() {
+fn unconfirmed_batches_are_resent_in_order_to_a_new_leader() {
     let mut world = World::named();
     for first in [1, 2, 3] {
         world.publish(first, 1, &[ORDERS]);
@@ -277,7 +277,7 @@ fn when_another_broker_leads_everything_unconfirmed_goes_there_again_in_order() 
 }
 
 #[test]
-fn a_late_answer_of_the_former_leader_decides_nothing() {
+fn late_answer_from_the_former_leader_is_ignored() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
@@ -291,21 +291,21 @@ fn a_late_answer_of_the_former_leader_decides_nothing() {
 }
 
 #[test]
-fn a_leader_that_does_not_serve_yet_is_asked_again_soon_and_order_is_kept() {
+fn leader_that_is_not_ready_is_retried_in_order_after_a_backoff() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.publish(2, 1, &[ORDERS]);
     world.dispatch();
     world.answer(ORDERS, 1, refused(ErrorCode::NotLeader));
     world.answer(ORDERS, 2, refused(ErrorCode::OutOfSequence));
-    assert_eq!(world.dispatch(), [], "not at once: the leader needs a moment");
+    assert_eq!(world.dispatch(), [], "the retry must wait for the backoff");
     assert!(world.publisher.wake_at().is_some_and(|at| at <= world.now + RETRY_BACKOFF_MIN));
     world.passes(RETRY_BACKOFF_MIN);
     assert_eq!(world.dispatch(), [seen(1, 1, None, false), seen(1, 2, Some(1), false)]);
 }
 
 #[test]
-fn the_answer_is_not_awaited_for_ever() {
+fn unanswered_publish_fails_after_the_retry_timeout() {
     let mut world = World::named();
     world.leader_changes(ORDERS, Leadership::Vacant);
     world.publish(1, 1, &[ORDERS]);
@@ -324,10 +324,10 @@ fn the_answer_is_not_awaited_for_ever() {
     );
 }
 
-/// Were the third batch stored while the second was refused, a retry of the second would look like a duplicate, and be
-/// confirmed without having been stored.
+/// If the third batch were stored after the second was refused, a retry of the second would look
+/// like a duplicate and be confirmed without being stored.
 #[test]
-fn nothing_is_accepted_behind_a_refused_batch_until_the_client_goes_back() {
+fn nothing_is_accepted_after_a_refused_batch_until_the_client_rewinds() {
     let mut world = World::named();
     for first in [1, 2, 3] {
         world.publish(first, 1, &[ORDERS]);
@@ -336,7 +336,7 @@ fn nothing_is_accepted_behind_a_refused_batch_until_the_client_goes_back() {
     world.answer(ORDERS, 1, Ok(()));
     world.answer(ORDERS, 2, refused(ErrorCode::DiskFull));
     world.answer(ORDERS, 3, refused(ErrorCode::OutOfSequence));
-    // Sent before the client has heard of it.
+    // The client sends this before it learns of the failure.
     world.publish(4, 1, &[ORDERS]);
     assert_eq!(world.dispatch(), []);
     assert_eq!(
@@ -353,7 +353,7 @@ fn nothing_is_accepted_behind_a_refused_batch_until_the_client_goes_back() {
 }
 
 #[test]
-fn a_client_that_gives_a_message_up_goes_on_after_one_refusal() {
+fn client_can_skip_a_failed_message_after_one_out_of_sequence_error() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
@@ -364,23 +364,24 @@ fn a_client_that_gives_a_message_up_goes_on_after_one_refusal() {
     assert_eq!(world.dispatch(), [seen(1, 2, None, false)]);
 }
 
-/// Told of the third before the second, the client might send the third again, and have it stored.
+/// A client that learned of message 3's failure first might resend it, and have it stored ahead of
+/// message 2.
 #[test]
-fn the_consequence_is_told_after_its_cause() {
+fn out_of_sequence_failure_is_reported_after_its_cause() {
     let mut world = World::named();
     world.publish(2, 1, &[ORDERS, AUDIT]);
     world.publish(3, 1, &[ORDERS]);
     world.dispatch();
     world.answer(ORDERS, 2, refused(ErrorCode::DiskFull));
     world.answer(ORDERS, 3, refused(ErrorCode::OutOfSequence));
-    assert_eq!(world.failed(), [], "the other queue has not answered for the second");
+    assert_eq!(world.failed(), [], "no failure is due until both queues answer for message 2");
     world.answer(AUDIT, 2, refused(ErrorCode::DiskFull));
     let failed: Vec<u64> = world.failed().into_iter().map(|failed| failed.0).collect();
     assert_eq!(failed, [2, 3]);
 }
 
 #[test]
-fn what_was_under_way_when_a_batch_failed_is_not_sent_to_another_leader() {
+fn batch_in_flight_behind_a_failure_is_not_resent_to_a_new_leader() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.publish(2, 1, &[ORDERS]);
@@ -392,7 +393,7 @@ fn what_was_under_way_when_a_batch_failed_is_not_sent_to_another_leader() {
 }
 
 #[test]
-fn other_queues_of_the_producer_are_not_held_up_by_a_refusal_of_one() {
+fn refusal_by_one_queue_does_not_block_the_producers_other_queues() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
@@ -401,9 +402,10 @@ fn other_queues_of_the_producer_are_not_held_up_by_a_refusal_of_one() {
     assert_eq!(world.dispatch(), [seen(1, 2, None, false)]);
 }
 
-/// The exchange may be declared, and the batch be sent again, after higher numbers have reached a queue.
+/// Otherwise the exchange could be declared, and the batch resent, after higher sequence numbers
+/// have reached a queue.
 #[test]
-fn nothing_is_accepted_behind_a_batch_without_an_exchange_until_the_client_goes_back() {
+fn nothing_is_accepted_after_a_missing_exchange_until_the_client_rewinds() {
     let mut world = World::named();
     let unknown = ErrorBody::not_done(ErrorCode::NoSuchExchange, "no such exchange");
     world.publish_routed(1, 1, Err(unknown));
@@ -417,12 +419,12 @@ fn nothing_is_accepted_behind_a_batch_without_an_exchange_until_the_client_goes_
 }
 
 #[test]
-fn without_a_name_a_refused_batch_is_not_overtaken() {
+fn refused_batch_of_an_unnamed_producer_is_not_overtaken() {
     let mut world = World::new(None);
     for first in [1, 2, 3] {
         world.publish(first, 1, &[ORDERS]);
     }
-    assert_eq!(world.dispatch(), [seen(1, 1, None, false)], "until the leader has taken one");
+    assert_eq!(world.dispatch(), [seen(1, 1, None, false)], "one at a time until one is stored");
     world.answer(ORDERS, 1, refused(ErrorCode::NotLeader));
     world.passes(RETRY_BACKOFF_MIN);
     assert_eq!(world.dispatch(), [seen(1, 1, None, false)]);
@@ -432,12 +434,12 @@ fn without_a_name_a_refused_batch_is_not_overtaken() {
 }
 
 #[test]
-fn without_a_name_answers_of_the_former_leader_are_awaited_for_a_while() {
+fn unnamed_producer_waits_a_grace_period_for_the_former_leader() {
     let mut world = World::new(None);
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
     world.leader_changes(ORDERS, led_by(2, 2));
-    assert_eq!(world.dispatch(), [], "it may be confirmed yet: sent again it would be there twice");
+    assert_eq!(world.dispatch(), [], "a resend within the grace period could store a duplicate");
     world.passes(FORMER_LEADER_GRACE);
     assert_eq!(world.dispatch(), [seen(2, 1, None, true)]);
 }
@@ -487,7 +489,7 @@ fn messages_of_a_deleted_queue_are_refused() {
 }
 
 #[test]
-fn neighbouring_confirms_are_told_in_one_range() {
+fn adjacent_confirms_are_merged_into_one_range() {
     let mut world = World::named();
     for first in [1, 11, 21] {
         world.publish(first, 10, &[ORDERS]);
@@ -500,7 +502,7 @@ fn neighbouring_confirms_are_told_in_one_range() {
 }
 
 #[test]
-fn who_ignores_the_credit_is_refused_and_costs_nothing() {
+fn publish_beyond_the_credit_is_refused_and_not_dispatched() {
     let mut world = World::named();
     world.publish(1, 1_000, &[ORDERS]);
     world.publish(1_001, 1, &[ORDERS]);
@@ -530,7 +532,7 @@ fn a_message_over_the_limit_is_refused_by_its_size() {
 }
 
 #[test]
-fn a_producer_that_leaves_still_hears_of_what_is_open() {
+fn detached_producer_still_receives_its_pending_confirms() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
@@ -542,25 +544,28 @@ fn a_producer_that_leaves_still_hears_of_what_is_open() {
     assert_eq!(world.failed(), [(2, ErrorCode::NoSuchProducer, Outcome::NotDone)]);
 }
 
-/// Sent away, and with no other broker to go to, a client came back before all of what it had sent was answered: it was refused for good.
+/// A redirected client with no other broker to use can reattach before all its publishes are
+/// answered. Refusing the name then would fail the producer permanently.
 #[test]
-fn who_has_left_may_come_back_under_its_name_while_something_of_it_is_open() {
+fn producer_name_can_be_reattached_while_its_publishes_are_pending() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
     let name = || Some(ProducerName::new("shop").unwrap());
     let another = ProducerHandle(8);
     let refused = world.publisher.attach(another, name(), true).unwrap_err();
-    assert_eq!(refused.code, ErrorCode::InvalidOption, "one at a time");
+    assert_eq!(refused.code, ErrorCode::InvalidOption, "a name that is in use must be refused");
     world.publisher.detach(P).unwrap();
     world.publisher.attach(another, name(), true).unwrap();
     world.answer(ORDERS, 1, Ok(()));
     assert_eq!(world.confirmed(), [(1, 1)]);
 }
 
-/// Frames of two passes were cut differently, and one followed the wrong batch: its queue had the higher numbers, and confirmed the lower ones, which it did not have.
+/// A resend can split the same messages into different frames. If a batch were chained to the wrong
+/// predecessor, its queue could store higher sequence numbers first and then confirm lower ones
+/// that it does not have.
 #[test]
-fn a_batch_follows_the_one_before_it_whatever_is_sent_again_meanwhile() {
+fn batch_stays_chained_to_its_predecessor_despite_a_resend() {
     let mut world = World::named();
     world.leader_changes(ORDERS, Leadership::Vacant);
     world.publish(1, 10, &[ORDERS]);
@@ -571,9 +576,10 @@ fn a_batch_follows_the_one_before_it_whatever_is_sent_again_meanwhile() {
     assert_eq!(dispatched.last(), Some(&seen(1, 11, Some(10), false)));
 }
 
-/// That a batch was refused was remembered by the lane of its queue. That was forgotten to make room, and in the same moment a later batch came.
+/// A queue's lane records that a batch was refused. That gap must still block a later batch whose
+/// own frame causes the lane's eviction.
 #[test]
-fn a_lane_that_is_forgotten_in_the_middle_of_a_frame_is_broken_still() {
+fn sequence_gap_survives_a_lane_eviction_in_the_middle_of_a_frame() {
     let mut world = World::named();
     let queue = |number: usize| QueueId(uuid::Uuid::from_u128(10 + number as u128));
     for number in 0..LANES_MAX {
@@ -590,10 +596,10 @@ fn a_lane_that_is_forgotten_in_the_middle_of_a_frame_is_broken_still() {
     assert_eq!(world.dispatch(), []);
 }
 
-/// Histories drawn from a fixed seed, against leaders that behave as real ones do: the copy of each queue holds every
-/// confirmed message once, in order, whatever fails when.
+/// Runs seeded random histories against a model of the leaders. Whatever fails, each queue's log
+/// must hold every confirmed message exactly once and in order.
 #[test]
-fn no_history_of_failovers_and_refusals_loses_or_reorders_what_was_confirmed() {
+fn random_failovers_and_refusals_never_lose_or_reorder_confirmed_messages() {
     for seed in 0..250 {
         history::run(seed);
     }

@@ -1,4 +1,4 @@
-//! Who may do what, and what a refusal says.
+//! Authorization: the permissions that each request needs, and the text of refusals.
 
 mod accounts;
 
@@ -49,15 +49,15 @@ fn key(name: &str) -> RoutingKey {
 enum Needs {
     /// Patterns: configure, write, read.
     Patterns([&'static str; 3]),
-    /// The same; and somebody with a tag is shown everything.
+    /// Like `Patterns`, but a monitoring or administrator tag is also enough.
     PatternsOrTag([&'static str; 3]),
     Administrator,
     AnyTag,
-    /// It shows, or does, only what is looked at elsewhere.
+    /// No check here: whatever the request shows or does is authorized elsewhere.
     Nothing,
 }
 
-/// One of each kind. The match names every request that there is: a new one has to say what it needs.
+/// The match is exhaustive, so a new request must state what it needs.
 fn needs(request: &Request) -> Needs {
     use Needs::{Administrator, AnyTag, Nothing, Patterns, PatternsOrTag};
     match request {
@@ -277,10 +277,10 @@ fn requests() -> Vec<Request> {
 }
 
 #[test]
-fn nothing_is_permitted_by_default_and_each_request_by_what_it_needs() {
+fn each_request_is_denied_by_default_and_allowed_by_exactly_its_permissions() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 56, "one of each: add what is missing, and count it");
+    assert_eq!(kinds.len(), 56, "add new request kinds to `requests()` and update this count");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()
@@ -303,7 +303,7 @@ fn nothing_is_permitted_by_default_and_each_request_by_what_it_needs() {
         assert_eq!(may, expected, "{request:?}");
         if let Needs::Patterns(just) | Needs::PatternsOrTag(just) = needs(&request) {
             assert!(by(&[], Some(just)), "{request:?}");
-            // And by nothing less.
+            // Each of those permissions is necessary.
             for without in 0..3 {
                 let less = std::array::from_fn(|at| if at == without { "" } else { just[at] });
                 let same = less == just;
@@ -318,7 +318,7 @@ fn nothing_is_permitted_by_default_and_each_request_by_what_it_needs() {
 }
 
 #[test]
-fn a_dead_letter_exchange_needs_to_be_written_to_and_its_queue_to_be_read() {
+fn dead_lettering_needs_write_on_the_exchange_and_read_on_the_queue() {
     let declares = |exchange_name: &str, key_name: Option<&str>, permitted| {
         let dead_letters =
             DeadLetters { exchange: Some(exchange(exchange_name)), routing_key: key_name.map(key) };
@@ -338,7 +338,7 @@ fn a_dead_letter_exchange_needs_to_be_written_to_and_its_queue_to_be_read() {
 }
 
 #[test]
-fn an_alternate_and_a_bound_exchange_need_to_be_written_to() {
+fn alternate_and_destination_exchanges_need_write_permission() {
     let alternate = Some(exchange("a"));
     let options = ExchangeOptions { alternate, ..ExchangeKind::Fanout.into() };
     let declare = Request::DeclareExchange { exchange: exchange("e"), options };
@@ -356,9 +356,9 @@ fn an_alternate_and_a_bound_exchange_need_to_be_written_to() {
     }
 }
 
-/// A service that may write to one queue answers whoever asks there.
+/// A service must be able to reply to any requester without a permission for each reply queue.
 #[test]
-fn exclusive_queues_are_answered_to_by_who_knows_their_names_and_may_enter() {
+fn any_user_of_the_virtual_host_may_publish_to_an_exclusive_queue_by_name() {
     let reply_to = key("bellwether.gen-00000001000080008000000000000000");
     access(user(&[], Some(["", "", "q"]))).may_publish(&exchange(""), &reply_to).unwrap();
     let stranger = access(user(&[], None)).may_publish(&exchange(""), &reply_to);
@@ -368,14 +368,14 @@ fn exclusive_queues_are_answered_to_by_who_knows_their_names_and_may_enter() {
 }
 
 #[test]
-fn who_need_not_log_in_may_do_everything() {
+fn anonymous_access_may_do_everything() {
     let mut access = Access::new(None, VirtualHost::default());
     requests().iter().for_each(|request| access.rights().check(request).unwrap());
     access.may_publish(&exchange("e"), &key("k")).unwrap();
 }
 
 #[test]
-fn monitoring_may_look_and_not_touch() {
+fn monitoring_tag_allows_inspection_but_not_user_management() {
     let monitoring = access(user(&[UserTag::Monitoring], None));
     monitoring.rights().check(&Request::ClusterStatus).unwrap();
     assert!(monitoring.rights().check(&Request::ListUsers).is_err());
@@ -383,15 +383,15 @@ fn monitoring_may_look_and_not_touch() {
 }
 
 #[test]
-fn publishing_by_a_queues_name_is_writing_to_the_queue_and_not_to_all_queues() {
+fn publishing_through_the_default_exchange_needs_write_on_that_queue() {
     let mut access = access(user(&[], Some(["", "orders|events", ""])));
     access.may_publish(&exchange(""), &key("orders")).unwrap();
     access.may_publish(&exchange("events"), &key("anything")).unwrap();
     assert!(access.may_publish(&exchange(""), &key("invoices")).is_err());
     assert!(access.may_publish(&exchange("invoices"), &key("orders")).is_err());
-    assert_eq!(access.permitted.len(), 2, "refusals are not kept");
+    assert_eq!(access.permitted.len(), 2, "refusals must not be cached");
     access.may_publish(&exchange("events"), &key("anything else")).unwrap();
-    assert_eq!(access.permitted.len(), 2, "decided once for all keys of an exchange");
+    assert_eq!(access.permitted.len(), 2, "one cache entry must cover all keys of an exchange");
 }
 
 #[test]
@@ -404,7 +404,7 @@ fn a_refusal_names_user_host_operation_and_pattern() {
 }
 
 #[test]
-fn a_refusal_for_want_of_a_tag_names_the_command_that_gives_it() {
+fn refusal_for_a_missing_tag_names_the_command_that_sets_it() {
     let refused = access(user(&[], None)).rights().check(&Request::ClusterStatus);
     let text = refused.unwrap_err().message;
     for part in ["user u", "administrator or monitoring", "`bellwether user tags u monitoring`"] {
@@ -413,7 +413,7 @@ fn a_refusal_for_want_of_a_tag_names_the_command_that_gives_it() {
 }
 
 #[test]
-fn what_was_decided_is_forgotten_when_the_user_changes() {
+fn permission_cache_is_cleared_when_the_user_changes() {
     let mut access = access(user(&[], Some(["", ".*", ""])));
     access.may_publish(&exchange("e"), &key("")).unwrap();
     access.replace(user(&[], Some(["", "", ""])));
@@ -421,7 +421,7 @@ fn what_was_decided_is_forgotten_when_the_user_changes() {
 }
 
 #[test]
-fn decisions_are_bounded() {
+fn permission_cache_is_bounded() {
     let mut access = access(user(&[], Some(["", ".*", ""])));
     for n in 0..3 * PERMITTED_CACHE_MAX {
         access.may_publish(&exchange(""), &key(&n.to_string())).unwrap();
@@ -430,7 +430,7 @@ fn decisions_are_bounded() {
 }
 
 #[test]
-fn a_pattern_that_cannot_be_read_permits_nothing() {
+fn invalid_pattern_permits_nothing() {
     assert!(access(user(&[], Some(["", "(", ""]))).may_publish(&exchange("("), &key("")).is_err());
 }
 

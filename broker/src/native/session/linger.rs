@@ -70,10 +70,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn more_is_waited_for_only_where_confirms_are_slow_and_for_a_small_part_of_that() {
+    fn linger_applies_only_to_slow_confirms_and_is_a_fraction_of_their_latency() {
         let ms = Duration::from_millis;
-        assert_eq!(linger_time(ms(7)), None, "the brokers keep up");
+        assert_eq!(linger_time(ms(7)), None, "fast confirms need no linger");
         assert_eq!(linger_time(ms(24)), Some(ms(3)));
-        assert_eq!(linger_time(ms(2_000)), Some(WAIT_MAX), "behind a failover");
+        assert_eq!(
+            linger_time(ms(2_000)),
+            Some(WAIT_MAX),
+            "the linger must be capped, as after a failover"
+        );
     }
 }

@@ -1,9 +1,9 @@
-//! The handshake, heartbeats, limits, and what is no frame.
+//! The handshake, heartbeats, connection limits and malformed frames.
 
 use super::*;
 
 #[tokio::test]
-async fn a_version_from_the_future_is_told_which_versions_are_spoken() {
+async fn unsupported_protocol_version_is_refused_and_named_in_the_error() {
     let mut world = World::before_hello(timing(), Limits::default()).await;
     world.send(ClientFrame::Hello(Hello { version_min: 7, version_max: 9, ..hello() })).await;
     let error = world.goodbye().await;
@@ -12,28 +12,28 @@ async fn a_version_from_the_future_is_told_which_versions_are_spoken() {
 }
 
 #[tokio::test]
-async fn nothing_is_done_for_who_has_not_said_hello() {
+async fn request_before_the_hello_closes_the_connection() {
     let mut world = World::before_hello(timing(), Limits::default()).await;
     world.ask(Request::ListExchanges).await;
     assert_eq!(world.goodbye().await.code, ErrorCode::UnexpectedFrame);
 }
 
 #[tokio::test]
-async fn a_long_frame_before_the_handshake_is_refused_by_its_length() {
+async fn oversized_frame_before_the_handshake_is_refused_by_its_length_prefix() {
     let mut world = World::before_hello(timing(), Limits::default()).await;
     world.client.get_mut().write_all(&[0, 1, 0, 0]).await.unwrap();
     assert_eq!(world.goodbye().await.code, ErrorCode::FrameTooLarge);
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_frame_are_answered_with_what_is_wrong_with_them() {
+async fn malformed_frame_closes_the_connection_with_an_error() {
     let mut world = World::new().await;
     world.client.get_mut().write_all(&[0, 0, 0, 1, 0xc1]).await.unwrap();
     assert_eq!(world.goodbye().await.code, ErrorCode::MalformedFrame);
 }
 
 #[tokio::test]
-async fn frames_cut_anywhere_are_put_together() {
+async fn frame_sent_byte_by_byte_is_reassembled() {
     let mut world = World::new().await;
     let mut bytes = BytesMut::new();
     ClientFrame::Request { id: RequestId(1), request: Request::ListExchanges }.encode(&mut bytes);
@@ -45,7 +45,7 @@ async fn frames_cut_anywhere_are_put_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_client_is_closed_after_two_heartbeats_and_one_that_beats_is_not() {
+async fn connection_is_closed_only_after_two_missed_heartbeats() {
     let heartbeat = Duration::from_secs(5);
     let mut world = World::with(Timing { heartbeat, ..timing() }, Limits::default()).await;
     for _ in 0..5 {
@@ -58,7 +58,7 @@ async fn a_silent_client_is_closed_after_two_heartbeats_and_one_that_beats_is_no
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_hears_something_as_often_as_it_asked_for() {
+async fn broker_sends_heartbeats_at_the_interval_the_client_requested() {
     let mut world = World::before_hello(
         Timing { heartbeat: Duration::from_secs(600), ..timing() },
         Limits::default(),
@@ -74,7 +74,7 @@ async fn a_client_hears_something_as_often_as_it_asked_for() {
 }
 
 #[tokio::test]
-async fn handles_in_use_and_a_prefetch_of_nothing_are_refused() {
+async fn invalid_attach_and_detach_requests_are_refused() {
     let mut world = World::new().await;
     world.attach_consumer().await;
     assert_eq!(world.refused(attach_consumer("orders")).await.code, ErrorCode::InvalidOption);
@@ -113,20 +113,20 @@ async fn requests_over_the_limit_are_refused_at_once() {
         BrokerFrame::Failure { id, error } => {
             assert_eq!((id, error.code), (RequestId(3), ErrorCode::ConnectionLimit))
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected Failure, got {other:?}"),
     }
 }
 
 #[tokio::test]
-async fn a_stopping_broker_says_goodbye() {
+async fn broker_sends_a_goodbye_on_shutdown() {
     let mut world = World::new().await;
     world.shutdown.cancel();
     assert_eq!(world.goodbye().await.code, ErrorCode::ShuttingDown);
 }
 
-/// Over real sockets: what a client that is turned away reads.
+/// Uses real sockets, to check what a refused client actually reads.
 #[tokio::test]
-async fn whoever_is_turned_away_hears_why_and_gets_in_when_there_is_room() {
+async fn handshake_limit_refuses_clients_with_a_reason_until_a_slot_is_free() {
     let world = World::new().await;
     let bounds = crate::config::Bounds { handshakes_max: 1, ..Default::default() };
     let limits = Limits { bounds, ..Limits::default() };
@@ -153,7 +153,7 @@ async fn whoever_is_turned_away_hears_why_and_gets_in_when_there_is_room() {
             assert_eq!(error.code, ErrorCode::TooManyHandshakes);
             assert!(error.code.is_worth_retrying() && error.message.contains("handshakes-max"));
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected Goodbye, got {other:?}"),
     }
     silent.send(ClientFrame::Hello(hello())).await.unwrap();
     assert!(matches!(silent.next().await.unwrap().unwrap(), BrokerFrame::Welcome(_)));

@@ -1,4 +1,5 @@
-//! What a connection may take of the broker: frames that never end, credit under a memory limit, answers that nobody reads.
+//! Resource limits of a connection: incomplete frames, credit under the memory limit, and unread
+//! responses.
 
 use bellwether_protocol::client::Withheld;
 
@@ -13,12 +14,12 @@ fn limits(bounds: Bounds) -> Limits {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frame_that_comes_byte_by_byte_is_cut_off_though_the_client_is_never_silent() {
+async fn trickled_frame_times_out_although_bytes_keep_arriving() {
     let frame_timeout = Duration::from_secs(5);
     let mut world =
         World::with(timing(), limits(Bounds { frame_timeout, ..Bounds::default() })).await;
     let began = tokio::time::Instant::now();
-    // Sixty bytes are announced, and one comes each second.
+    // Announce a frame of 60 bytes, then send one byte per second.
     world.client.get_mut().write_all(&[0, 0, 0, 60, 3]).await.unwrap();
     for _ in 0..4 {
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -31,11 +32,11 @@ async fn a_frame_that_comes_byte_by_byte_is_cut_off_though_the_client_is_never_s
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_large_frame_has_more_time_than_a_small_one_and_whole_frames_begin_anew() {
+async fn large_frame_gets_a_longer_timeout() {
     let frame_timeout = Duration::from_secs(5);
     let mut world =
         World::with(timing(), limits(Bounds { frame_timeout, ..Bounds::default() })).await;
-    // 8 MiB in 32 s more.
+    // A frame of 8 MiB gets 32 s on top of the frame timeout.
     world.client.get_mut().write_all(&[0, 0x80, 0, 0, 3]).await.unwrap();
     tokio::time::sleep(Duration::from_secs(20)).await;
     world.client.get_mut().write_all(&[0; 100]).await.unwrap();
@@ -45,7 +46,7 @@ async fn a_large_frame_has_more_time_than_a_small_one_and_whole_frames_begin_ane
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_whole_frames_with_a_partial_one_behind_each_are_no_late_frame() {
+async fn frame_timeout_restarts_after_each_complete_frame() {
     let frame_timeout = Duration::from_secs(5);
     let mut world =
         World::with(timing(), limits(Bounds { frame_timeout, ..Bounds::default() })).await;
@@ -63,22 +64,22 @@ async fn many_whole_frames_with_a_partial_one_behind_each_are_no_late_frame() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn above_the_memory_limit_producers_wait_for_credit_and_get_it_when_it_has_drained() {
+async fn credit_is_withheld_until_the_memory_alarm_clears() {
     let mut world = World::with(timing(), Limits::default()).await;
     let metrics = Arc::clone(&world.metrics);
     metrics.memory.set_limits(PoolLimits::split(1000 * MIB, MIB, MIB));
     metrics.memory.held(Pool::Peers).set(500 * MIB);
     assert_eq!(metrics.memory.update_alarm(), Some(true));
     world.attach_producer().await;
-    // It is told once what it waits for.
+    // The broker tells the producer once why its credit is withheld.
     match world.next().await {
         BrokerFrame::PublishCredit { producer, messages: 0, bytes: 0, withheld } => {
             assert_eq!((producer, withheld), (PRODUCER, Some(Withheld::Memory)))
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected PublishCredit, got {other:?}"),
     }
     assert_eq!(metrics.producers_withheld.get(), 1);
-    // Then nothing but silence, however long: and settles, requests and heartbeats are served.
+    // No further credit frame follows, and the broker still serves requests.
     assert!(matches!(world.done(Request::ListExchanges).await, Response::Exchanges(_)));
     assert!(timeout(Duration::from_secs(20), world.client.next()).await.is_err());
     world.send(ClientFrame::Heartbeat).await;
@@ -88,13 +89,13 @@ async fn above_the_memory_limit_producers_wait_for_credit_and_get_it_when_it_has
         BrokerFrame::PublishCredit { producer, messages, withheld, .. } => {
             assert!(producer == PRODUCER && messages > 0 && withheld.is_none())
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected PublishCredit, got {other:?}"),
     }
     assert_eq!(metrics.producers_withheld.get(), 0);
 }
 
 #[tokio::test]
-async fn a_large_frame_waits_for_room_in_the_socket_and_comes_in_when_there_is_some() {
+async fn large_frame_stays_in_the_socket_until_the_frame_budget_has_capacity() {
     let limits =
         Limits { message_bytes_max: MIB, frame_bytes_max: MIB + 65_536, ..Limits::default() };
     let mut world = World::with(timing(), limits).await;
@@ -116,7 +117,7 @@ async fn a_large_frame_waits_for_room_in_the_socket_and_comes_in_when_there_is_s
     };
     let mut bytes = BytesMut::new();
     ClientFrame::Publish(publish).encode(&mut bytes);
-    // The pipe takes all of it; the broker no more than what it reads before it knows the length.
+    // The pipe buffers the whole frame. The broker stops reading once it knows the length.
     world.client.get_mut().write_all(&bytes).await.unwrap();
     let reads = world.metrics.memory.held(Pool::Connections);
     world.around.until("the broker has begun to read", |_| reads.get() > 0).await;
@@ -127,7 +128,7 @@ async fn a_large_frame_waits_for_room_in_the_socket_and_comes_in_when_there_is_s
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_asks_and_never_reads_is_cut_off_before_its_answers_fill_the_memory() {
+async fn outbox_overflows_before_unread_responses_exhaust_memory() {
     let outbox = outbox::Outbox::new(1024, Arc::default());
     let answer = || {
         let exchanges =
@@ -141,30 +142,30 @@ async fn a_client_that_asks_and_never_reads_is_cut_off_before_its_answers_fill_t
     while !outbox.has_overflowed() {
         outbox.push(answer());
         pushed += 1;
-        assert!(pushed < 20, "each is two megabytes");
+        assert!(pushed < 20, "the outbox accepted too many responses of 2 MB each");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_that_takes_nothing_is_gone_after_the_write_timeout() {
+async fn client_that_stops_reading_is_disconnected_after_the_write_timeout() {
     let write_timeout = Duration::from_secs(3);
     let mut world =
         World::with(timing(), limits(Bounds { write_timeout, ..Bounds::default() })).await;
     let consumer = world.attach_consumer().await;
-    // More than the pipe holds.
+    // The delivery is larger than the pipe's buffer.
     consumer.sink.deliver(Epoch(1), lease(), vec![run(0, big(1024 * 1024))]);
     let gone = |input| matches!(input, ShardInput::Detach { .. }).then_some(());
     world.around.shard.next(gone).await;
     let metrics = Arc::clone(&world.metrics);
     world
         .around
-        .until("its memory is free", |_| metrics.memory.held(Pool::Outboxes).get() == 0)
+        .until("the outbox memory is released", |_| metrics.memory.held(Pool::Outboxes).get() == 0)
         .await;
 }
 
-/// It takes something all the time, so that it never runs into the write time-out.
+/// The client keeps reading, so it never hits the write timeout.
 #[tokio::test(start_paused = true)]
-async fn who_reads_a_byte_a_second_is_cut_off_when_others_wait_for_the_memory_of_its_answers() {
+async fn slow_reader_is_disconnected_only_when_response_memory_is_exhausted() {
     let mut world = World::with(timing(), Limits::default()).await;
     for number in 0..200 {
         world.around.declare(&format!("queue-{number}")).await;
@@ -185,16 +186,16 @@ async fn who_reads_a_byte_a_second_is_cut_off_when_others_wait_for_the_memory_of
         }
         None
     };
-    assert_eq!(reads_for(60, &mut socket, &mut byte).await, None, "it disturbs nobody");
+    assert_eq!(reads_for(60, &mut socket, &mut byte).await, None, "closed although memory is free");
     let answers = world.metrics.memory.held(Pool::Answers);
     answers.add(1000 * MIB);
-    come_true("the memory of its answers is free", || answers.get() == 1000 * MIB).await;
-    // What the pipe holds it may still read.
+    wait_until("the client's responses are freed", || answers.get() == 1000 * MIB).await;
+    // The client can still read what the pipe has buffered.
     socket.read_to_end(&mut Vec::new()).await.unwrap();
 }
 
 #[tokio::test]
-async fn with_the_outbox_pool_full_each_consumer_still_gets_a_run_at_a_time() {
+async fn full_outbox_pool_still_lets_each_consumer_receive_one_run_at_a_time() {
     let mut world = World::with(timing(), Limits::default()).await;
     world.metrics.memory.set_limits(PoolLimits::split(100 * MIB, MIB, MIB));
     let others = 99 * MIB;
@@ -202,14 +203,14 @@ async fn with_the_outbox_pool_full_each_consumer_still_gets_a_run_at_a_time() {
     let consumer = world.attach_consumer().await;
     for first in 0..5 {
         let room = consumer.sink.deliver(Epoch(1), lease(), vec![run(first, block(1))]);
-        assert!(!room, "held back behind each run");
+        assert!(!room, "a full pool must apply backpressure after each run");
         assert_eq!(world.delivered().await, Offset(first));
         world.shard_hears_that_it_may_go_on().await;
     }
 }
 
 #[tokio::test]
-async fn producers_and_consumers_of_all_connections_have_a_limit_that_is_named() {
+async fn broker_wide_producer_and_consumer_limits_are_enforced_and_named() {
     let bounds = Bounds { producers_max: 1, consumers_max: 1, ..Bounds::default() };
     let mut world = World::with(timing(), limits(bounds)).await;
     world.attach_producer().await;
@@ -235,72 +236,73 @@ async fn producers_and_consumers_of_all_connections_have_a_limit_that_is_named()
     );
 }
 
-/// Waits for a fact that nothing tells of. With time that stands still while anybody has something to do.
-async fn come_true(fact: &str, holds: impl Fn() -> bool) {
+/// Polls a condition that has no notification. The paused clock advances only when all tasks are
+/// idle.
+async fn wait_until(fact: &str, holds: impl Fn() -> bool) {
     let waited = async {
         while !holds() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    timeout(TEST_TIMEOUT, waited).await.unwrap_or_else(|_| panic!("{fact}"));
+    timeout(TEST_TIMEOUT, waited)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting until {fact}"));
 }
 
-/// A frame that announces so many bytes, and nothing of them.
+/// The header of a frame of `length` bytes, without the payload.
 fn head(length: u32) -> BytesMut {
     BytesMut::from(&[&length.to_be_bytes()[..], &[3]].concat()[..])
 }
 
-/// A hundred connections to one broker, each with a part of a frame of 900 kB, and room for three of them: those that hold it have to
-/// go on or to go.
+/// 100 connections each send part of a 900 kB frame, and the frame budget fits three such frames. A
+/// connection that holds budget must make progress or be closed.
 #[tokio::test(start_paused = true)]
-async fn half_frames_of_many_hold_no_more_than_their_room_and_those_that_hold_it_longest_go_first()
-{
+async fn partial_frames_stay_within_the_frame_budget_and_the_oldest_holder_is_closed_first() {
     let mut world = World::new().await;
-    let mut attackers = Vec::new();
+    let mut stalled_clients = Vec::new();
     for _ in 0..100 {
-        attackers.push(world.another().await);
+        stalled_clients.push(world.another().await);
     }
     let room = 3 * 910_000;
     let others = world.service.frame_budget.reserve_all_but(room);
-    for attacker in &mut attackers {
+    for attacker in &mut stalled_clients {
         attacker.get_mut().write_all(&head(900_000)).await.unwrap();
         attacker.get_mut().write_all(&[0; 100_000]).await.unwrap();
     }
     let metrics = Arc::clone(&world.metrics);
     let held = |pool| metrics.memory.held(pool).get();
-    come_true("the room is used", || held(Pool::Frames) > 2_500_000).await;
+    wait_until("the frame budget is in use", || held(Pool::Frames) > 2_500_000).await;
     assert!(held(Pool::Frames) <= room);
-    // Buffers of those that wait, and of the three that hold room.
+    // This pool holds the read buffers of all connections, with or without a reservation.
     assert!(held(Pool::Connections) < 100 * 16 * 1024, "{}", held(Pool::Connections));
     let began = tokio::time::Instant::now();
-    match attackers[0].next().await.unwrap().unwrap() {
+    match stalled_clients[0].next().await.unwrap().unwrap() {
         BrokerFrame::Goodbye(error) => {
             assert_eq!(error.code, ErrorCode::FrameTimeout);
             assert!(error.message.contains("other clients wait"), "{}", error.message);
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected Goodbye, got {other:?}"),
     }
     assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
-    // Those that never get room do not wait for ever either.
-    match attackers[99].next().await.unwrap().unwrap() {
+    // A connection that never gets a reservation times out too.
+    match stalled_clients[99].next().await.unwrap().unwrap() {
         BrokerFrame::Goodbye(error) => {
             assert!(error.message.contains("there was no memory"), "{}", error.message);
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected Goodbye, got {other:?}"),
     }
     drop(others);
-    attackers.clear();
-    come_true("all is given back", || held(Pool::Frames) == 0).await;
+    stalled_clients.clear();
+    wait_until("the frame budget is released", || held(Pool::Frames) == 0).await;
     assert!(matches!(world.done(Request::ListExchanges).await, Response::Exchanges(_)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_frame_needs_no_room_and_a_connection_earns_a_larger_buffer_only_with_whole_frames()
-{
+async fn small_frame_needs_no_budget_and_a_partial_frame_does_not_grow_the_read_buffer() {
     let mut world = World::new().await;
     let all = world.service.frame_budget.reserve_all();
     let metrics = Arc::clone(&world.metrics);
-    // Half of 6 KiB, and then the rest: no room is asked for.
+    // A small frame that arrives in two parts needs no reservation.
     let mut request = BytesMut::new();
     let name = "x".repeat(200);
     let ask = Request::PurgeQueue { queue: queue(&name) };
@@ -312,15 +314,15 @@ async fn a_small_frame_needs_no_room_and_a_connection_earns_a_larger_buffer_only
     world.client.get_mut().write_all(&head(MIB as u32)).await.unwrap();
     world.client.get_mut().write_all(&[0; 200_000]).await.unwrap();
     let held = || metrics.memory.held(Pool::Connections).get();
-    come_true("a part of the frame has arrived", || held() > 0).await;
-    assert!(held() < 16 * 1024, "{} bytes for a frame that has no room", held());
+    wait_until("a part of the frame has arrived", || held() > 0).await;
+    assert!(held() < 16 * 1024, "{} bytes buffered for a frame without a reservation", held());
     drop(all);
 }
 
-/// Asks without end and reads nothing: the broker stops reading long before the answers are a burden, and the writer's patience
-/// ends it.
+/// The client keeps sending requests and reads nothing. The broker stops reading long before the
+/// responses use much memory. If the client never resumed, the write timeout would close it.
 #[tokio::test(start_paused = true)]
-async fn a_client_that_leaves_its_answers_unread_is_not_read_any_more_until_it_reads() {
+async fn broker_stops_reading_from_a_client_until_it_reads_its_responses() {
     let world = World::new().await;
     for number in 0..200 {
         world.around.declare(&format!("queue-{number}")).await;
@@ -329,12 +331,12 @@ async fn a_client_that_leaves_its_answers_unread_is_not_read_any_more_until_it_r
     let held = |pool| metrics.memory.held(pool).get();
     let mut asks = BytesMut::new();
     for id in 0..200 {
-        // Long asks: the pipe holds few of them.
+        // Use long requests, so that the pipe buffers few of them.
         let after = Some(queue(&"a".repeat(250)));
         let request = Request::ListQueues { after, limit: 200 };
         ClientFrame::Request { id: RequestId(1_000 + id), request }.encode(&mut asks);
     }
-    // More than the pipe takes, so that it is the broker who leaves them there.
+    // Send more than the pipe buffers, so that the writer blocks once the broker stops reading.
     const ROUNDS: u64 = 30;
     let (reading, mut writing) = tokio::io::split(world.client.into_inner());
     let asking = tokio::spawn(async move {
@@ -346,12 +348,12 @@ async fn a_client_that_leaves_its_answers_unread_is_not_read_any_more_until_it_r
         asked
     });
     let is_full = || held(Pool::Answers) >= UNREAD_BYTES_MAX as u64;
-    come_true("as many answers are kept as may be", is_full).await;
-    // Time only passes when nobody has anything left to do.
-    assert!(!asking.is_finished(), "the broker has stopped reading");
+    wait_until("unread responses reach their limit", is_full).await;
+    // The paused clock advances only when all tasks are idle, so the writer is blocked by now.
+    assert!(!asking.is_finished(), "the broker must stop reading requests");
     let most = (UNREAD_BYTES_MAX + 200 * 192 * 2) as u64;
-    assert!(held(Pool::Answers) <= most, "{} bytes of answers are kept", held(Pool::Answers));
-    // It reads: everything that was asked is answered, or refused for want of room among the open requests.
+    assert!(held(Pool::Answers) <= most, "{} bytes of responses are buffered", held(Pool::Answers));
+    // Once the client reads, each request gets a response or fails on the in-flight request limit.
     let mut reading = tokio_util::codec::FramedRead::new(
         reading,
         FrameCodec::<BrokerFrame>::new(FrameLimits::CLIENT),
@@ -361,15 +363,15 @@ async fn a_client_that_leaves_its_answers_unread_is_not_read_any_more_until_it_r
         match reading.next().await.unwrap().unwrap() {
             BrokerFrame::Response { .. } | BrokerFrame::Failure { .. } => answers += 1,
             BrokerFrame::Heartbeat => {}
-            other => panic!("{other:?}"),
+            other => panic!("unexpected frame: {other:?}"),
         }
     }
     assert_eq!(asking.await.unwrap(), ROUNDS * 200);
-    come_true("nothing is left", || held(Pool::Answers) == 0).await;
+    wait_until("all response memory is released", || held(Pool::Answers) == 0).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_the_pool_of_answers_used_up_a_long_answer_waits_and_a_short_one_does_not() {
+async fn full_response_pool_delays_large_responses_but_not_small_ones() {
     let mut world = World::new().await;
     world.metrics.memory.set_limits(PoolLimits::split(100 * MIB, MIB, MIB));
     let full = world.metrics.memory.limit_of(Pool::Answers).unwrap();
@@ -381,7 +383,7 @@ async fn with_the_pool_of_answers_used_up_a_long_answer_waits_and_a_short_one_do
             .await
             .is_ok_and(|frame| matches!(frame, Some(Ok(BrokerFrame::PublishCredit { .. }))))
     );
-    // Somebody reads.
+    // Simulate another client reading its responses.
     world.metrics.memory.held(Pool::Answers).subtract(full);
     world.metrics.memory.answers_read.notify_one();
     assert!(matches!(world.answer().await, BrokerFrame::Response { id, .. } if id == listed));

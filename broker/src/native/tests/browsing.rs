@@ -1,4 +1,4 @@
-//! Looking at a queue: an answer holds what there is room for, and only under the lease.
+//! Browsing a queue: a response stays within its limits and is sent only under a valid lease.
 
 use bellwether_log::{Batch, Enqueue, Record};
 use bellwether_protocol::client::{BROWSE_BYTES_MAX, Browse, Browsed};
@@ -39,7 +39,8 @@ async fn look(world: &World) -> (BrowseRange, BrowseReply) {
 }
 
 impl World {
-    /// The answer to a browse of these messages, of which so much was read.
+    /// Sends the browse request, replies as the shard with `shown` and `batches`, and returns the
+    /// response.
     async fn browses(
         &mut self,
         asked: Request,
@@ -54,7 +55,7 @@ impl World {
             BrokerFrame::Response { id: of, response: Response::Browsed(browsed) } if of == id => {
                 browsed
             }
-            other => panic!("{other:?}"),
+            other => panic!("expected Response, got {other:?}"),
         }
     }
 }
@@ -70,7 +71,7 @@ fn offsets(browsed: &Browsed) -> Vec<(u64, u64)> {
 }
 
 #[tokio::test]
-async fn what_was_read_is_shown_and_where_to_go_on() {
+async fn browse_returns_the_messages_read_and_the_next_offset() {
     let mut world = World::new().await;
     let batches = vec![batch(&world, 0, block(10)), batch(&world, 10, block(10))];
     let all = vec![shown(3, 5), shown(7, 15)];
@@ -80,22 +81,23 @@ async fn what_was_read_is_shown_and_where_to_go_on() {
     assert_eq!((browsed.queue, browsed.epoch), (world.orders, Epoch(1)));
 }
 
-/// Each answer may take a mebibyte: clients that browse and read nothing filled the memory, as nothing was counted before it was made.
+/// A response can take 1 MiB. Without this check, clients that browse and never read could exhaust
+/// memory before any response is counted.
 #[tokio::test(start_paused = true)]
-async fn nothing_is_read_for_a_browse_while_answers_have_no_room() {
+async fn browse_waits_while_the_response_pool_is_full() {
     let mut world = World::new().await;
     world.metrics.memory.set_limits(PoolLimits::split(100 << 20, 1 << 20, 1 << 20));
     let full = world.metrics.memory.limit_of(Pool::Answers).unwrap();
     world.metrics.memory.held(Pool::Answers).add(full);
     world.ask(browse(100, 10_000)).await;
-    assert!(timeout(Duration::from_secs(5), look(&world)).await.is_err(), "no shard was asked");
+    assert!(timeout(Duration::from_secs(5), look(&world)).await.is_err(), "the browse must wait");
     world.metrics.memory.held(Pool::Answers).subtract(full);
     world.metrics.memory.answers_read.notify_one();
     look(&world).await;
 }
 
 #[tokio::test]
-async fn what_was_not_read_or_has_no_room_comes_with_the_next_ask() {
+async fn truncated_browse_continues_at_the_first_omitted_message() {
     let mut world = World::new().await;
     let all = vec![shown(3, 5), shown(7, 15)];
     let batches = vec![batch(&world, 0, block(10))];
@@ -104,11 +106,15 @@ async fn what_was_not_read_or_has_no_room_comes_with_the_next_ask() {
     let browsed = world.browses(browse(3, 10_000), all.clone(), batches.clone()).await;
     assert_eq!((offsets(&browsed), browsed.next), (vec![(3, 5), (7, 8)], Offset(8)));
     let browsed = world.browses(browse(100, 1), all, batches).await;
-    assert_eq!((offsets(&browsed), browsed.next), (vec![(3, 4)], Offset(4)), "one at least");
+    assert_eq!(
+        (offsets(&browsed), browsed.next),
+        (vec![(3, 4)], Offset(4)),
+        "must return one message"
+    );
 }
 
 #[tokio::test]
-async fn nobody_gets_more_than_an_answer_may_hold_by_asking_for_it() {
+async fn browse_limits_are_capped_by_the_broker() {
     let mut world = World::new().await;
     world.ask(browse(u32::MAX, u32::MAX)).await;
     let (look, reply) = look(&world).await;
@@ -120,14 +126,14 @@ async fn nobody_gets_more_than_an_answer_may_hold_by_asking_for_it() {
     assert!(reply.send(Ok(Box::new(browsing(vec![shown(3, 7)], batches, lease())))).is_ok());
     let BrokerFrame::Response { response: Response::Browsed(browsed), .. } = world.answer().await
     else {
-        panic!("no answer");
+        panic!("expected a Browsed response");
     };
     assert_eq!((offsets(&browsed), browsed.next), (vec![(3, 4)], Offset(4)));
 }
 
-/// A read that took long: meanwhile a successor was elected, and what is shown here was settled there.
+/// During a slow read, a new leader may be elected and settle the messages that were read.
 #[tokio::test]
-async fn what_was_read_under_a_lease_that_is_over_is_not_shown() {
+async fn browse_fails_if_the_lease_ends_during_the_read() {
     let mut world = World::new().await;
     let asked = world.ask(browse(100, 10_000)).await;
     let (_, reply) = look(&world).await;
@@ -142,12 +148,12 @@ async fn what_was_read_under_a_lease_that_is_over_is_not_shown() {
             );
             assert!(error.message.contains("lease grants"), "{}", error.message);
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected Failure, got {other:?}"),
     }
 }
 
 #[tokio::test]
-async fn an_ask_for_nothing_and_one_that_ends_before_it_begins_are_refused() {
+async fn browse_of_zero_messages_or_a_reversed_range_is_refused() {
     let mut world = World::new().await;
     assert_eq!(world.refused(browse(0, 1)).await.code, ErrorCode::InvalidOption);
     let backwards = Request::Browse(Browse {

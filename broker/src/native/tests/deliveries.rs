@@ -32,7 +32,7 @@ async fn deliveries_reach_the_client_and_settles_the_shard() {
 }
 
 #[tokio::test]
-async fn the_answer_to_an_attach_goes_before_the_first_delivery() {
+async fn attach_response_precedes_the_first_delivery() {
     let mut world = World::new().await;
     world.ask(attach_consumer("orders")).await;
     let attach = world.shard_takes_attach().await;
@@ -43,45 +43,49 @@ async fn the_answer_to_an_attach_goes_before_the_first_delivery() {
     assert!(matches!(world.answer().await, BrokerFrame::Deliver(_)));
 }
 
-/// A deposed leader that wrote it would deliver what its successor may have let somebody settle.
+/// A deposed leader could otherwise deliver a message that was already settled on the new leader.
 #[tokio::test]
-async fn nothing_is_written_once_the_lease_is_over() {
+async fn delivery_is_dropped_once_its_lease_has_ended() {
     let mut world = World::new().await;
     let consumer = world.attach_consumer().await;
-    // More than the pipe takes: the second waits in the writer while the client does not read.
+    // The first delivery overfills the pipe, so the second waits in the writer.
     consumer.sink.deliver(Epoch(1), lease(), vec![run(0, big(1024 * 1024))]);
     let lost = lease();
     consumer.sink.deliver(Epoch(1), lost.clone(), vec![run(1, block(2))]);
     lost.end();
     assert_eq!(world.delivered().await, Offset(0));
     consumer.sink.settled(9);
-    assert!(matches!(world.answer().await, BrokerFrame::Settled { .. }), "and not the delivery");
+    assert!(
+        matches!(world.answer().await, BrokerFrame::Settled { .. }),
+        "delivered without a lease"
+    );
 }
 
-/// Were it dropped and handed out again, what was handed out behind it would be delivered before it.
+/// If the writer dropped the delivery and the shard dispatched it again, later deliveries would
+/// overtake it.
 #[tokio::test]
-async fn what_the_lease_does_not_cover_for_the_moment_is_held_back_in_its_order() {
+async fn deliveries_are_deferred_in_order_while_the_lease_is_withdrawn() {
     let mut world = World::new().await;
     let consumer = world.attach_consumer().await;
-    let shaky = lease();
-    shaky.withdraw();
-    consumer.sink.deliver(Epoch(1), shaky.clone(), vec![run(0, block(1))]);
+    let withdrawn_lease = lease();
+    withdrawn_lease.withdraw();
+    consumer.sink.deliver(Epoch(1), withdrawn_lease.clone(), vec![run(0, block(1))]);
     consumer.sink.settled(1);
     assert!(
         matches!(world.answer().await, BrokerFrame::Settled { .. }),
-        "others do not wait for it"
+        "other frames must not wait for a deferred delivery"
     );
-    consumer.sink.deliver(Epoch(1), shaky.clone(), vec![run(1, block(1))]);
-    grant(&shaky);
-    consumer.sink.deliver(Epoch(1), shaky, vec![run(2, block(1))]);
+    consumer.sink.deliver(Epoch(1), withdrawn_lease.clone(), vec![run(1, block(1))]);
+    grant(&withdrawn_lease);
+    consumer.sink.deliver(Epoch(1), withdrawn_lease, vec![run(2, block(1))]);
     for offset in 0..3 {
         assert_eq!(world.delivered().await, Offset(offset));
     }
 }
 
-/// A queue without a lease, perhaps for hours, would take the room of all others.
+/// A queue can be without a lease for hours, and must not block other queues meanwhile.
 #[tokio::test]
-async fn what_waits_for_its_lease_takes_no_room_from_other_queues() {
+async fn deferred_deliveries_take_no_outbox_capacity_from_other_queues() {
     let limits = Limits { outbox_bytes_max: 100_000, ..Limits::default() };
     let mut world = World::with(timing(), limits).await;
     let consumer = world.attach_consumer().await;
@@ -90,17 +94,18 @@ async fn what_waits_for_its_lease_takes_no_room_from_other_queues() {
     let big = || big(400_000);
     assert!(!consumer.sink.deliver(Epoch(1), withdrawn, vec![run(0, big())]));
     assert!(!consumer.sink.deliver(Epoch(1), lease(), vec![run(1, big())]));
-    assert_eq!(world.delivered().await, Offset(1), "as of another queue");
+    assert_eq!(world.delivered().await, Offset(1), "a valid lease must not wait for another");
     world.shard_hears_that_it_may_go_on().await;
 }
 
-/// Its rest, minutes later, would make whole what a successor may have delivered and let somebody settle.
+/// Writing the rest later would complete the delivery of a message that the new leader may already
+/// have delivered and settled.
 #[tokio::test]
-async fn the_rest_of_a_delivery_is_kept_back_when_the_lease_ends_in_the_middle_of_it() {
+async fn partly_written_delivery_is_abandoned_when_the_lease_ends() {
     let mut world = World::new().await;
     let consumer = world.attach_consumer().await;
     let ends = lease();
-    // More than the pipe takes.
+    // The delivery is larger than the pipe's buffer.
     consumer.sink.deliver(Epoch(1), ends.clone(), vec![run(0, big(1024 * 1024))]);
     let mut first = [0];
     world.client.get_mut().read_exact(&mut first).await.unwrap();
@@ -110,14 +115,14 @@ async fn the_rest_of_a_delivery_is_kept_back_when_the_lease_ends_in_the_middle_o
     assert!(rest.len() < 1024 * 1024, "{} bytes", rest.len());
 }
 
-/// The leader is cut off and hears of no successor, so its lease lapses and does not end. The successor lets somebody settle the message,
-/// and then the slow client reads on (promise G3).
+/// An isolated leader does not learn of its successor, so its lease lapses instead of ending. The
+/// message may be settled on the new leader before the slow client resumes reading (guarantee G3).
 #[tokio::test(start_paused = true)]
-async fn the_rest_of_a_delivery_is_kept_back_when_the_lease_lapses_in_the_middle_of_it() {
+async fn partly_written_delivery_is_abandoned_when_the_lease_lapses() {
     let mut world = World::new().await;
     let consumer = world.attach_consumer().await;
     let lapses = lease();
-    // More than the pipe takes.
+    // The delivery is larger than the pipe's buffer.
     consumer.sink.deliver(Epoch(1), lapses.clone(), vec![run(0, big(1024 * 1024))]);
     let mut first = [0];
     world.client.get_mut().read_exact(&mut first).await.unwrap();
@@ -125,11 +130,11 @@ async fn the_rest_of_a_delivery_is_kept_back_when_the_lease_lapses_in_the_middle
     let mut rest = Vec::new();
     let ended = timeout(TEST_TIMEOUT, world.client.get_mut().read_to_end(&mut rest)).await;
     assert!(rest.len() < 1024 * 1024, "{} bytes", rest.len());
-    ended.expect("the connection ends, for nothing else can be written").unwrap();
+    ended.expect("the connection must close after an incomplete frame").unwrap();
 }
 
 #[tokio::test]
-async fn a_consumer_that_does_not_read_is_held_back_until_there_is_room() {
+async fn slow_consumer_gets_backpressure_until_its_outbox_drains() {
     let limits = Limits { outbox_bytes_max: 100_000, ..Limits::default() };
     let mut world = World::with(timing(), limits).await;
     let consumer = world.attach_consumer().await;
@@ -142,7 +147,7 @@ async fn a_consumer_that_does_not_read_is_held_back_until_there_is_room() {
 }
 
 #[tokio::test]
-async fn a_consumer_whose_queue_moves_is_told_where_to_go() {
+async fn consumer_is_redirected_when_the_leader_moves() {
     let mut world = World::new().await;
     let consumer = world.attach_consumer().await;
     let two = TestBroker::join(world.around.embedded.clone(), 2, Vec::new()).await;
@@ -153,14 +158,14 @@ async fn a_consumer_whose_queue_moves_is_told_where_to_go() {
         BrokerFrame::ConsumerClosed { consumer: CONSUMER, error } => {
             assert_eq!(error.leader.unwrap().address, "127.0.0.1:5002");
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected ConsumerClosed, got {other:?}"),
     }
     let error = world.refused(attach_consumer("orders")).await;
     assert_eq!((error.code, error.leader.unwrap().broker), (ErrorCode::NotLeader, two.me.broker));
 }
 
 #[tokio::test]
-async fn what_a_leaving_client_holds_goes_back() {
+async fn consumer_is_detached_when_its_client_disconnects() {
     let mut world = World::new().await;
     world.attach_consumer().await;
     world.send(ClientFrame::Goodbye).await;
@@ -172,10 +177,10 @@ async fn what_a_leaving_client_holds_goes_back() {
     assert_eq!(detached.await, orders);
 }
 
-/// That the queue has its first consumer could not be written down, and as long as that was tried the shard counted one that had left, and held
-/// messages back for it.
+/// Recording a queue's first consumer needs the coordinator. The detach must not wait for that
+/// write, or the shard would keep reserving messages for a consumer that has left.
 #[tokio::test(start_paused = true)]
-async fn who_leaves_while_it_is_attached_is_gone_at_once_with_the_coordinator_away() {
+async fn detach_during_an_attach_does_not_wait_for_the_coordinator() {
     let mut world = World::new().await;
     let lifetime = Lifetime { expires_ms: None, auto_delete: true };
     let options = QueueOptions { lifetime, replicas: 1, ..QueueOptions::default() };
@@ -187,10 +192,10 @@ async fn who_leaves_while_it_is_attached_is_gone_at_once_with_the_coordinator_aw
     world.done(Request::DetachConsumer { consumer: CONSUMER }).await;
     let detached = |input| matches!(input, ShardInput::Detach { .. }).then_some(());
     world.around.shard.next(detached).await;
-    // The shard had not heard of the consumer then.
+    // The first detach came before the attach completed, so a second one must follow.
     attach.reply.send(Ok(())).unwrap();
     world.around.shard.next(detached).await;
-    assert_eq!(left.elapsed(), Duration::ZERO, "nothing was waited for");
+    assert_eq!(left.elapsed(), Duration::ZERO, "the detach must not wait");
 }
 
 #[tokio::test]
@@ -213,7 +218,7 @@ async fn settles_of_unknown_and_of_closed_consumers_are_refused() {
         BrokerFrame::SettleFailed { error, .. } => {
             assert_eq!(error.code, ErrorCode::NoSuchConsumer)
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected SettleFailed, got {other:?}"),
     }
     let consumer = world.attach_consumer().await;
     consumer.sink.closed(ErrorBody::not_done(ErrorCode::NoSuchQueue, "deleted"));
@@ -223,25 +228,26 @@ async fn settles_of_unknown_and_of_closed_consumers_are_refused() {
         BrokerFrame::SettleFailed { error, .. } => {
             assert_eq!((error.code, error.outcome), (ErrorCode::Stale, Outcome::NotDone))
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected SettleFailed, got {other:?}"),
     }
 }
 
-/// The client had nothing to give up yet, and then took for its own what another consumer held (promise G6).
+/// A revocation that arrived first would find nothing to revoke. The client would then keep a
+/// message that another consumer holds (guarantee G6).
 #[tokio::test]
-async fn a_message_is_not_taken_back_before_it_has_come() {
+async fn revocation_does_not_overtake_its_delivery() {
     let mut world = World::new().await;
     let consumer = world.attach_consumer().await;
-    let shaky = lease();
-    shaky.withdraw();
-    consumer.sink.deliver(Epoch(1), shaky.clone(), vec![run(0, block(2))]);
-    // Before the delivery is set aside, and after.
+    let withdrawn_lease = lease();
+    withdrawn_lease.withdraw();
+    consumer.sink.deliver(Epoch(1), withdrawn_lease.clone(), vec![run(0, block(2))]);
+    // Revoke once before the writer defers the delivery, and once after.
     for offset in 0..2 {
         consumer.sink.revoked(vec![OffsetRange::new(Offset(offset), Offset(offset + 1))]);
         consumer.sink.settled(offset + 1);
         assert!(matches!(world.answer().await, BrokerFrame::Settled { .. }));
     }
-    grant(&shaky);
+    grant(&withdrawn_lease);
     assert_eq!(world.delivered().await, Offset(0));
     for _ in 0..2 {
         assert!(matches!(world.answer().await, BrokerFrame::TakenBack { .. }));

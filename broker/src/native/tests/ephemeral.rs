@@ -12,7 +12,7 @@ impl World {
     async fn declared(&mut self, name: Option<&str>) -> (QueueSummary, bool) {
         match self.done(declare(name)).await {
             Response::Declared { queue, created, .. } => (*queue, created),
-            other => panic!("{other:?}"),
+            other => panic!("expected Declared, got {other:?}"),
         }
     }
 

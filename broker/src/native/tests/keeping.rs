@@ -1,4 +1,4 @@
-//! A socket that takes bytes and keeps them to itself until it is flushed, as TLS does.
+//! Leases on a socket that buffers written bytes until it is flushed, as TLS does.
 
 use std::io;
 use std::pin::Pin;
@@ -8,15 +8,15 @@ use tokio::io::ReadBuf;
 
 use super::*;
 
-/// Bytes that it keeps at most.
-const KEPT_MAX: usize = 64 * 1024;
+/// Capacity of the socket's write buffer, in bytes.
+const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
-struct Keeping {
+struct BufferingSocket {
     pipe: DuplexStream,
-    kept: BytesMut,
+    buffered: BytesMut,
 }
 
-impl AsyncRead for Keeping {
+impl AsyncRead for BufferingSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -26,27 +26,27 @@ impl AsyncRead for Keeping {
     }
 }
 
-impl AsyncWrite for Keeping {
+impl AsyncWrite for BufferingSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.kept.len() >= KEPT_MAX {
+        if self.buffered.len() >= BUFFER_BYTES_MAX {
             ready!(self.as_mut().poll_flush(cx))?;
         }
-        let taken = bytes.len().min(KEPT_MAX - self.kept.len());
-        self.kept.extend_from_slice(&bytes[..taken]);
-        // As much of it goes on at once as can.
-        let _some_stays = self.poll_flush(cx)?;
+        let taken = bytes.len().min(BUFFER_BYTES_MAX - self.buffered.len());
+        self.buffered.extend_from_slice(&bytes[..taken]);
+        // Pass on as much as the pipe accepts now.
+        let _may_be_pending = self.poll_flush(cx)?;
         Poll::Ready(Ok(taken))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
-        while !this.kept.is_empty() {
-            let written = ready!(Pin::new(&mut this.pipe).poll_write(cx, &this.kept))?;
-            let _gone = this.kept.split_to(written);
+        while !this.buffered.is_empty() {
+            let written = ready!(Pin::new(&mut this.pipe).poll_write(cx, &this.buffered))?;
+            let _gone = this.buffered.split_to(written);
         }
         Poll::Ready(Ok(()))
     }
@@ -62,29 +62,30 @@ async fn world() -> World {
 }
 
 async fn world_with(limits: Limits) -> World {
-    let keeping = |pipe| Keeping { pipe, kept: BytesMut::new() };
+    let keeping = |pipe| BufferingSocket { pipe, buffered: BytesMut::new() };
     let mut world = World::over(timing(), limits, false, Origin::default(), keeping).await;
     world.send(ClientFrame::Hello(hello())).await;
     assert!(matches!(world.next().await, BrokerFrame::Welcome(_)));
     world
 }
 
-/// Everything the broker sends from now to its end.
+/// Reads everything the broker sends until the connection closes.
 async fn rest(world: &mut World) -> Vec<u8> {
     let mut rest = Vec::new();
     timeout(TEST_TIMEOUT, world.client.get_mut().read_to_end(&mut rest)).await.unwrap().unwrap();
     rest
 }
 
-/// The socket has taken all of the delivery, of which its client has read nothing. The leader is deposed; its successor delivers the
-/// messages to somebody else, who settles them. Neither the client's next read nor the connection's end may bring the rest.
+/// The socket has accepted the whole delivery, but the client has not read it. The leader is
+/// deposed, and another consumer may settle the messages on the new leader. Neither the client's
+/// next read nor closing the connection may flush the rest.
 #[tokio::test]
-async fn what_the_socket_keeps_to_itself_is_not_sent_when_the_lease_is_over() {
+async fn buffered_bytes_are_not_flushed_after_the_lease_ends() {
     let mut world = world().await;
     let consumer = world.attach_consumer().await;
-    // The pipe takes 256 KiB, the socket keeps what is beyond.
+    // The pipe holds 256 KiB, and the socket buffers the remainder.
     let ends = lease();
-    let whole = 256 * 1024 + KEPT_MAX / 2;
+    let whole = 256 * 1024 + BUFFER_BYTES_MAX / 2;
     consumer.sink.deliver(Epoch(1), ends.clone(), vec![run(0, big(whole))]);
     let mut first = [0];
     world.client.get_mut().read_exact(&mut first).await.unwrap();
@@ -93,13 +94,14 @@ async fn what_the_socket_keeps_to_itself_is_not_sent_when_the_lease_is_over() {
     assert!(rest.len() < whole, "{} of {whole} bytes", rest.len());
 }
 
-/// The same, but the leader is cut off and hears of no successor: its lease lapses and does not end (promise G3).
+/// An isolated leader does not learn of its successor, so its lease lapses instead of ending. The
+/// buffered bytes must stay unsent then too (guarantee G3).
 #[tokio::test(start_paused = true)]
-async fn what_the_socket_keeps_to_itself_is_not_sent_when_the_lease_has_lapsed() {
+async fn buffered_bytes_are_not_flushed_after_the_lease_lapses() {
     let mut world = world().await;
     let consumer = world.attach_consumer().await;
     let lapses = lease();
-    let whole = 256 * 1024 + KEPT_MAX / 2;
+    let whole = 256 * 1024 + BUFFER_BYTES_MAX / 2;
     consumer.sink.deliver(Epoch(1), lapses.clone(), vec![run(0, big(whole))]);
     let mut first = [0];
     world.client.get_mut().read_exact(&mut first).await.unwrap();
@@ -109,7 +111,7 @@ async fn what_the_socket_keeps_to_itself_is_not_sent_when_the_lease_has_lapsed()
 }
 
 #[tokio::test]
-async fn what_the_socket_keeps_to_itself_is_sent_while_the_lease_holds() {
+async fn buffered_bytes_are_flushed_while_the_lease_is_valid() {
     let mut world = world().await;
     let consumer = world.attach_consumer().await;
     for offset in 0..3 {
@@ -120,21 +122,21 @@ async fn what_the_socket_keeps_to_itself_is_sent_while_the_lease_holds() {
     }
 }
 
-/// A client reads nothing, until it is given up while the lease holds. Were the end of the connection to push on what the socket
-/// keeps to itself, nobody would look at the lease meanwhile: the leader is deposed, the successor delivers the messages to somebody
-/// else, who settles them, and then the client reads on (promise G3).
+/// The client hits the write timeout while the lease is valid. A flush on close would not check the
+/// lease, so the client could receive messages that were settled on a new leader meanwhile
+/// (guarantee G3).
 #[tokio::test(start_paused = true)]
-async fn what_the_socket_keeps_to_itself_is_not_sent_with_the_connections_end() {
+async fn buffered_bytes_are_not_flushed_when_the_connection_closes() {
     let write_timeout = Duration::from_secs(4);
     let bounds = crate::config::Bounds { write_timeout, ..Default::default() };
     let mut world = world_with(Limits { bounds, ..Limits::default() }).await;
     let consumer = world.attach_consumer().await;
     let ends = lease();
-    let whole = 256 * 1024 + KEPT_MAX / 2;
+    let whole = 256 * 1024 + BUFFER_BYTES_MAX / 2;
     consumer.sink.deliver(Epoch(1), ends.clone(), vec![run(0, big(whole))]);
     let mut first = [0];
     world.client.get_mut().read_exact(&mut first).await.unwrap();
-    // Given up for not reading; the end might take as long again.
+    // Wait past the write timeout, but not past a second one that a flush on close could take.
     tokio::time::sleep(write_timeout + write_timeout / 2).await;
     ends.end();
     let rest = rest(&mut world).await;

@@ -80,7 +80,7 @@ impl World {
     pub(super) async fn failed_publish(&mut self) -> (u64, ErrorCode) {
         match self.answer().await {
             BrokerFrame::PublishFailed { range, error, .. } => (range.first.0, error.code),
-            other => panic!("{other:?}"),
+            other => panic!("expected PublishFailed, got {other:?}"),
         }
     }
 }

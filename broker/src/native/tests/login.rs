@@ -1,4 +1,4 @@
-//! Logging in, and what a user may do while the connection lives.
+//! Authentication, and authorization during the life of a connection.
 
 mod imported;
 
@@ -17,7 +17,7 @@ use super::*;
 
 const SALT: [u8; scram::RANDOM_BYTES] = [7; scram::RANDOM_BYTES];
 
-/// Few iterations: in tests nobody guesses.
+/// Uses the minimum iteration count, to keep the tests fast.
 fn salted(password: &str) -> SaltedPassword {
     Password::new(password).unwrap().salted(&SALT, scram::ITERATIONS_MIN).unwrap()
 }
@@ -46,7 +46,8 @@ fn far() -> Origin {
 }
 
 impl World {
-    /// A login is required, and there is `alice` with the password `pencil`, who may do everything.
+    /// A broker that requires a login and has the user `alice`, with the password `pencil` and all
+    /// permissions.
     pub(super) async fn locked(origin: Origin) -> World {
         let world = World::at_the_door(timing(), Limits::default(), true, origin).await;
         world
@@ -82,7 +83,7 @@ impl World {
         let challenge = match self.next().await {
             BrokerFrame::Challenge(challenge) => first.challenged(&challenge.0).unwrap(),
             BrokerFrame::Goodbye(error) => return Err(error),
-            other => panic!("{other:?}"),
+            other => panic!("unexpected frame: {other:?}"),
         };
         let salted = Password::new(password).unwrap();
         let salted = salted.salted(&challenge.salt, challenge.iterations).unwrap();
@@ -94,7 +95,7 @@ impl World {
                 Ok(welcome)
             }
             BrokerFrame::Goodbye(error) => Err(error),
-            other => panic!("{other:?}"),
+            other => panic!("unexpected frame: {other:?}"),
         }
     }
 
@@ -108,20 +109,20 @@ impl World {
         self.publish(first, key).await;
         match self.answer().await {
             BrokerFrame::PublishFailed { error, .. } => error,
-            other => panic!("{other:?}"),
+            other => panic!("expected PublishFailed, got {other:?}"),
         }
     }
 }
 
 #[tokio::test]
-async fn who_proves_the_password_is_let_in_and_the_broker_proves_that_it_knows_the_user() {
+async fn scram_login_authenticates_both_client_and_broker() {
     let mut world = World::logged_in().await;
     assert!(matches!(world.done(Request::ListExchanges).await, Response::Exchanges(_)));
     assert_eq!(world.service.metrics.logins.get(), 1);
 }
 
 #[tokio::test]
-async fn a_producers_name_is_its_users_own() {
+async fn producer_name_is_scoped_to_its_user() {
     let mut world = World::logged_in().await;
     world.attach_producer().await;
     world.publish(1, "orders").await;
@@ -132,12 +133,13 @@ async fn a_producers_name_is_its_users_own() {
     world.attach_producer().await;
     world.publish(1, "orders").await;
     let taken = world.shard_takes_publishes().await.remove(0);
-    assert_eq!(taken.producer.unwrap().as_str(), "shop", "nobody logged in");
+    assert_eq!(taken.producer.unwrap().as_str(), "shop", "an anonymous name must get no prefix");
 }
 
-/// Where a login is not required, who does not log in could say what brokers make of the name of a user's producer.
+/// Where login is optional, an anonymous client could otherwise impersonate a user's producer by
+/// choosing its scoped name.
 #[tokio::test]
-async fn nobody_names_a_producer_as_brokers_name_those_of_users() {
+async fn producer_name_with_the_reserved_user_prefix_is_refused() {
     let mut world = World::new().await;
     let name = Some(ProducerName::new("@7:billing/p-1").unwrap());
     let error = world
@@ -145,20 +147,20 @@ async fn nobody_names_a_producer_as_brokers_name_those_of_users() {
         .await;
     assert_eq!(error.code, ErrorCode::InvalidOption);
     assert!(error.message.contains("@7:billing/p-1") && error.message.contains("begin with @"));
-    // The number is free still.
+    // The refused attach left the producer handle free.
     world.attach_producer().await;
 }
 
-/// A password is not taken there either.
+/// The broker does not accept a password on such a connection either.
 #[tokio::test]
-async fn what_passwords_are_checked_against_does_not_cross_a_network_without_tls() {
-    for (origin, is_told) in
+async fn credentials_are_not_sent_over_a_network_without_tls() {
+    for (origin, is_allowed) in
         [(far(), false), (near(), true), (Origin::tls(far().address.unwrap(), None), true)]
     {
         let mut world = World::locked(origin).await;
         world.change("alice", UserChange::SetTags([UserTag::Administrator].into())).await;
         world.scram("alice", "pencil").await.unwrap();
-        if is_told {
+        if is_allowed {
             let told = world.done(Request::ListCredentials).await;
             assert!(matches!(told, Response::Credentials(list) if list.len() == 1));
         } else {
@@ -170,7 +172,7 @@ async fn what_passwords_are_checked_against_does_not_cross_a_network_without_tls
 }
 
 #[tokio::test]
-async fn who_does_not_log_in_is_told_how_and_nothing_is_done_for_them() {
+async fn hello_without_a_login_is_refused_and_the_error_names_the_mechanism() {
     let mut world = World::locked(near()).await;
     world.send(ClientFrame::Hello(hello())).await;
     let error = world.goodbye().await;
@@ -179,7 +181,7 @@ async fn who_does_not_log_in_is_told_how_and_nothing_is_done_for_them() {
 }
 
 #[tokio::test]
-async fn a_wrong_password_and_an_unknown_user_are_answered_alike() {
+async fn wrong_password_and_unknown_user_get_the_same_error() {
     let refused = async |name: &str, password: &str| {
         World::locked(near()).await.scram(name, password).await.unwrap_err()
     };
@@ -202,10 +204,10 @@ async fn an_unknown_user_has_the_same_salt_each_time() {
     assert_eq!((challenge.salt, challenge.iterations), (decoy.salt, scram::ITERATIONS));
 }
 
-// Auth that fails open: a broker that has not read the users knows nobody, and must neither let everybody in nor send everybody away
-// for good.
+// Authentication must fail closed. A broker that has not loaded the users admits nobody, and its
+// error is retryable so that clients do not give up.
 #[tokio::test]
-async fn while_the_users_are_not_known_nobody_is_let_in_and_everybody_may_try_again() {
+async fn logins_fail_with_a_retryable_error_until_the_users_are_loaded() {
     let around = TestBroker::without_watcher().await;
     let service = Service::new(
         around.catalog.clone(),
@@ -245,12 +247,16 @@ async fn while_the_users_are_not_known_nobody_is_let_in_and_everybody_may_try_ag
 }
 
 #[tokio::test]
-async fn a_password_in_the_clear_is_refused_before_it_is_looked_at() {
+async fn plain_login_without_tls_is_refused_before_the_password_is_checked() {
     for origin in [far(), Origin::plain(IpAddr::V4(Ipv4Addr::LOCALHOST))] {
         let mut world = World::locked(origin).await;
         world.start_login(PLAIN, "\0alice\0pencil").await;
         assert_eq!(world.goodbye().await.code, ErrorCode::LoginRequired);
-        assert_eq!(world.service.metrics.logins_failed.get(), 0, "it was not looked at");
+        assert_eq!(
+            world.service.metrics.logins_failed.get(),
+            0,
+            "the password must not be checked"
+        );
     }
     let mut world = World::locked(near()).await;
     world.start_login(PLAIN, "\0alice\0pencil").await;
@@ -268,7 +274,7 @@ fn named(name: &str) -> CertificateIdentity {
 }
 
 #[tokio::test]
-async fn a_certificate_is_the_user_that_it_names_and_no_other() {
+async fn certificate_authenticates_only_the_user_it_names() {
     let by = |name: &str| Origin { secured: true, certificate: Some(named(name)), ..far() };
     let mut world = World::locked(by("alice")).await;
     world.start_login(EXTERNAL, "").await;
@@ -281,17 +287,21 @@ async fn a_certificate_is_the_user_that_it_names_and_no_other() {
     assert_eq!(world.goodbye().await.code, ErrorCode::LoginRefused);
     let mut world = World::locked(far()).await;
     world.start_login(EXTERNAL, "alice").await;
-    assert_eq!(world.goodbye().await.code, ErrorCode::LoginRequired, "no certificate");
+    assert_eq!(
+        world.goodbye().await.code,
+        ErrorCode::LoginRequired,
+        "EXTERNAL needs a certificate"
+    );
 }
 
 #[tokio::test]
-async fn a_login_given_where_none_is_required_still_has_to_be_right() {
+async fn optional_login_is_still_verified() {
     let mut world = World::before_hello(timing(), Limits::default()).await;
     assert_eq!(world.scram("nobody", "pencil").await.unwrap_err().code, ErrorCode::LoginRefused);
 }
 
 #[tokio::test]
-async fn a_login_takes_two_messages_and_no_third() {
+async fn unexpected_login_frame_closes_the_connection() {
     let mut world = World::locked(near()).await;
     world.start_login(scram::MECHANISM, "n,,n=alice,r=abc").await;
     assert!(matches!(world.next().await, BrokerFrame::Challenge(_)));
@@ -303,7 +313,7 @@ async fn a_login_takes_two_messages_and_no_third() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_login_that_is_not_finished_in_time_is_over() {
+async fn unfinished_login_times_out() {
     let mut world = World::locked(near()).await;
     world.start_login(scram::MECHANISM, "n,,n=alice,r=abc").await;
     assert!(matches!(world.next().await, BrokerFrame::Challenge(_)));
@@ -311,14 +321,14 @@ async fn a_login_that_is_not_finished_in_time_is_over() {
 }
 
 #[tokio::test]
-async fn a_user_without_permission_in_the_virtual_host_is_told_so_after_the_password() {
+async fn user_without_access_to_the_virtual_host_is_refused_after_authentication() {
     let mut world = World::locked(near()).await;
     world.permit("alice", None).await;
     assert_eq!(world.scram("alice", "pencil").await.unwrap_err().code, ErrorCode::AccessRefused);
 }
 
 #[tokio::test]
-async fn a_refusal_does_not_tell_whether_the_thing_exists() {
+async fn access_refusal_does_not_reveal_whether_the_queue_exists() {
     let mut world = World::locked(near()).await;
     world.permit("alice", Some(permissions("", "", "mine"))).await;
     world.scram("alice", "pencil").await.unwrap();
@@ -334,13 +344,13 @@ async fn a_refusal_does_not_tell_whether_the_thing_exists() {
     assert_eq!(world.refused(purge).await.code, ErrorCode::AccessRefused);
     let Response::Queues(queues) = world.done(Request::ListQueues { after: None, limit: 10 }).await
     else {
-        panic!("no list")
+        panic!("expected a Queues response")
     };
-    assert!(queues.is_empty(), "not even in a list: {queues:?}");
+    assert!(queues.is_empty(), "the list must hide inaccessible queues: {queues:?}");
 }
 
 #[tokio::test]
-async fn a_permission_that_is_taken_away_stops_publishes_and_deliveries_in_mid_stream() {
+async fn revoked_permission_stops_publishes_and_deliveries_on_an_open_connection() {
     let mut world = World::logged_in().await;
     world.attach_producer().await;
     world.publish(1, "orders").await;
@@ -355,7 +365,7 @@ async fn a_permission_that_is_taken_away_stops_publishes_and_deliveries_in_mid_s
             assert_eq!(error.code, ErrorCode::AccessRefused);
             assert!(error.message.contains("read"), "{}", error.message);
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected ConsumerClosed, got {other:?}"),
     }
     let detached = |input| matches!(input, ShardInput::Detach { .. }).then_some(());
     world.around.shard.next(detached).await;
@@ -365,11 +375,11 @@ async fn a_permission_that_is_taken_away_stops_publishes_and_deliveries_in_mid_s
 
     world.permit("alice", Some(permissions(".*", ".*", ".*"))).await;
     world.publish(2, "orders").await;
-    assert_eq!(world.shard_takes_publishes().await.len(), 1, "and goes on when it is given back");
+    assert_eq!(world.shard_takes_publishes().await.len(), 1, "a restored permission must apply");
 }
 
 #[tokio::test]
-async fn a_permission_that_stays_disturbs_nobody_when_another_changes() {
+async fn unrelated_permission_change_does_not_close_a_consumer() {
     let mut world = World::logged_in().await;
     let consumer = world.attach_consumer().await;
     world.permit("alice", Some(permissions("", "", "orders"))).await;
@@ -379,7 +389,7 @@ async fn a_permission_that_stays_disturbs_nobody_when_another_changes() {
 }
 
 #[tokio::test]
-async fn a_deleted_user_and_one_with_another_password_are_cut_off() {
+async fn deleting_a_user_or_changing_the_password_closes_the_connection() {
     for change in [UserChange::Delete, UserChange::SetPassword(credentials("other"))] {
         let mut world = World::logged_in().await;
         world.change("alice", change).await;
@@ -388,7 +398,7 @@ async fn a_deleted_user_and_one_with_another_password_are_cut_off() {
 }
 
 #[tokio::test]
-async fn a_user_whose_document_cannot_be_read_any_more_is_cut_off() {
+async fn unreadable_user_document_closes_the_connection() {
     use bellwether_coordinator::coordinator::Write;
     use bellwether_coordinator::paths;
     let mut world = World::logged_in().await;
@@ -400,7 +410,7 @@ async fn a_user_whose_document_cannot_be_read_any_more_is_cut_off() {
 }
 
 #[tokio::test]
-async fn only_an_administrator_looks_after_users() {
+async fn only_an_administrator_manages_users() {
     let mut world = World::logged_in().await;
     let like_all = |password: &str| Credentials::derive(&Password::new(password).unwrap(), SALT);
     let add = Request::AddUser { user: user("bob"), credentials: like_all("b"), tags: vec![] };
@@ -411,7 +421,7 @@ async fn only_an_administrator_looks_after_users() {
     let tags = [UserTag::Administrator].into();
     world.change("root", UserChange::Add { credentials: like_all("r"), tags }).await;
     world.scram("root", "r").await.unwrap();
-    // Fewer iterations than a decoy has would tell strangers that there is a bob.
+    // An iteration count below the decoy's would reveal to unauthenticated clients that bob exists.
     let odd = Request::AddUser { user: user("bob"), credentials: credentials("b"), tags: vec![] };
     assert_eq!(world.refused(odd).await.code, ErrorCode::InvalidOption);
     assert_eq!(world.done(add.clone()).await, Response::Done);
@@ -424,7 +434,9 @@ async fn only_an_administrator_looks_after_users() {
     };
     assert_eq!(world.refused(permit("(")).await.code, ErrorCode::InvalidOption);
     assert_eq!(world.done(permit("a.*")).await, Response::Done);
-    let Response::Users(users) = world.done(Request::ListUsers).await else { panic!("no list") };
+    let Response::Users(users) = world.done(Request::ListUsers).await else {
+        panic!("expected Users")
+    };
     let names: Vec<&str> = users.iter().map(|user| user.user.as_str()).collect();
     assert_eq!(names, ["alice", "bob", "root"]);
     assert_eq!(users[1].permissions, [(host(), permissions("", "", "a.*"))]);
@@ -442,8 +454,8 @@ fn like_all(password: &str) -> Credentials {
 }
 
 impl World {
-    /// Logged in as `root`, and beside it there are these other administrators.
-    async fn administrated(others: &[&str]) -> World {
+    /// Logs in as the administrator `root`. `others` names further administrators to create.
+    async fn logged_in_as_root(others: &[&str]) -> World {
         let mut world = World::locked(near()).await;
         for name in ["root"].iter().chain(others) {
             let (credentials, tags) = (credentials(name), [UserTag::Administrator].into());
@@ -462,23 +474,24 @@ fn untag(name: &str, force: bool) -> Request {
     Request::SetTags { user: user(name), tags: vec![UserTag::Monitoring], force }
 }
 
-/// The connection was closed before the answer was written, and the client had to say "unknown" of what was done.
+/// If the connection closed first, the client would have to report an unknown outcome for a change
+/// that succeeded.
 #[tokio::test]
-async fn who_deletes_itself_or_changes_its_password_hears_that_it_is_done_before_it_is_cut_off() {
-    let mut world = World::administrated(&["second"]).await;
+async fn deleting_oneself_or_changing_ones_password_is_answered_before_the_connection_closes() {
+    let mut world = World::logged_in_as_root(&["second"]).await;
     assert_eq!(world.done(delete("root", false)).await, Response::Done);
     assert_eq!(world.goodbye().await.code, ErrorCode::LoginRefused);
 
-    // Derived before the connection is made, which wants its hello in time.
+    // Derive the keys before connecting, so that the handshake does not time out.
     let change = Request::SetPassword { user: user("root"), credentials: like_all("other") };
-    let mut world = World::administrated(&[]).await;
+    let mut world = World::logged_in_as_root(&[]).await;
     assert_eq!(world.done(change).await, Response::Done);
     assert_eq!(world.goodbye().await.code, ErrorCode::LoginRefused);
 }
 
 #[tokio::test]
 async fn the_last_administrator_is_neither_deleted_nor_untagged_unless_that_is_forced() {
-    let mut world = World::administrated(&[]).await;
+    let mut world = World::logged_in_as_root(&[]).await;
     for request in [delete("root", false), untag("root", false)] {
         let refused = world.refused(request).await;
         assert_eq!((refused.code, refused.outcome), (ErrorCode::NotAllowed, Outcome::NotDone));
@@ -486,7 +499,7 @@ async fn the_last_administrator_is_neither_deleted_nor_untagged_unless_that_is_f
             assert!(refused.message.contains(text), "{}", refused.message);
         }
     }
-    // Of others, and with the tag, anything.
+    // Changes that keep the tag, and changes to other users, are allowed.
     let tags = vec![UserTag::Administrator, UserTag::Monitoring];
     let more = Request::SetTags { user: user("root"), tags, force: false };
     assert_eq!(world.done(more).await, Response::Done);
@@ -496,20 +509,21 @@ async fn the_last_administrator_is_neither_deleted_nor_untagged_unless_that_is_f
 }
 
 #[tokio::test]
-async fn of_two_administrators_one_may_go_and_the_other_then_not() {
-    let mut world = World::administrated(&["second"]).await;
+async fn only_one_of_two_administrators_can_be_removed_without_force() {
+    let mut world = World::logged_in_as_root(&["second"]).await;
     assert_eq!(world.done(untag("second", false)).await, Response::Done);
     assert_eq!(world.refused(delete("root", false)).await.code, ErrorCode::NotAllowed);
     assert_eq!(world.done(delete("root", true)).await, Response::Done);
 }
 
-/// Its lists were refused, though docs/security.md promises them: the command asked for marks of the whole cluster beside them.
+/// docs/security.md allows these listings without a tag, so they must not depend on requests that
+/// need one.
 #[tokio::test]
-async fn a_user_without_a_tag_gets_what_lists_and_descriptions_are_made_of() {
+async fn user_without_a_tag_can_list_and_describe_queues() {
     let mut world = World::logged_in().await;
     let Response::Queues(queues) = world.done(Request::ListQueues { after: None, limit: 10 }).await
     else {
-        panic!("no queues")
+        panic!("expected a Queues response")
     };
     assert_eq!(queues.iter().map(|queue| queue.name.as_str()).collect::<Vec<_>>(), ["orders"]);
     assert!(!queues[0].tainted);
@@ -524,7 +538,7 @@ async fn a_user_without_a_tag_gets_what_lists_and_descriptions_are_made_of() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_guesses_from_one_address_is_soon_not_even_looked_at() {
+async fn repeated_login_failures_from_one_address_are_throttled() {
     let world = World::locked(near()).await;
     let refusal = async || {
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
@@ -538,26 +552,27 @@ async fn who_guesses_from_one_address_is_soon_not_even_looked_at() {
         client.send(ClientFrame::Hello(Hello { login: Some(login), ..hello() })).await.unwrap();
         match client.next().await.unwrap().unwrap() {
             BrokerFrame::Goodbye(error) => error.code,
-            other => panic!("{other:?}"),
+            other => panic!("expected Goodbye, got {other:?}"),
         }
     };
-    let mut looked_at = 0_u64;
+    let mut checked = 0_u64;
     loop {
         match refusal().await {
-            ErrorCode::LoginRefused => looked_at += 1,
+            ErrorCode::LoginRefused => checked += 1,
             other => {
                 assert_eq!(other, ErrorCode::LoginUnavailable);
                 break;
             }
         }
     }
-    assert!(looked_at >= 3, "people mistype");
-    assert_eq!(world.service.metrics.logins_failed.get(), looked_at + 1);
+    assert!(checked >= 3, "a few mistyped passwords must not be throttled");
+    assert_eq!(world.service.metrics.logins_failed.get(), checked + 1);
 }
 
-/// One of many clients behind an address guessed, or had an old password, and those with certificates waited and were sent away with the rest.
+/// Many clients can share an address. One with a wrong password must not delay or lock out those
+/// that log in with a certificate.
 #[tokio::test]
-async fn a_certificate_does_not_wait_for_those_who_guess_passwords() {
+async fn certificate_login_is_not_throttled_by_password_failures() {
     let origin = Origin { certificate: Some(named("alice")), ..near() };
     let address = origin.address;
     let mut world = World::locked(origin).await;
@@ -567,16 +582,16 @@ async fn a_certificate_does_not_wait_for_those_who_guess_passwords() {
     }
     assert!(
         world.service.login.begin_attempt(address, &user("bob")).await.is_some(),
-        "it waits its turn"
+        "a password login from this address must be throttled"
     );
     world.start_login(EXTERNAL, "").await;
     assert!(matches!(world.next().await, BrokerFrame::Welcome(_)));
 }
 
-/// The permit came back when the handshake ran out of time, and the next client's derivation began beside the one that went on: connections that
-/// nobody waited for kept every processor busy.
+/// A key derivation keeps running after its handshake times out. If the timeout released the
+/// permit, abandoned connections could keep every CPU busy.
 #[tokio::test(start_paused = true)]
-async fn a_derivation_counts_until_it_is_done_and_not_until_the_client_is_gone() {
+async fn key_derivation_holds_its_permit_after_the_client_is_gone() {
     let mut world = World::locked(near()).await;
     let slow = Credentials {
         salt: SALT.to_vec(),
@@ -594,7 +609,7 @@ async fn a_derivation_counts_until_it_is_done_and_not_until_the_client_is_gone()
     tokio::time::advance(timing().handshake_timeout * 2).await;
     let ended = timeout(TEST_TIMEOUT, world.client.next()).await.unwrap();
     assert!(!matches!(ended, Some(Ok(BrokerFrame::Welcome(_)))), "{ended:?}");
-    assert_eq!(free(&world), all - 1, "it goes on");
+    assert_eq!(free(&world), all - 1, "the running derivation must keep its permit");
     while free(&world) < all {
         tokio::task::yield_now().await;
     }

@@ -1,4 +1,5 @@
-//! Stories of a connection: over an in-memory pipe, with a shard that only takes notes.
+//! Tests of a native connection, over an in-memory pipe and with a fake shard that records its
+//! inputs.
 
 mod admission;
 mod bounds;
@@ -104,7 +105,7 @@ impl World {
         World::over(timing, limits, login_required, origin, |socket| socket).await
     }
 
-    /// Over a socket made of the broker's end of the pipe.
+    /// Connects through `socket`, which wraps the broker's end of the pipe.
     async fn over<S: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static>(
         timing: Timing,
         limits: Limits,
@@ -165,15 +166,15 @@ impl World {
 
     async fn next(&mut self) -> BrokerFrame {
         let next =
-            timeout(TEST_TIMEOUT, self.client.next()).await.expect("the broker answers in time");
-        next.expect("the connection is open").unwrap()
+            timeout(TEST_TIMEOUT, self.client.next()).await.expect("no frame from the broker");
+        next.expect("the broker closed the connection").unwrap()
     }
 
     /// The first offset of the delivery that comes next.
     async fn delivered(&mut self) -> Offset {
         match self.answer().await {
             BrokerFrame::Deliver(deliver) => deliver.runs[0].first,
-            other => panic!("{other:?} is no delivery"),
+            other => panic!("expected Deliver, got {other:?}"),
         }
     }
 
@@ -190,11 +191,11 @@ impl World {
     async fn goodbye(&mut self) -> ErrorBody {
         let error = match self.answer().await {
             BrokerFrame::Goodbye(error) => error,
-            other => panic!("{other:?}"),
+            other => panic!("expected Goodbye, got {other:?}"),
         };
         assert!(
             timeout(TEST_TIMEOUT, self.client.next()).await.unwrap().is_none(),
-            "closed behind the goodbye"
+            "the broker must close the connection after its goodbye"
         );
         error
     }
@@ -210,7 +211,7 @@ impl World {
         let asked = self.ask(request).await;
         match self.answer().await {
             BrokerFrame::Failure { id, error } if id == asked => error,
-            other => panic!("{other:?}"),
+            other => panic!("expected Failure, got {other:?}"),
         }
     }
 
@@ -218,7 +219,7 @@ impl World {
         let asked = self.ask(request).await;
         match self.answer().await {
             BrokerFrame::Response { id, response } if id == asked => response,
-            other => panic!("{other:?}"),
+            other => panic!("expected Response, got {other:?}"),
         }
     }
 
@@ -275,7 +276,7 @@ struct AttachedConsumer {
     sink: Arc<dyn ConsumerSink>,
 }
 
-/// What a shard tells a consumer in epoch 1.
+/// The shard's reply to a consumer that attaches in epoch 1.
 fn attached() -> ConsumerAttached {
     ConsumerAttached {
         epoch: Epoch(1),
@@ -285,7 +286,7 @@ fn attached() -> ConsumerAttached {
     }
 }
 
-/// A configuration that stays as it is.
+/// A configuration that is never reloaded.
 fn unchanging() -> tokio::sync::watch::Receiver<Arc<crate::config::BrokerConfig>> {
     let addresses = crate::config::Addresses { client: String::new(), peer: String::new() };
     let id = bellwether_protocol::ids::BrokerId(1);
@@ -325,7 +326,7 @@ fn block(messages: usize) -> MessageBlock {
     MessageBlock::from_messages((0..messages).map(|_| (None, Bytes::from_static(b"body"))))
 }
 
-/// One message with a body of so many bytes.
+/// One message with a body of `bytes` bytes.
 fn big(bytes: usize) -> MessageBlock {
     MessageBlock::from_messages([(None, Bytes::from(vec![0; bytes]))])
 }
@@ -342,7 +343,7 @@ fn run(first: u64, messages: MessageBlock) -> DeliveredRun {
     }
 }
 
-/// A lease that holds for a long time.
+/// A lease that is valid for ten minutes.
 fn lease() -> Lease {
     let lease = Lease::default();
     grant(&lease);
@@ -355,7 +356,7 @@ fn grant(lease: &Lease) {
     Leases::default().grant(QueueId(uuid::Uuid::from_u128(1)), lease, vec![Arc::new(promises)]);
 }
 
-/// Another broker is elected.
+/// Makes broker `to` the leader of `orders`, and waits until the catalog has the change.
 async fn move_leader(world: &World, to: u32) {
     use bellwether_coordinator::coordinator::Write;
     use bellwether_coordinator::{paths, records::QueueState};

@@ -5,7 +5,7 @@ use bellwether_protocol::client::AmqpRequest;
 use super::*;
 
 #[tokio::test]
-async fn a_publish_goes_to_the_queues_shard_and_is_confirmed_when_that_says_so() {
+async fn publish_is_confirmed_when_the_queues_shard_reports_success() {
     let mut world = World::new().await;
     world.attach_producer().await;
     world.publish(1, "orders").await;
@@ -61,13 +61,14 @@ async fn a_publish_to_an_unknown_queue_is_refused_by_name() {
             assert_eq!((error.code, error.outcome), (ErrorCode::NoSuchQueue, Outcome::NotDone));
             assert!(error.message.contains("oders"), "{}", error.message);
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected PublishFailed, got {other:?}"),
     }
 }
 
-/// All of a client's publishes were kept while the catalog was asked about the first, counted by nobody.
+/// Publishes wait while the catalog looks up an unknown queue. Their memory must be bounded and
+/// counted.
 #[tokio::test(start_paused = true)]
-async fn while_the_catalog_is_asked_about_a_name_little_more_is_read_and_it_is_counted() {
+async fn publishes_behind_a_catalog_lookup_are_bounded_and_counted() {
     const BYTES: usize = 64 * 1024;
     let (around, _watcher) = TestBroker::with_paused_watcher().await;
     let nowhere = QueueId(uuid::Uuid::from_u128(1));
@@ -101,9 +102,9 @@ async fn while_the_catalog_is_asked_about_a_name_little_more_is_read_and_it_is_c
     });
     tokio::time::sleep(Duration::from_millis(500)).await;
     let held = metrics.publish_bytes_in_flight.get() as usize;
-    assert!((4 * BYTES..=6 * BYTES).contains(&held), "{held} bytes are kept");
-    assert!(!publishing.is_finished(), "nothing more is read");
-    // The catalog does not catch up: they are refused, and the rest is asked for in turn.
+    assert!((4 * BYTES..=6 * BYTES).contains(&held), "{held} bytes are buffered");
+    assert!(!publishing.is_finished(), "the broker must stop reading publishes");
+    // The catalog never catches up, so the waiting publishes fail and the broker reads the rest.
     let limits = FrameLimits::CLIENT;
     let mut reading =
         tokio_util::codec::FramedRead::new(reading, FrameCodec::<BrokerFrame>::new(limits));
@@ -115,7 +116,7 @@ async fn while_the_catalog_is_asked_about_a_name_little_more_is_read_and_it_is_c
                 refused += range.last.0 - range.first.0 + 1;
             }
             BrokerFrame::PublishCredit { .. } | BrokerFrame::Heartbeat => {}
-            other => panic!("{other:?}"),
+            other => panic!("unexpected frame: {other:?}"),
         }
     }
     publishing.await.unwrap();
@@ -164,9 +165,10 @@ async fn publishes_follow_the_leader_to_another_broker() {
     assert_eq!(forwarded.collect::<Vec<_>>(), [(2, 1, true), (2, 2, true)]);
 }
 
-/// Handed on read by read, those of a producer with many queues would each be a record of its own.
+/// If each socket read were dispatched separately, a producer with many queues would get one record
+/// per publish.
 #[tokio::test]
-async fn many_small_publishes_that_have_arrived_go_to_the_shard_together_also_before_a_goodbye() {
+async fn buffered_publishes_reach_the_shard_as_one_batch_even_before_a_goodbye() {
     let mut world = World::new().await;
     world.attach_producer().await;
     let mut bytes = BytesMut::new();

@@ -1,4 +1,5 @@
-//! A socket whose bytes are noticed no sooner than the clock is looked at, as after the whole process stood still.
+//! Heartbeats after a process pause, simulated by a socket that reports its bytes only once a timer
+//! wakes the connection.
 
 use std::io;
 use std::pin::Pin;
@@ -8,12 +9,12 @@ use tokio::io::ReadBuf;
 
 use super::*;
 
-struct Unnoticed {
+struct LateWakingSocket {
     pipe: DuplexStream,
     arrived: BytesMut,
 }
 
-impl AsyncRead for Unnoticed {
+impl AsyncRead for LateWakingSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -35,7 +36,7 @@ impl AsyncRead for Unnoticed {
     }
 }
 
-impl AsyncWrite for Unnoticed {
+impl AsyncWrite for LateWakingSocket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -53,18 +54,18 @@ impl AsyncWrite for Unnoticed {
     }
 }
 
-/// A machine was suspended for a minute. Its broker looked at the clock before it looked at its sockets, and closed every connection for silence;
-/// queues that go with their last consumer went.
+/// After a machine resumes, the heartbeat timer can fire before the sockets are polled. Closing
+/// those connections as silent would also delete their auto-delete queues.
 #[tokio::test(start_paused = true)]
-async fn who_spoke_while_the_broker_itself_stood_still_is_heard() {
+async fn heartbeat_sent_during_a_broker_pause_keeps_the_connection_open() {
     let heartbeat = Duration::from_secs(5);
     let timing = Timing { heartbeat, ..timing() };
-    let unnoticed = |pipe| Unnoticed { pipe, arrived: BytesMut::new() };
+    let unnoticed = |pipe| LateWakingSocket { pipe, arrived: BytesMut::new() };
     let mut world =
         World::over(timing, Limits::default(), false, Origin::default(), unnoticed).await;
     world.send(ClientFrame::Hello(hello())).await;
     assert!(matches!(world.next().await, BrokerFrame::Welcome(_)));
-    // Which of the two is looked at first is left to chance.
+    // The timer and the socket are polled in random order, so repeat to cover both orders.
     for _ in 0..32 {
         world.send(ClientFrame::Heartbeat).await;
         tokio::task::yield_now().await;

@@ -1,12 +1,13 @@
-//! Consumers that ask for more than to be sent messages.
+//! Consumer requests beyond push delivery: pull, extend and take.
 
 use bellwether_protocol::client::{AttachConsumerWith, ConsumerTerms, Extend};
 
 use super::*;
 
-/// What it leaves goes back as if nobody had seen it: so it is delivered nothing.
+/// Messages that a moving consumer leaves are requeued as if never delivered, so it must not
+/// receive any.
 #[tokio::test]
-async fn who_moves_what_it_chooses_cannot_pull() {
+async fn consumer_that_moves_messages_cannot_pull() {
     let mut world = World::new().await;
     for (moves, is_refused) in [(true, true), (false, false)] {
         let attach = AttachConsumerWith {
@@ -34,12 +35,13 @@ async fn who_moves_what_it_chooses_cannot_pull() {
     }
 }
 
-/// Its client was told that the broker is shutting down, and asked again every few milliseconds for as long as it had patience.
+/// The error must be final. A retryable one would make the client retry every few milliseconds
+/// until its timeout.
 #[tokio::test]
-async fn more_time_and_messages_of_its_choice_are_refused_to_the_consumer_of_an_exclusive_queue() {
+async fn extend_and_take_are_refused_on_an_exclusive_queue() {
     let mut world = World::new().await;
     let Response::Exclusive { queue } = world.done(Request::DeclareExclusive).await else {
-        panic!("it declared one");
+        panic!("expected an Exclusive response");
     };
     world.attach_consumer_by(attach_consumer(queue.as_str())).await;
     let ranges = vec![OffsetRange::new(Offset(0), Offset(1))];

@@ -1,46 +1,46 @@
-//! Bringing TLS to a running cluster, a broker at a time: whoever is where in that, they reach each other.
+//! Enabling peer TLS by rolling restarts: brokers in adjacent stages can always connect.
 
 use super::secured::Ministry;
 use super::*;
 
-/// How far a broker is.
+/// A broker's stage in the migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Is {
-    /// Without certificates, as all are before.
+enum Stage {
+    /// No certificates: the initial stage.
     Plain,
     /// With certificates, and `--peer-tls accept`.
     Accepting,
-    /// With certificates, as all are in the end.
+    /// With certificates, and TLS required: the final stage.
     Requiring,
 }
 
-impl Is {
+impl Stage {
     async fn start(self, ministry: &Ministry, broker: u32) -> Broker {
-        let tls = (self != Is::Plain).then(|| ministry.tls(broker, CLUSTER));
-        let plain_too = self == Is::Accepting;
+        let tls = (self != Stage::Plain).then(|| ministry.tls(broker, CLUSTER));
+        let plain_too = self == Stage::Accepting;
         Broker::in_change_over(broker, 1, CLUSTER, 8 * 1024 * 1024, tls, plain_too).await
     }
 }
 
-fn dials(dialer: &Broker, broker: u32, address: SocketAddr, is: Is) {
-    match is {
-        Is::Plain => dialer.dials(broker, address),
-        Is::Accepting | Is::Requiring => dialer.dials_who_speaks_tls(broker, address),
+fn dials(dialer: &Broker, broker: u32, address: SocketAddr, stage: Stage) {
+    match stage {
+        Stage::Plain => dialer.dials(broker, address),
+        Stage::Accepting | Stage::Requiring => dialer.dials_who_speaks_tls(broker, address),
     }
 }
 
-/// Everything that meets in one of the two rolls, in both directions.
+/// Covers each pair of stages that meets during the two rolling restarts, in both directions.
 #[tokio::test]
-async fn in_a_roll_every_broker_reaches_every_other() {
+async fn brokers_connect_at_every_stage_of_a_tls_rollout() {
     let ministry = Ministry::new();
     for (one, other) in [
-        (Is::Plain, Is::Plain),
-        (Is::Plain, Is::Accepting),
-        (Is::Accepting, Is::Plain),
-        (Is::Accepting, Is::Accepting),
-        (Is::Accepting, Is::Requiring),
-        (Is::Requiring, Is::Accepting),
-        (Is::Requiring, Is::Requiring),
+        (Stage::Plain, Stage::Plain),
+        (Stage::Plain, Stage::Accepting),
+        (Stage::Accepting, Stage::Plain),
+        (Stage::Accepting, Stage::Accepting),
+        (Stage::Accepting, Stage::Requiring),
+        (Stage::Requiring, Stage::Accepting),
+        (Stage::Requiring, Stage::Requiring),
     ] {
         let (mut leader, mut follower) =
             (one.start(&ministry, 1).await, other.start(&ministry, 2).await);
@@ -58,24 +58,24 @@ async fn in_a_roll_every_broker_reaches_every_other() {
     }
 }
 
-/// Somebody in between who answers plainly in the name of a broker with a certificate is not talked to.
+/// This prevents a downgrade by a man in the middle that answers in plaintext.
 #[tokio::test]
-async fn who_has_said_that_it_speaks_tls_is_never_spoken_to_without() {
+async fn broker_that_advertises_tls_is_never_dialed_in_plaintext() {
     let ministry = Ministry::new();
-    let dialer = Is::Accepting.start(&ministry, 2).await;
+    let dialer = Stage::Accepting.start(&ministry, 2).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    dials(&dialer, 1, listener.local_addr().unwrap(), Is::Accepting);
+    dials(&dialer, 1, listener.local_addr().unwrap(), Stage::Accepting);
     let accepted = tokio::time::timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
     let (mut socket, mut first) = (accepted.0, [0]);
     tokio::io::AsyncReadExt::read_exact(&mut socket, &mut first).await.unwrap();
     assert_eq!(first[0], bellwether_tls::TLS_FIRST_BYTE);
 }
 
-/// A certificate that is shown is judged, also where none is asked for.
+/// A presented certificate is verified even where none is required.
 #[tokio::test]
-async fn while_plain_brokers_are_taken_a_certificate_of_somebody_else_is_not() {
+async fn foreign_certificate_is_refused_while_plaintext_peers_are_accepted() {
     let (ministry, stranger) = (Ministry::new(), Ministry::new());
-    let taking = Is::Accepting.start(&ministry, 1).await;
+    let taking = Stage::Accepting.start(&ministry, 1).await;
     let with = stranger.tls(2, CLUSTER);
     let answer = super::secured::answer_to(&taking, &with, &hello_of(2, 1, CLUSTER)).await;
     assert!(answer.is_err(), "{answer:?}");

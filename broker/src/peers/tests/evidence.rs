@@ -1,4 +1,4 @@
-//! Who is up, who is dead, who is only silent, and who is refused.
+//! Failure detection: when a peer counts as up, dead or only unreachable, and when it is refused.
 
 use tokio::io::AsyncReadExt;
 
@@ -17,7 +17,7 @@ async fn a_reset_and_then_a_refused_connection_prove_a_broker_dead() {
 }
 
 #[tokio::test]
-async fn a_new_life_of_the_same_store_proves_the_old_one_dead() {
+async fn new_incarnation_of_the_same_store_proves_the_old_one_dead() {
     let mut broker = Broker::start(2).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
@@ -28,7 +28,8 @@ async fn a_new_life_of_the_same_store_proves_the_old_one_dead() {
     assert_eq!(broker.hears_up(Side::Dialed).await.0, life(1, 2));
 }
 
-/// A frozen broker holds its listener: connections are made and nobody says hello. It may lead yet.
+/// A frozen broker keeps its listener, so connections succeed but get no hello. It may still be the
+/// leader.
 #[tokio::test]
 async fn a_broker_that_does_not_answer_is_not_dead() {
     let mut broker = Broker::start(2).await;
@@ -36,14 +37,14 @@ async fn a_broker_that_does_not_answer_is_not_dead() {
     broker.dials(1, listener.local_addr().unwrap());
     drop(Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await);
     broker.hears_down(Side::Dialed).await;
-    // The next connection gets no hello, until the dialer gives it up.
+    // The next connection gets no hello, so the dialer times out and dials again.
     let (silent, _) = listener.accept().await.unwrap();
     let (_other, _) = listener.accept().await.unwrap();
     drop(silent);
     while let Ok((_, input)) = broker.heard.try_recv() {
         assert!(
             !matches!(input, ShardInput::Peer(PeerEvent::Dead { .. })),
-            "silence was taken for death"
+            "a silent peer must not be reported dead"
         );
     }
 }
@@ -111,13 +112,13 @@ async fn a_refused_connection_alone_proves_nothing() {
     drop(listener);
     broker.dials(1, address);
     let refused = || broker.peers.shared.metrics.peer_dials_refused.get();
-    eventually("it to be refused more than once", || refused() > 1).await;
+    eventually("two dials are refused", || refused() > 1).await;
     let listener = TcpListener::bind(address).await.unwrap();
     let _played = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
     broker
         .hears(|_, input| match input {
             ShardInput::Peer(PeerEvent::Dead { .. }) => {
-                panic!("refused before it was ever connected")
+                panic!("a peer that was never connected must not be reported dead")
             }
             ShardInput::Peer(PeerEvent::Up { .. }) => Some(()),
             _ => None,
@@ -126,7 +127,7 @@ async fn a_refused_connection_alone_proves_nothing() {
 }
 
 #[tokio::test]
-async fn a_broker_that_is_not_ready_answers_its_hello_and_no_more() {
+async fn unready_broker_completes_the_handshake_but_is_not_reported_up() {
     let mut broker = Broker::start(2).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
@@ -134,7 +135,7 @@ async fn a_broker_that_is_not_ready_answers_its_hello_and_no_more() {
     let _played = Played::accepts(&listener, &unready).await;
     let not_ready = broker.hears(|_, input| match input {
         ShardInput::Peer(PeerEvent::NotReady { broker }) => Some(broker),
-        ShardInput::Peer(PeerEvent::Up { .. }) => panic!("up before it was ready"),
+        ShardInput::Peer(PeerEvent::Up { .. }) => panic!("an unready peer was reported up"),
         _ => None,
     });
     assert_eq!(not_ready.await, BrokerId(1));
@@ -145,18 +146,18 @@ async fn refusal(broker: &Broker, hello: &PeerHello) -> ErrorBody {
     framed.write(&PeerFrame::Hello(hello.clone())).await.unwrap();
     match (Played { framed }).next().await {
         PeerFrame::Goodbye(error) => error,
-        other => panic!("{other:?}"),
+        other => panic!("expected Goodbye, got {other:?}"),
     }
 }
 
 #[tokio::test]
-async fn strangers_are_refused_with_a_reason() {
+async fn wrong_cluster_version_or_broker_id_is_refused_with_a_reason() {
     let broker = Broker::start(2).await;
     let other_cluster = ClusterId(Uuid::from_u128(8));
     let error = refusal(&broker, &hello_of(1, 1, other_cluster)).await;
     assert_eq!(error.code, ErrorCode::NotAllowed);
     assert!(error.message.contains(&other_cluster.to_string()), "{}", error.message);
-    // Without TLS the cluster's id is all that a broker has to know: a stranger was told it by the refusal.
+    // Without TLS, the cluster id is all a peer needs to connect, so the refusal must not leak it.
     assert!(!error.message.contains(&CLUSTER.to_string()), "{}", error.message);
 
     let from_the_future = PeerHello { version_min: 7, version_max: 9, ..hello_of(1, 1, CLUSTER) };
@@ -164,12 +165,12 @@ async fn strangers_are_refused_with_a_reason() {
     assert_eq!(
         refusal(&broker, &hello_of(2, 5, CLUSTER)).await.code,
         ErrorCode::NotAllowed,
-        "the same id"
+        "a peer with this broker's own id must be refused"
     );
 }
 
 #[tokio::test]
-async fn a_new_life_ends_the_connections_of_the_old_one() {
+async fn new_incarnation_closes_the_connections_of_the_old_one() {
     let (mut follower, mut leader, _) = follower_and_leader().await;
     follower.me.send_replace(None);
     assert_eq!(leader.hears_down(Side::Accepted).await, life(2, 1));
@@ -178,9 +179,9 @@ async fn a_new_life_ends_the_connections_of_the_old_one() {
     assert_eq!(leader.hears_up(Side::Accepted).await.0, life(2, 2));
 }
 
-/// They had all the places there were, and two brokers that lost each other did not find each other again.
+/// If idle sockets could fill all handshake slots, two disconnected brokers could never reconnect.
 #[tokio::test]
-async fn sockets_that_say_nothing_keep_no_broker_out() {
+async fn idle_sockets_do_not_block_a_peer_handshake() {
     let mut broker = Broker::start(2).await;
     let mut silent = Vec::new();
     for _ in 0..100 {
@@ -189,8 +190,9 @@ async fn sockets_that_say_nothing_keep_no_broker_out() {
     let mut framed = Framed::new(TcpStream::connect(broker.address).await.unwrap());
     handshake::initiate_handshake(&mut framed, &hello_of(1, 1, CLUSTER), None).await.unwrap();
     assert_eq!(broker.hears_up(Side::Accepted).await.0, life(1, 1));
-    // And the first of them had to go.
+    // The oldest idle socket was evicted.
     let mut byte = [0];
-    let ended = tokio::time::timeout(PATIENCE, silent[0].read(&mut byte)).await.expect("it ends");
+    let ended =
+        tokio::time::timeout(PATIENCE, silent[0].read(&mut byte)).await.expect("not evicted");
     assert!(!matches!(ended, Ok(1..)));
 }

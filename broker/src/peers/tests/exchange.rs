@@ -1,9 +1,9 @@
-//! Frames, promises, forwards and snapshots between two brokers.
+//! Frames, lease grants, forwarded publishes and snapshots between two brokers.
 
 use super::*;
 
 #[tokio::test]
-async fn two_brokers_find_each_other_and_talk() {
+async fn two_brokers_connect_and_exchange_frames() {
     let (follower, mut leader, _) = follower_and_leader().await;
     let subscribe = PeerFrame::Subscribe(vec![subscription(queue(1), Epoch(4))]);
     assert!(follower.peers.to_leader(life(1, 1), subscribe.clone()));
@@ -13,7 +13,7 @@ async fn two_brokers_find_each_other_and_talk() {
     assert_eq!(
         leader.peers.to_follower(life(2, 9), PeerFrame::Heartbeat),
         SendOutcome::Down,
-        "another incarnation"
+        "there must be no link to another incarnation"
     );
     assert!(leader.peers.to_broker(BrokerId(2), PeerFrame::PositionAsk(vec![queue(1)])));
 }
@@ -43,22 +43,22 @@ async fn a_frame_about_many_queues_is_split_by_shard() {
 }
 
 #[tokio::test]
-async fn a_promise_prolongs_the_lease_and_a_lost_connection_ends_it() {
+async fn grant_extends_the_lease_and_a_lost_connection_ends_it() {
     let (follower, mut leader, promises) = follower_and_leader().await;
-    eventually("a promise", || promises.is_valid(Instant::now())).await;
+    eventually("a lease grant arrives", || promises.is_valid(Instant::now())).await;
     let in_the_far_future = Instant::now() + PROMISE;
     assert!(
         !promises.is_valid(in_the_far_future),
-        "the lease is two thirds of T from the ask at most"
+        "a lease must end at most two thirds of the grant duration after the request"
     );
-    eventually("a later promise", || promises.is_valid(in_the_far_future)).await;
+    eventually("the lease is extended", || promises.is_valid(in_the_far_future)).await;
     drop(follower);
     leader.hears_down(Side::Accepted).await;
     assert!(!promises.is_valid(Instant::now()));
 }
 
 #[tokio::test]
-async fn an_unsubscribe_ends_the_lease_of_its_queue_before_any_later_promise() {
+async fn unsubscribe_ends_the_lease_of_its_queue_before_any_later_grant() {
     let (follower, mut leader, _) = follower_and_leader().await;
     let lease = Lease::default();
     leader.leases.grant(queue(1), &lease, Vec::new());
@@ -69,7 +69,7 @@ async fn an_unsubscribe_ends_the_lease_of_its_queue_before_any_later_promise() {
     assert!(!lease.is_valid(Instant::now()));
 }
 
-/// Outcomes of publishes, as their origin hears them.
+/// Records the publish outcomes that are reported to the origin.
 #[derive(Default)]
 struct Origin(Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
 
@@ -99,10 +99,10 @@ fn publish_of(origin: &Arc<Origin>, token: u64, bytes: usize) -> QueuePublish {
 }
 
 #[tokio::test]
-async fn a_forwarded_publish_brings_its_outcome_home() {
+async fn outcome_of_a_forwarded_publish_reaches_its_origin() {
     let (follower, mut leader, _) = follower_and_leader().await;
     let origin = Arc::new(Origin::default());
-    // Small, larger than a chunk, and one that the leader does not answer.
+    // A small publish, one larger than a chunk, and one that the leader never answers.
     for (token, bytes) in [(1, 100), (2, 2_000_000), (3, 100)] {
         assert!(follower.peers.forward(life(1, 1), publish_of(&origin, token, bytes)).is_ok());
     }
@@ -124,10 +124,10 @@ async fn a_forwarded_publish_brings_its_outcome_home() {
         (arrived[0].token, Ok(())),
         (arrived[1].token, Err(ErrorBody::not_done(ErrorCode::NotLeader, "not here"))),
     ]);
-    eventually("two outcomes", || origin.0.lock().unwrap().len() == 2).await;
+    eventually("two outcomes arrive", || origin.0.lock().unwrap().len() == 2).await;
 
     drop(leader);
-    eventually("the outcome of the third", || origin.0.lock().unwrap().len() == 3).await;
+    eventually("the third outcome arrives", || origin.0.lock().unwrap().len() == 3).await;
     let outcomes = origin.0.lock().unwrap();
     assert_eq!(outcomes[0], (1, Ok(())));
     assert_eq!(outcomes[1].1.as_ref().unwrap_err().code, ErrorCode::NotLeader);
@@ -136,14 +136,15 @@ async fn a_forwarded_publish_brings_its_outcome_home() {
     drop(outcomes);
     assert!(
         follower.peers.forward(life(1, 1), publish_of(&origin, 4, 1)).is_err(),
-        "comes back: no connection"
+        "forwarding must fail without a connection"
     );
 }
 
-/// Number 5 went nowhere and number 6 to the queue. A binding is added, and 5 is sent again through a broker that does not lead the queue:
-/// a leader that did not hear of the doubt would confirm it as a duplicate, and it would be nowhere (promise G1).
+/// Message 5 was unroutable and message 6 was stored. A binding is added, and 5 is resent through a
+/// broker that does not lead the queue. Without the `unsure` flag, the leader would confirm 5 as a
+/// duplicate and never store it (guarantee G1).
 #[tokio::test]
-async fn a_forwarded_publish_says_whether_it_may_have_gone_by_other_bindings() {
+async fn forwarded_publish_keeps_its_unsure_flag() {
     let (follower, mut leader, _) = follower_and_leader().await;
     let origin = Arc::new(Origin::default());
     for (token, unsure) in [(6, false), (5, true)] {
@@ -159,7 +160,7 @@ async fn a_forwarded_publish_says_whether_it_may_have_gone_by_other_bindings() {
 }
 
 #[tokio::test]
-async fn a_snapshot_comes_over_a_connection_of_its_own() {
+async fn snapshot_is_transferred_over_its_own_connection() {
     let (mut follower, mut leader, _) = follower_and_leader().await;
     let batches =
         [batch_of(queue(1), 0, 600_000), batch_of(queue(1), 4, 10), batch_of(queue(1), 9, 10)];
@@ -184,7 +185,7 @@ async fn a_snapshot_comes_over_a_connection_of_its_own() {
         live,
     };
     assert!(reply.await.send(Ok(head)).is_ok());
-    // One batch at a time, as if they were large.
+    // Reply with one batch at a time, as for large batches.
     for batch in &batches {
         let (ranges, reply) = leader
             .hears(|_, input| match input {
@@ -215,7 +216,7 @@ async fn a_snapshot_comes_over_a_connection_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_is_refused_or_breaks_off_says_so() {
+async fn refused_snapshot_is_reported_with_its_reason() {
     let (mut follower, mut leader, _) = follower_and_leader().await;
     let _wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
     let reply = leader.hears(|_, input| match input {
@@ -231,9 +232,10 @@ async fn a_snapshot_that_is_refused_or_breaks_off_says_so() {
     assert!(why.await.contains("led elsewhere"));
 }
 
-/// After a few changes of leaders all turns were taken by snapshots that were thrown away part by part (promise G10).
+/// Otherwise, after a few leader changes, obsolete snapshots would hold every fetch permit
+/// (guarantee G10).
 #[tokio::test]
-async fn a_snapshot_that_is_not_wanted_any_more_gives_its_turn_up() {
+async fn cancelled_snapshot_fetch_releases_its_permit() {
     let (follower, mut leader, _) = follower_and_leader().await;
     let wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
     let asked = leader.hears(|_, input| match input {
@@ -248,7 +250,8 @@ async fn a_snapshot_that_is_not_wanted_any_more_gives_its_turn_up() {
     assert!(tokio::time::timeout(Duration::from_secs(1), turns.acquire_many(all)).await.is_ok());
 }
 
-/// Each read took a new buffer, which its batch kept for as long as it was cached: a follower of a slow queue held many times what it counted.
+/// A cached batch keeps its read buffer alive. With one buffer per read, the follower of a slow
+/// queue would hold many times the memory it accounts for.
 #[tokio::test]
 async fn small_batches_that_arrive_one_by_one_share_a_buffer() {
     let (mut follower, leader, _) = follower_and_leader().await;
@@ -267,30 +270,31 @@ async fn small_batches_that_arrive_one_by_one_share_a_buffer() {
         |pair: &&[Bytes]| pair[0].as_ptr().addr().abs_diff(pair[1].as_ptr().addr()) > 64 * 1024;
     assert!(
         kept.windows(2).filter(is_apart).count() <= 1,
-        "the first may have come with the hello"
+        "batches must share a buffer, except one that arrived with the hello"
     );
 }
 
-/// The next link did not wait, and a shard heard of the end of the old one last: it forgot the promises of the new one, and delivered nothing
-/// for as long as that lasted (promise G10).
+/// If a shard saw the old link go down after the new one came up, it would discard the new link's
+/// lease grants and stop delivering (guarantee G10).
 #[tokio::test]
-async fn a_link_keeps_its_place_until_every_shard_has_heard_of_its_end() {
+async fn link_stays_registered_until_every_shard_is_told_it_is_down() {
     let mut leader = Broker::with(1, 2 * HEARD_MAX, CLUSTER, 1024 * 1024).await;
     let follower = Broker::start(2).await;
     follower.dials(1, leader.address);
     leader.hears_up(Side::Accepted).await;
     let shared = leader.peers.shared.clone();
     let link = || shared.link_of(BrokerId(2), Side::Accepted);
-    let old = link().expect("it is up");
+    let old = link().expect("the link must be up");
     old.cancel.cancel();
     leader.hears_down(Side::Accepted).await;
     assert_eq!(link().map(|link| link.connection), Some(old.connection));
 }
 
-/// Number 5 was refused, and 6 is right behind it: a leader that took 6 would confirm the retry of 5 without storing it (promise G1). And one
-/// that has forgotten the producer would store a retry again, unless it hears that it is one (promise G7).
+/// Message 5 was refused and 6 follows it. A leader that stored 6 would confirm the retry of 5
+/// without storing it (guarantee G1). A leader that has forgotten the producer would store a retry
+/// twice unless it is marked as one (guarantee G7).
 #[tokio::test]
-async fn a_forwarded_publish_says_what_it_must_not_overtake_and_whether_it_is_a_retry() {
+async fn forwarded_publish_keeps_its_predecessor_and_retry_flag() {
     let (follower, mut leader, _) = follower_and_leader().await;
     let origin = Arc::new(Origin::default());
     for (chained, resent) in [(true, false), (false, true)] {
@@ -311,10 +315,11 @@ async fn a_forwarded_publish_says_what_it_must_not_overtake_and_whether_it_is_a_
     }
 }
 
-/// T is changed in a roll, and the follower has a tenth of the leader's. By the leader's own T it would still deliver when the follower has
-/// succeeded it and takes settles (promise G3).
+/// During a rolling configuration change, the follower's grant duration is a tenth of the leader's.
+/// A leader that used its own duration would still deliver after the follower has taken over and
+/// accepts settles (guarantee G3).
 #[tokio::test]
-async fn a_promise_is_counted_on_no_longer_than_the_hello_of_its_peer_says() {
+async fn lease_grant_lasts_no_longer_than_the_peers_hello_states() {
     let mut leader = Broker::start(1).await;
     let mut framed = Framed::new(TcpStream::connect(leader.address).await.unwrap());
     let brief = PeerHello { promise_ms: 30, ..hello_of(2, 1, CLUSTER) };
@@ -327,9 +332,9 @@ async fn a_promise_is_counted_on_no_longer_than_the_hello_of_its_peer_says() {
     };
     let kept_until = Instant::now() + Duration::from_millis(30);
     follower.framed.write(&PeerFrame::Promise { number }).await.unwrap();
-    // When this is heard, the promise before it has been.
+    // Frames are handled in order, so once this one arrives the grant has been recorded.
     follower.framed.write(&PeerFrame::PositionAsk(vec![queue(1)])).await.unwrap();
     let (_, promises) = leader.hears_up(Side::Accepted).await;
     leader.hears_frame(|frame| matches!(frame, PeerFrame::PositionAsk(_)).then_some(())).await;
-    assert!(!promises.expect("it was accepted").is_valid(kept_until));
+    assert!(!promises.expect("an accepted link has lease grants").is_valid(kept_until));
 }

@@ -1,9 +1,9 @@
-//! The two lanes of an outbox, and what is larger than a frame.
+//! The control and bulk lanes of a peer outbox, and batches larger than a frame.
 
 use super::*;
 
 #[tokio::test]
-async fn a_control_frame_overtakes_bodies_that_wait() {
+async fn control_frame_overtakes_queued_appends() {
     let outbox = outbox::Outbox::new(8 * 1024 * 1024);
     for base in 0..20 {
         let run = run_of(queue(1), &[batch_of(queue(1), base, 200_000)]);
@@ -18,9 +18,10 @@ async fn a_control_frame_overtakes_bodies_that_wait() {
     assert!(matches!(next[2], PeerFrame::Append(_)));
 }
 
-/// Each commit was a write of its own to every follower, and a wake of its link and of theirs: a single message was confirmed a tenth later.
+/// A separate write per commit would wake the link on the leader and on every follower, which adds
+/// confirm latency.
 #[tokio::test]
-async fn what_is_committed_wakes_no_link_and_goes_with_what_goes_next() {
+async fn commit_notice_does_not_wake_the_link_and_is_sent_with_the_next_frame() {
     let outbox = outbox::Outbox::new(1);
     let next = outbox.next();
     tokio::pin!(next);
@@ -33,7 +34,7 @@ async fn what_is_committed_wakes_no_link_and_goes_with_what_goes_next() {
 }
 
 #[tokio::test]
-async fn reports_of_a_queue_that_wait_become_one() {
+async fn queued_durable_reports_of_a_queue_are_merged() {
     let outbox = outbox::Outbox::new(1);
     for end in [5, 9, 7] {
         outbox.push(PeerFrame::Durable(vec![(queue(1), Epoch(2), Offset(end))]));
@@ -42,9 +43,10 @@ async fn reports_of_a_queue_that_wait_become_one() {
     assert_eq!(next, [PeerFrame::Durable(vec![(queue(1), Epoch(2), Offset(9))])]);
 }
 
-/// With a report behind its `Unsubscribe` a deposed leader could confirm what its successor lacks.
+/// A report that followed the `Unsubscribe` would let a deposed leader confirm messages that its
+/// successor lacks.
 #[tokio::test]
-async fn no_report_goes_out_behind_the_end_of_its_subscription() {
+async fn durable_report_is_not_sent_after_an_unsubscribe() {
     let outbox = outbox::Outbox::new(1);
     outbox.push(PeerFrame::Durable(vec![
         (queue(1), Epoch(2), Offset(5)),
@@ -61,10 +63,11 @@ async fn no_report_goes_out_behind_the_end_of_its_subscription() {
     );
 }
 
-/// A follower reports, finds its copy damaged and subscribes anew, all before the link writes. Behind the subscription the report would
-/// be taken for the word of a sound copy, and a leader that is damaged too would give its log up for it (promise G1).
+/// A follower queues a report, finds its replica corrupt and resubscribes, all before the link
+/// writes. After the new subscription, the report would appear to come from a valid replica, and a
+/// leader that is also corrupt would discard its log in favour of it (guarantee G1).
 #[tokio::test]
-async fn no_report_goes_out_behind_a_later_subscription() {
+async fn durable_report_is_not_sent_after_a_later_subscription() {
     let outbox = outbox::Outbox::new(1);
     outbox.push(PeerFrame::Durable(vec![
         (queue(1), Epoch(2), Offset(5)),
@@ -77,7 +80,7 @@ async fn no_report_goes_out_behind_a_later_subscription() {
 }
 
 #[tokio::test]
-async fn a_full_outbox_says_so_and_tells_of_room() {
+async fn full_outbox_refuses_appends_and_signals_when_it_has_capacity() {
     let outbox = outbox::Outbox::new(400_000);
     let append = || PeerFrame::Append(vec![run_of(queue(1), &[batch_of(queue(1), 0, 200_000)])]);
     assert_eq!(outbox.push(append()), PushResult::Queued);
@@ -86,7 +89,7 @@ async fn a_full_outbox_says_so_and_tells_of_room() {
     assert_eq!(
         outbox.push(PeerFrame::PromiseAsk { number: 1 }),
         PushResult::Queued,
-        "promises are never refused"
+        "a full outbox must still accept lease frames"
     );
     while !outbox.next().await.unwrap().has_capacity {}
     outbox.close();
@@ -94,7 +97,7 @@ async fn a_full_outbox_says_so_and_tells_of_room() {
 }
 
 #[tokio::test]
-async fn a_batch_larger_than_a_frame_arrives_whole() {
+async fn batch_larger_than_a_frame_arrives_intact() {
     let (mut follower, leader, _) = follower_and_leader().await;
     let batches = [
         batch_of(queue(1), 0, 100),

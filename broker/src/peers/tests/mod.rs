@@ -1,4 +1,4 @@
-//! Two real `Peers` on loopback, or one and a peer played by hand.
+//! Tests of peer links over loopback: two real `Peers`, or one and a scripted peer.
 
 mod changeover;
 mod evidence;
@@ -29,11 +29,11 @@ use super::*;
 use crate::shard::input::{Lease, LeaseGrants, PublishOrigin};
 use crate::shard::ports::{SnapshotBatches, SnapshotHead, SnapshotPart};
 
-/// T in these tests; long enough for a busy machine.
+/// The lease grant duration in these tests; long enough for a busy machine.
 const PROMISE: Duration = Duration::from_millis(300);
-/// Nothing here takes this long unless it is broken.
+/// The timeout for every wait. Only a failing test reaches it.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// What the shards of a broker hear before they have to be listened to.
+/// How many shard inputs are buffered before the test must receive them.
 const HEARD_MAX: usize = 10_000;
 
 fn queue(number: u128) -> QueueId {
@@ -50,14 +50,14 @@ fn store(broker: u32) -> StoreId {
 
 const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(7));
 
-/// Shards that tell the test what they hear: one, or two.
-struct Ear {
+/// Fake shards that pass their inputs to the test.
+struct FakeShards {
     heard: mpsc::Sender<(usize, ShardInput)>,
     shards: usize,
 }
 
 #[async_trait]
-impl ShardPort for Ear {
+impl ShardPort for FakeShards {
     fn shards(&self) -> usize {
         self.shards
     }
@@ -67,7 +67,7 @@ impl ShardPort for Ear {
     }
 
     async fn send(&self, shard: usize, input: ShardInput) {
-        self.heard.send((shard, input)).await.expect("the test still listens");
+        self.heard.send((shard, input)).await.expect("the test dropped its receiver");
     }
 
     fn try_send(&self, shard: usize, input: ShardInput) -> Result<(), Box<ShardInput>> {
@@ -77,13 +77,13 @@ impl ShardPort for Ear {
     async fn wait_for_capacity(&self, _shard: usize) {}
 }
 
-/// One broker's peers, and all that its shards heard.
+/// One broker's `Peers`, and the inputs that its shards received.
 struct Broker {
     peers: Arc<Peers>,
     address: SocketAddr,
     me: watch::Sender<Option<LocalBroker>>,
     heard: mpsc::Receiver<(usize, ShardInput)>,
-    /// Frames that were heard and not asked for yet.
+    /// Received frames that the test has not consumed yet.
     frames: VecDeque<PeerFrame>,
     leases: Arc<Leases>,
     shutdown: CancellationToken,
@@ -138,15 +138,15 @@ impl Broker {
             snapshot_bytes_per_second: 64 * 1024 * 1024,
             idle_timeout: idle_timeout(Duration::from_secs(6)),
         };
-        let surroundings = Dependencies {
+        let dependencies = Dependencies {
             me: mine,
-            shards: Arc::new(Ear { heard: sender, shards }),
+            shards: Arc::new(FakeShards { heard: sender, shards }),
             leases: leases.clone(),
             metrics: Arc::default(),
             tracker: TaskTracker::new(),
             shutdown: shutdown.clone(),
         };
-        let peers = Peers::start_with(config, listener, surroundings);
+        let peers = Peers::start_with(config, listener, dependencies);
         Broker { peers, address, me, heard, frames: VecDeque::new(), leases, shutdown }
     }
 
@@ -158,7 +158,7 @@ impl Broker {
         });
     }
 
-    /// The same, where the other one says that it speaks TLS.
+    /// Like `dials`, for a broker that advertises peer TLS.
     fn dials_who_speaks_tls(&self, broker: u32, address: SocketAddr) {
         let record = BrokerRecord { peer_tls: true, ..record(broker, address) };
         self.peers.brokers(&LiveBrokers {
@@ -168,17 +168,17 @@ impl Broker {
         });
     }
 
-    /// The next thing heard of which `wanted` makes something; what comes before it is let go.
+    /// Returns the next shard input that `wanted` maps to `Some`, and discards earlier ones.
     async fn hears<T>(&mut self, mut wanted: impl FnMut(usize, ShardInput) -> Option<T>) -> T {
         let waiting = async {
             loop {
-                let (shard, input) = self.heard.recv().await.expect("the peers are gone");
+                let (shard, input) = self.heard.recv().await.expect("the peer tasks have stopped");
                 if let Some(found) = wanted(shard, input) {
                     return found;
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, waiting).await.expect("it was never heard")
+        tokio::time::timeout(PATIENCE, waiting).await.expect("timed out waiting for a shard input")
     }
 
     async fn hears_up(&mut self, side: Side) -> (BrokerLife, Option<Arc<LeaseGrants>>) {
@@ -247,7 +247,7 @@ fn record(broker: u32, address: SocketAddr) -> BrokerRecord {
     }
 }
 
-/// Broker 2 follows broker 1: connected, both sides heard of.
+/// Connects follower 2 to leader 1, and waits until both report the link up.
 async fn follower_and_leader() -> (Broker, Broker, Arc<LeaseGrants>) {
     let mut leader = Broker::start(1).await;
     let mut follower = Broker::start(2).await;
@@ -257,7 +257,7 @@ async fn follower_and_leader() -> (Broker, Broker, Arc<LeaseGrants>) {
     (follower, leader, promises.expect("an accepted connection has a lease clock"))
 }
 
-/// A broker played by hand.
+/// A scripted peer: the test reads and writes its frames.
 struct Played {
     framed: Framed<TcpStream>,
 }
@@ -285,14 +285,14 @@ impl Played {
 
     async fn next(&mut self) -> PeerFrame {
         let read = tokio::time::timeout(PATIENCE, self.framed.read());
-        read.await.expect("nothing arrived").unwrap().expect("the connection ended")
+        read.await.expect("no frame from the peer").unwrap().expect("the connection ended")
     }
 }
 
 async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let give_up = Instant::now() + PATIENCE;
     while !holds() {
-        assert!(Instant::now() < give_up, "never: {what}");
+        assert!(Instant::now() < give_up, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

@@ -1,4 +1,5 @@
-//! TLS between brokers: who is taken, who is refused and hears why, and that no failed handshake is evidence.
+//! TLS between brokers: which peers are accepted, how others are refused, and that a failed
+//! handshake never proves a broker dead.
 
 use bellwether_tls::make::{Authority, Pair};
 use bellwether_tls::tokio_rustls::TlsConnector;
@@ -8,9 +9,9 @@ use tempfile::TempDir;
 use super::*;
 use crate::config::tls::Tls;
 
-const LASTS: Duration = Duration::from_secs(3600);
+const VALIDITY: Duration = Duration::from_secs(3600);
 
-/// An authority, and a folder that its certificates are put into.
+/// A CA, and a directory for the certificates it issues.
 pub(super) struct Ministry {
     authority: Authority,
     folder: TempDir,
@@ -18,7 +19,7 @@ pub(super) struct Ministry {
 
 impl Ministry {
     pub(super) fn new() -> Ministry {
-        let authority = Authority::new("test authority", LASTS).unwrap();
+        let authority = Authority::new("test authority", VALIDITY).unwrap();
         let dir = TempDir::new().unwrap();
         std::fs::write(dir.path().join("ca.crt"), &authority.pair().certificate).unwrap();
         Ministry { authority, folder: dir }
@@ -26,7 +27,7 @@ impl Ministry {
 
     fn broker(&self, broker: u32, cluster: ClusterId) -> Pair {
         let name = BrokerName { cluster: cluster.0, broker };
-        self.authority.broker(name, &["localhost".to_owned()], LASTS).unwrap()
+        self.authority.broker(name, &["localhost".to_owned()], VALIDITY).unwrap()
     }
 
     fn put(&self, pair: &Pair) -> Files {
@@ -38,7 +39,7 @@ impl Ministry {
         Files { certificate, key, ca: Some(path("ca.crt")), crl: None }
     }
 
-    /// What broker `broker` of `cluster` uses.
+    /// The peer TLS configuration for `broker` in `cluster`.
     pub(super) fn tls(&self, broker: u32, cluster: ClusterId) -> Arc<PeerTls> {
         let files = self.put(&self.broker(broker, cluster));
         Tls::default().with_peer(files, BrokerId(broker)).unwrap().peer().unwrap()
@@ -53,7 +54,7 @@ impl Ministry {
     }
 }
 
-/// A connection to the port of `broker` with a certificate of one's own, and what is said there to a hello.
+/// Connects to the peer port of `broker` with `tls`, sends `hello` and returns the reply.
 pub(super) async fn answer_to(
     broker: &Broker,
     tls: &Arc<PeerTls>,
@@ -64,14 +65,14 @@ pub(super) async fn answer_to(
     let stream = connector.connect("x.invalid".try_into().unwrap(), socket).await;
     let mut framed = Framed::new(stream.map_err(|error| error.to_string())?);
     framed.write(&PeerFrame::Hello(hello.clone())).await.map_err(|error| error.to_string())?;
-    let read = tokio::time::timeout(PATIENCE, framed.read()).await.expect("an answer or an end");
+    let read = tokio::time::timeout(PATIENCE, framed.read()).await.expect("no reply and no close");
     read.map_err(|error| error.to_string())?.ok_or_else(|| "closed".to_owned())
 }
 
 async fn goodbye_to(broker: &Broker, tls: &Arc<PeerTls>, hello: &PeerHello) -> ErrorBody {
     match answer_to(broker, tls, hello).await {
         Ok(PeerFrame::Goodbye(error)) => error,
-        other => panic!("{other:?}"),
+        other => panic!("expected Goodbye, got {other:?}"),
     }
 }
 
@@ -83,7 +84,7 @@ async fn two_brokers_with_certificates_of_one_cluster_connect_and_exchange_batch
     let (up, _) = follower.hears_up(Side::Dialed).await;
     assert_eq!(up, life(1, 1));
     assert_eq!(leader.hears_up(Side::Accepted).await.0, life(2, 1));
-    // Larger than a TLS record, so that one frame spans several, and the last bytes have to be flushed.
+    // A frame larger than a TLS record spans several records, and its last bytes need a flush.
     for bytes in [1, 16 * 1024, 300_000] {
         let batch = batch_of(queue(1), 0, bytes);
         let run = run_of(queue(1), std::slice::from_ref(&batch));
@@ -97,7 +98,7 @@ async fn two_brokers_with_certificates_of_one_cluster_connect_and_exchange_batch
     }
 }
 
-/// Reset and refused prove a death with TLS as without.
+/// A reset followed by a refused connection proves a broker dead, with TLS as without.
 #[tokio::test]
 async fn a_secure_connection_that_is_reset_and_then_refused_proves_a_broker_dead() {
     let ministry = Ministry::new();
@@ -105,13 +106,13 @@ async fn a_secure_connection_that_is_reset_and_then_refused_proves_a_broker_dead
     let tls = ministry.tls(1, CLUSTER);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
-    let played = played_securely(&listener, &tls, &hello_of(1, 1, CLUSTER)).await;
+    let played = accept_with_tls(&listener, &tls, &hello_of(1, 1, CLUSTER)).await;
     broker.hears_up(Side::Dialed).await;
     drop((listener, played));
     assert_eq!(broker.hears_dead().await, life(1, 1));
 }
 
-async fn played_securely(
+async fn accept_with_tls(
     listener: &TcpListener,
     tls: &Arc<PeerTls>,
     hello: &PeerHello,
@@ -123,29 +124,30 @@ async fn played_securely(
     framed
 }
 
-/// The disaster: a leader is cut off and leads yet, and somebody else answers at its address with a new incarnation. Were that
-/// taken for evidence, a second leader would be elected at once. Whoever cannot show the broker's certificate proves nothing.
+/// An isolated broker still leads, and another process answers at its address with a new
+/// incarnation. If that counted as proof of death, a second leader would be elected at once. Only
+/// the holder of the broker's certificate can supply that proof.
 #[tokio::test]
 async fn an_answer_without_the_brokers_certificate_is_no_evidence_of_its_death() {
     let ministry = Ministry::new();
-    let stranger = Ministry::new();
+    let other_ca = Ministry::new();
     let mut broker = ministry.start(2).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
     let good = ministry.tls(1, CLUSTER);
-    drop(played_securely(&listener, &good, &hello_of(1, 1, CLUSTER)).await);
+    drop(accept_with_tls(&listener, &good, &hello_of(1, 1, CLUSTER)).await);
     broker.hears_up(Side::Dialed).await;
     broker.hears_down(Side::Dialed).await;
 
-    // Another broker of the cluster, the right broker of another authority, and somebody who speaks no TLS.
-    for tls in [ministry.tls(3, CLUSTER), stranger.tls(1, CLUSTER)] {
+    // Try another broker of the cluster, the right broker id from another CA, and then plaintext.
+    for tls in [ministry.tls(3, CLUSTER), other_ca.tls(1, CLUSTER)] {
         let (socket, _) = listener.accept().await.unwrap();
         let acceptor = bellwether_tls::tokio_rustls::TlsAcceptor::from(tls.current().server);
         if let Ok(stream) = acceptor.accept(socket).await {
             let mut framed = Framed::new(stream);
             let welcomed =
                 handshake::accept_handshake(&mut framed, &hello_of(1, 2, CLUSTER), None).await;
-            assert!(welcomed.is_err(), "it said hello to the wrong broker");
+            assert!(welcomed.is_err(), "the dialer sent its hello despite a wrong certificate");
         }
     }
     let (mut plain, _) = listener.accept().await.unwrap();
@@ -153,11 +155,12 @@ async fn an_answer_without_the_brokers_certificate_is_no_evidence_of_its_death()
     framed.write(&PeerFrame::Hello(hello_of(1, 2, CLUSTER))).await.unwrap();
     drop(plain);
 
-    // The broker itself comes back in the same life: had anything been taken for evidence, "dead" would have been heard first.
-    let _played = played_securely(&listener, &good, &hello_of(1, 1, CLUSTER)).await;
+    // The real broker returns with the same incarnation. If any answer above had counted as proof,
+    // `Dead` would arrive before `Up`.
+    let _played = accept_with_tls(&listener, &good, &hello_of(1, 1, CLUSTER)).await;
     broker
         .hears(|_, input| match input {
-            ShardInput::Peer(PeerEvent::Dead { .. }) => panic!("a stranger's answer was evidence"),
+            ShardInput::Peer(PeerEvent::Dead { .. }) => panic!("an impostor proved the peer dead"),
             ShardInput::Peer(PeerEvent::Up { .. }) => Some(()),
             _ => None,
         })
@@ -165,7 +168,7 @@ async fn an_answer_without_the_brokers_certificate_is_no_evidence_of_its_death()
 }
 
 #[tokio::test]
-async fn a_broker_has_to_say_the_id_and_the_cluster_of_its_certificate() {
+async fn hello_must_match_the_broker_id_and_cluster_in_the_certificate() {
     let ministry = Ministry::new();
     let broker = ministry.start(2).await;
     let third = ministry.tls(3, CLUSTER);
@@ -184,11 +187,10 @@ async fn a_broker_has_to_say_the_id_and_the_cluster_of_its_certificate() {
 }
 
 #[tokio::test]
-async fn a_clients_certificate_is_not_taken_at_the_port_of_brokers_though_the_authority_is_the_same()
- {
+async fn peer_port_refuses_a_client_certificate_from_the_same_ca() {
     let ministry = Ministry::new();
     let broker = ministry.start(2).await;
-    let files = ministry.put(&ministry.authority.client("billing", LASTS).unwrap());
+    let files = ministry.put(&ministry.authority.client("billing", VALIDITY).unwrap());
     let as_peer = Tls::default().with_peer(files.clone(), BrokerId(1)).unwrap_err().to_string();
     assert!(as_peer.contains("names no broker"), "{as_peer}");
 
@@ -205,16 +207,16 @@ async fn a_clients_certificate_is_not_taken_at_the_port_of_brokers_though_the_au
 }
 
 #[tokio::test]
-async fn another_authority_is_refused_by_both_ends() {
-    let (ministry, stranger) = (Ministry::new(), Ministry::new());
+async fn certificate_from_another_ca_is_refused_by_both_ends() {
+    let (ministry, other_ca) = (Ministry::new(), Ministry::new());
     let broker = ministry.start(2).await;
     let error =
-        answer_to(&broker, &stranger.tls(1, CLUSTER), &hello_of(1, 1, CLUSTER)).await.unwrap_err();
-    // The authorities have the same name: it is the signature that does not fit.
+        answer_to(&broker, &other_ca.tls(1, CLUSTER), &hello_of(1, 1, CLUSTER)).await.unwrap_err();
+    // Both CAs have the same name, so verification fails on the signature.
     assert!(error.contains("BadSignature"), "{error}");
 
     // The dialer trusts the broker here, and the broker does not trust the dialer.
-    let files = stranger.put(&stranger.broker(1, CLUSTER));
+    let files = other_ca.put(&other_ca.broker(1, CLUSTER));
     let trusting = Files { ca: Some(ministry.folder.path().join("ca.crt")), ..files };
     let trusting = Tls::default().with_peer(trusting, BrokerId(1)).unwrap().peer().unwrap();
     let error = answer_to(&broker, &trusting, &hello_of(1, 1, CLUSTER)).await.unwrap_err();
@@ -222,7 +224,7 @@ async fn another_authority_is_refused_by_both_ends() {
 }
 
 #[tokio::test]
-async fn a_broker_without_tls_hears_that_this_one_speaks_tls_and_the_other_way_round() {
+async fn peer_tls_mismatch_is_reported_in_both_directions() {
     let ministry = Ministry::new();
     let secured = ministry.start(2).await;
     let mut framed = Framed::new(TcpStream::connect(secured.address).await.unwrap());
@@ -232,7 +234,7 @@ async fn a_broker_without_tls_hears_that_this_one_speaks_tls_and_the_other_way_r
             assert_eq!(error.code, ErrorCode::TlsExpected);
             assert!(error.message.contains("--peer-tls-cert"), "{error:?}");
         }
-        other => panic!("{other:?}"),
+        other => panic!("expected Goodbye, got {other:?}"),
     }
 
     let plain = Broker::start(1).await;
@@ -241,7 +243,7 @@ async fn a_broker_without_tls_hears_that_this_one_speaks_tls_and_the_other_way_r
     let socket = TcpStream::connect(plain.address).await.unwrap();
     let target = dial::Target { incarnation: life(1, 1), address: String::new(), tls: true };
     let Err(error) = transport::secure_outbound(&config, &target, socket).await else {
-        panic!("secured")
+        panic!("a TLS handshake with a plaintext broker must fail")
     };
     assert!(error.to_string().contains("does not answer in TLS"), "{error}");
 }
@@ -256,8 +258,8 @@ async fn a_certificate_for_another_broker_or_an_expired_one_is_refused_when_it_i
     let name = BrokerName { cluster: CLUSTER.0, broker: 1 };
     let expired = ministry.authority.broker(name, &[], Duration::ZERO).unwrap();
     let files = ministry.put(&expired);
-    // Certificates count in whole seconds.
-    eventually("it to expire", || {
+    // Certificate validity has a resolution of one second.
+    eventually("the certificate expires", || {
         let opened = Tls::default().with_peer(files.clone(), BrokerId(1));
         opened.is_err_and(|error| error.to_string().contains("has expired"))
     })

@@ -1,11 +1,11 @@
-//! Stories of one failure on top of another: the later one makes nothing of the earlier one forgotten, nor the other way round.
+//! Overlapping publish failures: neither the earlier nor the later one may mask the other.
 
 use super::*;
 
-/// The exchange is still missing when the client has gone back. Were number 2 stored now, the third attempt at number 1 would be confirmed as a
-/// duplicate, and be nowhere (promise G1).
+/// The exchange is still missing after the client rewinds. If message 2 were stored now, the third
+/// attempt at message 1 would be confirmed as a duplicate and lost (guarantee G1).
 #[test]
-fn nothing_is_accepted_behind_a_batch_that_has_no_exchange_a_second_time() {
+fn nothing_is_accepted_after_a_batch_whose_exchange_is_missing_again() {
     let mut world = World::named();
     for pass in 0..2 {
         let missing = ErrorBody::not_done(ErrorCode::NoSuchExchange, "no such exchange");
@@ -15,9 +15,10 @@ fn nothing_is_accepted_behind_a_batch_that_has_no_exchange_a_second_time() {
     }
 }
 
-/// One queue may have the message, and deliver it; then the other, which is full, refuses it. "Not done" could be wrong (promise G11).
+/// One queue may have stored the message and may deliver it. The other is full and refuses it
+/// afterwards. `NotDone` could be wrong (guarantee G11).
 #[test]
-fn what_part_of_the_fanout_may_have_stored_is_unknown_though_another_refuses_last() {
+fn outcome_is_unknown_if_one_queue_times_out_and_then_another_refuses() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS, AUDIT]);
     world.dispatch();
@@ -26,9 +27,10 @@ fn what_part_of_the_fanout_may_have_stored_is_unknown_though_another_refuses_las
     assert_eq!(world.failed(), [(1, ErrorCode::TimedOut, Outcome::Unknown)]);
 }
 
-/// The leader has committed the message and delivered it; the queue is deleted before its answer comes. "Not done" would be wrong (promises G4, G11).
+/// The leader may have committed and delivered the message before the queue was deleted, so
+/// `NotDone` could be wrong (guarantees G4, G11).
 #[test]
-fn what_is_with_the_leader_when_its_queue_is_deleted_is_unknown() {
+fn outcome_is_unknown_if_the_queue_is_deleted_while_a_publish_is_in_flight() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
@@ -37,10 +39,11 @@ fn what_is_with_the_leader_when_its_queue_is_deleted_is_unknown() {
     assert_eq!(world.failed(), [(1, ErrorCode::Unconfirmed, Outcome::Unknown)]);
 }
 
-/// The client sent it through another broker before, and heard nothing; for this one it is the first attempt. A queue that has forgotten the
-/// producer meanwhile would store it a second time, were it not told (promise G7).
+/// The client already sent the message through another broker and got no answer. For this broker it
+/// is the first attempt. Without the flag, a queue that has since forgotten the producer would
+/// store it twice (guarantee G7).
 #[test]
-fn a_leader_is_told_of_what_its_client_has_sent_before() {
+fn clients_resent_flag_is_passed_to_the_leader() {
     let mut world = World::named();
     let again = Publish { resent: true, route: Some(1), ..routed::frame(5, 1) };
     world.publisher.publish(world.now, again, Ok(&to(&[ORDERS])));

@@ -1,4 +1,5 @@
-//! A queue with leaders that come and go, a client that follows the rules of the protocol, and links that break.
+//! Randomized test of the publisher, with leader failovers, lost answers and a client that follows
+//! the protocol.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,7 +8,7 @@ use rand::{Rng, SeedableRng};
 
 use super::*;
 
-/// A queue as its leaders see it: committed messages never go away, appended ones may.
+/// A model of a queue's log. A failover keeps committed messages and may drop uncommitted ones.
 #[derive(Default)]
 struct Queue {
     broker: u32,
@@ -15,7 +16,7 @@ struct Queue {
     serves: bool,
     log: Vec<u64>,
     committed: usize,
-    /// Appended and not answered yet: the end of the log at which each commits.
+    /// Appended publishes that await an answer: the log end at which each commits, and its token.
     waiting: VecDeque<(usize, u64)>,
 }
 
@@ -46,7 +47,7 @@ impl Queue {
         outcomes
     }
 
-    /// Another broker leads; the tail that was not committed survives in part.
+    /// Moves leadership to another broker. Only `keeps` uncommitted messages survive.
     fn fail_over(&mut self, keeps: usize) -> Vec<(u64, Result<(), ErrorBody>)> {
         self.log.truncate(self.committed + keeps);
         self.broker = self.broker % 3 + 1;
@@ -58,7 +59,7 @@ impl Queue {
 
 pub fn run(seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
-    // The client sends everything again at each failure, without a thought for its credit.
+    // The client resends everything after each failure and ignores its credit, so grant plenty.
     let mut world = World::with_credit(Some("shop"), 1_000_000);
     let mut queues: BTreeMap<QueueId, Queue> = [ORDERS, AUDIT]
         .map(|id| (id, Queue { broker: 1, epoch: 1, serves: true, ..Queue::default() }))
@@ -69,8 +70,8 @@ pub fn run(seed: u64) {
     let mut confirmed: BTreeMap<u64, Vec<QueueId>> = BTreeMap::new();
     // Sent by the client, and not read by the broker yet.
     let mut on_the_wire: VecDeque<(u64, Vec<QueueId>)> = VecDeque::new();
-    // Something has failed: nothing is sent until then, and then everything again.
-    let mut goes_back_at = None;
+    // After a failure, the client sends nothing until this step, and then resends everything.
+    let mut rewind_at = None;
     for step in 0..800 {
         let calm = step > 300;
         let read = if calm {
@@ -78,7 +79,7 @@ pub fn run(seed: u64) {
         } else {
             random.random_range(0..=on_the_wire.len().min(8))
         };
-        // What goes the same way comes in frames of several messages, cut differently each time.
+        // Group consecutive messages with the same targets into frames of random length.
         let mut arrived = on_the_wire.drain(..read).peekable();
         while let Some((first, targets)) = arrived.next() {
             let (most, mut count) = (random.random_range(1..5), 1);
@@ -97,7 +98,7 @@ pub fn run(seed: u64) {
                     Some((_, last)) if random.random_bool(0.7) => last.clone(),
                     _ => others[random.random_range(0..3)].clone(),
                 };
-                if goes_back_at.is_none() {
+                if rewind_at.is_none() {
                     on_the_wire.push_back((next, targets.clone()));
                 }
                 open.insert(next, targets);
@@ -108,7 +109,7 @@ pub fn run(seed: u64) {
                 let queue = queues.get_mut(&id).unwrap();
                 let keeps = random.random_range(0..=queue.log.len() - queue.committed);
                 let lost = queue.fail_over(keeps);
-                // Some answers never come: the link is gone.
+                // Drop some answers, as a broken link would.
                 outcomes.extend(lost.into_iter().filter(|_| random.random_bool(0.7)));
                 world.leader_changes(id, led_by(queue.broker, queue.epoch));
             }
@@ -121,7 +122,7 @@ pub fn run(seed: u64) {
         let before = world.sent.len();
         world.dispatch();
         for dispatch in &world.sent[before..] {
-            // Now and then a disk is full: refused for good.
+            // Occasionally a disk is full, which is a final refusal.
             let full = !calm && random.random_bool(0.05);
             let answer = match full {
                 true => Some(refused(ErrorCode::DiskFull)),
@@ -148,11 +149,11 @@ pub fn run(seed: u64) {
                 _ => {}
             }
         }
-        // The client goes back to the lowest number that is not confirmed, and sends everything again.
-        if failed && goes_back_at.is_none() {
-            goes_back_at = Some(step + random.random_range(0..4));
+        // The client rewinds to its lowest unconfirmed sequence number and resends from there.
+        if failed && rewind_at.is_none() {
+            rewind_at = Some(step + random.random_range(0..4));
         }
-        if goes_back_at.take_if(|at| *at <= step).is_some() {
+        if rewind_at.take_if(|at| *at <= step).is_some() {
             on_the_wire.extend(open.iter().map(|(number, targets)| (*number, targets.clone())));
         }
     }
@@ -161,7 +162,7 @@ pub fn run(seed: u64) {
             let queue = &queues[id];
             assert!(
                 queue.log[..queue.committed].contains(number),
-                "seed {seed}: {number} was confirmed and is not there"
+                "seed {seed}: message {number} was confirmed but is not committed"
             );
         }
     }
@@ -172,5 +173,5 @@ pub fn run(seed: u64) {
             queue.log
         );
     }
-    assert!(open.is_empty(), "seed {seed}: not confirmed after all is well: {open:?}");
+    assert!(open.is_empty(), "seed {seed}: still unconfirmed after the faults stopped: {open:?}");
 }

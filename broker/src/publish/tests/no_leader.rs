@@ -1,17 +1,18 @@
-//! Stories of queues that nobody leads, or whose leader cannot be reached.
+//! Publishing to queues that have no leader, or whose leader is unreachable.
 
 use super::*;
 
-/// The broker is cut off with the leader of before: it waited as long as the network was cut, and its client with it.
+/// This broker is isolated together with the former leader. Without a redirect, its client would
+/// wait for as long as the partition lasts.
 #[test]
-fn who_is_out_of_touch_sends_its_client_elsewhere_with_what_the_leader_of_before_does_not_take() {
+fn isolated_broker_redirects_its_client_when_the_former_leader_fails_a_publish() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.publish(2, 1, &[ORDERS]);
     world.dispatch();
     world.leaders.in_touch = false;
     world.dispatch();
-    assert_eq!(world.failed(), [], "the leader has them, and may well confirm them");
+    assert_eq!(world.failed(), [], "the leader has the messages and may still confirm them");
     world.answer(ORDERS, 1, unconfirmed());
     world.answer(ORDERS, 2, refused(ErrorCode::NotLeader));
     assert_eq!(world.dispatch(), []);
@@ -21,12 +22,12 @@ fn who_is_out_of_touch_sends_its_client_elsewhere_with_what_the_leader_of_before
             (1, ErrorCode::NotLeader, Outcome::Unknown),
             (2, ErrorCode::OutOfSequence, Outcome::NotDone)
         ],
-        "the first may be stored"
+        "the first message may have been stored"
     );
 }
 
 #[test]
-fn who_is_in_touch_waits_for_the_next_leader() {
+fn connected_broker_waits_for_the_next_leader() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
@@ -41,7 +42,7 @@ fn who_is_in_touch_waits_for_the_next_leader() {
 }
 
 #[test]
-fn who_is_out_of_touch_does_not_wait_for_a_leader_that_it_would_not_hear_of() {
+fn isolated_broker_does_not_wait_for_an_election() {
     let mut world = World::named();
     world.leader_changes(ORDERS, Leadership::Vacant);
     world.publish(1, 1, &[ORDERS]);
@@ -55,16 +56,17 @@ fn who_is_out_of_touch_does_not_wait_for_a_leader_that_it_would_not_hear_of() {
         panic!("{frames:?}");
     };
     assert_eq!((error.code, error.outcome), (ErrorCode::NotLeader, Outcome::NotDone));
-    assert_eq!(error.leader.unwrap().broker, BrokerId(9), "and it is told where to go");
+    assert_eq!(error.leader.unwrap().broker, BrokerId(9), "the error must name another broker");
 }
 
-/// The leader lives, and only this broker does not reach it: its client waited as long as the way was cut.
+/// The leader is alive, and only this broker cannot reach it. Without a redirect, the client would
+/// wait for as long as the link is down.
 #[test]
-fn a_client_is_sent_elsewhere_when_there_is_no_way_to_the_leader_for_a_while() {
+fn client_is_redirected_when_the_leader_stays_unreachable() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
-    // The way broke, and nobody knows what became of it.
+    // The link breaks, so the outcome of the publish is unknown.
     world.answer(ORDERS, 1, unconfirmed());
     let began = world.now;
     while world.now < began + UNREACHABLE_TIMEOUT {
@@ -81,9 +83,10 @@ fn a_client_is_sent_elsewhere_when_there_is_no_way_to_the_leader_for_a_while() {
     assert_eq!(world.failed(), [(1, ErrorCode::NotLeader, Outcome::Unknown)]);
 }
 
-/// A reply to somebody whose broker had died had all replies of its worker sent again at one broker after the other.
+/// A redirect cannot help if the queue's broker is dead. It would only make a worker resend all its
+/// replies through one broker after another.
 #[test]
-fn an_exclusive_queue_is_gone_when_there_is_no_way_to_its_broker_for_a_while() {
+fn exclusive_queue_counts_as_deleted_when_its_broker_stays_unreachable() {
     let mut world = World::named();
     let replies = exclusive::id(BrokerId(2), &VirtualHost::default(), 1);
     world.leader_changes(replies, led_by(2, 1));
@@ -98,15 +101,17 @@ fn an_exclusive_queue_is_gone_when_there_is_no_way_to_its_broker_for_a_while() {
     }
     world.dispatch();
     assert_eq!(world.failed(), [(1, ErrorCode::NoSuchQueue, Outcome::NotDone)]);
-    // Its client may not hear that, and send it again: behind a later one it would be confirmed as a duplicate (promise G11).
+    // The client may miss the failure and resend. If a later message were stored first, the resend
+    // would be confirmed as a duplicate (guarantee G11).
     world.publish(2, 1, &[replies]);
     assert_eq!(world.dispatch(), []);
     assert_eq!(world.failed(), [(2, ErrorCode::OutOfSequence, Outcome::NotDone)]);
 }
 
-/// Dead letters have no connection that looks every second: they waited until something else happened (promise G10).
+/// Dead letters have no connection with a periodic tick. Without a wake-up, their retry would wait
+/// for an unrelated event (guarantee G10).
 #[test]
-fn what_found_no_way_asks_to_be_woken() {
+fn publish_without_a_link_schedules_a_wake_up() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
@@ -116,7 +121,7 @@ fn what_found_no_way_asks_to_be_woken() {
 }
 
 #[test]
-fn a_way_that_comes_back_in_time_is_taken() {
+fn publish_succeeds_if_the_link_recovers_in_time() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
@@ -125,14 +130,15 @@ fn a_way_that_comes_back_in_time_is_taken() {
     world.passes(RETRY_BACKOFF_MAX);
     assert_eq!(world.dispatch(), [seen(1, 1, None, false)]);
     world.passes(2 * UNREACHABLE_TIMEOUT);
-    assert_eq!(world.dispatch(), [], "it is with the leader");
+    assert_eq!(world.dispatch(), [], "a publish in flight must not be resent");
     world.answer(ORDERS, 1, Ok(()));
     assert_eq!(world.confirmed(), [(1, 1)]);
 }
 
-/// A broker held a request until its queue had a leader again, and it was worked on long after whoever asked had given up.
+/// A broker may hold a request until its queue has a leader again. The leader needs the request's
+/// age, so that it is not processed long after the requester has given up.
 #[test]
-fn a_leader_is_told_since_when_a_client_has_had_what_it_gets_late() {
+fn delayed_publish_keeps_its_original_creation_time() {
     let mut world = World::named();
     world.leader_changes(ORDERS, Leadership::Vacant);
     let taken = world.now;

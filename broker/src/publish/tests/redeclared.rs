@@ -1,10 +1,11 @@
-//! A queue is deleted, and declared anew under its name, while a producer sends to that name. The new queue stored message 2 first; then it took
-//! the retry of message 1 for a duplicate, and confirmed what no queue had (promise G1).
+//! A queue is deleted and redeclared while a producer publishes to its name. If the new queue
+//! stored message 2 first, it would confirm the retry of message 1 as a duplicate although no queue
+//! has it (guarantee G1).
 
 use super::*;
 
-/// Message 1 has gone to the old queue, and there is a new one.
-fn one_is_under_way() -> World {
+/// Message 1 is in flight to the old queue, and the new queue exists.
+fn first_message_in_flight() -> World {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
@@ -12,7 +13,7 @@ fn one_is_under_way() -> World {
     world
 }
 
-fn two_waits_until_one_is_sent_again(mut world: World) {
+fn assert_second_waits_for_resend_of_first(mut world: World) {
     world.publish(2, 1, &[ORDERS_ANEW]);
     assert_eq!(world.dispatch(), []);
     world.leader_changes(ORDERS, Leadership::Deleted);
@@ -24,31 +25,31 @@ fn two_waits_until_one_is_sent_again(mut world: World) {
 }
 
 #[test]
-fn nothing_overtakes_what_is_under_way_to_the_former_queue() {
-    two_waits_until_one_is_sent_again(one_is_under_way());
+fn nothing_overtakes_a_publish_in_flight_to_the_former_queue() {
+    assert_second_waits_for_resend_of_first(first_message_in_flight());
 }
 
 #[test]
-fn nothing_overtakes_what_the_former_queue_has_refused() {
-    let mut world = one_is_under_way();
+fn nothing_overtakes_a_publish_that_the_former_queue_refused() {
+    let mut world = first_message_in_flight();
     world.answer(ORDERS, 1, refused(ErrorCode::DiskFull));
-    two_waits_until_one_is_sent_again(world);
+    assert_second_waits_for_resend_of_first(world);
 }
 
 /// The answer may be lost with the connection.
 #[test]
-fn nothing_overtakes_what_was_refused_because_the_former_queue_is_gone() {
-    let mut world = one_is_under_way();
+fn nothing_overtakes_a_publish_that_failed_because_the_former_queue_was_deleted() {
+    let mut world = first_message_in_flight();
     world.answer(ORDERS, 1, refused(ErrorCode::NotLeader));
     world.leader_changes(ORDERS, Leadership::Deleted);
     world.dispatch();
     assert_eq!(world.failed(), [(1, ErrorCode::NoSuchQueue, Outcome::NotDone)]);
-    two_waits_until_one_is_sent_again(world);
+    assert_second_waits_for_resend_of_first(world);
 }
 
 #[test]
 fn the_new_queue_takes_over_at_once_when_the_former_has_answered_everything() {
-    let mut world = one_is_under_way();
+    let mut world = first_message_in_flight();
     world.answer(ORDERS, 1, Ok(()));
     world.publish(2, 1, &[ORDERS_ANEW]);
     assert_eq!(world.dispatch(), [seen(2, 2, None, false)]);
@@ -60,7 +61,7 @@ fn publish_through_exchange(world: &mut World, first: u64, queue: QueueId) {
 
 #[test]
 fn a_message_through_an_exchange_does_not_overtake_one_sent_to_the_former_queue_by_name() {
-    let mut world = one_is_under_way();
+    let mut world = first_message_in_flight();
     publish_through_exchange(&mut world, 2, ORDERS_ANEW);
     publish_through_exchange(&mut world, 3, AUDIT);
     assert_eq!(world.dispatch(), [seen(1, 3, None, false)], "only the other queue gets one");
@@ -92,5 +93,5 @@ fn an_imported_message_does_not_overtake_one_with_another_routing_key() {
     publish_through_exchange(&mut world, 1, ORDERS);
     world.dispatch();
     world.leaders.of.insert(ORDERS_ANEW, led_by(2, 1));
-    two_waits_until_one_is_sent_again(world);
+    assert_second_waits_for_resend_of_first(world);
 }

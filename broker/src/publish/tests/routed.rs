@@ -1,4 +1,4 @@
-//! Stories of routes: what is told of them, what is mandatory, and messages that are sent again after bindings have changed.
+//! Routing: route reports, mandatory messages, and resends after the bindings have changed.
 
 use bellwether_protocol::client::ROUTE_UNCERTAIN;
 
@@ -37,13 +37,13 @@ fn is_routed(frame: &BrokerFrame) -> bool {
 }
 
 #[test]
-fn a_confirm_waits_for_all_queues_and_the_client_hears_before_how_many_they_are() {
+fn route_is_reported_first_and_the_confirm_waits_for_all_queues() {
     let mut world = World::named();
     world.publisher.publish(world.now, frame(1, 2), Ok(&by(5, &[ORDERS, AUDIT])));
     world.publisher.publish(world.now, frame(3, 1), Ok(&by(5, &[ORDERS, AUDIT])));
     world.publisher.publish(world.now, frame(4, 1), Ok(&by(6, &[ORDERS])));
     world.dispatch();
-    assert_eq!(world.frames(), [routed(1, 3, 2, 5), routed(4, 4, 1, 6)], "runs are told as one");
+    assert_eq!(world.frames(), [routed(1, 3, 2, 5), routed(4, 4, 1, 6)], "equal routes must merge");
     world.answer(ORDERS, 1, Ok(()));
     assert_eq!(world.confirmed(), []);
     world.answer(AUDIT, 1, Ok(()));
@@ -51,35 +51,36 @@ fn a_confirm_waits_for_all_queues_and_the_client_hears_before_how_many_they_are(
 }
 
 #[test]
-fn who_did_not_ask_is_told_nothing_and_nobody_of_the_default_exchange() {
+fn routes_are_reported_only_on_request_and_never_for_the_default_exchange() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
-    assert!(!world.frames().iter().any(is_routed), "the default exchange");
+    assert!(!world.frames().iter().any(is_routed), "reported a route for the default exchange");
     let other = ProducerHandle(8);
     world.publisher.attach(other, None, false).unwrap();
     world.frames();
     let publish = Publish { producer: other, ..frame(1, 1) };
     world.publisher.publish(world.now, publish, Ok(&by(5, &[ORDERS])));
-    assert!(!world.frames().iter().any(is_routed), "one that did not ask");
+    assert!(!world.frames().iter().any(is_routed), "reported a route that was not requested");
 }
 
-/// What was mandatory and what was dropped come back each as what it is; nothing behind has to be sent again.
+/// An unroutable mandatory message fails, and any other unroutable message is confirmed. Neither
+/// forces a resend of later messages.
 #[test]
-fn what_no_queue_takes_is_confirmed_unless_it_is_mandatory() {
+fn unroutable_message_is_confirmed_unless_it_is_mandatory() {
     let mut world = World::named();
     world.publisher.publish(world.now, frame(1, 1), Ok(&by(5, &[])));
     let mandatory = Publish { mandatory: true, ..frame(2, 2) };
     world.publisher.publish(world.now, mandatory, Ok(&by(5, &[])));
     let mandatory = Publish { mandatory: true, ..frame(4, 1) };
     world.publisher.publish(world.now, mandatory, Ok(&by(5, &[ORDERS])));
-    assert_eq!(world.dispatch().len(), 1, "what follows is not held up");
+    assert_eq!(world.dispatch().len(), 1, "an unroutable message must not block later ones");
     world.answer(ORDERS, 4, Ok(()));
     let frames = world.frames();
     let failed = frames.iter().find_map(|frame| match frame {
         BrokerFrame::PublishFailed { range, error, .. } => Some((*range, error)),
         _ => None,
     });
-    let (range, error) = failed.expect("it came back");
+    let (range, error) = failed.expect("the unroutable mandatory publish must fail");
     assert_eq!((range.first, range.last), (Seq(2), Seq(3)));
     assert_eq!((error.code, error.outcome), (ErrorCode::Unroutable, Outcome::NotDone));
     for part in ["\"events\"", "\"order.new\"", "mandatory"] {
@@ -91,13 +92,14 @@ fn what_no_queue_takes_is_confirmed_unless_it_is_mandatory() {
     });
     let one = |at| SeqRange { first: Seq(at), last: Seq(at) };
     assert_eq!(confirmed, Some(vec![one(1), one(4)]));
-    let tally = world.publisher.counters();
-    assert_eq!((tally.unroutable_messages, tally.refused_messages), (1, 2));
+    let counters = world.publisher.counters();
+    assert_eq!((counters.unroutable_messages, counters.refused_messages), (1, 2));
 }
 
-/// Messages of one frame with different headers: each queue gets its own, in order, and each run is confirmed by itself.
+/// The messages of one frame have different headers. Each queue gets its messages in order, and
+/// each run is confirmed separately.
 #[test]
-fn a_frame_that_goes_by_headers_is_taken_apart_and_its_credit_counted_once() {
+fn frame_routed_by_headers_is_split_and_charged_credit_once() {
     let mut world = World::with_credit(Some("shop"), 4);
     let runs = [(1, by(5, &[ORDERS])), (2, by(5, &[ORDERS, AUDIT])), (1, by(5, &[]))];
     world.publisher.publish_each(world.now, frame(1, 4), |_| Ok(runs.into()), Vec::new());
@@ -105,7 +107,7 @@ fn a_frame_that_goes_by_headers_is_taken_apart_and_its_credit_counted_once() {
     assert_eq!(seen.iter().map(|seen| seen.first).collect::<Vec<_>>(), [1, 2, 2]);
     let counts: Vec<u32> = world.sent.iter().map(|sent| sent.messages.count()).collect();
     assert_eq!(counts, [1, 2, 2]);
-    assert!(seen.iter().any(|seen| seen.follows == Some(1)), "one lane, in order");
+    assert!(seen.iter().any(|seen| seen.follows == Some(1)), "runs to one queue must be chained");
     world.answer(ORDERS, 2, Ok(()));
     world.answer(AUDIT, 2, Ok(()));
     assert_eq!(world.confirmed(), [(2, 4)]);
@@ -113,34 +115,40 @@ fn a_frame_that_goes_by_headers_is_taken_apart_and_its_credit_counted_once() {
     assert_eq!(world.confirmed(), [(1, 1)]);
 }
 
-/// Looking at the headers of each message is dear, and a client sends what it likes: frames of millions that were never granted held a thread up,
-/// and took a gigabyte.
+/// Routing by headers costs CPU and memory per message, and a client can send millions of messages
+/// beyond its credit. The credit check must come first.
 #[test]
-fn a_frame_that_is_not_taken_is_refused_as_one_before_anybody_looks_at_its_headers() {
+fn inadmissible_frame_is_refused_whole_before_its_headers_are_read() {
     let mut world = World::with_credit(Some("shop"), 3);
-    let looked = |_: &Publish| panic!("its headers were looked at");
+    let looked = |_: &Publish| panic!("a refused frame must not be routed");
     world.publisher.publish_each(world.now, frame(1, 4), looked, Vec::new());
     assert_eq!(world.failed(), [(1, ErrorCode::CreditExceeded, Outcome::NotDone)]);
-    // What comes behind is refused until the client has gone back.
+    // Later frames are refused until the client rewinds.
     world.publisher.publish_each(world.now, frame(5, 2), looked, Vec::new());
     assert_eq!(world.failed(), [(5, ErrorCode::OutOfSequence, Outcome::NotDone)]);
     assert!(world.dispatch().is_empty());
 }
 
 #[test]
-fn a_frame_that_nobody_can_route_is_refused_as_one() {
+fn frame_whose_routing_fails_is_refused_whole() {
     let mut world = World::named();
     let gone = |_: &Publish| Err(ErrorBody::not_done(ErrorCode::NoSuchExchange, "it is gone"));
     world.publisher.publish_each(world.now, frame(1, 4), gone, Vec::new());
     assert_eq!(world.failed(), [(1, ErrorCode::NoSuchExchange, Outcome::NotDone)]);
-    world.publisher.publish_each(world.now, frame(5, 1), |_| panic!("out of order"), Vec::new());
+    world.publisher.publish_each(
+        world.now,
+        frame(5, 1),
+        |_| panic!("must not be routed"),
+        Vec::new(),
+    );
     assert_eq!(world.failed(), [(5, ErrorCode::OutOfSequence, Outcome::NotDone)]);
 }
 
-/// The history: a message is refused by one of its queues, and the other one is slow. Hundreds that follow it to the first are refused and have to be
-/// told behind it; they were all looked at again with each answer of a third queue.
+/// One queue refuses a message while its other queue is slow. Hundreds of later messages to the
+/// first queue fail too, and must be reported after it. Examining them again on each answer from a
+/// third queue would take quadratic time.
 #[test]
-fn refusals_that_wait_for_an_earlier_one_are_not_looked_at_with_every_answer() {
+fn deferred_failures_are_not_reexamined_on_every_answer() {
     const SLOW: QueueId = QueueId(uuid::Uuid::from_u128(3));
     const RUNS: u32 = 500;
     let mut world = World::named();
@@ -152,7 +160,7 @@ fn refusals_that_wait_for_an_earlier_one_are_not_looked_at_with_every_answer() {
     let runs = runs.collect();
     world.publisher.publish_each(world.now, frame(2, RUNS as usize), |_| Ok(runs), Vec::new());
     world.dispatch();
-    assert_eq!(world.failed(), [], "nothing is told before the first");
+    assert_eq!(world.failed(), [], "later failures must wait for the first");
     for sent in std::mem::take(&mut world.sent) {
         if sent.queue == AUDIT {
             world.publisher.handle_outcomes(world.now, [(sent.token, Ok(()))]);
@@ -165,16 +173,18 @@ fn refusals_that_wait_for_an_earlier_one_are_not_looked_at_with_every_answer() {
     assert_eq!(failed.len(), 1 + RUNS as usize / 2);
     assert_eq!(failed[0], (1, ErrorCode::DiskFull, Outcome::Unknown));
     let looked = world.publisher.outcomes_examined;
-    assert!(looked <= 2 * u64::from(RUNS) + 2, "{looked} answers were looked at");
+    assert!(looked <= 2 * u64::from(RUNS) + 2, "{looked} outcomes were examined");
 }
 
-/// The history: number 5 went to one queue and got lost on the way; number 6 went to another and is stored there. Then the binding of
-/// number 5 is moved to that other queue, and the client, which has lost its connection, sends both again. The other queue has a higher
-/// number, takes 5 for a retry, and 5 is confirmed and nowhere. So the queue is told that it may be new to it.
+/// Message 5 is lost on its way to one queue, and message 6 is stored in another. The binding for 5
+/// then moves to that other queue, and the client reconnects and resends both. That queue has a
+/// higher sequence number, so it would confirm 5 as a duplicate without storing it. The `unsure`
+/// flag tells it that the message may be new.
 ///
-/// The same when number 5 was refused by its queue: then it is certain that it is not stored, and it is not `resent`.
+/// The same applies if the first queue refused message 5. The message is then known not to be
+/// stored, and is not marked `resent`.
 #[test]
-fn what_is_sent_again_by_other_bindings_than_before_is_marked_for_the_queue() {
+fn resend_through_changed_bindings_is_marked_unsure() {
     let again = |route| Publish { resent: true, route, ..frame(5, 1) };
     let refused = |route| Publish { resent: false, ..again(route) };
     for (publish, unsure) in [
@@ -197,7 +207,7 @@ fn what_is_sent_again_by_other_bindings_than_before_is_marked_for_the_queue() {
     world.dispatch();
     assert!(
         !world.sent[0].unsure,
-        "by its name a message goes to the same queue, or to its successor"
+        "the default exchange always routes to the same queue or its successor"
     );
 }
 
