@@ -188,7 +188,7 @@ mod tests {
         OffsetRange::new(Offset(first), Offset(end))
     }
 
-    /// Around the border between two chunks, so that both sides of it are tried.
+    /// Close to a chunk boundary, so that tests cover both sides of it.
     const NEAR: u64 = 5 * CHUNK_OFFSETS - 40;
 
     proptest! {
@@ -198,7 +198,7 @@ mod tests {
         })]
 
         #[test]
-        fn it_does_what_a_plain_array_does(
+        fn matches_an_array_model(
             pushed in proptest::collection::vec((0..4_u64, 1..20_u64, 1..5_u64), 1..12),
             removed in proptest::collection::vec((0..150_u64, 0..40_u64), 0..12),
             (from, to) in (0..5_u64, 0..5_u64),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_for_each_of_a_million_messages_takes_sixteen_bytes_of_it() {
+    fn a_million_per_message_deadlines_take_sixteen_bytes_each() {
         let mut deadlines = ExpiryIndex::default();
         for offset in 0..1_000_000 {
             deadlines.push(range(offset, offset + 1), 1 + offset % 977);
@@ -250,6 +250,6 @@ mod tests {
         assert!(bytes <= 17_000_000, "{bytes} bytes");
         deadlines.remove(range(0, 999_000));
         let runs: usize = deadlines.chunks.values().map(Vec::capacity).sum();
-        assert!(runs <= 2 * 1024, "room for {runs} runs is left for 1,000");
+        assert!(runs <= 2 * 1024, "capacity for {runs} runs remains allocated for 1,000");
     }
 }

@@ -199,7 +199,7 @@ mod tests {
         OffsetRange::new(Offset(first), Offset(end))
     }
 
-    /// Around the border between two bitmaps, so that both sides of it are tried.
+    /// Close to a bitmap boundary, so that tests cover both sides of it.
     const NEAR: u64 = (1 << 32) - 500;
 
     fn runs_of(model: &BTreeSet<u64>, within: OffsetRange) -> Vec<OffsetRange> {
@@ -220,7 +220,7 @@ mod tests {
         })]
 
         #[test]
-        fn it_does_what_a_plain_set_does(
+        fn matches_a_set_model(
             steps in proptest::collection::vec((any::<bool>(), 0..1000_u64, 0..300_u64), 1..30),
             within in (0..1100_u64, 0..1100_u64), max in 0..50_u64,
         ) {
@@ -273,7 +273,7 @@ mod tests {
         }
 
         #[test]
-        fn arbitrary_parts_are_no_panic(parts in proptest::collection::vec(
+        fn arbitrary_parts_do_not_cause_a_panic(parts in proptest::collection::vec(
             (any::<u32>(), proptest::collection::vec(any::<u8>(), 0..80)), 0..3)
         ) {
             drop(OffsetSet::from_parts(parts));

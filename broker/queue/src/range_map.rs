@@ -147,7 +147,7 @@ mod tests {
         })]
 
         #[test]
-        fn it_holds_what_a_plain_array_does(
+        fn matches_an_array_model(
             steps in proptest::collection::vec((0..4_u8, 0..60_u64, 0..30_u64), 1..40)
         ) {
             let (mut map, mut model) = (RangeMap::default(), vec![0_u8; 100]);

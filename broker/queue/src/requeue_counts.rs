@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_returned_one_by_one_are_kept_as_one_range() {
+    fn messages_requeued_one_by_one_are_stored_as_one_range() {
         let mut returns = RequeueCounts::default();
         for offset in [3, 1, 2, 4] {
             returns.increment(range(offset, offset + 1));

@@ -217,19 +217,19 @@ mod tests {
     }
 
     #[test]
-    fn each_return_waits_longer_by_the_factor_up_to_the_most() {
+    fn delay_grows_by_the_factor_up_to_the_maximum() {
         let delays = |delays| (0..9).map(|n| delay_ms(delays, n)).collect::<Vec<_>>();
         assert_eq!(delays(PLAIN)[..7], [1_000, 2_000, 4_000, 8_000, 16_000, 32_000, 60_000]);
         assert_eq!(delay_ms(PLAIN, u32::MAX), 60_000);
         assert_eq!(delays(RetryDelays { factor_percent: 100, ..PLAIN }), [1_000; 9]);
         let slow = RetryDelays { first_ms: 1, factor_percent: 101, ..PLAIN };
-        assert_eq!(delays(slow)[..3], [1, 2, 3], "longer each time");
+        assert_eq!(delays(slow)[..3], [1, 2, 3], "the delay must grow with each requeue");
         let steep = RetryDelays { factor_percent: u32::MAX, most_ms: u64::MAX, ..PLAIN };
         assert_eq!(delay_ms(steep, u32::MAX), u64::MAX);
     }
 
     #[test]
-    fn jitter_spreads_what_came_back_together_and_stays_within_its_reach() {
+    fn jitter_spreads_simultaneous_requeues_within_its_bounds() {
         let delays = RetryDelays { jitter_percent: 20, ..PLAIN };
         let runs = schedule_retries(
             &[range(0, 1_600)],
@@ -239,10 +239,10 @@ mod tests {
         );
         let times: BTreeSet<u64> = runs.iter().map(|run| run.until_ms).collect();
         assert!(times.iter().all(|at| (805..=1_205).contains(at)), "{times:?}");
-        assert!(times.len() > 60, "{} times for 100 groups", times.len());
+        assert!(times.len() > 60, "only {} distinct deadlines for 100 groups", times.len());
         assert!(*times.first().unwrap() < 850 && *times.last().unwrap() > 1_160, "{times:?}");
         assert_eq!(runs.iter().map(|run| run.run.count()).sum::<u64>(), 1_600);
-        // Also where it can be no longer.
+        // Jitter also applies at the maximum delay.
         let delays = RetryDelays { first_ms: 60_000, ..delays };
         let runs = schedule_retries(
             &[range(0, 1_600)],
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn without_jitter_neighbours_that_came_back_equally_often_wait_together() {
+    fn without_jitter_adjacent_messages_with_equal_requeue_counts_share_a_deadline() {
         let mut returns = RequeueCounts::default();
         returns.increment(range(5, 8));
         let runs = schedule_retries(
@@ -271,9 +271,10 @@ mod tests {
         );
     }
 
-    /// Otherwise a queue that is purged again and again, while messages wait in it for an hour, keeps the times of all of them.
+    /// Otherwise a queue that is purged repeatedly while messages have hour-long delays would keep
+    /// all their timers.
     #[test]
-    fn what_is_gone_leaves_no_time_behind() {
+    fn removed_message_leaves_no_timer() {
         let mut delays = RangeMap::default();
         for first in 0..1_000 {
             delays.set(range(2 * first, 2 * first + 1), 1_000 + first);
@@ -285,9 +286,10 @@ mod tests {
         assert_eq!(delayed.next_due(), Some(1_997));
     }
 
-    /// Somebody took a message that waited, and gave it back, again and again: each round left a time behind.
+    /// Otherwise a client that repeatedly acquires and requeues a delayed message would leak one
+    /// timer per round.
     #[test]
-    fn what_is_given_back_again_has_its_last_time_and_no_other() {
+    fn repeated_requeue_keeps_only_the_latest_timer() {
         let mut delayed = Delayed::default();
         delayed.add(range(0, 100), 5_000);
         for round in 0..1_000 {

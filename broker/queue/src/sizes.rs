@@ -176,7 +176,7 @@ mod tests {
         OffsetRange::new(Offset(first), Offset(end))
     }
 
-    /// Around the border between two chunks, so that both sides of it are tried.
+    /// Close to a chunk boundary, so that tests cover both sides of it.
     const NEAR: u64 = 5 * CHUNK_OFFSETS - 40;
 
     proptest! {
@@ -186,7 +186,7 @@ mod tests {
         })]
 
         #[test]
-        fn it_sums_up_as_a_plain_array_does(
+        fn sums_match_an_array_model(
             pushed in proptest::collection::vec((0..3_u64, 1..20_u64, 1..4_u32), 1..12),
             removed in proptest::collection::vec((0..150_u64, 0..40_u64), 0..12),
             (from, length, max) in (0..150_u64, 1..60_u64, 0..200_u64),
@@ -224,14 +224,15 @@ mod tests {
         }
     }
 
-    /// Otherwise messages that are all of another size would fill the memory, and a checkpoint that no segment holds.
+    /// Otherwise messages of all different sizes would exhaust memory and make the checkpoint
+    /// larger than a segment.
     #[test]
-    fn beyond_so_many_sizes_a_message_counts_as_the_one_before_it() {
+    fn beyond_the_run_limit_a_message_counts_with_the_size_of_its_predecessor() {
         let mut sizes = Sizes::default();
         for offset in 0..3 * CHUNK_OFFSETS {
             sizes.push_at_most(range(offset, offset + 1), 100 + offset as u32 % 7, 50);
         }
-        assert_eq!(sizes.runs, 50 + 2, "one for each further chunk");
+        assert_eq!(sizes.runs, 50 + 2, "each further chunk must add exactly one run");
         let mean = sizes.total() / (3 * CHUNK_OFFSETS);
         assert!((100..107).contains(&mean), "{mean}");
         assert_eq!(sizes.bytes_of(range(0, 3 * CHUNK_OFFSETS)), sizes.total());

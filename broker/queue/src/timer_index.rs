@@ -87,9 +87,9 @@ mod tests {
             failure_persistence: None, ..Default::default()
         })]
 
-        /// As a plain array of times would have it.
+        /// Compares the index with an array of deadlines.
         #[test]
-        fn each_offset_comes_off_at_its_last_time_and_once(
+        fn each_offset_fires_once_at_its_latest_deadline(
             steps in proptest::collection::vec((0..4_u64, 0..60_u64, 0..30_u64), 1..40)
         ) {
             let (mut timetable, mut model) = (TimerIndex::default(), [0_u64; 100]);

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_that_no_message_fits_under_is_refused_by_name() {
+    fn memory_limit_too_small_for_a_message_is_refused_by_name() {
         let bounds = Bounds { memory_limit: Some(MIB), ..Bounds::default() };
         let error = bounds.check(10).unwrap_err().to_string();
         assert!(
@@ -109,13 +109,13 @@ mod tests {
     }
 
     #[test]
-    fn one_address_may_not_be_allowed_more_than_all() {
+    fn per_address_limit_may_not_exceed_the_total_limit() {
         let bounds = Bounds { handshakes_per_address_max: 600, ..Bounds::default() };
         assert_eq!(bounds.check(10).unwrap_err().key, "handshakes-per-address-max");
     }
 
     #[test]
-    fn the_limit_in_force_says_where_it_is_from() {
+    fn effective_memory_limit_reports_its_source() {
         let set = Bounds { memory_limit: Some(200 * MIB), ..Bounds::default() };
         assert_eq!(set.memory_limit_in_force(), (200 * MIB, "the setting".to_owned()));
         let (limit, source) = Bounds::default().memory_limit_in_force();

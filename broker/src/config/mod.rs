@@ -442,12 +442,12 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_can_be_worked_with() {
+    fn defaults_are_valid() {
         assert_eq!(config().check(), Ok(()));
     }
 
     #[test]
-    fn a_promise_over_the_stated_bound_is_refused_by_name() {
+    fn lease_grant_over_its_bound_is_refused_by_name() {
         let mut config = config();
         config.timing.lease = Duration::from_millis(501);
         assert_eq!(
@@ -464,7 +464,7 @@ mod tests {
         config.limits.message_bytes_max = MIB;
         config.limits.frame_bytes_max = MIB + FRAME_OVERHEAD_BYTES;
         assert_eq!(config.check(), Ok(()));
-        // It was let through here, and refused by the journal.
+        // Validation must refuse this value, because the journal would.
         config.storage.segment_bytes = 16 * MIB;
         assert_eq!(config.check().unwrap_err().key, "segment-bytes");
     }

@@ -122,7 +122,7 @@ mod tests {
     use crate::config::Addresses;
 
     #[test]
-    fn taking_a_setting_over_changes_that_one_and_no_other() {
+    fn reloading_a_setting_changes_only_that_setting() {
         let addresses = Addresses { client: "h:1".into(), peer: "h:2".into() };
         let running = BrokerConfig::new(BrokerId(1), PathBuf::from("data"), addresses);
         let mut wanted = running.clone();
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_promise_and_the_session_are_not_changed_under_a_running_broker() {
+    fn lease_grant_and_session_timeout_cannot_be_reloaded() {
         for fixed in ["promise", "session-timeout-ms", "id", "data", "segment-bytes"] {
             assert!(RELOADABLE.iter().all(|one| one.key != fixed), "{fixed}");
         }

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_pattern_is_refused_with_what_to_do_instead() {
+    fn empty_pattern_is_refused_with_an_alternative() {
         let watch =
             TelemetryConfig { queues: "orders.*,".to_owned(), ..TelemetryConfig::default() };
         let refused = watch.check().unwrap_err().to_string();
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn a_collector_is_named_by_a_plain_http_address() {
+    fn collector_address_must_be_plain_http() {
         for (endpoint, allowed) in [
             ("http://127.0.0.1:4318", true),
             ("https://collector", false),
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_takes_that_part_of_the_traces() {
+    fn ratio_samples_that_fraction_of_traces() {
         let trace = |lower: u64| {
             let mut id = [7; 16];
             id[8..].copy_from_slice(&lower.to_be_bytes());

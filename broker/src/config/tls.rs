@@ -351,7 +351,9 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("never: {what}"));
+        tokio::time::timeout(PATIENCE, waiting)
+            .await
+            .unwrap_or_else(|_| panic!("timed out waiting for {what}"));
     }
 
     fn put(dir: &TempDir, pair: &Pair) -> Files {
@@ -368,7 +370,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn asked_to_reload_it_takes_what_is_good_and_refuses_another_cluster() {
+    async fn reload_accepts_a_valid_certificate_and_refuses_one_of_another_cluster() {
         let dir = TempDir::new().unwrap();
         let authority = Authority::new("test authority", LASTS).unwrap();
         std::fs::write(dir.path().join("ca.crt"), &authority.pair().certificate).unwrap();
@@ -383,8 +385,7 @@ mod tests {
         let (metrics, stop) = (Arc::new(Metrics::default()), CancellationToken::new());
         let following =
             tokio::spawn(watch_certificates(tls.clone(), metrics.clone(), stop.clone()));
-        eventually("the expiry to be told", || metrics.tls_peer_certificate_expires.get() > 0)
-            .await;
+        eventually("the expiry metric", || metrics.tls_peer_certificate_expires.get() > 0).await;
 
         put(&dir, &broker(&authority, 7));
         tls.reload();
@@ -399,14 +400,15 @@ mod tests {
 
         put(&dir, &broker(&authority, 7));
         tls.reload();
-        eventually("the end of the trouble", || metrics.tls_reload_failed.get() == 0).await;
+        eventually("the reload failure to clear", || metrics.tls_reload_failed.get() == 0).await;
         stop.cancel();
         following.await.unwrap();
     }
 
-    /// Nobody looks at the certificate for ZooKeeper: the broker works on its old connection, and the first that it loses costs its session.
+    /// An expired ZooKeeper client certificate goes unnoticed: the broker keeps working on its old
+    /// connection, and loses its session at the first reconnect.
     #[tokio::test]
-    async fn a_certificate_that_ends_soon_is_told_whomever_it_is_shown_to() {
+    async fn imminent_expiry_is_reported_for_every_kind_of_certificate() {
         let dir = TempDir::new().unwrap();
         let authority = Authority::new("test authority", LASTS).unwrap();
         std::fs::write(dir.path().join("ca.crt"), &authority.pair().certificate).unwrap();
@@ -417,9 +419,9 @@ mod tests {
         let following =
             tokio::spawn(watch_certificates(tls.clone(), metrics.clone(), stop.clone()));
         let ends = &metrics.tls_coordinator_certificate_expires;
-        eventually("the expiry to be told", || ends.get() > 0).await;
+        eventually("the expiry metric", || ends.get() > 0).await;
         let (last, soon) = (ends.get(), imminent_expiry(&metrics));
-        assert_eq!(soon, None, "a month is time enough");
+        assert_eq!(soon, None, "a certificate with a month left must not cause a warning");
 
         put(&dir, &authority.client("bellwether", Duration::from_secs(24 * 3600)).unwrap());
         tls.reload();

@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_broker_that_starts_is_healthy_but_not_ready_and_a_dead_disk_makes_it_unhealthy() {
+    async fn starting_broker_is_healthy_but_not_ready_and_a_failed_disk_makes_it_unhealthy() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (metrics, health) = (Arc::new(Metrics::default()), Arc::new(Health::default()));
@@ -154,10 +154,10 @@ mod tests {
         server.await.unwrap().unwrap();
     }
 
-    /// Each connection that said nothing was kept for ever: enough of them took the broker's last file descriptor, and with it the journal's next
-    /// segment.
+    /// Unlimited idle connections could use up the broker's file descriptors, and the journal could
+    /// not open its next segment.
     #[tokio::test]
-    async fn connections_that_say_nothing_are_few_and_keep_no_probe_out() {
+    async fn idle_connections_are_bounded_and_do_not_block_probes() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (metrics, health) = (Arc::new(Metrics::default()), Arc::new(Health::default()));
@@ -171,8 +171,11 @@ mod tests {
             stream.write_all(b"GET /healthz HTTP/1.1\r\n").await.unwrap();
             silent.push(stream);
         }
-        // The oldest had to go; the youngest may still say the rest.
-        assert!(!matches!(silent[0].read(&mut [0]).await, Ok(1..)), "it is closed");
+        // The oldest connection was evicted. The newest can still finish its request.
+        assert!(
+            !matches!(silent[0].read(&mut [0]).await, Ok(1..)),
+            "the oldest connection must be closed"
+        );
         let mut last = silent.pop().unwrap();
         last.write_all(b"host: x\r\n\r\n").await.unwrap();
         let mut answer = String::new();
@@ -200,7 +203,10 @@ mod tests {
         let mut answer = String::new();
         kept.read_to_string(&mut answer).await.unwrap();
         assert!(answer.contains("connection: close"), "{answer}");
-        assert!(!matches!(half.read(&mut [0]).await, Ok(1..)), "it is closed, and not answered");
+        assert!(
+            !matches!(half.read(&mut [0]).await, Ok(1..)),
+            "an unfinished request must be closed without a response"
+        );
 
         shutdown.cancel();
         server.await.unwrap().unwrap();

@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn every_pool_of_memory_is_shown_by_name() {
+    fn every_memory_pool_is_exported_by_name() {
         let metrics = Metrics::default();
         metrics.memory.held(Pool::Outboxes).set(7);
         let text = render(&metrics, None);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn series_of_one_name_stand_together_below_one_head() {
+    fn series_of_one_metric_are_grouped_under_one_header() {
         let metrics = Metrics::default();
         metrics.elections_leader_lost.add(3);
         metrics.coordinator_writes.observe(Duration::from_millis(2));
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_a_label_cannot_end_it() {
+    fn label_values_are_escaped() {
         let mut page = Page(String::new());
         page.header("m", Kind::Gauge, "a \\ and\na line");
         page.line("m", &[("queue", "say \"no\"\\\n")], 1);

@@ -221,16 +221,16 @@ mod tests {
     struct World {
         embedded: Embedded,
         session: Arc<dyn Coordinator>,
-        /// Another one, to look.
+        /// A second session, for inspecting the documents.
         reader: Arc<dyn Coordinator>,
         casts: Arc<CasBatcher>,
     }
 
-    /// One who asked, and what it was told.
+    /// A submitted change and its reply.
     type Asked = tokio::task::JoinHandle<CasOutcome>;
 
     impl World {
-        /// With so many documents of version 0.
+        /// Creates `documents` documents at version 0.
         async fn with(documents: usize) -> World {
             let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
             let session = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
@@ -251,8 +251,8 @@ mod tests {
             )
         }
 
-        async fn words(&self, number: usize) -> Bytes {
-            self.reader.read(&path(number)).await.unwrap().expect("it is there").bytes
+        async fn contents(&self, number: usize) -> Bytes {
+            self.reader.read(&path(number)).await.unwrap().expect("the document exists").bytes
         }
     }
 
@@ -263,9 +263,9 @@ mod tests {
     const DONE: CasOutcome = CasOutcome::Done { version: Version(1) };
 
     #[tokio::test]
-    async fn each_of_many_that_go_together_hears_what_became_of_its_own() {
+    async fn each_change_in_a_batch_gets_its_own_result() {
         let world = World::with(500).await;
-        // Single ones whose version never was, and more than a crowd of those whose version has moved.
+        // A few changes with a version that never existed, and many whose version is outdated.
         let (never, moved) = (|number: usize| number % 97 == 5, 200..300);
         for number in moved.clone() {
             assert_eq!(world.ask(number, 0, "before").await.unwrap(), DONE);
@@ -279,17 +279,18 @@ mod tests {
             let outcome = asked.await.unwrap();
             assert_eq!(outcome, if refused { CasOutcome::Refused } else { DONE }, "{number}");
             let text: &[u8] = if refused { b"before" } else { b"after" };
-            assert_eq!(world.words(number).await, text, "{number}");
+            assert_eq!(world.contents(number).await, text, "{number}");
         }
         while world.casts.lock_queue().in_flight > 0 {
             tokio::task::yield_now().await;
         }
     }
 
-    /// A refusal says that the version has moved. Said of a change that merely stood beside another of the same queue, in a write of
-    /// which nothing was carried out, it would have its author wait for ever for a version that never comes.
+    /// A refusal means that the version has changed. If a change were refused only because it
+    /// shared a failed write with another change of the same queue, its caller would wait forever
+    /// for a new version.
     #[tokio::test]
-    async fn of_two_changes_of_one_queue_one_is_refused_and_the_other_done() {
+    async fn one_of_two_changes_to_the_same_queue_is_applied_and_the_other_refused() {
         let world = World::with(3).await;
         let (first, stale) = (world.ask(0, 0, "first"), world.ask(1, 9, "stale"));
         let (second, other) = (world.ask(0, 0, "second"), world.ask(2, 0, "other"));
@@ -300,18 +301,22 @@ mod tests {
             (CasOutcome::Refused, DONE) => "second",
             both => panic!("{both:?}"),
         };
-        assert_eq!(world.words(0).await, done);
+        assert_eq!(world.contents(0).await, done);
     }
 
-    /// An answer that is lost is no answer, to none of those that went together.
+    /// A lost reply leaves the outcome of every change in the batch unknown.
     #[tokio::test]
-    async fn of_a_write_whose_answer_is_lost_every_change_is_undecided() {
+    async fn lost_reply_leaves_every_change_in_the_batch_undecided() {
         let world = World::with(20).await;
         world.embedded.faults().lose_replies(1);
         let asked: Vec<Asked> = (0..20).map(|number| world.ask(number, 0, "after")).collect();
         for (number, asked) in asked.into_iter().enumerate() {
             assert_eq!(asked.await.unwrap(), CasOutcome::Undecided, "{number}");
-            assert_eq!(world.words(number).await, "after", "it was carried out, whoever knows");
+            assert_eq!(
+                world.contents(number).await,
+                "after",
+                "the write must be applied despite the lost reply"
+            );
         }
     }
 }

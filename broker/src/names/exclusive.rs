@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_an_exclusive_queue_says_where_it_is() {
+    fn exclusive_queue_name_encodes_its_location() {
         let host = VirtualHost::default();
         for (broker_id, random) in [(1, 0), (u32::MAX, u128::MAX), (7, 0x1234_5678_9abc)] {
             let queue = id(BrokerId(broker_id), &host, random);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn no_other_queue_is_taken_for_one() {
+    fn other_queue_names_are_not_parsed_as_exclusive() {
         for _ in 0..1_000 {
             let queue = QueueId(Uuid::new_v4());
             assert!(!is(queue));

@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_one_word_to_a_shell_whatever_is_in_it() {
+    fn any_name_is_quoted_as_one_shell_word() {
         assert_eq!(quote_for_shell("orders-eu.1"), "orders-eu.1");
         for name in ["two words", "a;rm -rf ~", "$(x)", "it's", "*", "a&b", ""] {
             let line = format!("bellwether queue delete {}", quote_for_shell(name));

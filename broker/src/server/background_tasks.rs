@@ -250,7 +250,7 @@ mod tests {
     fn a_filling_disk_slows_producers_before_it_refuses_them() {
         let metrics = Metrics::default();
         update_free_disk(&metrics, 0, 100);
-        assert_eq!(metrics.disk_low.get(), 0, "not looked yet");
+        assert_eq!(metrics.disk_low.get(), 0, "the disk has not been checked yet");
         update_free_disk(&metrics, 99, 100);
         assert_eq!((metrics.disk_low.get(), metrics.disk_free_bytes.get()), (1, 99));
         update_free_disk(&metrics, 100, 100);

@@ -225,7 +225,7 @@ async fn opens_with_every_message_that_was_not_settled(dir: &Path) {
 }
 
 #[tokio::test]
-async fn a_data_folder_of_format_1_is_opened_with_every_message_that_was_not_settled() {
+async fn format_1_data_directory_opens_with_every_unsettled_message() {
     let dir = copied(&fixture(1));
     opens_with_every_message_that_was_not_settled(dir.path()).await;
 }
@@ -233,7 +233,7 @@ async fn a_data_folder_of_format_1_is_opened_with_every_message_that_was_not_set
 /// If a format change makes this test fail, increment the format number. Run the test with
 /// `KEEP_FIXTURE=DIR` to save its output as the new fixture.
 #[tokio::test]
-async fn what_this_version_writes_is_of_the_newest_format_that_is_kept() {
+async fn this_version_writes_the_format_of_the_newest_fixture() {
     let dir = tempfile::tempdir().unwrap();
     write(dir.path()).await;
     // The identity file has gained fields that every version of this format ignores.

@@ -77,9 +77,9 @@ async fn ping_all_shards(shards: &Shards) -> bool {
 mod tests {
     use super::*;
 
-    /// One of two shards hangs: it has a mailbox, and nobody reads it.
+    /// One of two shards hangs and does not read its mailbox.
     #[tokio::test(start_paused = true)]
-    async fn one_shard_that_does_not_answer_stops_the_pulse_and_fails_the_health_check() {
+    async fn one_unresponsive_shard_stops_the_heartbeat_and_fails_the_health_check() {
         let (shards, mailboxes) = Shards::new(2);
         let mut mailboxes = mailboxes.for_tests().into_iter();
         let (mut lively, mut hung) = (mailboxes.next().unwrap(), mailboxes.next().unwrap());
@@ -90,20 +90,20 @@ mod tests {
         let answering = tokio::spawn(async move {
             while let Some(input) = lively.recv().await {
                 if let ShardInput::Ping { reply } = input {
-                    reply.send(()).expect("it is waited for");
+                    reply.send(()).expect("the caller awaits the reply");
                 }
             }
         });
-        let Some(ShardInput::Ping { reply }) = hung.recv().await else { panic!("it is asked") };
+        let Some(ShardInput::Ping { reply }) = hung.recv().await else { panic!("expected a ping") };
         reply.send(()).unwrap();
         pulse.changed().await.unwrap();
         assert_eq!(*pulse.borrow_and_update(), 1);
         assert_eq!(health.permanent_issues(), []);
-        // From here on the second one hangs. The clock is a test's: an hour passes at once.
+        // From here on the second shard hangs. The clock is paused, so an hour passes instantly.
         let beaten = tokio::time::timeout(Duration::from_secs(3600), pulse.changed()).await;
-        assert!(beaten.is_err(), "the pulse went on without it");
+        assert!(beaten.is_err(), "the heartbeat continued although a shard hangs");
         assert_eq!(health.permanent_issues(), [HealthIssue::ShardHung]);
-        let Some(ShardInput::Ping { reply }) = hung.recv().await else { panic!("it is asked") };
+        let Some(ShardInput::Ping { reply }) = hung.recv().await else { panic!("expected a ping") };
         reply.send(()).unwrap();
         pulse.changed().await.unwrap();
         assert_eq!(health.permanent_issues(), []);

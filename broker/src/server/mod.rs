@@ -486,9 +486,10 @@ mod tests {
         }
     }
 
-    /// Every broker is taken back a version. Each finds checkpoints that it cannot read: as damage, each would give up its copy.
+    /// After a downgrade, every broker finds checkpoints that it cannot read. If they treated those
+    /// as corruption, all would discard their replicas.
     #[test]
-    fn a_checkpoint_of_a_later_version_stops_the_broker_and_condemns_nothing() {
+    fn newer_checkpoint_stops_the_broker_and_is_not_treated_as_corruption() {
         let state = Queue::new().checkpoint();
         check_checkpoints(&[recovered(state.clone())]).unwrap();
         let mut later = state;

@@ -164,7 +164,7 @@ mod tests {
     use super::*;
     use crate::metadata::test_support::{TEST_TIMEOUT, TestBroker};
 
-    /// Writes down what it is told.
+    /// Records the settings that it receives.
     struct Noted(mpsc::Sender<BTreeMap<String, String>>);
 
     impl ClusterSettings for Noted {
@@ -173,12 +173,12 @@ mod tests {
         }
 
         fn apply(&self, settings: BTreeMap<String, String>) {
-            self.0.try_send(settings).expect("the test reads what it is told");
+            self.0.try_send(settings).expect("the test drains the channel");
         }
     }
 
     #[tokio::test]
-    async fn every_change_of_what_is_set_for_the_cluster_is_taken_in() {
+    async fn every_change_of_the_cluster_settings_is_applied() {
         let world = TestBroker::new().await;
         let (told, mut heard) = mpsc::channel(100);
         let stop = CancellationToken::new();
@@ -191,7 +191,7 @@ mod tests {
             let settings = tokio::time::timeout(TEST_TIMEOUT, heard.recv()).await.unwrap().unwrap();
             settings.into_iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>()
         };
-        assert!(next().await.is_empty(), "nothing is set to begin with");
+        assert!(next().await.is_empty(), "no settings are expected initially");
         let set = |key: &str, value: Option<&str>| {
             world.catalog.change_setting(key.to_owned(), value.map(str::to_owned))
         };

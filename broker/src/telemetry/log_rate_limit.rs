@@ -88,25 +88,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_burst_the_first_are_said_and_the_others_counted() {
+    fn first_events_of_a_burst_are_logged_and_the_rest_counted() {
         let (mut burst, begin) = (BurstLogLimiter::default(), Instant::now());
         let said = |burst: &mut BurstLogLimiter, times: u32, at| {
             (0..times).filter(|_| burst.should_log(at)).count()
         };
         assert_eq!(said(&mut burst, 3, begin), 3);
-        assert_eq!(burst.suppressed(begin + 9 * BURST_GAP), None, "all of them were said");
+        assert_eq!(
+            burst.suppressed(begin + 9 * BURST_GAP),
+            None,
+            "nothing should have been suppressed"
+        );
 
         let begin = begin + 9 * BURST_GAP;
         assert_eq!(said(&mut burst, 2_500, begin), 10);
         assert_eq!(burst.suppressed(begin + BURST_GAP / 2), None);
-        assert_eq!(said(&mut burst, 2_500, begin + BURST_GAP / 2), 0, "it goes on");
+        assert_eq!(
+            said(&mut burst, 2_500, begin + BURST_GAP / 2),
+            0,
+            "a continuing burst must stay suppressed"
+        );
         assert_eq!(burst.suppressed(begin + BURST_GAP), Some(4_990));
         assert_eq!(burst.suppressed(begin + 2 * BURST_GAP), None);
-        assert_eq!(said(&mut burst, 1, begin + 2 * BURST_GAP), 1, "it was over");
+        assert_eq!(
+            said(&mut burst, 1, begin + 2 * BURST_GAP),
+            1,
+            "logging must resume after the burst"
+        );
     }
 
     #[test]
-    fn a_flood_is_said_at_once_and_then_counted() {
+    fn flood_is_logged_immediately_and_then_counted() {
         let (mut flood, begin) = (LogRateLimiter::default(), Instant::now());
         assert_eq!(flood.record(begin), Some(1));
         for _ in 0..99 {

@@ -1,5 +1,5 @@
-//! What deploy/ holds for those who watch: alert rules and a board that name only metrics and labels that there are, and for
-//! each alert a place in the handbook.
+//! Checks the monitoring files in deploy/: alert rules and the dashboard use only existing metrics
+//! and labels, and each alert has a runbook section.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -11,7 +11,7 @@ const RULES: &str = include_str!("../../../deploy/alerts.yml");
 const BOARD: &str = include_str!("../../../deploy/grafana.json");
 const HANDBOOK: &str = include_str!("../../../docs/runbooks.md");
 
-/// What Prometheus itself adds to every series.
+/// Labels that Prometheus adds to every series.
 const SCRAPED: [&str; 2] = ["job", "instance"];
 const FUNCTIONS: [&str; 11] = [
     "sum",
@@ -54,7 +54,7 @@ fn rules() -> Vec<Rule> {
     rules.groups.into_iter().flat_map(|group| group.rules).collect()
 }
 
-/// Every name that can be asked for, with its labels.
+/// Every series name that can be queried, with its labels.
 fn series() -> HashMap<String, BTreeSet<&'static str>> {
     let mut series = HashMap::from([("up".to_owned(), BTreeSet::from(SCRAPED))]);
     for family in families() {
@@ -71,7 +71,7 @@ fn series() -> HashMap<String, BTreeSet<&'static str>> {
     series
 }
 
-/// An expression cut into names and single signs; texts, numbers and ranges of time are dropped.
+/// Splits an expression into names and punctuation, dropping strings, numbers and time ranges.
 fn tokens(expression: &str) -> Vec<String> {
     let mut tokens = Vec::new();
     let mut rest = expression.chars().peekable();
@@ -99,8 +99,8 @@ fn is_name(token: &str) -> bool {
     token.starts_with(|first: char| first.is_ascii_alphabetic())
 }
 
-/// What an expression asks for that there is not. Says the labels that its result may have, too.
-fn judge(expression: &str) -> (Vec<String>, BTreeSet<String>) {
+/// Returns the unknown names in an expression, and the labels that its result may have.
+fn check_expression(expression: &str) -> (Vec<String>, BTreeSet<String>) {
     let known = series();
     let tokens = tokens(expression);
     let (mut wrong, mut labels, mut grouped) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
@@ -144,8 +144,8 @@ fn judge(expression: &str) -> (Vec<String>, BTreeSet<String>) {
 }
 
 #[test]
-fn what_is_not_there_is_found() {
-    let wrong = |expression: &str| judge(expression).0;
+fn unknown_metrics_labels_and_functions_are_detected() {
+    let wrong = |expression: &str| check_expression(expression).0;
     assert_eq!(wrong("bellwether_queues_lead > 0"), ["the metric bellwether_queues_lead"]);
     assert_eq!(
         wrong("sum by (queue) (rate(bellwether_queues_led{broker=\"1\"}[5m]))"),
@@ -163,10 +163,10 @@ fn what_is_not_there_is_found() {
 }
 
 #[test]
-fn the_alert_rules_ask_only_for_what_a_broker_shows() {
+fn alert_rules_use_only_exported_metrics() {
     for rule in rules() {
-        let (wrong, result) = judge(&rule.expr);
-        assert!(wrong.is_empty(), "{}: there is not {wrong:?}", rule.alert);
+        let (wrong, result) = check_expression(&rule.expr);
+        assert!(wrong.is_empty(), "{}: unknown names {wrong:?}", rule.alert);
         for text in rule.annotations.values() {
             for named in text.split("$labels.").skip(1) {
                 let label: String = named
@@ -180,14 +180,14 @@ fn the_alert_rules_ask_only_for_what_a_broker_shows() {
 }
 
 #[test]
-fn the_board_asks_only_for_what_a_broker_shows() {
+fn dashboard_uses_only_exported_metrics() {
     let board: serde_json::Value = serde_json::from_str(BOARD).unwrap();
     let mut asked = 0;
     for panel in board["panels"].as_array().unwrap() {
         for target in panel["targets"].as_array().into_iter().flatten() {
             let expression = target["expr"].as_str().unwrap();
-            let (wrong, result) = judge(expression);
-            assert!(wrong.is_empty(), "{}: {expression}: there is not {wrong:?}", panel["title"]);
+            let (wrong, result) = check_expression(expression);
+            assert!(wrong.is_empty(), "{}: {expression}: unknown names {wrong:?}", panel["title"]);
             for named in target["legendFormat"].as_str().unwrap().split("{{").skip(1) {
                 let label = named.split("}}").next().unwrap();
                 assert!(
@@ -199,24 +199,24 @@ fn the_board_asks_only_for_what_a_broker_shows() {
             asked += 1;
         }
     }
-    assert!(asked > 30, "only {asked} expressions were found on the board");
+    assert!(asked > 30, "only {asked} expressions were found in the dashboard");
     for variable in board["templating"]["list"].as_array().unwrap() {
         let Some(query) = variable["definition"].as_str() else { continue };
         let inner = query.strip_prefix("label_values(").unwrap().strip_suffix(')').unwrap();
         let (selector, label) = inner.rsplit_once(", ").unwrap();
-        let (wrong, result) = judge(selector);
+        let (wrong, result) = check_expression(selector);
         assert!(wrong.is_empty() && result.contains(label), "{query}: {wrong:?}");
     }
 }
 
 #[test]
-fn every_alert_says_what_is_the_matter_and_where_it_stands_what_to_do() {
+fn every_alert_has_a_description_and_a_runbook_section() {
     let sections: BTreeSet<&str> =
         HANDBOOK.lines().filter_map(|line| line.strip_prefix("### Bellwether")).collect();
     let mut alerts = BTreeSet::new();
     for Rule { alert, labels, annotations, .. } in &rules() {
         let name = alert.strip_prefix("Bellwether").unwrap();
-        assert!(alerts.insert(name.to_owned()), "{alert} is there twice");
+        assert!(alerts.insert(name.to_owned()), "{alert} is defined twice");
         assert!(["critical", "warning", "info"].contains(&labels["severity"].as_str()), "{alert}");
         assert!(
             !annotations["summary"].is_empty() && !annotations["description"].is_empty(),
@@ -226,12 +226,12 @@ fn every_alert_says_what_is_the_matter_and_where_it_stands_what_to_do() {
         assert_eq!(annotations["runbook_url"], place, "{alert}");
     }
     let alerts: BTreeSet<&str> = alerts.iter().map(String::as_str).collect();
-    assert_eq!(alerts, sections, "the rules, and the sections of docs/runbooks.md");
+    assert_eq!(alerts, sections, "the alerts must match the sections of docs/runbooks.md");
 }
 
-/// Links of the pages to places in themselves and in each other lead somewhere.
+/// Covers links to anchors within a page and between pages.
 #[test]
-fn links_between_the_pages_lead_somewhere() {
+fn links_between_doc_pages_resolve() {
     let slug = |title: &str| {
         let letters = title.trim_start_matches('#').trim().to_lowercase();
         letters

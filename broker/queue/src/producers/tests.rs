@@ -1,6 +1,6 @@
-//! Who is forgotten when there are too many producers. Promise G7, and the history that broke it: a user who may write to a queue opened a
-//! hundred thousand producer names; the queue forgot those of all others, whose retries were then refused, or, at a client that began anew,
-//! stored twice.
+//! Eviction from a full producer table (guarantee G7). A user who opens many producer names must
+//! not evict other users' producers, whose retries would then be refused, or stored twice if the
+//! client starts over.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,19 +10,19 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// As many are remembered in these histories.
+/// The table's capacity in these tests.
 const MOST: usize = 12;
 
 fn owned(user: usize, name: usize) -> ProducerName {
     let name = ProducerName::new(format!("p{name}")).unwrap();
     match user {
-        // One who did not log in.
+        // An unauthenticated client.
         0 => name,
         user => name.owned_by(&UserName::new(format!("user/{user}")).unwrap()),
     }
 }
 
-/// A table, and how many records have used it.
+/// A producer table and the number of records applied to it.
 #[derive(Clone, Default)]
 struct Table {
     producers: Producers,
@@ -50,7 +50,7 @@ impl Table {
 }
 
 #[test]
-fn who_opens_names_without_end_makes_the_queue_forget_nobodys_but_its_own() {
+fn user_with_too_many_producers_evicts_only_its_own() {
     let mut table = Table::default();
     for name in 0..4 {
         table.publishes(1, name);
@@ -58,14 +58,17 @@ fn who_opens_names_without_end_makes_the_queue_forget_nobodys_but_its_own() {
     for name in 0..10 * MOST {
         table.publishes(2, name);
     }
-    assert!((0..4).all(|name| table.knows(1, name)), "unused for longest, and remembered");
+    assert!(
+        (0..4).all(|name| table.knows(1, name)),
+        "the other user's producers must stay although they are the oldest"
+    );
     assert!(table.knows(2, 10 * MOST - 1) && !table.knows(2, 0));
     assert_eq!(table.producers.len(), MOST);
 }
 
-/// The same from those who did not log in, who are one owner together.
+/// All unauthenticated clients count as one owner.
 #[test]
-fn names_without_a_user_have_one_share_together() {
+fn unauthenticated_producers_have_one_common_share() {
     let mut table = Table::default();
     for name in 0..5 {
         table.publishes(3, name);
@@ -77,7 +80,7 @@ fn names_without_a_user_have_one_share_together() {
 }
 
 #[test]
-fn of_users_with_as_many_the_one_unused_for_longest_is_forgotten() {
+fn tie_between_users_evicts_the_least_recently_used_producer() {
     let mut table = Table::default();
     for user in 1..=MOST {
         table.publishes(user, 0);
@@ -87,15 +90,16 @@ fn of_users_with_as_many_the_one_unused_for_longest_is_forgotten() {
     assert!(table.knows(1, 0) && !table.knows(2, 0) && table.knows(3, 0));
 }
 
-/// What would be forgotten next by a plain rule: walks over all owners.
+/// The next producer to evict according to the reference model, which scans all owners.
 fn victim(model: &BTreeMap<(usize, usize), u64>) -> (usize, usize) {
     let mut by_user: BTreeMap<usize, Vec<(u64, usize)>> = BTreeMap::new();
     for ((user, name), used) in model {
         by_user.entry(*user).or_default().push((*used, *name));
     }
-    let oldest = |names: &Vec<(u64, usize)>| *names.iter().min().expect("nobody has none");
+    let oldest =
+        |names: &Vec<(u64, usize)>| *names.iter().min().expect("every listed owner has a producer");
     let largest = by_user.iter().max_by_key(|(_, names)| (names.len(), Reverse(oldest(names).0)));
-    let (user, names) = largest.expect("there are too many");
+    let (user, names) = largest.expect("the table is over capacity, so it has an owner");
     (*user, oldest(names).1)
 }
 
@@ -106,7 +110,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_user_within_an_equal_share_loses_nothing_and_replicas_forget_the_same(
+    fn user_within_an_equal_share_is_never_evicted_and_replicas_agree(
         steps in proptest::collection::vec((0..5_usize, 0..9_usize, any::<bool>()), 1..200),
     ) {
         let (mut table, mut follower) = (Table::default(), Table::default());
@@ -120,14 +124,14 @@ proptest! {
                 let (loser, lost) = victim(&model);
                 let has = |user| model.keys().filter(|(owner, _)| *owner == user).count();
                 let users = (0..5).filter(|user| has(*user) > 0).count();
-                prop_assert!(has(loser) * users > MOST, "user {loser} had no more than its share");
+                prop_assert!(has(loser) * users > MOST, "user {loser} was evicted within its share");
                 model.remove(&(loser, lost));
             }
             for (user, name) in before.keys().chain(model.keys()) {
                 prop_assert_eq!(table.knows(*user, *name), model.contains_key(&(*user, *name)));
             }
             if restarts {
-                // From a checkpoint, which says nothing of shares.
+                // Restore from a checkpoint, which does not store shares.
                 follower = follower.restored();
             }
             prop_assert!(table.producers == follower.producers);

@@ -1,4 +1,4 @@
-//! Looking at a queue takes nothing, and shows what is there.
+//! Browsing a queue shows its messages without consuming them.
 
 use crate::given::{Given, again, fresh, range};
 use bellwether_protocol::ids::Offset;
@@ -6,7 +6,7 @@ use bellwether_queue::{BROWSE_RUNS_MAX, BrowsedRun, Queue};
 
 const EVERYTHING: (u64, u64) = (0, u64::MAX);
 
-/// All looks from here on until the end, as first, end, redelivered, returns.
+/// Browses page by page up to `until`. Each run is (first, end, redelivered, requeue count).
 fn seen(given: &Given, (mut from, until): (u64, u64), most: u64) -> Vec<(u64, u64, bool, u32)> {
     let mut seen = Vec::new();
     loop {
@@ -18,24 +18,24 @@ fn seen(given: &Given, (mut from, until): (u64, u64), most: u64) -> Vec<(u64, u6
         if next.0 >= until.min(given.queue.applied().0) {
             return seen;
         }
-        assert!(next.0 > from, "it gets on");
+        assert!(next.0 > from, "the browse cursor must advance");
         from = next.0;
     }
 }
 
 #[test]
-fn what_is_ready_and_what_is_held_is_shown_in_order_and_stays_where_it_is() {
+fn browse_shows_ready_and_held_messages_in_order_without_consuming_them() {
     let mut queue = Given::queue().messages(6).consumer("a", 4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 5)]);
     queue.acks("a", &[(2, 3)]).unwrap(); // takes offset 7
     let before = queue.counts();
     assert_eq!(seen(&queue, EVERYTHING, 100), [(1, 2, false, 0), (3, 7, false, 0)]);
     assert_eq!(queue.counts(), before);
-    assert_eq!(queue.delivers(), [fresh("a", 5, 6)], "looking counted as no delivery");
+    assert_eq!(queue.delivers(), [fresh("a", 5, 6)], "browsing must not count as a delivery");
 }
 
 #[test]
-fn what_is_not_committed_is_not_shown() {
+fn browse_omits_uncommitted_messages() {
     let mut queue = Given::queue().messages(2).holding_commits_back().messages(3);
     assert_eq!(seen(&queue, EVERYTHING, 100), [(1, 3, false, 0)]);
     queue.commits();
@@ -43,7 +43,7 @@ fn what_is_not_committed_is_not_shown() {
 }
 
 #[test]
-fn a_look_ends_at_its_limit_and_the_next_one_goes_on_there() {
+fn browse_stops_at_its_limit_and_the_next_page_continues_there() {
     let mut queue = Given::queue().messages(10).consumer("a", 10);
     queue.delivers();
     queue.acks("a", &[(3, 5), (7, 8)]).unwrap();
@@ -61,7 +61,7 @@ fn a_look_ends_at_its_limit_and_the_next_one_goes_on_there() {
 }
 
 #[test]
-fn marks_are_those_that_a_consumer_would_be_told() {
+fn browse_shows_the_redelivery_marks_that_a_consumer_would_see() {
     let mut queue = Given::queue().messages(4).consumer("a", 4);
     queue.delivers();
     queue.returns("a", &[(2, 3)]);
@@ -73,14 +73,14 @@ fn marks_are_those_that_a_consumer_would_be_told() {
     assert_eq!(
         seen(&queue, EVERYTHING, 100),
         [(1, 2, true, 0), (2, 3, true, 1), (3, 5, true, 0)],
-        "what may have been out comes marked"
+        "a message that may have been delivered must be marked as redelivered"
     );
     queue.joins("b", 1);
     assert_eq!(queue.delivers(), [again("b", 1, 2, 0)]);
 }
 
 #[test]
-fn a_look_shows_a_bounded_number_of_runs() {
+fn browse_returns_a_bounded_number_of_runs() {
     let messages = 2 * (BROWSE_RUNS_MAX as u64) + 10;
     let mut queue = Given::queue().messages(messages as u32).consumer("a", messages as u32);
     queue.delivers();
@@ -93,7 +93,7 @@ fn a_look_shows_a_bounded_number_of_runs() {
 }
 
 #[test]
-fn an_empty_queue_and_a_look_behind_the_end_show_nothing() {
+fn browse_of_an_empty_queue_or_past_the_end_returns_nothing() {
     let queue = Given::queue();
     assert_eq!(queue.queue.browse(range(0, u64::MAX), 10), (Vec::new(), Offset(1)));
     let (shown, next) = queue.queue.browse(range(50, u64::MAX), 10);

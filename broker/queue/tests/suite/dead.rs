@@ -1,4 +1,4 @@
-//! Dead letters, one story each.
+//! Dead letters, and moves of messages between queues.
 
 use crate::given::{Given, again, fresh, range};
 use bellwether_log::{Record, RemovalReason, Transfer, TransferRun};
@@ -7,24 +7,24 @@ use bellwether_queue::{
     DEAD_LETTERS_MAX, LeaderOptions, LengthLimit, Queue, TRANSFER_MESSAGES_MAX,
 };
 
-const DYING: LeaderOptions =
+const DEAD_LETTERING: LeaderOptions =
     LeaderOptions { delivery_limit: 1, dead_letters: true, ..LeaderOptions::DEFAULT };
 
-fn graveyard() -> Vec<Vec<QueueId>> {
+fn target_routes() -> Vec<Vec<QueueId>> {
     vec![vec![QueueId(uuid::Uuid::from_u128(7))]]
 }
 
-/// As the leader does it: all letters that can be posted are.
-fn posts(queue: &mut Given) -> Option<Transfer> {
+/// Starts a transfer of all routable dead letters, as the leader does.
+fn start_transfer(queue: &mut Given) -> Option<Transfer> {
     let letters = queue.queue.next_dead_letters();
     if !letters.is_empty() {
-        let record = queue.queue.transfer_record(queue.time_ms, graveyard(), letters);
+        let record = queue.queue.transfer_record(queue.time_ms, target_routes(), letters);
         queue.append(record);
     }
     queue.queue.current_transfer().cloned()
 }
 
-fn buries(queue: &mut Given, back: &[OffsetRange]) {
+fn complete_transfer(queue: &mut Given, back: &[OffsetRange]) {
     queue.append(Record::CompleteTransfer { reroute: back.to_vec() });
 }
 
@@ -33,8 +33,8 @@ fn runs(post: &Transfer) -> Vec<(OffsetRange, RemovalReason)> {
 }
 
 #[test]
-fn whatever_takes_a_message_out_it_dies_and_is_kept_until_it_is_buried() {
-    let mut queue = Given::queue_served(DYING).consumer("a", 10);
+fn removed_message_is_kept_as_a_dead_letter_until_its_transfer_completes() {
+    let mut queue = Given::queue_served(DEAD_LETTERING).consumer("a", 10);
     queue.publishes_until(&[9_000, 9_000, 9_000, 3_000]);
     assert_eq!(queue.delivers(), [fresh("a", 1, 5)]);
     queue.rejects("a", &[(1, 2)]);
@@ -50,7 +50,7 @@ fn whatever_takes_a_message_out_it_dies_and_is_kept_until_it_is_buried() {
         (queue.gone.clone(), queue.queue.unsettled_in(range(0, 9))),
         (vec![], vec![range(1, 5)])
     );
-    let post = posts(&mut queue).unwrap();
+    let post = start_transfer(&mut queue).unwrap();
     let died = [
         (range(1, 2), RemovalReason::Rejected),
         (range(2, 3), RemovalReason::Undeliverable),
@@ -58,38 +58,40 @@ fn whatever_takes_a_message_out_it_dies_and_is_kept_until_it_is_buried() {
     ];
     assert_eq!(runs(&post), died);
     queue.purges();
-    assert_eq!(queue.counts().dead_letters_waiting, 3, "a purge takes what waits for consumers");
-    buries(&mut queue, &[]);
+    assert_eq!(queue.counts().dead_letters_waiting, 3, "a purge must spare dead letters");
+    complete_transfer(&mut queue, &[]);
     let counts = queue.counts();
     assert_eq!((counts.dead_lettered, counts.dead_letters_waiting, counts.gone()), (3, 0, 3));
     assert_eq!(queue.gone, [range(1, 2), range(2, 3), range(4, 5)]);
 }
 
-/// Under other numbers the queues that had them already would store them twice (promise G7); sent to other queues, one might take them for what it has.
+/// With new sequence numbers, targets that already have the dead letters would store them twice
+/// (guarantee G7). A different target might mistake them for duplicates.
 #[test]
-fn the_next_leader_sends_the_same_letters_under_the_same_numbers_to_the_same_queues() {
-    let mut queue = Given::queue_served(DYING).messages(5).consumer("a", 3);
+fn next_leader_repeats_a_transfer_with_the_same_sequence_numbers_and_targets() {
+    let mut queue = Given::queue_served(DEAD_LETTERING).messages(5).consumer("a", 3);
     let checkpoint = queue.queue.checkpoint();
     queue.delivers();
     queue.rejects("a", &[(1, 3)]);
-    let post = posts(&mut queue).unwrap();
+    let post = start_transfer(&mut queue).unwrap();
     queue.rejects("a", &[(3, 4)]);
     for from in [checkpoint, queue.queue.checkpoint()] {
         queue.fails_over(&from);
         assert_eq!(queue.queue.current_transfer(), Some(&post));
-        assert_eq!(queue.queue.next_dead_letters(), [], "one post at a time");
+        assert_eq!(queue.queue.next_dead_letters(), [], "only one transfer may run at a time");
     }
-    buries(&mut queue, &[]);
-    let next = posts(&mut queue).unwrap();
+    complete_transfer(&mut queue, &[]);
+    let next = start_transfer(&mut queue).unwrap();
     assert_eq!(runs(&next), [(range(3, 4), RemovalReason::Rejected)]);
-    assert!(next.first.0 >= post.first.0 + post.count(), "no number is used twice");
+    assert!(next.first.0 >= post.first.0 + post.count(), "a sequence number was reused");
 }
 
-/// One post has letters for two queues, and the next leader knows of it by a checkpoint. Sent all to the first, they would count as dead-lettered, and the second
-/// would never get its own (promise G9).
+/// One transfer has dead letters for two queues, and the next leader restores it from a checkpoint.
+/// If all went to the first queue, they would count as dead-lettered and the second queue would
+/// never get its share (guarantee G9).
 #[test]
-fn each_letter_in_the_post_keeps_its_own_way_through_a_checkpoint() {
-    let mut queue = Given::queue_served(DYING).messages(2).consumer("a", 2);
+fn checkpoint_keeps_the_route_of_each_dead_letter_in_a_transfer() {
+    let mut queue = Given::queue_served(DEAD_LETTERING).messages(2).consumer("a", 2);
     queue.delivers();
     queue.rejects("a", &[(1, 3)]);
     let ways = [7, 8].map(|id| vec![QueueId(uuid::Uuid::from_u128(id))]).to_vec();
@@ -103,11 +105,11 @@ fn each_letter_in_the_post_keeps_its_own_way_through_a_checkpoint() {
     assert_eq!(queue.queue.current_transfer(), Some(&post));
 }
 
-/// An operator has forced a copy to lead that had not heard of the last letters. Were the next ones to get the numbers of those, the queues that have those
-/// would take them for the same, confirm them, and they would be lost.
+/// An unclean election picks a replica that lacks the last transfer. If it reused that transfer's
+/// sequence numbers, the targets would confirm new dead letters as duplicates and lose them.
 #[test]
-fn letters_get_other_numbers_than_those_that_a_forced_election_made_forgotten() {
-    let (mut numbers, mut queue) = (Vec::new(), Given::queue_served(DYING).messages(2));
+fn dead_letter_sequence_numbers_are_not_reused_after_an_unclean_election() {
+    let (mut numbers, mut queue) = (Vec::new(), Given::queue_served(DEAD_LETTERING).messages(2));
     let before = (queue.queue.checkpoint(), queue.log.len());
     for _ in 0..2 {
         queue.log.truncate(before.1);
@@ -116,61 +118,69 @@ fn letters_get_other_numbers_than_those_that_a_forced_election_made_forgotten() 
         queue.joins("a", 1);
         queue.delivers();
         queue.rejects("a", &[(1, 2)]);
-        numbers.push(posts(&mut queue).unwrap().first);
+        numbers.push(start_transfer(&mut queue).unwrap().first);
     }
     assert!(numbers[0] < numbers[1], "{numbers:?}");
 }
 
 #[test]
-fn what_no_queue_takes_is_passed_over_until_it_is_looked_again() {
-    let mut queue = Given::queue_served(DYING).messages(4).consumer("a", 4);
+fn unroutable_dead_letters_are_skipped_until_routing_is_retried() {
+    let mut queue = Given::queue_served(DEAD_LETTERING).messages(4).consumer("a", 4);
     queue.delivers();
     queue.rejects("a", &[(1, 5)]);
     queue.queue.mark_unroutable(range(1, 3));
-    assert_eq!(runs(&posts(&mut queue).unwrap()), [(range(3, 5), RemovalReason::Rejected)]);
-    buries(&mut queue, &[range(4, 6)]);
-    assert_eq!(queue.counts().dead_letters_waiting, 2, "a part of a letter does not go back");
+    assert_eq!(
+        runs(&start_transfer(&mut queue).unwrap()),
+        [(range(3, 5), RemovalReason::Rejected)]
+    );
+    complete_transfer(&mut queue, &[range(4, 6)]);
+    assert_eq!(queue.counts().dead_letters_waiting, 2, "a partly covered run must not be rerouted");
     assert_eq!(queue.queue.next_dead_letters(), []);
     queue.queue.retry_unroutable();
-    assert_eq!(runs(&posts(&mut queue).unwrap()), [(range(1, 3), RemovalReason::Rejected)]);
-    buries(&mut queue, &[range(0, 9)]);
-    assert_eq!(queue.queue.next_dead_letters().len(), 1, "they need another way");
+    assert_eq!(
+        runs(&start_transfer(&mut queue).unwrap()),
+        [(range(1, 3), RemovalReason::Rejected)]
+    );
+    complete_transfer(&mut queue, &[range(0, 9)]);
+    assert_eq!(queue.queue.next_dead_letters().len(), 1, "the rerouted run must be offered again");
 }
 
 #[test]
-fn a_letter_that_went_in_a_circle_ends_there_and_counts_as_dropped() {
-    let mut queue = Given::queue_served(DYING).messages(1).consumer("a", 1);
+fn dead_letter_in_a_cycle_is_discarded_and_counted_as_dropped() {
+    let mut queue = Given::queue_served(DEAD_LETTERING).messages(1).consumer("a", 1);
     queue.delivers();
     queue.rejects("a", &[(1, 2)]);
     let letters = queue.queue.next_dead_letters();
     let record = queue.queue.transfer_record(1, vec![vec![]], letters);
     queue.append(record);
-    buries(&mut queue, &[]);
+    complete_transfer(&mut queue, &[]);
     let counts = queue.counts();
     assert_eq!((counts.dropped, counts.dead_lettered, counts.dead_letters_waiting), (1, 0, 0));
 }
 
-/// Two queues that send each other their dead letters, or one that sends them to itself, would each refuse the other's until it has fewer itself: for ever.
+/// Otherwise two full queues that dead-letter to each other, or one that dead-letters to itself,
+/// would deadlock: each would refuse dead letters until it had sent its own.
 #[test]
-fn dead_letters_that_have_a_way_keep_no_others_out() {
+fn routable_dead_letters_do_not_block_incoming_dead_letters() {
     let length_limit = LengthLimit { messages: Some(2), bytes: None, reject_publish: true };
-    let mut queue =
-        Given::queue_served(LeaderOptions { length_limit, ..DYING }).messages(2).consumer("a", 2);
+    let mut queue = Given::queue_served(LeaderOptions { length_limit, ..DEAD_LETTERING })
+        .messages(2)
+        .consumer("a", 2);
     queue.delivers();
     queue.rejects("a", &[(1, 3)]);
     assert!(
         queue.queue.is_full(false).is_some(),
-        "they would pile up beside a queue that is short"
+        "waiting dead letters must count against the length limit for publishes"
     );
     assert_eq!(queue.queue.is_full(true), None);
     queue.queue.mark_unroutable(range(1, 3));
-    assert!(queue.queue.is_full(true).is_some(), "nobody takes them");
+    assert!(queue.queue.is_full(true).is_some(), "unroutable dead letters must fill the queue");
 }
 
-/// They are on the disk and in a bitmap, and nobody waits for them.
+/// Waiting dead letters cost only disk space and a bitmap, so the checkpoint stays small.
 #[test]
-fn a_million_dead_letters_are_posted_a_thousand_at_a_time_and_the_queue_takes_no_more() {
-    let mut queue = Given::queue_served(DYING).messages(DEAD_LETTERS_MAX as u32);
+fn a_million_dead_letters_fill_the_queue_and_are_transferred_in_batches() {
+    let mut queue = Given::queue_served(DEAD_LETTERING).messages(DEAD_LETTERS_MAX as u32);
     queue.joins("a", u32::MAX);
     queue.delivers();
     assert_eq!(queue.queue.is_full(false), None);
@@ -187,138 +197,149 @@ fn a_million_dead_letters_are_posted_a_thousand_at_a_time_and_the_queue_takes_no
     assert!(bytes < 10_000, "{bytes} bytes");
 }
 
-/// What is written down in a checkpoint by a leader that is not sound must not be found out later.
+/// An invalid record must fail when it is applied, before it can reach a checkpoint.
 #[test]
-fn a_letter_that_is_posted_without_being_dead_stops_the_queue() {
+fn transfer_of_a_message_that_is_not_dead_stops_the_queue() {
     let mut queue = Queue::new();
     queue.apply(range(0, 1).first, &crate::given::epoch_start(1, 1), &mut Vec::new()).unwrap();
     queue.apply(range(1, 2).first, &crate::given::enqueue(None, 1, 1), &mut Vec::new()).unwrap();
     let letters = vec![TransferRun { run: range(1, 2), why: RemovalReason::Expired, route: 0 }];
-    let post = queue.transfer_record(1, graveyard(), letters);
+    let post = queue.transfer_record(1, target_routes(), letters);
     let error = queue.apply(range(2, 3).first, &post, &mut Vec::new()).unwrap_err();
     assert!(error.what.contains("not dead"), "{error}");
 }
 
-/// An acknowledgement was on its way when the connection broke, and the message died of that. Told that it is settled, its consumer would believe that it is dealt with, and
-/// another finds it in the graveyard.
+/// A connection breaks with an ack in flight, and the message is dead-lettered as a result. If the
+/// claim reported it as settled, the consumer would consider it done while another consumer reads
+/// it from the dead-letter queue.
 #[test]
-fn who_claims_a_dead_letter_does_not_hear_that_it_is_settled() {
-    let mut queue = Given::queue_served(DYING).messages(3).consumer("a", 3);
+fn claim_does_not_report_a_dead_letter_as_settled() {
+    let mut queue = Given::queue_served(DEAD_LETTERING).messages(3).consumer("a", 3);
     queue.delivers();
     queue.acks("a", &[(1, 2)]).unwrap();
     queue.rejects("a", &[(2, 3)]);
     queue.joins("b", 3);
     assert_eq!(queue.claims("b", &[(1, 3)]), (vec![], vec![range(1, 2)]));
     let letters = queue.queue.next_dead_letters();
-    let record = queue.queue.transfer_record(0, graveyard(), letters);
+    let record = queue.queue.transfer_record(0, target_routes(), letters);
     queue.append(record);
     queue.append(Record::CompleteTransfer { reroute: vec![] });
-    assert_eq!(queue.claims("b", &[(1, 3)]), (vec![], vec![range(1, 2)]), "nor later");
+    assert_eq!(
+        queue.claims("b", &[(1, 3)]),
+        (vec![], vec![range(1, 2)]),
+        "a transferred dead letter must not be reported as settled"
+    );
 }
 
-/// As the leader does it: what a consumer has settled so is posted.
+/// Settles the ranges as moved and starts their transfer, as the leader does.
 fn moves(queue: &mut Given, name: &'static str, ranges: &[(u64, u64)]) -> Transfer {
     assert!(queue.queue.can_move());
     let runs = queue.settles(name, ranges).unwrap();
     let letter = |run| TransferRun { run, why: RemovalReason::Moved, route: 0 };
     let record = queue.queue.transfer_record(
         queue.time_ms,
-        graveyard(),
+        target_routes(),
         runs.into_iter().map(letter).collect(),
     );
     queue.append(record);
     queue.queue.current_transfer().cloned().unwrap()
 }
 
-/// A tool moves messages and is killed, and so is the leader. Sent again under other numbers, or to another queue, they would be there twice; forgotten, nowhere.
+/// The moving client and the leader both die. A resend with new sequence numbers or to another
+/// queue would duplicate the messages, and forgetting the transfer would lose them.
 #[test]
-fn what_is_moved_is_kept_until_the_other_queue_has_it_and_counts_as_settled() {
+fn moved_message_is_kept_until_the_target_has_it_and_then_counts_as_settled() {
     let mut queue = Given::queue().messages(5).consumer("a", 5);
     let checkpoint = queue.queue.checkpoint();
     queue.delivers();
     let post = moves(&mut queue, "a", &[(1, 2), (3, 5)]);
     let counts = queue.counts();
     assert_eq!((counts.dead_letters_waiting, counts.delivered, counts.settled), (3, 2, 0));
-    assert_eq!(queue.gone, [], "its bytes are needed");
+    assert_eq!(queue.gone, [], "bodies must be kept until the transfer completes");
     for from in [checkpoint, queue.queue.checkpoint()] {
         queue.fails_over(&from);
         assert_eq!(queue.queue.current_transfer(), Some(&post));
-        assert!(queue.queue.is_moving() && !queue.queue.can_move(), "one post at a time");
+        assert!(
+            queue.queue.is_moving() && !queue.queue.can_move(),
+            "only one transfer may run at a time"
+        );
         let claimed = queue.joins("a", 5).claims("a", &[(1, 6)]);
         assert_eq!(claimed, (vec![range(2, 3), range(5, 6)], vec![range(1, 2), range(3, 5)]));
     }
-    buries(&mut queue, &[]);
+    complete_transfer(&mut queue, &[]);
     let counts = queue.counts();
     assert_eq!((counts.settled, counts.dead_lettered, counts.dead_letters_waiting), (3, 0, 0));
     assert_eq!(queue.gone, [range(1, 2), range(3, 5)]);
     assert!(queue.queue.can_move());
 }
 
-/// The queue that they are on their way to has no leader for a while. Were their segment freed meanwhile, they could be neither sent nor
-/// put back, and would be in neither queue (promise G1).
+/// The target queue may be leaderless for a while. If compaction freed the segment meanwhile, the
+/// messages could be neither sent nor requeued, and would be lost (guarantee G1).
 #[test]
-fn what_is_being_moved_is_among_what_the_cleaner_has_to_keep() {
+fn compaction_keeps_messages_that_are_being_moved() {
     let mut queue = Given::queue().messages(3).consumer("a", 3);
     queue.delivers();
     moves(&mut queue, "a", &[(1, 3)]);
     assert_eq!(queue.queue.unsettled_in(range(0, 9)), [range(1, 4)]);
-    buries(&mut queue, &[]);
+    complete_transfer(&mut queue, &[]);
     assert_eq!(queue.queue.unsettled_in(range(0, 9)), [range(3, 4)]);
 }
 
-/// Somebody deletes the queue that they are on their way to.
+/// The target queue is deleted during the transfer.
 #[test]
-fn what_was_to_be_moved_to_a_queue_that_is_gone_is_ready_again_in_its_place() {
+fn move_to_a_deleted_queue_requeues_the_messages_in_place() {
     let mut queue = Given::queue();
     queue.publishes_of(&[10, 20, 30, 40]).joins("a", 3);
     queue.delivers();
     moves(&mut queue, "a", &[(1, 3)]);
     assert_eq!(queue.counts().bytes, 70);
-    buries(&mut queue, &[range(1, 3)]);
+    complete_transfer(&mut queue, &[range(1, 3)]);
     let counts = queue.counts();
     assert_eq!((counts.ready, counts.delivered, counts.bytes), (3, 1, 100));
     assert_eq!(
         queue.joins("b", 10).delivers(),
         [again("a", 1, 3, 1), fresh("b", 4, 5)],
-        "who gets it has to know that somebody had it"
+        "messages of a failed move must be marked as redelivered"
     );
     let restored = Queue::restore(&queue.queue.checkpoint()).unwrap();
     assert_eq!(restored.counts().bytes, 100);
 }
 
-/// They were on their way at a failover, and the queue that they were to go to was deleted before the next leader had handed anything out. Taken for returned, and
-/// met again in their order, they would be held by two consumers at once (promise G6).
+/// A move spans a failover, and its target is deleted before the new leader delivers anything. If
+/// the leader delivered the messages both as requeued and in offset order, two consumers would hold
+/// them at once (guarantee G6).
 #[test]
-fn what_was_moved_in_vain_across_a_failover_is_handed_out_once() {
+fn messages_of_a_move_that_fails_after_a_failover_are_delivered_once() {
     let mut queue = Given::queue().messages(4).consumer("a", 2);
     queue.delivers();
     moves(&mut queue, "a", &[(1, 3)]);
     let checkpoint = queue.queue.checkpoint();
     queue.fails_over(&checkpoint);
-    buries(&mut queue, &[range(1, 3)]);
+    complete_transfer(&mut queue, &[range(1, 3)]);
     assert_eq!(queue.joins("b", 2).delivers(), [again("b", 1, 3, 1)]);
     assert_eq!(queue.joins("c", 2).delivers(), [again("c", 3, 5, 0)]);
 }
 
-/// They were ready again when the purge was committed, and were not when it was asked for: it took what was out of its reach.
+/// A purge covers only messages that were ready when it was requested, not those that became ready
+/// before it committed.
 #[test]
-fn a_purge_spares_what_is_being_moved_though_that_comes_back_before_it_is_committed() {
+fn purge_spares_messages_of_a_move_that_fails_before_the_purge_commits() {
     let mut queue = Given::queue().messages(5).consumer("a", 3);
     queue.delivers();
     moves(&mut queue, "a", &[(1, 3)]);
     let mut queue = queue.holding_commits_back();
-    buries(&mut queue, &[range(1, 3)]);
+    complete_transfer(&mut queue, &[range(1, 3)]);
     queue.purges().commits();
-    assert_eq!(queue.purged, [2], "those that nobody had");
+    assert_eq!(queue.purged, [2], "only the undelivered messages may be purged");
     assert_eq!(queue.delivers(), [again("a", 1, 3, 1)]);
 }
 
 #[test]
-fn a_message_that_is_moved_and_is_not_there_stops_the_queue() {
+fn move_of_a_missing_message_stops_the_queue() {
     let mut queue = Queue::new();
     queue.apply(range(0, 1).first, &crate::given::epoch_start(1, 1), &mut Vec::new()).unwrap();
     let letters = vec![TransferRun { run: range(0, 1), why: RemovalReason::Moved, route: 0 }];
-    let post = queue.transfer_record(1, graveyard(), letters);
+    let post = queue.transfer_record(1, target_routes(), letters);
     let error = queue.apply(range(1, 2).first, &post, &mut Vec::new()).unwrap_err();
     assert!(error.what.contains("a moved message is not in the queue"), "{error}");
 }

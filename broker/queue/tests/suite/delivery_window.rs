@@ -1,4 +1,5 @@
-//! After a failover every delivered message is marked as redelivered (guarantee G5), and few others.
+//! After a failover every delivered message is marked as redelivered (guarantee G5), and few
+//! others.
 
 use std::collections::{BTreeSet, VecDeque};
 

@@ -1,11 +1,11 @@
-//! Messages whose time passes, one story each.
+//! Message expiry (TTL).
 
 use crate::given::{Given, again, fresh, range};
 use bellwether_log::Record;
 use bellwether_queue::EXPIRE_RUNS_MAX;
 
 #[test]
-fn what_has_expired_is_not_delivered_and_not_before_its_time_either() {
+fn message_expires_at_its_deadline_and_is_then_not_delivered() {
     let mut queue = Given::queue();
     queue.publishes_until(&[5_000, 3_000, 4_000]).publishes(1);
     queue.it_is(2_999).joins("a", 1);
@@ -16,9 +16,9 @@ fn what_has_expired_is_not_delivered_and_not_before_its_time_either() {
     assert_eq!((queue.counts().expired, queue.counts().ready), (1, 1));
 }
 
-/// Whoever asked between the removal and its commit would get what is about to be gone.
+/// Otherwise a consumer could receive a message between its removal and the commit of that removal.
 #[test]
-fn what_has_expired_is_handed_out_no_more_while_its_removal_is_not_committed() {
+fn expired_message_is_not_delivered_while_its_removal_is_uncommitted() {
     let mut queue = Given::queue().consumer("a", 10).holding_commits_back();
     queue.publishes_until(&[3_000]).commits().it_is(3_000);
     assert_eq!(queue.delivers(), []);
@@ -28,12 +28,12 @@ fn what_has_expired_is_handed_out_no_more_while_its_removal_is_not_committed() {
 }
 
 #[test]
-fn what_expires_with_a_consumer_may_be_settled_and_goes_when_it_comes_back() {
+fn held_message_that_expires_can_be_settled_and_is_removed_on_requeue() {
     let mut queue = Given::queue().consumer("a", 10);
     queue.publishes_until(&[3_000, 3_000, 9_000]);
     assert_eq!(queue.delivers(), [fresh("a", 1, 4)]);
     queue.it_is(5_000);
-    assert_eq!(queue.counts().delivered, 3, "nothing is taken from under its hands");
+    assert_eq!(queue.counts().delivered, 3, "expiry must not revoke held messages");
     queue.acks("a", &[(1, 2)]).unwrap();
     queue.returns("a", &[(2, 4)]);
     assert_eq!(queue.delivers(), [again("a", 3, 4, 1)]);
@@ -43,7 +43,7 @@ fn what_expires_with_a_consumer_may_be_settled_and_goes_when_it_comes_back() {
 }
 
 #[test]
-fn what_has_expired_before_it_is_committed_is_never_delivered() {
+fn message_that_expires_before_its_commit_is_never_delivered() {
     let mut queue = Given::queue().consumer("a", 10).holding_commits_back();
     queue.publishes_until(&[3_000, 8_000]).it_is(4_000).commits();
     assert_eq!(queue.delivers(), [fresh("a", 2, 3)]);
@@ -52,21 +52,21 @@ fn what_has_expired_before_it_is_committed_is_never_delivered() {
 }
 
 #[test]
-fn what_expires_on_its_way_to_a_consumer_is_taken_back() {
+fn message_that_expires_before_it_reaches_its_consumer_is_recalled() {
     let mut queue = Given::queue().consumer("a", 3);
     queue.publishes_until(&[9_000, 3_000, 3_000, 9_000]);
     assert_eq!(queue.delivers(), [fresh("a", 1, 4)]);
     queue.it_is(3_000);
     assert_eq!(queue.queue.revoke_expired(1, range(1, 3)), [range(2, 3)]);
     assert_eq!(queue.queue.revoke_expired(1, range(1, 3)), []);
-    assert_eq!(queue.delivers(), [fresh("a", 4, 5)], "it has room again");
+    assert_eq!(queue.delivers(), [fresh("a", 4, 5)], "the recall must free prefetch capacity");
     assert_eq!(queue.it_is(3_001).counts().expired, 1);
     assert_eq!(queue.queue.held_by(1), [range(1, 2), range(3, 5)]);
 }
 
-/// The next leader knows the deadlines, from a checkpoint as well, and what was removed stays so.
+/// The next leader knows the deadlines, also from a checkpoint, and removed messages stay removed.
 #[test]
-fn deadlines_outlive_their_leader() {
+fn deadlines_survive_a_failover() {
     let mut queue = Given::queue();
     queue.publishes_until(&[3_000, 4_000, 5_000, 6_000]).it_is(3_500);
     let checkpoint = queue.queue.checkpoint();
@@ -78,7 +78,7 @@ fn deadlines_outlive_their_leader() {
 }
 
 #[test]
-fn a_purge_takes_what_has_expired_and_is_not_removed_yet() {
+fn purge_includes_expired_messages_that_are_not_yet_removed() {
     let mut queue = Given::queue();
     queue.publishes_until(&[3_000, 9_000]);
     queue.queue.advance_time(3_000);
@@ -96,10 +96,11 @@ fn a_queue_without_deadlines_keeps_the_checkpoint_of_earlier_builds() {
     assert_eq!(queue.queue.checkpoint()[0], 2);
 }
 
-/// As after a failover, or with a clock that was set forward. A leader that took all of it at once would keep its other queues waiting; what has
-/// expired and was not looked at yet must not go out meanwhile.
+/// Many messages expire at once after a failover or a forward clock jump. Removing them in one step
+/// would stall the leader's other queues. Expired messages that the leader has not examined yet
+/// must not be delivered meanwhile.
 #[test]
-fn what_expires_at_once_goes_in_parts_and_nothing_is_handed_out_before_all_of_it_is_gone() {
+fn mass_expiry_runs_in_batches_and_blocks_delivery_until_it_ends() {
     let mut queue = Given::queue();
     let deadlines: Vec<u64> = (0..3 * EXPIRE_RUNS_MAX as u64).map(|n| 2_000 + n).collect();
     for some in deadlines.chunks(1_000) {
@@ -109,20 +110,21 @@ fn what_expires_at_once_goes_in_parts_and_nothing_is_handed_out_before_all_of_it
     let mut parts = 1;
     while queue.it_is(1_000_000).queue.has_expiry_backlog() {
         assert_eq!(queue.delivers(), []);
-        // These have expired as they come, one of them before all that was not looked at yet.
+        // These are expired on arrival, and one has an earlier deadline than any unexamined
+        // message.
         queue.publishes_until(&[2_000, 999_999]);
         parts += 1;
     }
-    assert!(parts > 1, "all of it went at once");
+    assert!(parts > 1, "expiry must take more than one batch");
     let last = 1 + deadlines.len() as u64;
     let came = 2 * (parts - 1);
     assert_eq!(queue.counts().expired, deadlines.len() as u64 + came);
     assert_eq!(queue.delivers(), [fresh("a", last, last + 1)]);
 }
 
-/// One by one, in any order, with a deadline of its own each.
+/// Each message has its own deadline, and the deadlines are not in offset order.
 #[test]
-fn a_hundred_thousand_messages_expire_when_their_time_comes() {
+fn a_hundred_thousand_messages_each_expire_at_their_deadline() {
     let mut queue = Given::queue();
     let deadlines: Vec<u64> = (0..100_000_u64).map(|n| 2_000 + n * 7_919 % 100_000).collect();
     for some in deadlines.chunks(1_000) {

@@ -1,4 +1,4 @@
-//! Queues that may have only so much, one story each.
+//! Queue length limits, in messages and in bytes.
 
 use crate::given::{Given, again, fresh, range};
 use bellwether_queue::{LeaderOptions, LengthLimit};
@@ -11,7 +11,7 @@ fn at_most(messages: Option<u64>, bytes: Option<u64>, reject_publish: bool) -> L
 }
 
 #[test]
-fn where_there_are_too_many_the_oldest_that_wait_are_dropped_and_none_that_is_with_a_consumer() {
+fn overflow_drops_the_oldest_ready_messages_and_spares_held_ones() {
     let mut queue = Given::queue_served(at_most(Some(2), None, false)).messages(2);
     queue.joins("a", 2).drops();
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
@@ -19,15 +19,15 @@ fn where_there_are_too_many_the_oldest_that_wait_are_dropped_and_none_that_is_wi
     assert_eq!(queue.gone, [range(3, 5)]);
     queue.returns("a", &[(1, 3)]);
     queue.drops();
-    assert_eq!(queue.gone[1..], [range(1, 3)], "what comes back is the oldest again");
+    assert_eq!(queue.gone[1..], [range(1, 3)], "a requeued message must count as the oldest");
     assert_eq!(queue.delivers(), [fresh("a", 5, 7)]);
     let counts = queue.counts();
     assert_eq!((counts.enqueued, counts.dropped, counts.delivered), (6, 4, 2));
 }
 
-/// Whoever asked between the removal and its commit would get what is about to be gone.
+/// Otherwise a consumer could receive a message between its removal and the commit of that removal.
 #[test]
-fn what_is_dropped_is_handed_out_no_more_while_that_is_not_committed() {
+fn dropped_message_is_not_delivered_while_its_removal_is_uncommitted() {
     let queue = Given::queue_served(at_most(Some(1), None, false)).messages(3);
     let mut queue = queue.consumer("a", 5).holding_commits_back();
     queue.drops().drops();
@@ -36,17 +36,17 @@ fn what_is_dropped_is_handed_out_no_more_while_that_is_not_committed() {
 }
 
 #[test]
-fn bytes_count_as_well_and_as_many_of_the_oldest_go_as_make_room() {
+fn byte_limit_drops_the_oldest_messages_until_the_rest_fits() {
     let mut queue = Given::queue_served(at_most(None, Some(100), false));
     queue.publishes_of(&[40, 40, 5, 5, 60]).drops();
     assert_eq!((queue.gone.clone(), queue.counts().bytes), (vec![range(1, 3)], 70));
     queue.publishes_of(&[101]).drops();
-    assert_eq!(queue.counts().ready, 0, "one that is too large alone does not stay either");
+    assert_eq!(queue.counts().ready, 0, "a message larger than the byte limit must be dropped");
 }
 
-/// The next leader knows what they take, from a checkpoint as well.
+/// The next leader knows the message sizes, also from a checkpoint.
 #[test]
-fn bytes_outlive_their_leader() {
+fn byte_counts_survive_a_failover() {
     let mut queue = Given::queue_served(at_most(None, Some(100), false));
     queue.publishes_of(&[40, 30, 20]);
     let checkpoint = queue.queue.checkpoint();
@@ -61,7 +61,7 @@ fn bytes_outlive_their_leader() {
 }
 
 #[test]
-fn a_queue_that_refuses_is_full_with_what_waits_and_what_is_on_its_way() {
+fn reject_publish_counts_ready_and_uncommitted_messages() {
     let mut queue = Given::queue_served(at_most(Some(3), None, true)).holding_commits_back();
     queue.publishes(2);
     assert_eq!(queue.queue.is_full(false), None);
@@ -71,7 +71,7 @@ fn a_queue_that_refuses_is_full_with_what_waits_and_what_is_on_its_way() {
     queue.commits().joins("a", 1);
     assert!(queue.queue.is_full(false).is_some());
     queue.delivers();
-    assert_eq!(queue.queue.is_full(false), None, "what a consumer has does not count");
+    assert_eq!(queue.queue.is_full(false), None, "held messages must not count against the limit");
     assert_eq!(queue.drops().gone, []);
 }
 

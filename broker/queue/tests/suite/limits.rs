@@ -1,4 +1,4 @@
-//! What is given back too often, one story each.
+//! Poison messages and delivery limits.
 
 use crate::given::{Given, again, fresh, range};
 use bellwether_queue::LeaderOptions;
@@ -6,7 +6,7 @@ use bellwether_queue::LeaderOptions;
 const TWICE: LeaderOptions = LeaderOptions { delivery_limit: 2, ..LeaderOptions::DEFAULT };
 
 #[test]
-fn a_message_that_is_given_back_more_often_than_it_may_be_is_removed() {
+fn message_requeued_beyond_the_delivery_limit_is_removed() {
     let mut queue = Given::queue_served(TWICE).messages(2).consumer("a", 2);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     queue.returns("a", &[(1, 2)]);
@@ -14,13 +14,17 @@ fn a_message_that_is_given_back_more_often_than_it_may_be_is_removed() {
     queue.returns("a", &[(1, 2)]);
     assert_eq!(queue.delivers(), [again("a", 1, 2, 2)]);
     queue.returns("a", &[(1, 3)]);
-    assert_eq!(queue.delivers(), [again("a", 2, 3, 1)], "the other one has only come back once");
+    assert_eq!(
+        queue.delivers(),
+        [again("a", 2, 3, 1)],
+        "message 2 was requeued only once and must be redelivered"
+    );
     assert_eq!((queue.counts().undeliverable, queue.gone.clone()), (1, vec![range(1, 2)]));
 }
 
-/// It kills whoever gets it, and leaders come and go meanwhile.
+/// The message crashes every consumer that receives it, and the leader changes in between.
 #[test]
-fn a_poison_message_is_handed_out_exactly_so_often_whoever_leads() {
+fn delivery_limit_of_a_poison_message_is_exact_across_failovers() {
     let mut queue = Given::queue_served(TWICE).messages(1);
     let checkpoint = queue.queue.checkpoint();
     for (returns, victim) in ["a", "b", "c"].into_iter().enumerate() {
@@ -35,9 +39,10 @@ fn a_poison_message_is_handed_out_exactly_so_often_whoever_leads() {
     assert!(!queue.fails_over(&checkpoint).queue.has_messages());
 }
 
-/// Its last consumer has left and the removal is not committed: the next one does not get it, nor wait for it for ever.
+/// The message's last consumer has left and its removal is uncommitted. The next consumer must
+/// neither receive it nor wait for it forever.
 #[test]
-fn a_single_active_consumer_is_followed_by_the_next_also_when_what_it_had_is_removed() {
+fn standby_takes_over_when_the_messages_of_the_active_consumer_are_removed() {
     let once = LeaderOptions { single_active_consumer: true, delivery_limit: 1, ..TWICE };
     let mut queue = Given::queue_served(once).messages(2).consumer("a", 1).consumer("b", 5);
     queue.delivers();
@@ -51,7 +56,7 @@ fn a_single_active_consumer_is_followed_by_the_next_also_when_what_it_had_is_rem
 }
 
 #[test]
-fn without_a_limit_a_message_comes_again_any_number_of_times() {
+fn without_a_delivery_limit_a_message_is_redelivered_indefinitely() {
     let mut queue = Given::queue().messages(1).consumer("a", 1);
     queue.delivers();
     for returns in 1..50 {

@@ -1,5 +1,6 @@
-//! Random histories of the queue machine beside a plain one ([`plain`]). The seed is fixed; `QUEUE_SEED=7 QUEUE_CASES=100000 cargo test
-//! -p bellwether-queue --test suite model::` looks for others.
+//! Model-based test: random histories compare the queue state machine with a reference model
+//! ([`plain`]). The seed is fixed. To try others, run `QUEUE_SEED=7 QUEUE_CASES=100000 cargo test
+//! -p bellwether-queue --test suite model::`.
 
 use std::env;
 
@@ -8,13 +9,14 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 use proptest_state_machine::{ReferenceStateMachine, StateMachineTest, prop_state_machine};
 
-/// What has to be known to choose a step that does something: who is there, and how far offsets go. What the steps come to is [`World`]'s.
+/// The state needed to generate useful steps: the attached consumers and the range of offsets.
+/// [`World`] computes the effects of the steps.
 #[derive(Clone, Debug, Default)]
 struct Plan {
     consumers: usize,
-    /// Offsets of messages are below.
+    /// Upper bound of the message offsets.
     end: u64,
-    /// Records that may be appended and not committed.
+    /// Upper bound of the number of uncommitted records.
     uncommitted: usize,
 }
 
@@ -79,7 +81,7 @@ impl ReferenceStateMachine for Plan {
         .boxed()
     }
 
-    /// A step that shrinking left without its consumer says nothing.
+    /// Rejects a step whose consumer was removed by shrinking.
     fn preconditions(plan: &Plan, step: &Step) -> bool {
         match step {
             Step::Attach { .. } => plan.consumers < CONSUMERS_MAX,
@@ -152,7 +154,9 @@ impl StateMachineTest for Machine {
 
 fn config() -> Config {
     let number = |name: &str, default| match env::var(name) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")),
+        Ok(text) => {
+            text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}"))
+        }
         Err(_) => default,
     };
     Config {
@@ -167,5 +171,5 @@ prop_state_machine! {
     #![proptest_config(config())]
 
     #[test]
-    fn the_queue_does_what_the_plain_queue_does(sequential 1..120 => Machine);
+    fn queue_matches_the_reference_model(sequential 1..120 => Machine);
 }

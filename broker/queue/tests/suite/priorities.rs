@@ -1,10 +1,10 @@
-//! Messages of a higher priority first (promise G5 holds within one priority).
+//! Message priorities. The order of guarantee G5 holds within one priority.
 
 use crate::given::{Given, again, fresh, range};
 use bellwether_queue::{LeaderOptions, LengthLimit};
 
 #[test]
-fn the_urgent_ones_come_first_and_equals_in_their_order() {
+fn higher_priority_is_delivered_first_and_equal_priorities_in_order() {
     let mut queue = Given::queue();
     queue.publishes(2).publishes_urgent(&[4, 9, 0, 4]).publishes(1);
     queue.joins("a", 10);
@@ -22,7 +22,7 @@ fn the_urgent_ones_come_first_and_equals_in_their_order() {
 }
 
 #[test]
-fn what_comes_in_later_and_is_more_urgent_overtakes_what_waits() {
+fn later_message_of_higher_priority_overtakes_waiting_ones() {
     let mut queue = Given::queue().messages(3).consumer("a", 1);
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
     queue.publishes_urgent(&[1]);
@@ -31,20 +31,28 @@ fn what_comes_in_later_and_is_more_urgent_overtakes_what_waits() {
 }
 
 #[test]
-fn a_returned_message_goes_back_among_its_equals() {
+fn requeued_message_keeps_its_place_within_its_priority() {
     let mut queue = Given::queue().consumer("a", 1);
     queue.publishes_urgent(&[5, 5, 7]);
     assert_eq!(queue.delivers(), [fresh("a", 3, 4)]);
     queue.returns("a", &[(3, 4)]);
-    assert_eq!(queue.delivers(), [again("a", 3, 4, 1)], "the most urgent again");
+    assert_eq!(
+        queue.delivers(),
+        [again("a", 3, 4, 1)],
+        "the highest priority must be redelivered first"
+    );
     queue.acks("a", &[(3, 4)]).unwrap();
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
     queue.returns("a", &[(1, 2)]);
-    assert_eq!(queue.delivers(), [again("a", 1, 2, 1)], "before its equals behind it");
+    assert_eq!(
+        queue.delivers(),
+        [again("a", 1, 2, 1)],
+        "a requeued message must precede later ones of its priority"
+    );
 }
 
 #[test]
-fn the_next_leader_knows_what_is_urgent() {
+fn priorities_survive_a_failover() {
     let mut queue = Given::queue();
     queue.publishes_urgent(&[0, 3]);
     let checkpoint = queue.queue.checkpoint();
@@ -53,9 +61,9 @@ fn the_next_leader_knows_what_is_urgent() {
     assert_eq!(queue.delivers(), [again("b", 3, 4, 0), again("b", 2, 3, 0), again("b", 1, 2, 0)]);
 }
 
-/// Dropping the oldest whatever it is would make room for what matters less.
+/// Dropping the oldest message regardless of priority would favour less important messages.
 #[test]
-fn where_there_is_too_much_the_least_important_goes() {
+fn overflow_drops_the_lowest_priority_first() {
     let length_limit = LengthLimit { messages: Some(3), ..LengthLimit::default() };
     let mut queue = Given::queue_served(LeaderOptions { length_limit, ..LeaderOptions::default() });
     queue.publishes_urgent(&[2, 9, 0, 2, 0, 9]).drops();

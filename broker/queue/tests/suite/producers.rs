@@ -1,10 +1,10 @@
-//! Named producers with several publishes under way.
+//! Idempotent producers with several publishes in flight.
 
 use crate::given::{Given, Sent};
 use bellwether_queue::Admission;
 
-/// Two publishes are appended, the first is committed, and the connection is lost. If that commit ended what is remembered of the second,
-/// its retry would be stored once more (promise G7).
+/// Two publishes are appended, the first commits, and the connection is lost. If that commit
+/// cleared the deduplication state of the second, its retry would be stored again (guarantee G7).
 #[test]
 fn a_retry_is_stored_once_while_only_the_publish_before_it_is_committed() {
     let mut queue = Given::queue().holding_commits_back();

@@ -1,23 +1,23 @@
-//! Messages that consumers give back are tried again later.
+//! Retry delays of requeued messages.
 
 use crate::given::{Given, again, fresh, range};
 use bellwether_protocol::client::RetryDelays;
 use bellwether_queue::{LeaderOptions, LengthLimit};
 
-/// A second, then twice as long each time, up to five.
+/// A queue whose retry delay starts at one second and doubles up to five.
 const DELAYS: RetryDelays =
     RetryDelays { first_ms: 1_000, factor_percent: 200, jitter_percent: 0, most_ms: 5_000 };
 
-fn patient() -> Given {
+fn queue_with_retry_delays() -> Given {
     Given::queue_served(LeaderOptions { retries: Some(DELAYS), ..LeaderOptions::default() })
 }
 
 #[test]
-fn a_returned_message_waits_longer_each_time_and_others_go_on() {
-    let mut queue = patient().messages(3).consumer("a", 1);
+fn retry_delay_grows_with_each_requeue_and_does_not_block_other_messages() {
+    let mut queue = queue_with_retry_delays().messages(3).consumer("a", 1);
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
     queue.returns("a", &[(1, 2)]);
-    assert_eq!(queue.delivers(), [fresh("a", 2, 3)], "nobody waits for it");
+    assert_eq!(queue.delivers(), [fresh("a", 2, 3)], "a delayed message must not block later ones");
     queue.acks("a", &[(2, 3)]).unwrap();
     assert_eq!(queue.delivers(), [fresh("a", 3, 4)]);
     queue.acks("a", &[(3, 4)]).unwrap();
@@ -31,10 +31,11 @@ fn a_returned_message_waits_longer_each_time_and_others_go_on() {
     }
 }
 
-/// Otherwise a failover would set everything that waits for a database that is down upon it at once.
+/// Otherwise a failover would release all delayed messages at once, for example onto a database
+/// that is still down.
 #[test]
-fn the_next_leader_waits_as_long() {
-    let mut queue = patient().messages(2).consumer("a", 2);
+fn retry_delays_survive_a_failover() {
+    let mut queue = queue_with_retry_delays().messages(2).consumer("a", 2);
     queue.delivers();
     queue.returns("a", &[(1, 2)]);
     let checkpoint = queue.queue.checkpoint();
@@ -47,8 +48,8 @@ fn the_next_leader_waits_as_long() {
 }
 
 #[test]
-fn a_consumer_that_leaves_gives_back_what_it_holds_for_later() {
-    let mut queue = patient().messages(2).consumer("a", 1).consumer("b", 9);
+fn messages_of_a_detached_consumer_get_a_retry_delay() {
+    let mut queue = queue_with_retry_delays().messages(2).consumer("a", 1).consumer("b", 9);
     queue.delivers();
     queue.leaves("a");
     assert_eq!(queue.delivers(), []);
@@ -56,7 +57,7 @@ fn a_consumer_that_leaves_gives_back_what_it_holds_for_later() {
 }
 
 #[test]
-fn what_waits_expires_is_purged_and_counts_for_the_length() {
+fn delayed_messages_expire_are_purged_and_count_against_the_length_limit() {
     let length_limit = LengthLimit { messages: Some(2), ..LengthLimit::default() };
     let manner = LeaderOptions { retries: Some(DELAYS), length_limit, ..LeaderOptions::default() };
     let mut queue = Given::queue_served(manner).consumer("a", 2);
@@ -65,7 +66,11 @@ fn what_waits_expires_is_purged_and_counts_for_the_length() {
     queue.returns("a", &[(1, 3)]);
     assert_eq!(queue.it_is(1_500).counts().expired, 1);
     queue.publishes(2).drops();
-    assert_eq!(queue.gone, [range(1, 2), range(2, 3)], "the oldest, though it waits");
+    assert_eq!(
+        queue.gone,
+        [range(1, 2), range(2, 3)],
+        "the oldest message must be dropped even while delayed"
+    );
     queue.delivers();
     queue.returns("a", &[(5, 7)]);
     queue.purges();
@@ -73,10 +78,11 @@ fn what_waits_expires_is_purged_and_counts_for_the_length() {
     assert_eq!(queue.it_is(60_000).delivers(), []);
 }
 
-/// It has come back once, and is with a consumer when its leader dies. Given to another, it would be worked on twice at once.
+/// The message was requeued once and is held when the leader dies. If another consumer received it,
+/// two would process it at once.
 #[test]
-fn who_works_on_a_second_try_keeps_it_at_the_next_leader() {
-    let mut queue = patient().messages(1).consumer("a", 1);
+fn consumer_keeps_a_retried_message_across_a_failover() {
+    let mut queue = queue_with_retry_delays().messages(1).consumer("a", 1);
     queue.delivers();
     queue.returns("a", &[(1, 2)]);
     assert_eq!(queue.it_is(2_000).delivers(), [again("a", 1, 2, 1)]);
@@ -84,7 +90,7 @@ fn who_works_on_a_second_try_keeps_it_at_the_next_leader() {
     queue.fails_over(&checkpoint).joins("a", 1).joins("b", 1);
     assert_eq!(queue.claims("a", &[(1, 2)]), (vec![range(1, 2)], vec![]));
     assert_eq!(queue.it_is(3_000).delivers(), []);
-    // It fails again, and waits for the second delay, not for what is left of the first.
+    // The next requeue waits for the second delay, not for the remainder of the first.
     queue.returns("a", &[(1, 2)]);
     assert_eq!(queue.it_is(4_999).delivers(), []);
     assert_eq!(queue.it_is(5_000).delivers().len(), 1);

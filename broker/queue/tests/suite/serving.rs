@@ -1,4 +1,4 @@
-//! Who of several consumers is served, one story each.
+//! Consumer selection: consumer priorities and the single active consumer.
 
 use crate::given::{Given, again, fresh};
 use bellwether_queue::LeaderOptions;
@@ -7,7 +7,7 @@ const SINGLE: LeaderOptions =
     LeaderOptions { single_active_consumer: true, ..LeaderOptions::DEFAULT };
 
 #[test]
-fn a_consumer_of_a_lower_priority_gets_what_those_above_it_have_no_room_for() {
+fn lower_priority_consumer_is_served_only_when_higher_ones_are_full() {
     let mut queue = Given::queue();
     queue.joins_as("low", 10, -1).joins_as("high", 3, 5).joins_as("also high", 2, 5).publishes(4);
     assert_eq!(queue.delivers(), [fresh("high", 1, 3), fresh("also high", 3, 5)]);
@@ -19,17 +19,17 @@ fn a_consumer_of_a_lower_priority_gets_what_those_above_it_have_no_room_for() {
 }
 
 #[test]
-fn beside_a_single_active_consumer_nobody_gets_anything() {
+fn only_the_single_active_consumer_receives_messages() {
     let mut queue = Given::queue_served(SINGLE).consumer("first", 2).consumer("second", 10);
     queue.publishes(5);
     assert_eq!(queue.delivers(), [fresh("first", 1, 3)]);
-    assert_eq!(queue.delivers(), [], "it has no room, and the other waits for it to leave");
+    assert_eq!(queue.delivers(), [], "the standby must wait although the active consumer is full");
     queue.acks("first", &[(1, 2)]).unwrap();
     assert_eq!(queue.delivers(), [fresh("first", 3, 4)]);
 }
 
 #[test]
-fn of_those_who_wait_the_one_of_the_highest_priority_is_next_and_then_the_first_that_came() {
+fn next_active_consumer_is_chosen_by_priority_and_then_by_attach_order() {
     let mut queue = Given::queue_served(SINGLE).consumer("a", 1).consumer("b", 1);
     queue.joins_as("c", 1, 1).joins_as("d", 1, 1).publishes(1);
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
@@ -41,9 +41,10 @@ fn of_those_who_wait_the_one_of_the_highest_priority_is_next_and_then_the_first_
     assert_eq!(queue.delivers(), [again("b", 1, 2, 3)]);
 }
 
-/// Else the next one got message 3 before 1 and 2: whoever asks for a single active consumer asks for order.
+/// Otherwise the next consumer would get message 3 before 1 and 2, and users choose a single active
+/// consumer for its ordering.
 #[test]
-fn what_a_single_active_consumer_left_behind_goes_back_before_the_next_one_gets_anything() {
+fn messages_of_a_detached_active_consumer_are_requeued_before_the_standby_is_served() {
     let mut queue = Given::queue_served(SINGLE).consumer("a", 2).consumer("b", 10);
     queue.publishes(4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
@@ -54,10 +55,9 @@ fn what_a_single_active_consumer_left_behind_goes_back_before_the_next_one_gets_
     assert_eq!(queue.delivers(), [again("b", 1, 3, 1), fresh("b", 3, 5)]);
 }
 
-/// A consumer that ends gives back what it has and leaves, without waiting for an answer.
+/// A closing consumer requeues its messages and detaches without waiting for a reply.
 #[test]
-fn what_a_single_active_consumer_gave_back_as_it_left_goes_back_before_the_next_one_gets_anything()
-{
+fn requeue_of_a_closing_active_consumer_commits_before_the_standby_is_served() {
     let mut queue = Given::queue_served(SINGLE).consumer("a", 2).consumer("b", 10);
     queue.publishes(4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
@@ -67,28 +67,28 @@ fn what_a_single_active_consumer_gave_back_as_it_left_goes_back_before_the_next_
     queue.leaves("a");
     assert_eq!(queue.delivers(), []);
     queue.commits_one();
-    assert_eq!(queue.delivers(), [], "the one that comes back is not there yet");
+    assert_eq!(queue.delivers(), [], "the standby must wait for the requeue to commit");
     queue.commits();
     assert_eq!(queue.delivers(), [again("b", 2, 3, 1), fresh("b", 3, 5)]);
 }
 
-/// The one that was served may be the last to find the new leader.
+/// The previously active consumer may be the last to reach the new leader.
 #[test]
-fn who_comes_with_messages_in_hand_is_the_active_one_again() {
+fn consumer_that_claims_messages_after_a_failover_becomes_active_again() {
     let mut queue = Given::queue_served(SINGLE).consumer("a", 2).consumer("b", 10);
     queue.publishes(4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     let checkpoint = queue.queue.checkpoint();
     queue.fails_over(&checkpoint).joins("b", 10).joins("a", 2);
     assert_eq!(queue.claims("a", &[(1, 3)]).0, [crate::given::range(1, 3)]);
-    assert_eq!(queue.delivers(), [], "a has what it can hold");
+    assert_eq!(queue.delivers(), [], "the active consumer is at its prefetch");
     queue.acks("a", &[(1, 3)]).unwrap();
     assert_eq!(queue.delivers(), [again("a", 3, 5, 0)]);
 }
 
-/// Nobody is to hold messages while another is served, unless both were given some before.
+/// No consumer may hold messages while another is active, unless both received some earlier.
 #[test]
-fn a_claim_does_not_take_the_place_of_one_that_holds_messages() {
+fn claim_does_not_displace_an_active_consumer_that_holds_messages() {
     let mut queue = Given::queue_served(SINGLE).messages(4);
     let checkpoint = queue.queue.checkpoint();
     queue.fails_over(&checkpoint).joins("a", 2);

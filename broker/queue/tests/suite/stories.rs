@@ -1,4 +1,4 @@
-//! What a queue promises, one story each.
+//! Core queue guarantees, one scenario each.
 
 use crate::given::{Given, Sent, again, enqueue, epoch_start, fresh, range};
 use bellwether_protocol::error::ErrorCode;
@@ -6,7 +6,7 @@ use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_queue::{Admission, CHECKPOINT_VERSION, LeaderOptions, Queue, merged};
 
 #[test]
-fn messages_come_in_the_order_of_their_offsets() {
+fn messages_are_delivered_in_offset_order() {
     let mut queue = Given::queue().messages(3).messages(2).consumer("a", 10);
     assert_eq!(queue.delivers(), [fresh("a", 1, 6)]);
     queue.acks("a", &[(1, 3)]).unwrap(); // takes offset 6 in the log
@@ -31,17 +31,17 @@ fn a_consumer_never_holds_more_than_its_prefetch() {
 }
 
 #[test]
-fn room_is_there_as_soon_as_a_settle_is_appended() {
+fn prefetch_capacity_is_freed_when_a_settle_is_appended() {
     let mut queue = Given::queue().messages(2).consumer("a", 1).holding_commits_back();
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
     queue.acks("a", &[(1, 2)]).unwrap();
     assert_eq!(queue.delivers(), [fresh("a", 2, 3)]);
-    assert_eq!(queue.counts().settled, 0, "and yet it is settled only when that is committed");
+    assert_eq!(queue.counts().settled, 0, "a settle must count only once it is committed");
     assert_eq!(queue.commits().counts().settled, 1);
 }
 
 #[test]
-fn consumers_with_room_share_what_is_there() {
+fn consumers_with_capacity_share_the_ready_messages() {
     let mut queue = Given::queue().messages(10).consumer("a", 100).consumer("b", 100);
     assert_eq!(queue.delivers(), [fresh("a", 1, 6), fresh("b", 6, 11)]);
     queue.publishes(1);
@@ -51,7 +51,7 @@ fn consumers_with_room_share_what_is_there() {
 }
 
 #[test]
-fn a_returned_message_goes_back_to_its_place_marked_and_counted() {
+fn requeued_message_keeps_its_place_and_is_marked_and_counted() {
     let mut queue = Given::queue().messages(5).consumer("a", 2);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     queue.returns("a", &[(2, 3)]);
@@ -61,7 +61,7 @@ fn a_returned_message_goes_back_to_its_place_marked_and_counted() {
 }
 
 #[test]
-fn messages_return_to_their_place_when_their_consumer_leaves() {
+fn messages_are_requeued_in_place_when_their_consumer_detaches() {
     let mut queue = Given::queue().messages(3).consumer("a", 2).consumer("b", 10);
     queue.queue.pause(2);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
@@ -70,7 +70,7 @@ fn messages_return_to_their_place_when_their_consumer_leaves() {
 }
 
 #[test]
-fn what_a_leaving_consumer_held_is_in_flight_until_its_return_is_committed() {
+fn messages_of_a_detached_consumer_are_in_flight_until_their_requeue_commits() {
     let mut queue = Given::queue().messages(2).consumer("a", 2).holding_commits_back();
     queue.delivers();
     queue.joins("b", 10).leaves("a");
@@ -88,7 +88,7 @@ fn a_paused_consumer_gets_nothing_until_it_is_resumed() {
 }
 
 #[test]
-fn a_settle_is_done_wholly_or_not_at_all() {
+fn settle_is_atomic() {
     let mut queue = Given::queue().messages(4).consumer("a", 2).consumer("b", 2);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3), fresh("b", 3, 5)]);
     assert_eq!(queue.acks("a", &[(1, 2), (3, 4)]), Err(ErrorCode::Stale), "b holds offset 3");
@@ -102,7 +102,7 @@ fn a_settle_is_done_wholly_or_not_at_all() {
 }
 
 #[test]
-fn a_settle_of_an_older_epoch_is_stale() {
+fn settle_from_an_older_epoch_is_stale() {
     let mut queue = Given::queue().messages(1).consumer("a", 1);
     queue.delivers();
     let checkpoint = queue.queue.checkpoint();
@@ -113,9 +113,9 @@ fn a_settle_of_an_older_epoch_is_stale() {
     queue.queue.settle(1, Epoch(2), &[range(1, 2)]).unwrap();
 }
 
-/// What it held is on its way back, and with another one a moment later (promise G6).
+/// The consumer's messages are being requeued and may soon be held by another (guarantee G6).
 #[test]
-fn a_settle_that_comes_when_its_consumer_has_left_is_refused() {
+fn settle_from_a_detached_consumer_is_refused() {
     let mut queue = Given::queue().messages(1).consumer("a", 1);
     queue.delivers();
     queue.leaves("a");
@@ -125,7 +125,7 @@ fn a_settle_that_comes_when_its_consumer_has_left_is_refused() {
 }
 
 #[test]
-fn after_a_failover_everything_unsettled_comes_again_and_is_marked() {
+fn unsettled_messages_are_redelivered_and_marked_after_a_failover() {
     let mut queue = Given::queue().messages(4).consumer("a", 3);
     let early = queue.queue.checkpoint();
     queue.delivers();
@@ -147,14 +147,14 @@ fn a_leader_that_stops_forgets_its_consumers_and_what_they_held() {
 }
 
 #[test]
-fn a_purge_takes_what_is_ready_and_spares_what_is_out() {
+fn purge_removes_ready_messages_and_spares_held_ones() {
     let mut queue = Given::queue().messages(6).consumer("a", 3);
     queue.delivers();
     queue.returns("a", &[(1, 2)]);
     queue.queue.pause(1);
     queue.acks("a", &[(2, 3)]).unwrap();
     queue.purges();
-    assert_eq!(queue.purged, [4], "1 came back; 4, 5 and 6 never left");
+    assert_eq!(queue.purged, [4], "requeued message 1 and undelivered 4, 5 and 6 must be purged");
     let counts = queue.counts();
     assert_eq!((counts.ready, counts.delivered, counts.settled, counts.purged), (0, 1, 1, 4));
     queue.acks("a", &[(3, 4)]).unwrap();
@@ -162,22 +162,23 @@ fn a_purge_takes_what_is_ready_and_spares_what_is_out() {
 }
 
 #[test]
-fn nothing_that_is_being_purged_is_handed_out_meanwhile() {
+fn messages_are_not_delivered_while_their_purge_is_uncommitted() {
     let mut queue = Given::queue().messages(3).consumer("a", 1).holding_commits_back();
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
     queue.purges().joins("b", 10).publishes(1);
     queue.returns("a", &[(1, 2)]);
     assert_eq!(queue.delivers(), []);
-    assert_eq!(queue.counts().ready, 2, "they are there until the purge is committed");
+    assert_eq!(queue.counts().ready, 2, "messages must count as ready until the purge commits");
     queue.commits();
     assert_eq!(queue.purged, [2]);
     assert_eq!(queue.delivers(), [again("b", 1, 2, 1), fresh("a", 5, 6)]);
 }
 
-/// What was appended before the purge and is committed before it makes something ready again: that, and none of those that are to go. A
-/// consumer would get a message whose removal was confirmed to somebody else (promise G4).
+/// A record that precedes the purge makes a message ready again. Only that message may be
+/// delivered. Otherwise a consumer would get a message whose removal was confirmed to another
+/// client (guarantee G4).
 #[test]
-fn what_becomes_ready_during_a_purge_does_not_bring_out_what_is_being_purged() {
+fn requeue_during_a_purge_does_not_release_the_purged_messages() {
     let mut queue = Given::queue().messages(3).holding_commits_back();
     queue.publishes(1).purges().joins("a", 10).commits_one();
     assert_eq!(queue.delivers(), [fresh("a", 4, 5)]);
@@ -187,7 +188,7 @@ fn what_becomes_ready_during_a_purge_does_not_bring_out_what_is_being_purged() {
 }
 
 #[test]
-fn the_shell_hears_which_messages_are_gone() {
+fn removed_messages_are_reported_as_effects() {
     let mut queue = Given::queue().messages(5).consumer("a", 3);
     queue.delivers();
     queue.acks("a", &[(1, 2), (3, 4)]).unwrap();
@@ -215,7 +216,11 @@ fn a_publish_without_messages_or_numbered_from_zero_is_refused() {
 fn a_retry_is_stored_once() {
     let mut queue = Given::queue().holding_commits_back();
     assert_eq!(queue.sends("p", 1, 3, Sent::New), Admission::Append { skip: 0 });
-    assert_eq!(queue.sends("p", 1, 3, Sent::Again), Admission::Duplicate, "though uncommitted");
+    assert_eq!(
+        queue.sends("p", 1, 3, Sent::Again),
+        Admission::Duplicate,
+        "an uncommitted publish must be deduplicated too"
+    );
     queue.commits();
     assert_eq!(queue.sends("p", 1, 3, Sent::Again), Admission::Duplicate);
     assert_eq!(queue.sends("p", 2, 4, Sent::Again), Admission::Append { skip: 2 });
@@ -234,7 +239,7 @@ fn a_retry_is_stored_once_also_across_a_failover() {
 }
 
 #[test]
-fn gaps_are_fine_for_a_producer_that_publishes_to_other_queues_too() {
+fn sequence_gaps_are_allowed_for_a_producer_that_also_publishes_elsewhere() {
     let mut queue = Given::queue();
     assert_eq!(queue.sends("p", 5, 1, Sent::New), Admission::Append { skip: 0 });
     assert_eq!(queue.sends("p", 90, 2, Sent::After(5)), Admission::Append { skip: 0 });
@@ -254,7 +259,7 @@ fn a_batch_does_not_overtake_a_single_missing_message() {
 fn a_message_never_overtakes_an_earlier_one_that_is_not_confirmed() {
     let mut queue = Given::queue();
     queue.sends("p", 1, 2, Sent::New);
-    // 3 and 4 were refused on the way; 5 comes on their heels.
+    // 3 and 4 were refused in transit, and 5 is pipelined after them.
     let Admission::Refused(error) = queue.sends("p", 5, 1, Sent::After(4)) else { panic!() };
     assert_eq!(error.code, ErrorCode::OutOfSequence);
     queue.sends("p", 3, 2, Sent::Again);
@@ -265,13 +270,17 @@ fn a_message_never_overtakes_an_earlier_one_that_is_not_confirmed() {
 }
 
 #[test]
-fn a_forgotten_producer_gets_an_error_and_not_a_second_copy() {
+fn retry_of_an_evicted_producer_is_refused_instead_of_stored_twice() {
     const WEEK: u64 = 7 * 24 * 60 * 60 * 1000;
     let mut queue = Given::queue();
     queue.sends("old", 1, 1, Sent::New);
     queue.time_ms += WEEK;
     queue.sends("new", 1, 1, Sent::New);
-    assert_eq!(queue.sends("old", 1, 1, Sent::Again), Admission::Duplicate, "a week is kept");
+    assert_eq!(
+        queue.sends("old", 1, 1, Sent::Again),
+        Admission::Duplicate,
+        "a producer must be remembered for a week"
+    );
 
     queue.time_ms += 1;
     queue.sends("new", 2, 1, Sent::New);
@@ -279,20 +288,24 @@ fn a_forgotten_producer_gets_an_error_and_not_a_second_copy() {
     assert_eq!(error.code, ErrorCode::ProducerForgotten);
     let guards = queue.queue.take_guards();
     assert_eq!(guards.times(bellwether_queue::Guard::ForgottenProducerRefused), 1);
-    assert_eq!(queue.sends("old", 2, 1, Sent::New), Admission::Append { skip: 0 }, "never sent");
+    assert_eq!(
+        queue.sends("old", 2, 1, Sent::New),
+        Admission::Append { skip: 0 },
+        "a first attempt must be accepted"
+    );
     assert_eq!(queue.queue.producers(), 2);
 }
 
 #[test]
-fn a_retry_of_a_producer_unknown_to_a_queue_that_forgot_nobody_is_new() {
+fn retry_of_an_unknown_producer_is_stored_if_none_was_ever_evicted() {
     let mut queue = Given::queue();
     assert_eq!(queue.sends("p", 7, 1, Sent::Again), Admission::Append { skip: 0 });
 }
 
-/// Whoever might write to a queue could publish there under the name of another user's producer, with the number 2^62; all that this one sent
-/// afterwards was confirmed as a retry, and lost.
+/// Otherwise any user with write access could publish under another user's producer name with
+/// sequence number 2^62. The owner's later messages would be confirmed as duplicates and lost.
 #[test]
-fn a_producer_of_one_user_makes_no_retry_of_what_another_user_publishes_under_its_name() {
+fn producer_names_are_deduplicated_per_user() {
     let mut queue = Given::queue();
     assert_eq!(queue.sends("@7:mallory/p", 1 << 62, 1, Sent::New), Admission::Append { skip: 0 });
     assert_eq!(queue.sends("@7:billing/p", 1, 3, Sent::New), Admission::Append { skip: 0 });
@@ -300,10 +313,11 @@ fn a_producer_of_one_user_makes_no_retry_of_what_another_user_publishes_under_it
     assert_eq!(queue.sends("@7:billing/p", 4, 3, Sent::Again), Admission::Duplicate);
 }
 
-/// Somebody who did not log in used the bare name, with a number as high as can be. A retry of the user's first messages, at a leader
-/// that does not have them, is stored all the same: whose the bare name was nobody can tell.
+/// An unauthenticated client uses the bare name with the highest sequence number. A leader that
+/// lacks the user's first messages must still store their retry, because a bare name has no known
+/// owner.
 #[test]
-fn a_bare_name_says_nothing_of_a_users_producer() {
+fn bare_producer_name_does_not_affect_the_producer_of_a_user() {
     let mut queue = Given::queue();
     queue.sends("p", u64::MAX - 2, 1, Sent::New);
     assert_eq!(queue.sends("@7:billing/p", 1, 3, Sent::Again), Admission::Append { skip: 0 });
@@ -311,7 +325,7 @@ fn a_bare_name_says_nothing_of_a_users_producer() {
 }
 
 #[test]
-fn of_too_many_producers_the_one_unused_for_longest_is_forgotten() {
+fn least_recently_used_producer_is_evicted_at_the_limit() {
     let (mut queue, mut base) = (Queue::new(), 0);
     let mut publish = |name: &str, first| {
         let record = enqueue(Some((name, first)), 1, 5);
@@ -332,10 +346,10 @@ fn of_too_many_producers_the_one_unused_for_longest_is_forgotten() {
     assert!(known("p0") && known("p2") && !known("p1"));
 }
 
-/// Promise G7: another user's names without end cost this one nothing; and what was kept and what was forgotten is the same for a replica
-/// that was restored in between.
+/// Guarantee G7: one user's unlimited producer names evict nothing of another user's. A replica
+/// restored in between keeps and evicts the same producers.
 #[test]
-fn a_user_who_opens_names_without_end_makes_the_queue_forget_only_its_own() {
+fn user_with_too_many_producers_evicts_only_its_own() {
     let (mut queue, mut base) = (Queue::new(), 0);
     let mut publish = |queue: &mut Queue, name: &str| {
         let record = enqueue(Some((name, 1)), 1, 5);
@@ -359,10 +373,11 @@ fn a_user_who_opens_names_without_end_makes_the_queue_forget_only_its_own() {
     assert_eq!(retried, Admission::Duplicate);
 }
 
-/// A replica that ran an earlier version forgot other producers than the leader, which takes one of those that it still knows from 1 on
-/// again. It goes on: what is in the log is what was decided.
+/// A replica that ran an earlier version evicted different producers than the leader, so it sees a
+/// producer that it still knows restart at 1. The replica continues, because the log is
+/// authoritative.
 #[test]
-fn a_producer_that_the_leader_has_forgotten_and_this_replica_has_not_stops_nothing() {
+fn replica_accepts_a_restart_of_a_producer_that_only_the_leader_evicted() {
     let mut queue = Queue::new();
     queue.apply(Offset(0), &enqueue(Some(("old", 1)), 1, 5), &mut Vec::new()).unwrap();
     let later = 6 + bellwether_queue::PRODUCER_RETENTION_MS;
@@ -374,7 +389,7 @@ fn a_producer_that_the_leader_has_forgotten_and_this_replica_has_not_stops_nothi
 }
 
 #[test]
-fn record_times_never_go_back() {
+fn record_times_never_decrease() {
     let mut queue = Given::queue().holding_commits_back();
     queue.time_ms = 9_000;
     queue.publishes(1);
@@ -384,7 +399,7 @@ fn record_times_never_go_back() {
 }
 
 #[test]
-fn a_record_that_no_sound_leader_wrote_stops_the_queue() {
+fn invalid_record_stops_the_queue() {
     use bellwether_log::{Record, SettleKind};
     let mut queue = Queue::new();
     queue.apply(Offset(0), &epoch_start(1, 5), &mut Vec::new()).unwrap();
@@ -395,12 +410,12 @@ fn a_record_that_no_sound_leader_wrote_stops_the_queue() {
         let before = queue.checkpoint();
         let broken = queue.apply(Offset(base), record, &mut Vec::new()).unwrap_err();
         assert_eq!(broken.at, Offset(base));
-        assert_eq!(queue.checkpoint(), before, "and nothing of it was done");
+        assert_eq!(queue.checkpoint(), before, "an invalid record must not change the state");
     }
 }
 
 #[test]
-fn ten_million_waiting_messages_are_no_event() {
+fn backlog_of_ten_million_messages_is_cheap() {
     let mut queue = Queue::new();
     let batch = enqueue(None, 1_000, 5);
     for base in 0..10_000 {
@@ -417,14 +432,15 @@ fn ten_million_waiting_messages_are_no_event() {
 }
 
 #[test]
-fn settles_of_one_turn_become_few_ranges() {
+fn settles_of_one_turn_are_merged_into_few_ranges() {
     let ranges = vec![range(7, 9), range(1, 2), range(4, 5), range(2, 4), range(9, 10)];
     assert_eq!(merged(ranges), [range(1, 5), range(7, 10)]);
 }
 
-/// The bytes of checkpoints on disks and of snapshots between versions. They change only with the version byte.
+/// These bytes are stored in checkpoints and sent in snapshots between versions. They may change
+/// only together with the version byte.
 #[test]
-fn a_checkpoint_is_written_as_it_always_was() {
+fn checkpoint_encoding_is_stable() {
     let mut queue = Given::queue();
     queue.sends("p", 1, 3, Sent::New);
     queue.publishes(2).joins("a", 3);
@@ -443,12 +459,15 @@ const GOLDEN: &str = "0108050100e807000100183a3000000100000000000300100000000100
      01e807";
 
 #[test]
-fn a_checkpoint_that_was_cut_changed_or_comes_from_the_future_is_refused() {
+fn truncated_corrupt_or_newer_checkpoint_is_refused() {
     let mut queue = Given::queue();
     queue.sends("p", 1, 3, Sent::New);
     let bytes = queue.queue.checkpoint();
     for length in 0..bytes.len() {
-        assert!(Queue::restore(&bytes[..length]).is_err(), "cut to {length}");
+        assert!(
+            Queue::restore(&bytes[..length]).is_err(),
+            "a checkpoint truncated to {length} bytes was accepted"
+        );
     }
     let mut future = bytes.clone();
     future[0] = CHECKPOINT_VERSION + 1;
@@ -458,7 +477,7 @@ fn a_checkpoint_that_was_cut_changed_or_comes_from_the_future_is_refused() {
     for (at, bit) in (0..bytes.len()).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
         let mut changed = bytes.clone();
         changed[at] ^= 1 << bit;
-        // Some changes make another valid state; none may make a panic.
+        // Some changes produce another valid state, but none may cause a panic.
         if let Ok(queue) = Queue::restore(&changed) {
             assert_eq!(queue.counts().ready, queue.unsettled().map(|run| run.count()).sum::<u64>());
         }
@@ -466,7 +485,7 @@ fn a_checkpoint_that_was_cut_changed_or_comes_from_the_future_is_refused() {
 }
 
 #[test]
-fn a_consumer_keeps_across_a_failover_what_it_holds_and_nobody_gets_it_again() {
+fn consumer_keeps_claimed_messages_across_a_failover_without_redelivery() {
     let mut queue = Given::queue().messages(6).consumer("a", 4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 5)]);
     queue.fails_over(&Queue::new().checkpoint());
@@ -480,34 +499,39 @@ fn a_consumer_keeps_across_a_failover_what_it_holds_and_nobody_gets_it_again() {
 }
 
 #[test]
-fn a_claim_tells_what_is_settled_from_what_another_has() {
+fn claim_distinguishes_settled_messages_from_those_held_by_another_consumer() {
     let mut queue = Given::queue().messages(4).consumer("a", 4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 5)]);
     queue.acks("a", &[(1, 2)]).unwrap(); // takes offset 5 in the log
-    queue.fails_over(&Queue::new().checkpoint()); // whose epoch start offset 6
+    queue.fails_over(&Queue::new().checkpoint()); // the epoch start takes offset 6
     queue.joins("b", 1);
     assert_eq!(queue.delivers(), [again("b", 2, 3, 0)]);
     queue.joins("a2", 4);
     assert_eq!(queue.claims("a2", &[(1, 5)]), (vec![range(3, 5)], vec![range(1, 2)]));
     let error = queue.acks("a2", &[(2, 3)]).unwrap_err();
-    assert_eq!(error, ErrorCode::Stale, "it is b's");
+    assert_eq!(error, ErrorCode::Stale, "b holds the message");
 }
 
 #[test]
-fn what_is_claimed_counts_for_the_prefetch() {
+fn claimed_messages_count_against_the_prefetch() {
     let mut queue = Given::queue().messages(5).consumer("a", 3);
     assert_eq!(queue.delivers(), [fresh("a", 1, 4)]);
     queue.fails_over(&Queue::new().checkpoint());
     queue.joins("a2", 2);
-    assert_eq!(queue.claims("a2", &[(1, 4)]).0, [range(1, 4)], "what it has it keeps");
+    assert_eq!(
+        queue.claims("a2", &[(1, 4)]).0,
+        [range(1, 4)],
+        "a consumer must keep all that it claims"
+    );
     assert_eq!(queue.delivers(), []);
     queue.acks("a2", &[(1, 3)]).unwrap();
     assert_eq!(queue.delivers(), [again("a2", 4, 5, 0)]);
 }
 
-/// One request could make the leader walk a million runs and answer as many, after its author had acked every second message.
+/// Without the bound, a client that acked every second message could make the leader scan and
+/// return a million runs with one request.
 #[test]
-fn a_claim_is_answered_with_a_bounded_number_of_runs_and_the_rest_comes_again() {
+fn claim_returns_a_bounded_number_of_runs_and_the_rest_is_redelivered() {
     let most = bellwether_queue::CLAIM_RUNS_MAX as u64;
     let count = 4 * most;
     let mut queue = Given::queue().messages(count as u32).consumer("a", count as u32);
@@ -520,11 +544,15 @@ fn a_claim_is_answered_with_a_bounded_number_of_runs_and_the_rest_comes_again() 
     queue.joins("a2", 10);
     let (held, settled) = queue.claims("a2", &[(1, count + 1)]);
     assert_eq!((held.len() as u64, settled.len() as u64), (most, most));
-    assert_eq!(queue.queue.held_by(1), held, "it holds what it was told, and no more");
+    assert_eq!(
+        queue.queue.held_by(1),
+        held,
+        "the consumer must hold exactly the runs in the reply"
+    );
 }
 
 #[test]
-fn a_claim_of_more_than_is_ever_out_is_refused_and_one_of_what_was_never_delivered_gives_nothing() {
+fn oversized_claim_is_refused_and_claim_of_undelivered_messages_is_empty() {
     use bellwether_queue::IN_FLIGHT_MAX;
     let mut queue = Given::queue();
     for _ in 0..=IN_FLIGHT_MAX / 4096 {
@@ -543,7 +571,7 @@ fn a_claim_of_more_than_is_ever_out_is_refused_and_one_of_what_was_never_deliver
 }
 
 #[test]
-fn a_claim_in_the_middle_leaves_the_others_in_their_order() {
+fn claim_in_the_middle_keeps_the_other_messages_in_order() {
     let mut queue = Given::queue().messages(6).consumer("a", 6);
     queue.delivers();
     queue.fails_over(&Queue::new().checkpoint());

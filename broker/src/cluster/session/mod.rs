@@ -229,7 +229,7 @@ mod tests {
         LossGuard::new(bellwether_protocol::ids::BrokerId(1), Arc::default(), Vec::new)
     }
 
-    /// Ends its first sessions before anybody has used them.
+    /// A connector whose first sessions expire before they are used.
     #[derive(Debug)]
     struct Unlucky {
         inner: InProcessConnector,
@@ -249,9 +249,9 @@ mod tests {
         }
     }
 
-    /// It exited, and stayed away until somebody started it again (promise G10).
+    /// Exiting instead would keep the broker down until someone restarted it (guarantee G10).
     #[tokio::test(start_paused = true)]
-    async fn a_broker_whose_session_ends_while_it_starts_opens_another_one() {
+    async fn broker_opens_a_new_session_if_its_session_ends_during_startup() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let connector: Arc<dyn Connector> = Arc::new(Unlucky {
             inner: embedded.connector(SESSION),
@@ -263,21 +263,20 @@ mod tests {
         assert_eq!(join_cluster(&coordinator, None, None).await.unwrap(), cluster);
     }
 
-    /// Waits for a fact about the present life; says how long that took.
+    /// Waits for a condition on the current incarnation, and returns the time that took.
     async fn until(
         incarnations: &mut watch::Receiver<Option<IncarnationSession>>,
         holds: impl Fn(&IncarnationSession) -> bool,
     ) -> Duration {
         let begun = Instant::now();
         let held = incarnations.wait_for(|incarnation| incarnation.as_ref().is_some_and(&holds));
-        held.await.expect("it lives on");
+        held.await.expect("the session task is running");
         begun.elapsed()
     }
 
-    /// The session may be over long before anybody says so to a broker that is cut off.
+    /// An isolated broker may learn of its session's expiry long after the fact.
     #[tokio::test(start_paused = true)]
-    async fn a_broker_is_out_of_touch_some_time_after_it_was_disconnected_and_no_longer_than_that()
-    {
+    async fn broker_counts_as_isolated_from_some_time_after_a_disconnect_until_it_reconnects() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let connector = Arc::new(embedded.connector(SESSION));
         let first = connector.connect().await.unwrap();
@@ -309,10 +308,10 @@ mod tests {
         })
         .await;
 
-        // A server is restarted, and another takes over at once.
+        // One server restarts, and another takes over immediately.
         embedded.faults().disconnect_all();
         tokio::time::sleep(SESSION).await;
-        let incarnation = incarnations.borrow().clone().expect("it lives on");
+        let incarnation = incarnations.borrow().clone().expect("the incarnation must survive");
         assert!(incarnation.connected && incarnation.recently_connected);
         stop.cancel();
         living.await.unwrap().unwrap();

@@ -326,7 +326,7 @@ mod tests {
     const OTHER: ClusterId = ClusterId(Uuid::from_u128(2));
 
     #[tokio::test]
-    async fn a_cluster_is_founded_with_the_id_that_was_named_and_another_one_is_refused() {
+    async fn cluster_is_created_with_the_configured_id_and_another_id_is_refused() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
         let founded = join_cluster(&coordinator, None, Some(WANTED)).await.unwrap();
@@ -376,9 +376,10 @@ mod tests {
         assert_eq!(format(&coordinator).await, FORMAT);
     }
 
-    /// A broker that was frozen for an hour did not start anew: it comes back with another session, into a tree that the others have gone on with.
+    /// A broker that was frozen for an hour does not restart. It opens a new session to metadata
+    /// that the other brokers may have upgraded.
     #[tokio::test]
-    async fn nobody_joins_or_comes_back_into_a_tree_that_it_does_not_understand() {
+    async fn broker_neither_joins_nor_rejoins_a_cluster_with_an_unsupported_format() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
         let cluster = join_cluster(&coordinator, None, Some(WANTED)).await.unwrap();
@@ -398,10 +399,9 @@ mod tests {
         assert!(coordinator.read(&paths::live_broker(incarnation)).await.unwrap().is_none());
     }
 
-    /// A folder of another cluster must not found that cluster anew in an empty coordinator.
+    /// A data directory of another cluster must not recreate that cluster in an empty coordinator.
     #[tokio::test]
-    async fn a_folder_of_another_cluster_than_the_one_named_is_refused_before_anything_is_written()
-    {
+    async fn data_directory_of_another_cluster_is_refused_before_anything_is_written() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
         let refused = join_cluster(&coordinator, Some(OTHER), Some(WANTED)).await.unwrap_err();
@@ -423,16 +423,16 @@ mod tests {
             let registering = register(&coordinator, &registration, incarnation);
             tokio::time::timeout(Duration::from_secs(60), registering).await
         };
-        assert!(registers(1, WANTED).await.is_err(), "it waits");
+        assert!(registers(1, WANTED).await.is_err(), "registration must wait");
         bellwether_coordinator::state_loss::accept(&*coordinator, WANTED).await.unwrap();
         registers(1, WANTED).await.unwrap().unwrap();
         let refused = registers(2, OTHER).await.unwrap().unwrap_err();
         assert!(matches!(refused, RegisterError::OtherCluster { coordinator: WANTED, .. }));
     }
 
-    /// It asked again and again without a pause or a word, and never registered.
+    /// Otherwise the broker would retry in a silent busy loop and never register.
     #[tokio::test(start_paused = true)]
-    async fn a_tree_without_the_folder_of_stores_gets_one() {
+    async fn missing_stores_directory_is_created() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
         let cluster = join_cluster(&coordinator, None, Some(WANTED)).await.unwrap();
@@ -449,10 +449,10 @@ mod tests {
         assert_eq!(StoreRecord::parse(&document.bytes).unwrap().store, store);
     }
 
-    /// The path of the former life goes with its session. Taken for this life's own, it would leave a broker that leads and that
-    /// everybody else holds to be gone (promise G2).
+    /// The previous incarnation's registration disappears with its session. A broker that adopted
+    /// it would keep leading while all others consider it gone (guarantee G2).
     #[tokio::test(start_paused = true)]
-    async fn what_its_former_life_registered_is_waited_out_and_not_taken_for_its_own() {
+    async fn registration_of_the_previous_incarnation_is_waited_out_and_not_adopted() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let connector = embedded.connector(Duration::from_secs(10));
         let (former, next) =
@@ -466,12 +466,12 @@ mod tests {
 
         let mut registers = std::pin::pin!(register(&next, &registration, now));
         let early = tokio::time::timeout(Duration::from_secs(5), &mut registers).await;
-        assert!(early.is_err(), "the session of the former life is not over");
+        assert!(early.is_err(), "registration must wait for the previous session to end");
         assert!(embedded.faults().expire(former.session().id));
         registers.await.unwrap();
         for path in [paths::broker_id(now.broker), paths::live_broker(now)] {
-            let document = next.read(&path).await.unwrap().expect("it is registered");
-            assert!(document.own_ephemeral, "{path} goes when this life ends, and not before");
+            let document = next.read(&path).await.unwrap().expect("the broker is registered");
+            assert!(document.own_ephemeral, "{path} must belong to the current session");
             assert_eq!(BrokerRecord::parse(&document.bytes).unwrap().incarnation, now);
         }
     }

@@ -504,9 +504,10 @@ mod tests {
     use super::*;
     use crate::metadata::test_support::{TestBroker, life, record, register_with};
 
-    /// What was read first may have changed again. A follower that missed a resignation so would never stand (promise G10).
+    /// A document that was read early may have changed again. A follower that missed a resignation
+    /// this way would never campaign (guarantee G10).
     #[tokio::test]
-    async fn what_is_asked_for_while_everything_is_read_is_seen_to_afterwards() {
+    async fn refresh_requested_during_a_full_read_is_handled_afterwards() {
         let world = TestBroker::new().await;
         let ((asks, commands), (tells, mut events)) = (mpsc::channel(1), mpsc::channel(1));
         let mut watcher = Watcher::new(Arc::clone(&world.catalog.shared), commands);

@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_to_live_that_no_queue_can_have_is_named_with_what_is_allowed() {
+    fn invalid_ttl_is_refused_with_the_allowed_range() {
         let limits = |ttl| QueueLimits { message_ttl_ms: Some(ttl), ..QueueLimits::default() };
         for ttl in [1, TTL_MS_MAX] {
             assert_eq!(checked_limits(limits(ttl)), Ok(limits(ttl)));
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn what_differs_is_named_with_both_values() {
+    fn differing_options_are_reported_with_both_values() {
         let limits = |message_ttl_ms, delivery_limit| QueueLimits {
             message_ttl_ms,
             delivery_limit,
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_no_queue_can_have_are_named_with_what_is_allowed() {
+    fn invalid_length_limits_are_refused_with_the_allowed_range() {
         let none = QueueLimits::default();
         let refuses = Overflow::RejectPublish;
         for (limits, text) in [
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delivery_limit_of_zero_is_none() {
+    fn delivery_limit_of_zero_means_unlimited() {
         let limits = QueueLimits { delivery_limit: Some(0), ..QueueLimits::default() };
         assert_eq!(checked_limits(limits), Ok(QueueLimits::default()));
     }
@@ -306,9 +306,10 @@ mod tests {
         }
     }
 
-    /// Without a dead-letter exchange a message that came back too often would be lost, and nobody asked for that.
+    /// Without a dead-letter exchange, a default limit would discard messages although the user
+    /// never asked for that.
     #[test]
-    fn messages_may_come_back_twenty_times_where_they_are_not_lost_then() {
+    fn delivery_limit_defaults_to_twenty_only_with_a_dead_letter_exchange() {
         let limit = |exchange, asked| {
             let options = dying(exchange, None, asked);
             stored(&QueueOptions { limits: checked(&options).unwrap(), ..options }).delivery_limit
@@ -316,11 +317,11 @@ mod tests {
         assert_eq!(limit(None, None), None);
         assert_eq!(limit(Some("lost"), None), Some(20));
         assert_eq!(limit(Some("lost"), Some(3)), Some(3));
-        assert_eq!(limit(Some("lost"), Some(0)), Some(0), "any number of times");
+        assert_eq!(limit(Some("lost"), Some(0)), Some(0), "an explicit 0 must stay unlimited");
     }
 
     #[test]
-    fn dead_letters_that_go_nowhere_are_refused_with_what_is_missing() {
+    fn incomplete_dead_letter_target_is_refused_with_the_missing_option() {
         for (exchange, key, text) in [
             (None, Some("orders"), "dead_letter_routing_key is \"orders\", but there is no"),
             (Some(""), None, "dead_letter_exchange is the default exchange, which"),

@@ -119,14 +119,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_set_for_the_cluster_is_listed_until_it_is_taken_back() {
+    async fn cluster_setting_is_listed_until_it_is_unset() {
         let world = TestBroker::new().await;
         let set = |key: &str, value: Option<&str>| {
             world.catalog.change_setting(key.to_owned(), value.map(str::to_owned))
         };
         assert_eq!(world.catalog.cluster_settings().await.unwrap(), BTreeMap::new());
         set("heartbeat", None).await.unwrap();
-        assert_eq!(document(&world).await, None, "nothing to take back, nothing written");
+        assert_eq!(document(&world).await, None, "unsetting an absent setting must write nothing");
         set("heartbeat", Some("20s")).await.unwrap();
         set("log", Some("debug")).await.unwrap();
         set("heartbeat", Some("21s")).await.unwrap();
@@ -135,10 +135,9 @@ mod tests {
         assert_eq!(listed, [("heartbeat".to_owned(), "21s".to_owned())]);
     }
 
-    /// "Done" was said, and the setting stayed.
+    /// Otherwise the unset would report success and leave the setting in place.
     #[tokio::test]
-    async fn what_another_broker_has_just_set_is_taken_back_also_where_its_document_is_not_seen_yet()
-     {
+    async fn unset_removes_a_setting_from_another_broker_that_is_not_yet_visible() {
         let world = TestBroker::new().await;
         let other = TestBroker::join(world.embedded.clone(), 2, Vec::new()).await;
         world.faults().serve_stale();
@@ -148,7 +147,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_later_version_wrote_beside_the_settings_survives_a_change() {
+    async fn change_preserves_fields_written_by_a_later_version() {
         let world = TestBroker::new().await;
         let later = br#"{"settings":{"wibble":"1"},"note":{"by":"a later version"}}"#;
         let write = create(&paths::settings(), bytes::Bytes::from_static(later));
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_document_that_this_version_cannot_read_is_left_as_it_is() {
+    async fn unreadable_settings_document_is_left_unchanged() {
         let world = TestBroker::new().await;
         let strange = bytes::Bytes::from_static(br#"{"settings":["another","form"]}"#);
         let write = create(&paths::settings(), strange.clone());

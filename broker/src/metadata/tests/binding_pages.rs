@@ -204,7 +204,7 @@ async fn cluster_that_an_older_broker_can_join_keeps_one_document() {
     assert_eq!(pages(&world, id).await.len(), 2);
 }
 
-/// G8.
+/// Guarantee G8.
 #[tokio::test]
 async fn deleted_queue_takes_all_pages_along_and_a_stale_broker_binds_its_successor() {
     let (one, host, name) = (broker().await, host(), queue("q"));

@@ -137,7 +137,9 @@ async fn later_registration_of_a_broker_is_preferred() {
     for (count, number) in [(2, 5), (3, 9), (4, 1)] {
         let incarnation = BrokerLife { broker: BrokerId(2), incarnation: Incarnation(number) };
         register(&*world.session, incarnation).await;
-        world.until("it is known", |catalog| catalog.live_brokers().len() == count).await;
+        world
+            .until("the registration is cached", |catalog| catalog.live_brokers().len() == count)
+            .await;
         let tree = world.catalog.shared.tree();
         assert_eq!(tree.broker_by_id(BrokerId(2)).unwrap().incarnation, incarnation);
     }

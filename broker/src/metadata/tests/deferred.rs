@@ -51,7 +51,7 @@ async fn first_binding_is_stored_by_the_write_that_creates_the_queue() {
 async fn unused_queue_is_written_after_a_delay() {
     let world = broker().await;
     let queue = declare(&world, 1).await;
-    world.until("it is cached", |catalog| catalog.effective_queue(queue).is_some()).await;
+    world.until("the queue is cached", |catalog| catalog.effective_queue(queue).is_some()).await;
     assert_eq!(stored_queues(&world).await, 1);
 }
 

@@ -1,9 +1,9 @@
-//! Queues that are deleted, also while answers are lost and servers of the ensemble lag.
+//! Queue deletion, including lost replies and lagging ensemble servers.
 
 use super::*;
 
 #[tokio::test]
-async fn a_deleted_queue_leaves_a_tombstone_and_its_name_is_free_for_another() {
+async fn deleted_queue_leaves_a_tombstone_and_frees_its_name() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
@@ -30,11 +30,12 @@ async fn a_deleted_queue_leaves_a_tombstone_and_its_name_is_free_for_another() {
     assert_ne!(world.declare("orders").await, id);
 }
 
-/// Broker 2 is connected to a server of the ensemble that lags. "It is there" would send a client away to publish to nothing (promise G8).
+/// Broker 2 is connected to a lagging ensemble server. Reporting that the queue exists would make
+/// the client publish to a deleted queue (guarantee G8).
 #[tokio::test]
-async fn a_deleted_queue_is_not_found_in_place_of_the_one_that_is_declared() {
+async fn declare_on_a_lagging_broker_does_not_return_a_deleted_queue() {
     let one = TestBroker::new().await;
-    // While it is alone, it is the one that leads it.
+    // The first broker leads the queue because it is the only broker so far.
     let id = one.declare("orders").await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     one.faults().serve_stale();
@@ -45,9 +46,10 @@ async fn a_deleted_queue_is_not_found_in_place_of_the_one_that_is_declared() {
     assert_ne!(two.declare("orders").await, id);
 }
 
-/// The same documents were made again. The queue confirmed messages, until its tombstone was read once more and took them (promises G1, G8).
+/// If the retry recreated the same documents, the queue would confirm messages until the next read
+/// of its tombstone removed them (guarantees G1, G8).
 #[tokio::test(start_paused = true)]
-async fn a_declare_whose_answer_is_lost_does_not_make_a_deleted_queue_again() {
+async fn declare_with_a_lost_reply_does_not_recreate_a_deleted_queue() {
     let world = TestBroker::new().await;
     let name = paths::name(&host(), &queue("orders"));
     let queues =
@@ -61,7 +63,10 @@ async fn a_declare_whose_answer_is_lost_does_not_make_a_deleted_queue_again() {
     let mut declaring = std::pin::pin!(world.declare("orders"));
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut declaring).await.is_err());
 
-    let deleted = world.catalog.queue_named(&host(), &queue("orders")).expect("it was made");
+    let deleted = world
+        .catalog
+        .queue_named(&host(), &queue("orders"))
+        .expect("the declare created the queue");
     let documents = [name, paths::queue_state(deleted), paths::queue(deleted)];
     let deletes = documents.map(|path| Write::Delete { path, version: None });
     world.session.write(deletes.into()).await.unwrap();
@@ -69,7 +74,7 @@ async fn a_declare_whose_answer_is_lost_does_not_make_a_deleted_queue_again() {
 }
 
 #[tokio::test]
-async fn a_delete_whose_answer_is_lost_is_found_to_be_done() {
+async fn delete_with_a_lost_reply_is_reported_as_done() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
@@ -83,10 +88,11 @@ async fn a_delete_whose_answer_is_lost_is_found_to_be_done() {
     assert!(world.deleted(id).await);
 }
 
-/// The delete is applied, its answer does not come, and the next attempt cannot even read. A leader that took that for a refusal would go on,
-/// and confirm messages that the tombstone takes (promises G1, G8).
+/// The delete is applied, its reply is lost, and the next attempt cannot even read. A leader that
+/// treated this as a refusal would resume and confirm messages that the tombstone then removes
+/// (guarantees G1, G8).
 #[tokio::test(start_paused = true)]
-async fn a_delete_in_doubt_is_not_taken_for_refused_while_the_coordinator_is_away() {
+async fn undecided_delete_is_not_treated_as_refused_during_a_coordinator_outage() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
@@ -99,7 +105,7 @@ async fn a_delete_in_doubt_is_not_taken_for_refused_while_the_coordinator_is_awa
     let mut deleting = std::pin::pin!(futures::future::join(delete, allow_delete(&world, id)));
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut deleting).await.is_err());
     world.isolate();
-    // The next attempt has failed at its read before this is heard.
+    // The next attempt fails at its read before this is received.
     let (deleted, ()) = deleting.await;
     assert_eq!(deleted.unwrap_err().outcome, Outcome::Unknown);
 
@@ -111,12 +117,13 @@ async fn a_delete_in_doubt_is_not_taken_for_refused_while_the_coordinator_is_awa
         ShardInput::DeleteDecided { deleted, .. } => Some(deleted),
         _ => None,
     });
-    assert!(told.await, "its leader does not go on");
+    assert!(told.await, "the leader must not resume");
 }
 
-/// The leader that stopped for the delete is not the leader any more: its successor may have confirmed messages since.
+/// The leader that stopped for the delete has been replaced, and its successor may have confirmed
+/// messages since.
 #[tokio::test]
-async fn a_delete_is_refused_when_the_state_has_moved_on() {
+async fn delete_is_refused_when_the_queue_state_has_changed() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
@@ -152,10 +159,11 @@ async fn a_delete_is_refused_when_the_state_has_moved_on() {
     assert!(!told.await);
 }
 
-/// The answer to the delete was lost, and its tombstone, which waited for nobody, was gone before anybody looked for it (promise G11). A
-/// leader that went on then would have led a queue that is not there (promise G1).
+/// The delete's reply is lost, and its tombstone, which waits for no broker, is removed before
+/// anyone reads it (guarantee G11). A leader that resumed would lead a queue that does not exist
+/// (guarantee G1).
 #[tokio::test]
-async fn of_a_queue_that_is_gone_without_a_tombstone_nobody_says_that_it_was_not_deleted() {
+async fn delete_is_not_reported_as_refused_when_queue_and_tombstone_are_both_gone() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
@@ -178,11 +186,11 @@ async fn of_a_queue_that_is_gone_without_a_tombstone_nobody_says_that_it_was_not
         ShardInput::DeleteDecided { deleted, .. } => Some(deleted),
         _ => None,
     });
-    assert!(told.await, "its leader does not go on");
+    assert!(told.await, "the leader must not resume");
 }
 
 #[tokio::test]
-async fn only_the_leader_deletes_and_others_say_where_it_is() {
+async fn only_the_leader_deletes_and_other_brokers_redirect_to_it() {
     let one = TestBroker::new().await;
     one.declare("orders").await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
@@ -200,8 +208,7 @@ async fn only_the_leader_deletes_and_others_say_where_it_is() {
 }
 
 #[tokio::test]
-async fn a_local_log_that_the_coordinator_does_not_know_is_said_to_have_vanished_and_not_to_be_deleted()
- {
+async fn local_log_unknown_to_the_coordinator_is_reported_as_vanished_not_deleted() {
     let lost = QueueId(Uuid::from_u128(77));
     let embedded = bellwether_coordinator::embedded::Embedded::start(Default::default()).unwrap();
     let world = TestBroker::join(embedded, 1, vec![lost]).await;

@@ -1,13 +1,13 @@
-//! Brokers that are drained or retired, and queues that nobody can take.
+//! Drained and retired brokers, and queues that no other broker can take over.
 
 use super::*;
 
 #[tokio::test]
-async fn a_broker_drained_of_its_copies_gets_none_of_a_new_queue_until_that_is_taken_back() {
+async fn broker_drained_of_replicas_gets_no_new_ones_until_the_drain_is_cancelled() {
     let world = three_brokers().await;
     for (drain, copies) in [(Some(Drain::Leaderships), 3), (Some(Drain::Copies), 2), (None, 3)] {
         world.catalog.drain(BrokerId(2), drain, false).await.unwrap();
-        // Said again it is no error.
+        // Repeating the request is not an error.
         world.catalog.drain(BrokerId(2), drain, false).await.unwrap();
         let name = queue(&format!("orders-{drain:?}"));
         let declared = world.catalog.declare_queue(&host(), &name, options(3)).await;
@@ -20,9 +20,10 @@ async fn a_broker_drained_of_its_copies_gets_none_of_a_new_queue_until_that_is_t
     assert!(error.message.contains("live brokers: 1, 2, 3"), "{}", error.message);
 }
 
-/// Two brokers of three were drained for work on them, and a strict declare failed with "1 broker is live".
+/// A strict declare must succeed while two of three brokers are drained of leaderships for
+/// maintenance.
 #[tokio::test]
-async fn brokers_drained_of_leaderships_hold_copies_of_new_queues_and_lead_none() {
+async fn brokers_drained_of_leaderships_hold_replicas_of_new_queues_but_lead_none() {
     let world = three_brokers().await;
     for broker in [1, 3] {
         world.catalog.drain(BrokerId(broker), Some(Drain::Leaderships), false).await.unwrap();
@@ -38,7 +39,7 @@ async fn brokers_drained_of_leaderships_hold_copies_of_new_queues_and_lead_none(
             other => panic!("{other:?}"),
         }
     }
-    // Somebody has to.
+    // Some broker has to lead, even if it is drained.
     world.catalog.drain(BrokerId(2), Some(Drain::Leaderships), false).await.unwrap();
     let declared = world.catalog.declare_queue(&host(), &queue("last"), options(3)).await;
     assert!(
@@ -48,7 +49,7 @@ async fn brokers_drained_of_leaderships_hold_copies_of_new_queues_and_lead_none(
 }
 
 #[tokio::test]
-async fn too_few_brokers_are_counted_and_the_drained_ones_named_with_the_way_back() {
+async fn too_few_brokers_error_names_the_drained_ones_and_how_to_undo_the_drain() {
     let world = three_brokers().await;
     let declare = |options| {
         let name = queue("orders");
@@ -79,7 +80,7 @@ async fn too_few_brokers_are_counted_and_the_drained_ones_named_with_the_way_bac
 }
 
 #[tokio::test]
-async fn copies_are_spread_evenly_over_the_live_brokers() {
+async fn replicas_are_spread_evenly_over_the_live_brokers() {
     let world = TestBroker::new().await;
     for broker in [2, 3] {
         register(&*world.session, life(broker)).await;
@@ -103,9 +104,9 @@ async fn copies_are_spread_evenly_over_the_live_brokers() {
     assert_eq!(leads, [0, 4, 4, 4]);
 }
 
-/// It was written down, and the operator was told that it was not (promise G11).
+/// The operator must not be told that a stored change failed (guarantee G11).
 #[tokio::test]
-async fn what_is_wanted_of_a_broker_is_done_also_when_that_is_heard_at_the_last_moment() {
+async fn broker_change_is_reported_as_done_when_its_reply_arrives_just_before_the_deadline() {
     let world = TestBroker::new().await;
     let coordinator = Arc::new(DelayedCoordinator {
         inner: Arc::clone(&world.session),
@@ -123,9 +124,9 @@ async fn what_is_wanted_of_a_broker_is_done_also_when_that_is_heard_at_the_last_
     assert!(drained.is_some());
 }
 
-/// A retired broker could be taken back only while it ran, and who retired it again heard that there is no such broker.
+/// Retiring a broker and cancelling its retirement must both work while it is offline.
 #[tokio::test]
-async fn a_retired_broker_that_is_gone_is_retired_again_and_taken_back() {
+async fn offline_retired_broker_can_be_retired_again_and_reinstated() {
     let one = TestBroker::new().await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     one.until("broker 2 is known", |catalog| catalog.status().brokers.len() == 2).await;
@@ -141,13 +142,13 @@ async fn a_retired_broker_that_is_gone_is_retired_again_and_taken_back() {
     assert_eq!(one.session.read(&paths::drained(BrokerId(2))).await.unwrap(), None);
     for (drain, retire) in [(None, false), (copies, true)] {
         let error = one.catalog.drain(BrokerId(2), drain, retire).await.unwrap_err();
-        assert_eq!(error.code, ErrorCode::InvalidOption, "nothing is written down of it");
+        assert_eq!(error.code, ErrorCode::InvalidOption, "the broker must have no record left");
     }
 }
 
-/// A drain whose copies had nowhere to go waited for ever, and said that all was well.
+/// Otherwise a drain whose replicas have no destination would wait forever and report no problem.
 #[tokio::test]
-async fn what_nobody_can_take_is_named_before_and_after_it_is_asked_for() {
+async fn queues_that_block_a_drain_are_named_in_the_preview_and_during_the_drain() {
     let one = TestBroker::new().await;
     one.declare("orders").await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
@@ -163,7 +164,7 @@ async fn what_nobody_can_take_is_named_before_and_after_it_is_asked_for() {
         (stuck.takers.iter().map(|broker| broker.0).collect::<Vec<_>>(), queues.collect::<Vec<_>>())
     };
     assert_eq!(named(&one, None).await, (vec![1, 2], vec![]));
-    // Broker 2 takes the copy, but no broker that holds one takes the leadership alone.
+    // Broker 2 can take the replica, but no current replica can take only the leadership.
     let drained = Some((BrokerId(1), Drain::Copies));
     assert_eq!(named(&one, drained).await, (vec![2], vec![]));
     let resigned = Some((BrokerId(1), Drain::Leaderships));
@@ -180,7 +181,7 @@ async fn what_nobody_can_take_is_named_before_and_after_it_is_asked_for() {
     .await;
     let missing = (Moved::Copy, true, 3, "wide".to_owned());
     assert_eq!(named(&one, None).await, (vec![1, 2], vec![missing]));
-    // What was only supposed is what is, once it was asked for.
+    // The real drain reports the same as the preview.
     one.catalog.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
     let leaving = (Moved::Copy, false, 3, "wide".to_owned());
     let now = named(&one, None).await;

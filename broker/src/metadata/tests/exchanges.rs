@@ -1,4 +1,4 @@
-//! Stories of exchanges with options, and of exchanges that are bound to exchanges.
+//! Exchange options and exchange-to-exchange bindings.
 
 use bellwether_coordinator::records::{
     self, ClusterRecord, ExchangeRecord, FEATURE_LEVEL_DEAD_LETTERS, FEATURE_LEVEL_EXCHANGES,
@@ -55,13 +55,13 @@ async fn a_topic_exchange_routes_by_patterns_also_after_a_restart() {
         .unwrap()
     {
         Route::To(targets) => targets.stamp,
-        Route::ByHeaders => panic!("by headers"),
+        Route::ByHeaders => panic!("unexpected routing by headers"),
     };
-    assert_eq!(stamp(&world), stamp(&other), "brokers agree on what a message was routed by");
+    assert_eq!(stamp(&world), stamp(&other), "brokers must agree on the routing stamp");
 }
 
 #[tokio::test]
-async fn each_message_of_a_frame_goes_by_its_own_headers() {
+async fn each_message_of_a_frame_is_routed_by_its_own_headers() {
     let world = TestBroker::new().await;
     let (pdf, all) = (world.declare("pdf").await, world.declare("all").await);
     declare(&world, "docs", ExchangeKind::Headers).await;
@@ -81,9 +81,9 @@ async fn each_message_of_a_frame_goes_by_its_own_headers() {
     assert_eq!(runs, [(2, both), (1, vec![all])]);
 }
 
-/// All headers of a frame were decoded before the first was looked up: of sixteen megabytes that made a gigabyte, beside every limit.
+/// Decoding all headers of a 16 MB frame up front would take a gigabyte outside every memory limit.
 #[tokio::test]
-async fn headers_are_decoded_some_at_a_time_and_runs_go_on_all_the_same() {
+async fn headers_are_decoded_in_batches_and_runs_span_the_batches() {
     let world = TestBroker::new().await;
     let (pdf, all) = (world.declare("pdf").await, world.declare("all").await);
     declare(&world, "docs", ExchangeKind::Headers).await;
@@ -104,11 +104,11 @@ async fn headers_are_decoded_some_at_a_time_and_runs_go_on_all_the_same() {
     let mut left = messages.iter();
     let mut at_once = || crate::metadata::routing::next_headers(&mut left).unwrap().len();
     assert_eq!([at_once(), at_once(), at_once()], [LOOKUP_BATCH_MAX; 3]);
-    assert_eq!([at_once(), at_once()], [8, 7], "these are long");
+    assert_eq!([at_once(), at_once()], [8, 7], "large headers must be decoded in small batches");
 }
 
 #[tokio::test]
-async fn every_option_is_checked_and_a_redeclare_tells_which_differ() {
+async fn every_option_is_validated_and_a_redeclare_reports_the_differences() {
     let world = TestBroker::new().await;
     let refused = async |name: &str, options: ExchangeOptions| {
         let answer = world.catalog.declare_exchange(&host(), &exchange(name), options).await;
@@ -124,7 +124,7 @@ async fn every_option_is_checked_and_a_redeclare_tells_which_differ() {
     let (code, text) = refused("events", with_alternate("")).await;
     assert_eq!(code, ErrorCode::InvalidOption);
     assert!(text.contains("alternate is the default exchange; use another"), "{text}");
-    assert_eq!(names(&world), [""; 0], "nothing half done");
+    assert_eq!(names(&world), [""; 0], "a refused declare must create nothing");
 
     declare(&world, "lost", ExchangeKind::Fanout).await;
     declare(&world, "events", with_alternate("lost")).await;
@@ -143,7 +143,7 @@ async fn every_option_is_checked_and_a_redeclare_tells_which_differ() {
 }
 
 #[tokio::test]
-async fn bindings_that_cannot_be_are_refused_and_say_why() {
+async fn invalid_bindings_are_refused_with_the_reason() {
     let world = TestBroker::new().await;
     world.declare("orders").await;
     declare(&world, "events", ExchangeKind::Topic).await;
@@ -165,7 +165,7 @@ async fn bindings_that_cannot_be_are_refused_and_say_why() {
 }
 
 #[tokio::test]
-async fn an_exchange_that_is_bound_to_another_routes_on_until_it_is_unbound() {
+async fn exchange_to_exchange_binding_routes_until_it_is_unbound() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     declare(&world, "in", ExchangeKind::Topic).await;
@@ -184,7 +184,7 @@ async fn an_exchange_that_is_bound_to_another_routes_on_until_it_is_unbound() {
     assert_eq!(
         world.catalog.quota_usage().iter().map(|one| one.used).max(),
         Some(2),
-        "bindings count"
+        "exchange-to-exchange bindings must count against the quota"
     );
 
     world.catalog.unbind(&host(), &bound_exchange("in", "copies", "order.#")).await.unwrap();
@@ -193,7 +193,7 @@ async fn an_exchange_that_is_bound_to_another_routes_on_until_it_is_unbound() {
 }
 
 #[tokio::test]
-async fn a_deleted_exchange_takes_its_bindings_at_both_ends_with_it() {
+async fn deleting_an_exchange_removes_its_bindings_in_both_directions() {
     let world = TestBroker::new().await;
     world.declare("orders").await;
     for name in ["a", "b", "c"] {
@@ -209,13 +209,13 @@ async fn a_deleted_exchange_takes_its_bindings_at_both_ends_with_it() {
     assert!(error.message.contains("2 queues or exchanges"), "{}", error.message);
     world.catalog.delete_exchange(&host(), &exchange("b"), Unless::Nothing).await.unwrap();
     assert_eq!(world.catalog.bindings(&host(), None), [bound("a", "orders", "")]);
-    // Declared anew it has none of them.
+    // A redeclared exchange has none of the old bindings.
     declare(&world, "b", ExchangeKind::Fanout).await;
     assert_eq!(world.catalog.bindings(&host(), None), [bound("a", "orders", "")]);
 }
 
 #[tokio::test]
-async fn an_alternate_is_in_use_and_gone_all_the_same_when_that_is_wanted() {
+async fn alternate_exchange_counts_as_in_use_but_can_be_deleted_unconditionally() {
     let world = TestBroker::new().await;
     let id = world.declare("rest").await;
     declare(&world, "lost", ExchangeKind::Fanout).await;
@@ -246,7 +246,7 @@ async fn auto_delete_exchange_is_deleted_when_two_brokers_remove_its_last_bindin
 }
 
 #[tokio::test]
-async fn an_auto_delete_exchange_goes_with_its_last_binding_however_that_goes() {
+async fn auto_delete_exchange_is_deleted_however_its_last_binding_is_removed() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     declare(&world, "in", ExchangeKind::Fanout).await;
@@ -254,12 +254,12 @@ async fn an_auto_delete_exchange_goes_with_its_last_binding_however_that_goes() 
         declare(&world, name, auto_delete()).await;
     }
     world.catalog.delete_unbound_exchanges().await;
-    assert_eq!(names(&world).len(), 4, "those that nothing was ever bound to wait for it");
+    assert_eq!(names(&world).len(), 4, "exchanges that never had a binding must stay");
 
     bind(&world, bound("by unbind", "orders", "a")).await;
     bind(&world, bound("by unbind", "orders", "b")).await;
     world.catalog.unbind(&host(), &bound("by unbind", "orders", "a")).await.unwrap();
-    assert_eq!(names(&world).len(), 4, "one is left");
+    assert_eq!(names(&world).len(), 4, "an exchange with a remaining binding must stay");
     world.catalog.unbind(&host(), &bound("by unbind", "orders", "b")).await.unwrap();
     assert_eq!(names(&world), ["by delete", "by exchange", "in"]);
 
@@ -274,13 +274,17 @@ async fn an_auto_delete_exchange_goes_with_its_last_binding_however_that_goes() 
         allow_delete(&world, id)
     );
     deleted.unwrap();
-    world.until("it went with the queue", |catalog| catalog.exchanges(&host).len() == 1).await;
+    world
+        .until("the exchange is deleted with the queue", |catalog| {
+            catalog.exchanges(&host).len() == 1
+        })
+        .await;
 }
 
-/// The history: the last exchange of a chain as long as a client likes to make it is deleted. Each of the others went within the deletion of the one
-/// behind it, and the broker's stack was not deep enough.
+/// A client can build an arbitrarily long chain of auto-delete exchanges. Deleting it recursively
+/// from its last exchange would overflow the broker's stack.
 #[tokio::test]
-async fn a_chain_of_a_thousand_exchanges_goes_one_behind_the_other() {
+async fn chain_of_a_thousand_auto_delete_exchanges_is_deleted_iteratively() {
     let world = TestBroker::new().await;
     let name = |n: usize| exchange(&format!("e{n}"));
     let mut writes = Vec::new();
@@ -296,9 +300,11 @@ async fn a_chain_of_a_thousand_exchanges_goes_one_behind_the_other() {
         writes.push(Write::Create { path, bytes: record.to_bytes(), ephemeral: false });
     }
     world.session.write(writes).await.unwrap();
-    world.until("all are known", |catalog| catalog.exchanges(&host()).len() == 1_001).await;
+    world
+        .until("all exchanges are cached", |catalog| catalog.exchanges(&host()).len() == 1_001)
+        .await;
     world.catalog.delete_exchange(&host(), &name(999), Unless::Nothing).await.unwrap();
-    // What is not done within the time of a request is the controller's.
+    // The controller finishes what the request leaves undone at its timeout.
     while !names(&world).is_empty() {
         world.catalog.delete_unbound_exchanges().await;
     }
@@ -309,15 +315,15 @@ async fn format(world: &TestBroker) -> u32 {
     ClusterRecord::parse(&document.bytes).unwrap().format
 }
 
-/// A broker of an earlier version that joined later wrote the arguments of headers bindings back mixed up, and served a queue with a single active
-/// consumer to all of them.
+/// An older broker that joined later would corrupt the arguments of headers bindings, and would
+/// serve all consumers of a single-active-consumer queue.
 #[tokio::test]
-async fn the_first_thing_that_earlier_versions_do_not_understand_shuts_them_out() {
+async fn first_use_of_a_new_feature_locks_out_earlier_versions() {
     let world = TestBroker::new().await;
     world.declare("orders").await;
     declare(&world, "plain", ExchangeKind::Fanout).await;
     bind(&world, bound("plain", "orders", "")).await;
-    assert_eq!(format(&world).await, FORMAT_FIRST, "the way back is open");
+    assert_eq!(format(&world).await, FORMAT_FIRST, "a downgrade must still be possible");
     let ledger = QueueOptions { single_active_consumer: true, ..options(1) };
     world.catalog.declare_queue(&host(), &queue("ledger"), ledger).await.unwrap();
     assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_EXCHANGES));
@@ -325,9 +331,9 @@ async fn the_first_thing_that_earlier_versions_do_not_understand_shuts_them_out(
     assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_EXCHANGES));
 }
 
-/// A broker of an earlier version would drop what goes to an alternate, and confirm it.
+/// An older broker would drop and confirm messages meant for an alternate exchange.
 #[tokio::test]
-async fn nothing_is_declared_that_a_live_broker_does_not_understand() {
+async fn features_that_a_live_broker_does_not_support_are_refused() {
     let world = TestBroker::new().await;
     let mut old = record(life(7));
     old.feature_level = 0;
@@ -335,7 +341,7 @@ async fn nothing_is_declared_that_a_live_broker_does_not_understand() {
     let path = paths::live_broker(old.incarnation);
     let create = |bytes| Write::Create { path: path.clone(), bytes, ephemeral: false };
     world.session.write(vec![create(old.to_bytes())]).await.unwrap();
-    // It has come in a moment ago, before it could be shut out.
+    // The older broker joined just before it could be locked out.
     let answer = world.catalog.declare_exchange(&host(), &exchange("e"), auto_delete()).await;
     assert_eq!(answer.unwrap_err().code, ErrorCode::NotAllowed);
     assert_eq!(names(&world), [""; 0]);
@@ -364,7 +370,7 @@ async fn nothing_is_declared_that_a_live_broker_does_not_understand() {
     }
     let error = world.catalog.declare_queue(&host(), &queue("ledger"), with_dead_letters()).await;
     assert_eq!(error.unwrap_err().code, ErrorCode::NotAllowed);
-    // A limit of 0 is none.
+    // A limit of 0 means unlimited.
     let (host, jobs) = (host(), queue("jobs"));
     for (made, delivery_limit) in [(true, Some(0)), (false, None)] {
         let limits = QueueLimits { delivery_limit, ..QueueLimits::default() };
@@ -372,7 +378,7 @@ async fn nothing_is_declared_that_a_live_broker_does_not_understand() {
         let Response::Declared { created, queue, .. } =
             world.catalog.declare_queue(&host, &jobs, options).await.unwrap()
         else {
-            panic!("a declare is answered with what was declared");
+            panic!("a declare must be answered with the declared queue");
         };
         assert_eq!((created, queue.limits), (made, QueueLimits::default()));
     }
@@ -383,9 +389,9 @@ fn with_dead_letters() -> QueueOptions {
     QueueOptions { dead_letters, ..options(1) }
 }
 
-/// A broker of an earlier version that joined later could never read the log of such a queue.
+/// An older broker that joined later could not read the log of such a queue.
 #[tokio::test]
-async fn queues_with_limits_and_messages_with_times_to_live_shut_earlier_versions_out() {
+async fn queue_limits_and_message_ttls_lock_out_earlier_versions() {
     for limits in [
         QueueLimits { message_ttl_ms: Some(1_000), ..QueueLimits::default() },
         QueueLimits { delivery_limit: Some(5), ..QueueLimits::default() },
@@ -418,9 +424,10 @@ async fn queues_with_limits_and_messages_with_times_to_live_shut_earlier_version
     assert_eq!(world.catalog.check_ttls_allowed(&messages), Ok(()));
 }
 
-/// Broker 2 is connected to a server of the ensemble that lags: what is published to an exchange that is "there" would be refused.
+/// Broker 2 is connected to a lagging ensemble server. If it reported that the exchange still
+/// exists, publishes to the exchange would be refused.
 #[tokio::test]
-async fn a_deleted_exchange_is_declared_again_where_its_end_is_not_seen_yet() {
+async fn deleted_exchange_is_redeclared_by_a_broker_that_has_not_seen_the_deletion() {
     let one = TestBroker::new().await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     declare(&one, "events", ExchangeKind::Fanout).await;
@@ -430,10 +437,10 @@ async fn a_deleted_exchange_is_declared_again_where_its_end_is_not_seen_yet() {
     declare(&two, "events", ExchangeKind::Fanout).await;
     one.session.sync().await.unwrap();
     let document = one.session.read(&paths::exchange(&host(), &exchange("events"))).await;
-    assert!(document.unwrap().is_some(), "it is there when that was said");
+    assert!(document.unwrap().is_some(), "the exchange must exist after a successful declare");
 }
 
-/// There are more of them than a bind has attempts.
+/// There are more concurrent binds than one bind has attempts.
 #[tokio::test]
 async fn concurrent_binds_of_many_queues_to_one_exchange_all_succeed() {
     let (world, host) = (TestBroker::new().await, host());

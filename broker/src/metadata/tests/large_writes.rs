@@ -1,4 +1,5 @@
-//! Changes whose documents are each within their limit, but together too large for one atomic write.
+//! Changes whose documents are each within their limit, but together too large for one atomic
+//! write.
 
 use bellwether_coordinator::coordinator::Path;
 use bellwether_coordinator::records::{self, BindingsRecord, ExchangeRecord};

@@ -1,4 +1,4 @@
-//! Queues that go by themselves, as far as the coordinator has a part in it.
+//! The coordinator's part in queue expiry and auto-delete.
 
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::client::Lifetime;
@@ -20,7 +20,7 @@ impl TestBroker {
         }
     }
 
-    /// Which version of the definition the shard was told last.
+    /// The version of the definition that the shard received last.
     async fn told_declared(&self, than: Version) -> Version {
         self.shard
             .next(|input| match input {
@@ -34,9 +34,10 @@ impl TestBroker {
     }
 }
 
-/// The leader has found it unused for an hour and stopped. In that moment somebody declares it elsewhere, and is told that it is there: it has to be.
+/// The leader finds the queue unused for an hour and stops. At that moment a client redeclares it
+/// on another broker and is told that it exists, so it must survive.
 #[tokio::test]
-async fn a_queue_that_was_declared_again_is_not_deleted_for_want_of_use() {
+async fn redeclared_queue_is_not_deleted_as_unused() {
     let world = TestBroker::new().await;
     let id = world.declares(expiring()).await;
     let found_unused = async {
@@ -59,11 +60,11 @@ async fn a_queue_that_was_declared_again_is_not_deleted_for_want_of_use() {
         ShardInput::DeleteDecided { deleted, .. } => Some(deleted),
         _ => None,
     });
-    assert!(!told.await, "its leader goes on");
+    assert!(!told.await, "the leader must resume");
 }
 
 #[tokio::test]
-async fn the_leader_hears_of_every_declare_of_a_queue_that_expires_and_of_no_other() {
+async fn leader_is_notified_of_redeclares_only_for_expiring_queues() {
     let world = TestBroker::new().await;
     let id = world.declares(expiring()).await;
     let other = TestBroker::join(world.embedded.clone(), 2, Vec::new()).await;
@@ -72,12 +73,12 @@ async fn the_leader_hears_of_every_declare_of_a_queue_that_expires_and_of_no_oth
     let plain = world.declare("plain").await;
     world.declare("plain").await;
     let document = world.session.read(&paths::queue(plain)).await.unwrap().unwrap();
-    assert_eq!(document.version, Version(0), "nothing is written");
+    assert_eq!(document.version, Version(0), "the redeclare must write nothing");
 }
 
-/// The next leader would have taken it for one that never had a consumer, and kept it for ever.
+/// Otherwise the next leader would assume that the queue never had a consumer, and keep it forever.
 #[tokio::test]
-async fn the_first_consumer_of_a_queue_that_goes_with_its_last_is_written_down_once() {
+async fn first_consumer_of_an_auto_delete_queue_is_recorded_once() {
     let world = TestBroker::new().await;
     let lifetime = Lifetime { expires_ms: None, auto_delete: true };
     let id = world.declares(QueueOptions { lifetime, ..options(1) }).await;
@@ -90,10 +91,11 @@ async fn the_first_consumer_of_a_queue_that_goes_with_its_last_is_written_down_o
     world.declares(QueueOptions { lifetime, ..options(1) }).await;
 }
 
-/// Two workers declare it. The first one attaches, and that is written down just before the second one's declare: of that the leader heard nothing, and when the first worker
-/// left, the queue went from under the second, which had been told that it is there.
+/// Two workers declare the queue. The first one's attach is recorded just before the second one's
+/// declare. If the leader missed that declare, it would delete the queue when the first worker
+/// left, although the second was told that it exists.
 #[tokio::test]
-async fn a_declare_counts_though_it_was_written_down_meanwhile_that_the_queue_has_a_consumer() {
+async fn redeclare_counts_as_use_when_it_races_the_record_of_the_first_consumer() {
     let world = TestBroker::new().await;
     let lifetime = Lifetime { expires_ms: None, auto_delete: true };
     let id = world.declares(QueueOptions { lifetime, ..options(1) }).await;
@@ -106,13 +108,13 @@ async fn a_declare_counts_though_it_was_written_down_meanwhile_that_the_queue_ha
     assert!(is_used().await.unwrap());
     assert_eq!(read().await.version, Version(2));
     assert!(QueueDefinition::parse(&read().await.bytes).unwrap().used);
-    // What somebody else declared meanwhile is a use as good as any.
+    // A concurrent declare by another client also counts as use.
     assert!(is_used().await.unwrap());
     assert_eq!(read().await.version, Version(2));
 }
 
 #[tokio::test]
-async fn a_lifetime_that_no_queue_can_have_is_refused_with_what_is_allowed() {
+async fn invalid_queue_expiry_is_refused_with_the_allowed_range() {
     let world = TestBroker::new().await;
     let lifetime = Lifetime { expires_ms: Some(5), auto_delete: false };
     let options = QueueOptions { lifetime, ..options(1) };

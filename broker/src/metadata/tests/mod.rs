@@ -1,4 +1,4 @@
-//! Stories of the catalog against an embedded coordinator.
+//! Tests of the catalog against an embedded coordinator.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ fn key(key: &str) -> RoutingKey {
     RoutingKey::new(key).unwrap()
 }
 
-/// A binding of a queue by a key.
+/// A binding from an exchange to a queue with a routing key.
 fn bound(from: &str, to: &str, by: &str) -> Binding {
     Binding::of_queue(exchange(from), queue(to), key(by))
 }
@@ -51,11 +51,11 @@ fn bound_exchange(from: &str, to: &str, by: &str) -> Binding {
     Binding { destination: Destination::Exchange(exchange(to)), ..bound(from, "q", by) }
 }
 
-/// The queues that an address leads to.
+/// The queues that an exchange routes a key to.
 fn queues_of(world: &TestBroker, to: &ExchangeName, by: &str) -> Vec<QueueId> {
     match world.catalog.route(&host(), to, &key(by)).unwrap() {
         Route::To(targets) => targets.queues,
-        Route::ByHeaders => panic!("it goes by headers"),
+        Route::ByHeaders => panic!("unexpected routing by headers"),
     }
 }
 
@@ -71,7 +71,7 @@ pub(super) async fn allow_delete(world: &TestBroker, queue: QueueId) {
 
 impl TestBroker {
     fn shared_version(&self, queue: QueueId) -> Version {
-        self.catalog.shared.tree().queue(queue).expect("it is known").2
+        self.catalog.shared.tree().queue(queue).expect("the queue is cached").2
     }
 
     async fn deleted(&self, queue: QueueId) -> bool {
@@ -81,7 +81,7 @@ impl TestBroker {
 }
 
 #[tokio::test]
-async fn a_declared_queue_can_be_used_as_soon_as_the_answer_is_there() {
+async fn declared_queue_is_usable_as_soon_as_the_declare_returns() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     assert_eq!(queues_of(&world, &exchange(""), "orders"), [id]);
@@ -99,7 +99,7 @@ async fn a_declared_queue_can_be_used_as_soon_as_the_answer_is_there() {
 }
 
 #[tokio::test]
-async fn a_second_declare_says_which_options_differ_and_how() {
+async fn redeclare_reports_which_options_differ_and_how() {
     let world = TestBroker::new().await;
     let (host, name) = (host(), queue("orders"));
     world.catalog.declare_queue(&host, &name, options(1)).await.unwrap();
@@ -117,7 +117,7 @@ async fn a_second_declare_says_which_options_differ_and_how() {
 }
 
 #[tokio::test]
-async fn options_out_of_range_are_refused_with_what_is_allowed() {
+async fn options_out_of_range_are_refused_with_the_allowed_range() {
     let world = TestBroker::new().await;
     for (replicas, min_isr) in [(0, None), (8, None), (3, Some(0)), (3, Some(4))] {
         let options = QueueOptions { replicas, min_isr, ..QueueOptions::default() };
@@ -128,7 +128,7 @@ async fn options_out_of_range_are_refused_with_what_is_allowed() {
 }
 
 #[tokio::test]
-async fn fewer_brokers_than_replicas_are_said_or_refused_when_that_was_asked_for() {
+async fn fewer_brokers_than_replicas_is_reported_or_refused_in_strict_mode() {
     let world = TestBroker::new().await;
     let strict = QueueOptions { strict: true, ..options(3) };
     let error = world.catalog.declare_queue(&host(), &queue("orders"), strict).await.unwrap_err();
@@ -142,7 +142,7 @@ async fn fewer_brokers_than_replicas_are_said_or_refused_when_that_was_asked_for
 }
 
 #[tokio::test]
-async fn of_fewer_copies_than_wanted_one_can_still_be_lost() {
+async fn queue_with_fewer_replicas_than_requested_still_tolerates_losing_one() {
     let world = TestBroker::new().await;
     for broker in [2, 3] {
         register(&*world.session, life(broker)).await;
@@ -168,7 +168,7 @@ async fn three_brokers() -> TestBroker {
 }
 
 #[tokio::test]
-async fn two_brokers_that_declare_the_same_queue_make_one() {
+async fn two_brokers_that_declare_the_same_queue_create_one() {
     let one = TestBroker::new().await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     let (a, b) = tokio::join!(one.declare("orders"), two.declare("orders"));
@@ -176,7 +176,7 @@ async fn two_brokers_that_declare_the_same_queue_make_one() {
 }
 
 #[tokio::test]
-async fn a_declare_whose_answer_is_lost_is_found_to_be_done() {
+async fn declare_with_a_lost_reply_is_reported_as_done() {
     let world = TestBroker::new().await;
     world.faults().lose_replies(1);
     let id = world.declare("orders").await;
@@ -186,7 +186,7 @@ async fn a_declare_whose_answer_is_lost_is_found_to_be_done() {
 }
 
 #[tokio::test]
-async fn without_the_coordinator_a_declare_is_refused_and_not_done() {
+async fn declare_without_the_coordinator_is_refused_and_not_applied() {
     let world = TestBroker::new().await;
     world.set_connected(false);
     let error =
@@ -196,9 +196,9 @@ async fn without_the_coordinator_a_declare_is_refused_and_not_done() {
     world.declare("orders").await;
 }
 
-/// Whoever led what was led here is one of those that had everything.
+/// The next leader of a queue that this broker led is one of its in-sync replicas.
 #[tokio::test]
-async fn who_is_out_of_touch_names_another_in_sync_broker_for_what_it_led() {
+async fn isolated_broker_redirects_to_another_in_sync_broker_for_queues_it_led() {
     let world = three_brokers().await;
     let declared = world.catalog.declare_queue(&host(), &queue("orders"), options(3)).await;
     let Response::Declared { queue: summary, .. } = declared.unwrap() else { unreachable!() };
@@ -209,20 +209,21 @@ async fn who_is_out_of_touch_names_another_in_sync_broker_for_what_it_led() {
     assert_eq!(instead(&world), (!led_here).then_some(leader));
     world.isolate();
     assert!(!world.catalog.is_current());
-    let named = instead(&world).expect("there are others");
+    let named = instead(&world).expect("another in-sync broker must be named");
     assert_ne!(named, world.catalog.me());
     assert!(led_here || named == leader);
 }
 
-/// It was asked for as long as a client waits, while a broker that is in touch could have looked at once.
+/// Otherwise the client would wait out its timeout, while a connected broker could answer at once.
 #[tokio::test(start_paused = true)]
-async fn who_is_out_of_touch_does_not_wait_for_what_became_of_a_declare() {
+async fn isolated_broker_does_not_wait_for_the_outcome_of_a_declare() {
     let world = TestBroker::new().await;
     world.faults().go_offline();
     let (host, name) = (host(), queue("orders"));
     let declaring = world.catalog.declare_queue(&host, &name, options(1));
     let losing = async {
-        // The double of the keeper of the lives says nothing by itself: the session is lost here, and is said to be a while later.
+        // The test double of the session task reports nothing by itself. The session is lost here,
+        // and the test reports the loss later.
         tokio::time::sleep(Duration::from_secs(1)).await;
         world.isolate();
     };
@@ -234,7 +235,7 @@ async fn who_is_out_of_touch_does_not_wait_for_what_became_of_a_declare() {
 }
 
 #[tokio::test]
-async fn a_synced_reread_tells_the_state_first_and_the_brokers_after_it() {
+async fn synced_reread_sends_the_queue_state_before_the_live_brokers() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     world.shard.next(|input| matches!(input, ShardInput::Queues(_)).then_some(())).await;
@@ -251,7 +252,7 @@ async fn a_synced_reread_tells_the_state_first_and_the_brokers_after_it() {
 }
 
 #[tokio::test]
-async fn changes_that_were_not_told_are_found_after_a_reconnect() {
+async fn missed_changes_are_found_after_a_reconnect() {
     let one = TestBroker::new().await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     one.faults().drop_changes();
@@ -286,7 +287,7 @@ async fn an_exchange_is_declared_once_and_with_one_kind() {
 }
 
 #[tokio::test]
-async fn both_ends_of_a_binding_have_to_be_there() {
+async fn both_ends_of_a_binding_must_exist() {
     let world = TestBroker::new().await;
     let (host, events) = (host(), exchange("events"));
     let error = world.catalog.bind(&host, &bound("events", "orders", "")).await.unwrap_err();
@@ -303,7 +304,7 @@ async fn both_ends_of_a_binding_have_to_be_there() {
 }
 
 #[tokio::test]
-async fn many_binds_at_once_all_come_through() {
+async fn concurrent_binds_all_succeed() {
     let world = TestBroker::new().await;
     let (host, events) = (host(), exchange("events"));
     world.catalog.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
@@ -322,7 +323,7 @@ async fn many_binds_at_once_all_come_through() {
 }
 
 #[tokio::test]
-async fn a_deleted_exchange_takes_its_bindings_with_it() {
+async fn deleting_an_exchange_removes_its_bindings() {
     let world = TestBroker::new().await;
     let (host, events, other) = (host(), exchange("events"), exchange("other"));
     for exchange in [&events, &other] {
@@ -346,7 +347,7 @@ async fn a_deleted_exchange_takes_its_bindings_with_it() {
 }
 
 #[tokio::test]
-async fn bindings_of_a_deleted_queue_do_not_lead_to_the_next_one_of_its_name() {
+async fn bindings_of_a_deleted_queue_do_not_apply_to_a_new_queue_of_the_same_name() {
     let world = TestBroker::new().await;
     let (host, events, orders) = (host(), exchange("events"), queue("orders"));
     world.catalog.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
@@ -384,7 +385,7 @@ async fn queues_are_listed_in_pages_in_order_of_name() {
 }
 
 #[tokio::test]
-async fn who_is_shown_few_of_many_queues_gets_whole_pages_of_them() {
+async fn filtered_queue_listing_returns_full_pages() {
     let world = TestBroker::new().await;
     for number in 0..1_100 {
         world.declare(&format!("other-{number:04}")).await;
@@ -402,7 +403,7 @@ async fn who_is_shown_few_of_many_queues_gets_whole_pages_of_them() {
 }
 
 #[tokio::test]
-async fn a_new_life_reads_everything_anew_on_its_own_session() {
+async fn new_incarnation_rereads_everything_on_its_own_session() {
     let world = TestBroker::new().await;
     world.incarnations.send_replace(None);
     let other = TestBroker::join(world.embedded.clone(), 2, Vec::new()).await;
@@ -423,14 +424,15 @@ async fn a_new_life_reads_everything_anew_on_its_own_session() {
         .await;
 }
 
-/// A candidate's write is held up until its session has ended. The next life takes that election for dead, and reports to the old leader
-/// again: were the write granted after all, a deposed leader would confirm on its word (promise G2).
+/// A candidate's write is delayed until its session has ended. The next incarnation considers that
+/// election dead and reports to the old leader again. If the write still succeeded, a deposed
+/// leader would confirm messages based on those reports (guarantee G2).
 #[tokio::test]
-async fn a_change_of_a_state_that_one_life_asked_for_is_not_sent_in_the_next() {
+async fn a_change_of_a_state_from_one_incarnation_is_not_sent_by_the_next() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let version = world.shared_version(id);
-    let before = world.catalog.shared.tree().queue(id).expect("it is known").1.clone();
+    let before = world.catalog.shared.tree().queue(id).expect("the queue is cached").1.clone();
     let elected = QueueState { epoch: Epoch(2), ..before };
     let coordinator = world.embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
     let next = BrokerLife { incarnation: Incarnation(world.me.incarnation.0 + 1), ..world.me };
@@ -443,9 +445,9 @@ async fn a_change_of_a_state_that_one_life_asked_for_is_not_sent_in_the_next() {
     assert!(matches!(own, CasOutcome::Done { .. }), "{own:?}");
 }
 
-/// "No such queue" is final to a client: it would give up, and the queue is there.
+/// A client treats "no such queue" as final, and would give up on a queue that exists.
 #[tokio::test]
-async fn without_the_coordinator_nothing_is_said_not_to_exist() {
+async fn nothing_is_reported_as_not_found_without_the_coordinator() {
     let world = TestBroker::new().await;
     let code = |world: &TestBroker| {
         let routed = world.catalog.route(&host(), &exchange(""), &key("orders")).unwrap_err().code;
@@ -457,8 +459,8 @@ async fn without_the_coordinator_nothing_is_said_not_to_exist() {
     assert_eq!(code(&world), (away, away));
 }
 
-/// A restarted broker knew a fanout exchange a moment before its bindings: hundreds of messages were confirmed as bound to
-/// nothing, and reached none of the three queues that were bound.
+/// A restarted broker may load an exchange before its bindings. Routing in between would confirm
+/// messages as unroutable although queues are bound.
 #[tokio::test]
 async fn an_exchange_routes_nothing_before_all_of_its_bindings_are_read() {
     let world = TestBroker::new().await;

@@ -38,7 +38,7 @@ async fn delete_queue(world: &TestBroker, name: &str, id: QueueId) {
 }
 
 #[tokio::test]
-async fn a_put_says_what_it_did_and_a_dry_run_does_nothing() {
+async fn put_reports_its_effect_and_a_dry_run_changes_nothing() {
     let world = TestBroker::new().await;
     let mut described = VirtualHostOptions::default();
     described.description = "The shop".into();
@@ -60,7 +60,7 @@ async fn a_put_says_what_it_did_and_a_dry_run_does_nothing() {
 }
 
 #[tokio::test]
-async fn a_queue_declared_during_the_deletion_goes_too_and_the_next_host_is_empty() {
+async fn queue_declared_during_host_deletion_is_deleted_and_a_recreated_host_is_empty() {
     let world = TestBroker::new().await;
     let (catalog, first) = (&world.catalog, declare(&world, "first").await);
     catalog.declare_exchange(&shop(), &exchange("e"), ExchangeKind::Fanout).await.unwrap();
@@ -80,7 +80,7 @@ async fn a_queue_declared_during_the_deletion_goes_too_and_the_next_host_is_empt
     assert_eq!(granted.unwrap_err().code, ErrorCode::NotAllowed);
     assert_eq!(step(&world).await, DeletionStep::DeleteQueues(vec![(queue("first"), first)]));
     delete_queue(&world, "first", first).await;
-    // This declaration arrives between the last look at the queues and the last write.
+    // This declaration arrives between the last listing of the queues and the last write.
     let late = declare(&world, "late").await;
     let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
     assert_eq!(catalog.remove_directories(&shop(), deadline).await, Ok(false));
@@ -116,7 +116,7 @@ async fn a_slow_deletion_does_not_touch_the_host_that_was_added_again() {
 }
 
 #[tokio::test]
-async fn the_default_host_stays_and_nothing_new_is_stored_beside_an_old_broker() {
+async fn default_host_cannot_be_deleted_and_an_old_broker_blocks_new_host_records() {
     let world = TestBroker::new().await;
     let catalog = &world.catalog;
     let refused = catalog.begin_virtual_host_deletion(&host()).await.unwrap_err();

@@ -1,4 +1,5 @@
-//! Histories of tombstones. Promise G8: what was deleted never comes back; and what is left of it is not kept for ever.
+//! Tombstones: a deleted queue never comes back (guarantee G8), and its tombstone is not kept
+//! forever.
 
 use std::time::Instant;
 
@@ -18,7 +19,7 @@ use super::*;
 use crate::metadata::test_support::*;
 use crate::shard::input::{DeletePermit, QueueUpdate};
 
-/// Shards that hold nothing, and have nothing against a delete.
+/// Shards that hold no logs and allow every delete.
 struct EmptyShards(JoinHandle<()>);
 
 impl Drop for EmptyShards {
@@ -48,17 +49,17 @@ fn empty_shards(world: &TestBroker) -> EmptyShards {
     }))
 }
 
-/// Answers one question of what is held, as a shard would.
-async fn says(world: &TestBroker, gone: impl Fn(Vec<QueueId>) -> Vec<QueueId>) {
+/// Answers one query about which queues are gone from disk, as a shard would.
+async fn answer_gone_query(world: &TestBroker, gone: impl Fn(Vec<QueueId>) -> Vec<QueueId>) {
     let asked = world.shard.next(|input| match input {
         ShardInput::DurablyGone { queues, reply } => Some((queues, reply)),
         _ => None,
     });
     let (queues, reply) = asked.await;
-    reply.send(gone(queues)).expect("it is waited for");
+    reply.send(gone(queues)).expect("the caller awaits the reply");
 }
 
-/// What the shard is told of the queue.
+/// The update that the shard receives for the queue.
 async fn told(world: &TestBroker, queue: QueueId) -> &'static str {
     let is_it = |input| match input {
         ShardInput::Queues(news) => news.into_iter().find_map(|news| match news {
@@ -85,25 +86,25 @@ fn brokers(stores: Option<Vec<HoldingStore>>) -> Vec<u32> {
     stores.into_iter().flatten().map(|store| store.broker.0).collect()
 }
 
-/// Waits until the tombstone waits for just these.
+/// Waits until the tombstone lists exactly the brokers `left`.
 async fn until_left(session: &Arc<dyn Coordinator>, queue: QueueId, left: &[u32]) {
     let mut events = session.watch(&[paths::all_deleted()]).await.unwrap();
     let waited = async {
         while brokers(waits_for(session, queue).await) != left {
-            events.recv().await.expect("the session lives");
+            events.recv().await.expect("the session is open");
         }
     };
     tokio::time::timeout(TEST_TIMEOUT, waited)
         .await
-        .unwrap_or_else(|_| panic!("{left:?} are left"));
+        .unwrap_or_else(|_| panic!("timed out waiting for the tombstone to list {left:?}"));
 }
 
 async fn delete(world: &TestBroker, name: &str) {
     world.catalog.delete_queue(&host(), &queue(name), false, false).await.unwrap();
 }
 
-/// A broker that was there once, and is away.
-async fn was_there_once(world: &TestBroker, broker: u32) {
+/// Registers a broker and takes it offline.
+async fn register_then_disconnect(world: &TestBroker, broker: u32) {
     let session = world.other_session().await;
     register(&*session, life(broker)).await;
     session.close().await.unwrap();
@@ -116,21 +117,22 @@ impl TestBroker {
     }
 }
 
-/// One round of the controller's.
+/// Runs one controller pass.
 async fn attend(catalog: &Catalog, replaced: &mut ReplacedStores, now: Instant) {
     catalog.maintain_tombstones(replaced, now).await.unwrap();
 }
 
-/// The queue had a copy on broker 2 once; it was moved away while that one was off, so that nothing names it any more.
+/// The queue's replica on broker 2 was moved away while that broker was offline, so no metadata
+/// refers to it any more.
 #[tokio::test]
-async fn a_broker_that_was_off_through_it_all_drops_its_old_copy_whenever_it_comes_back() {
+async fn broker_that_was_offline_during_a_delete_drops_its_old_replica_on_return() {
     let one = TestBroker::new().await;
-    was_there_once(&one, 2).await;
+    register_then_disconnect(&one, 2).await;
     let _shards = empty_shards(&one);
     let id = one.declare("orders").await;
     delete(&one, "orders").await;
     until_left(&one.session, id, &[2]).await;
-    // However long that takes: nobody but itself says what its disk holds.
+    // However long it takes, only the broker itself can report what its disk holds.
     for _ in 0..3 {
         attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
     }
@@ -140,19 +142,22 @@ async fn a_broker_that_was_off_through_it_all_drops_its_old_copy_whenever_it_com
 
     let two = TestBroker::join(one.embedded.clone(), 2, vec![id]).await;
     assert_eq!(told(&two, id).await, "deleted");
-    // Its log is removed, and the disk has not synced that yet: after a loss of power it would be there again.
-    says(&two, |_| Vec::new()).await;
+    // The log is removed but the removal is not synced, so a power loss would bring it back.
+    answer_gone_query(&two, |_| Vec::new()).await;
     assert_eq!(brokers(waits_for(&one.session, id).await), [2]);
-    says(&two, |queues| queues).await;
+    answer_gone_query(&two, |queues| queues).await;
     until_left(&one.session, id, &[]).await;
-    assert!(one.session.read(&paths::deleted(id)).await.unwrap().is_none(), "it waits for nobody");
+    assert!(
+        one.session.read(&paths::deleted(id)).await.unwrap().is_none(),
+        "the fully acknowledged tombstone must be removed"
+    );
 }
 
-/// The power goes between the two: at the next start there is no log that would make anybody ask.
+/// Power fails between the two steps, so at the next start no log exists to prompt a check.
 #[tokio::test]
-async fn a_crash_between_the_removal_and_the_strike_leaves_no_tombstone_for_ever() {
+async fn crash_between_log_removal_and_acknowledgement_does_not_leak_the_tombstone() {
     let one = TestBroker::new().await;
-    was_there_once(&one, 2).await;
+    register_then_disconnect(&one, 2).await;
     let _shards = empty_shards(&one);
     let id = one.declare("orders").await;
     delete(&one, "orders").await;
@@ -163,7 +168,7 @@ async fn a_crash_between_the_removal_and_the_strike_leaves_no_tombstone_for_ever
 }
 
 #[tokio::test]
-async fn a_shard_that_does_not_answer_has_not_said_that_it_holds_nothing() {
+async fn tombstone_is_not_acknowledged_while_a_shard_does_not_answer() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     {
@@ -175,8 +180,8 @@ async fn a_shard_that_does_not_answer_has_not_said_that_it_holds_nothing() {
             stores: Some(vec![holding(1, Some(StoreId(Uuid::from_u128(99))))]),
             unknown: UnknownFields::new(),
         };
-        bury(&world.session, &record).await;
-        // Another store of this broker's, which it had once: not for this one to say.
+        write_tombstone(&world.session, &record).await;
+        // A former store of this broker, for which the current store must not acknowledge.
         world.catalog.try_catch_up(TEST_TIMEOUT).await;
         assert_eq!(world.catalog.status().tombstones, [(BrokerId(1), 1)]);
         assert_eq!(brokers(waits_for(&world.session, id).await), [1]);
@@ -189,12 +194,12 @@ async fn a_shard_that_does_not_answer_has_not_said_that_it_holds_nothing() {
         stores: Some(vec![holding(1, store(1))]),
         unknown: UnknownFields::new(),
     };
-    bury(&world.session, &record).await;
+    write_tombstone(&world.session, &record).await;
     let unanswered = |input| matches!(input, ShardInput::DurablyGone { .. }).then_some(());
     world.shard.next(unanswered).await;
     world.shard.next(unanswered).await;
     assert_eq!(brokers(waits_for(&world.session, other).await), [1]);
-    says(&world, |queues| queues).await;
+    answer_gone_query(&world, |queues| queues).await;
     until_left(&world.session, other, &[]).await;
 }
 
@@ -202,16 +207,16 @@ fn holding(broker: u32, store: Option<StoreId>) -> HoldingStore {
     HoldingStore { broker: BrokerId(broker), store, unknown: UnknownFields::new() }
 }
 
-async fn bury(session: &Arc<dyn Coordinator>, record: &TombstoneRecord) {
+async fn write_tombstone(session: &Arc<dyn Coordinator>, record: &TombstoneRecord) {
     let path = paths::deleted(record.queue);
     session.make_parents(&path.parent().unwrap()).await.unwrap();
     let write = Write::Create { path, bytes: record.to_bytes(), ephemeral: false };
     session.write(vec![write]).await.unwrap();
 }
 
-/// It is the deleter's own proof of what became of a delete whose answer was lost.
+/// The tombstone is the deleter's only proof of the outcome of a delete whose reply was lost.
 #[tokio::test]
-async fn a_tombstone_does_not_vanish_before_who_deletes_knows_that_it_stands() {
+async fn tombstone_is_kept_until_the_deleter_has_seen_it() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let version = world.catalog.shared.tree().queue(id).unwrap().2;
@@ -225,17 +230,17 @@ async fn a_tombstone_does_not_vanish_before_who_deletes_knows_that_it_stands() {
         let prepared = prepared.await;
         world.faults().lose_replies(1);
         prepared.send(Ok(DeletePermit { version, epoch: Epoch(1), declared: None })).unwrap();
-        // Whatever is asked first: no question of what is held comes before the delete is decided.
+        // Whatever the order, no shard is queried for its logs before the delete is decided.
         let first = world.shard.next(|input| match input {
             ShardInput::DurablyGone { queues, reply } => {
-                reply.send(queues).expect("it is waited for");
+                reply.send(queues).expect("the caller awaits the reply");
                 Some("asked")
             }
             ShardInput::DeleteDecided { deleted: true, .. } => Some("decided"),
             _ => None,
         });
         assert_eq!(first.await, "decided");
-        says(&world, |queues| queues).await;
+        answer_gone_query(&world, |queues| queues).await;
     };
     let (deleted, ()) = tokio::join!(deleting, shards);
     deleted.unwrap();
@@ -243,9 +248,9 @@ async fn a_tombstone_does_not_vanish_before_who_deletes_knows_that_it_stands() {
 }
 
 #[tokio::test]
-async fn a_former_versions_tombstone_gets_its_list_and_goes_like_any_other() {
+async fn tombstone_of_an_earlier_version_gets_a_store_list_and_is_removed_normally() {
     let one = TestBroker::new().await;
-    was_there_once(&one, 3).await;
+    register_then_disconnect(&one, 3).await;
     let _shards = empty_shards(&one);
     let id = QueueId(Uuid::from_u128(7));
     let former = TombstoneRecord {
@@ -255,9 +260,13 @@ async fn a_former_versions_tombstone_gets_its_list_and_goes_like_any_other() {
         stores: None,
         unknown: [("colour".to_owned(), "red".into())].into_iter().collect(),
     };
-    bury(&one.session, &former).await;
+    write_tombstone(&one.session, &former).await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
-    assert_eq!(waits_for(&one.session, id).await, None, "nobody is known to hold nothing");
+    assert_eq!(
+        waits_for(&one.session, id).await,
+        None,
+        "the tombstone must have no store list yet"
+    );
     attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
     until_left(&one.session, id, &[3]).await;
     let three = TestBroker::join(one.embedded.clone(), 3, vec![id]).await;
@@ -265,18 +274,19 @@ async fn a_former_versions_tombstone_gets_its_list_and_goes_like_any_other() {
     until_left(&one.session, id, &[]).await;
 }
 
-/// A retired broker is not waited for. When it comes back all the same, with what it had: the tombstone is gone, and "not found" deletes
-/// nothing. Nor does the data come back: it is stopped, and says why, and a queue of the same name is another one.
+/// Tombstones do not wait for a retired broker. If it returns with its data, the tombstone is gone,
+/// and "not found" deletes nothing. The data does not come back either: the replica is stopped and
+/// reports why, and a queue of the same name is a different queue.
 #[tokio::test]
-async fn a_retired_store_that_comes_back_after_the_tombstone_has_vanished_brings_nothing_back() {
+async fn retired_store_that_returns_after_tombstone_removal_restores_nothing() {
     let one = TestBroker::new().await;
-    was_there_once(&one, 2).await;
+    register_then_disconnect(&one, 2).await;
     let shards = empty_shards(&one);
     let id = one.declare("orders").await;
     delete(&one, "orders").await;
     until_left(&one.session, id, &[2]).await;
 
-    // Drained of its copies it is waited for still.
+    // The tombstone still waits for a broker that is only drained of its replicas.
     one.catalog.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
     attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
     assert_eq!(brokers(waits_for(&one.session, id).await), [2]);
@@ -286,7 +296,7 @@ async fn a_retired_store_that_comes_back_after_the_tombstone_has_vanished_brings
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
     attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
     assert!(one.session.read(&paths::store(BrokerId(2))).await.unwrap().is_none());
-    assert_eq!(one.catalog.absent(), [], "nobody misses it");
+    assert_eq!(one.catalog.absent(), [], "a retired broker must not be listed as absent");
 
     let again = one.declare("orders").await;
     assert_ne!(again, id);
@@ -296,9 +306,9 @@ async fn a_retired_store_that_comes_back_after_the_tombstone_has_vanished_brings
     assert!(two.session.read(&paths::store(BrokerId(2))).await.unwrap().is_some());
 }
 
-/// While it lives it says itself what it holds: it may be a retirement that has only begun.
+/// A live broker acknowledges for itself, because its retirement may have only just begun.
 #[tokio::test]
-async fn a_retired_broker_that_is_live_is_waited_for() {
+async fn tombstone_waits_for_a_retired_broker_that_is_live() {
     let one = TestBroker::new().await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     let _shards = empty_shards(&one);
@@ -313,11 +323,12 @@ async fn a_retired_broker_that_is_live_is_waited_for() {
     until_left(&one.session, id, &[]).await;
 }
 
-/// The disk of broker 2 was replaced: what took its place answers for it, and not at once, for a disk may just not be mounted.
+/// Broker 2's disk was replaced. The new store acknowledges for the old one, but only after a
+/// delay, because the old disk may merely be unmounted.
 #[tokio::test]
-async fn a_store_that_was_replaced_is_waited_for_a_while_and_then_its_successor_is() {
+async fn tombstone_waits_for_a_replaced_store_for_a_while_and_then_for_its_successor() {
     let one = TestBroker::new().await;
-    was_there_once(&one, 2).await;
+    register_then_disconnect(&one, 2).await;
     let lost = StoreId(Uuid::from_u128(222));
     let id = QueueId(Uuid::from_u128(7));
     let record = TombstoneRecord {
@@ -327,10 +338,10 @@ async fn a_store_that_was_replaced_is_waited_for_a_while_and_then_its_successor_
         stores: Some(vec![holding(2, Some(lost))]),
         unknown: UnknownFields::new(),
     };
-    bury(&one.session, &record).await;
+    write_tombstone(&one.session, &record).await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
     let (mut replaced, seen) = (ReplacedStores::default(), Instant::now());
-    // It was seen with another one once, and is off: perhaps to have its disk put back.
+    // The broker was seen once with another store and is offline, perhaps to get its disk back.
     for later in [0, 600, 6_000] {
         attend(&one.catalog, &mut replaced, seen + Duration::from_secs(later)).await;
         assert_eq!(waits_for(&one.session, id).await.unwrap()[0].store, Some(lost));
@@ -347,7 +358,7 @@ async fn a_store_that_was_replaced_is_waited_for_a_while_and_then_its_successor_
     until_left(&one.session, id, &[]).await;
 }
 
-/// What is written down of broker 2.
+/// The store record of broker 2.
 async fn store_record(session: &Arc<dyn Coordinator>) -> StoreRecord {
     session.sync().await.unwrap();
     let document = session.read(&paths::store(BrokerId(2))).await.unwrap().unwrap();
@@ -356,19 +367,20 @@ async fn store_record(session: &Arc<dyn Coordinator>) -> StoreRecord {
 
 const NEW_DISK: StoreId = StoreId(Uuid::from_u128(0x2222));
 
-/// Broker 2 comes with another disk than it had.
+/// Registers broker 2 with a different disk.
 async fn comes_with_a_new_disk(world: &TestBroker) -> Arc<dyn Coordinator> {
     let session = world.other_session().await;
     register_with(&*session, BrokerRecord { store: NEW_DISK, ..record(life(2)) }).await;
     session
 }
 
-/// The disk of broker 2 is taken out and replaced; then the queue is deleted; then the old disk is put back. Listed with the new one
-/// alone, the tombstone was gone by then, and nothing said whether the queue on the old disk was deleted or lost.
+/// Broker 2's disk is replaced, the queue is deleted, and the old disk is put back. A tombstone
+/// that listed only the new disk would be gone by then, and nothing would show whether the queue on
+/// the old disk was deleted or lost.
 #[tokio::test]
-async fn a_disk_that_was_taken_out_before_the_delete_drops_its_copy_when_it_is_put_back() {
+async fn disk_removed_before_a_delete_drops_its_replica_when_it_is_put_back() {
     let one = TestBroker::new().await;
-    was_there_once(&one, 2).await;
+    register_then_disconnect(&one, 2).await;
     let session = comes_with_a_new_disk(&one).await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
     one.catalog.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
@@ -389,12 +401,13 @@ async fn a_disk_that_was_taken_out_before_the_delete_drops_its_copy_when_it_is_p
     drop(its_shards);
 }
 
-/// Promise G8. Who has to hold a copy comes with a new disk after the delete has read which disks there are, and begins a copy on it, under
-/// the version of the state that is about to be deleted; then it is off again. The tombstone has to name that disk, too.
+/// Guarantee G8. After the delete has read the list of stores, a replica's broker starts with a new
+/// disk, creates a replica under the state version that is about to be deleted, and goes offline.
+/// The tombstone must list that disk too.
 #[tokio::test]
-async fn a_disk_that_comes_while_a_queue_is_being_deleted_is_named_by_its_tombstone() {
+async fn tombstone_lists_a_disk_that_appears_during_the_delete() {
     let one = TestBroker::new().await;
-    was_there_once(&one, 2).await;
+    register_then_disconnect(&one, 2).await;
     let id = one.declare("orders").await;
     let (state, version) = {
         let tree = one.catalog.shared.tree();
@@ -409,7 +422,10 @@ async fn a_disk_that_comes_while_a_queue_is_being_deleted_is_named_by_its_tombst
     let before = known.unchanged(BrokerId(2));
     comes_with_a_new_disk(&one).await.close().await.unwrap();
     let refused = one.session.write(before).await.unwrap_err();
-    assert!(matches!(refused, WriteError::Refused { .. }), "what was read is not so any more");
+    assert!(
+        matches!(refused, WriteError::Refused { .. }),
+        "the write must be refused because the stores changed"
+    );
     let _shards = empty_shards(&one);
     delete(&one, "orders").await;
     until_left(&one.session, id, &[2, 2]).await;
@@ -417,26 +433,30 @@ async fn a_disk_that_comes_while_a_queue_is_being_deleted_is_named_by_its_tombst
     assert_eq!((waits[0].store, waits[1].store), (Some(NEW_DISK), store(2)));
 }
 
-/// Promise G8. Of broker 2 no folder was written down, so that the tombstone waited for whichever it has. It came with one disk and began a copy,
-/// the delete arrived, and another disk of it struck it off.
+/// Guarantee G8. Broker 2 has no recorded data directory, so any of its disks could acknowledge the
+/// tombstone. It could create a replica on one disk just before the delete, and then acknowledge
+/// from another.
 #[tokio::test]
-async fn a_delete_notices_a_broker_that_comes_with_its_first_disk() {
+async fn delete_detects_a_broker_that_registers_its_first_disk() {
     let one = TestBroker::new().await;
     let known = KnownStores::read(&one.catalog.shared, &one.session).await.unwrap();
     one.session.write(known.unchanged(BrokerId(2))).await.unwrap();
-    was_there_once(&one, 2).await;
+    register_then_disconnect(&one, 2).await;
     let refused = one.session.write(known.unchanged(BrokerId(2))).await.unwrap_err();
-    assert!(matches!(refused, WriteError::Refused { .. }), "what was read is not so any more");
+    assert!(
+        matches!(refused, WriteError::Refused { .. }),
+        "the write must be refused because the stores changed"
+    );
 }
 
-/// And when it is not put back, it is not waited for, for ever: neither by what was deleted nor by what is deleted from then on.
+/// If a replaced disk never returns, neither existing nor future tombstones wait for it forever.
 #[tokio::test]
-async fn a_disk_that_stays_away_for_long_is_forgotten() {
+async fn long_absent_disk_is_forgotten() {
     let one = TestBroker::new().await;
-    was_there_once(&one, 2).await;
+    register_then_disconnect(&one, 2).await;
     let _session = comes_with_a_new_disk(&one).await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
-    // What is declared is to be led here.
+    // This broker must lead the queue that is declared next.
     one.catalog.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
     let _shards = empty_shards(&one);
     let id = one.declare("orders").await;
@@ -455,12 +475,13 @@ async fn a_disk_that_stays_away_for_long_is_forgotten() {
     until_left(&one.session, next, &[2]).await;
 }
 
-/// Promise G8. A broker of a later version has written its data folder down in a form that this one cannot read. Passed over, its disk
-/// would be in no tombstone, and could come back with what was deleted and nothing that says so.
+/// Guarantee G8. A newer broker has recorded its data directory in a format that this version
+/// cannot read. If the delete skipped that record, no tombstone would list the disk, and it could
+/// bring the deleted queue back unnoticed.
 #[tokio::test]
-async fn nothing_is_deleted_by_who_cannot_read_which_disks_there_are() {
+async fn delete_is_refused_when_a_store_record_is_unreadable() {
     let one = TestBroker::new().await;
-    was_there_once(&one, 2).await;
+    register_then_disconnect(&one, 2).await;
     let _shards = empty_shards(&one);
     let id = one.declare("orders").await;
     let path = paths::store(BrokerId(2));
@@ -472,10 +493,14 @@ async fn nothing_is_deleted_by_who_cannot_read_which_disks_there_are() {
     let refused = refused.unwrap_err();
     assert_eq!(refused.outcome, bellwether_protocol::error::Outcome::NotDone);
     assert!(refused.message.contains("a newer broker version"), "{}", refused.message);
-    assert_eq!(one.catalog.queue_named(&host(), &queue("orders")), Some(id), "it is still there");
+    assert_eq!(
+        one.catalog.queue_named(&host(), &queue("orders")),
+        Some(id),
+        "the queue must still exist"
+    );
     assert!(one.session.read(&paths::deleted(id)).await.unwrap().is_none());
-    // Nor is anything struck off by a controller that does not know all of them.
-    bury(
+    // A controller that cannot read every store record acknowledges nothing either.
+    write_tombstone(
         &one.session,
         &TombstoneRecord {
             queue: QueueId(Uuid::from_u128(7)),
@@ -496,7 +521,7 @@ async fn nothing_is_deleted_by_who_cannot_read_which_disks_there_are() {
 }
 
 #[tokio::test]
-async fn hundreds_of_deletions_are_struck_off_in_batches_by_all_brokers_at_once() {
+async fn hundreds_of_tombstones_are_acknowledged_in_batches_by_all_brokers_concurrently() {
     let one = TestBroker::new().await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     for dir in 0..=255_u8 {
@@ -527,13 +552,15 @@ async fn hundreds_of_deletions_are_struck_off_in_batches_by_all_brokers_at_once(
             if one.catalog.shared.tree().tombstones.is_empty() {
                 return;
             }
-            events.recv().await.expect("the session lives");
+            events.recv().await.expect("the session is open");
         }
     };
-    tokio::time::timeout(TEST_TIMEOUT * 3, all_gone).await.expect("all are struck off");
+    tokio::time::timeout(TEST_TIMEOUT * 3, all_gone)
+        .await
+        .expect("all tombstones are removed in time");
     assert!(
         locked(&one.catalog.shared.tombstones.told).oldest().is_none(),
-        "and nothing is kept of them"
+        "no state of the deleted queues may remain"
     );
 }
 

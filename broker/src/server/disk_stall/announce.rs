@@ -87,7 +87,7 @@ mod tests {
 
     use super::*;
 
-    /// Waits until the brokers are told that the disk of broker 1 does so.
+    /// Waits until broker 1's disk status is announced as `disk_status`.
     async fn told(world: &TestBroker, disk_status: DiskStatus) {
         use crate::shard::input::ShardInput;
         let says = |input: ShardInput| match input {
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_other_brokers_hear_that_the_disk_stalls_or_is_full_and_that_it_is_fine_again() {
+    async fn stalled_full_and_recovered_disk_is_announced_to_other_brokers() {
         let world = TestBroker::new().await;
         let (told_of, watched) = watch::channel(DiskStatus::default());
         let stop = CancellationToken::new();
@@ -114,7 +114,7 @@ mod tests {
         told(&world, stalling).await;
         told_of.send_replace(full);
         told(&world, full).await;
-        // Not while nobody can be told.
+        // A change made while disconnected is announced after the reconnect.
         world.set_connected(false);
         told_of.send_replace(DiskStatus::default());
         world.set_connected(true);

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_third_of_the_session_is_a_stall_but_with_a_short_session_a_slow_sync_is_none() {
+    fn stall_threshold_is_a_third_of_the_session_timeout_with_a_lower_bound() {
         assert_eq!(stall_timeout(Duration::from_secs(18)), Duration::from_secs(6));
         assert_eq!(stall_timeout(Duration::from_millis(400)), Duration::from_secs(2));
     }

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn credit_stops_at_the_limit_and_goes_on_only_well_below_it() {
+    fn credit_stops_at_the_limit_and_resumes_only_well_below_it() {
         let metrics = limited(1000 * MIB);
         let memory = &metrics.memory;
         let mut held = MemoryCharge::new(&metrics, Pool::Outboxes, 999 * MIB);
@@ -282,13 +282,13 @@ mod tests {
     }
 
     #[test]
-    fn what_other_brokers_have_not_read_stops_credit_alone_and_what_waits_in_queues_does_not() {
+    fn full_peer_pool_stops_credit_but_full_queue_pool_does_not() {
         let metrics = limited(1000 * MIB);
         let _index = MemoryCharge::new(&metrics, Pool::Queues, 250 * MIB);
         assert_eq!(
             metrics.memory.update_alarm(),
             None,
-            "the queue that has most of it is refused more"
+            "queue memory alone must not raise the alarm"
         );
         let mut held = MemoryCharge::new(&metrics, Pool::Peers, 100 * MIB);
         assert_eq!(metrics.memory.update_alarm(), Some(true));
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_is_given_back_with_its_guard() {
+    fn dropping_a_guard_releases_its_memory() {
         let metrics = limited(1000 * MIB);
         let mut held = MemoryCharge::new(&metrics, Pool::Reads, 10);
         held.set(7);
@@ -307,24 +307,27 @@ mod tests {
     }
 
     #[test]
-    fn without_a_limit_nothing_is_above() {
+    fn without_a_limit_memory_is_never_exceeded() {
         let metrics = Arc::new(Metrics::default());
         let _held = MemoryCharge::new(&metrics, Pool::Queues, u64::MAX / 2);
         assert_eq!((metrics.memory.update_alarm(), metrics.memory.is_above_limit()), (None, false));
         assert!(!metrics.memory.is_full(Pool::Queues));
     }
 
-    /// A log line and the metrics name the pool that is full: what to do about it stands there.
+    /// Logs and metrics name the full pool, and the operator looks up the remedy in the manual.
     #[test]
-    fn every_pool_has_its_row_in_the_handbook() {
+    fn every_pool_has_a_row_in_the_manual() {
         let handbook = include_str!("../../../../docs/monitoring.md").lines();
         let rows = handbook.skip_while(|line| !line.starts_with("| pool | holds |")).skip(2);
         let shown = rows.map_while(|row| row.strip_prefix("| `")?.split('`').next());
-        assert!(shown.eq(Pool::ALL.iter().map(|pool| pool.name())), "in the order of the code");
+        assert!(
+            shown.eq(Pool::ALL.iter().map(|pool| pool.name())),
+            "the manual must list the pools in the order of Pool::ALL"
+        );
     }
 
     #[test]
-    fn a_small_limit_leaves_room_for_the_largest_message_and_keeps_to_the_settings() {
+    fn small_limit_fits_the_largest_message_and_respects_the_settings() {
         let limits = PoolLimits::split(MEMORY_LIMIT_MIN, 64 * MIB, 64 * MIB);
         assert!(limits.of(Pool::Frames) >= 36 * MIB);
         assert!(limits.of(Pool::Cache) <= MEMORY_LIMIT_MIN / 4);

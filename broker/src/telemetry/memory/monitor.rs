@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_too_much_is_said_and_when_it_is_over_too() {
+    fn excess_memory_use_and_its_end_are_reported() {
         let sources = Sources { metrics: Arc::default(), journal: Arc::default() };
         sources.metrics.memory.set_limits(PoolLimits::split(100 << 20, 1 << 20, 1 << 20));
         sources.journal.index_bytes.store(101 << 20, Relaxed);

@@ -78,14 +78,14 @@ mod tests {
     }
 
     #[test]
-    fn without_control_groups_it_is_the_machines() {
+    fn without_cgroups_the_limit_is_the_machine_memory() {
         let (_, found) = machine("plain", &[]);
         let found = found.unwrap();
         assert_eq!((found.bytes, found.source), (8 << 30, "/proc/meminfo".into()));
     }
 
     #[test]
-    fn the_closest_limit_of_version_2_counts_whichever_level_sets_it() {
+    fn tightest_cgroup_v2_limit_applies_at_any_level() {
         let (_, found) = machine(
             "v2",
             &[
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_of_version_1_counts_and_its_no_limit_does_not() {
+    fn cgroup_v1_limit_applies_unless_it_means_unlimited() {
         let group = "5:cpu:/\n4:memory:/box\n0::/\n";
         let limit = "sys/fs/cgroup/memory/box/memory.limit_in_bytes";
         let (_, found) = machine("v1", &[("proc/self/cgroup", group), (limit, "268435456\n")]);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn inside_a_container_the_mounts_own_file_counts() {
+    fn container_uses_the_limit_at_the_cgroup_mount_root() {
         let (_, found) = machine(
             "container",
             &[

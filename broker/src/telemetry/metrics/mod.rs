@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_by_other_bounds_are_never_shown_as_quicker_than_they_were() {
+    fn rebucketed_counts_never_understate_durations() {
         let histogram = Histogram::default();
         histogram.replace(&[100, 200, 20_000], [1, 2, 3, 4], 99);
         let (counts, sum) = histogram.read();
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_of_time_is_kept_to_the_microsecond() {
+    fn durations_have_microsecond_precision() {
         let seconds = Seconds::default();
         seconds.set(Duration::from_millis(1_500));
         assert_eq!(seconds.get(), Duration::from_millis(1_500));

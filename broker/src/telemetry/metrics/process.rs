@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_system_tells_all_of_it_and_the_units_are_right() {
+    fn process_metrics_are_all_present_and_in_the_right_units() {
         let [cpu, resident, virtual_, fds, fds_max, threads, began] = read().map(Option::unwrap);
         assert!((0.0..1e6).contains(&cpu), "{cpu}");
         assert!(resident > 100_000.0 && resident < virtual_, "{resident} of {virtual_}");

@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_queues_are_shown_however_they_are_spread_over_shards_and_the_rest_is_counted() {
+    fn exported_queues_do_not_depend_on_sharding_and_the_rest_are_counted() {
         let shard = |names: &[&str]| ShardSample {
             queues: names.iter().map(|name| sample(name)).collect(),
             selected: names.len() as u64,
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_is_as_far_behind_as_its_slowest_copy() {
+    fn follower_lag_is_that_of_the_slowest_replica() {
         let mut lag = FollowerLag::default();
         lag.add(Some(0), Duration::ZERO);
         lag.add(Some(7), Duration::from_secs(2));

@@ -158,26 +158,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_name_is_used_once_and_says_its_unit() {
+    fn metric_names_are_unique_and_state_their_unit() {
         let mut names = std::collections::HashSet::new();
         for Family { name, kind, .. } in families() {
-            assert!(
-                names.insert(name),
-                "{name} is there twice, or its rows do not follow each other"
-            );
+            assert!(names.insert(name), "{name} is defined twice, or its rows are not adjacent");
             assert_eq!(kind == Kind::Counter, name.ends_with("_total"), "{name}");
             assert!(kind != Kind::Histogram || name.ends_with("_seconds"), "{name}");
             let strange = ["_ms", "milliseconds", "micros", "_mb", "kilobytes", "percent"];
-            assert!(strange.iter().all(|unit| !name.contains(unit)), "{name} is in no base unit");
+            assert!(strange.iter().all(|unit| !name.contains(unit)), "{name} must use a base unit");
         }
     }
 
     #[test]
-    fn the_reference_in_the_documentation_is_that_of_the_code() {
+    fn documented_metrics_reference_matches_the_code() {
         let written = include_str!("../../../../docs/metrics.md");
         assert!(
             written == reference(),
-            "docs/metrics.md is outdated; make it anew: bellwether serve --print-metrics > docs/metrics.md"
+            "docs/metrics.md is outdated; regenerate it: bellwether serve --print-metrics > docs/metrics.md"
         );
     }
 }

@@ -66,16 +66,16 @@ mod tests {
     }
 
     #[test]
-    fn a_sampled_parent_is_read_and_one_that_is_not_sampled_is_none() {
+    fn sampled_parent_is_parsed_and_unsampled_parent_is_ignored() {
         let read = parse(&format!("00-{TRACE}-00f067aa0ba902b7-01"));
         assert_eq!(read, Some(format!("{TRACE}/00f067aa0ba902b7")));
         assert_eq!(parse(&format!("00-{TRACE}-00f067aa0ba902b7-00")), None);
-        // A later version, with more behind it.
+        // A later version with additional fields.
         assert!(parse(&format!("01-{TRACE}-00f067aa0ba902b7-03-x")).is_some());
     }
 
     #[test]
-    fn what_is_no_parent_is_passed_over() {
+    fn invalid_traceparent_is_ignored() {
         for wrong in [
             "",
             "00",

@@ -1,5 +1,5 @@
-//! A queue with a log of its own, told in the words of a story: what is appended commits at once unless
-//! the story holds it back.
+//! Test fixture: a queue with its own log. Appended records commit immediately unless the test
+//! holds commits back.
 #![allow(dead_code, reason = "each test file uses its part")]
 
 use std::collections::{HashMap, VecDeque};
@@ -32,7 +32,8 @@ pub fn enqueue(mark: Option<(&str, u64)>, count: u32, time_ms: u64) -> Record {
     enqueue_marked(mark, count, time_ms, Vec::new())
 }
 
-/// The same; the first `n` expire when the first mark says, and so on.
+/// Like [`enqueue`], with expiry marks: the first `n` messages expire at the first mark's deadline,
+/// and so on.
 pub fn enqueue_marked(
     mark: Option<(&str, u64)>,
     count: u32,
@@ -55,7 +56,7 @@ pub fn epoch_start(epoch: u64, time_ms: u64) -> Record {
     Record::EpochStart { leader, time_ms }
 }
 
-/// A delivery as a story tells it.
+/// A delivery, in the form that tests compare.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
     pub to: &'static str,
@@ -64,22 +65,22 @@ pub struct Delivery {
     pub returns: u32,
 }
 
-/// Offsets `first` up to and without `end`, for the first time.
+/// A first delivery of the offsets `first..end`.
 pub fn fresh(to: &'static str, first: u64, end: u64) -> Delivery {
     Delivery { to, offsets: (first, end), redelivered: false, returns: 0 }
 }
 
-/// The same, perhaps delivered before, and returned so often.
+/// A delivery of `first..end` that is marked as redelivered and has the requeue count `returns`.
 pub fn again(to: &'static str, first: u64, end: u64, returns: u32) -> Delivery {
     Delivery { to, offsets: (first, end), redelivered: true, returns }
 }
 
-/// The queue of a story, led from the start. Offset 0 is the first epoch's start.
+/// The queue under test, which has a leader from the start. Offset 0 is the first epoch's start.
 pub struct Given {
     pub queue: Queue,
     pub epoch: Epoch,
     manner: LeaderOptions,
-    /// Committed or not, by base offset.
+    /// All records, committed or not, by base offset.
     pub log: Vec<(Offset, Record)>,
     uncommitted: VecDeque<(Offset, Record)>,
     end: Offset,
@@ -113,7 +114,7 @@ impl Given {
         given
     }
 
-    /// A new epoch begins on this replica, with everything in the log committed.
+    /// Starts a new epoch on this replica, with the whole log committed.
     fn leads(&mut self) {
         self.epoch = self.epoch.next();
         self.append(epoch_start(self.epoch.0, self.time_ms));
@@ -143,7 +144,7 @@ impl Given {
         self
     }
 
-    /// The oldest record that is not committed is, and no other.
+    /// Commits only the oldest uncommitted record.
     pub fn commits_one(&mut self) -> &mut Given {
         let later = self.uncommitted.split_off(1);
         self.commit_all();
@@ -161,7 +162,7 @@ impl Given {
                 Effect::Removed { run } => self.gone.push(run),
                 Effect::Purged { messages } => self.purged.push(messages),
                 Effect::DeadLettered { .. } => {}
-                Effect::Deliver { .. } => panic!("a commit delivers nothing by itself"),
+                Effect::Deliver { .. } => panic!("a commit must not deliver messages"),
             }
         }
     }
@@ -176,7 +177,7 @@ impl Given {
         self
     }
 
-    /// What the queue calls a consumer.
+    /// The key by which the queue identifies the consumer.
     pub fn key(&self, name: &'static str) -> u64 {
         self.keys[name]
     }
@@ -186,7 +187,7 @@ impl Given {
         self
     }
 
-    /// Messages that expire then, one each.
+    /// Publishes one message per deadline.
     pub fn publishes_until(&mut self, deadlines: &[u64]) -> &mut Given {
         let mark = |at: &u64| MessageAttributes {
             count: 1,
@@ -198,7 +199,7 @@ impl Given {
         self
     }
 
-    /// Messages of these sizes.
+    /// Publishes one message per size.
     pub fn publishes_of(&mut self, sizes: &[u32]) -> &mut Given {
         let mark = |bytes: &u32| MessageAttributes {
             count: 1,
@@ -210,7 +211,7 @@ impl Given {
         self
     }
 
-    /// Messages of these priorities.
+    /// Publishes one message per priority.
     pub fn publishes_urgent(&mut self, priorities: &[u8]) -> &mut Given {
         let mark = |priority: &u8| MessageAttributes {
             count: 1,
@@ -222,7 +223,7 @@ impl Given {
         self
     }
 
-    /// As the leader does it: where there are too many, the oldest go.
+    /// Drops the oldest messages over the length limit, as the leader does.
     pub fn drops(&mut self) -> &mut Given {
         if let Some(record) = self.queue.drop_oldest() {
             self.append(record);
@@ -230,7 +231,7 @@ impl Given {
         self
     }
 
-    /// As the leader does it: what has expired is removed.
+    /// Advances the time to `now_ms` and removes expired messages, as the leader does.
     pub fn it_is(&mut self, now_ms: u64) -> &mut Given {
         self.time_ms = now_ms;
         self.queue.advance_time(now_ms);
@@ -244,7 +245,7 @@ impl Given {
         self.joins_as(name, prefetch, 0)
     }
 
-    /// With a priority.
+    /// Attaches a consumer with a priority.
     pub fn joins_as(&mut self, name: &'static str, prefetch: u32, priority: i16) -> &mut Given {
         let key = 1 + self.keys.len() as u64;
         self.keys.insert(name, key);
@@ -259,7 +260,7 @@ impl Given {
         self
     }
 
-    /// A named producer publishes, as the shell does it.
+    /// Publishes as a named producer, as the broker's I/O layer does.
     pub fn sends(&mut self, name: &str, first: u64, count: u32, how: Sent) -> Admission {
         let (previous, chained, resent) = match how {
             Sent::New => (0, false, false),
@@ -281,7 +282,7 @@ impl Given {
         admission
     }
 
-    /// Everything that is dispatched now, runs that touch joined as far as they are alike.
+    /// Dispatches and returns all deliveries, merging adjacent runs that are otherwise equal.
     pub fn delivers(&mut self) -> Vec<Delivery> {
         let mut effects = Vec::new();
         while self.queue.wants_dispatch() {
@@ -291,7 +292,7 @@ impl Given {
         let mut deliveries: Vec<Delivery> = Vec::new();
         for effect in effects {
             let Effect::Deliver { consumer, run, redelivered, returns } = effect else {
-                panic!("a dispatch only delivers: {effect:?}");
+                panic!("a dispatch must only produce deliveries: {effect:?}");
             };
             let offsets = (run.first.0, run.end.0);
             let next = Delivery { to: name(consumer), offsets, redelivered, returns };
@@ -342,7 +343,7 @@ impl Given {
         self
     }
 
-    /// What of this the consumer holds now, and what is settled.
+    /// Claims the ranges. Returns those that the consumer now holds, and those that are settled.
     pub fn claims(
         &mut self,
         name: &'static str,
@@ -364,8 +365,8 @@ impl Given {
         self
     }
 
-    /// Another replica, which got through `from_checkpoint` what was committed by then and the rest as
-    /// records, takes over; everything that was appended survives.
+    /// Fails over to a replica that restores `from_checkpoint` and replays the later records. Every
+    /// appended record survives.
     pub fn fails_over(&mut self, from_checkpoint: &[u8]) -> &mut Given {
         self.queue = Queue::restore(from_checkpoint).unwrap();
         self.uncommitted.clear();
@@ -378,7 +379,8 @@ impl Given {
         self
     }
 
-    /// Another replica leads by force. It has nothing behind the checkpoint; nor has the log any more.
+    /// Unclean election of a replica that has nothing after `checkpoint`. The log has lost the
+    /// later records too.
     pub fn forgets(&mut self, checkpoint: &[u8]) {
         self.end = Queue::restore(checkpoint).unwrap().applied();
         self.fails_over(checkpoint);
@@ -393,6 +395,6 @@ impl Given {
 pub enum Sent {
     New,
     Again,
-    /// On the heels of this number, which is not confirmed yet.
+    /// Pipelined after this sequence number, which is not confirmed yet.
     After(u64),
 }

@@ -1,5 +1,5 @@
-//! A queue that is too plain to be wrong, beside the machine and a follower of it: a vector of records, a map of messages, scans
-//! everywhere. [`World::take`] takes a step on all three and compares what comes of it.
+//! Reference model of a queue: a vector of records, a map of messages and linear scans.
+//! [`World::take`] applies a step to the model, a leader and a follower, and compares the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,21 +15,21 @@ use super::given::{enqueue_marked, epoch_start, producer};
 
 pub const PRODUCERS: [&str; 3] = ["p0", "p1", "p2"];
 
-/// How often a message may be given back, in every other epoch.
+/// The delivery limit, which applies in every other epoch.
 const LIMIT: u32 = 2;
 
-/// How much may be ready, in two of three epochs, one of which refuses more.
+/// Length limits, which apply in two of three epochs. One of the two rejects publishes.
 const MOST_MESSAGES: u64 = 6;
 const MOST_BYTES: u64 = 12;
 
-/// How much later what is given back is tried again, in every other pair of epochs.
+/// Retry delays of requeued messages, which apply in every other pair of epochs.
 const DELAYS: RetryDelays =
     RetryDelays { first_ms: 4, factor_percent: 200, jitter_percent: 0, most_ms: 12 };
 
-/// Consumers at a time.
+/// Maximum number of consumers attached at once.
 pub const CONSUMERS_MAX: usize = 4;
 
-/// What may happen next. What it names need not be there: then nothing happens.
+/// One step of a history. A step that names something absent has no effect.
 #[derive(Clone, Debug)]
 pub enum Step {
     Publish {
@@ -37,18 +37,18 @@ pub enum Step {
         back: u64,
         gap: u64,
         count: u32,
-        /// Of the first half of them.
+        /// Applies to the first half of the messages.
         ttl: Option<u64>,
     },
-    /// Where there is too much, the oldest go.
+    /// Drops the oldest messages over the length limit.
     DropOldest,
-    /// Dead letters are posted, or, when they are, buried: every other one has a way.
+    /// Starts a dead-letter transfer, or completes the current one. Every other run is routable.
     Post,
-    /// So much time passes, and what has expired is removed.
+    /// Advances the time by `ms` and removes expired messages.
     PassTime {
         ms: u64,
     },
-    /// A part of what a consumer was given was not handed over yet, and may have expired.
+    /// Recalls messages that were assigned to a consumer but not yet sent. They may have expired.
     Recall {
         consumer: usize,
         first: u64,
@@ -64,20 +64,20 @@ pub enum Step {
     Detach {
         consumer: usize,
     },
-    /// Settles some of what a consumer holds: of every `stride` messages one.
+    /// Settles every `stride`-th message that a consumer holds.
     Settle {
         consumer: usize,
         stride: usize,
         returns: bool,
         rejects: bool,
     },
-    /// Settles what perhaps nobody holds.
+    /// Settles a range that the consumer may not hold.
     SettleWrongly {
         consumer: usize,
         first: u64,
         length: u64,
     },
-    /// Keeps what it says it had.
+    /// A consumer claims a range that it says it held.
     Claim {
         consumer: usize,
         first: u64,
@@ -90,18 +90,19 @@ pub enum Step {
     },
     Purge,
     Checkpoint,
-    /// The leader is lost, and with it all but `kept` of what was not committed. The next one serves one consumer, or all.
+    /// The leader fails, and only `kept` uncommitted records survive. The next leader has a single
+    /// active consumer if `single` is set.
     FailOver {
         kept: usize,
         single: bool,
     },
 }
 
-/// Where a message is that is neither settled nor purged.
+/// The state of a message that is neither settled nor purged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Place {
     Ready,
-    /// Given back, and tried again later.
+    /// Requeued, and waiting for its retry delay.
     Delayed,
     /// Expired, and not removed yet.
     Due,
@@ -117,7 +118,7 @@ struct Message {
     expires: u64,
     bytes: u64,
     priority: u8,
-    /// Until when it waits, or waited, since it was given back last.
+    /// The end of the retry delay of its last requeue.
     until: Option<u64>,
 }
 
@@ -126,11 +127,11 @@ struct Consumer {
     prefetch: usize,
     priority: i16,
     paused: bool,
-    /// Claimed: beyond its prefetch, if need be.
+    /// Number of claimed messages, which may exceed the prefetch.
     claimed: usize,
 }
 
-/// The leader, a follower, and the model of what they should be.
+/// The leader, a follower, and the reference model of their state.
 pub struct World {
     leader: Queue,
     follower: Queue,
@@ -141,21 +142,22 @@ pub struct World {
     epoch: u64,
     led_from: u64,
     messages: BTreeMap<u64, Message>,
-    /// Dead letters, and whether they are in the post.
+    /// Dead letters, and whether each is in the current transfer.
     dead: BTreeMap<u64, (RemovalReason, bool)>,
-    /// Those that no queue took.
+    /// Unroutable dead letters.
     aside: BTreeSet<u64>,
     buried: u64,
-    /// Dead letters that are buried, and by which record. Who restores a checkpoint knows of no earlier ones.
+    /// Transferred dead letters, with the record that completed the transfer. A replica that
+    /// restores a checkpoint does not know those from before it.
     was_dead: BTreeMap<u64, u64>,
-    /// The follower saw the records from here on.
+    /// The offset from which the follower has applied records.
     followed_from: u64,
     last: BTreeMap<&'static str, u64>,
     consumers: BTreeMap<u64, Consumer>,
     single: bool,
-    /// Who is served, if only one is.
+    /// The single active consumer, if any.
     active: Option<u64>,
-    /// What the one before it held, until it is returned.
+    /// Messages of the previous active consumer, until they are requeued.
     handing_over: Vec<u64>,
     next_key: u64,
     enqueued: u64,
@@ -165,7 +167,7 @@ pub struct World {
     undeliverable: u64,
     dropped: u64,
     now: u64,
-    /// The latest time that this leader was told.
+    /// The latest time passed to this leader.
     told: u64,
     first_delivered: Vec<u64>,
 }
@@ -270,16 +272,19 @@ impl World {
             let (mut effects, mut followed) = (Vec::new(), Vec::new());
             self.leader.apply(Offset(base), &record, &mut effects).unwrap();
             self.follower.apply(Offset(base), &record, &mut followed).unwrap();
-            assert_eq!(effects, followed, "the follower sees the same messages go");
+            assert_eq!(
+                effects, followed,
+                "the follower must remove the same messages as the leader"
+            );
             let gone: Vec<u64> = effects
                 .iter()
                 .flat_map(|effect| match effect {
                     Effect::Removed { run } => run.first.0..run.end.0,
                     Effect::Purged { .. } | Effect::DeadLettered { .. } => 0..0,
-                    Effect::Deliver { .. } => panic!("a commit delivers nothing"),
+                    Effect::Deliver { .. } => panic!("a commit must not deliver messages"),
                 })
                 .collect();
-            assert_eq!(gone, self.model_commit(base, &record), "gone by {record:?}");
+            assert_eq!(gone, self.model_commit(base, &record), "messages removed by {record:?}");
         }
     }
 
@@ -345,7 +350,7 @@ impl World {
                     RemovalReason::Undeliverable => self.undeliverable += gone.len() as u64,
                     RemovalReason::Dropped => self.dropped += gone.len() as u64,
                     RemovalReason::Rejected | RemovalReason::Moved => {
-                        panic!("what is rejected is settled, or dies")
+                        panic!("a rejected message must be settled or dead-lettered")
                     }
                 }
             }
@@ -497,9 +502,9 @@ impl World {
         let delayed = self.messages.values().filter(|message| message.place == Place::Delayed);
         let next = expires.chain(delayed.filter_map(|message| message.until)).min();
         let wakes = |next| self.leader.next_deadline().is_some_and(|at| at <= next);
-        assert!(next.is_none_or(wakes), "it wakes in time");
+        assert!(next.is_none_or(wakes), "the next timer must not be late");
         let Some(record) = self.leader.remove_expired() else {
-            return assert!(due.is_empty(), "what has expired is removed: {due:?}");
+            return assert!(due.is_empty(), "expired messages were not removed: {due:?}");
         };
         let ranges = self.taken_out(&record, RemovalReason::Expired);
         let removed = ranges.iter().flat_map(|range| range.first.0..range.end.0);
@@ -508,7 +513,7 @@ impl World {
         self.append(record);
     }
 
-    /// What waits, the least important first, and what is on its way to.
+    /// Waiting messages in drop order, and their count and bytes including uncommitted publishes.
     fn waiting(&self) -> (Vec<u64>, u64, u64) {
         let waits = |(at, message): (&u64, &Message)| {
             matches!(message.place, Place::Ready | Place::Delayed).then_some(*at)
@@ -531,7 +536,7 @@ impl World {
         (ready, messages, bytes)
     }
 
-    /// What is taken out dies, where there are dead letters.
+    /// The ranges that `record` removes. With dead-lettering enabled they become dead letters.
     fn taken_out(&self, record: &Record, of: RemovalReason) -> Vec<OffsetRange> {
         match (record, self.dead_letters()) {
             (Record::Remove { why, ranges }, false)
@@ -540,7 +545,7 @@ impl World {
             {
                 ranges.clone()
             }
-            _ => panic!("{record:?} takes nothing out for {of:?}"),
+            _ => panic!("{record:?} is not a removal for {of:?}"),
         }
     }
 
@@ -560,7 +565,7 @@ impl World {
             letters.iter().flat_map(|letter| letter.run.first.0..letter.run.end.0).collect();
         let is_next = |at: &u64| !posting && posted.is_empty() && !self.aside.contains(at);
         let next: Vec<u64> = self.dead.keys().copied().filter(is_next).collect();
-        assert_eq!(next, offsets, "the next letters");
+        assert_eq!(next, offsets, "wrong dead letters for the next transfer");
         if posting {
             return assert_eq!(in_post, None);
         }
@@ -683,7 +688,7 @@ impl World {
         self.give_back(offsets, records);
     }
 
-    /// What was given back as often as it may be is removed, and nothing else.
+    /// Checks that exactly the messages at the delivery limit are removed and the rest requeued.
     fn give_back(&mut self, offsets: &[u64], records: Vec<Record>) {
         let limited = self.epoch.is_multiple_of(2);
         let (mut back, mut out) = (Vec::new(), Vec::new());
@@ -717,7 +722,7 @@ impl World {
             }
             self.append(record);
         }
-        assert_eq!((back, out), (vec![], vec![]), "all of it is given back");
+        assert_eq!((back, out), (vec![], vec![]), "every message must be requeued or removed");
     }
 
     fn claim(&mut self, consumer: usize, first: u64, end: u64) {
@@ -750,24 +755,34 @@ impl World {
         self.leader.dispatch(&mut effects);
         for effect in effects {
             let Effect::Deliver { consumer, run, redelivered, returns } = effect else {
-                panic!("a dispatch only delivers: {effect:?}");
+                panic!("a dispatch must only produce deliveries: {effect:?}");
             };
-            assert!(run.count() > 0 && self.may_be_served(consumer), "{consumer} was served");
+            assert!(
+                run.count() > 0 && self.may_be_served(consumer),
+                "empty delivery, or consumer {consumer} is not eligible"
+            );
             let priority = self.consumers[&consumer].priority;
             let mut others = self.consumers.iter();
             let passed = others.find(|(key, one)| {
                 one.priority > priority && self.may_be_served(**key) && self.has_room(**key)
             });
-            assert!(passed.is_none(), "{passed:?} was passed over by {consumer}");
+            assert!(
+                passed.is_none(),
+                "consumer {passed:?} should have been served before {consumer}"
+            );
             for offset in run.first.0..run.end.0 {
                 let ready =
                     self.messages.iter().filter(|(_, message)| message.place == Place::Ready);
                 let front = ready.min_by_key(|(at, message)| (9 - message.priority, **at));
-                let (front, message) = front.expect("only what is ready is delivered");
-                assert_eq!(offset, *front, "from the front");
+                let (front, message) = front.expect("only ready messages may be delivered");
+                assert_eq!(offset, *front, "delivery must start at the head of the queue");
                 assert!(!self.overtakes(offset), "{offset} overtakes a requeued message");
                 assert_eq!(returns, message.returns);
-                assert_eq!(redelivered, returns > 0 || offset < self.led_from, "{offset} marked");
+                assert_eq!(
+                    redelivered,
+                    returns > 0 || offset < self.led_from,
+                    "wrong redelivered flag on {offset}"
+                );
                 if returns == 0 {
                     assert!(!self.first_delivered.contains(&offset));
                     self.first_delivered.push(offset);
@@ -779,7 +794,10 @@ impl World {
         let idle = consumers.find(|key| self.may_be_served(**key) && self.has_room(**key));
         let mut ready = self.messages.iter().filter(|(_, message)| message.place == Place::Ready);
         let waiting = ready.any(|(at, _)| !self.overtakes(*at));
-        assert!(idle.is_none() || !waiting, "{idle:?} has room and messages wait");
+        assert!(
+            idle.is_none() || !waiting,
+            "consumer {idle:?} has capacity while messages are ready"
+        );
     }
 
     /// Whether a message lies behind one whose requeue is uncommitted (guarantee G5).
@@ -801,7 +819,8 @@ impl World {
         self.held(key).len() < self.consumers[&key].prefetch
     }
 
-    /// The follower leads, from a checkpoint and the records behind it, with some of what was not committed.
+    /// Promotes the follower, restored from a checkpoint and the later records, including `kept`
+    /// uncommitted ones.
     fn fail_over(&mut self, kept: usize, single: bool) {
         self.log.truncate(self.committed + kept);
         self.end = self.log.last().map_or(0, |(base, record)| base + u64::from(record.count()));
@@ -845,13 +864,13 @@ impl World {
         }
     }
 
-    /// How many are attached.
+    /// The number of attached consumers.
     #[allow(dead_code, reason = "only one of those who drive it plans ahead")]
     pub fn consumers(&self) -> usize {
         self.consumers.len()
     }
 
-    /// The machine counts and holds what the plain queue does.
+    /// Checks that the state machine's counts and held messages match the model.
     pub fn check(&self) {
         let counts = self.leader.counts();
         let out = |message: &&Message| matches!(message.place, Place::Held(_) | Place::Pending);
@@ -885,7 +904,10 @@ impl World {
         assert_eq!(counts.log_end, Offset(self.end));
         for (key, consumer) in &self.consumers {
             let held = self.held(*key);
-            assert!(held.len() <= consumer.prefetch + consumer.claimed, "prefetch of {key}");
+            assert!(
+                held.len() <= consumer.prefetch + consumer.claimed,
+                "consumer {key} exceeds its prefetch"
+            );
             let runs = self.leader.held_by(*key);
             let offsets: Vec<u64> = runs.iter().flat_map(|run| run.first.0..run.end.0).collect();
             assert_eq!(offsets, held, "held by {key}");
@@ -893,6 +915,10 @@ impl World {
         let unsettled = self.leader.unsettled().flat_map(|run| run.first.0..run.end.0);
         let kept: BTreeSet<u64> = self.messages.keys().chain(self.dead.keys()).copied().collect();
         assert!(unsettled.eq(kept));
-        assert_eq!(self.leader.checkpoint(), self.follower.checkpoint(), "replicas are the same");
+        assert_eq!(
+            self.leader.checkpoint(),
+            self.follower.checkpoint(),
+            "leader and follower checkpoints differ"
+        );
     }
 }

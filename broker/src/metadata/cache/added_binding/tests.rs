@@ -137,7 +137,7 @@ async fn late_announcement_restores_no_removed_binding() {
     assert!(!cluster.peer_routes("second"));
 }
 
-/// G8.
+/// Guarantee G8.
 #[tokio::test]
 async fn late_announcement_does_not_bind_a_new_queue_of_the_same_name() {
     let cluster = Cluster::new().await;

@@ -147,7 +147,7 @@ async fn peer_whose_events_are_delayed_answers_only_after_loading_the_binding() 
     assert!(cluster.peer_routes(id, "first"));
 }
 
-/// G8.
+/// Guarantee G8.
 #[tokio::test]
 async fn announcement_after_the_deletion_restores_nothing() {
     let cluster = Cluster::new().await;

@@ -1,4 +1,4 @@
-//! What comes of policies, and how they change while brokers run.
+//! The effect of policies, and policy changes on running brokers.
 
 use bellwether_protocol::client::{ExchangeKind, Overflow, Response, RetryDelays};
 use bellwether_protocol::ids::QueueId;
@@ -22,11 +22,11 @@ fn at_most(messages: u64) -> PolicyOptions {
     PolicyOptions { limits, ..PolicyOptions::default() }
 }
 
-fn dying_to(name: &str) -> DeadLetters {
+fn dead_letters_to(name: &str) -> DeadLetters {
     DeadLetters { exchange: Some(exchange(name)), routing_key: None }
 }
 
-/// What a queue comes to that was declared with these.
+/// The effective definition of a queue declared with these options under the policy `given`.
 fn under(limits: QueueLimits, dead_letters: DeadLetters, given: &PolicyOptions) -> QueueDefinition {
     let id = QueueId(uuid::Uuid::from_u128(1));
     let declared = crate::shard::placeholder_definition(id);
@@ -40,7 +40,7 @@ fn under(limits: QueueLimits, dead_letters: DeadLetters, given: &PolicyOptions) 
 }
 
 #[test]
-fn of_two_limits_the_smaller_one_counts_and_what_was_declared_before_what_is_given() {
+fn smaller_limit_wins_and_declared_options_override_the_policy() {
     let none = QueueLimits::default();
     let given = QueueLimits {
         message_ttl_ms: Some(100),
@@ -58,25 +58,25 @@ fn of_two_limits_the_smaller_one_counts_and_what_was_declared_before_what_is_giv
     };
     let policy = PolicyOptions {
         limits: given,
-        dead_letters: dying_to("lost"),
+        dead_letters: dead_letters_to("lost"),
         expires_ms: Some(2_000),
         alternate: None,
     };
     let all = under(none, DeadLetters::default(), &policy);
     assert_eq!((all.limits, all.lifetime.expires_ms), (given, Some(2_000)));
-    assert_eq!(all.dead_letters, dying_to("lost"));
+    assert_eq!(all.dead_letters, dead_letters_to("lost"));
     let own = QueueLimits { message_ttl_ms: Some(50), max_length: Some(20), ..none };
-    let both = under(own, dying_to("mine"), &policy);
+    let both = under(own, dead_letters_to("mine"), &policy);
     let expected = QueueLimits { message_ttl_ms: Some(50), ..given };
-    assert_eq!((both.limits, both.dead_letters), (expected, dying_to("mine")));
+    assert_eq!((both.limits, both.dead_letters), (expected, dead_letters_to("mine")));
 }
 
-/// As where the exchange was declared with the queue.
+/// The same default applies when the queue is declared with a dead-letter exchange.
 #[test]
-fn a_queue_that_gets_a_dead_letter_exchange_gets_a_delivery_limit_unless_somebody_said_none() {
+fn dead_letter_exchange_from_a_policy_adds_a_delivery_limit_unless_disabled() {
     let policy = |delivery_limit| PolicyOptions {
         limits: QueueLimits { delivery_limit, ..QueueLimits::default() },
-        dead_letters: dying_to("lost"),
+        dead_letters: dead_letters_to("lost"),
         ..PolicyOptions::default()
     };
     let limit = |own, given| {
@@ -90,7 +90,7 @@ fn a_queue_that_gets_a_dead_letter_exchange_gets_a_delivery_limit_unless_somebod
 }
 
 #[test]
-fn what_gives_nothing_or_cannot_be_is_refused_with_what_is_allowed() {
+fn empty_or_invalid_policy_is_refused_with_the_allowed_values() {
     let zero = at_most(0);
     let nowhere = PolicyOptions {
         dead_letters: DeadLetters {
@@ -117,22 +117,22 @@ impl TestBroker {
         self.catalog.set_policy(&host(), policy).await.unwrap();
     }
 
-    /// The policy of a queue, and how many messages it may have.
-    fn comes_to(&self, queue: QueueId) -> (Option<String>, Option<u64>) {
+    /// The queue's policy and its effective maximum length.
+    fn policy_and_max_length(&self, queue: QueueId) -> (Option<String>, Option<u64>) {
         let summary = self.catalog.summary(queue).unwrap();
         (summary.policy.map(|name| name.to_string()), summary.limits.max_length)
     }
 }
 
 #[tokio::test]
-async fn the_policy_of_the_highest_priority_counts_and_goes_as_it_came() {
+async fn highest_priority_policy_applies_until_it_is_deleted() {
     let world = TestBroker::new().await;
     let id = world.declare("orders-eu").await;
     let other = world.declare("invoices").await;
     world.sets("all", ".*", 0, at_most(100)).await;
     world.sets("orders", "orders-.*", 1, at_most(500)).await;
-    assert_eq!(world.comes_to(id), (Some("orders".to_owned()), Some(500)));
-    assert_eq!(world.comes_to(other), (Some("all".to_owned()), Some(100)));
+    assert_eq!(world.policy_and_max_length(id), (Some("orders".to_owned()), Some(500)));
+    assert_eq!(world.policy_and_max_length(other), (Some("all".to_owned()), Some(100)));
     let told = world.shard.next(|input| match input {
         ShardInput::Queues(news) => news.iter().find_map(|news| match news {
             QueueUpdate::State { definition, .. } if definition.limits.max_length == Some(500) => {
@@ -142,21 +142,25 @@ async fn the_policy_of_the_highest_priority_counts_and_goes_as_it_came() {
         }),
         _ => None,
     });
-    assert_eq!(told.await, id, "its leader hears of it");
-    // Declared as it was it is the same, whatever it has by now.
+    assert_eq!(told.await, id, "the queue's leader must be notified");
+    // A redeclare with the original options succeeds, whatever the policy has changed.
     assert_eq!(world.declare("orders-eu").await, id);
     let (_, declared) = world.catalog.definitions(&host(), None, 10, |_| true).pop().unwrap();
-    assert_eq!(declared.limits, QueueLimits::default(), "a backup has what was declared");
+    assert_eq!(
+        declared.limits,
+        QueueLimits::default(),
+        "a backup must contain the declared limits"
+    );
     for name in ["orders", "orders"] {
         world.catalog.delete_policy(&host(), &PolicyName::new(name).unwrap()).await.unwrap();
     }
-    assert_eq!(world.comes_to(id), (Some("all".to_owned()), Some(100)));
+    assert_eq!(world.policy_and_max_length(id), (Some("all".to_owned()), Some(100)));
     let names: Vec<_> = world.catalog.policies(&host()).into_iter().map(|one| one.name).collect();
     assert_eq!(names, [PolicyName::new("all").unwrap()]);
 }
 
 #[tokio::test]
-async fn a_queue_that_is_declared_later_and_on_another_broker_has_its_policy_too() {
+async fn policy_applies_to_a_queue_declared_later_on_another_broker() {
     let one = TestBroker::new().await;
     one.sets("all", ".*", 0, at_most(100)).await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
@@ -167,7 +171,7 @@ async fn a_queue_that_is_declared_later_and_on_another_broker_has_its_policy_too
 }
 
 #[tokio::test]
-async fn an_exchange_gets_its_alternate_and_is_not_its_own() {
+async fn policy_sets_the_alternate_of_every_exchange_except_the_alternate_itself() {
     let world = TestBroker::new().await;
     for name in ["events", "lost"] {
         world
@@ -179,9 +183,16 @@ async fn an_exchange_gets_its_alternate_and_is_not_its_own() {
     let given = PolicyOptions { alternate: Some(exchange("lost")), ..PolicyOptions::default() };
     world.sets("rest", ".*", 0, given).await;
     let exchanges = world.catalog.exchanges(&host());
-    assert!(exchanges.iter().all(|one| one.options.alternate.is_none()), "none was declared");
+    assert!(
+        exchanges.iter().all(|one| one.options.alternate.is_none()),
+        "the declared options must have no alternate"
+    );
     let alternates: Vec<_> = exchanges.iter().map(|one| one.in_force().alternate).collect();
-    assert_eq!(alternates, [None, Some(exchange("lost")), None], "the default one, events, lost");
+    assert_eq!(
+        alternates,
+        [None, Some(exchange("lost")), None],
+        "alternates of the default exchange, events and lost"
+    );
 }
 
 #[tokio::test]
@@ -196,24 +207,24 @@ async fn a_policy_with_a_target_hides_lower_ones_even_without_options() {
     };
     let (short, hidden) = ((Some("short".to_owned()), Some(100)), (Some("ha".to_owned()), None));
     assert_eq!(
-        (put(ApplyTo::All, true).await, world.comes_to(id)),
+        (put(ApplyTo::All, true).await, world.policy_and_max_length(id)),
         (PutOutcome::Created, short.clone())
     );
     assert_eq!(put(ApplyTo::All, false).await, PutOutcome::Created);
     assert_eq!(put(ApplyTo::All, false).await, PutOutcome::Unchanged);
-    assert_eq!(world.comes_to(id), hidden);
+    assert_eq!(world.policy_and_max_length(id), hidden);
     for (apply_to, expected) in [
         (ApplyTo::Exchanges, &short),
         (ApplyTo::ClassicQueues, &hidden),
         (ApplyTo::QuorumQueues, &short),
     ] {
         assert_eq!(put(apply_to, false).await, PutOutcome::Updated);
-        assert_eq!(world.comes_to(id), *expected, "{apply_to:?}");
+        assert_eq!(world.policy_and_max_length(id), *expected, "{apply_to:?}");
     }
     let mut quorum = bellwether_protocol::client::VirtualHostOptions::default();
     quorum.default_queue_type = Some("quorum".into());
     world.catalog.put_virtual_host(&host(), Some(&quorum), false).await.unwrap();
-    assert_eq!(world.comes_to(id), hidden);
+    assert_eq!(world.policy_and_max_length(id), hidden);
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Histories of declarations at their limits.
+//! Declarations at their quotas.
 
 use bellwether_coordinator::coordinator::Write;
 use bellwether_coordinator::paths;
@@ -40,8 +40,7 @@ fn expect_full(answer: Result<(), ErrorBody>, parts: &[&str]) {
 }
 
 #[tokio::test]
-async fn queues_beyond_the_limit_are_refused_until_it_is_raised_or_one_is_gone_and_what_is_there_is_found()
- {
+async fn queue_quota_refuses_new_queues_until_there_is_capacity_but_allows_redeclares() {
     let world = TestBroker::new().await;
     world.set_quotas(|numbers| numbers.queues_max = 2);
     for name in ["a", "b"] {
@@ -49,7 +48,7 @@ async fn queues_beyond_the_limit_are_refused_until_it_is_raised_or_one_is_gone_a
     }
     let parts = ["there are 2 queues", "queues-max allows 2", "config set queues-max"];
     expect_full(declares(&world, "c").await, &parts);
-    declares(&world, "a").await.expect("it is there already");
+    declares(&world, "a").await.expect("a redeclare must succeed at the quota");
     assert_eq!(world.catalog.refused_by_quota(), 1);
     world.set_quotas(|numbers| numbers.queues_max = 3);
     declares(&world, "c").await.unwrap();
@@ -57,9 +56,9 @@ async fn queues_beyond_the_limit_are_refused_until_it_is_raised_or_one_is_gone_a
     assert_eq!(queues, Some(Number { of: NumberOf::Queues, used: 3, most: 3 }));
 }
 
-/// A broker whose copy is behind does not take that for room.
+/// A broker must not mistake a stale cache for free capacity.
 #[tokio::test]
-async fn what_was_declared_on_another_broker_counts_at_once() {
+async fn queues_declared_on_another_broker_count_immediately() {
     let one = TestBroker::new().await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     for world in [&one, &two] {
@@ -72,12 +71,12 @@ async fn what_was_declared_on_another_broker_counts_at_once() {
     }
     expect_full(declares(&one, "one more").await, &["there are 4 queues"]);
     expect_full(declares(&two, "one more").await, &["there are 4 queues"]);
-    declares(&one, "q10").await.expect("made elsewhere, it is there");
+    declares(&one, "q10").await.expect("a redeclare of another broker's queue must succeed");
 }
 
-/// Brokers do not ask each other: each lets one through that it cannot know of, and no more.
+/// Brokers do not coordinate, so each may admit one queue that the others cannot see yet.
 #[tokio::test]
-async fn brokers_that_race_come_to_one_too_many_each_but_for_the_first() {
+async fn racing_brokers_exceed_the_quota_by_at_most_one_per_additional_broker() {
     let one = TestBroker::new().await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     for world in [&one, &two] {
@@ -90,14 +89,14 @@ async fn brokers_that_race_come_to_one_too_many_each_but_for_the_first() {
     });
     let answers = futures::future::join_all(all).await;
     let made = answers.iter().filter(|answer| answer.is_ok()).count();
-    assert!((10..=11).contains(&made), "{made} were made");
+    assert!((10..=11).contains(&made), "{made} queues were created");
     for answer in answers.into_iter().filter(Result::is_err) {
         expect_full(answer, &["queues-max allows 10"]);
     }
 }
 
 #[tokio::test]
-async fn far_below_a_limit_nobody_waits_for_another_declaration() {
+async fn declarations_far_below_the_quota_do_not_wait_for_each_other() {
     let world = TestBroker::new().await;
     let deadline = Instant::now() + TEST_TIMEOUT;
     let rooms = futures::future::join_all(
@@ -134,7 +133,7 @@ async fn far_below_a_limit_nobody_waits_for_another_declaration() {
 }
 
 #[tokio::test]
-async fn exchanges_and_bindings_have_limits_of_their_own() {
+async fn exchanges_and_bindings_have_their_own_quotas() {
     let world = TestBroker::new().await;
     world.set_quotas(|numbers| {
         numbers.exchanges_max = 1;
@@ -146,21 +145,21 @@ async fn exchanges_and_bindings_have_limits_of_their_own() {
     }
     declares_exchange(&world, "e").await.unwrap();
     expect_full(declares_exchange(&world, "f").await, &["1 exchanges", "exchanges-max allows 1"]);
-    declares_exchange(&world, "e").await.expect("it is there already");
+    declares_exchange(&world, "e").await.expect("a redeclare must succeed at the quota");
     binds(&world, "q", "1").await.unwrap();
     binds(&world, "q", "2").await.unwrap();
     expect_full(binds(&world, "q", "3").await, &["the queue has 2", "bindings-per-queue-max"]);
-    binds(&world, "q", "2").await.expect("it is bound already");
+    binds(&world, "q", "2").await.expect("a repeated bind must succeed at the quota");
     binds(&world, "r", "1").await.unwrap();
     expect_full(binds(&world, "r", "2").await, &["3 bindings in the cluster", "bindings-max"]);
     world.catalog.unbind(&host(), &bound("q", "1")).await.unwrap();
-    binds(&world, "r", "2").await.expect("one made room");
+    binds(&world, "r", "2").await.expect("the unbind must free capacity");
 }
 
-/// Each broker keeps every tombstone in memory: with one broker away, queues that come and go by the second would fill all others.
+/// Every broker keeps all tombstones in memory. While one broker is offline, queue churn would
+/// otherwise exhaust the memory of the others.
 #[tokio::test]
-async fn queues_that_come_and_go_while_a_broker_is_away_are_bounded_and_the_refusal_says_who_is_away()
- {
+async fn tombstones_are_bounded_and_the_refusal_names_the_offline_broker() {
     let world = TestBroker::new().await;
     world.set_quotas(|numbers| numbers.deleted_queues_max = 1);
     let id = QueueId(uuid::Uuid::from_u128(77));
@@ -185,7 +184,7 @@ async fn queues_that_come_and_go_while_a_broker_is_away_are_bounded_and_the_refu
 }
 
 #[tokio::test]
-async fn without_the_coordinator_nobody_can_tell_and_nothing_is_declared() {
+async fn declaration_is_refused_when_the_quota_cannot_be_checked_without_the_coordinator() {
     let world = TestBroker::new().await;
     world.set_quotas(|numbers| numbers.exchanges_max = 1);
     world.set_connected(false);

@@ -139,17 +139,17 @@ mod tests {
     }
 
     #[test]
-    fn what_was_asked_for_is_done_and_any_other_first_change_is_not() {
+    fn requested_election_is_done_and_any_other_first_change_is_not() {
         assert_eq!(forced_on_three(&state(1, 1, &[1, 2]), 7), ElectionOutcome::Pending);
         assert_eq!(forced_on_three(&tainted(state(2, 3, &[3]), 2, 3), 8), ElectionOutcome::Done);
         assert_eq!(forced_on_three(&state(2, 2, &[1, 2]), 8), ElectionOutcome::NotDone);
         assert_eq!(forced_on_three(&state(1, 1, &[1]), 8), ElectionOutcome::NotDone);
     }
 
-    /// The brokers that were given up came back, fetched everything and were in sync again before it was looked: the order was said to be
-    /// not done, and the operator gave it again.
+    /// The abandoned brokers may catch up and rejoin the ISR before the outcome is read. Reporting
+    /// the election as not done would make the operator repeat it.
     #[test]
-    fn an_order_that_was_carried_out_is_done_whoever_is_in_sync_since() {
+    fn applied_forced_election_is_done_regardless_of_later_isr_changes() {
         assert_eq!(
             forced_on_three(&tainted(state(2, 3, &[1, 2, 3]), 2, 3), 10),
             ElectionOutcome::Done
@@ -161,24 +161,25 @@ mod tests {
     }
 
     #[test]
-    fn an_order_that_another_election_came_before_is_not_done() {
+    fn forced_election_preempted_by_another_election_is_not_done() {
         assert_eq!(forced_on_three(&state(3, 3, &[2, 3]), 10), ElectionOutcome::NotDone);
         assert_eq!(forced_on_three(&tainted(state(2, 2, &[2]), 2, 2), 9), ElectionOutcome::NotDone);
-        // The taint is of an order before this one.
+        // The taint belongs to an earlier forced election.
         assert_eq!(forced_on_three(&tainted(state(2, 2, &[2]), 1, 1), 9), ElectionOutcome::NotDone);
     }
 
     #[test]
-    fn behind_a_later_order_the_elections_tell_as_far_as_they_are_remembered() {
+    fn after_a_later_forced_election_the_outcome_comes_from_the_retained_history() {
         let later = tainted(state(3, 1, &[1]), 3, 1);
         assert_eq!(forced_on_three(&elected(later.clone(), 2, 3), 9), ElectionOutcome::Done);
         assert_eq!(forced_on_three(&elected(later.clone(), 2, 2), 9), ElectionOutcome::NotDone);
         assert_eq!(forced_on_three(&later, 9), ElectionOutcome::Unknown);
     }
 
-    /// A leader goes on alone in its epoch, which it may have begun by an order, too: that taint is none of this one.
+    /// A leader continues alone in an epoch that an earlier forced election may have started. That
+    /// taint does not belong to this request.
     #[test]
-    fn what_came_of_a_leader_that_goes_on_alone_is_unknown_once_more_has_happened() {
+    fn outcome_for_a_leader_that_continues_alone_is_unknown_after_further_changes() {
         let plain = |state| state;
         let by_force = |state| tainted(state, 1, 1);
         for made in [plain as fn(QueueState) -> QueueState, by_force] {

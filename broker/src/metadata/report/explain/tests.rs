@@ -1,4 +1,4 @@
-//! Stories of what operators ask, against an embedded coordinator.
+//! Operator requests (explain, recover, clear a taint) against an embedded coordinator.
 
 use bellwether_coordinator::coordinator::Write;
 use bellwether_coordinator::records::{LeaderHistory, UncleanElection};
@@ -15,7 +15,7 @@ fn member(broker: u32) -> Member {
 }
 
 impl TestBroker {
-    /// As the coordinator holds it, through another's eyes.
+    /// The state in the coordinator, read through another session.
     async fn held(&self, queue: QueueId) -> (QueueState, Version) {
         self.session.sync().await.unwrap();
         let document = self.session.read(&paths::queue_state(queue)).await.unwrap().unwrap();
@@ -33,7 +33,7 @@ impl TestBroker {
         self.until_seen(seen).await;
     }
 
-    /// A state that moves alone wakes nobody who waits for leaders or routes.
+    /// Polls, because a state change alone does not wake those waiting for leaders or routes.
     async fn until_seen(&self, seen: impl Fn(&Catalog) -> bool) {
         let waited = async {
             while !seen(&self.catalog) {
@@ -44,7 +44,7 @@ impl TestBroker {
     }
 }
 
-/// Led by a broker that is gone, with another one in sync; the copy here is not.
+/// A state whose leader is gone. Another broker is in the ISR, and the local replica is not.
 fn lost(state: QueueState) -> QueueState {
     let isr = vec![member(7), member(8)];
     QueueState { leader: Some(life(7)), isr, replicas: [7, 8, 1].map(BrokerId).to_vec(), ..state }
@@ -62,7 +62,7 @@ fn order(name: &str, version: Version) -> Recover {
     }
 }
 
-/// What the copy here would ask for.
+/// The state that the local replica would propose.
 fn forced(world: &TestBroker, state: &QueueState) -> QueueState {
     let taint = UncleanElection {
         epoch: Epoch(2),
@@ -90,7 +90,7 @@ async fn next_order(world: &TestBroker) -> ForceLeaderRequest {
 }
 
 #[tokio::test]
-async fn the_declaration_is_the_first_election_and_the_newest_comes_first() {
+async fn election_history_starts_with_the_declaration_and_lists_the_newest_first() {
     let world = TestBroker::new().await;
     world.declare("a").await;
     let id = world.declare("b").await;
@@ -118,7 +118,7 @@ async fn the_declaration_is_the_first_election_and_the_newest_comes_first() {
 }
 
 #[tokio::test]
-async fn what_needs_a_person_is_counted_and_named_up_to_a_limit() {
+async fn queues_that_need_an_operator_are_counted_and_listed_up_to_a_limit() {
     let world = TestBroker::new().await;
     for name in ["a", "b", "c"] {
         let id = world.declare(name).await;
@@ -135,7 +135,7 @@ async fn what_needs_a_person_is_counted_and_named_up_to_a_limit() {
 }
 
 #[tokio::test]
-async fn without_the_coordinator_a_queue_is_shown_as_it_was_last_heard_of() {
+async fn last_known_queue_state_is_shown_without_the_coordinator() {
     let world = TestBroker::new().await;
     world.declare("orders").await;
     assert!(world.catalog.condition(&host(), &queue("orders")).await.unwrap().fresh);
@@ -145,7 +145,7 @@ async fn without_the_coordinator_a_queue_is_shown_as_it_was_last_heard_of() {
 }
 
 #[tokio::test]
-async fn an_order_for_a_state_that_was_shown_before_reaches_no_copy() {
+async fn recover_request_for_an_outdated_state_reaches_no_replica() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (_, shown) = world.held(id).await;
@@ -155,7 +155,7 @@ async fn an_order_for_a_state_that_was_shown_before_reaches_no_copy() {
 }
 
 #[tokio::test]
-async fn an_order_reaches_the_copy_with_what_was_read_and_is_answered_by_what_is_held_then() {
+async fn recover_request_passes_the_state_to_the_replica_and_reports_the_stored_result() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     world.holds(id, lost).await;
@@ -168,7 +168,7 @@ async fn an_order_reaches_the_copy_with_what_was_read_and_is_answered_by_what_is
         assert_eq!(
             asked.order.must_reply,
             [life(8)],
-            "broker 7 is not live, and is not waited for"
+            "broker 7 is not live and must not be waited for"
         );
         let proposal = forced(&world, &asked.state);
         let bytes = proposal.to_bytes();
@@ -182,9 +182,9 @@ async fn an_order_reaches_the_copy_with_what_was_read_and_is_answered_by_what_is
     assert_eq!(state.epoch, Epoch(1));
 }
 
-/// An in-sync member came back, and was quicker.
+/// An ISR member returns and wins an election first.
 #[tokio::test]
-async fn an_order_that_another_election_came_before_is_said_to_be_not_done() {
+async fn recover_request_preempted_by_another_election_is_reported_as_not_done() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     world.holds(id, lost).await;
@@ -205,7 +205,7 @@ async fn an_order_that_another_election_came_before_is_said_to_be_not_done() {
 }
 
 #[tokio::test]
-async fn what_the_copy_refuses_is_refused() {
+async fn recover_request_refused_by_the_replica_is_refused() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     world.holds(id, lost).await;
@@ -219,9 +219,9 @@ async fn what_the_copy_refuses_is_refused() {
     assert_eq!(refused.unwrap_err().code, ErrorCode::InSyncCopyLives);
 }
 
-/// A member that was given up came back, fetched everything and was taken in before the state was read again.
+/// An abandoned member returns, catches up and rejoins the ISR before the state is read again.
 #[tokio::test]
-async fn an_order_that_was_carried_out_is_said_to_be_done_though_the_others_are_back() {
+async fn applied_recover_request_is_reported_as_done_although_other_members_are_back() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     world.holds(id, lost).await;
@@ -243,14 +243,14 @@ async fn an_order_that_was_carried_out_is_said_to_be_done_though_the_others_are_
 }
 
 #[tokio::test]
-async fn what_came_of_an_order_that_does_not_show_any_more_is_unknown() {
+async fn outcome_of_a_recover_request_is_unknown_once_the_state_no_longer_shows_it() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (_, version) = world.held(id).await;
     let (catalog, host) = (world.catalog.clone(), host());
     let copy = async {
         let asked = next_order(&world).await;
-        // The leader here goes on alone; and twice the controller changes the replica set.
+        // The local leader continues alone, and the controller changes the replica set twice.
         let proposal = QueueState { isr: vec![member(1)], min_isr: 1, ..asked.state.clone() };
         for (other, version) in [(8, version.0), (9, version.0 + 1)] {
             let replicas = [1, other].map(BrokerId).to_vec();
@@ -267,7 +267,7 @@ async fn what_came_of_an_order_that_does_not_show_any_more_is_unknown() {
 }
 
 #[tokio::test]
-async fn a_taint_is_cleared_once_by_whom_it_is_said_and_rules_go_on_knowing_it() {
+async fn taint_is_cleared_once_records_the_user_and_stays_in_the_history() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
@@ -282,15 +282,24 @@ async fn a_taint_is_cleared_once_by_whom_it_is_said_and_rules_go_on_knowing_it()
     world.holds(id, |state| forced(&world, &state)).await;
     assert_eq!(world.catalog.health_issues(9).tainted.count, 1);
     let refused = clear(1, None).await.unwrap_err();
-    assert_eq!(refused.code, ErrorCode::Changed, "another one was shown: {}", refused.message);
-    // The answer is lost: it is found to be done, once.
+    assert_eq!(
+        refused.code,
+        ErrorCode::Changed,
+        "clearing a different taint must be refused: {}",
+        refused.message
+    );
+    // The reply is lost. The retry finds the change applied and does not repeat it.
     world.faults().lose_replies(1);
     clear(2, Some("ops")).await.unwrap();
     clear(2, Some("late")).await.unwrap();
     assert_eq!(world.catalog.health_issues(9).tainted.count, 0);
 
     let (state, _) = world.held(id).await;
-    let taint = state.history.unclean_election.as_ref().expect("a log of before still is another");
+    let taint = state
+        .history
+        .unclean_election
+        .as_ref()
+        .expect("the unclean election must stay recorded to tell older logs apart");
     assert_eq!((taint.epoch, taint.lost), (Epoch(2), 3));
     assert_eq!(taint.cleared.as_ref().map(|cleared| cleared.by.as_str()), Some("user ops"));
     let shown = world.catalog.elections(&host, Some(&name), 1).unwrap();
