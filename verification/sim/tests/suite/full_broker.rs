@@ -50,9 +50,9 @@ fn every_guarantee_holds_with_waves() {
 
 /// Seeds that together reach every shard guard that the simulator can trigger. `sim-soak --whole
 /// --cover` finds new ones.
-const COVER: [u64; 18] = [
-    25770, 25762, 25742, 25740, 25739, 25738, 25734, 25731, 25726, 25723, 25722, 25721, 25720,
-    25718, 25714, 25710, 25702, 25700,
+const COVER: [u64; 19] = [
+    25893, 25820, 25800, 25786, 25767, 25761, 25757, 25748, 25745, 25743, 25738, 25733, 25724,
+    25714, 25711, 25710, 25709, 25705, 25702,
 ];
 
 #[test]
