@@ -1,15 +1,22 @@
 //! `bellwether cluster finalize-upgrade`: raises the metadata format of an upgraded cluster.
 
 use bellwether_client::{Client, FinalizedUpgrade};
+use bellwether_coordinator::records::FORMAT;
 use serde_json::json;
 
-use super::table::{print_json, print_line};
+use super::table::{print_json, print_line, print_warning};
 use crate::outcome::Failure;
 
 /// Runs the command.
 pub async fn run(client: &Client, json: bool) -> Result<(), Failure> {
     let FinalizedUpgrade { previous_format, format, .. } = client.finalize_upgrade().await?;
     let changed = previous_format != format;
+    if format < FORMAT {
+        print_warning(&format!(
+            "the broker that answered runs an older version, which lacks format {FORMAT}; upgrade \
+             all brokers, then run this command again"
+        ));
+    }
     if json {
         let result =
             json!({ "format": format, "previous_format": previous_format, "changed": changed });

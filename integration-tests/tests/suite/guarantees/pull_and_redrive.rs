@@ -245,6 +245,8 @@ async fn terminated_move_reports_the_messages_that_it_moved() {
         scenario.cluster.leader_of("graveyard").await.unwrap(),
     ];
     let frozen = (1..=3).find(|broker| !leads.contains(broker)).unwrap();
+    // A queue's first consumer needs a commit to attach, and the tool starts when none is possible.
+    let _idle = scenario.driver.client().consumer("graveyard").puller().await.unwrap();
     // With this broker frozen, `min_isr` = 3 blocks every confirm.
     scenario.cluster.broker(frozen).pause().unwrap();
     let (dir, address) =

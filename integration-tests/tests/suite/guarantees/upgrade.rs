@@ -203,11 +203,12 @@ async fn upgrade_is_finalized_under_load_once_no_older_broker_is_live() {
     let load = scenario.start_load(QUEUE, 300).await;
     for id in 1..=3 {
         if old.is_some() && id == 3 {
-            // An upgraded broker names the older one, and so does the client that asks it directly.
-            for asked in [1, 3] {
-                let output = scenario.operator_at(asked).run_cli(&FINALIZE).await.expect_failure(1);
-                assert!(output.contains("broker 3 runs"), "{output}");
-            }
+            let output = scenario.operator_at(1).run_cli(&FINALIZE).await.expect_failure(1);
+            assert!(output.contains("broker 3 runs"), "{output}");
+            // The older broker does not know the request, or finalizes to its own format.
+            let output = scenario.operator_at(3).run_cli(&FINALIZE).await;
+            assert!(output.stderr.contains("runs an older version"), "{}", output.stderr);
+            assert_ne!(output.json()["changed"], true);
         }
         restart_with(scenario.cluster.broker(id), None).await;
         scenario.cluster.whole(&[QUEUE]).await.unwrap();
