@@ -6,7 +6,7 @@
 //! - every confirmed message is delivered and acked (G1);
 //! - every delivery was published to this queue and not refused (G4);
 //! - a repeated delivery is marked, and a sole consumer gets each producer's unmarked deliveries in
-//!   order (G5);
+//!   order, unless a broker that was cut off may still have its previous subscription (G5);
 //! - the queue stored exactly as many messages as were delivered, ignoring repeats (G7, G9).
 
 use std::collections::BTreeMap;
@@ -16,7 +16,10 @@ use super::{Checker, Consumers, MessageId, ProducerIndex, QueueIndex, Violation}
 
 /// What the AMQP consumers of one queue received, by producer.
 #[derive(Debug, Default)]
-pub(super) struct AmqpDeliveries(BTreeMap<u32, Received>);
+pub(super) struct AmqpDeliveries {
+    by_producer: BTreeMap<u32, Received>,
+    has_stale_subscription: bool,
+}
 
 #[derive(Debug, Default)]
 struct Received {
@@ -29,11 +32,13 @@ struct Received {
 impl AmqpDeliveries {
     /// The number of different messages.
     pub fn distinct(&self) -> u64 {
-        self.0.values().map(|received| received.all.count()).sum()
+        self.by_producer.values().map(|received| received.all.count()).sum()
     }
 
     pub fn contains(&self, message: MessageId) -> bool {
-        self.0.get(&message.producer).is_some_and(|received| received.all.contains(message.number))
+        self.by_producer
+            .get(&message.producer)
+            .is_some_and(|received| received.all.contains(message.number))
     }
 
     /// Records a delivery, and returns the kind and description of the rule that it breaks.
@@ -43,7 +48,7 @@ impl AmqpDeliveries {
         redelivered: bool,
         consumers: Consumers,
     ) -> Option<(&'static str, String)> {
-        let received = self.0.entry(message.producer).or_default();
+        let received = self.by_producer.entry(message.producer).or_default();
         let is_first = received.all.insert(message.number);
         if redelivered {
             return None;
@@ -56,7 +61,7 @@ impl AmqpDeliveries {
         }
         let highest = received.highest_unmarked;
         received.highest_unmarked = highest.max(message.number);
-        (is_sole && highest > message.number).then(|| {
+        (is_sole && !self.has_stale_subscription && highest > message.number).then(|| {
             ("delivered_out_of_order", format!("{message} was first delivered after #{highest}"))
         })
     }
@@ -90,6 +95,12 @@ impl Checker {
         if let Some((kind, what)) = broken {
             self.broken(Violation::Amqp { kind, queue: self.name(queue), what });
         }
+    }
+
+    /// Sets whether a broker may still have the subscription of a closed connection. That is a
+    /// second consumer, whose unwritten messages return unmarked behind later ones (G5).
+    pub fn set_stale_amqp_subscription(&mut self, queue: QueueIndex, may_exist: bool) {
+        self.queues[queue.0].amqp.has_stale_subscription = may_exist;
     }
 
     /// An AMQP consumer is about to ack a message, which may or may not take effect.
@@ -164,6 +175,19 @@ mod tests {
         let deliveries = [(2, false), (1, false), (3, false)];
         assert_eq!(judge(Consumers::One, &deliveries, 3), ["delivered_out_of_order"]);
         assert!(judge(Consumers::Several, &deliveries, 3).is_empty());
+    }
+
+    #[test]
+    fn stale_subscription_excuses_the_order_but_no_unmarked_repeat() {
+        let mut deliveries = AmqpDeliveries::default();
+        let mut deliver = |number, has_stale_subscription| {
+            deliveries.has_stale_subscription = has_stale_subscription;
+            let message = MessageId { producer: 0, number };
+            deliveries.record(message, false, Consumers::One).map(|(kind, _)| kind)
+        };
+        assert_eq!([deliver(3, true), deliver(1, true)], [None, None]);
+        assert_eq!(deliver(1, true), Some("not_marked_redelivered"));
+        assert_eq!(deliver(2, false), Some("delivered_out_of_order"));
     }
 
     #[test]

@@ -41,6 +41,11 @@ impl Recorder {
         state.checker.amqp_delivered(queue, message, redelivered);
     }
 
+    /// Sets whether a broker may still have the subscription of a closed connection.
+    pub fn set_stale_amqp_subscription(&self, queue: QueueIndex, may_exist: bool) {
+        self.state().checker.set_stale_amqp_subscription(queue, may_exist);
+    }
+
     /// A consumer is about to send an ack.
     pub fn amqp_acked(&self, queue: QueueIndex, message: MessageId) {
         let mut state = self.state();

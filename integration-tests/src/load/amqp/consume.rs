@@ -1,7 +1,7 @@
 //! An AMQP consumer. It holds deliveries briefly, so that failovers find unacked messages, and then
 //! requeues a few and acks the rest with one multiple-ack.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use bellwether_amqp::Method;
@@ -19,6 +19,9 @@ use crate::stamp;
 
 const SETTLE_INTERVAL: Duration = Duration::from_millis(25);
 
+/// How long a broker tries to detach the subscription of a closed connection.
+const STALE_SUBSCRIPTION_MAX: Duration = Duration::from_secs(30);
+
 struct Consumer {
     client: Client,
     name: String,
@@ -26,6 +29,8 @@ struct Consumer {
     flow: AmqpFlow,
     spec: ConsumerSpec,
     random: StdRng,
+    /// When a broker last closed the connection because it could not reach the others.
+    cut_off_at: Option<Instant>,
 }
 
 pub(super) async fn run(
@@ -36,9 +41,14 @@ pub(super) async fn run(
     spec: ConsumerSpec,
 ) -> Result<()> {
     let (stop, random) = (client.stop.clone(), StdRng::seed_from_u64(spec.seed));
-    let mut consumer = Consumer { client, name, queue, flow, spec, random };
+    let mut consumer = Consumer { client, name, queue, flow, spec, random, cut_off_at: None };
     while let Some(ended) = stop.run_until_cancelled(consumer.consume()).await {
         if let Err(error) = ended {
+            // A refused handshake names its step first, and leaves no subscription.
+            let text = format!("{error:#}");
+            if text.starts_with("the server closed") && text.contains("cut off from its cluster") {
+                consumer.cut_off_at = Some(Instant::now());
+            }
             consumer.client.handle_failure(&consumer.name, &error).await;
         }
     }
@@ -88,6 +98,8 @@ impl Consumer {
         let message = stamp::read(&delivery.body);
         held.push((delivery.tag(), message.clone().ok()));
         let redelivered = delivery.is_redelivered();
+        let is_stale = self.cut_off_at.is_some_and(|at| at.elapsed() < STALE_SUBSCRIPTION_MAX);
+        self.client.recorder.set_stale_amqp_subscription(self.queue, is_stale);
         self.client.recorder.amqp_delivered(self.flow, self.queue, message, redelivered);
         if held.len() > self.spec.prefetch as usize {
             let what = format!("{} deliveries with prefetch {}", held.len(), self.spec.prefetch);
