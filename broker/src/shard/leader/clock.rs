@@ -11,18 +11,26 @@ const CATCH_UP_DIVISOR: u64 = 16;
 ///
 /// It jumps forward to the wall clock only when the broker first leads the queue after starting,
 /// because nothing else tells how long the log was idle. After that it slews, so that a wall clock
-/// step does not expire messages that were just confirmed.
-#[derive(Debug, Default)]
+/// step does not expire messages that were just confirmed, or evict active producers (G7).
+#[derive(Debug)]
 pub(crate) struct LogClock {
     last: Option<(Instant, u64)>,
-    has_led: bool,
+    /// When the replica was opened, and the wall clock then. `None` once the broker has led.
+    opened: Option<(Instant, u64)>,
 }
 
 impl LogClock {
-    /// Called when this broker becomes leader. `wall_ms` is its Unix time in milliseconds.
+    /// The clock of a replica that is opened at `now`, at the Unix time `wall_ms`.
+    pub fn new(now: Instant, wall_ms: u64) -> LogClock {
+        LogClock { last: None, opened: Some((now, wall_ms)) }
+    }
+
+    /// Called when this broker becomes leader. The jump leaves out any forward step that the wall
+    /// clock has made since the replica was opened.
     pub fn start_leading(&mut self, now: Instant, wall_ms: u64) {
-        if !std::mem::replace(&mut self.has_led, true) {
-            self.advance_to(now, wall_ms);
+        if let Some((at, opened_ms)) = self.opened.take() {
+            let steady_ms = opened_ms.saturating_add(millis(now.saturating_duration_since(at)));
+            self.advance_to(now, wall_ms.min(steady_ms));
         }
     }
 
@@ -61,7 +69,8 @@ mod tests {
 
     #[test]
     fn log_clock_advances_and_never_goes_backwards() {
-        let (mut clock, began) = (LogClock::default(), Instant::now());
+        let began = Instant::now();
+        let mut clock = LogClock::new(began, 1_000);
         let after = |micros| began + Duration::from_micros(micros);
         clock.advance_to(after(0), 90_000);
         for micros in (0..=10_000).step_by(100) {
@@ -72,12 +81,31 @@ mod tests {
         clock.advance_to(after(11_000), 100_000);
         assert_eq!(clock.time_ms(after(12_000)), 100_001);
     }
+
+    /// A follower's wall clock steps a year ahead, and then it is elected. A jump would evict every
+    /// producer, so that their retries would be stored twice (G7).
+    #[test]
+    fn first_term_ignores_a_wall_clock_step_made_while_following() {
+        const YEAR: u64 = 365 * 24 * 3_600_000;
+        let (began, elected) = (Instant::now(), Duration::from_secs(5));
+        let first_time = |opened_ms, wall_ms| {
+            let mut clock = LogClock::new(began, opened_ms);
+            clock.advance_to(began, 1_000);
+            clock.start_leading(began + elected, wall_ms);
+            clock.time_ms(began + elected)
+        };
+        assert_eq!(first_time(60_000, 65_000), 65_000, "the idle time before the start counts");
+        assert_eq!(first_time(60_000, 65_000 + YEAR), 65_000);
+        assert_eq!(first_time(60_000 + YEAR, 65_000), 65_000, "a corrected clock is believed");
+    }
+
     /// The wall clock is corrected by an hour. A jump at the start of the next term would expire an
     /// hour of messages at once.
     #[test]
     fn wall_clock_step_is_followed_gradually_across_leader_terms() {
         const HOUR: u64 = 3_600_000;
-        let (mut clock, began) = (LogClock::default(), Instant::now());
+        let began = Instant::now();
+        let mut clock = LogClock::new(began, 1_000);
         let after = |ms| began + Duration::from_millis(ms);
         clock.start_leading(after(0), 1_000);
         for minute in 1..=60 {
