@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bellwether_protocol::client::{
-    Attention, ClusterStatus, Drain, ElectionReport, Number, PlannedMove, QueueCondition,
-    QueueSummary, Recover, ReplicaStatus, Request, Response, Stuck,
+    Attention, ClusterStatus, Drain, ElectionReport, MoveProgress, Number, PlannedMove,
+    QueueCondition, QueueSummary, Recover, ReplicaStatus, Request, Response, Stuck,
 };
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{BrokerId, ClusterId, Epoch, Offset};
@@ -199,6 +199,21 @@ impl Client {
     ) -> Result<Attention, QueryError> {
         match self.cluster.call_broker(broker, Request::Attention { limit }, timeout).await? {
             Response::Attention(attention) => Ok(*attention),
+            other => Err(unexpected(&other).into()),
+        }
+    }
+
+    /// Asks the broker that is the controller how far its replica moves have come.
+    ///
+    /// # Errors
+    /// As for [`Self::health_report`]. An older broker refuses the request.
+    pub async fn move_progress(
+        &self,
+        controller: &BrokerAddress,
+        timeout: Duration,
+    ) -> Result<MoveProgress, QueryError> {
+        match self.cluster.call_broker(controller, Request::MoveProgress, timeout).await? {
+            Response::MoveProgress(progress) => Ok(progress),
             other => Err(unexpected(&other).into()),
         }
     }

@@ -73,11 +73,11 @@ pub use bellwether_protocol::client::{
     AbsentBroker, AffectedQueues, AmqpDeclaration, Attention, Backlog, Binding, BrokerStatus,
     ClusterStatus, CommittedNote, CopyHealth, CopyRole, CopyStatus, DeadLetters, Destination,
     Drain, DryRun, ElectionReport, ExchangeKind, ExchangeOptions, ExchangeSummary, FollowerHealth,
-    HealthReport, Lifetime, LiveBroker, MoveKind, Moved, Number, NumberOf, Overflow, Permissions,
-    PlannedMove, Policy, PolicyOptions, QueueClass, QueueCondition, QueueCounts, QueueLimits,
-    QueueOptions, QueueSummary, QuotaKind, QuotaUsage, Recover, ReplicaDetail, ReplicaRole,
-    ReplicaStatus, Resigned, RetryDelays, StoppedCopy, StoppedReplica, Stuck, StuckQueues,
-    TaintCleared, TaintNote, Troubled, UserSummary, UserTag, Withheld,
+    HealthReport, Lifetime, LiveBroker, MoveKind, MoveProgress, Moved, Number, NumberOf, Overflow,
+    Permissions, PlannedMove, Policy, PolicyOptions, QueueClass, QueueCondition, QueueCounts,
+    QueueLimits, QueueOptions, QueueSummary, QuotaKind, QuotaUsage, Recover, ReplicaDetail,
+    ReplicaRole, ReplicaStatus, Resigned, RetryDelays, StoppedCopy, StoppedReplica, Stuck,
+    StuckQueues, TaintCleared, TaintNote, Troubled, UserSummary, UserTag, Withheld,
 };
 pub use bellwether_protocol::client::{
     Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, Put, PutOutcome, VirtualHostOptions,

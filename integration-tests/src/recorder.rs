@@ -140,9 +140,13 @@ impl Recorder {
     }
 
     /// Adds a consumer of the bundled client.
-    pub fn consumer(&self, queue: QueueIndex, prefetch: u32) -> Recipient {
+    pub fn consumer(&self, queue: QueueIndex, prefetch: u32, has_ack_timeout: bool) -> Recipient {
         let mut state = self.state();
         state.consumers += 1;
+        if has_ack_timeout {
+            let client = state.consumers;
+            state.checker.has_ack_timeout(queue, client);
+        }
         let (consumer, name) = (Recipient::Client(state.consumers), state.names[queue.0].clone());
         state.write(self.begun, format_args!("consumer {consumer} {name} prefetch {prefetch}"));
         consumer
@@ -407,7 +411,7 @@ mod tests {
     fn only_events_after_the_heal_prove_recovery() {
         let recorder = Recorder::new(None).unwrap();
         let queue = recorder.queue("orders", Consumers::One);
-        let (producer, to) = (recorder.producer(&[queue]), recorder.consumer(queue, 1));
+        let (producer, to) = (recorder.producer(&[queue]), recorder.consumer(queue, 1, false));
         let flows = |offset| {
             let message = recorder.publish(producer);
             recorder.confirmed(message, Duration::ZERO);

@@ -45,6 +45,8 @@ pub(crate) struct CandidateState {
     pub proposal: QueueState,
     /// The previous `fenced_epoch`, restored if the CAS loses.
     pub fenced_before: Option<Epoch>,
+    /// When it began to follow the old leader, until its last lease grant is recorded.
+    pub followed_since: Option<Instant>,
     /// When to resend the CAS while it is undecided.
     pub resend_at: Option<Instant>,
     /// The old leader resigned, so it no longer delivers.
@@ -268,8 +270,10 @@ impl Replica {
         // Fence before sending the CAS: stop acknowledging and granting leases first. In the other
         // order, the old leader could use this member's acknowledgement to confirm records that the
         // new leader's log will lack.
+        let mut followed_since = None;
         if let Role::Follower(following) = &self.role {
             effects.push(Effect::Unsubscribe { leader: following.leader, epoch: following.epoch });
+            followed_since = (following.epoch == old_epoch).then_some(following.since);
             self.guards.held(Guard::SilentBeforeAsking);
         }
         if proposal.isr.iter().any(|member| Some(member.broker) == leader) {
@@ -282,6 +286,7 @@ impl Replica {
             version: seen.version,
             proposal,
             fenced_before,
+            followed_since,
             resend_at: None,
             after_resignation,
             unreachable_leader: leader.filter(|_| self.is_leader_outvoted()),

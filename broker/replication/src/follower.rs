@@ -20,6 +20,8 @@ pub(crate) struct FollowerState {
     pub epoch: Epoch,
     pub leader: BrokerLife,
     pub pre_votes: PreVotes,
+    /// When it began to follow. The leader had stopped granting leases to its predecessor by then.
+    pub since: Instant,
     phase: Phase,
 }
 
@@ -132,6 +134,7 @@ impl Replica {
             epoch,
             leader,
             pre_votes: PreVotes::default(),
+            since: now,
             phase: Phase::Waiting { retry_at: None },
         });
         self.subscribe(now, effects);

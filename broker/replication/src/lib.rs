@@ -390,9 +390,15 @@ impl Replica {
         self.metadata.as_ref().map(|seen| (&seen.state, seen.version))
     }
 
-    /// Records that a lease grant for the fenced epoch may have been issued as late as `at`.
+    /// Records, once an [`Effect::Unsubscribe`] is sent, that this broker's last lease grant to that
+    /// leader was issued no later than `at`. A candidate's wait counts from then. It never counts
+    /// from before the old leader's election, because an even older leader may hold a lease (G3).
     pub fn record_lease_grant(&mut self, at: Instant) {
-        self.fenced_at = self.fenced_at.map(|stopped| stopped.max(at));
+        let followed_since = match &mut self.role {
+            Role::Candidate(candidate) => candidate.followed_since.take(),
+            _ => None,
+        };
+        self.fenced_at = followed_since.or(self.fenced_at).map(|earliest| earliest.max(at));
     }
 
     /// The epoch that this broker leads, unless it is handing over.

@@ -357,6 +357,7 @@ impl Replica {
             old_epoch: seen.state.epoch,
             version: seen.version,
             proposal: proposal.clone(),
+            followed_since: None,
             fenced_before,
             resend_at: None,
             after_resignation: seen.state.leader.is_none(),

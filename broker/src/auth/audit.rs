@@ -126,6 +126,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::Take { .. }
         | Request::DetachConsumer { .. }
         | Request::Plan
+        | Request::MoveProgress
         | Request::Stuck { .. } => None,
     }
 }

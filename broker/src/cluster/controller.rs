@@ -23,7 +23,7 @@ use tracing::{debug, info, warn};
 
 use crate::config::BrokerConfig;
 use crate::metadata::session::IncarnationSession;
-use crate::metadata::{Catalog, ReplacedStores};
+use crate::metadata::{Catalog, MoveRound, ReplacedStores};
 use crate::shard::ports::QueueStateStore as _;
 use crate::telemetry::metrics::Metrics;
 
@@ -51,6 +51,7 @@ pub async fn run(
     let mut state = Controller::new(&metrics);
     let mut polls = 0_u32;
     loop {
+        catalog.set_move_round(state.round);
         tokio::select! {
             () = tokio::time::sleep(state.poll_interval()) => {}
             () = stop.cancelled() => return,
@@ -120,6 +121,7 @@ struct Controller {
     absent_since: HashMap<BrokerId, Instant>,
     /// The replica moves in progress, and when each started.
     moves: HashMap<QueueId, Instant>,
+    round: Option<MoveRound>,
     /// Replaced stores that tombstones still list.
     replaced: ReplacedStores,
     metrics: Arc<Metrics>,
@@ -155,8 +157,11 @@ impl Controller {
             may_replace && gone_for.zip(replace_after).is_some_and(|(gone, after)| gone >= after)
         };
         let is_moving = |queue| self.moves.contains_key(&queue);
-        let plan = catalog.balance(given_up, MOVES_MAX - self.moves.len(), is_moving);
+        let plan = catalog.balance(&given_up, MOVES_MAX - self.moves.len(), is_moving);
+        let is_idle = self.moves.is_empty() && plan.is_empty();
+        let unplanned = if is_idle { 0 } else { catalog.replica_moves_left(given_up) };
         self.metrics.controller_planning.observe(now.elapsed());
+        let running_before = self.moves.len() as u64;
         // Concurrent changes share coordinator writes.
         let writes = plan.into_iter().map(|Change { queue, version, state, why }| async move {
             (queue, why, catalog.cas(incarnation.id, queue, version, state).await)
@@ -164,6 +169,11 @@ impl Controller {
         for (queue, why, outcome) in join_all(writes).await {
             self.record_change(catalog, queue, why, outcome, now);
         }
+        let running = self.moves.len() as u64;
+        let begun = running - running_before;
+        let (since, started) = self.round.map_or((now, 0), |round| (round.since, round.started));
+        let (started, waiting) = (started + begun, unplanned.saturating_sub(begun));
+        self.round = (running > 0).then_some(MoveRound { since, started, running, waiting });
         catalog.delete_unbound_exchanges().await;
         if let Err(error) = catalog.maintain_tombstones(&mut self.replaced, now).await {
             debug!(%error, "tombstone maintenance failed; will retry");

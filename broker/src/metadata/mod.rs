@@ -12,6 +12,7 @@ pub(super) mod cache;
 mod cas_batch;
 pub(super) mod declare;
 mod lookups;
+mod move_progress;
 mod rebalance;
 pub(super) mod report;
 mod routing;
@@ -54,6 +55,7 @@ pub use declare::exchanges::Unless;
 pub use declare::policies::POLICIES_MAX;
 pub(crate) use declare::queues::now_ms;
 pub use declare::virtual_host_deletion::DeletionStep;
+pub use move_progress::MoveRound;
 pub use report::inventory::QueueRecord;
 pub(crate) use report::listings::declared_options;
 pub use tombstones::ReplacedStores;
@@ -95,6 +97,7 @@ struct Shared {
     complete: AtomicBool,
     /// No watch event can have been missed since the last full read.
     up_to_date: AtomicBool,
+    move_round: std::sync::Mutex<Option<MoveRound>>,
     /// Lock-free copy of the tree's routing version.
     routing_version: AtomicU64,
     incarnations: watch::Receiver<Option<IncarnationSession>>,
@@ -158,6 +161,7 @@ impl Catalog {
             tree: RwLock::new(Tree::default()),
             complete: AtomicBool::new(false),
             up_to_date: AtomicBool::new(false),
+            move_round: std::sync::Mutex::default(),
             routing_version: AtomicU64::new(0),
             incarnations,
             shards,

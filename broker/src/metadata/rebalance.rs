@@ -118,6 +118,13 @@ impl Catalog {
         changes
     }
 
+    /// An estimate of the replica moves that [`Catalog::balance`] has yet to plan.
+    #[must_use]
+    pub fn replica_moves_left(&self, given_up: impl Fn(BrokerId) -> bool) -> u64 {
+        let tree = self.shared.tree();
+        ClusterView::new(broker_views(&tree, given_up), queue_views(&tree)).replica_changes_left()
+    }
+
     /// The first moves that the controller would make now, and whether more follow. Assumes that
     /// offline brokers come back.
     pub async fn planned_moves(&self) -> Result<(Vec<PlannedMove>, bool), ErrorBody> {

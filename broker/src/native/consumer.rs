@@ -13,7 +13,7 @@ use bellwether_protocol::names::QueueName;
 
 use super::Service;
 use super::outbox::{Delivery, Outbox};
-use crate::shard::input::{ConsumerKey, ConsumerSink, Lease};
+use crate::shard::input::{ConsumerKey, ConsumerSink, Lease, ReadPermit};
 
 /// An emptied list of unwritten runs keeps room for this many.
 const UNWRITTEN_KEPT_MAX: usize = 64;
@@ -171,6 +171,15 @@ impl ConsumerSink for ClientConsumer {
         };
         self.unwritten_runs().extend(runs.iter().map(offsets));
         self.outbox.deliver(Delivery { outlet, epoch, lease, runs })
+    }
+
+    fn has_capacity(&self) -> bool {
+        self.weak_self.upgrade().is_some_and(|outlet| self.outbox.has_capacity_for(outlet))
+    }
+
+    fn reserve_read(&self, bytes: u64) -> Option<ReadPermit> {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        Some(Box::new(self.outbox.reserve_read(self.weak_self.upgrade()?, bytes)?))
     }
 
     fn take_unwritten(&self) -> Vec<OffsetRange> {

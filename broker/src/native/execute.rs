@@ -134,6 +134,7 @@ pub(super) async fn execute(
         Request::Plan | Request::Stuck { .. } if !catalog.is_complete() => {
             Err(catalog_not_loaded())
         }
+        Request::MoveProgress => Ok(Response::MoveProgress(catalog.move_progress())),
         Request::Plan => {
             catalog.planned_moves().await.map(|(moves, more)| Response::Plan { moves, more })
         }

@@ -173,6 +173,7 @@ fn response_size(response: &Response) -> usize {
         Response::Done
         | Response::Purged { .. }
         | Response::UpgradeFinalized { .. }
+        | Response::MoveProgress(_)
         | Response::Pulled { .. }
         | Response::RelayCounts(_)
         | Response::ProducerAttached { .. } => 0,

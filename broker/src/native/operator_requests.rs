@@ -134,7 +134,7 @@ async fn count_tail(
     while next < end {
         let ranges = vec![OffsetRange::new(next, end)];
         let ask = |reply| ShardInput::SnapshotMore { queue, ranges, reply };
-        let batches = match ask_shard(service, name, queue, deadline, ask).await?? {
+        let batches = match ask_shard(service, name, queue, deadline, ask).await??.0 {
             SnapshotBatches::Ready(batches) => batches,
             SnapshotBatches::OnDisk(request) => {
                 let read = tokio::task::spawn_blocking(move || request.run()).await;

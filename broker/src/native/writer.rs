@@ -118,6 +118,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             if taken.resume_reader {
                 self.inbox.wake();
             }
+            self.notify_drained(taken.resumed);
             if !taken.items.is_empty() {
                 for item in taken.items {
                     self.encode(item);

@@ -99,6 +99,7 @@ impl Demux {
             | PeerFrame::ForwardPart { .. }
             | PeerFrame::Forwarded(_)
             | PeerFrame::SnapshotAsk { .. }
+            | PeerFrame::SnapshotResume { .. }
             | PeerFrame::SnapshotStart { .. }
             | PeerFrame::SnapshotPart(_)
             | PeerFrame::SnapshotEnd => {

@@ -361,6 +361,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 // Grant at once, independently of the shards. An incarnation that has ended grants
                 // nothing, and its links close.
                 if self.shared.is_current(self.link.local) {
+                    (self.shared.granted_at.lock().unwrap_or_else(PoisonError::into_inner))
+                        .insert(self.link.peer.broker, Instant::now());
                     self.link.outbox.push(PeerFrame::Promise { number });
                 }
             }
@@ -433,6 +435,7 @@ fn check_direction(side: Side, frame: &PeerFrame) -> Result<(), ErrorBody> {
         | PeerFrame::StateChanged(_) => return Ok(()),
         PeerFrame::Hello(_)
         | PeerFrame::SnapshotAsk { .. }
+        | PeerFrame::SnapshotResume { .. }
         | PeerFrame::SnapshotStart { .. }
         | PeerFrame::SnapshotPart(_)
         | PeerFrame::SnapshotEnd => None,

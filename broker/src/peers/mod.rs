@@ -16,6 +16,7 @@ mod pending_handshakes;
 mod reachability;
 mod relay;
 mod snapshot_fetch;
+mod snapshot_resume;
 mod snapshot_serve;
 #[cfg(test)]
 mod tests;
@@ -115,10 +116,13 @@ pub(crate) struct Shared {
     /// The target of each dial task. There is one per broker that has ever been live.
     targets: Mutex<HashMap<BrokerId, watch::Sender<Option<Target>>>>,
     suspects: Mutex<HashMap<BrokerId, Suspect>>,
+    /// When each broker was last granted a lease. The time is stored before the grant is sent.
+    granted_at: Mutex<HashMap<BrokerId, std::time::Instant>>,
     resolver: Resolver,
     outages: Outages,
     pacer: Arc<Pacer>,
     fetches: Semaphore,
+    resumable: snapshot_resume::Resumable,
     pending_handshakes: PendingHandshakes,
     /// Rate-limits the log of rejected connections, which anyone can trigger.
     rejection_log: SharedLogRateLimiter,
@@ -173,6 +177,8 @@ impl Peers {
             links: RwLock::default(),
             targets: Mutex::default(),
             suspects: Mutex::default(),
+            granted_at: Mutex::default(),
+            resumable: snapshot_resume::Resumable::default(),
             resolver: Resolver::default(),
             outages: Outages::default(),
             pacer,
@@ -315,6 +321,10 @@ impl PeerLinks for Peers {
             .link_of(to, Side::Dialed)
             .or_else(|| self.shared.link_of(to, Side::Accepted));
         link.is_some_and(|link| link.outbox.push(frame) == PushResult::Queued)
+    }
+
+    fn last_lease_grant(&self, to: BrokerId) -> Option<std::time::Instant> {
+        self.shared.granted_at.lock().unwrap_or_else(PoisonError::into_inner).get(&to).copied()
     }
 
     fn fetch_snapshot(

@@ -314,6 +314,7 @@ fn weight(frame: &PeerFrame) -> usize {
             | PeerFrame::PromiseAsk { .. }
             | PeerFrame::Promise { .. }
             | PeerFrame::SnapshotAsk { .. }
+            | PeerFrame::SnapshotResume { .. }
             | PeerFrame::SnapshotEnd => 0,
         }
 }

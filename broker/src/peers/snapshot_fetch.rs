@@ -1,11 +1,13 @@
-//! Snapshot transfer, receiving side: fetches a queue's snapshot from its leader.
+//! Snapshot transfer, receiving side: fetches a queue's snapshot from its leader, and resumes
+//! the transfer if its connection breaks.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_log::{BATCH_BYTES_MAX, Batch};
 use bellwether_protocol::CodecError;
-use bellwether_protocol::ids::{BrokerLife, Epoch, QueueId};
+use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, QueueId};
 use bellwether_protocol::peer::{PeerFrame, Purpose};
 use bytes::{Bytes, BytesMut};
 
@@ -24,6 +26,19 @@ const STATE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// A snapshot connection is closed after this long without data. It is generous because the sender
 /// is rate-limited.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Attempts to resume a transfer without receiving a batch, and the pause before each.
+const RESUME_ATTEMPTS_MAX: u32 = 5;
+const RESUME_DELAY: Duration = Duration::from_millis(500);
+
+/// How far a transfer has come.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Progress {
+    /// The snapshot's offset.
+    at: Offset,
+    /// The end of the last batch that was passed to the shard.
+    received_to: Offset,
+}
 
 #[derive(Debug, thiserror::Error)]
 enum FetchError {
@@ -51,6 +66,16 @@ enum FetchError {
     NotBatch,
 }
 
+impl FetchError {
+    /// Whether only the connection has failed, so that the same snapshot may still be available.
+    fn is_interruption(&self) -> bool {
+        matches!(
+            self,
+            FetchError::Dial(_) | FetchError::Codec(_) | FetchError::TimedOut | FetchError::Ended
+        )
+    }
+}
+
 /// Fetches a snapshot and streams it to the queue's shard, ending with `End` or `Failed`.
 pub(super) async fn fetch(
     shared: Arc<Shared>,
@@ -60,7 +85,21 @@ pub(super) async fn fetch(
     fetch: u64,
 ) {
     let Ok(_turn) = shared.fetches.acquire().await else { return };
-    let part = match fetch_one(&shared, from, queue, epoch, fetch).await {
+    let (mut progress, mut attempts) = (None, 0);
+    let fetched = loop {
+        let before = progress;
+        let fetched = fetch_one(&shared, from, (queue, epoch), fetch, &mut progress).await;
+        attempts = if progress == before { attempts + 1 } else { 0 };
+        let may_resume = progress.is_some() && attempts < RESUME_ATTEMPTS_MAX;
+        match fetched {
+            Err(error) if may_resume && error.is_interruption() => {
+                tracing::info!(%queue, leader = %from, %error, "resuming an interrupted snapshot");
+                tokio::time::sleep(RESUME_DELAY).await;
+            }
+            fetched => break fetched,
+        }
+    };
+    let part = match fetched {
         Ok(()) => {
             shared.metrics.snapshots_received.increment();
             SnapshotPart::End
@@ -81,9 +120,9 @@ async fn send_to_shard(shared: &Shared, queue: QueueId, fetch: u64, part: Snapsh
 async fn fetch_one(
     shared: &Shared,
     from: BrokerLife,
-    queue: QueueId,
-    epoch: Epoch,
+    (queue, epoch): (QueueId, Epoch),
     fetch: u64,
+    progress: &mut Option<Progress>,
 ) -> Result<(), FetchError> {
     let me = shared.me.borrow().filter(|me| me.ready).ok_or(FetchError::NotReady)?;
     let target = shared.target_of(from.broker).ok_or(FetchError::NoAddress)?;
@@ -91,17 +130,23 @@ async fn fetch_one(
     if theirs.life != from {
         return Err(FetchError::OtherIncarnation);
     }
+    let mut held = MemoryCharge::new(&shared.metrics, Pool::Snapshots, 0);
+    if let Some(Progress { at, received_to }) = progress {
+        let resume = PeerFrame::SnapshotResume { queue, epoch, at: *at, from: *received_to };
+        framed.write(&resume).await.map_err(CodecError::from)?;
+        return receive_batches(shared, &mut framed, (queue, fetch), received_to, &mut held).await;
+    }
     framed.write(&PeerFrame::SnapshotAsk { queue, epoch }).await.map_err(CodecError::from)?;
     let PeerFrame::SnapshotStart { at, high_watermark, state_bytes, epochs } =
         next_frame(&mut framed).await?
     else {
         return Err(FetchError::UnexpectedFrame);
     };
-    let mut held = MemoryCharge::new(&shared.metrics, Pool::Snapshots, 0);
     let state = receive_state(&mut framed, state_bytes, &mut held).await?;
     send_to_shard(shared, queue, fetch, SnapshotPart::Head { at, high_watermark, epochs, state })
         .await;
-    receive_live_batches(shared, &mut framed, queue, fetch, &mut held).await
+    let received_to = &mut progress.insert(Progress { at, received_to: Offset(0) }).received_to;
+    receive_batches(shared, &mut framed, (queue, fetch), received_to, &mut held).await
 }
 
 async fn receive_state(
@@ -124,11 +169,11 @@ async fn receive_state(
 }
 
 /// Passes complete batches to the shard. A full mailbox applies backpressure to the leader.
-async fn receive_live_batches(
+async fn receive_batches(
     shared: &Shared,
     framed: &mut Framed<Stream>,
-    queue: QueueId,
-    fetch: u64,
+    (queue, fetch): (QueueId, u64),
+    received_to: &mut Offset,
     held: &mut MemoryCharge,
 ) -> Result<(), FetchError> {
     let mut buffer = BytesMut::new();
@@ -140,17 +185,18 @@ async fn receive_live_batches(
             _ => return Err(FetchError::UnexpectedFrame),
         }
         held.set(buffer.len() as u64);
-        let whole = complete_batch_bytes(&buffer)?;
-        if whole > 0 {
-            let live = SnapshotPart::Live(buffer.split_to(whole).freeze());
-            send_to_shard(shared, queue, fetch, live).await;
+        if let Some(last) = last_complete_batch(&buffer)? {
+            let batches = buffer.split_to(last.end).freeze();
+            let last = Batch::decode(&mut batches.slice(last)).map_err(|_| FetchError::NotBatch)?;
+            *received_to = last.end();
+            send_to_shard(shared, queue, fetch, SnapshotPart::Live(batches)).await;
         }
     }
 }
 
-/// The length of the prefix that consists of complete batches.
-fn complete_batch_bytes(buffer: &[u8]) -> Result<usize, FetchError> {
-    let mut end = 0;
+/// The position of the last complete batch.
+fn last_complete_batch(buffer: &[u8]) -> Result<Option<Range<usize>>, FetchError> {
+    let (mut last, mut end) = (None, 0);
     while let Some(length) = Batch::length(&buffer[end..]) {
         if length == 0 || length > BATCH_BYTES_MAX {
             return Err(FetchError::NotBatch);
@@ -158,9 +204,10 @@ fn complete_batch_bytes(buffer: &[u8]) -> Result<usize, FetchError> {
         if end + length > buffer.len() {
             break;
         }
+        last = Some(end..end + length);
         end += length;
     }
-    Ok(end)
+    Ok(last)
 }
 
 async fn next_frame(framed: &mut Framed<Stream>) -> Result<PeerFrame, FetchError> {

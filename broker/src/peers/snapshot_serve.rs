@@ -8,13 +8,14 @@ use bellwether_journal::ReadError;
 use bellwether_log::Batch;
 use bellwether_protocol::CodecError;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, Epoch, OffsetRange, QueueId};
+use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange, QueueId};
 use bellwether_protocol::peer::{CHUNK_BYTES_MAX, PeerFrame};
 use bytes::{Bytes, BytesMut};
 use tokio::sync::oneshot;
 
 use super::Shared;
 use super::handshake::{Framed, HELLO_TIMEOUT};
+use super::snapshot_resume::TransferId;
 use super::transport::Stream;
 use crate::shard::input::ShardInput;
 use crate::shard::ports::{SnapshotBatches, SnapshotHead};
@@ -24,6 +25,22 @@ const RANGES_PER_READ: usize = 1_024;
 
 /// How long the receiver may take to close after the last frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// For each byte published to a queue during its transfer, this many are exempt from the rate limit.
+/// The log's tail then grows by less than half of the snapshot's size, which compaction retains, and
+/// the transfer stays ahead of consumers that keep up with the publishers.
+const EXEMPT_PER_PUBLISHED_BYTE: u64 = 2;
+
+/// Writes a snapshot's bytes within the rate limit.
+struct Sender<'a> {
+    shared: &'a Shared,
+    framed: &'a mut Framed<Stream>,
+    to: BrokerLife,
+    /// The queue's published bytes at the last read.
+    published_bytes: Option<u64>,
+    /// The bytes that may be sent without waiting.
+    exempt_bytes: u64,
+}
 
 #[derive(Debug, thiserror::Error)]
 enum ServeError {
@@ -74,62 +91,75 @@ async fn serve_one(
     let asked = tokio::time::timeout(HELLO_TIMEOUT, framed.read())
         .await
         .map_err(|_| ServeError::NoRequest)??;
-    let (queue, epoch) = match asked {
-        Some(PeerFrame::SnapshotAsk { queue, epoch }) => (queue, epoch),
+    let mut sender = Sender { shared, framed, to, published_bytes: None, exempt_bytes: 0 };
+    let refused = |code, text| ServeError::Refused(ErrorBody::not_done(code, text));
+    let (transfer, from) = match asked {
+        Some(PeerFrame::SnapshotAsk { queue, epoch }) => {
+            let SnapshotHead { at, high_watermark, state, epochs, live } =
+                read_head(shared, queue, epoch).await?;
+            let transfer = shared.resumable.begin(TransferId { to, queue, epoch, at }, live);
+            let state_bytes = state.len() as u64;
+            let start = PeerFrame::SnapshotStart { at, high_watermark, state_bytes, epochs };
+            sender.framed.write(&start).await?;
+            sender.send(state).await?;
+            (transfer, Offset(0))
+        }
+        Some(PeerFrame::SnapshotResume { queue, epoch, at, from }) => {
+            let id = TransferId { to, queue, epoch, at };
+            let unknown = || refused(ErrorCode::Stale, "the snapshot cannot be resumed");
+            (shared.resumable.resume(id).ok_or_else(unknown)?, from)
+        }
         Some(_) => {
-            return Err(ServeError::Refused(ErrorBody::not_done(
-                ErrorCode::UnexpectedFrame,
-                "the first frame of a snapshot connection must be a snapshot request",
-            )));
+            let text = "the first frame of a snapshot connection must be a snapshot request";
+            return Err(refused(ErrorCode::UnexpectedFrame, text));
         }
         None => return Err(ServeError::NoRequest),
     };
-    let head = read_head(shared, queue, epoch).await?;
-    let start = PeerFrame::SnapshotStart {
-        at: head.at,
-        high_watermark: head.high_watermark,
-        state_bytes: head.state.len() as u64,
-        epochs: head.epochs,
-    };
-    framed.write(&start).await?;
-    send(shared, framed, to, head.state).await?;
-    send_live(shared, framed, to, queue, head.live).await?;
+    sender.send_live(transfer.id.queue, &transfer.live, from).await?;
     framed.write(&PeerFrame::SnapshotEnd).await?;
     wait_for_close(framed).await;
-    Ok(queue)
+    Ok(transfer.id.queue)
 }
 
-async fn send_live(
-    shared: &Shared,
-    framed: &mut Framed<Stream>,
-    to: BrokerLife,
-    queue: QueueId,
-    live: Vec<OffsetRange>,
-) -> Result<(), ServeError> {
-    let mut left = &live[..];
-    let mut begun = None;
-    while let Some(first) = left.first() {
-        let mut ranges: Vec<OffsetRange> = left.iter().take(RANGES_PER_READ).copied().collect();
-        ranges[0] = begun.unwrap_or(*first);
-        let asked = ranges.len();
-        let batches = read_batches(shared, queue, ranges).await?;
-        let Some(end) = batches.last().map(Batch::end) else {
-            left = &left[asked..];
-            begun = None;
-            continue;
-        };
-        let mut gathered = BytesMut::new();
-        for batch in &batches {
-            gathered.extend_from_slice(batch.bytes());
-            if gathered.len() >= CHUNK_BYTES_MAX {
-                send(shared, framed, to, gathered.split().freeze()).await?;
+impl Sender<'_> {
+    /// Sends the batches that hold the `live` messages at or above `from`.
+    async fn send_live(
+        &mut self,
+        queue: QueueId,
+        live: &[OffsetRange],
+        mut from: Offset,
+    ) -> Result<(), ServeError> {
+        loop {
+            let left = &live[live.partition_point(|range| range.end <= from)..];
+            let mut ranges = left[..left.len().min(RANGES_PER_READ)].to_vec();
+            let Some(asked_to) = ranges.last().map(|range| range.end) else { return Ok(()) };
+            ranges[0].first = ranges[0].first.max(from);
+            let (batches, published_bytes) = read_batches(self.shared, queue, ranges).await?;
+            let before = self.published_bytes.replace(published_bytes).unwrap_or(published_bytes);
+            self.exempt_bytes += published_bytes.saturating_sub(before) * EXEMPT_PER_PUBLISHED_BYTE;
+            from = batches.last().map_or(asked_to, Batch::end);
+            let mut gathered = BytesMut::new();
+            for batch in &batches {
+                gathered.extend_from_slice(batch.bytes());
+                if gathered.len() >= CHUNK_BYTES_MAX {
+                    self.send(gathered.split().freeze()).await?;
+                }
             }
+            self.send(gathered.freeze()).await?;
         }
-        send(shared, framed, to, gathered.freeze()).await?;
-        left = &left[left.partition_point(|range| range.end <= end)..];
-        begun = left.first().map(|range| OffsetRange::new(range.first.max(end), range.end));
     }
-    Ok(())
+
+    async fn send(&mut self, mut bytes: Bytes) -> Result<(), ServeError> {
+        while !bytes.is_empty() {
+            let part = bytes.split_to(bytes.len().min(CHUNK_BYTES_MAX));
+            match self.exempt_bytes.checked_sub(part.len() as u64) {
+                Some(left) => self.exempt_bytes = left,
+                None => self.shared.pacer.wait(self.to.broker, part.len()).await,
+            }
+            self.framed.write(&PeerFrame::SnapshotPart(part)).await?;
+        }
+        Ok(())
+    }
 }
 
 /// Gets the snapshot's initial state from the shard that leads the queue.
@@ -144,21 +174,24 @@ async fn read_head(
     answer.await.map_err(|_| ServeError::Stopping)?.map_err(ServeError::Refused)
 }
 
-/// Reads the first batches with messages in these ranges. Returns none if the ranges are now empty.
+/// Reads the first batches with messages in these ranges, or none if the ranges are now empty. Also
+/// returns the queue's count of published bytes.
 async fn read_batches(
     shared: &Shared,
     queue: QueueId,
     ranges: Vec<OffsetRange>,
-) -> Result<Vec<Batch>, ServeError> {
+) -> Result<(Vec<Batch>, u64), ServeError> {
     let (reply, answer) = oneshot::channel();
     let shard = shared.shards.shard_of(queue);
     shared.shards.send(shard, ShardInput::SnapshotMore { queue, ranges, reply }).await;
-    match answer.await.map_err(|_| ServeError::Stopping)?.map_err(ServeError::Refused)? {
-        SnapshotBatches::Ready(batches) => Ok(batches),
+    let (batches, published_bytes) =
+        answer.await.map_err(|_| ServeError::Stopping)?.map_err(ServeError::Refused)?;
+    match batches {
+        SnapshotBatches::Ready(batches) => Ok((batches, published_bytes)),
         SnapshotBatches::OnDisk(request) => {
             let read = tokio::task::spawn_blocking(move || request.run()).await;
             match read.map_err(|_| ServeError::Stopping)? {
-                Ok(batches) => Ok(batches),
+                Ok(batches) => Ok((batches, published_bytes)),
                 Err(error) => {
                     let what = error.to_string();
                     if let ReadError::Damaged { .. } = error {
@@ -173,20 +206,6 @@ async fn read_batches(
             }
         }
     }
-}
-
-async fn send(
-    shared: &Shared,
-    framed: &mut Framed<Stream>,
-    to: BrokerLife,
-    mut bytes: Bytes,
-) -> Result<(), ServeError> {
-    while !bytes.is_empty() {
-        let part = bytes.split_to(bytes.len().min(CHUNK_BYTES_MAX));
-        shared.pacer.wait(to.broker, part.len()).await;
-        framed.write(&PeerFrame::SnapshotPart(part)).await?;
-    }
-    Ok(())
 }
 
 /// Waits for the receiver to close. Closing first could reset the connection before it has read

@@ -39,7 +39,7 @@ use leaders::{ClusterView, Leaders};
 use link::Links;
 
 pub use direct::link_origin;
-pub use subscription::Subscription;
+pub use subscription::{InboxBudget, Subscription};
 
 /// Opens relay connections.
 #[async_trait]

@@ -186,7 +186,8 @@ impl Shard {
             }
             ShardInput::SnapshotMore { queue, ranges, reply } => {
                 let more = match self.queues.get(&queue) {
-                    Some(queue) => queue.snapshot_more(&self.context, &ranges),
+                    Some(queue) => (queue.snapshot_more(&self.context, &ranges))
+                        .map(|batches| (batches, queue.counters.published_bytes)),
                     None => Err(no_replica_error()),
                 };
                 send_reply(reply, more);
@@ -457,7 +458,7 @@ impl Shard {
         };
         let mut replica = Replica::new(identity, self.context.timing, facts);
         replica.set_unready_brokers(&self.unready);
-        let id = definition.queue;
+        let (id, clock) = (definition.queue, &self.context.environment.clock_and_ids);
         let queue = LocalQueue {
             id,
             definition,
@@ -474,7 +475,7 @@ impl Shard {
             counters: QueueCounters::default(),
             trigger: ElectionTrigger::default(),
             commit_recorded_at: None,
-            clock: LogClock::default(),
+            clock: LogClock::new(clock.now(), clock.time_ms()),
             force_reply: None,
         };
         self.queues.insert(id, Box::new(queue));

@@ -23,9 +23,11 @@ impl LocalQueue {
             }
             Effect::Unsubscribe { leader, epoch } => {
                 ctx.send_to_leader(leader, PeerFrame::Unsubscribe(vec![(queue, epoch)]));
-                // The connection kept issuing lease grants until the frame was queued, so use the
-                // current time, not the turn's.
-                self.replica.record_lease_grant(ctx.environment.clock_and_ids.now());
+                // The connection kept issuing lease grants until the frame was queued, so ask
+                // only now.
+                let granted_at = ctx.environment.peers.last_lease_grant(leader.broker);
+                let now = || ctx.environment.clock_and_ids.now();
+                self.replica.record_lease_grant(granted_at.unwrap_or_else(now));
             }
             Effect::ReportDurable { leader, epoch, end } => {
                 ctx.report_durable(leader, queue, epoch, end)

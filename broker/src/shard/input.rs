@@ -127,11 +127,12 @@ pub enum ShardInput {
         reply: oneshot::Sender<Result<super::ports::SnapshotHead, ErrorBody>>,
     },
     /// Requests the snapshot's live batches for `ranges`. The reply covers a prefix of about 1 MiB.
-    /// A disk read is returned to the caller to run.
+    /// A disk read is returned to the caller to run. The number counts the bytes that were published
+    /// to the queue on this broker.
     SnapshotMore {
         queue: QueueId,
         ranges: Vec<OffsetRange>,
-        reply: oneshot::Sender<Result<super::ports::SnapshotBatches, ErrorBody>>,
+        reply: oneshot::Sender<Result<(super::ports::SnapshotBatches, u64), ErrorBody>>,
     },
     /// A liveness check.
     Ping { reply: oneshot::Sender<()> },
@@ -284,6 +285,16 @@ pub trait ConsumerSink: Send + Sync {
     /// is not, and dropped once it has ended. Returns `false` to pause delivery until
     /// [`ShardInput::Drained`].
     fn deliver(&self, epoch: Epoch, lease: Lease, runs: Vec<DeliveredRun>) -> bool;
+    /// Whether the connection, which other consumers share, can take a delivery. If not, delivery
+    /// pauses until [`ShardInput::Drained`].
+    fn has_capacity(&self) -> bool {
+        true
+    }
+    /// Counts a disk read of `bytes` against the connection until the result is dropped. `None`
+    /// pauses delivery until [`ShardInput::Drained`].
+    fn reserve_read(&self, _bytes: u64) -> Option<ReadPermit> {
+        Some(Box::new(()))
+    }
     /// After the consumer has closed, the delivered messages that its client can never receive.
     fn take_unwritten(&self) -> Vec<OffsetRange> {
         Vec::new()
@@ -301,6 +312,9 @@ pub trait ConsumerSink: Send + Sync {
     /// The broker detached the consumer.
     fn closed(&self, error: ErrorBody);
 }
+
+/// See [`ConsumerSink::reserve_read`].
+pub type ReadPermit = Box<dyn Send + Sync>;
 
 /// A settle from one consumer.
 pub struct ConsumerSettle {

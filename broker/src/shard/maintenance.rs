@@ -35,8 +35,12 @@ impl Shard {
         if paused {
             self.for_each_queue(|queue, ctx| queue.step(ctx, Event::Paused));
         }
+        let mut delivery_start = None;
         for id in self.timers.ticking(watches) {
             self.with_queue(id, |queue, ctx| {
+                let start = queue.leader.as_ref().map(|leader| leader.deliver_from);
+                let start = start.filter(|start| *start > ctx.now);
+                delivery_start = delivery_start.into_iter().chain(start).min();
                 if queue.replica.wants_ticks() || queue.replica.has_lagging_follower() {
                     queue.step(ctx, Event::Tick);
                     queue.redirect_clients_if_isolated(ctx);
@@ -44,6 +48,7 @@ impl Shard {
                 }
             });
         }
+        self.next_delivery_start = delivery_start;
         for id in self.timers.due(self.context.now) {
             self.context.touch(id);
         }
@@ -249,8 +254,7 @@ impl Shard {
                     ReadError::Damaged { .. } => {
                         queue.on_log_corrupt(ctx, &error.to_string());
                         if queue.retained_corrupt.is_some() {
-                            queue.on_stream_read_blocked(ctx, &purpose);
-                            ctx.schedule_read_retry(queue.id, purpose);
+                            queue.schedule_read_retry(ctx, purpose);
                         }
                     }
                     ReadError::Io { .. } => {

@@ -60,6 +60,10 @@ pub trait PeerLinks: Send + Sync {
     fn to_follower(&self, to: BrokerLife, frame: PeerFrame) -> SendOutcome;
     /// Sends on whichever connection to the broker is up.
     fn to_broker(&self, to: bellwether_protocol::ids::BrokerId, frame: PeerFrame) -> bool;
+    /// When this broker last granted a lease to that one, if it is known.
+    fn last_lease_grant(&self, _to: bellwether_protocol::ids::BrokerId) -> Option<Instant> {
+        None
+    }
     /// Fetches a snapshot over a dedicated connection. Its parts reach the queue's shard as
     /// [`crate::shard::input::PeerEvent::Snapshot`].
     fn fetch_snapshot(

@@ -30,6 +30,18 @@ impl LocalQueue {
         ctx.touch(self.id);
     }
 
+    /// Schedules the retry of a read that hit corruption in a retained log.
+    pub(super) fn schedule_read_retry(&mut self, ctx: &mut ShardContext, purpose: ReadPurpose) {
+        self.on_stream_read_blocked(ctx, &purpose);
+        if let (ReadPurpose::Deliver { consumer, ticket }, Some(leader)) =
+            (&purpose, &mut self.leader)
+            && let Some(consumer) = leader.consumers.get_mut(consumer)
+        {
+            consumer.suspend_read(*ticket);
+        }
+        ctx.schedule_read_retry(self.id, purpose);
+    }
+
     /// Retries a read that hit corruption. The messages may have been settled or purged since.
     pub(super) fn retry_read(&mut self, ctx: &mut ShardContext, purpose: &ReadPurpose) {
         ctx.guards.held(Guard::DamagedTriedAgain);
@@ -55,7 +67,7 @@ impl LocalQueue {
             }
             ReadPurpose::Deliver { consumer, ticket } => {
                 let consumer = leader.and_then(|leader| leader.consumers.get_mut(consumer));
-                (consumer.map(|consumer| &mut consumer.reading), ticket)
+                return consumer.is_some_and(|consumer| consumer.finish_read(*ticket));
             }
             ReadPurpose::Transfer { ticket } => {
                 (leader.map(|leader| leader.transfer.read_ticket()), ticket)

@@ -70,7 +70,8 @@ impl ShardTask {
             match is_idle {
                 true => ticker.reset_after(IDLE_TICK),
                 false if wake_reason == WakeReason::Tick => {
-                    ticker.reset_after(pause_after_tick(began.elapsed()));
+                    let due_in = self.shard.next_delivery_start.map_or(TICK, |at| at - began);
+                    ticker.reset_after(pause_after_tick(began.elapsed(), due_in));
                 }
                 false if was_idle => ticker.reset_after(TICK),
                 false => {}
@@ -79,9 +80,10 @@ impl ShardTask {
     }
 }
 
-/// The time until the next tick, after one that lasted `took`.
-fn pause_after_tick(took: Duration) -> Duration {
-    (took * TICK_PAUSE_FACTOR).clamp(TICK.saturating_sub(took), IDLE_TICK)
+/// The time until the next tick, after one that lasted `took`. Consumers wait for something that is
+/// due `due_in` after that tick began.
+fn pause_after_tick(took: Duration, due_in: Duration) -> Duration {
+    (took * TICK_PAUSE_FACTOR).clamp(TICK.min(due_in).saturating_sub(took), IDLE_TICK)
 }
 
 /// If the turn has only settles, yields once so that connections can submit what they have already
@@ -130,9 +132,17 @@ mod tests {
     #[test]
     fn slow_ticks_leave_time_for_the_mailbox() {
         let ms = Duration::from_millis;
-        assert_eq!(pause_after_tick(ms(1)), TICK - ms(1));
-        assert_eq!(pause_after_tick(ms(15)), ms(60));
-        assert_eq!(pause_after_tick(ms(90)), IDLE_TICK);
+        assert_eq!(pause_after_tick(ms(1), TICK), TICK - ms(1));
+        assert_eq!(pause_after_tick(ms(15), TICK), ms(60));
+        assert_eq!(pause_after_tick(ms(90), TICK), IDLE_TICK);
+    }
+
+    #[test]
+    fn tick_comes_early_for_the_end_of_a_lease_wait() {
+        let ms = Duration::from_millis;
+        assert_eq!(pause_after_tick(ms(1), ms(7)), ms(6));
+        assert_eq!(pause_after_tick(ms(1), ms(2)), ms(4));
+        assert_eq!(pause_after_tick(ms(1), ms(300)), TICK - ms(1));
     }
 
     #[tokio::test]

@@ -45,6 +45,8 @@ pub struct Shard {
     pub(super) disk_exhausted: bool,
     pub(super) ticks: u64,
     last_tick: Option<Instant>,
+    /// As of the last tick, when the next new leader may start to deliver.
+    pub(super) next_delivery_start: Option<Instant>,
     /// When the memory of the log indexes was last measured.
     pub(super) indexes_counted: Option<Instant>,
     pub(super) context: ShardContext,
@@ -81,6 +83,7 @@ impl Shard {
             disk_exhausted: false,
             ticks: 0,
             last_tick: None,
+            next_delivery_start: None,
             indexes_counted: None,
             context: ShardContext::new(logs, environment, background_io),
         }

@@ -1,4 +1,4 @@
-//! `bellwether cluster`: cluster status, draining and retiring brokers, and cluster-wide settings.
+//! `bellwether cluster`: its subcommands, draining and retiring brokers, and cluster-wide settings.
 
 use std::time::{Duration, Instant};
 
@@ -9,9 +9,9 @@ use serde_json::json;
 use super::accept_empty::{self, AcceptEmptyArgs};
 use super::explain::diagnosis::brokers;
 use super::table::{
-    counted, grouped, print_json, print_line, print_notice, print_table, print_warning, table,
+    counted, print_json, print_line, print_notice, print_table, print_warning, table,
 };
-use super::{ClientArgs, blocked_moves, finalize_upgrade, health};
+use super::{ClientArgs, blocked_moves, cluster_status, finalize_upgrade};
 use crate::outcome::Failure;
 use crate::progress;
 use crate::serve::reconfigure::{check_changeable, prepare_cluster_value};
@@ -129,28 +129,7 @@ pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
     let json = args.client.json;
     match args.command {
         ClusterCommand::AcceptEmpty(accept) => accept_empty::run(&accept, &args.client).await,
-        ClusterCommand::Status { check } => {
-            let client = connect.await?;
-            let status = client.cluster_status().await?;
-            // JSON output can list more queue names than is readable in a terminal.
-            let named = if json { health::NAMED_JSON_MAX } else { health::NAMED_MAX };
-            let answers = health::query_brokers(&client, &status, named).await;
-            let stuck =
-                blocked_moves::lines(&blocked_moves::query(&client, None).await?, &status, None);
-            let view = health::HealthView::new(&status, &answers, stuck);
-            if json {
-                print_json(&as_json(&status, &view))?
-            } else {
-                print(&status, &view)?
-            }
-            match view.issues().len() {
-                needs @ 1.. if check => Err(Failure::NotDone(format!(
-                    "{} attention: see above",
-                    counted(needs as u64, "issue needs", "issues need")
-                ))),
-                _ => Ok(()),
-            }
-        }
+        ClusterCommand::Status { check } => cluster_status::run(&connect.await?, json, check).await,
         ClusterCommand::FinalizeUpgrade => finalize_upgrade::run(&connect.await?, json).await,
         ClusterCommand::Limits => super::quotas::show(&connect.await?, json).await,
         ClusterCommand::Config { command } => configure(&connect.await?, json, command).await,
@@ -479,134 +458,4 @@ fn print_result_with_blocked(
 
 fn print_result(json: bool, broker: u32, text: &str) -> Result<(), Failure> {
     if json { print_json(&json!({ "broker": broker, "message": text })) } else { print_line(text) }
-}
-
-fn drain_name(drain: Option<Drain>) -> Option<&'static str> {
-    drain.map(|drain| match drain {
-        Drain::Leaderships => "leaderships",
-        Drain::Copies => "copies",
-    })
-}
-
-fn as_json(status: &ClusterStatus, view: &health::HealthView<'_>) -> serde_json::Value {
-    let brokers = status.brokers.iter().map(|broker| {
-        json!({
-            "id": broker.address.broker.0,
-            "address": broker.address.address,
-            "incarnation": broker.incarnation,
-            "version": broker.version,
-            "leads": broker.leads,
-            "copies": broker.copies,
-            "drain": drain_name(broker.drain),
-        })
-    });
-    let absent = status.absent.iter().map(|broker| {
-        json!({
-            "id": broker.broker.0,
-            "copies": broker.copies,
-            "drain": drain_name(broker.drain),
-        })
-    });
-    json!({
-        "cluster": status.cluster.to_string(),
-        "attention": health::lines(view),
-        "brokers": brokers.collect::<Vec<_>>(),
-        "absent": absent.collect::<Vec<_>>(),
-        "controller": status.controller.map(|broker| broker.0),
-        "coordinator_connected": status.coordinator_connected,
-        "session_timeout_ms": status.session_timeout_ms,
-        "queues": status.queues,
-        "queues_without_leader": view.without_leader.count,
-        "queues_under_replicated": view.under_replicated.count,
-        "tombstones": status.tombstones.iter().map(|(broker, count)| json!({ "broker": broker.0, "count": count })).collect::<Vec<_>>(),
-    })
-}
-
-/// Lists the offline brokers that have not acknowledged queue tombstones. Live brokers are omitted
-/// because they acknowledge within moments.
-fn tombstones(status: &ClusterStatus) -> Option<String> {
-    let is_live = |broker: BrokerId| status.brokers.iter().any(|one| one.address.broker == broker);
-    let away = status.tombstones.iter().filter(|(broker, _)| !is_live(*broker));
-    let each: Vec<String> =
-        away.map(|(broker, count)| format!("broker {broker} ({})", grouped(*count))).collect();
-    (!each.is_empty()).then(|| {
-        format!(
-            "Deleted queues may remain on the disks of offline brokers: {}. Each broker removes \
-             them when it returns; use `cluster retire` for one that never will.",
-            each.join(", ")
-        )
-    })
-}
-
-/// One line for each live broker that is drained.
-fn drained(status: &ClusterStatus) -> Vec<String> {
-    let each = status.brokers.iter().filter_map(|broker| {
-        let does = match broker.drain? {
-            Drain::Leaderships => "is drained of leaderships",
-            Drain::Copies => "is drained of replicas, or retired",
-        };
-        let broker = broker.address.broker;
-        Some(format!("Broker {broker} {does}, until `bellwether cluster drain {broker} --undo`."))
-    });
-    each.collect()
-}
-
-fn print(status: &ClusterStatus, view: &health::HealthView<'_>) -> Result<(), Failure> {
-    let troubles = health::lines(view);
-    match troubles[..] {
-        [] => print_line("The cluster is healthy.\n")?,
-        _ => print_line("Issues, most severe first:")?,
-    }
-    for line in &troubles {
-        print_line(&format!("  - {line}"))?;
-    }
-    if !troubles.is_empty() {
-        print_line("")?;
-    }
-    let connected = if status.coordinator_connected { "connected" } else { "NOT CONNECTED" };
-    let controller = status
-        .controller
-        .map_or_else(|| "none".to_owned(), |controller| format!("broker {controller}"));
-    print_line(&format!("Cluster {}", status.cluster))?;
-    print_line(&format!(
-        "Coordinator: {connected}, session timeout {} ms; controller: {controller}",
-        status.session_timeout_ms
-    ))?;
-    print_line(&format!(
-        "Queues: {}, without a leader {}, under-replicated {}",
-        grouped(status.queues),
-        grouped(view.without_leader.count),
-        grouped(view.under_replicated.count),
-    ))?;
-    for line in drained(status).into_iter().chain(tombstones(status)) {
-        print_line(&line)?;
-    }
-    print_line("")?;
-    let mut rows =
-        table(&["broker", "address", "leads", "replicas", "drain", "version", "incarnation"]);
-    let drain = |drain| drain_name(drain).unwrap_or("-").to_owned();
-    // List offline brokers first, since they matter most during an incident.
-    for broker in &status.absent {
-        rows.add_row([
-            broker.broker.to_string(),
-            "NOT LIVE".to_owned(),
-            "-".to_owned(),
-            grouped(broker.copies),
-            drain(broker.drain),
-            "-".to_owned(),
-            "-".to_owned(),
-        ]);
-    }
-    for broker in &status.brokers {
-        rows.add_row([
-            broker.address.broker.to_string(),
-            broker.address.address.clone(),
-            grouped(broker.leads),
-            grouped(broker.copies),
-            drain(broker.drain),
-            broker.version.clone(),
-            broker.incarnation.clone(),
-        ]);
-    }
-    print_table(&rows)
 }

@@ -12,6 +12,7 @@ mod body;
 mod browse;
 pub mod certs;
 pub mod cluster;
+mod cluster_status;
 pub mod confirms;
 pub mod consume;
 mod describe;

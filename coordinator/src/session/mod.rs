@@ -8,6 +8,7 @@ mod link;
 mod reconnect;
 mod subscribers;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -15,7 +16,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -310,8 +311,9 @@ impl Coordinator for Session {
         let first = link.is_none().then_some(SessionEvent::Disconnected);
         let receiver = self.shared.subscribers.add(watched, first);
         let Some(link) = link else { return Ok(receiver) };
-        for prefix in watched {
-            match link.watch(prefix.clone()).await {
+        let prefixes: BTreeSet<Path> = watched.iter().cloned().collect();
+        for set in join_all(prefixes.into_iter().map(|prefix| link.watch(prefix))).await {
+            match set {
                 Ok(()) => {}
                 Err(ReadError::Denied(reason)) => return Err(ReadError::Denied(reason)),
                 // The link was lost. The keeper sets the watch when it reattaches.

@@ -5,6 +5,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use rand::Rng;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -174,9 +175,10 @@ async fn reattach(shared: &Shared) -> Option<Attached> {
 async fn restore_watches(shared: &Shared, attached: &mut Attached) -> Result<(), String> {
     let _watching = shared.watching.lock().await;
     let ready = async {
-        for prefix in shared.subscribers.prefixes() {
-            attached.link.watch(prefix).await.map_err(|error| error.to_string())?;
-        }
+        // All at once. A broker has 15, and on a slow ensemble one round trip for each would outlast
+        // the timeout at every attempt, while the attempts keep the session alive (G10).
+        let watches = shared.subscribers.prefixes().into_iter().map(|one| attached.link.watch(one));
+        try_join_all(watches).await.map_err(|error| error.to_string())?;
         // The new server may lag behind the old one, or be a deposed leader. Sync so that reads
         // never go backwards.
         attached.link.sync().await.map_err(|error| error.to_string())

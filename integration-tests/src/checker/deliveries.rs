@@ -18,12 +18,16 @@ impl Checker {
             Ok(message) => message,
             Err(violation) => return self.broken(violation),
         };
+        let has_timed_out = self.timed_out_in_transit(delivered);
         if let Recipient::Exact(attachment) = delivered.to {
-            self.held(attachment, message, delivered.offset, delivered.at);
+            self.held(attachment, message, delivered, has_timed_out);
             self.check_requeue_order(attachment, message, delivered);
         }
         if self.producers[message.producer as usize].refused.contains(message.number) {
             self.broken(Violation::RefusedButDelivered { queue: self.name(queue), message });
+        }
+        if has_timed_out {
+            return self.check_flags(message, delivered);
         }
         if self.exchanges_messages(queue) {
             return self.delivered_movable(message, delivered);
@@ -40,6 +44,23 @@ impl Checker {
                 self.delivered_again(message, before, delivered);
             }
         }
+    }
+
+    /// Records that this consumer of the bundled client has an ack timeout.
+    pub fn has_ack_timeout(&mut self, queue: QueueIndex, client: u32) {
+        self.queues[queue.0].timed_clients.push(client);
+    }
+
+    /// Whether the delivery's ack timeout passed before its consumer read it, and the message has
+    /// reached another consumer since. The requeue counts prove that the leader made it first, so it
+    /// neither takes the message from its holder (G6) nor undoes a settle (G3).
+    fn timed_out_in_transit(&mut self, delivered: &Delivered) -> bool {
+        let history = &mut self.queues[delivered.queue.0];
+        history.requeue_counts.is_overtaken(delivered)
+            && match delivered.to {
+                Recipient::Client(client) => history.timed_clients.contains(&client),
+                Recipient::Exact(by) => history.holds.is_next_delivery_overdue(by, delivered.at),
+            }
     }
 
     fn known(&self, delivered: &Delivered) -> Result<MessageId, Violation> {

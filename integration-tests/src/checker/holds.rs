@@ -191,6 +191,12 @@ impl Holds {
         self.held.insert(offset, others);
     }
 
+    /// Whether the ack timeout of the attachment's next message can have passed by `at`.
+    pub fn is_next_delivery_overdue(&self, by: Attachment, at: Duration) -> bool {
+        let deadline = self.attached.get(&by.number).and_then(|one| one.allowance.next_deadline());
+        deadline.is_some_and(|deadline| deadline <= at)
+    }
+
     /// For a queue with a single active consumer: another attachment that holds a message delivered
     /// in this epoch.
     fn other_active_consumer(&self, number: u64, epoch: u64) -> Option<u64> {
@@ -370,10 +376,23 @@ impl Checker {
         self.queues[at.queue.0].holds.hold(at.number, message, offset, false, Duration::ZERO);
     }
 
-    /// Records a delivery on an attachment, and checks the prefetch.
-    pub(super) fn held(&mut self, by: Attachment, message: MessageId, offset: u64, at: Duration) {
+    /// Records a delivery on an attachment, and checks the prefetch. A delivery that has timed out
+    /// counts as received but not as held.
+    pub(super) fn held(
+        &mut self,
+        by: Attachment,
+        message: MessageId,
+        delivered: &Delivered,
+        has_timed_out: bool,
+    ) {
         let holds = &mut self.queues[by.queue.0].holds;
-        holds.hold(by.number, message, offset, true, at);
+        match holds.attached.get_mut(&by.number).filter(|_| has_timed_out) {
+            Some(Attached { allowance, .. }) => {
+                allowance.takes(true);
+                allowance.releases(true);
+            }
+            None => holds.hold(by.number, message, delivered.offset, true, delivered.at),
+        }
         let Some(attached) = holds.attached.get(&by.number) else { return };
         let (held, prefetch) = attached.allowance.usage_and_limit();
         if held > prefetch {

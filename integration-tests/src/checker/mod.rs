@@ -30,7 +30,7 @@ use holds::Holds;
 pub use holds::{Answer, Attachment, Moment, Settling, Terms};
 use locations::Locations;
 pub use policies::ExpectedBacklog;
-use redelivery_log::RedeliveryLog;
+use redelivery_log::{RedeliveryLog, RequeueCounts};
 pub use removal::RemovalPolicy;
 pub use requests::DEADLINE_SLACK;
 use stream::{Place, Stream};
@@ -133,6 +133,9 @@ struct QueueHistory {
     /// Recently settled messages, oldest first. A deposed leader may still have them in flight.
     recently_settled: VecDeque<RecentlySettled>,
     redelivery_log: RedeliveryLog,
+    requeue_counts: RequeueCounts,
+    /// The consumers of the bundled client that have an ack timeout.
+    timed_clients: Vec<u32>,
     holds: Holds,
     /// For a deleted queue, the number of messages that were settled.
     settled_before: u64,
@@ -182,6 +185,8 @@ impl Checker {
             last_first_delivery: None,
             recently_settled: VecDeque::new(),
             redelivery_log: RedeliveryLog::default(),
+            requeue_counts: RequeueCounts::default(),
+            timed_clients: Vec::new(),
             holds: Holds::default(),
             settled_before: 0,
             removal_policy: RemovalPolicy::default(),
@@ -202,6 +207,7 @@ impl Checker {
         history.amqp = AmqpDeliveries::default();
         history.recently_settled = VecDeque::new();
         history.redelivery_log = RedeliveryLog::default();
+        history.requeue_counts = RequeueCounts::default();
         history.holds = Holds::default();
     }
 

@@ -17,6 +17,25 @@ const DELIVERIES_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct RedeliveryLog(BTreeMap<(u64, MessageId), Vec<DeliveryFlags>>);
 
+/// The highest requeue count that each offset was delivered with, also after its settle. The lowest
+/// offsets are evicted.
+#[derive(Debug, Default)]
+pub(super) struct RequeueCounts(BTreeMap<u64, u32>);
+
+impl RequeueCounts {
+    /// Records a delivery. Returns whether a later delivery of the message was reported before it.
+    pub fn is_overtaken(&mut self, Delivered { offset, returns, .. }: &Delivered) -> bool {
+        let highest = self.0.get(offset).copied().unwrap_or(0);
+        if *returns > highest
+            && self.0.insert(*offset, *returns).is_none()
+            && self.0.len() > MESSAGES_MAX
+        {
+            self.0.pop_first();
+        }
+        *returns < highest
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct DeliveryFlags {
     epoch: u64,

@@ -55,13 +55,15 @@ pub enum FaultKind {
     SlowLink,
     /// A broker's wall clock jumps forwards or backwards, and is then restored.
     ClockJump,
+    /// Busy threads take most of the machine's CPU time from every process.
+    Starve,
     /// Two of the above at once, within the limits of the guarantees.
     Combo,
 }
 
 impl FaultKind {
     /// Every kind there is.
-    pub const ALL: [FaultKind; 20] = [
+    pub const ALL: [FaultKind; 21] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Term,
@@ -81,6 +83,7 @@ impl FaultKind {
         FaultKind::Partition,
         FaultKind::SlowLink,
         FaultKind::ClockJump,
+        FaultKind::Starve,
         FaultKind::Combo,
     ];
 
@@ -107,6 +110,7 @@ impl FaultKind {
             FaultKind::Partition => "partition",
             FaultKind::SlowLink => "slow-link",
             FaultKind::ClockJump => "clock-jump",
+            FaultKind::Starve => "starve",
             FaultKind::Combo => "combo",
         }
     }
@@ -120,6 +124,7 @@ impl FaultKind {
             FaultKind::RestartAll
             | FaultKind::RollingRestart
             | FaultKind::PowerLoss
+            | FaultKind::Starve
             | FaultKind::Combo => Target::Brokers,
             FaultKind::Kill
             | FaultKind::Pause
@@ -165,7 +170,8 @@ impl FaultKind {
             | FaultKind::CorruptLive
             | FaultKind::Partition
             | FaultKind::SlowLink
-            | FaultKind::ClockJump => true,
+            | FaultKind::ClockJump
+            | FaultKind::Starve => true,
             FaultKind::Term
             | FaultKind::RestartAll
             | FaultKind::RollingRestart

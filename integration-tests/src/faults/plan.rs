@@ -112,6 +112,7 @@ impl Plan {
             FaultKind::Partition => 200..=12_000,
             FaultKind::SlowLink => 1_000..=8_000,
             FaultKind::ClockJump => 500..=6_000,
+            FaultKind::Starve => 2_000..=12_000,
             FaultKind::Combo => 500..=8_000,
         };
         Duration::from_millis(self.random.random_range(range))
@@ -156,12 +157,13 @@ fn may_coincide(first: Injection, second: Injection) -> bool {
         && (first.victim == second.victim
             || first.kind == FaultKind::ZkAll
             || second.kind == FaultKind::ZkAll);
-    // A network fault does not occupy a process.
-    let is_network_fault =
-        |injection: Injection| matches!(injection.kind, FaultKind::Partition | FaultKind::SlowLink);
-    let clash = same_process && !is_network_fault(first) && !is_network_fault(second);
+    let clash = same_process && occupies_a_process(first.kind) && occupies_a_process(second.kind);
     let two_disks = first.kind.loses_disk() && second.kind.loses_disk();
     !(clash || two_disks)
+}
+
+fn occupies_a_process(kind: FaultKind) -> bool {
+    !matches!(kind, FaultKind::Partition | FaultKind::SlowLink | FaultKind::Starve)
 }
 
 #[cfg(test)]
@@ -212,15 +214,14 @@ mod tests {
 
     #[test]
     fn overlapping_faults_never_target_the_same_process() {
-        let is_network_fault = |kind| matches!(kind, FaultKind::Partition | FaultKind::SlowLink);
         let both = two_at_once();
         assert!(both.len() > 100);
         for (first, second) in both {
             let apart = (first.kind.target() == Target::Broker || first.kind == FaultKind::Drain)
                 != (second.kind.target() == Target::Broker)
                 || first.victim != second.victim
-                || is_network_fault(first.kind)
-                || is_network_fault(second.kind);
+                || !occupies_a_process(first.kind)
+                || !occupies_a_process(second.kind);
             assert!(apart, "{first} + {second}");
         }
     }

@@ -169,7 +169,7 @@ impl Consumer {
     ) -> (Consumer, JoinHandle<()>) {
         let (settles, settled) = mpsc::channel(SETTLING_MAX);
         let waiting = tokio::spawn(record_settles(Arc::clone(&recorder), queue, settled));
-        let me = recorder.consumer(queue, spec.prefetch);
+        let me = recorder.consumer(queue, spec.prefetch, spec.pulls_within.is_some());
         let random = StdRng::seed_from_u64(spec.seed);
         let forgotten = VecDeque::new();
         (Consumer { me, random, recorder, queue, spec, settles, forgotten }, waiting)

@@ -5,10 +5,12 @@
 //! connections, as the target's own port would.
 
 use std::net::SocketAddr;
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
@@ -67,7 +69,7 @@ impl Link {
             server: SocketAddr::from(([127, 0, 0, 1], server)),
             conditions: conditions.subscribe(),
         };
-        let proxy = tokio::spawn(proxy.run());
+        let proxy = runtime()?.spawn(proxy.run());
         Ok(Link { port, conditions, proxy })
     }
 
@@ -87,6 +89,14 @@ impl Drop for Link {
     fn drop(&mut self) {
         self.proxy.abort();
     }
+}
+
+/// The proxies' own threads. On the clients' runtime, a busy load would delay every packet, and a
+/// starved harness would look like a broken network.
+fn runtime() -> Result<&'static Runtime> {
+    static RUNTIME: LazyLock<std::io::Result<Runtime>> =
+        LazyLock::new(|| Builder::new_multi_thread().thread_name("proxy").enable_all().build());
+    RUNTIME.as_ref().map_err(|error| anyhow!("starting the proxies' threads: {error}"))
 }
 
 /// Signals that the target closed a connection. The proxy replies when the close may be forwarded.

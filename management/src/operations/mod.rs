@@ -4,4 +4,5 @@ pub mod diagnosis;
 pub mod facts;
 pub mod health;
 pub mod moving;
+pub mod replica_moves;
 pub mod text;

@@ -11,6 +11,7 @@ mod exchanges;
 mod frames;
 mod lifetime;
 mod login;
+mod move_progress;
 mod policies;
 mod quotas;
 mod relay;
@@ -47,6 +48,7 @@ pub use frames::{
 };
 pub use lifetime::Lifetime;
 pub use login::{EXTERNAL, LoginData, LoginStart, PLAIN, Permissions, UserSummary, UserTag};
+pub use move_progress::MoveProgress;
 pub use policies::{Policy, PolicyOptions};
 pub use quotas::{Number, NumberOf};
 pub use relay::{

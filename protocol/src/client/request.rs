@@ -310,6 +310,8 @@ pub enum Request {
     /// Raises the cluster's metadata format to the newest one, which rules out a downgrade. Refused
     /// while an older broker is live. Administrators only.
     FinalizeUpgrade,
+    /// Asks the controller how far its replica moves have come.
+    MoveProgress,
 }
 
 /// Deliveries from an earlier attachment that are unsettled, or whose settle is unconfirmed.

@@ -67,6 +67,7 @@ mod request_kind {
     pub(super) const CLEAR_TAINT: u8 = 44;
     pub(super) const RETIRE: u8 = 45;
     pub(super) const FINALIZE_UPGRADE: u8 = 108;
+    pub(super) const MOVE_PROGRESS: u8 = 125;
     pub(super) const LIST_SETTINGS: u8 = 30;
     pub(super) const CHANGE_SETTING: u8 = 31;
     pub(super) const LIST_DEFINITIONS: u8 = 32;
@@ -201,6 +202,7 @@ impl Wire for Request {
             Request::DeletePolicy { policy } => put_variant(out, kind::DELETE_POLICY, &[policy]),
             Request::ListPolicies => put_variant(out, kind::LIST_POLICIES, &[]),
             Request::FinalizeUpgrade => put_variant(out, kind::FINALIZE_UPGRADE, &[]),
+            Request::MoveProgress => put_variant(out, kind::MOVE_PROGRESS, &[]),
             Request::Plan => put_variant(out, kind::PLAN, &[]),
             Request::Stuck { suppose, limit } => {
                 put_variant(out, kind::STUCK, &[suppose, limit]);
@@ -357,6 +359,7 @@ fn take_other_request(items: &mut Items<'_>, kind: u8) -> Result<Request, FrameE
             drain: items.next("Drain.drain")?,
         },
         kind::PLAN => Request::Plan,
+        kind::MOVE_PROGRESS => Request::MoveProgress,
         kind::FINALIZE_UPGRADE => Request::FinalizeUpgrade,
         kind::STUCK => Request::Stuck {
             suppose: items.next("Stuck.suppose")?,

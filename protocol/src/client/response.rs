@@ -72,6 +72,8 @@ pub enum Response {
     Browsed(Browsed),
     /// Quota usage and limits.
     Counted(Vec<Number>),
+    /// The progress of replica moves.
+    MoveProgress(super::MoveProgress),
     /// The cluster has the newest metadata format.
     UpgradeFinalized {
         /// The format before the request.

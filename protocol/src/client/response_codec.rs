@@ -6,8 +6,8 @@ use super::account_requests::{put_account_response, take_account_response};
 use super::stats::{put_stats_response, take_stats_response};
 use super::wire::unknown;
 use super::{
-    AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, Moved, PlannedMove, QueueCounts,
-    QueueSummary, Response, Stuck, StuckQueues,
+    AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, MoveProgress, Moved, PlannedMove,
+    QueueCounts, QueueSummary, Response, Stuck, StuckQueues,
 };
 use crate::frame::FrameError;
 use crate::wire::{Items, Reader, Wire, put_struct_variant, put_variant, wire_enum, wire_struct};
@@ -44,6 +44,7 @@ wire_struct!(ClusterStatus {
 });
 wire_struct!(BrokerStatus { address, incarnation, version, leads, copies, drain });
 wire_struct!(AbsentBroker { broker, copies, drain });
+wire_struct!(MoveProgress { done, running, waiting, elapsed_ms });
 wire_struct!(PlannedMove { virtual_host, queue, what, from, to });
 wire_struct!(Stuck { takers, queues });
 wire_struct!(StuckQueues { what, missing, copies, queues });
@@ -73,6 +74,7 @@ mod response_kind {
     pub(super) const COUNTED: u8 = 52;
     pub(super) const UPGRADE_FINALIZED: u8 = 108;
     pub(super) const PLAN: u8 = 40;
+    pub(super) const MOVE_PROGRESS: u8 = 125;
     pub(super) const STUCK: u8 = 56;
     pub(super) const EXCLUSIVE: u8 = 80;
     pub(super) const POLICIES: u8 = 83;
@@ -118,6 +120,7 @@ impl Wire for Response {
             Response::UpgradeFinalized { previous, format } => {
                 put_variant(out, kind::UPGRADE_FINALIZED, &[previous, format]);
             }
+            Response::MoveProgress(moves) => put_struct_variant(out, kind::MOVE_PROGRESS, moves),
             Response::Browsed(browsed) => put_struct_variant(out, kind::BROWSED, browsed),
             Response::ProducerAttached { routes: false } => {
                 put_variant(out, kind::PRODUCER_ATTACHED, &[]);
@@ -178,6 +181,7 @@ impl Wire for Response {
                 previous: items.next("UpgradeFinalized.previous")?,
                 format: items.next("UpgradeFinalized.format")?,
             },
+            kind::MOVE_PROGRESS => Response::MoveProgress(items.fields()?),
             kind::BROWSED => Response::Browsed(items.fields()?),
             kind::PRODUCER_ATTACHED => Response::ProducerAttached {
                 routes: items.next_or_default("ProducerAttached.routes")?,

@@ -158,6 +158,18 @@ pub enum PeerFrame {
         /// The epoch.
         epoch: Epoch,
     },
+    /// D→A, in place of `SnapshotAsk`: requests the rest of an interrupted snapshot. Its batches
+    /// follow, without a `SnapshotStart`. An older acceptor closes the connection.
+    SnapshotResume {
+        /// The queue.
+        queue: QueueId,
+        /// The epoch.
+        epoch: Epoch,
+        /// The snapshot's offset.
+        at: Offset,
+        /// The end of the last complete batch that arrived.
+        from: Offset,
+    },
     /// A→D: starts a snapshot. The state follows, then the live batches below its offset.
     SnapshotStart {
         /// The state covers the log up to this offset. The tail is streamed from here.

@@ -70,6 +70,7 @@ mod kind {
     pub(super) const SNAPSHOT_START: u8 = 85;
     pub(super) const SNAPSHOT_PART: u8 = 86;
     pub(super) const SNAPSHOT_END: u8 = 87;
+    pub(super) const SNAPSHOT_RESUME: u8 = 88;
 }
 
 impl Frame for PeerFrame {
@@ -127,6 +128,9 @@ fn put_frame(frame: &PeerFrame, out: &mut BytesMut) {
         PeerFrame::Forwarded(results) => put_variant(out, kind::FORWARDED, &[results]),
         PeerFrame::SnapshotAsk { queue, epoch } => {
             put_variant(out, kind::SNAPSHOT_ASK, &[queue, epoch]);
+        }
+        PeerFrame::SnapshotResume { queue, epoch, at, from } => {
+            put_variant(out, kind::SNAPSHOT_RESUME, &[queue, epoch, at, from]);
         }
         PeerFrame::SnapshotStart { at, high_watermark, state_bytes, epochs } => {
             put_variant(out, kind::SNAPSHOT_START, &[at, high_watermark, state_bytes, epochs]);
@@ -192,6 +196,12 @@ fn take_snapshot_frame(items: &mut Items<'_>, kind: u8) -> Result<PeerFrame, Fra
         kind::SNAPSHOT_ASK => PeerFrame::SnapshotAsk {
             queue: items.next("SnapshotAsk.queue")?,
             epoch: items.next("SnapshotAsk.epoch")?,
+        },
+        kind::SNAPSHOT_RESUME => PeerFrame::SnapshotResume {
+            queue: items.next("SnapshotResume.queue")?,
+            epoch: items.next("SnapshotResume.epoch")?,
+            at: items.next("SnapshotResume.at")?,
+            from: items.next("SnapshotResume.from")?,
         },
         kind::SNAPSHOT_START => PeerFrame::SnapshotStart {
             at: items.next("SnapshotStart.at")?,

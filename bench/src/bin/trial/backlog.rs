@@ -150,7 +150,7 @@ pub async fn churn(mut cluster: Cluster, options: &ChurnOptions) -> Result<bool>
 }
 
 /// Publishes `messages` messages and waits for their confirms.
-async fn publish(driver: &Driver, queue: &str, messages: u64, size: usize) -> Result<()> {
+pub async fn publish(driver: &Driver, queue: &str, messages: u64, size: usize) -> Result<()> {
     let sender = driver.producer(&format!("trial-{queue}"), "", queue, WINDOW).await?;
     let (pending, mut receipts) = mpsc::channel::<Pending>(WINDOW);
     let waiting = tokio::spawn(async move {
@@ -173,8 +173,8 @@ async fn publish(driver: &Driver, queue: &str, messages: u64, size: usize) -> Re
     Ok(())
 }
 
-/// Consumes and acks `messages` messages.
-async fn drain(driver: Driver, messages: u64) -> Result<()> {
+/// Consumes and acks `messages` messages of the queue `busy`.
+pub async fn drain(driver: Driver, messages: u64) -> Result<()> {
     let mut inbox =
         driver.consumer("busy", 2_000).await.map_err(|failure| anyhow::anyhow!(failure.why))?;
     let mut last = None;

@@ -11,6 +11,7 @@ mod goal;
 mod management;
 mod many_queues;
 mod outage;
+mod recovery;
 mod rolling;
 mod scale;
 mod throughput;
@@ -53,6 +54,10 @@ enum Trial {
     BitFlips(bit_flips::Options),
     /// Stops (SIGTERM) and starts one broker after the other under load
     RollingRestart(rolling::Options),
+    /// Restarts a follower under load, beside an idle backlog, and waits until it is in sync
+    CatchUp(recovery::CatchUpOptions),
+    /// Moves many small replicas from a drained broker to a new one
+    ReplaceBroker(recovery::ReplaceOptions),
     /// Kills the whole ensemble for a while under load
     EnsembleDown(outage::Options),
     /// Measures the idle cost of thousands of queues, then kills the broker that leads them
@@ -128,6 +133,8 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         }
         Trial::BitFlips(options) => bit_flips::run(cluster, &options).await,
         Trial::RollingRestart(options) => rolling::run(cluster, recorder, &options).await,
+        Trial::CatchUp(options) => recovery::catch_up(cluster, &options).await,
+        Trial::ReplaceBroker(options) => recovery::replace_broker(cluster, &options).await,
         Trial::EnsembleDown(options) => outage::run(cluster, recorder, &options).await,
         Trial::ManyQueues(options) => many_queues::run(cluster, &options, dir.as_deref()).await,
         Trial::Scale(options) => scale::run(cluster, &options).await,

@@ -196,9 +196,9 @@ impl Fixture {
         self.handle(Event::Committed { from, epoch, high_watermark });
     }
 
-    /// Records that the connection to the old leader kept granting the lease until now.
-    pub fn grant_lease_now(&mut self) {
-        self.replica.record_lease_grant(self.now);
+    /// Records that the connection to the old leader kept granting the lease until `at`.
+    pub fn granted_lease_at(&mut self, at: Instant) {
+        self.replica.record_lease_grant(at);
     }
 
     /// Sets the wall clock, which is used for timestamps in the election history.

@@ -158,11 +158,30 @@ fn a_new_leader_waits_from_its_brokers_last_lease_grant() {
     two.positions_agree(&[3]);
     let campaign = two.cas().expect("the replica campaigns");
     two.advance_without_ticks(Duration::from_millis(200));
-    two.grant_lease_now();
     let granted = two.now();
+    two.granted_lease_at(granted);
     two.cas_completes(&campaign, CasOutcome::Done { version: version(1) });
     two.replicate_epoch_start(Epoch(2), &[3]);
     assert_eq!(two.deliver_from(), Some(granted + Duration::from_millis(300)));
+}
+
+/// A grant from before broker 2 began to follow says nothing about the old leader's predecessor,
+/// which may deliver until T after that leader's election (G3).
+#[test]
+fn the_wait_counts_from_an_earlier_last_grant_but_not_from_before_the_epoch() {
+    let ms = Duration::from_millis;
+    for (granted_ago, expected_ago) in [(40, 40), (150, 100)] {
+        let mut two = Fixture::follower_of_three(2);
+        two.advance_without_ticks(ms(100));
+        two.handle(Event::ProcessDead { incarnation: incarnation(1) });
+        two.positions_agree(&[3]);
+        let campaign = two.cas().expect("the replica campaigns");
+        let campaigned_at = two.now();
+        two.granted_lease_at(campaigned_at - ms(granted_ago));
+        two.cas_completes(&campaign, CasOutcome::Done { version: version(1) });
+        two.replicate_epoch_start(Epoch(2), &[3]);
+        assert_eq!(two.deliver_from(), Some(campaigned_at + ms(300 - expected_ago)));
+    }
 }
 
 #[test]

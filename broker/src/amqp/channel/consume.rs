@@ -220,7 +220,9 @@ async fn subscribe(
         }
         false => client.usable_queue(&queue_name).await?.queue,
     };
-    let subscription = match service.relay.subscribe(&client.host, queue, options, waker).await {
+    let budget = std::sync::Arc::clone(&client.inbox_budget);
+    let subscribed = service.relay.subscribe(&client.host, queue, options, budget, waker).await;
+    let subscription = match subscribed {
         Ok(subscription) => subscription,
         Err(error) if is_reply => {
             delete_with_consumer(client, queue).await;

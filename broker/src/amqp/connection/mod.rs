@@ -318,6 +318,9 @@ impl Connection {
             self.advance_channels()?;
             self.pump_publishes(Vec::new());
         }
+        if self.cx.starved.is_empty() && !self.cx.is_output_full() {
+            self.cx.client.inbox_budget.caught_up();
+        }
         Ok(())
     }
 

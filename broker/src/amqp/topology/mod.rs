@@ -25,6 +25,7 @@ use super::errors::exception;
 use crate::auth::{AuditLimiter, Rights, audit_event_for};
 use crate::names::ephemeral;
 use crate::publish::{LeaderLookup, RETRY_BACKOFF_MAX, RETRY_TIMEOUT};
+use crate::relay::InboxBudget;
 
 /// How long one attempt to catch up with the coordinator may take.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,6 +39,8 @@ pub(super) struct Client {
     pub service: Arc<Service>,
     pub host: VirtualHost,
     pub rights: Arc<Rights>,
+    /// Bounds the messages that wait for this connection's consumers.
+    pub inbox_budget: Arc<InboxBudget>,
     shared: Arc<Shared>,
 }
 
@@ -66,7 +69,7 @@ impl Client {
             owned_max,
             declaring: tokio::sync::Mutex::default(),
         };
-        Client { service, host, rights, shared: Arc::new(shared) }
+        Client { service, host, rights, inbox_budget: Arc::default(), shared: Arc::new(shared) }
     }
 
     /// The exclusive queues that this connection owns.

@@ -186,6 +186,7 @@ impl Rights {
             }
             Request::ClusterStatus
             | Request::Plan
+            | Request::MoveProgress
             | Request::Stuck { .. }
             | Request::Elections { queue: None, .. }
             | Request::CountObjects

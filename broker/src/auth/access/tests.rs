@@ -101,6 +101,7 @@ fn needs(request: &Request) -> Needs {
         | Request::SetPermissions { .. } => Administrator,
         Request::ClusterStatus
         | Request::Plan
+        | Request::MoveProgress
         | Request::Stuck { .. }
         | Request::ListDefinitions { .. }
         | Request::Amqp(AmqpRequest::ListDeclarations { .. })
@@ -261,6 +262,7 @@ fn requests() -> Vec<Request> {
         Request::Extend(Extend { consumer, epoch: Epoch(1), for_ms: 1, ranges: Vec::new() }),
         Request::DetachConsumer { consumer },
         Request::Plan,
+        Request::MoveProgress,
         Request::Stuck { suppose: None, limit: 1 },
         Request::Browse(Browse {
             queue: q(),
@@ -280,7 +282,7 @@ fn requests() -> Vec<Request> {
 fn each_request_is_denied_by_default_and_allowed_by_exactly_its_permissions() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 56, "add new request kinds to `requests()` and update this count");
+    assert_eq!(kinds.len(), 57, "add new request kinds to `requests()` and update this count");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

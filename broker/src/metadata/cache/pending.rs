@@ -82,15 +82,18 @@ impl PendingReads {
         self.due.into_iter().chain(self.postponed.as_ref().map(|(due, _)| *due)).min()
     }
 
-    /// Removes up to `max` paths, or none if no read is due. The rest stay due.
-    pub fn take_due(&mut self, max: usize, now: Instant) -> Vec<Path> {
+    /// The number of paths to read, or 0 if no read is due.
+    pub fn count_due(&mut self, now: Instant) -> usize {
         if self.postponed.as_ref().is_some_and(|(due, _)| *due <= now) {
             self.add_postponed(now);
         }
-        if self.due.is_none_or(|due| due > now) {
-            return Vec::new();
-        }
-        let batch: Vec<Path> = self.order.drain(..self.order.len().min(max)).collect();
+        if self.due.is_some_and(|due| due <= now) { self.order.len() } else { 0 }
+    }
+
+    /// Removes up to `max` paths, or none if no read is due. The rest stay due.
+    pub fn take_due(&mut self, max: usize, now: Instant) -> Vec<Path> {
+        let count = self.count_due(now).min(max);
+        let batch: Vec<Path> = self.order.drain(..count).collect();
         for path in &batch {
             self.paths.remove(path);
         }

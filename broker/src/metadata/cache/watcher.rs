@@ -108,9 +108,7 @@ impl Watcher {
         loop {
             let resume_at = match self.catch_up(session, &mut events).await {
                 // More work was queued during the read, and no further event will announce it.
-                Ok(()) if self.needs_full_read || !self.catching_up.is_empty() => {
-                    Some(Instant::now())
-                }
+                Ok(()) if self.has_unanswered_work() => Some(Instant::now()),
                 Ok(()) => self.pending.due(),
                 Err(ReadError::SessionOver) => return,
                 Err(error) => {
@@ -143,6 +141,10 @@ impl Watcher {
                 return;
             }
         }
+    }
+
+    fn has_unanswered_work(&self) -> bool {
+        self.needs_full_read || !self.catching_up.is_empty() || !self.waiting.is_empty()
     }
 
     fn handle_event(&mut self, event: SessionEvent) {
@@ -221,8 +223,8 @@ impl Watcher {
             self.read_all(session, events).await?;
             self.shared.up_to_date.store(!self.needs_full_read, Ordering::Release);
         }
-        self.read_urgent(session, events).await?;
-        for reply in self.waiting.drain(..).chain(self.catching_up.drain(..asked)) {
+        let refreshed = self.read_urgent(session, events).await?;
+        for reply in self.waiting.drain(..refreshed).chain(self.catching_up.drain(..asked)) {
             // The requester may have timed out.
             let _gone = reply.send(());
         }
@@ -233,35 +235,50 @@ impl Watcher {
         Ok(())
     }
 
-    /// Alternates between the shards' refresh requests and changed paths. During thousands of
-    /// elections neither runs out, and a shard that is not told the results requests more
-    /// refreshes.
+    /// Reads the changed paths that are due now, and returns how many of `waiting` that answers. It
+    /// alternates with the shards' refresh requests, because a shard that is not told the results
+    /// requests more.
+    ///
+    /// Later changes are left to the next call. A slow coordinator may have a new one after every
+    /// read, and a full read or a request that waited for a pause would never end (G10).
     async fn read_urgent(
         &mut self,
         session: &Arc<dyn Coordinator>,
         events: &mut Events,
-    ) -> Result<(), ReadError> {
+    ) -> Result<usize, ReadError> {
+        self.apply_inputs(session, events).await?;
+        let (refreshed, mut left) = (self.waiting.len(), self.pending.count_due(Instant::now()));
         loop {
-            self.drain_inputs(events);
-            self.apply_own_writes(session).await?;
-            if !self.announced.is_empty() {
-                let changes = self.announced.apply(&mut self.shared.tree_mut(), &mut self.pending);
-                self.propagate(session, changes, false).await?;
-            }
             let rereads = std::mem::take(
                 &mut *self.shared.rereads.lock().unwrap_or_else(PoisonError::into_inner),
             );
-            let is_due = self.pending.due().is_some_and(|due| due <= Instant::now());
-            if rereads.is_empty() && !is_due {
-                return Ok(());
-            }
             if !rereads.is_empty() {
                 self.reread(session, rereads.into_iter().collect()).await?;
             }
-            if is_due {
+            if left > 0 {
                 self.read_pending(session).await?;
             }
+            left = left.saturating_sub(READS_MAX);
+            self.apply_inputs(session, events).await?;
+            if left == 0 {
+                return Ok(refreshed);
+            }
         }
+    }
+
+    /// Takes the queued events and commands, and applies those that need no read.
+    async fn apply_inputs(
+        &mut self,
+        session: &Arc<dyn Coordinator>,
+        events: &mut Events,
+    ) -> Result<(), ReadError> {
+        self.drain_inputs(events);
+        self.apply_own_writes(session).await?;
+        if !self.announced.is_empty() {
+            let changes = self.announced.apply(&mut self.shared.tree_mut(), &mut self.pending);
+            self.propagate(session, changes, false).await?;
+        }
+        Ok(())
     }
 
     async fn apply_own_writes(&mut self, session: &Arc<dyn Coordinator>) -> Result<(), ReadError> {
@@ -518,6 +535,27 @@ mod tests {
         assert!(watcher.needs_full_read && caught_up.try_recv().is_err());
         watcher.catch_up(&world.session, &mut events).await.unwrap();
         assert!(!watcher.needs_full_read && caught_up.try_recv().is_ok());
+    }
+
+    /// A new change is waiting after every read, as with a slow coordinator in a busy cluster. The
+    /// broker must still finish loading, and answer the requests that came first (guarantee G10).
+    #[tokio::test]
+    async fn endless_changes_delay_neither_the_full_read_nor_a_refresh() {
+        let world = TestBroker::without_watcher().await;
+        let ((asks, commands), (tells, mut events)) = (mpsc::channel(1), mpsc::channel(1));
+        let mut watcher = Watcher::new(Arc::clone(&world.catalog.shared), commands);
+        let (reply, mut refreshed) = oneshot::channel();
+        assert!(asks.try_send(Command::Refresh(vec![paths::cluster()], reply)).is_ok());
+        let mut catching_up = std::pin::pin!(watcher.catch_up(&world.session, &mut events));
+        for _ in 0..10_000 {
+            let _still_queued = tells.try_send(SessionEvent::Changed(paths::controller()));
+            if let std::task::Poll::Ready(done) = futures::poll!(&mut catching_up) {
+                done.unwrap();
+                return assert!(world.catalog.is_complete() && refreshed.try_recv().is_ok());
+            }
+            tokio::task::yield_now().await;
+        }
+        panic!("the watcher is still reading changes");
     }
 
     /// Events of different directories can arrive in any order.

@@ -98,6 +98,33 @@ async fn deferred_deliveries_take_no_outbox_capacity_from_other_queues() {
     world.shard_hears_that_it_may_go_on().await;
 }
 
+/// Otherwise each of a connection's consumers could be sent one large message.
+#[tokio::test]
+async fn full_outbox_admits_no_delivery_until_it_drains() {
+    let limits = Limits { outbox_bytes_max: 100_000, ..Limits::default() };
+    let mut world = World::with(timing(), limits).await;
+    let consumer = world.attach_consumer().await;
+    assert!(consumer.sink.has_capacity());
+    consumer.sink.deliver(Epoch(1), lease(), vec![run(0, big(1024 * 1024))]);
+    assert!(!consumer.sink.has_capacity());
+    assert_eq!(world.delivered().await, Offset(0));
+    world.shard_hears_that_it_may_go_on().await;
+    assert!(consumer.sink.has_capacity());
+}
+
+#[tokio::test]
+async fn disk_reads_of_a_connection_wait_for_earlier_ones() {
+    let limits = Limits { outbox_bytes_max: 100_000, ..Limits::default() };
+    let mut world = World::with(timing(), limits).await;
+    let consumer = world.attach_consumer().await;
+    let first = consumer.sink.reserve_read(1024 * 1024).expect("one read may cross the limit");
+    assert!(consumer.sink.reserve_read(1).is_none());
+    assert!(consumer.sink.has_capacity(), "messages in memory need not wait for the disk");
+    drop(first);
+    world.shard_hears_that_it_may_go_on().await;
+    assert!(consumer.sink.reserve_read(1).is_some());
+}
+
 /// Writing the rest later would complete the delivery of a message that the new leader may already
 /// have delivered and settled.
 #[tokio::test]

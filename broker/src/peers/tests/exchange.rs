@@ -194,7 +194,7 @@ async fn snapshot_is_transferred_over_its_own_connection() {
             })
             .await;
         assert!(ranges[0].first <= batch.base(), "{ranges:?}");
-        assert!(reply.send(Ok(SnapshotBatches::Ready(vec![batch.clone()]))).is_ok());
+        assert!(reply.send(Ok((SnapshotBatches::Ready(vec![batch.clone()]), 0))).is_ok());
     }
 
     let mut arrived = Vec::new();
@@ -213,6 +213,77 @@ async fn snapshot_is_transferred_over_its_own_connection() {
         }
     }
     assert_eq!(arrived, batches);
+}
+
+/// Answers a request for a snapshot whose messages are at the offsets 0 to 9.
+async fn serve_head(leader: &mut Broker) {
+    let reply = leader.hears(|_, input| match input {
+        ShardInput::SnapshotRequested { reply, .. } => Some(reply),
+        _ => None,
+    });
+    let (at, state) = (Offset(10), Bytes::from_static(b"state"));
+    let (epochs, live) = (vec![(Epoch(1), Offset(0))], vec![OffsetRange::new(Offset(0), at)]);
+    assert!(
+        reply.await.send(Ok(SnapshotHead { at, high_watermark: at, state, epochs, live })).is_ok()
+    );
+}
+
+/// Answers the next read of a snapshot, and returns the first offset that it asked for. `None`
+/// drops the request, which breaks the connection.
+async fn serve_batch(leader: &mut Broker, answer: Option<(Batch, u64)>) -> Offset {
+    let asked = leader.hears(|_, input| match input {
+        ShardInput::SnapshotMore { ranges, reply, .. } => Some((ranges, reply)),
+        _ => None,
+    });
+    let (ranges, reply) = asked.await;
+    if let Some((batch, published_bytes)) = answer {
+        assert!(reply.send(Ok((SnapshotBatches::Ready(vec![batch]), published_bytes))).is_ok());
+    }
+    ranges[0].first
+}
+
+/// The batches of a snapshot, which must have one head and be complete.
+async fn received_batches(follower: &mut Broker) -> Vec<Batch> {
+    let (mut heads, mut arrived) = (0, Vec::new());
+    loop {
+        let part = follower.hears(|_, input| match input {
+            ShardInput::Peer(PeerEvent::Snapshot { part, .. }) => Some(part),
+            _ => None,
+        });
+        match part.await {
+            SnapshotPart::Head { .. } => heads += 1,
+            SnapshotPart::Live(bytes) => arrived.extend(decoded(bytes)),
+            SnapshotPart::End => break,
+            SnapshotPart::Failed(why) => panic!("{why}"),
+        }
+    }
+    assert_eq!(heads, 1);
+    arrived
+}
+
+#[tokio::test]
+async fn interrupted_snapshot_resumes_after_its_last_complete_batch() {
+    let (mut follower, mut leader, _) = follower_and_leader().await;
+    let batches = [batch_of(queue(1), 0, 10), batch_of(queue(1), 9, 10)];
+    let _wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
+    serve_head(&mut leader).await;
+    serve_batch(&mut leader, Some((batches[0].clone(), 0))).await;
+    serve_batch(&mut leader, None).await;
+    assert_eq!(serve_batch(&mut leader, Some((batches[1].clone(), 0))).await, batches[0].end());
+    assert_eq!(received_batches(&mut follower).await, batches);
+}
+
+/// At the limit alone, the last batch would take ten minutes, and the tail would be compacted.
+#[tokio::test]
+async fn snapshot_of_a_busy_queue_exceeds_the_rate_limit() {
+    let (mut follower, mut leader, _) = follower_and_leader().await;
+    leader.peers.pacer().set(1_000);
+    let batches = [batch_of(queue(1), 0, 10), batch_of(queue(1), 9, 600_000)];
+    let _wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
+    serve_head(&mut leader).await;
+    serve_batch(&mut leader, Some((batches[0].clone(), 7_000))).await;
+    serve_batch(&mut leader, Some((batches[1].clone(), 407_000))).await;
+    assert_eq!(received_batches(&mut follower).await, batches);
 }
 
 #[tokio::test]

@@ -299,8 +299,8 @@ impl SubscriptionState {
         };
         // The stricter limits apply to the capacity that the settles free.
         let update = self.flow_update(window);
-        let restricts =
-            update.is_some_and(|new| new.cancelled || new.prefetch < self.flow.prefetch);
+        let restricts = update
+            .is_some_and(|new| new.cancelled || new.prefetch < self.flow.prefetch || window == 0);
         output.extend(update.filter(|_| restricts).map(Output::Regulate));
         self.settles.send(epoch, self.states_causes, output);
         output.extend(update.filter(|_| !restricts).map(Output::Regulate));
@@ -418,13 +418,16 @@ impl SubscriptionState {
         Flow { prefetch, bytes_total, cancelled }
     }
 
-    /// The limits to send, if they have changed or half of the window can be renewed.
+    /// The limits to send, if they have changed or half of the window can be renewed. A `window` of
+    /// 0 revokes the bytes that were granted and have not arrived.
     fn flow_update(&self, window: u64) -> Option<Flow> {
         let (sent, wanted) = (self.flow, self.wanted_flow(window));
+        let revokes = window == 0 && !self.options.pulls && sent.bytes_total > self.received.bytes;
         let is_due = wanted.cancelled
+            || revokes
             || wanted.prefetch != sent.prefetch
-            || wanted.bytes_total.saturating_sub(sent.bytes_total) >= window / 2;
-        let bytes_total = wanted.bytes_total.max(sent.bytes_total);
+            || window > 0 && wanted.bytes_total.saturating_sub(sent.bytes_total) >= window / 2;
+        let bytes_total = wanted.bytes_total.max(if revokes { 0 } else { sent.bytes_total });
         (is_due && !sent.cancelled).then_some(Flow { bytes_total, ..wanted })
     }
 }

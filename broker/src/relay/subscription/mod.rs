@@ -1,6 +1,7 @@
 //! A subscription: a consumer that follows its queue's leader and keeps its unsettled messages
 //! across failovers.
 
+mod budget;
 mod driver;
 mod pull;
 mod shared;
@@ -19,6 +20,7 @@ use tracing::debug;
 use super::retry::{self, REQUEST_TIMEOUT};
 use super::state::SubscriptionState;
 use super::{Relay, SubscribeOptions, Taken};
+pub use budget::InboxBudget;
 use driver::CLOSE_TIMEOUT;
 pub(super) use shared::Shared;
 
@@ -54,9 +56,10 @@ impl Relay {
         host: &VirtualHost,
         queue: QueueId,
         options: SubscribeOptions,
+        budget: Arc<InboxBudget>,
         wake: Arc<dyn Fn() + Send + Sync>,
     ) -> Result<Subscription, ErrorBody> {
-        let shared = Shared::new(self.clone(), host.clone(), queue, options, wake);
+        let shared = Shared::new(self.clone(), host.clone(), queue, options, budget, wake);
         let (closing, finished) = (CancellationToken::new(), CancellationToken::new());
         let finish = finished.clone().drop_guard();
         tokio::spawn(driver::run(Arc::clone(&shared), closing.clone(), finish));

@@ -10,6 +10,7 @@ use bellwether_protocol::names::VirtualHost;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::InboxBudget;
 use crate::relay::link::{Link, LinkConsumer};
 use crate::relay::state::{AttachmentId, Event, Output, SubscriptionState};
 use crate::relay::{Relay, SubscribeOptions};
@@ -26,6 +27,7 @@ pub(in crate::relay) struct Shared {
     pub host: VirtualHost,
     pub queue: QueueId,
     locked: Mutex<Locked>,
+    budget: Arc<InboxBudget>,
     wake: Arc<dyn Fn() + Send + Sync>,
     /// Notified after every event.
     progress: Notify,
@@ -63,6 +65,7 @@ impl Shared {
         host: VirtualHost,
         queue: QueueId,
         options: SubscribeOptions,
+        budget: Arc<InboxBudget>,
         wake: Arc<dyn Fn() + Send + Sync>,
     ) -> Arc<Shared> {
         let locked = Mutex::new(Locked {
@@ -73,7 +76,10 @@ impl Shared {
             charge: MemoryCharge::new(&relay.inner.metrics, Pool::Outboxes, 0),
         });
         let (progress, losses) = (Notify::new(), Notify::new());
-        Arc::new(Shared { relay, host, queue, locked, wake, progress, losses })
+        let shared =
+            Arc::new(Shared { relay, host, queue, locked, budget, wake, progress, losses });
+        shared.budget.add_member(&shared);
+        shared
     }
 
     pub fn read<T>(&self, read: impl FnOnce(&SubscriptionState) -> T) -> T {
@@ -83,20 +89,22 @@ impl Shared {
     /// Changes the state, and schedules any resulting output on the link.
     pub fn update<T>(&self, change: impl FnOnce(&mut SubscriptionState) -> T) -> T {
         let mut locked = self.lock();
-        let places = locked.state.places();
+        let (places, bytes_before) = (locked.state.places(), locked.state.inbox_bytes());
         let result = change(&mut locked.state);
         if locked.state.places() != places {
             locked.placed_at = Some(Instant::now());
         }
         let bytes = locked.state.inbox_bytes();
         locked.charge.set(bytes);
-        if !locked.scheduled
-            && locked.state.has_output(self.window())
-            && let Some(route) = locked.route.clone()
-        {
-            locked.scheduled = true;
-            drop(locked);
+        let has_output = !locked.scheduled && locked.state.has_output(self.window());
+        let route = locked.route.as_ref().filter(|_| has_output).cloned();
+        locked.scheduled |= route.is_some();
+        drop(locked);
+        if let Some(route) = route {
             route.link.schedule(route.consumer);
+        }
+        if bytes != bytes_before {
+            self.budget.record(bytes_before, bytes, self.is_memory_low());
         }
         result
     }
@@ -196,10 +204,15 @@ impl Shared {
     }
 
     fn window(&self) -> u64 {
-        match self.relay.inner.metrics.memory.is_full(Pool::Outboxes) {
+        match self.is_memory_low() {
+            _ if self.budget.is_exhausted() => 0,
             true => WINDOW_BYTES_LOW_MEMORY,
             false => WINDOW_BYTES,
         }
+    }
+
+    fn is_memory_low(&self) -> bool {
+        self.relay.inner.metrics.memory.is_full(Pool::Outboxes)
     }
 
     fn lock(&self) -> MutexGuard<'_, Locked> {

@@ -79,6 +79,7 @@ struct Fixture {
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
     woken: Arc<Notify>,
+    budget: Arc<InboxBudget>,
 }
 
 impl Fixture {
@@ -95,7 +96,8 @@ impl Fixture {
         let (metrics, shutdown) = (Arc::<Metrics>::default(), CancellationToken::new());
         let relay =
             Relay::start(cluster.clone(), cluster.clone(), metrics.clone(), shutdown.clone());
-        let fixture = Fixture { relay, cluster, dialled, metrics, shutdown, woken: Arc::default() };
+        let (woken, budget) = (Arc::default(), Arc::default());
+        let fixture = Fixture { relay, cluster, dialled, metrics, shutdown, woken, budget };
         fixture.elect(2, 1);
         fixture
     }
@@ -154,7 +156,10 @@ impl Fixture {
     fn subscribe(&self, options: SubscribeOptions) -> JoinHandle<Result<Subscription, ErrorBody>> {
         let woken = Arc::clone(&self.woken);
         let wake = Arc::new(move || woken.notify_one());
-        self.spawn(|relay| async move { relay.subscribe(&host(), QUEUE, options, wake).await })
+        let budget = Arc::clone(&self.budget);
+        self.spawn(
+            |relay| async move { relay.subscribe(&host(), QUEUE, options, budget, wake).await },
+        )
     }
 
     /// A subscription attached to broker 2.

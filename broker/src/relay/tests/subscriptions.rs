@@ -173,6 +173,8 @@ async fn a_subscription_that_takes_nothing_blocks_no_other_and_shrinks_its_windo
     let (_stalled, mut far, consumer) = fixture.attached(PUSH).await;
     far.deliver(consumer, 1, sized_run(0..16, 64 * 1024)).await;
     fixture.when_woken(|| Some(())).await;
+    // The second subscription belongs to another connection.
+    fixture.budget = Arc::default();
     let subscribing = fixture.subscribe(PUSH);
     let attach = far.accept_attach(1).await;
     assert_eq!(attach.flow.bytes_total, 64 * 1024);
@@ -245,4 +247,47 @@ async fn new_leader_is_told_when_the_subscriptions_have_returned() {
         ConsumerAttached { epoch: Epoch(2), queue: QUEUE, held: vec![], settled: vec![] };
     far.send(BrokerFrame::Response { id, response: Response::ConsumerAttached(attached) }).await;
     assert_eq!(answer.await.unwrap(), Ok(()));
+}
+
+/// Answers the next request, which must change a consumer's limits. Returns them.
+async fn regulated(far: &mut Far) -> (ConsumerHandle, u64) {
+    match far.answer(Response::Done).await {
+        Request::Relay(RelayRequest::Regulate { consumer, flow }) => (consumer, flow.bytes_total),
+        other => panic!("expected new limits, got {other:?}"),
+    }
+}
+
+/// Two subscriptions of one connection. The first was sent more than the connection's budget, which
+/// has closed the window of the second.
+async fn over_budget() -> (Fixture, [Subscription; 2], Far, ConsumerHandle) {
+    let mut fixture = Fixture::new();
+    let (full, mut far, first) = fixture.attached(PUSH).await;
+    let subscribing = fixture.subscribe(PUSH);
+    let second = far.accept_attach(1).await.consumer;
+    let empty = subscribing.await.unwrap().unwrap();
+    far.deliver(first, 1, sized_run(0..1, 9 << 20)).await;
+    assert_eq!(regulated(&mut far).await, (second, 0));
+    (fixture, [full, empty], far, second)
+}
+
+#[tokio::test(start_paused = true)]
+async fn windows_stay_closed_until_the_connection_takes_its_messages() {
+    let (fixture, [full, _empty], mut far, second) = over_budget().await;
+    let subscribing = fixture.subscribe(PUSH);
+    assert_eq!(far.accept_attach(1).await.flow.bytes_total, 0, "a new consumer gets no window");
+    let _third = subscribing.await.unwrap().unwrap();
+    full.take(1).unwrap();
+    let mut opened = Vec::new();
+    for _ in 0..3 {
+        opened.push(regulated(&mut far).await);
+    }
+    assert!(opened.contains(&(second, 1 << 20)), "{opened:?}");
+}
+
+/// The client may be waiting for the second subscription before it makes room for the first.
+#[tokio::test(start_paused = true)]
+async fn messages_that_cannot_be_delivered_do_not_block_other_subscriptions() {
+    let (fixture, _subscriptions, mut far, second) = over_budget().await;
+    fixture.budget.caught_up();
+    assert_eq!(regulated(&mut far).await, (second, 1 << 20));
 }

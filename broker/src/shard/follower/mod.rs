@@ -176,6 +176,7 @@ impl Shard {
             | PeerFrame::ForwardPart { .. }
             | PeerFrame::Forwarded(_)
             | PeerFrame::SnapshotAsk { .. }
+            | PeerFrame::SnapshotResume { .. }
             | PeerFrame::SnapshotStart { .. }
             | PeerFrame::SnapshotPart(_)
             | PeerFrame::SnapshotEnd => {

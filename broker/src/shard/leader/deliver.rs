@@ -19,7 +19,7 @@ use crate::shard::context::ShardContext;
 use crate::shard::features::expiry::subtract_ranges;
 use crate::shard::features::revocations::Revocations;
 use crate::shard::guard::Guard;
-use crate::shard::input::{ConsumerKey, ConsumerSink};
+use crate::shard::input::{ConsumerKey, ConsumerSink, ReadPermit};
 use crate::shard::queue::LocalQueue;
 use crate::telemetry::memory::Pool;
 
@@ -52,7 +52,7 @@ pub(crate) struct Consumer {
     /// Runs assigned but not yet sent, in order. Later runs wait while the first is being read.
     pending: std::collections::VecDeque<Delivery>,
     /// The ticket of its pending disk read.
-    pub(crate) reading: Option<u64>,
+    reading: Option<(u64, Option<ReadPermit>)>,
     /// The highest committed settle number.
     pub settled: u64,
     pub confirm_pending: bool,
@@ -114,6 +114,18 @@ impl Consumer {
     pub fn take_unsent(&mut self) -> Vec<OffsetRange> {
         self.reading = None;
         self.pending.drain(..).map(|delivery| delivery.range).collect()
+    }
+
+    /// Lets the connection's other consumers read while this read waits for its retry.
+    pub fn suspend_read(&mut self, ticket: u64) {
+        if let Some((_, permit)) = self.reading.as_mut().filter(|(awaited, _)| *awaited == ticket) {
+            *permit = None;
+        }
+    }
+
+    /// Ends the disk read with this ticket. Returns whether the consumer was waiting for it.
+    pub fn finish_read(&mut self, ticket: u64) -> bool {
+        self.reading.take_if(|(awaited, _)| *awaited == ticket).is_some()
     }
 
     /// Whether nothing can be sent until its outbox drains or its byte window grows.
@@ -325,10 +337,19 @@ impl LocalQueue {
                 limit
             };
             let limit = limit.min(consumer.window_bytes());
+            if !consumer.sink.has_capacity() {
+                consumer.outbox_full = true;
+                return;
+            }
             match ctx.logs.read_live(self.id, ranges, limit) {
                 ReadResult::Ready(batches) => self.send_from_batches(ctx, key, &batches),
                 ReadResult::OnDisk(request) => {
-                    let ticket = *consumer.reading.insert(ctx.next_ticket());
+                    let Some(permit) = consumer.sink.reserve_read(request.bytes()) else {
+                        consumer.outbox_full = true;
+                        return;
+                    };
+                    let ticket = ctx.next_ticket();
+                    consumer.reading = Some((ticket, Some(permit)));
                     return ctx.read_on_disk(
                         self.id,
                         ReadPurpose::Deliver { consumer: key, ticket },

@@ -27,8 +27,8 @@ pub struct Options {
     pub brokers: u32,
     /// Comma-separated faults: kill, pause, term, zk-kill, zk-all, restart-all, rolling-restart,
     /// power-loss, wipe, drain, membership, disk-slow, disk-full, fsync-error, corrupt,
-    /// corrupt-live, partition, slow-link, clock-jump, combo; or all, or none [default: all; with
-    /// --attach none, and only drain is possible]
+    /// corrupt-live, partition, slow-link, clock-jump, starve, combo; or all, or none [default:
+    /// all; with --attach none, and only drain is possible]
     #[arg(long, value_parser = Kinds::parse)]
     pub faults: Option<Kinds>,
     /// Custom fault: a command for sh, called with the argument `begin` and later `heal`. Its

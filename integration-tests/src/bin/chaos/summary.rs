@@ -109,7 +109,7 @@ mod tests {
         let queue = recorder.queue("orders", Consumers::One);
         recorder.confirmed(recorder.publish(recorder.producer(&[queue])), Duration::ZERO);
         assert!(breaks_off().is_err(), "nothing is violated so far");
-        let to = recorder.consumer(queue, 1);
+        let to = recorder.consumer(queue, 1, false);
         recorder.delivered(queue, to, Err("noise".to_owned()), 4, 1, (false, 0));
         assert!(!breaks_off().unwrap());
         let written = std::fs::read_to_string(history).unwrap();

@@ -36,11 +36,14 @@ pub async fn run(
     let limit = target.memory_limit().await?;
     let mut kept = true;
     print_head(attackers, time, limit);
-    for attack in ALL.into_iter().filter(|attack| attack.name().contains(only)) {
+    // Only the client port of a running broker is known.
+    let applies =
+        |attack: &Attack| target.gateways().is_some() || !matches!(attack, Attack::Gateway(_));
+    for attack in ALL.into_iter().filter(|attack| attack.name().contains(only) && applies(attack)) {
         let before = probe.measure_for(time).await?;
         let memory_before = target.memory()?;
         let watch = target.watch();
-        let at_work = attack.begin(target.address(), attackers).await?;
+        let at_work = attack.begin(target, attackers).await?;
         let meanwhile = probe.measure_for(time).await?;
         let (opened, closed) = at_work.end().await?;
         let memory = [memory_before, watch.peak(), target.memory()?];

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use bellwether_client::Client;
 use bellwether_protocol::Frame;
 use bellwether_protocol::client::{ClientFrame, Hello, Request, VERSIONS};
@@ -17,13 +17,16 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::gateways::{GatewayAttack, Gateways};
+use super::target::Target;
+
 /// The delay before a disconnected attacker reconnects.
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 /// The pause between a slow attacker's writes.
-const SLOW: Duration = Duration::from_millis(500);
+pub const SLOW: Duration = Duration::from_millis(500);
 
 /// The queue that attackers consume from.
-const FEED: &str = "siege-feed";
+pub const FEED: &str = "siege-feed";
 /// The queue's backlog, which exceeds what all sockets and the broker's output buffers should hold.
 const FEED_MESSAGES: usize = 4_000;
 /// The size of each of those messages.
@@ -50,10 +53,11 @@ pub enum Attack {
     NeverConsumes,
     /// Consumes from a full queue and reads one byte per second.
     HardlyConsumes,
+    Gateway(GatewayAttack),
 }
 
 /// All attacks.
-pub const ALL: [Attack; 9] = [
+pub const ALL: [Attack; 16] = [
     Attack::Silent,
     Attack::SlowLoris,
     Attack::Bomb,
@@ -63,6 +67,13 @@ pub const ALL: [Attack; 9] = [
     Attack::AsksAndReads,
     Attack::NeverConsumes,
     Attack::HardlyConsumes,
+    Attack::Gateway(GatewayAttack::AmqpSilent),
+    Attack::Gateway(GatewayAttack::AmqpHalfBodies),
+    Attack::Gateway(GatewayAttack::AmqpNeverReads),
+    Attack::Gateway(GatewayAttack::AmqpNeverConsumes),
+    Attack::Gateway(GatewayAttack::HttpSlowLoris),
+    Attack::Gateway(GatewayAttack::HttpHalfBodies),
+    Attack::Gateway(GatewayAttack::HttpNeverReads),
 ];
 
 /// The attackers' nice value. Real attackers use their own machines, so the test should measure the
@@ -106,11 +117,16 @@ impl Attack {
             Attack::AsksAndReads => "asks and reads without end",
             Attack::NeverConsumes => "consumes and never reads",
             Attack::HardlyConsumes => "consumes a byte a second",
+            Attack::Gateway(attack) => attack.name(),
         }
     }
 
-    pub async fn begin(self, address: &str, attackers: usize) -> Result<Attackers> {
-        if let Attack::NeverConsumes | Attack::HardlyConsumes = self {
+    pub async fn begin(self, target: &Target, attackers: usize) -> Result<Attackers> {
+        let (address, gateways) = (target.address(), target.gateways().cloned());
+        if let Attack::NeverConsumes
+        | Attack::HardlyConsumes
+        | Attack::Gateway(GatewayAttack::AmqpNeverConsumes) = self
+        {
             feed(address).await?;
         }
         let (count, stop) = (Arc::new(Count::default()), CancellationToken::new());
@@ -120,20 +136,26 @@ impl Attack {
             if let Err(error) = rustix::process::nice(NICE) {
                 tracing::warn!(%error, "could not lower the attackers' CPU priority");
             }
-            runtime.block_on(self.all(address, attackers, counted, until));
+            runtime.block_on(self.all((address, gateways), attackers, counted, until));
         });
         Ok(Attackers { stop, thread, count })
     }
 
-    async fn all(self, address: String, many: usize, count: Arc<Count>, until: CancellationToken) {
+    async fn all(
+        self,
+        ports: (String, Option<Gateways>),
+        many: usize,
+        count: Arc<Count>,
+        until: CancellationToken,
+    ) {
         let mut tasks = JoinSet::new();
         for _ in 0..many {
-            let (address, count) = (address.clone(), Arc::clone(&count));
+            let ((address, gateways), count) = (ports.clone(), Arc::clone(&count));
             tasks.spawn(async move {
                 loop {
                     count.opened.fetch_add(1, Ordering::Relaxed);
                     // An attacker expects to be disconnected.
-                    if let Err(error) = self.once(&address).await {
+                    if let Err(error) = self.once(&address, gateways.as_ref()).await {
                         tracing::debug!(%error, "disconnected");
                     }
                     count.closed.fetch_add(1, Ordering::Relaxed);
@@ -145,21 +167,25 @@ impl Attack {
         tasks.shutdown().await;
     }
 
-    async fn once(self, address: &str) -> Result<()> {
-        let mut socket = TcpStream::connect(address).await?;
+    async fn once(self, address: &str, gateways: Option<&Gateways>) -> Result<()> {
+        let connect = TcpStream::connect(address);
         match self {
-            Attack::Silent => socket.readable().await?,
+            Attack::Gateway(attack) => attack.once(gateways.context("no such port")?).await?,
+            Attack::Silent => connect.await?.readable().await?,
             Attack::SlowLoris => {
+                let mut socket = connect.await?;
                 for byte in hello() {
                     socket.write_all(&[byte]).await?;
                     tokio::time::sleep(SLOW).await;
                 }
             }
             Attack::Bomb => {
+                let mut socket = connect.await?;
                 socket.write_all(&[0xff; 1024]).await?;
                 socket.readable().await?;
             }
             Attack::HalfFrames => {
+                let mut socket = connect.await?;
                 socket.write_all(&hello()).await?;
                 socket.write_all(&[0, 0xff, 0xff, 0xff, 3]).await?;
                 let piece = vec![0; 64 * 1024];
@@ -170,16 +196,19 @@ impl Attack {
                 tokio::io::copy(&mut socket, &mut tokio::io::sink()).await?;
             }
             Attack::SmallHalves => {
+                let mut socket = connect.await?;
                 socket.write_all(&hello()).await?;
                 socket.write_all(&[0, 0, 0xf0, 0, 3]).await?;
                 socket.write_all(&[0; 30 * 1024]).await?;
                 tokio::io::copy(&mut socket, &mut tokio::io::sink()).await?;
             }
             Attack::NeverReads => {
+                let mut socket = connect.await?;
                 socket.write_all(&hello()).await?;
                 ask(&mut socket).await?;
             }
             Attack::AsksAndReads => {
+                let mut socket = connect.await?;
                 let (mut read, mut write) = socket.split();
                 write.write_all(&hello()).await?;
                 tokio::try_join!(ask(&mut write), async {
@@ -187,6 +216,7 @@ impl Attack {
                 })?;
             }
             Attack::NeverConsumes | Attack::HardlyConsumes => {
+                let mut socket = connect.await?;
                 socket.write_all(&attach()?).await?;
                 let mut heartbeat = BytesMut::new();
                 ClientFrame::Heartbeat.encode(&mut heartbeat);

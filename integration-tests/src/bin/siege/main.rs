@@ -5,6 +5,7 @@
 
 mod attack_runner;
 mod attacks;
+mod gateways;
 mod idle;
 mod latency;
 mod reconnect;

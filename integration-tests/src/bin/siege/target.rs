@@ -14,6 +14,8 @@ use bellwether_integration_tests::wire::Wire;
 use bellwether_tls::tokio_rustls::TlsConnector;
 use tokio::task::JoinHandle;
 
+use super::gateways::Gateways;
+
 /// The interval between memory samples.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -24,6 +26,7 @@ const SHARE_PERCENT: u64 = 40;
 /// The broker under test.
 pub struct Target {
     address: String,
+    gateways: Option<Gateways>,
     pid: u32,
     own: Option<Cluster>,
     group: Option<MemoryGroup>,
@@ -34,12 +37,19 @@ pub struct Target {
 impl Target {
     /// Targets a broker that is already running.
     pub fn running(address: &str, pid: u32) -> Target {
-        Target { address: address.to_owned(), pid, own: None, group: None, certificates: None }
+        Target {
+            address: address.to_owned(),
+            gateways: None,
+            pid,
+            own: None,
+            group: None,
+            certificates: None,
+        }
     }
 
     /// Starts a broker with `memory` bytes that accepts at least `connections` connections.
     pub async fn start(memory: Option<u64>, connections: usize, tls: bool) -> Result<Target> {
-        let mut options = BrokerOptions::default();
+        let mut options = BrokerOptions { amqp: !tls, http: !tls, ..BrokerOptions::default() };
         // Leave headroom for the well-behaved client and for attackers.
         let connections = (connections + 1000).max(10_000);
         options.arguments = vec!["--connections-max".to_owned(), connections.to_string()];
@@ -64,11 +74,17 @@ impl Target {
         let mut cluster = Cluster::start_with(setup).await?;
         let broker = cluster.broker(1);
         let (address, pid) = (broker.address(), broker.process_id()?);
-        Ok(Target { address, pid, own: Some(cluster), group, certificates })
+        let gateways =
+            (!tls).then(|| Gateways { amqp: broker.amqp_endpoint(), http: broker.http_address() });
+        Ok(Target { address, gateways, pid, own: Some(cluster), group, certificates })
     }
 
     pub fn address(&self) -> &str {
         &self.address
+    }
+
+    pub fn gateways(&self) -> Option<&Gateways> {
+        self.gateways.as_ref()
     }
 
     pub fn speaks_tls(&self) -> bool {

@@ -86,6 +86,13 @@ impl Allowance {
         }
     }
 
+    /// What [`Allowance::ack_deadline`] will be after the next delivery.
+    pub fn next_deadline(&self) -> Option<Duration> {
+        let Terms::Pulls { within } = self.terms else { return None };
+        let ask = self.asks.iter().find(|(asked, _)| *asked > self.got);
+        Some(ask.map_or(self.asked_at, |(_, at)| *at) + within)
+    }
+
     /// The time until which no other consumer may receive a message delivered now.
     pub fn ack_deadline(&self) -> Option<Duration> {
         match self.terms {

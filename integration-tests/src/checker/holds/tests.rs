@@ -44,6 +44,11 @@ impl History {
     }
 
     fn gets(&mut self, by: Attachment, offset: u64) {
+        // The requeue count grows with each delivery.
+        self.gets_requeued(by, offset, self.checker.deliveries() as u32);
+    }
+
+    fn gets_requeued(&mut self, by: Attachment, offset: u64, returns: u32) {
         self.checker.delivered(&Delivered {
             queue: self.queue,
             to: Recipient::Exact(by),
@@ -51,8 +56,7 @@ impl History {
             offset,
             epoch: EPOCH,
             redelivered: true,
-            // The requeue count grows with each delivery.
-            returns: self.checker.deliveries() as u32,
+            returns,
             at: self.now,
         });
     }
@@ -314,6 +318,37 @@ fn redelivery_is_legal_only_after_the_ack_timeout() {
     };
     after(within).assert_violations(&[]);
     after(within - Duration::from_millis(1)).assert_violations(&[("held_twice", 1)]);
+}
+
+/// A consumer reads a delivery only after another has received the message. That is legal if the
+/// ack timeout has passed and the requeue counts show that the leader made this delivery first.
+#[test]
+fn late_report_is_accepted_only_for_an_earlier_delivery_that_timed_out() {
+    let within = Duration::from_secs(2);
+    let reads_late = |at: Duration, returns: u32, is_settled: bool| {
+        let mut history = History::of(9);
+        let (a, b) =
+            (history.attaches(EPOCH, Terms::Pulls { within }), history.attaches(EPOCH, 10));
+        history.checker.asks(a, 2, history.now);
+        history.now = at;
+        history.gets_requeued(b, 5, 1);
+        if is_settled {
+            history.acks(b, 5);
+            let message = history.message(5);
+            history.checker.settled(history.queue, &[message], EPOCH, Outcome::Done, at);
+        }
+        history.gets_requeued(a, 5, returns);
+        for (by, offset) in [(a, 6), (b, 7)] {
+            history.gets(by, offset);
+            history.acks(by, offset);
+        }
+        history
+    };
+    for (is_settled, violation) in [(false, "held_twice"), (true, "resurrected")] {
+        reads_late(within, 0, is_settled).assert_violations(&[]);
+        reads_late(within / 2, 0, is_settled).assert_violations(&[(violation, 1)]);
+        reads_late(within, 2, is_settled).assert_violations(&[(violation, 1)]);
+    }
 }
 
 #[test]

@@ -8,6 +8,7 @@ use bellwether_coordinator::zookeeper::{
     Digest, Login, ZooKeeperConfig, ZooKeeperConnector, ZooKeeperTls,
 };
 use bellwether_integration_tests::certificates::Certificates;
+use bellwether_integration_tests::network::Link;
 use bellwether_integration_tests::zookeeper::Ensemble;
 use bellwether_net::Resolver;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -52,6 +53,22 @@ async fn every_address_of_a_name_is_tried_and_kept_while_dns_is_silent() {
     proxy.cut();
     wait_for_event(&mut events, &SessionEvent::Connected).await;
     apply(&connector.connect().await.unwrap(), create("/by-a-later-session", "")).await;
+}
+
+/// One round trip for each watch would take longer than the session timeout, at every attempt.
+#[tokio::test]
+async fn session_with_many_watches_reattaches_to_a_slow_server() {
+    let fixture = Fixture::zookeeper("slow").await;
+    let proxy = fixture.proxy().await;
+    let link = Link::to(proxy.address().parse::<SocketAddr>().unwrap().port()).unwrap();
+    let session = connect(config(&format!("127.0.0.1:{}/slow", link.port()))).await.unwrap();
+    let watched: Vec<_> = (0..100).map(|number| path(&format!("/{number}"))).collect();
+    let mut events = session.watch(&watched).await.unwrap();
+    link.change(|conditions| conditions.back.delay = SESSION_TIMEOUT / 50);
+    proxy.cut();
+    wait_for_event(&mut events, &SessionEvent::Connected).await;
+    apply(&session, create("/99", "")).await;
+    wait_for_event(&mut events, &SessionEvent::Changed(path("/99"))).await;
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use crate::Caller;
 use crate::api::{Answer, Route};
 use crate::operations::health::{HealthView, Issue, Severity, Subject, query_brokers};
+use crate::operations::replica_moves;
 use crate::operations::text::grouped;
 
 /// Maximum number of queues named per issue. The rest are only counted.
@@ -28,9 +29,15 @@ async fn list(caller: Caller) -> Answer {
     let status = client.cluster_status().await?;
     let (reports, stuck) =
         tokio::join!(query_brokers(&client, &status, NAMED_MAX), client.stuck(None, NAMED_MAX));
+    let moves = replica_moves::query(&client, &status).await;
     let mut issues = HealthView::new(&status, &reports, Vec::new()).issues();
     // Replicas that were never created are already listed as under-replicated queues.
     issues.extend(stuck?.queues.into_iter().filter(|one| !one.missing).map(blocked_move));
+    issues.extend(moves.map(|progress| Issue {
+        severity: Severity::Warning,
+        text: replica_moves::describe(&progress),
+        subject: Subject::Cluster,
+    }));
     issues.sort_by_key(|issue| issue.severity != Severity::Critical);
     Ok(Json(issues.iter().map(as_json).collect()))
 }

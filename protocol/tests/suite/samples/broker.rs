@@ -348,6 +348,15 @@ fn responses() -> Vec<(&'static str, Response)> {
             "Counted",
             Response::Counted(vec![Number { of: NumberOf::Queues, used: 12, most: 100_000 }]),
         ),
+        (
+            "MoveProgress",
+            Response::MoveProgress(bellwether_protocol::client::MoveProgress::new(
+                3,
+                16,
+                5,
+                std::time::Duration::from_millis(100),
+            )),
+        ),
         ("UpgradeFinalized", Response::UpgradeFinalized { previous: 7, format: 8 }),
         ("ProducerAttached", Response::ProducerAttached { routes: false }),
         ("ProducerAttachedTold", Response::ProducerAttached { routes: true }),

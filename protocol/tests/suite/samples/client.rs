@@ -481,6 +481,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         ),
         ("DryRun", Request::DryRun(DryRun::ChangeSetting { key: "k".to_owned() })),
         ("Attention", Request::Attention { limit: 10 }),
+        ("MoveProgress", Request::MoveProgress),
         ("FinalizeUpgrade", Request::FinalizeUpgrade),
         ("Retire", Request::Retire { broker: BrokerId(2) }),
         ("ClearTaint", Request::ClearTaint { queue: name("orders"), epoch: Epoch(3) }),

@@ -187,6 +187,10 @@ fn snapshots(queue: QueueId, epoch: Epoch) -> Vec<(&'static str, PeerFrame)> {
     vec![
         ("SnapshotAsk", PeerFrame::SnapshotAsk { queue, epoch }),
         (
+            "SnapshotResume",
+            PeerFrame::SnapshotResume { queue, epoch, at: Offset(9), from: Offset(5) },
+        ),
+        (
             "SnapshotStart",
             PeerFrame::SnapshotStart {
                 at: Offset(2000),

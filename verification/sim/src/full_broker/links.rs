@@ -85,6 +85,7 @@ impl FullBroker {
                 // The grant comes from this incarnation, and follows any unsubscribes that it has
                 // sent.
                 if self.incarnation.is_some() {
+                    self.asked.lock().granted_at.insert(peer.broker, self.now);
                     let frame = PeerFrame::Promise { number };
                     self.asked.emit(Output::Send { peer, side, frame });
                 }

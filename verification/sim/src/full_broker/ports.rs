@@ -65,6 +65,8 @@ pub(super) struct Inner {
     pub out: Vec<Output>,
     /// The peer on each open connection.
     pub up: BTreeMap<(BrokerId, u8), BrokerLife>,
+    /// When each broker was last granted a lease.
+    pub granted_at: BTreeMap<BrokerId, Instant>,
     /// Appends sent to each follower since its outbox was last empty. `full` lists the followers
     /// for which the shard waits.
     pub sent: BTreeMap<BrokerLife, u32>,
@@ -140,6 +142,10 @@ impl PeerLinks for SimPeers {
             asked.out.push(Output::Send { peer, side, frame });
         }
         up.is_some()
+    }
+
+    fn last_lease_grant(&self, to: BrokerId) -> Option<Instant> {
+        self.0.lock().granted_at.get(&to).copied()
     }
 
     fn fetch_snapshot(

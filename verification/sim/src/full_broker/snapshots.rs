@@ -40,7 +40,7 @@ struct Sending {
     left: Vec<OffsetRange>,
     asked: usize,
     live: Vec<Batch>,
-    reply: Reply<SnapshotBatches>,
+    reply: Reply<(SnapshotBatches, u64)>,
 }
 
 /// The result of polling an outgoing snapshot.
@@ -91,8 +91,8 @@ impl FullBroker {
             },
             WaitsFor::More(mut sending) => {
                 let batches = match sending.reply.try_recv() {
-                    Ok(Ok(SnapshotBatches::Ready(batches))) => batches,
-                    Ok(Ok(SnapshotBatches::OnDisk(request))) => match request.run() {
+                    Ok(Ok((SnapshotBatches::Ready(batches), _))) => batches,
+                    Ok(Ok((SnapshotBatches::OnDisk(request), _))) => match request.run() {
                         Ok(batches) => batches,
                         Err(_) => return SnapshotProgress::Done(None),
                     },

@@ -36,6 +36,21 @@ fn a_smaller_window_neither_revokes_bytes_nor_stalls() {
 }
 
 #[test]
+fn a_closed_window_revokes_its_bytes_once_and_opens_again() {
+    let mut fixture = Fixture::new(PUSH);
+    let mut output = Vec::new();
+    fixture.state.poll_output(fixture.state.attachment, 0, &mut output);
+    assert_eq!(output, [regulate(100, 0, false)]);
+    // This run was in transit.
+    let run = sized_run(0..1, 100);
+    let bytes = run.messages.len() as u64;
+    fixture.deliver(run);
+    fixture.take_all();
+    assert!(!fixture.state.has_output(0));
+    assert_eq!(fixture.output(), [regulate(100, bytes + WINDOW, false)]);
+}
+
+#[test]
 fn claimed_messages_count_against_the_window_of_the_next_attachment() {
     let mut fixture = Fixture::new(PUSH);
     fixture.deliver(sized_run(0..2, WINDOW as usize));

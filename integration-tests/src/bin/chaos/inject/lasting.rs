@@ -5,6 +5,7 @@ use bellwether_client::Drain;
 use bellwether_integration_tests::faults::{Fault, FaultKind, Injection};
 
 use super::Injector;
+use super::cpu::BusyThreads;
 
 impl Injector {
     /// Runs a fault and any overlapping one until both have ended.
@@ -62,6 +63,10 @@ impl Injector {
             FaultKind::Partition => self.partition(injection),
             FaultKind::SlowLink => self.slow_down(injection),
             FaultKind::ClockJump => self.set_the_clock(id, injection.draw),
+            FaultKind::Starve => {
+                self.busy_threads = Some(BusyThreads::start()?);
+                Ok(())
+            }
             kind => bail!("{kind} is not a lasting fault"),
         }
     }
@@ -83,6 +88,10 @@ impl Injector {
             FaultKind::Partition => self.heal_partitions(),
             FaultKind::SlowLink => self.speed_up(),
             FaultKind::ClockJump => self.cluster.broker(id).reset_clock(),
+            FaultKind::Starve => {
+                self.busy_threads = None;
+                Ok(())
+            }
             kind => bail!("{kind} is not a lasting fault"),
         }
     }

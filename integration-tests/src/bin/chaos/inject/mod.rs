@@ -2,6 +2,7 @@
 //! own file.
 
 mod commands;
+mod cpu;
 mod damage;
 mod disks;
 mod lasting;
@@ -43,6 +44,7 @@ pub struct Injector {
     identities: Vec<Hit>,
     /// The reasons why faults had no effect, since the last `take_misses`.
     misses: Vec<String>,
+    busy_threads: Option<cpu::BusyThreads>,
 }
 
 impl Injector {
@@ -66,6 +68,7 @@ impl Injector {
             damaged_live,
             identities: Vec::new(),
             misses: Vec::new(),
+            busy_threads: None,
         };
         eventually("confirms and deliveries to flow", FLOWING_WITHIN, async || injector.flowing())
             .await?;

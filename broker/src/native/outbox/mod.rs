@@ -2,6 +2,8 @@
 //! Backpressure works at the source: shards pause deliveries above a byte limit, and since every
 //! other frame answers the client, the reader pauses when too many of those are unread.
 
+mod deliveries;
+
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -67,6 +69,10 @@ struct OutboxState {
     delivery_bytes: usize,
     /// Consumers whose shard was told to pause deliveries.
     paused_consumers: Vec<Arc<ClientConsumer>>,
+    /// Bytes that shards are reading from disk for this connection.
+    reading_bytes: usize,
+    /// Consumers that wait to start a disk read.
+    paused_reads: Vec<Arc<ClientConsumer>>,
     /// The reader is paused until enough frames have been written.
     reader_paused: bool,
     /// The client is idle, so the writer should release its buffer.
@@ -100,6 +106,8 @@ pub(super) struct WriteBatch {
     pub overflowed: bool,
     /// The paused reader may resume.
     pub resume_reader: bool,
+    /// Consumers whose shards may resume deliveries.
+    pub resumed: Vec<Arc<ClientConsumer>>,
     /// The client is idle.
     pub idle: bool,
 }
@@ -168,12 +176,6 @@ impl Outbox {
         let more = waiting.frame_bytes - before;
         self.unread.fetch_add(more, Ordering::Relaxed);
         self.response_pool().add(more as u64);
-    }
-
-    /// Delivery bytes at which shards pause. Zero while the shared pool is full, so every consumer
-    /// still makes progress, one run at a time.
-    fn delivery_bytes_max(&self) -> usize {
-        if self.metrics.memory.is_full(Pool::Outboxes) { 0 } else { self.delivery_bytes_max }
     }
 
     fn capacity(&self) -> Capacity {
@@ -247,55 +249,6 @@ impl Outbox {
         self.arrived.notify_one();
     }
 
-    /// Queues a delivery. Returns `false` if the shard must pause until the outbox drains.
-    pub fn deliver(&self, delivery: Delivery) -> bool {
-        let mut waiting = self.waiting();
-        if waiting.abandoned || waiting.overflowed {
-            return false;
-        }
-        let bytes = delivery.bytes();
-        waiting.delivery_bytes += bytes;
-        self.delivery_pool().add(bytes as u64);
-        let has_room = waiting.delivery_bytes < self.delivery_bytes_max();
-        if !has_room {
-            waiting.paused_consumers.push(Arc::clone(&delivery.outlet));
-        }
-        waiting.items.push_back(Item::Delivery(delivery));
-        drop(waiting);
-        self.arrived.notify_one();
-        has_room
-    }
-
-    /// Releases `bytes` of deliveries that were written or dropped. Returns the consumers whose
-    /// shards may resume.
-    pub fn release_delivery_bytes(&self, bytes: usize) -> Vec<Arc<ClientConsumer>> {
-        let mut waiting = self.waiting();
-        let gone = bytes.min(waiting.delivery_bytes);
-        waiting.delivery_bytes -= gone;
-        self.delivery_pool().subtract(gone as u64);
-        if waiting.delivery_bytes > self.delivery_bytes_max() / 2 {
-            return Vec::new();
-        }
-        std::mem::take(&mut waiting.paused_consumers)
-    }
-
-    /// Stops counting `bytes` of deliveries that wait for their lease, so that they do not block
-    /// other queues. Returns the consumers whose shards may resume. Deferred bytes are still
-    /// bounded, at one full outbox per queue, because a shard delivers nothing under an invalid
-    /// lease.
-    pub fn defer_delivery_bytes(&self, bytes: usize) -> Vec<Arc<ClientConsumer>> {
-        self.release_delivery_bytes(bytes)
-    }
-
-    /// Counts `bytes` of deferred deliveries again once they can be written.
-    pub fn restore_delivery_bytes(&self, bytes: usize) {
-        let mut waiting = self.waiting();
-        if !waiting.abandoned {
-            waiting.delivery_bytes += bytes;
-            self.delivery_pool().add(bytes as u64);
-        }
-    }
-
     /// Closes the connection after the queued items are written. A `reason` is sent in a `Goodbye`.
     /// Only the first call takes effect.
     pub fn end(&self, reason: Option<ErrorBody>) {
@@ -336,6 +289,7 @@ impl Outbox {
         waiting.reader_paused &= !resume;
         WriteBatch {
             resume_reader: resume,
+            resumed: self.take_resumed(&mut waiting),
             idle: std::mem::take(&mut waiting.idle),
             items: std::mem::take(&mut waiting.items),
             ending: waiting.ending.clone(),

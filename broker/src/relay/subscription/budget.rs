@@ -1,0 +1,83 @@
+//! The inbox budget: the bound on the messages that wait for one client connection, over all of its
+//! subscriptions. Each has a byte window, but a client may have thousands, and a message may be
+//! larger than a window. When the budget is used up, every window is closed.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use super::Shared;
+
+/// The waiting bytes at which a connection's windows close. They open again at half of it.
+const BUDGET_BYTES: u64 = 8 * 1024 * 1024;
+
+/// The budget while the outbox memory pool is full.
+const BUDGET_BYTES_LOW_MEMORY: u64 = 1024 * 1024;
+
+/// Shared by the subscriptions of one client connection.
+#[derive(Default)]
+pub struct InboxBudget {
+    state: Mutex<State>,
+    is_exhausted: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    /// The bytes in all inboxes. Updates from two tasks may arrive in either order.
+    bytes: i64,
+    /// The part of `bytes` that the connection left when it last caught up, because a queue has no
+    /// leader or a channel is at its prefetch. It must not hold up the other subscriptions.
+    blocked_bytes: i64,
+    members: VecDeque<Weak<Shared>>,
+}
+
+impl InboxBudget {
+    /// Tells that the connection has taken every message that it can deliver.
+    pub fn caught_up(&self) {
+        let mut state = self.lock();
+        state.blocked_bytes = state.bytes;
+        self.set_exhausted(state, false);
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.is_exhausted.load(Ordering::Acquire)
+    }
+
+    pub(super) fn add_member(&self, member: &Arc<Shared>) {
+        let members = &mut self.lock().members;
+        if members.len() == members.capacity() {
+            members.retain(|other| other.strong_count() > 0);
+        }
+        members.push_back(Arc::downgrade(member));
+    }
+
+    /// Records that an inbox has changed from `before` to `after` bytes.
+    pub(super) fn record(&self, before: u64, after: u64, is_memory_low: bool) {
+        let budget = if is_memory_low { BUDGET_BYTES_LOW_MEMORY } else { BUDGET_BYTES };
+        let mut state = self.lock();
+        state.bytes += after.cast_signed() - before.cast_signed();
+        state.blocked_bytes = state.blocked_bytes.min(state.bytes);
+        let waiting = (state.bytes - state.blocked_bytes.max(0)).max(0).cast_unsigned();
+        let is_exhausted = waiting >= if self.is_exhausted() { budget / 2 } else { budget };
+        self.set_exhausted(state, is_exhausted);
+    }
+
+    fn set_exhausted(&self, mut state: MutexGuard<'_, State>, is_exhausted: bool) {
+        if self.is_exhausted.swap(is_exhausted, Ordering::AcqRel) == is_exhausted {
+            return;
+        }
+        // The first windows to open may use up the budget, so each subscription has its turn.
+        if !is_exhausted && !state.members.is_empty() {
+            state.members.rotate_left(1);
+        }
+        let members: Vec<Arc<Shared>> = state.members.iter().filter_map(Weak::upgrade).collect();
+        drop(state);
+        for member in members {
+            member.update(|_| ());
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
