@@ -345,6 +345,12 @@ impl Recorder {
         self.state().checker.outstanding(queue)
     }
 
+    /// See [`Checker::lag`].
+    #[must_use]
+    pub fn lag(&self, producer: ProducerIndex) -> u64 {
+        self.state().checker.lag(producer)
+    }
+
     /// Checks the drained history.
     pub fn finish(&self, counts: &[(QueueIndex, Counts)]) -> Result<Verdict> {
         let mut state = self.state();

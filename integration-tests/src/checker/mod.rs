@@ -335,6 +335,17 @@ impl Checker {
             .sum()
     }
 
+    /// How many messages the producer has published after the last that its slowest queue has
+    /// delivered.
+    #[must_use]
+    pub fn lag(&self, producer: ProducerIndex) -> u64 {
+        let history = &self.producers[producer.0 as usize];
+        let streams =
+            history.routes.iter().map(|route| self.queues[route.0].streams.get(&producer));
+        let delivered = streams.map(|stream| stream.map_or(0, Stream::last_delivered)).min();
+        history.published.saturating_sub(delivered.unwrap_or(u64::MAX))
+    }
+
     fn stream(&self, queue: QueueIndex, message: MessageId) -> Option<&Stream> {
         self.queues[queue.0].streams.get(&ProducerIndex(message.producer))
     }

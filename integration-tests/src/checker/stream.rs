@@ -46,6 +46,11 @@ impl Stream {
         self.settled.contains(number) || self.perhaps_settled.contains(number)
     }
 
+    /// The highest number that was delivered, or 0.
+    pub fn last_delivered(&self) -> u64 {
+        (self.first + self.newest.len() as u64).saturating_sub(1)
+    }
+
     pub fn place(&self, number: u64) -> Place {
         let kept = match number.checked_sub(self.first) {
             Some(at) => self.newest.get(at as usize),

@@ -1,7 +1,7 @@
 //! A native producer. It publishes stamped bodies at a steady rate and records each outcome.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use tokio::sync::mpsc;
@@ -12,6 +12,9 @@ use crate::checker::{MessageId, ProducerIndex};
 use crate::driver::{Driver, Pending};
 use crate::recorder::Recorder;
 use crate::stamp;
+
+/// The pause before each message of a producer that is too far ahead of its consumers.
+const LAGGING_PAUSE: Duration = Duration::from_millis(250);
 
 /// A producer's behaviour.
 #[derive(Clone, Debug)]
@@ -32,6 +35,8 @@ pub struct ProducerSpec {
     pub urgent: bool,
     /// `key` is only a prefix: see [`stamp::key`].
     pub varies_key: bool,
+    /// The undelivered messages at which it slows down.
+    pub lag_max: Option<u64>,
 }
 
 impl ProducerSpec {
@@ -48,6 +53,7 @@ impl ProducerSpec {
             mandatory: false,
             urgent: false,
             varies_key: false,
+            lag_max: None,
         }
     }
 }
@@ -69,6 +75,9 @@ pub(super) async fn run(
     let mut pace = Pace::new(spec.per_second);
     while !stop.is_cancelled() {
         pace.next().await;
+        if spec.lag_max.is_some_and(|max| recorder.lag(producer) > max) {
+            tokio::time::sleep(LAGGING_PAUSE).await;
+        }
         let (message, begun) = (recorder.publish(producer), Instant::now());
         let priority = if spec.urgent { (message.number % 10) as u8 } else { 0 };
         let key = spec.varies_key.then(|| stamp::key(key, message));

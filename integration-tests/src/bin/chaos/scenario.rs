@@ -42,6 +42,9 @@ const LARGE_BYTES: usize = 400_000;
 /// The rate of the slowest producers. Gaps shorter than their publish interval are not visible.
 const SLOW_PER_SECOND: u32 = 20;
 
+/// The producers of the queue with large messages slow down this far ahead of its consumer.
+const LAG_SECONDS_MAX: u64 = 15;
+
 /// The names and sizes of a run's topology.
 #[derive(Clone, Debug)]
 pub struct Scenario {
@@ -247,6 +250,11 @@ impl Scenario {
         for (spec, targets) in &mut producers {
             if matches!(targets[..], [RESTING | RULED]) {
                 spec.per_second = SLOW_PER_SECOND;
+            }
+            // This queue's consumer has a small prefetch, and falls behind on a starved machine. No
+            // deadline could hold for rebuilding a backlog that grows by 8 MB a second.
+            if targets[..] == [3] && spec.per_second > 0 {
+                spec.lag_max = Some(u64::from(spec.per_second) * LAG_SECONDS_MAX);
             }
         }
         producers
