@@ -50,9 +50,9 @@ fn every_guarantee_holds_with_waves() {
 
 /// Seeds that together reach every shard guard that the simulator can trigger. `sim-soak --whole
 /// --cover` finds new ones.
-const COVER: [u64; 19] = [
-    25893, 25820, 25800, 25786, 25767, 25761, 25757, 25748, 25745, 25743, 25738, 25733, 25724,
-    25714, 25711, 25710, 25709, 25705, 25702,
+const COVER: [u64; 17] = [
+    1227074, 1227065, 1227060, 1227045, 1227038, 1227031, 1227029, 1227027, 1227026, 1227016,
+    1227014, 1227009, 1227008, 1227007, 1227006, 1227002, 1227001,
 ];
 
 #[test]
