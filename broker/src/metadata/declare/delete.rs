@@ -127,8 +127,9 @@ impl Catalog {
             let decided = self.try_delete(in_doubt, &tombstone, &deletable, deadline).await;
             match decided {
                 Err(error) if error.outcome == Outcome::Unknown => {
-                    warn!(queue = %tombstone.name, "queue delete outcome unknown; the queue stays stopped until the coordinator answers");
-                    in_doubt = true;
+                    if !std::mem::replace(&mut in_doubt, true) {
+                        warn!(queue = %tombstone.name, "queue delete outcome unknown; the queue stays stopped until the coordinator answers");
+                    }
                     if let Some(result_tx) = result_tx.take() {
                         // The delete continues even if the client is gone.
                         let _gone = result_tx.send(Err(error));
