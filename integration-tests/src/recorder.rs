@@ -5,6 +5,7 @@ mod amqp;
 mod attachments;
 mod workloads;
 
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
@@ -44,6 +45,8 @@ struct State {
     /// `None` for queues that currently have no consumers.
     deliveries: Vec<Option<Flow>>,
     amqp_flows: Vec<Flow>,
+    /// By AMQP address, when a broker's last partition ended. `None` while it lasts.
+    partitioned_until: HashMap<String, Option<Instant>>,
     /// The number of bundled-client consumers so far.
     consumers: u32,
     settles: u64,
@@ -89,6 +92,7 @@ impl Recorder {
                 confirms: Vec::new(),
                 deliveries: Vec::new(),
                 amqp_flows: Vec::new(),
+                partitioned_until: HashMap::new(),
                 consumers: 0,
                 settles: 0,
                 timeline: Timeline::default(),

@@ -12,6 +12,24 @@ use crate::gaps::Flow;
 pub struct AmqpFlow(usize);
 
 impl Recorder {
+    /// Records that a partition begins for the broker with this AMQP address.
+    pub fn partitioned(&self, address: String) {
+        self.state().partitioned_until.insert(address, None);
+    }
+
+    pub fn partitions_healed(&self) {
+        for until in self.state().partitioned_until.values_mut() {
+            until.get_or_insert_with(Instant::now);
+        }
+    }
+
+    /// Whether the broker with this AMQP address was partitioned at any time from `since` on.
+    #[must_use]
+    pub fn was_partitioned(&self, address: &str, since: Instant) -> bool {
+        let state = self.state();
+        state.partitioned_until.get(address).is_some_and(|until| until.is_none_or(|at| at >= since))
+    }
+
     pub fn amqp_flow(&self) -> AmqpFlow {
         let mut state = self.state();
         state.amqp_flows.push(Flow::watch(Instant::now()));

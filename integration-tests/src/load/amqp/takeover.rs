@@ -6,6 +6,7 @@
 //!
 //! A fault on the owner's own broker may cost the owner its place. The owner therefore keeps asking
 //! the queue's leader for its counts, and a finding stands only if none of these requests stalled.
+//! A partitioned broker that leads the queue answers them itself, so its partition is checked too.
 
 use std::time::Duration;
 
@@ -45,7 +46,8 @@ pub(super) async fn run(mut client: Client, prefix: String, has_standby: bool) -
 }
 
 async fn cycle(client: &mut Client, queue: &str, has_standby: bool) -> Result<Finding> {
-    let mut owner = Connection::open(&client.next_endpoint()).await?;
+    let owners_broker = client.next_endpoint();
+    let mut owner = Connection::open(&owners_broker).await?;
     let mut rival = Connection::open(&client.next_endpoint()).await?;
     let mut arguments = vec![("x-expires", Field::I64(EXPIRES_MS))];
     arguments.extend(match has_standby {
@@ -81,6 +83,8 @@ async fn cycle(client: &mut Client, queue: &str, has_standby: bool) -> Result<Fi
     let (finding, ()) = tokio::try_join!(attempts, keep_asking(&mut owner, queue, started, &done))?;
     if finding.is_none() {
         owner.delete_queue(queue).await?;
+    } else if client.recorder.was_partitioned(&owners_broker.address, started.into_std()) {
+        bail!("its consumer's broker was partitioned, so a new leader may have given it up");
     }
     Ok(finding)
 }

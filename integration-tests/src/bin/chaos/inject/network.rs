@@ -14,11 +14,14 @@ const JUMPS_MS: [i64; 4] = [250, 5_000, 3_600_000, 365 * 86_400_000];
 
 impl Injector {
     pub(super) fn partition(&mut self, injection: Injection) -> Result<()> {
+        let id = self.id(injection.victim);
+        self.recorder.partitioned(self.cluster.broker(id).amqp_endpoint().address);
         self.change(injection, |lane| lane.held = true)
     }
 
     pub(super) fn heal_partitions(&mut self) -> Result<()> {
         self.cluster.network()?.change_all(|lane| lane.held = false);
+        self.recorder.partitions_healed();
         Ok(())
     }
 
