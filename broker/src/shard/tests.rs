@@ -1,31 +1,31 @@
 //! Tests of one shard with a journal on a real disk: which events reach its queues, and how it
 //! answers for queues that it does not host.
 
-mod babble;
-mod cleaning;
-mod cut_off;
-mod damage;
+mod auto_delete;
+mod backpressure;
+mod coalescing;
+mod compaction;
+mod corruption;
+mod dead_letters;
+mod deduplication;
 mod deleting;
 mod delivery_window;
-mod dying;
 mod exclusive;
 mod expiring;
-mod filling;
-mod hostile;
-mod joined;
+mod invalid_peer;
+mod isolation;
 mod keyed;
-mod late;
-mod lengths;
+mod late_completions;
+mod leader_changes;
+mod length_limits;
+mod priorities;
+mod pulls;
+mod random_frames;
 mod relayed;
 mod removals;
-mod replaced;
-mod rerouted;
+mod snapshots;
 mod streaming;
-mod taken_over;
 mod takeover;
-mod taking;
-mod unused;
-mod urgent;
 mod waves;
 
 use std::sync::Mutex;
@@ -169,7 +169,7 @@ struct World {
     shard: Shard,
     clock: Arc<SetAhead>,
     told: Arc<Told>,
-    mail: Arc<dying::Kept>,
+    mail: Arc<dead_letters::Kept>,
     relays: Arc<AskedRelays>,
     single_active_consumer: bool,
     /// This field and those down to `amqp` go into the queue definition that `reads_of` builds.
@@ -222,7 +222,7 @@ impl World {
         let (mut logs, thread) = journal.start(1, |_| 0, move |_| wakes.notify_one()).unwrap();
         let (metrics, told) = (Arc::new(Metrics::default()), Arc::new(Told::default()));
         let clock = Arc::new(SetAhead::default());
-        let mail = Arc::new(dying::Kept::default());
+        let mail = Arc::new(dead_letters::Kept::default());
         let relays = Arc::new(AskedRelays::default());
         let environment = Arc::new(Environment {
             relays: relays.clone(),
@@ -533,7 +533,7 @@ async fn leader_confirms_nothing_while_a_delete_is_pending() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    let producer = Arc::new(cut_off::Listening::default());
+    let producer = Arc::new(isolation::Listening::default());
     world.publishes_for(&producer, 1);
     let (reply, mut prepared) = oneshot::channel();
     let (if_unused, if_empty) = (false, false);

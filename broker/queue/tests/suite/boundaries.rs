@@ -3,7 +3,7 @@
 use bellwether_protocol::error::ErrorCode;
 use bellwether_queue::{Admission, PRODUCER_RETENTION_MS};
 
-use crate::given::{Given, Sent};
+use crate::fixture::{Given, Sent};
 
 #[test]
 fn a_checkpoint_keeps_producers_whose_last_messages_are_adjacent() {

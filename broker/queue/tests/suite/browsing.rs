@@ -1,6 +1,6 @@
 //! Browsing a queue shows its messages without consuming them.
 
-use crate::given::{Given, again, fresh, range};
+use crate::fixture::{Given, again, fresh, range};
 use bellwether_protocol::ids::Offset;
 use bellwether_queue::{BROWSE_RUNS_MAX, BrowsedRun, Queue};
 

@@ -1,6 +1,6 @@
 //! Dead letters, and moves of messages between queues.
 
-use crate::given::{Given, again, fresh, range};
+use crate::fixture::{Given, again, fresh, range};
 use bellwether_log::{Record, RemovalReason, Transfer, TransferRun};
 use bellwether_protocol::ids::{OffsetRange, QueueId};
 use bellwether_queue::{
@@ -201,8 +201,8 @@ fn a_million_dead_letters_fill_the_queue_and_are_transferred_in_batches() {
 #[test]
 fn transfer_of_a_message_that_is_not_dead_stops_the_queue() {
     let mut queue = Queue::new();
-    queue.apply(range(0, 1).first, &crate::given::epoch_start(1, 1), &mut Vec::new()).unwrap();
-    queue.apply(range(1, 2).first, &crate::given::enqueue(None, 1, 1), &mut Vec::new()).unwrap();
+    queue.apply(range(0, 1).first, &crate::fixture::epoch_start(1, 1), &mut Vec::new()).unwrap();
+    queue.apply(range(1, 2).first, &crate::fixture::enqueue(None, 1, 1), &mut Vec::new()).unwrap();
     let letters = vec![TransferRun { run: range(1, 2), why: RemovalReason::Expired, route: 0 }];
     let post = queue.transfer_record(1, target_routes(), letters);
     let error = queue.apply(range(2, 3).first, &post, &mut Vec::new()).unwrap_err();
@@ -337,7 +337,7 @@ fn purge_spares_messages_of_a_move_that_fails_before_the_purge_commits() {
 #[test]
 fn move_of_a_missing_message_stops_the_queue() {
     let mut queue = Queue::new();
-    queue.apply(range(0, 1).first, &crate::given::epoch_start(1, 1), &mut Vec::new()).unwrap();
+    queue.apply(range(0, 1).first, &crate::fixture::epoch_start(1, 1), &mut Vec::new()).unwrap();
     let letters = vec![TransferRun { run: range(0, 1), why: RemovalReason::Moved, route: 0 }];
     let post = queue.transfer_record(1, target_routes(), letters);
     let error = queue.apply(range(1, 2).first, &post, &mut Vec::new()).unwrap_err();

@@ -7,7 +7,7 @@ use bellwether_log::{Attached, DeliveryWindow, MessageAttributes, Record, Settle
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_queue::{Effect, LeaderOptions, Queue};
 
-use crate::given::{enqueue_marked, epoch_start, range};
+use crate::fixture::{enqueue_marked, epoch_start, range};
 
 /// A leader that stamps its records as a broker does, and commits them when told to.
 #[derive(Default)]

@@ -1,6 +1,6 @@
 //! Message expiry (TTL).
 
-use crate::given::{Given, again, fresh, range};
+use crate::fixture::{Given, again, fresh, range};
 use bellwether_log::Record;
 use bellwether_queue::EXPIRE_RUNS_MAX;
 

@@ -2,7 +2,7 @@
 
 use bellwether_queue::{PRODUCER_RETENTION_MS, PRODUCERS_MAX, Queue};
 
-use crate::given::{enqueue, epoch_start};
+use crate::fixture::{enqueue, epoch_start};
 
 const HOUR_MS: u64 = 60 * 60 * 1000;
 

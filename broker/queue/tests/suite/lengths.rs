@@ -1,6 +1,6 @@
 //! Queue length limits, in messages and in bytes.
 
-use crate::given::{Given, again, fresh, range};
+use crate::fixture::{Given, again, fresh, range};
 use bellwether_queue::{LeaderOptions, LengthLimit};
 
 fn at_most(messages: Option<u64>, bytes: Option<u64>, reject_publish: bool) -> LeaderOptions {

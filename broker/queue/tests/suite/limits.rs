@@ -1,6 +1,6 @@
 //! Poison messages and delivery limits.
 
-use crate::given::{Given, again, fresh, range};
+use crate::fixture::{Given, again, fresh, range};
 use bellwether_queue::LeaderOptions;
 
 const TWICE: LeaderOptions = LeaderOptions { delivery_limit: 2, ..LeaderOptions::DEFAULT };

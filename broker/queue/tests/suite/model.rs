@@ -4,7 +4,7 @@
 
 use std::env;
 
-use crate::plain::{CONSUMERS_MAX, PRODUCERS, Step, World};
+use crate::reference_model::{CONSUMERS_MAX, PRODUCERS, Step, World};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed};
 use proptest_state_machine::{ReferenceStateMachine, StateMachineTest, prop_state_machine};

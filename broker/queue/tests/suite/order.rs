@@ -1,6 +1,6 @@
 //! A requeued message is never overtaken (guarantee G5), although its requeue takes time to commit.
 
-use crate::given::{Given, again, fresh, range};
+use crate::fixture::{Given, again, fresh, range};
 use bellwether_queue::LeaderOptions;
 
 #[test]

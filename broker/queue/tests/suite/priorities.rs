@@ -1,6 +1,6 @@
 //! Message priorities. The order of guarantee G5 holds within one priority.
 
-use crate::given::{Given, again, fresh, range};
+use crate::fixture::{Given, again, fresh, range};
 use bellwether_queue::{LeaderOptions, LengthLimit};
 
 #[test]

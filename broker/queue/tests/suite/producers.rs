@@ -1,6 +1,6 @@
 //! Idempotent producers with several publishes in flight.
 
-use crate::given::{Given, Sent};
+use crate::fixture::{Given, Sent};
 use bellwether_queue::Admission;
 
 /// Two publishes are appended, the first commits, and the connection is lost. If that commit

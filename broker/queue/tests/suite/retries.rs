@@ -1,6 +1,6 @@
 //! Retry delays of requeued messages.
 
-use crate::given::{Given, again, fresh, range};
+use crate::fixture::{Given, again, fresh, range};
 use bellwether_protocol::client::RetryDelays;
 use bellwether_queue::{LeaderOptions, LengthLimit};
 

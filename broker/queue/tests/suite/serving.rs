@@ -1,6 +1,6 @@
 //! Consumer selection: consumer priorities and the single active consumer.
 
-use crate::given::{Given, again, fresh};
+use crate::fixture::{Given, again, fresh};
 use bellwether_queue::LeaderOptions;
 
 const SINGLE: LeaderOptions =
@@ -80,7 +80,7 @@ fn consumer_that_claims_messages_after_a_failover_becomes_active_again() {
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     let checkpoint = queue.queue.checkpoint();
     queue.fails_over(&checkpoint).joins("b", 10).joins("a", 2);
-    assert_eq!(queue.claims("a", &[(1, 3)]).0, [crate::given::range(1, 3)]);
+    assert_eq!(queue.claims("a", &[(1, 3)]).0, [crate::fixture::range(1, 3)]);
     assert_eq!(queue.delivers(), [], "the active consumer is at its prefetch");
     queue.acks("a", &[(1, 3)]).unwrap();
     assert_eq!(queue.delivers(), [again("a", 3, 5, 0)]);

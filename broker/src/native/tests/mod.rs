@@ -4,18 +4,18 @@
 mod admission;
 mod bounds;
 mod browsing;
+mod buffering_socket;
 mod delegation;
 mod deliveries;
 mod ephemeral;
-mod keeping;
 mod keyed;
 mod login;
+mod over_tls;
+mod process_pause;
 mod propagation;
 mod publishing;
+mod pulls;
 mod relaying;
-mod secured;
-mod standing_still;
-mod taking;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

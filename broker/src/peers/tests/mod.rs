@@ -1,11 +1,11 @@
 //! Tests of peer links over loopback: two real `Peers`, or one and a scripted peer.
 
-mod changeover;
-mod evidence;
 mod exchange;
+mod failure_detection;
 mod lanes;
+mod over_tls;
 mod relay;
-mod secured;
+mod tls_rollout;
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use bellwether_protocol::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::secured::Ministry;
+use super::over_tls::Ministry;
 use super::*;
 
 /// Makes the broker echo whatever arrives on its relay connections.

@@ -2,7 +2,7 @@
 
 use bellwether_protocol::client::Settlement;
 
-use super::hostile::{EPOCH, batch, epoch_start, messages};
+use super::invalid_peer::{EPOCH, batch, epoch_start, messages};
 use super::*;
 
 impl World {

@@ -7,7 +7,7 @@ use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bytes::Bytes;
 
 use super::super::input::{ConsumerSettle, QueuePublish};
-use super::cut_off::Listening;
+use super::isolation::Listening;
 use super::*;
 use crate::names::exclusive;
 

@@ -8,7 +8,7 @@ use bellwether_protocol::names::RoutingKey;
 
 use super::super::dead_letter_port::extract_messages;
 use super::super::input::QueuePublish;
-use super::joined::{leader, message};
+use super::coalescing::{leader, message};
 use super::*;
 
 /// One message per key, numbered from `first`. Each body is its number.

@@ -4,7 +4,7 @@ use bellwether_protocol::client::{Claim, ConsumerHistory, Overflow};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use super::super::leader::takeover::NATIVE_WAIT_MAX;
-use super::cut_off::Listening;
+use super::isolation::Listening;
 use super::relayed::{Inbox, PUSH, Served, prefetch};
 use super::*;
 use crate::metadata::test_support::record;

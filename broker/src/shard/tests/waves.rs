@@ -6,8 +6,8 @@ use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::ProducerName;
 
 use super::super::input::{ConsumerSettle, QueuePublish};
-use super::cut_off::Listening;
-use super::joined::message;
+use super::coalescing::message;
+use super::isolation::Listening;
 use super::keyed::RecordingConsumer;
 use super::*;
 

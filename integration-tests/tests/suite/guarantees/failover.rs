@@ -108,7 +108,7 @@ async fn a_publish_repeated_after_a_failover_is_stored_once() {
     scenario.cluster.kill_leader_of("orders").await.unwrap();
     // Reuse the producer name from the first sequence number, like an application that lost its
     // state.
-    let sender = scenario.driver.producer("story-orders", "", "orders", 100).await.unwrap();
+    let sender = scenario.driver.producer("test-orders", "", "orders", 100).await.unwrap();
     for number in 0..110 {
         sender.confirm(body(number)).await.unwrap();
     }

@@ -76,7 +76,7 @@ impl Scenario {
 
     /// Publishes the numbers `0..count` and returns them. Panics unless all are confirmed.
     pub async fn publish(&self, queue: &str, count: u64) -> Vec<u64> {
-        let sender = self.driver.producer(&format!("story-{queue}"), "", queue, 100).await.unwrap();
+        let sender = self.driver.producer(&format!("test-{queue}"), "", queue, 100).await.unwrap();
         let mut pending = Vec::new();
         for number in 0..count {
             pending.push(sender.send(body(number)).await.unwrap());

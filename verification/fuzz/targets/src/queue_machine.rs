@@ -1,12 +1,12 @@
 //! Compares the queue state machine with the reference queue from its tests. Both must agree after
 //! any sequence of steps.
 
-#[path = "../../../../broker/queue/tests/suite/given/mod.rs"]
-mod given;
-#[path = "../../../../broker/queue/tests/suite/plain/mod.rs"]
-mod plain;
+#[path = "../../../../broker/queue/tests/suite/fixture/mod.rs"]
+mod fixture;
+#[path = "../../../../broker/queue/tests/suite/reference_model/mod.rs"]
+mod reference_model;
 
-use plain::{CONSUMERS_MAX, PRODUCERS, Step, World};
+use reference_model::{CONSUMERS_MAX, PRODUCERS, Step, World};
 
 use crate::choices::Choices;
 

@@ -1,6 +1,6 @@
 //! Pull consumers, ack timeouts, and acquiring messages by offset.
 
-use crate::given::{Given, again, fresh, range};
+use crate::fixture::{Given, again, fresh, range};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::OffsetRange;
 use bellwether_queue::{LeaderOptions, merged};
@@ -17,7 +17,7 @@ impl Given {
     }
 
     /// Dispatches, and records that every delivery reached its consumer at `now_ms`.
-    fn deliver_at(&mut self, now_ms: u64) -> Vec<crate::given::Delivery> {
+    fn deliver_at(&mut self, now_ms: u64) -> Vec<crate::fixture::Delivery> {
         let deliveries = self.delivers();
         for one in &deliveries {
             let run = range(one.offsets.0, one.offsets.1);

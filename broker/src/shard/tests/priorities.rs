@@ -3,7 +3,7 @@
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::{MessageBlock, Properties};
 
-use super::cut_off::Listening;
+use super::isolation::Listening;
 use super::*;
 
 /// A consumer that records, for each delivery, the first offset of every run.

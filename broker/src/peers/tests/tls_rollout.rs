@@ -1,6 +1,6 @@
 //! Enabling peer TLS by rolling restarts: brokers in adjacent stages can always connect.
 
-use super::secured::Ministry;
+use super::over_tls::Ministry;
 use super::*;
 
 /// A broker's stage in the migration.
@@ -77,10 +77,10 @@ async fn foreign_certificate_is_refused_while_plaintext_peers_are_accepted() {
     let (ministry, stranger) = (Ministry::new(), Ministry::new());
     let taking = Stage::Accepting.start(&ministry, 1).await;
     let with = stranger.tls(2, CLUSTER);
-    let answer = super::secured::answer_to(&taking, &with, &hello_of(2, 1, CLUSTER)).await;
+    let answer = super::over_tls::answer_to(&taking, &with, &hello_of(2, 1, CLUSTER)).await;
     assert!(answer.is_err(), "{answer:?}");
     let other = ClusterId(uuid::Uuid::from_u128(99));
     let with = ministry.tls(2, other);
-    let answer = super::secured::answer_to(&taking, &with, &hello_of(2, 1, other)).await;
+    let answer = super::over_tls::answer_to(&taking, &with, &hello_of(2, 1, other)).await;
     assert!(matches!(answer, Ok(PeerFrame::Goodbye(_))), "{answer:?}");
 }

@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::hostile::{batch, epoch_start, messages};
+use super::invalid_peer::{batch, epoch_start, messages};
 use super::*;
 
 /// The seeds that `cargo test` runs. Set `BABBLE_SEEDS=1000..9000` to run others.

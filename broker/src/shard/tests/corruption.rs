@@ -4,7 +4,7 @@ use bellwether_journal::{LogCondition, ReadError, RecoveredLog};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::peer::Subscription;
 
-use super::cut_off::Listening;
+use super::isolation::Listening;
 use super::*;
 use crate::shard::background_io::ReadReservation;
 
@@ -64,7 +64,7 @@ async fn last_replica_keeps_serving_although_it_is_corrupt() {
 async fn corrupt_replica_sends_no_durable_report_after_resubscribing() {
     let mut world = World::follows();
     world.told.0.lock().unwrap().clear();
-    world.shard.context.report_durable(life(2), QUEUE, hostile::EPOCH, world.end());
+    world.shard.context.report_durable(life(2), QUEUE, invalid_peer::EPOCH, world.end());
     world.report_corruption();
     let told = world.told.0.lock().unwrap();
     assert!(matches!(told[..], [PeerFrame::Durable(_), PeerFrame::Subscribe(_)]), "{told:?}");

@@ -9,7 +9,7 @@ use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 
 use super::super::input::QueuePublish;
-use super::rerouted::Heard;
+use super::deduplication::Heard;
 use super::*;
 
 /// A publish of one message whose body, token and sequence number are `number`.

@@ -1,6 +1,6 @@
 //! Core queue guarantees, one scenario each.
 
-use crate::given::{Given, Sent, again, enqueue, epoch_start, fresh, range};
+use crate::fixture::{Given, Sent, again, enqueue, epoch_start, fresh, range};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_queue::{Admission, CHECKPOINT_VERSION, LeaderOptions, Queue, merged};
@@ -202,7 +202,7 @@ fn removed_messages_are_reported_as_effects() {
 fn a_publish_without_messages_or_numbered_from_zero_is_refused() {
     use bellwether_protocol::ids::Seq;
     let mut queue = Given::queue();
-    let named = crate::given::producer("p");
+    let named = crate::fixture::producer("p");
     for (producer, first, count) in
         [(None, 1, 0), (Some(&named), 1, 0), (Some(&named), 0, 1), (Some(&named), u64::MAX, 1)]
     {
@@ -340,7 +340,7 @@ fn least_recently_used_producer_is_evicted_at_the_limit() {
     assert_eq!(queue.producers(), bellwether_queue::PRODUCERS_MAX);
     let mut known = |name| {
         use bellwether_protocol::ids::Seq;
-        let name = crate::given::producer(name);
+        let name = crate::fixture::producer(name);
         queue.admit(Some(&name), Seq(0), false, Seq(1), 1, true) == Admission::Duplicate
     };
     assert!(known("p0") && known("p2") && !known("p1"));
@@ -368,7 +368,7 @@ fn user_with_too_many_producers_evicts_only_its_own() {
     assert_eq!(queue.checkpoint(), restored.checkpoint());
     assert_eq!(queue.producers(), bellwether_queue::PRODUCERS_MAX);
     use bellwether_protocol::ids::Seq;
-    let billing = crate::given::producer("@7:billing/p");
+    let billing = crate::fixture::producer("@7:billing/p");
     let retried = queue.admit(Some(&billing), Seq(0), false, Seq(1), 1, true);
     assert_eq!(retried, Admission::Duplicate);
 }

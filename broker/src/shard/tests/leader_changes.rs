@@ -5,8 +5,8 @@ use bellwether_protocol::client::{Claim, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use super::super::input::ConsumerSettle;
-use super::cut_off::Listening;
-use super::hostile::{EPOCH, batch, epoch_start, messages};
+use super::invalid_peer::{EPOCH, batch, epoch_start, messages};
+use super::isolation::Listening;
 use super::*;
 
 /// A consumer that records the ranges that it holds.

@@ -8,7 +8,7 @@ use bellwether_protocol::peer::AppendRun;
 use bellwether_queue::Queue;
 use bellwether_replication::{ForceError, ForceRequest};
 
-use super::hostile::{EPOCH, batch, epoch_start, messages};
+use super::invalid_peer::{EPOCH, batch, epoch_start, messages};
 use super::*;
 use crate::shard::guard::Guard;
 use crate::shard::input::ForceLeaderRequest;

@@ -4,7 +4,7 @@ use bellwether_journal::DiskLevel;
 use bellwether_protocol::message::MessageBlock;
 use bytes::Bytes;
 
-use super::cut_off::Listening;
+use super::isolation::Listening;
 use super::*;
 use crate::telemetry::memory::{Pool, PoolLimits};
 

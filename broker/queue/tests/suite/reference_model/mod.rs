@@ -11,7 +11,7 @@ use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId, Seq};
 use bellwether_queue::{Admission, Effect, LeaderOptions, LengthLimit, Queue};
 
-use super::given::{enqueue_marked, epoch_start, producer};
+use super::fixture::{enqueue_marked, epoch_start, producer};
 
 pub const PRODUCERS: [&str; 3] = ["p0", "p1", "p2"];
 

@@ -5,7 +5,7 @@ use bellwether_protocol::ids::Offset;
 use bellwether_protocol::peer::{AppendRun, Subscription};
 
 use super::super::input::LeaseGrants;
-use super::hostile::{EPOCH, batch, epoch_start, messages};
+use super::invalid_peer::{EPOCH, batch, epoch_start, messages};
 use super::*;
 
 impl World {

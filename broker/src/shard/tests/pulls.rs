@@ -6,7 +6,7 @@ use bellwether_protocol::message::MessageBlock;
 use bytes::Bytes;
 
 use super::super::input::{ConsumerExtend, ConsumerSettle, ConsumerTake, DeletePermit};
-use super::cut_off::Listening;
+use super::isolation::Listening;
 use super::*;
 use crate::shard::dead_letter_port::{TransferOutcome, TransferResult};
 use crate::shard::features::message_move::MOVE_BYTES_MAX;
