@@ -157,7 +157,7 @@ impl Controller {
             may_replace && gone_for.zip(replace_after).is_some_and(|(gone, after)| gone >= after)
         };
         let is_moving = |queue| self.moves.contains_key(&queue);
-        let plan = catalog.balance(&given_up, MOVES_MAX - self.moves.len(), is_moving);
+        let plan = catalog.balance(given_up, MOVES_MAX - self.moves.len(), is_moving);
         let is_idle = self.moves.is_empty() && plan.is_empty();
         let unplanned = if is_idle { 0 } else { catalog.replica_moves_left(given_up) };
         self.metrics.controller_planning.observe(now.elapsed());
