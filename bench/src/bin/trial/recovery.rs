@@ -62,6 +62,9 @@ pub async fn catch_up(mut cluster: Cluster, options: &CatchUpOptions) -> Result<
     let consumer = tokio::spawn(drain(cluster.driver().await?, u64::MAX));
     let producer = tokio::spawn(publish_at(cluster.driver().await?, rate));
     cluster.broker(follower).kill()?;
+    // The follower misses something of the idle queue too, which must not cost it the backlog.
+    let late = driver.producer("trial-late", "", "idle", 1).await?;
+    late.confirm(Bytes::from_static(b"late")).await?;
     tokio::time::sleep(Duration::from_secs(options.away_seconds)).await;
     let missed = driver.describe("busy").await?.counts.enqueued;
     let begun = Instant::now();
@@ -82,7 +85,7 @@ pub async fn catch_up(mut cluster: Cluster, options: &CatchUpOptions) -> Result<
             .or_else(|error| if error.is_cancelled() { Ok(Ok(())) } else { Err(error) })??;
     }
     let follower = cluster.broker(follower);
-    let ok = driver.describe("idle").await?.counts.ready == backlog;
+    let ok = driver.describe("idle").await?.counts.ready == backlog + 1;
     let report = json!({
         "trial": "catch-up",
         "backlog_mib": options.backlog_mib,

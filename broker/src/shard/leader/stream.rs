@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bellwether_journal::ReadResult;
 use bellwether_log::Batch;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Offset, OffsetRange};
 use bellwether_protocol::peer::{AppendRun, PeerFrame};
 use bellwether_replication::Event;
 
@@ -14,6 +14,10 @@ use crate::shard::guard::Guard;
 use crate::shard::input::LeaseGrants;
 use crate::shard::ports::SendOutcome;
 use crate::shard::queue::LocalQueue;
+
+/// How much a returning follower may have missed beyond twice the queue's live bytes, and still be
+/// sent the log.
+const MISSED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
 /// The replication progress of one follower.
 pub(crate) struct Stream {
@@ -33,12 +37,19 @@ pub(crate) struct Stream {
 
 impl LocalQueue {
     pub(crate) fn begin_stream(&mut self, ctx: &mut ShardContext, to: BrokerLife, from: Offset) {
+        let prefers_snapshot = self.is_snapshot_cheaper(ctx, from, MISSED_BYTES_MAX);
         let Some(leader) = &mut self.leader else { return };
         if !ctx.logs.is_batch_boundary(self.id, from) {
             let epoch = leader.epoch;
             tracing::error!(peer = %to, queue = %self.definition.name, %from, "a follower's log ends inside one of the leader's batches; not streaming to it");
             ctx.guards.held(Guard::PartSubscriptionRefused);
             return self.step(ctx, Event::Unsubscribe { from: to, epoch });
+        }
+        if prefers_snapshot {
+            leader.streams.remove(&to);
+            let needed = PeerFrame::SnapshotNeeded { queue: self.id, epoch: leader.epoch };
+            ctx.send_to_follower(to, needed);
+            return;
         }
         if from == Offset(0) {
             leader.rebuild_until.insert(to.broker, ctx.logs.end(self.id));
@@ -54,6 +65,27 @@ impl LocalQueue {
         };
         leader.streams.insert(to, stream);
         ctx.touch(self.id);
+    }
+
+    /// Whether the committed log from `from` on is mostly dead, and larger than twice the live bytes
+    /// plus `margin`. A follower that has just installed a snapshot is always sent the log, or a busy
+    /// queue could send one snapshot after another (G10).
+    pub(crate) fn is_snapshot_cheaper(
+        &self,
+        ctx: &ShardContext,
+        from: Offset,
+        margin: u64,
+    ) -> bool {
+        let applied = self.machine.applied();
+        let follows_snapshot =
+            self.leader.as_ref().is_some_and(|one| one.snapshot_at == Some(from));
+        // The count spares a walk through the index of a log that is mostly live.
+        if follows_snapshot || applied.0.saturating_sub(from.0) <= 2 * self.machine.retained() {
+            return false;
+        }
+        let budget =
+            usize::try_from(2 * self.machine.counts().bytes + margin).unwrap_or(usize::MAX);
+        ctx.logs.end_within_budget(self.id, &[OffsetRange::new(from, applied)], budget) < applied
     }
 
     /// The lowest offset that a lagging replica still needs from this leader's log.

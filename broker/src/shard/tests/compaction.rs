@@ -44,7 +44,7 @@ impl World {
     }
 
     /// Waits until the whole log is committed and applied.
-    async fn wait_until_applied(&mut self) {
+    pub(super) async fn wait_until_applied(&mut self) {
         self.until(|world| world.applied() == world.shard.context.logs.end(QUEUE)).await;
     }
 

@@ -64,3 +64,25 @@ async fn follower_is_told_to_fetch_a_snapshot_when_its_next_records_are_compacte
     let needed = PeerFrame::SnapshotNeeded { queue: QUEUE, epoch: Epoch(1) };
     assert_eq!(world.drain_follower_outbox(), [needed]);
 }
+
+/// A follower's time back to the ISR would otherwise depend on when the log was last compacted.
+#[tokio::test]
+async fn snapshot_is_preferred_only_to_a_long_log_of_settled_messages() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    world.fills_segments().await;
+    let is_cheaper = |world: &World, margin| {
+        world.shard.queues[&QUEUE].is_snapshot_cheaper(&world.shard.context, Offset(0), margin)
+    };
+    assert!(!is_cheaper(&world, 1024), "the snapshot would hold every message");
+    let (reply, _purged) = oneshot::channel();
+    world.shard.handle_input(ShardInput::Purge { queue: QUEUE, reply });
+    world.shard.end_turn();
+    world.wait_until_applied().await;
+    assert!(is_cheaper(&world, 1024));
+    assert!(!is_cheaper(&world, 1024 * 1024));
+    let queue = world.shard.queues.get_mut(&QUEUE).unwrap();
+    queue.leader.as_mut().unwrap().snapshot_at = Some(Offset(0));
+    assert!(!is_cheaper(&world, 1024), "the follower has just installed a snapshot");
+}
