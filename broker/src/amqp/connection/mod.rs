@@ -48,6 +48,8 @@ const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
 /// Unwritten replies, confirms and returns at which reading pauses. Deliveries do not count: a
 /// blocking client may be unable to read them until its own write has finished.
 const UNREAD_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The same limit while the outbox memory pool is full.
+const UNREAD_BYTES_LOW_MEMORY: usize = 64 * 1024;
 /// Consecutive reads before publishes are dispatched. More input makes larger batches.
 const READS_MAX: usize = 8;
 
@@ -225,8 +227,10 @@ impl Connection {
     }
 
     fn may_read(&self) -> bool {
+        let unread = self.cx.output.len() - self.cx.delivery_bytes;
+        let is_memory_low = || self.cx.client.service.metrics.memory.is_full(Pool::Outboxes);
         self.cx.backlog_bytes < BACKLOG_BYTES_MAX
-            && self.cx.output.len() - self.cx.delivery_bytes < UNREAD_BYTES_MAX
+            && (unread < UNREAD_BYTES_LOW_MEMORY || unread < UNREAD_BYTES_MAX && !is_memory_low())
             && self.full.is_empty()
             && !self.has_too_many_publishes()
     }

@@ -12,7 +12,7 @@ use super::Shared;
 const BUDGET_BYTES: u64 = 8 * 1024 * 1024;
 
 /// The budget while the outbox memory pool is full.
-const BUDGET_BYTES_LOW_MEMORY: u64 = 1024 * 1024;
+const BUDGET_BYTES_LOW_MEMORY: u64 = 128 * 1024;
 
 /// Shared by the subscriptions of one client connection.
 #[derive(Default)]
