@@ -11,7 +11,7 @@ use crate::client::{Client, expect_done};
 use crate::error::{DeclareError, QueryError, unexpected};
 
 impl Client {
-    /// Lists the exchanges and queues that were declared over AMQP, except exclusive queues.
+    /// Lists the exchanges and queues that were declared over AMQP, except ephemeral queues.
     /// Requires the administrator or monitoring tag.
     ///
     /// # Errors

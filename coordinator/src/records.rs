@@ -96,7 +96,7 @@ pub const FEATURE_LEVEL_DEAD_LETTERS: u32 = FEATURE_LEVEL_LENGTHS;
 /// Adds message priorities and retry delays for requeued messages.
 pub const FEATURE_LEVEL_PRIORITIES: u32 = 4;
 
-/// Adds auto-delete and expiring queues, exclusive queues and policies, which were released
+/// Adds auto-delete and expiring queues, reply queues and policies, which were released
 /// together.
 pub const FEATURE_LEVEL_POLICIES: u32 = 5;
 

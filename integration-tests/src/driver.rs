@@ -228,9 +228,9 @@ impl Driver {
         Ok(Inbox { consumer: Served::Pushed(started.map_err(consume_failure)?) })
     }
 
-    /// Creates an exclusive queue and consumes from it.
-    pub async fn exclusive(&self) -> Result<Inbox, Failure> {
-        let consumer = self.client.exclusive_queue().await.map_err(consume_failure)?;
+    /// Creates a reply queue and consumes from it.
+    pub async fn reply_queue(&self) -> Result<Inbox, Failure> {
+        let consumer = self.client.reply_queue().await.map_err(consume_failure)?;
         Ok(Inbox { consumer: Served::Pushed(consumer) })
     }
 

@@ -43,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::auth::{Users, VerifiedPassword};
 use crate::config::BrokerConfig;
-use crate::names::{ephemeral, exclusive};
+use crate::names::{QueueKind, reply};
 use crate::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use crate::shard::ports::QueueStateStore;
 use crate::telemetry::metrics::Counter;
@@ -273,7 +273,7 @@ impl Catalog {
         self.shared.tree().routing.queue(host, name)
     }
 
-    /// Whether this broker leads any queue other than an exclusive one. Scans every queue.
+    /// Whether this broker leads any queue other than an ephemeral one. Scans every queue.
     #[must_use]
     pub fn leads_any_queue(&self) -> bool {
         self.shared.tree().leads_any_queue(self.me())
@@ -297,14 +297,14 @@ impl Catalog {
         self.shared.tree().brokers.values().map(|record| record.address()).collect()
     }
 
-    /// Allocates the id of an exclusive queue on this broker. The queue must be created on its
+    /// Allocates the id of a reply queue on this broker. The queue must be created on its
     /// shard before its name is disclosed.
     ///
     /// # Errors
-    /// A live broker is too old to route to exclusive queues.
-    pub fn exclusive_queue(&self, host: &VirtualHost) -> Result<QueueId, ErrorBody> {
-        self.check_live_feature_level(FEATURE_LEVEL_POLICIES, "exclusive queues")?;
-        Ok(exclusive::id(self.me(), host, rand::random()))
+    /// A live broker is too old to route to reply queues.
+    pub fn new_reply_queue_id(&self, host: &VirtualHost) -> Result<QueueId, ErrorBody> {
+        self.check_live_feature_level(FEATURE_LEVEL_POLICIES, "reply queues")?;
+        Ok(reply::id(self.me(), host, rand::random()))
     }
 
     /// The cluster's id.
@@ -374,7 +374,7 @@ impl QueueStateStore for Catalog {
         };
         let path = paths::queue_state(queue);
         // An ephemeral queue has no state document, and no other replica that could take over.
-        if ephemeral::is(queue) {
+        if QueueKind::of(queue).is_ephemeral() {
             return CasOutcome::NotSent;
         }
         self.shared.cas_batcher.set(session, path, state.to_bytes(), version).await

@@ -21,7 +21,7 @@ use super::cache::tree::Tree;
 use super::declare::queues::{create, raced};
 use super::declare::writes::{Decision, REQUEST_TIMEOUT};
 use super::report::listings::PAGE_MAX;
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 use crate::names::shell_quote::{quote_for_shell, vhost_flag};
 
 /// Maximum number of preferred-leader changes per round. Each costs a write and a handover.
@@ -366,7 +366,7 @@ fn queue_views(tree: &Tree) -> Vec<QueueView<'_>> {
         Some(QueueView { queue: *id, wanted, min_isr, state, version })
     };
     // An ephemeral queue stays on the broker of its connection.
-    let movable = tree.queues.keys().filter(|id| !ephemeral::is(**id));
+    let movable = tree.queues.keys().filter(|id| !QueueKind::of(**id).is_ephemeral());
     let mut views: Vec<QueueView<'_>> = movable.filter_map(view).collect();
     views.sort_unstable_by_key(|view| view.queue);
     views

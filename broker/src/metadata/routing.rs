@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::metadata::Catalog;
 use crate::metadata::LOOKUP_BATCH_MAX;
-use crate::names::exclusive;
+use crate::names::reply;
 use crate::publish::{CachedRoute, RunLimit};
 use crate::shard::dead_letter_port::{DeadLetterRoute, SourceQueue};
 use bellwether_protocol::error::ErrorCode;
@@ -108,10 +108,10 @@ impl Catalog {
         exchange: &ExchangeName,
         key: &RoutingKey,
     ) -> Result<Route, ErrorBody> {
-        // An exclusive queue's name encodes its broker, and that broker checks whether it still
+        // A reply queue's name encodes its broker, and that broker checks whether it still
         // exists.
         if exchange.is_default()
-            && let Some(queue) = exclusive::named(host, key.as_str())
+            && let Some(queue) = reply::named(host, key.as_str())
         {
             return Ok(Route::To(Targets { queues: vec![queue], stamp: 0 }));
         }

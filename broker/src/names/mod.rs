@@ -1,6 +1,9 @@
 //! Naming rules that several modules share.
 
 pub(crate) mod amqp_producer;
-pub mod ephemeral;
-pub(crate) mod exclusive;
+pub(crate) mod ephemeral;
+mod kind;
+pub(crate) mod reply;
 pub mod shell_quote;
+
+pub use kind::QueueKind;

@@ -18,7 +18,7 @@ use super::Service;
 use super::frame_size::account_size;
 use crate::auth::{Rights, Users};
 use crate::metadata::{Catalog, DeletionStep};
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 
 /// A page of accounts ends once it has about this many bytes.
 const PAGE_BYTES: usize = 256 * 1024;
@@ -171,13 +171,13 @@ async fn delete_queues(
     deadline: Instant,
     deleted: &mut usize,
 ) -> String {
-    // An exclusive queue is deleted when its connection has closed.
-    queues.retain(|(_, id)| !ephemeral::is(*id));
+    // An ephemeral queue is deleted when its connection has closed.
+    queues.retain(|(_, id)| !QueueKind::of(*id).is_ephemeral());
     // A queue without a leader takes its slot until the deadline, so it must not block others.
     queues.sort_by_cached_key(|(_, id)| service.catalog.leader_address(*id).is_none());
     let mut obstacle = match queues.first() {
         Some((name, _)) => format!("queue {name} has no working leader"),
-        None => "a connection with an exclusive queue has not closed".to_owned(),
+        None => "a connection with an ephemeral queue has not closed".to_owned(),
     };
     let delete = |(name, id): (QueueName, QueueId)| async move {
         let result = match &service.relay {

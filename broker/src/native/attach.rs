@@ -68,9 +68,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         if let Err(error) = check_terms(&wanted) {
             return self.answer(id, Err(error));
         }
-        let outlet = self.find_owned_exclusive(&wanted.queue).and_then(|own| {
+        let outlet = self.find_owned_reply_queue(&wanted.queue).and_then(|own| {
             if own.is_some() && wanted.terms != ConsumerTerms::default() {
-                let text = "consumers of exclusive queues cannot pull or set an ack timeout: an exclusive queue pushes its messages at once";
+                let text = "consumers of reply queues cannot pull or set an ack timeout: a reply queue pushes its messages at once";
                 return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
             }
             let AttachConsumerWith { consumer, prefetch, terms, .. } = wanted;
@@ -158,7 +158,7 @@ pub(super) fn check_prefetch(prefetch: u32) -> Result<(), ErrorBody> {
     Ok(())
 }
 
-/// Attaches a consumer. `own` is set if the queue is one of this connection's exclusive queues.
+/// Attaches a consumer. `own` is set if the queue is one of this connection's reply queues.
 async fn attach(
     service: &Arc<Service>,
     host: &VirtualHost,

@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::Service;
 use crate::auth::Rights;
-use crate::names::ephemeral;
+use crate::names::{QueueKind, ephemeral};
 
 /// The ephemeral queues that one connection owns. Dropping this deletes them. A request task that
 /// declares one holds a reference, so a queue cannot be created after the others were deleted.
@@ -95,7 +95,7 @@ impl EphemeralQueues {
     /// Refuses the use of another connection's ephemeral queue. For a queue of another broker, the
     /// error redirects, because the client may own it through its connection there.
     pub fn check_owner(&self, queue: QueueId, name: &QueueName) -> Result<(), ErrorBody> {
-        if !ephemeral::is(queue) || self.owned().contains_key(&queue) {
+        if !QueueKind::of(queue).is_ephemeral() || self.owned().contains_key(&queue) {
             return Ok(());
         }
         if ephemeral::broker(queue) != self.service.catalog.me() {

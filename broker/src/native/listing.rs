@@ -12,7 +12,7 @@ use super::ephemeral::EphemeralQueues;
 use super::handshake::Handshake;
 use super::inbox::Inbox;
 use super::session::Session;
-use crate::names::exclusive;
+use crate::names::QueueKind;
 use crate::stats::{Command, Inspection, ListedConnection, Registration};
 
 /// The characters of a client's name that are kept.
@@ -28,7 +28,7 @@ impl ListedConnection for Listed {
         self.inbox.wake();
     }
 
-    fn exclusive_queues(&self) -> Vec<QueueId> {
+    fn ephemeral_queues(&self) -> Vec<QueueId> {
         self.queues.ids()
     }
 }
@@ -80,7 +80,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let blocked = self.publisher.withheld() > 0;
         let mut inspection = Inspection { blocked, ..Inspection::default() };
         // In-memory reply queues are not listed, and neither are their consumers.
-        let is_listed = |queue| !exclusive::is(queue);
+        let is_listed = |queue| !QueueKind::of(queue).is_reply();
         let open = self.consumers.values().filter(|one| !one.is_closed());
         for consumer in open.filter(|one| one.queue().is_some_and(is_listed)) {
             inspection.consumer_count += 1;

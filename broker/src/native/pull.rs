@@ -16,7 +16,7 @@ use super::consumer::ClientConsumer;
 use super::requests::answer;
 use super::session::{Finished, Session, no_such_consumer};
 use super::shard_requests::{SHARD_REPLY_TIMEOUT, shard_timeout};
-use crate::names::exclusive;
+use crate::names::QueueKind;
 use crate::shard::input::{ConsumerExtend, ConsumerKey, ConsumerTake, ShardInput};
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
@@ -79,8 +79,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Ok(attached) => attached,
             Err(error) => return self.outbox.push(answer(id, Err(error))),
         };
-        if exclusive::is(queue) {
-            let text = "an exclusive queue pushes its messages and has no ack timeout: settle each message when it is processed, or declare a queue with one replica to use this request";
+        if QueueKind::of(queue).is_reply() {
+            let text = "a reply queue pushes its messages and has no ack timeout: settle each message when it is processed, or declare a queue with one replica to use this request";
             let error = ErrorBody::not_done(ErrorCode::InvalidOption, text);
             return self.outbox.push(answer(id, Err(error)));
         }

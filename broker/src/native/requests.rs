@@ -15,7 +15,7 @@ use super::lookups::{Lookup, LookupQueue};
 use super::relay;
 use super::session::{Finished, Session};
 use crate::auth::audit_event_for;
-use crate::names::exclusive;
+use crate::names::reply;
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// Starts a request. Requests that affect only this connection are answered at once.
@@ -51,7 +51,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.answer(id, detached.map(|()| Response::Done));
             }
             Request::DeclareExclusive => {
-                let declared = self.declare_exclusive().await;
+                let declared = self.declare_reply_queue().await;
                 self.answer(id, declared);
             }
             Request::ListCredentials
@@ -113,13 +113,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }
             Request::Extend(extend) => self.extend(id, extend),
             Request::Take { consumer, ranges } => self.take_by_offset(id, consumer, ranges),
-            Request::DeleteQueue { queue, .. } if exclusive::is_reserved(queue.as_str()) => {
-                let own = match self.find_owned_exclusive(&queue) {
+            Request::DeleteQueue { queue, .. } if reply::is_reserved(queue.as_str()) => {
+                let own = match self.find_owned_reply_queue(&queue) {
                     Ok(Some(own)) => own,
                     Ok(None) => return,
                     Err(error) => return self.answer(id, Err(error)),
                 };
-                self.delete_exclusive(own).await;
+                self.delete_reply_queue(own).await;
                 self.answer(id, Ok(Response::Done));
             }
             request if LookupQueue::is_lookup(&request) => {

@@ -27,7 +27,7 @@ use super::{
     FORMER_LEADER_GRACE, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN, RETRY_TIMEOUT, UNREACHABLE_TIMEOUT,
     instant_before,
 };
-use crate::names::exclusive;
+use crate::names::QueueKind;
 
 /// One publish attempt to send to a leader.
 #[derive(Debug)]
@@ -275,8 +275,8 @@ impl Lane {
         if self.should_redirect(now, leaders) {
             // Do not redirect. A client that replies to many requesters would resend all its
             // replies repeatedly until the unreachable broker's session expires.
-            if exclusive::is(self.queue) && leaders.is_current() {
-                let text = "the broker that hosts the exclusive queue does not answer: its consumer is gone or soon will be";
+            if QueueKind::of(self.queue).is_reply() && leaders.is_current() {
+                let text = "the broker that hosts the reply queue does not answer: its consumer is gone or soon will be";
                 return self.fail_all_as_deleted(text, answers);
             }
             return self.redirect_all(leaders.alternative_broker(self.queue), answers);
@@ -465,8 +465,9 @@ impl Lane {
             Err(error) => {
                 let part = &mut self.parts[at];
                 part.maybe_stored |= error.outcome == Outcome::Unknown;
-                // An exclusive queue never has another leader.
-                let is_gone = error.code == ErrorCode::NoSuchQueue && exclusive::is(self.queue);
+                // A reply queue never has another leader.
+                let is_gone =
+                    error.code == ErrorCode::NoSuchQueue && QueueKind::of(self.queue).is_reply();
                 if is_gone || !is_retryable(&error, attempt.chained) {
                     return self.fail(at, error, answers);
                 }
@@ -557,7 +558,7 @@ impl Lane {
         self.unsent = 0;
         self.scattered = false;
         self.unreachable_since = None;
-        // A new queue may reuse the name, and an exclusive queue may only have been unreachable.
+        // A new queue may reuse the name, and a reply queue may only have been unreachable.
         // Record a gap, so that a resend after an unknown or missing outcome cannot find later
         // sequence numbers there and be mistaken for a duplicate.
         if self.is_named() {

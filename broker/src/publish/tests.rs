@@ -20,7 +20,6 @@ use bellwether_routing::Targets;
 use bytes::Bytes;
 
 use super::*;
-use crate::names::exclusive;
 
 const P: ProducerHandle = ProducerHandle(7);
 const ORDERS: QueueId = QueueId(uuid::Uuid::from_u128(1));

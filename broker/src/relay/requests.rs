@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::Relay;
 use super::retry::{self, Backoff, REQUEST_TIMEOUT};
-use crate::names::exclusive;
+use crate::names::QueueKind;
 use crate::publish::Leadership;
 
 /// How long an answer may still take after the catalog shows the queue as deleted. The answer to a
@@ -77,7 +77,7 @@ impl Relay {
             Err(error) => return Err(error),
         };
         let gone = self.inner.leaders.until(queue, |leadership| leadership == Leadership::Deleted);
-        if !exclusive::is(queue) && timeout(CATALOG_LAG_MAX, gone).await.is_err() {
+        if !QueueKind::of(queue).is_reply() && timeout(CATALOG_LAG_MAX, gone).await.is_err() {
             let text = "the queue was deleted, but this broker's metadata is out of date; \
                         connect to another broker";
             return Err(ErrorBody::unknown(ErrorCode::CoordinatorUnavailable, text));

@@ -8,7 +8,7 @@ use bellwether_protocol::ids::QueueId;
 use tokio::time::Instant;
 
 use super::leaders::Leaders;
-use crate::names::exclusive;
+use crate::names::QueueKind;
 use crate::publish::Leadership;
 
 /// How long a request follows leader changes before it fails.
@@ -44,7 +44,7 @@ pub(super) fn is_transient(error: &ErrorBody, queue: QueueId) -> bool {
     match error.code {
         // Only the local catalog decides that a queue is deleted, because the leader's may lag
         // behind a declaration. In-memory queues are in no catalog.
-        ErrorCode::NoSuchQueue => !exclusive::is(queue),
+        ErrorCode::NoSuchQueue => !QueueKind::of(queue).is_reply(),
         // The leader closed the consumer while the frame was in transit.
         ErrorCode::NoSuchConsumer | ErrorCode::Stale => true,
         // The native client would try another broker, but only the leader can serve the relay.

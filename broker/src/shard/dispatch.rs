@@ -21,7 +21,7 @@ use super::leader::relayed::Relayed;
 use super::queue::{LocalQueue, send_reply};
 use super::sample::{ElectionTrigger, QueueCounters};
 use super::turn::Shard;
-use crate::names::exclusive;
+use crate::names::QueueKind;
 
 impl Shard {
     pub(super) fn handle_input(&mut self, input: ShardInput) {
@@ -61,14 +61,14 @@ impl Shard {
                     None => send_reply(reply, self.counts_without_replica(id)),
                 }
             }
-            ShardInput::OpenExclusive { queue } => self.open_exclusive(queue),
-            ShardInput::EndExclusive { queues } => {
-                queues.into_iter().for_each(|queue| self.end_exclusive(queue));
+            ShardInput::OpenReplyQueue { queue } => self.open_reply_queue(queue),
+            ShardInput::EndReplyQueues { queues } => {
+                queues.into_iter().for_each(|queue| self.end_reply_queue(queue));
             }
             ShardInput::Detach { queue, consumer } | ShardInput::Close { queue, consumer, .. }
-                if exclusive::is(queue) =>
+                if QueueKind::of(queue).is_reply() =>
             {
-                self.detach_exclusive(queue, consumer);
+                self.detach_reply_queue(queue, consumer);
             }
             ShardInput::Detach { queue, consumer } => {
                 self.with_queue(queue, |queue, ctx| queue.detach(ctx, consumer))
@@ -78,16 +78,16 @@ impl Shard {
             }
             ShardInput::Settle(settles) => {
                 for settle in settles {
-                    match exclusive::is(settle.queue) {
-                        true => self.settle_exclusive(&settle),
+                    match QueueKind::of(settle.queue).is_reply() {
+                        true => self.settle_reply_queue(&settle),
                         false => {
                             self.with_queue(settle.queue, |queue, ctx| queue.settle(ctx, settle));
                         }
                     }
                 }
             }
-            ShardInput::Drained { queue, consumer } if exclusive::is(queue) => {
-                self.drained_exclusive(queue, consumer);
+            ShardInput::Drained { queue, consumer } if QueueKind::of(queue).is_reply() => {
+                self.drained_reply_queue(queue, consumer);
             }
             ShardInput::Pull { queue, consumer, messages, waits } => {
                 self.with_queue(queue, |queue, ctx| queue.pull(ctx, consumer, messages, waits));

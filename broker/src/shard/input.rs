@@ -73,10 +73,10 @@ pub enum ShardInput {
     ConsumersAwaited { queue: QueueId, epoch: Epoch, broker: BrokerLife, answered: bool },
     /// A dead-letter transfer was delivered or rejected.
     TransferFinished { queue: QueueId, carried: TransferResult },
-    /// A connection has declared an exclusive queue.
-    OpenExclusive { queue: QueueId },
-    /// A connection has closed or released these exclusive queues.
-    EndExclusive { queues: Vec<QueueId> },
+    /// A connection has declared a reply queue.
+    OpenReplyQueue { queue: QueueId },
+    /// A connection has closed or released these reply queues.
+    EndReplyQueues { queues: Vec<QueueId> },
     /// Removes ready messages and replies with their count once the purge is committed.
     Purge { queue: QueueId, reply: oneshot::Sender<Result<u64, ErrorBody>> },
     /// Checks the conditions for deletion and stops the queue. After `Ok` the leader accepts

@@ -12,9 +12,9 @@ use rustc_hash::FxBuildHasher;
 
 use super::background_io::{BackgroundIo, IoCompletion};
 use super::context::{Environment, ShardContext};
-use super::exclusive::ExclusiveQueue;
 use super::input::ShardInput;
 use super::queue::LocalQueue;
+use super::reply_queue::ReplyQueue;
 use super::timers::Timers;
 
 /// A gap between ticks longer than this means that the process was paused. No turn takes that long.
@@ -27,8 +27,8 @@ pub(super) type QueueSet = IndexSet<QueueId, FxBuildHasher>;
 pub struct Shard {
     /// In insertion order, which is also the order in which they receive shard-wide events.
     pub(super) queues: IndexMap<QueueId, Box<LocalQueue>, FxBuildHasher>,
-    /// The exclusive queues of this broker's connections. They are not replicated.
-    pub(super) exclusive: HashMap<QueueId, ExclusiveQueue>,
+    /// The reply queues of this broker's connections. They are not replicated.
+    pub(super) reply_queues: HashMap<QueueId, ReplyQueue>,
     pub(super) timers: Timers,
     /// The broker's number of shards, each assumed to hold equally many queues.
     pub(super) shards: usize,
@@ -73,7 +73,7 @@ impl Shard {
     ) -> Shard {
         Shard {
             queues: IndexMap::default(),
-            exclusive: HashMap::new(),
+            reply_queues: HashMap::new(),
             timers: Timers::default(),
             shards,
             store_failed: None,

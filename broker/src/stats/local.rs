@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::registry::Census;
 use super::{LOCAL_TIMEOUT, Sources, Statistics, millis, now_ms};
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 use crate::shard::input::ShardInput;
 use crate::shard::statistics::{LeaderSample, StatisticsQuery};
 use crate::telemetry::metrics::process;
@@ -132,7 +132,8 @@ impl Statistics {
         };
         let now = Instant::now();
         self.find_arrivals(std::slice::from_ref(&sample)).await;
-        let owners = ephemeral::is(queue).then(|| self.sources.registry.census().owners);
+        let owners =
+            QueueKind::of(queue).is_ephemeral().then(|| self.sources.registry.census().owners);
         let owner = owners.into_iter().flatten().find(|(owned, ..)| *owned == queue);
         let tracker = self.tracker();
         Ok(Some(QueueReport {

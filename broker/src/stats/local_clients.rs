@@ -182,7 +182,7 @@ mod tests {
     impl ListedConnection for Idle {
         fn wake(&self) {}
 
-        fn exclusive_queues(&self) -> Vec<QueueId> {
+        fn ephemeral_queues(&self) -> Vec<QueueId> {
             Vec::new()
         }
     }

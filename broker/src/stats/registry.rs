@@ -23,8 +23,8 @@ pub trait ListedConnection: Send + Sync {
     /// Makes its task call [`Registration::take_commands`]. Must not block.
     fn wake(&self);
 
-    /// The exclusive queues that it owns.
-    fn exclusive_queues(&self) -> Vec<QueueId>;
+    /// The ephemeral queues that it owns.
+    fn ephemeral_queues(&self) -> Vec<QueueId>;
 }
 
 /// A request to a connection's task.
@@ -85,7 +85,7 @@ struct Mailbox {
 pub(super) struct Census {
     /// The numbers of connections and of channels.
     pub clients: BTreeMap<(VirtualHost, Option<UserName>), (u64, u64)>,
-    /// Each exclusive queue with its connection's name and user.
+    /// Each ephemeral queue with its connection's name and user.
     pub owners: Vec<(QueueId, String, Option<UserName>)>,
 }
 
@@ -167,7 +167,7 @@ impl Registry {
             let counts = census.clients.entry((virtual_host.clone(), user.clone())).or_default();
             *counts = (counts.0 + 1, counts.1 + u64::from(entry.channels()));
             let connection = lock(&entry.mailbox).as_ref().map(|open| Arc::clone(&open.connection));
-            let queues = connection.iter().flat_map(|open| open.exclusive_queues());
+            let queues = connection.iter().flat_map(|open| open.ephemeral_queues());
             census.owners.extend(queues.map(|queue| (queue, name.clone(), user.clone())));
         }
         census

@@ -38,7 +38,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Args, Debug)]
 #[command(
     after_help = "Without --count or --follow, the command exits when the queue has no ready messages.\n\
-         With --exclusive or --exchange, it keeps waiting instead.\n\
+         With --reply-queue or --exchange, it keeps waiting instead.\n\
          Each message is acknowledged after its body is written; unwritten messages are requeued.\n\
          Without --follow, the command fails if the queue cannot deliver for as long as --timeout.\n\n\
          Warning: a message written to a pipe is acknowledged even if the reader dies before\n\
@@ -46,19 +46,19 @@ const IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 )]
 pub struct ConsumeArgs {
     /// Queue to consume from
-    #[arg(required_unless_present_any = ["exclusive", "exchange"])]
+    #[arg(required_unless_present_any = ["reply_queue", "exchange"])]
     queue: Option<QueueName>,
-    /// Consume from a new exclusive queue, which is deleted on exit; its name is printed to
+    /// Consume from a new reply queue, which is deleted on exit; its name is printed to
     /// standard error
-    #[arg(long, conflicts_with = "queue")]
-    exclusive: bool,
+    #[arg(long, visible_alias = "exclusive", conflicts_with = "queue")]
+    reply_queue: bool,
     /// Subscribe to this exchange through a temporary queue, which is deleted on exit; its name is
     /// printed to standard error once it is bound
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["queue", "exclusive"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["queue", "reply_queue"])]
     exchange: Option<ExchangeName>,
     /// Routing key or topic pattern to bind with; may be repeated [default: the empty key]
     #[arg(long = "key", visible_alias = "routing-key", value_name = "KEY", requires = "exchange",
-          conflicts_with_all = ["queue", "exclusive"])]
+          conflicts_with_all = ["queue", "reply_queue"])]
     keys: Vec<RoutingKey>,
     /// Send this text as the reply to each message that requests one
     #[arg(long, value_name = "TEXT")]
@@ -75,10 +75,10 @@ pub struct ConsumeArgs {
     #[arg(long, conflicts_with = "count")]
     follow: bool,
     /// Maximum number of unacknowledged messages [default: 500, or 1 with --exec]
-    #[arg(long, value_name = "N", conflicts_with = "exclusive", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "N", conflicts_with = "reply_queue", value_parser = clap::value_parser!(u32).range(1..))]
     prefetch: Option<u32>,
     /// Maximum total size of unacknowledged messages, such as 4MiB
-    #[arg(long, value_name = "SIZE", conflicts_with = "exclusive")]
+    #[arg(long, value_name = "SIZE", conflicts_with = "reply_queue")]
     prefetch_bytes: Option<ByteSize>,
     /// Consumer priority: consumers with a higher priority are served first while they have
     /// capacity
@@ -87,12 +87,12 @@ pub struct ConsumeArgs {
         value_name = "N",
         default_value_t = 0,
         allow_negative_numbers = true,
-        conflicts_with = "exclusive"
+        conflicts_with = "reply_queue"
     )]
     priority: i16,
     /// Requeue a message that is not written and acknowledged within this time, such as 30s
     /// [default: never]
-    #[arg(long, value_name = "TIME", conflicts_with = "exclusive")]
+    #[arg(long, value_name = "TIME", conflicts_with = "reply_queue")]
     ack_timeout: Option<DurationArg>,
     #[command(flatten)]
     client: ClientArgs,
@@ -137,7 +137,7 @@ async fn start_consumer(client: &Client, args: &ConsumeArgs) -> Result<Consumer,
             outage::attach(client, queue, consumer.start()).await
         }
         (None, Some(exchange)) => subscribe(client, exchange, args).await,
-        (None, None) => exclusive_consumer(client).await,
+        (None, None) => reply_consumer(client).await,
     }
 }
 
@@ -174,9 +174,9 @@ async fn subscribe(
     Ok(consumer)
 }
 
-/// Consumes from a new exclusive queue, which is deleted when this command exits.
-async fn exclusive_consumer(client: &Client) -> Result<Consumer, Failure> {
-    let consumer = client.exclusive_queue().await?;
+/// Consumes from a new reply queue, which is deleted when this command exits.
+async fn reply_consumer(client: &Client) -> Result<Consumer, Failure> {
+    let consumer = client.reply_queue().await?;
     eprintln!("queue {}", consumer.queue());
     Ok(consumer)
 }

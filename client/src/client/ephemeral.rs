@@ -10,7 +10,7 @@ use bellwether_protocol::names::{ExchangeName, InvalidName, QueueName, RoutingKe
 use super::{Client, expect_done};
 use crate::consumer::ConsumerBuilder;
 use crate::error::{BindError, CallError, DeclareError, DeleteError, PurgeError, unexpected};
-use crate::exclusive::ExclusiveQueue;
+use crate::owned_queue::OwnedQueue;
 
 /// A queue that only this client can consume from, as for a temporary subscription to an exchange.
 /// Any client can publish to it through any broker. AMQP calls this an exclusive queue.
@@ -33,7 +33,7 @@ use crate::exclusive::ExclusiveQueue;
 #[derive(Clone, Debug)]
 pub struct EphemeralQueue {
     client: Client,
-    own: Arc<ExclusiveQueue>,
+    own: Arc<OwnedQueue>,
 }
 
 impl Client {
@@ -57,7 +57,7 @@ impl Client {
         options: QueueOptions,
     ) -> Result<EphemeralQueue, DeclareError> {
         let name = name.map(QueueName::new).transpose()?;
-        let own = ExclusiveQueue::declare_ephemeral(&self.cluster, name, options).await;
+        let own = OwnedQueue::declare_ephemeral(&self.cluster, name, options).await;
         Ok(EphemeralQueue { client: self.clone(), own: own.map_err(explain_old_broker)? })
     }
 }
@@ -72,7 +72,7 @@ impl EphemeralQueue {
     /// Returns a builder for a consumer, which keeps the queue alive.
     pub fn consumer(&self) -> ConsumerBuilder {
         let cluster = Arc::clone(&self.client.cluster);
-        ConsumerBuilder::for_exclusive(cluster, Arc::clone(&self.own))
+        ConsumerBuilder::for_owned(cluster, Arc::clone(&self.own))
             .with_rpc(Arc::clone(&self.client.rpc))
     }
 

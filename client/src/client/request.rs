@@ -1,4 +1,4 @@
-//! Request/reply, the requester's side: [`Client::request`] and exclusive queues.
+//! Request/reply, the requester's side: [`Client::request`] and reply queues.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -7,8 +7,8 @@ use super::Client;
 use crate::backoff::Backoff;
 use crate::consumer::{Consumer, ConsumerBuilder};
 use crate::error::{ConsumeError, Outcome, PublishError};
-use crate::exclusive::ExclusiveQueue;
 use crate::message::Message;
+use crate::owned_queue::OwnedQueue;
 use crate::producer::{Producer, ProducerBuilder};
 use crate::rpc::{CORRELATION_ID, REPLY_TO, Reply, ReplyQueue, RequestError};
 
@@ -78,7 +78,7 @@ impl Client {
         }
     }
 
-    /// Declares an *exclusive queue* and starts consuming from it. [`Consumer::queue`] returns its
+    /// Declares a *reply queue* and starts consuming from it. [`Consumer::queue`] returns its
     /// name. Any client that knows the name can publish to it through any broker.
     ///
     /// The queue lives in one broker's memory and holds at most 10,000 messages or 8 MiB. It is
@@ -88,16 +88,22 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`ConsumeError`] if the consumer could not be started.
-    pub async fn exclusive_queue(&self) -> Result<Consumer, ConsumeError> {
-        let own = ExclusiveQueue::declare(&self.cluster).await?;
-        let consumer = ConsumerBuilder::for_exclusive(Arc::clone(&self.cluster), own);
+    pub async fn reply_queue(&self) -> Result<Consumer, ConsumeError> {
+        let own = OwnedQueue::declare(&self.cluster).await?;
+        let consumer = ConsumerBuilder::for_owned(Arc::clone(&self.cluster), own);
         consumer.with_rpc(Arc::clone(&self.rpc)).start().await
     }
 
-    /// Deprecated alias of [`Self::exclusive_queue`].
-    #[deprecated(note = "use `exclusive_queue`")]
+    /// Deprecated alias of [`Self::reply_queue`].
+    #[deprecated(note = "use `reply_queue`")]
+    pub async fn exclusive_queue(&self) -> Result<Consumer, ConsumeError> {
+        self.reply_queue().await
+    }
+
+    /// Deprecated alias of [`Self::reply_queue`].
+    #[deprecated(note = "use `reply_queue`")]
     pub async fn exclusive(&self) -> Result<Consumer, ConsumeError> {
-        self.exclusive_queue().await
+        self.reply_queue().await
     }
 
     async fn prepare_request(&self) -> Result<(Arc<Producer>, Arc<ReplyQueue>), RequestError> {

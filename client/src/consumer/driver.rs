@@ -15,8 +15,8 @@ use super::inbox::{AttachOutcome, Inbox, Work};
 use crate::backoff::Backoff;
 use crate::cluster::{Cluster, PrepareRequest, Target};
 use crate::error::{CallError, ConsumeError};
-use crate::exclusive::ExclusiveQueue;
 use crate::link::Link;
+use crate::owned_queue::OwnedQueue;
 
 /// Drives one consumer.
 pub(super) struct Driver {
@@ -27,8 +27,8 @@ pub(super) struct Driver {
     pub(super) prefetch_bytes: u64,
     pub(super) priority: i16,
     pub(super) terms: ConsumerTerms,
-    /// Set if the queue is exclusive. The queue is deleted when the driver is dropped.
-    pub(super) exclusive: Option<Arc<ExclusiveQueue>>,
+    /// Set for a reply queue or an ephemeral queue. The queue is deleted when the driver is dropped.
+    pub(super) owned: Option<Arc<OwnedQueue>>,
     /// Whether a broker has reported the queue missing since the last successful attach.
     pub(super) queue_missing_once: bool,
 }
@@ -41,7 +41,7 @@ impl Driver {
 
     /// Where to attach when there is no leader hint.
     fn default_target(&self) -> Target {
-        self.exclusive.as_ref().map_or(Target::Anywhere, |own| own.target())
+        self.owned.as_ref().map_or(Target::Anywhere, |own| own.target())
     }
 
     /// Keeps the consumer attached until it is closed or has ended.
@@ -88,7 +88,7 @@ impl Driver {
     async fn reattach(&mut self) {
         // End at once: while the client retried, others would still be told to publish to the lost
         // queue.
-        if let Some(lost) = self.exclusive.as_ref().and_then(|own| own.lost_error()) {
+        if let Some(lost) = self.owned.as_ref().and_then(|own| own.lost_error()) {
             return self.inbox.end(CallError::Refused(lost).into());
         }
         let at = self.inbox.take_hint().map_or_else(|| self.default_target(), Target::Broker);

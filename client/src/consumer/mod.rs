@@ -29,7 +29,7 @@ pub use worker::{Verdict, Worker, WorkerSummary};
 
 use crate::cluster::Cluster;
 use crate::error::{ConsumeError, InvalidName, SettleError};
-use crate::exclusive::ExclusiveQueue;
+use crate::owned_queue::OwnedQueue;
 use disposition::Disposition;
 use driver::Driver;
 use inbox::Inbox;
@@ -49,8 +49,8 @@ pub struct ConsumerBuilder {
     prefetch: u32,
     prefetch_bytes: u64,
     priority: i16,
-    /// Set if the queue is exclusive.
-    exclusive: Option<Arc<ExclusiveQueue>>,
+    /// Set for a reply queue or an ephemeral queue.
+    owned: Option<Arc<OwnedQueue>>,
     rpc: Option<Arc<dyn Responder>>,
     terms: ConsumerTerms,
 }
@@ -63,19 +63,16 @@ impl ConsumerBuilder {
             prefetch: PREFETCH,
             prefetch_bytes: PREFETCH_BYTES,
             priority: 0,
-            exclusive: None,
+            owned: None,
             rpc: None,
             terms: ConsumerTerms::default(),
         }
     }
 
-    /// A builder for an exclusive queue, which is deleted with the consumer.
-    pub(crate) fn for_exclusive(
-        cluster: Arc<Cluster>,
-        own: Arc<ExclusiveQueue>,
-    ) -> ConsumerBuilder {
+    /// A builder for a reply queue or an ephemeral queue, which is deleted with the consumer.
+    pub(crate) fn for_owned(cluster: Arc<Cluster>, own: Arc<OwnedQueue>) -> ConsumerBuilder {
         let queue = own.name().to_string();
-        ConsumerBuilder { exclusive: Some(own), ..ConsumerBuilder::new(cluster, queue) }
+        ConsumerBuilder { owned: Some(own), ..ConsumerBuilder::new(cluster, queue) }
     }
 
     /// Enables replies to this consumer's deliveries.
@@ -173,7 +170,7 @@ impl ConsumerBuilder {
             prefetch_bytes: self.prefetch_bytes,
             priority: self.priority,
             terms: self.terms,
-            exclusive: self.exclusive,
+            owned: self.owned,
             queue_missing_once: false,
         };
         driver.start().await?;

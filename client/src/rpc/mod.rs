@@ -1,5 +1,5 @@
-//! Request/reply (RPC). A request is a message that names a reply queue. Replies go to an exclusive
-//! queue and bypass replication.
+//! Request/reply (RPC). A request is a message that names a reply queue. Replies stay in
+//! memory and bypass replication.
 
 mod lazy;
 mod replies;

@@ -1,4 +1,4 @@
-//! The exclusive reply queue, and matching of replies to pending requests by correlation id.
+//! The reply queue, and matching of replies to pending requests by correlation id.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use super::{CORRELATION_ID, Reply};
 use crate::cluster::Cluster;
 use crate::consumer::{Consumer, ConsumerBuilder, Delivery};
 use crate::error::ConsumeError;
-use crate::exclusive::ExclusiveQueue;
 use crate::lock::Locked;
+use crate::owned_queue::OwnedQueue;
 
 /// Pending requests by correlation id. Bounded by the application's open requests.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ struct Waiters {
 /// A client's reply queue. It lasts as long as its connection.
 #[derive(Debug)]
 pub(crate) struct ReplyQueue {
-    queue: Arc<ExclusiveQueue>,
+    queue: Arc<OwnedQueue>,
     waiters: Arc<Locked<Waiters>>,
     _ends: DropGuard,
 }
@@ -48,8 +48,8 @@ impl Terminable for ReplyQueue {
 impl ReplyQueue {
     /// Declares the reply queue and starts a consumer that does not keep the RPC state alive.
     pub async fn start(cluster: &Arc<Cluster>) -> Result<ReplyQueue, ConsumeError> {
-        let queue = ExclusiveQueue::declare(cluster).await?;
-        let consumer = ConsumerBuilder::for_exclusive(Arc::clone(cluster), Arc::clone(&queue));
+        let queue = OwnedQueue::declare(cluster).await?;
+        let consumer = ConsumerBuilder::for_owned(Arc::clone(cluster), Arc::clone(&queue));
         let consumer = consumer.start().await?;
         let (waiters, ended) = (Arc::<Locked<Waiters>>::default(), CancellationToken::new());
         tokio::spawn(receive_replies(consumer, Arc::clone(&waiters), ended.clone()));

@@ -26,7 +26,7 @@ async fn connected(broker: &FakeBroker) -> (Client, Session) {
     (client.unwrap(), session)
 }
 
-/// The exclusive queues of a client.
+/// The reply queues of a client.
 #[derive(Default)]
 struct ExclusiveQueues {
     declared: Vec<QueueName>,
@@ -110,11 +110,11 @@ async fn deliver_with(session: &mut Session, to: ConsumerHandle, at: u64, header
 /// A leaked queue would collect messages that nobody reads, and count toward the limit on exclusive
 /// queues.
 #[tokio::test]
-async fn an_exclusive_queue_is_deleted_when_its_consumer_is_dropped() {
+async fn a_reply_queue_is_deleted_when_its_consumer_is_dropped() {
     let [broker] = brokers().await;
     let (client, mut session) = connected(&broker).await;
     let requester = client.clone();
-    let starting = tokio::spawn(async move { requester.exclusive_queue().await });
+    let starting = tokio::spawn(async move { requester.reply_queue().await });
     let mut exclusive = ExclusiveQueues::default();
     while exclusive.consumer.is_none() {
         let (id, request) = session.request().await;
@@ -134,11 +134,11 @@ fn delete_request(exclusive: &ExclusiveQueues) -> Request {
 }
 
 #[tokio::test]
-async fn an_exclusive_queue_is_deleted_if_its_declare_was_cancelled() {
+async fn a_reply_queue_is_deleted_if_its_declare_was_cancelled() {
     let [broker] = brokers().await;
     let (client, mut session) = connected(&broker).await;
     let id = tokio::select! {
-        started = client.exclusive_queue() => panic!("the call ended before the broker answered: {started:?}"),
+        started = client.reply_queue() => panic!("the call ended before the broker answered: {started:?}"),
         (id, _) = session.request() => id,
     };
     let mut exclusive = ExclusiveQueues::default();

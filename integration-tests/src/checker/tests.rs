@@ -453,7 +453,7 @@ fn late_first_delivery_must_have_a_lower_offset_than_later_messages() {
     assert_only(&late(OLD + 1), "reordered", 1);
 }
 
-/// An exclusive queue delivers these of its four messages and is then deleted.
+/// A reply queue delivers these of its four messages and is then deleted.
 fn exclusive(delivered: &[u64]) -> Verdict {
     let mut history = History::new();
     history.checker.removal_policy(history.queue, RemovalPolicy::Exclusive);

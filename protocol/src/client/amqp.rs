@@ -30,7 +30,7 @@ wire_struct!(AmqpDeclaration { durable, arguments });
 /// A request about AMQP declarations and messages. Older brokers reject these.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AmqpRequest {
-    /// Lists a page of declarations: exchanges by name, then queues by name. Exclusive queues are
+    /// Lists a page of declarations: exchanges by name, then queues by name. Ephemeral queues are
     /// omitted. An empty page marks the end.
     ListDeclarations {
         /// The last entry of the previous page.

@@ -120,7 +120,7 @@ pub struct AddedBinding {
     pub source_kind: ExchangeKind,
 }
 
-/// A server-named exclusive queue that was created in the coordinator with one binding.
+/// A server-named ephemeral queue that was created in the coordinator with one binding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
     /// The queue's definition, as the coordinator stores it.

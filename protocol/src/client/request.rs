@@ -230,7 +230,7 @@ pub enum Request {
         /// The consumer receives nothing while a higher-priority consumer has capacity.
         priority: i16,
     },
-    /// Creates a broker-named exclusive queue. It belongs to this connection, is held in the
+    /// Creates a broker-named reply queue. It belongs to this connection, is held in the
     /// broker's memory, and is lost with either.
     DeclareExclusive,
     /// Creates an ephemeral queue: a one-replica queue on the receiving broker that belongs to this

@@ -95,7 +95,7 @@ pub enum Response {
     },
     /// Queues with a replica or leadership that no broker can accept.
     Stuck(Stuck),
-    /// An exclusive queue was created.
+    /// A reply queue was created.
     Exclusive {
         /// The generated queue name.
         queue: QueueName,

@@ -60,7 +60,7 @@ fn disk_usage_stays_bounded_while_messages_are_published_and_settled() {
     assert!(fixture.logs.start(busy) > Offset(1000));
 }
 
-/// Thousands of exclusive queues are created and deleted, far below the limit on dead bytes. The
+/// Thousands of ephemeral queues are created and deleted, far below the limit on dead bytes. The
 /// early compaction must keep the live log (G1) and bring no removed log back (G8).
 #[test]
 fn short_lived_logs_are_compacted_early() {

@@ -18,7 +18,7 @@ use crate::amqp::connection::{Context, Waker};
 use crate::amqp::errors::{exception, precondition, queue_name};
 use crate::amqp::generated_name;
 use crate::amqp::topology::Client;
-use crate::names::exclusive;
+use crate::names::{QueueKind, reply};
 use crate::relay::SubscribeOptions;
 use crate::shard::input::ShardInput;
 
@@ -211,10 +211,10 @@ async fn subscribe(
     let is_reply = queue_name.as_str() == DIRECT_REPLY_TO && !options.pulls;
     let queue = match is_reply {
         true => {
-            let queue = service.catalog.exclusive_queue(&client.host).map_err(exception)?;
+            let queue = service.catalog.new_reply_queue_id(&client.host).map_err(exception)?;
             service
                 .shards
-                .send(service.shards.shard_of(queue), ShardInput::OpenExclusive { queue })
+                .send(service.shards.shard_of(queue), ShardInput::OpenReplyQueue { queue })
                 .await;
             queue
         }
@@ -234,7 +234,7 @@ async fn subscribe(
         }
         Err(error) => return Err(client.queue_exception(&queue_name, error)),
     };
-    let reply_address = is_reply.then(|| format!("{DIRECT_REPLY_TO}.{}", exclusive::name(queue)));
+    let reply_address = is_reply.then(|| format!("{DIRECT_REPLY_TO}.{}", reply::name(queue)));
     let role = Role::Puller;
     Ok(Consumer {
         subscription,
@@ -257,8 +257,8 @@ async fn subscribe(
 /// stopping leaves the latter to its leader, because the client will reconnect.
 async fn delete_with_consumer(client: &Client, queue: QueueId) {
     let service = &client.service;
-    if exclusive::is(queue) {
-        let end = ShardInput::EndExclusive { queues: vec![queue] };
+    if QueueKind::of(queue).is_reply() {
+        let end = ShardInput::EndReplyQueues { queues: vec![queue] };
         service.shards.send(service.shards.shard_of(queue), end).await;
     } else if !service.is_closing_connections() {
         client.auto_delete(queue).await;

@@ -13,7 +13,7 @@ use super::unacked::{Run, Slot};
 use super::{Channel, Completion, Wait};
 use crate::amqp::connection::Context;
 use crate::amqp::errors::precondition;
-use crate::names::{ephemeral, exclusive};
+use crate::names::QueueKind;
 use crate::publish::{LeaderLookup, Leadership};
 use crate::relay::Subscription;
 use crate::telemetry::memory::{MemoryCharge, Pool};
@@ -143,7 +143,7 @@ impl Channel {
 /// A queue that ends with its connection takes its messages with it anyway.
 fn has_lost_its_queues(queues: &[QueueId], cx: &Context) -> bool {
     let catalog = &cx.client.service.catalog;
-    queues.iter().any(|queue| !ephemeral::is(*queue) && !exclusive::is(*queue))
+    queues.iter().any(|queue| QueueKind::of(*queue).is_replicated())
         && queues.iter().all(|queue| matches!(catalog.leader(*queue), Leadership::Deleted))
 }
 

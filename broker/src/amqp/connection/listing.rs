@@ -30,7 +30,7 @@ impl ListedConnection for Listed {
         self.inbox.arrived.notify_one();
     }
 
-    fn exclusive_queues(&self) -> Vec<QueueId> {
+    fn ephemeral_queues(&self) -> Vec<QueueId> {
         self.client.exclusive_queues()
     }
 }

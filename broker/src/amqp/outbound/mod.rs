@@ -24,7 +24,7 @@ use producers::Producer;
 pub(super) use producers::ProducerPool;
 
 use crate::dead_letter::Refused;
-use crate::names::exclusive;
+use crate::names::QueueKind;
 use crate::publish::{Dispatch, LeaderTerm, Leadership};
 
 /// Approximate memory of a batch in one lane, beyond its messages.
@@ -250,7 +250,7 @@ impl Outbound {
             return;
         };
         self.unsent.insert(queue);
-        if error.code == ErrorCode::NoSuchQueue && exclusive::is(queue) {
+        if error.code == ErrorCode::NoSuchQueue && QueueKind::of(queue).is_reply() {
             self.drop_lane(queue);
         } else if !is_final(&error, queue, leaders) {
             let abandoned = lane.failed(token, now);
@@ -343,7 +343,7 @@ impl Drop for Outbound {
 /// Whether the client gets a `basic.nack` for this error. Every other error is retried.
 fn is_final(error: &ErrorBody, queue: QueueId, leaders: &impl Leaders) -> bool {
     match error.code {
-        ErrorCode::QueueFull => exclusive::is(queue) || leaders.rejects_overflow(queue),
+        ErrorCode::QueueFull => QueueKind::of(queue).is_reply() || leaders.rejects_overflow(queue),
         ErrorCode::InvalidOption | ErrorCode::MessageTooLarge | ErrorCode::NotAllowed => true,
         _ => false,
     }

@@ -19,7 +19,7 @@ use crate::amqp::errors::{exception, not_found, precondition, queue_name};
 use crate::amqp::generated_name;
 use crate::auth::ResourceKind;
 use crate::names::ephemeral::{self, NAME_PREFIX};
-use crate::names::exclusive;
+use crate::names::reply;
 
 /// Attempts at a declaration. Each further one means that the queue was deleted meanwhile.
 const DECLARE_ATTEMPTS_MAX: usize = 8;
@@ -62,7 +62,7 @@ impl Client {
         }
         let name = queue_name(name)?;
         self.permit_passive_queue(&name)?;
-        let queue = match exclusive::named(&self.host, name.as_str()) {
+        let queue = match reply::named(&self.host, name.as_str()) {
             Some(reply_queue) => reply_queue,
             None => self.usable_queue(&name).await?.queue,
         };

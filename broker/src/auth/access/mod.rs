@@ -22,7 +22,7 @@ use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, UserName, 
 use self::rabbitmq::DEFAULT_EXCHANGE;
 use super::User;
 use super::users::PermissionPatterns;
-use crate::names::exclusive;
+use crate::names::reply;
 use crate::names::shell_quote::{flag_for_shell, quote_for_shell, vhost_flag};
 
 /// Permitted addresses cached per connection. The cache is cleared when it is full.
@@ -332,9 +332,9 @@ impl Rights {
         resource: Resource<'_>,
     ) -> Result<(), ErrorBody> {
         let Some(user) = &self.user else { return Ok(()) };
-        // Anyone who knows an exclusive queue's name was given it to reply to. The connection
+        // Anyone who knows a reply queue's name was given it to reply to. The connection
         // separately checks that only the owner consumes from it.
-        let answers = matches!(resource, Resource::Queue(name) if exclusive::is_reserved(name));
+        let answers = matches!(resource, Resource::Queue(name) if reply::is_reserved(name));
         if answers && user.may_access_vhost(&self.host) {
             return Ok(());
         }

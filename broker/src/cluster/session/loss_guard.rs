@@ -11,7 +11,7 @@ use bellwether_protocol::ids::{BrokerId, ClusterId, QueueId};
 use tracing::{error, info, warn};
 
 use super::registration::{RegisterError, ignore_exists};
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 use crate::telemetry::health::{Health, HealthIssue};
 use crate::telemetry::log_rate_limit::LogRateLimiter;
 
@@ -46,7 +46,7 @@ impl LossGuard {
     ) -> Result<(), RegisterError> {
         let mut queues = (self.known_queues)();
         // An ephemeral queue leaves no trace in an intact tree either.
-        queues.retain(|queue| !ephemeral::is(*queue));
+        queues.retain(|queue| !QueueKind::of(*queue).is_ephemeral());
         let (mut lost_log, mut failure_log) = <(LogRateLimiter, LogRateLimiter)>::default();
         let mut announced = false;
         loop {

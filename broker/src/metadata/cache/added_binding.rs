@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::feed::publish;
 use super::tree::{Changes, Tree, without_destination};
 use crate::metadata::Catalog;
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 
 impl Catalog {
     /// The cheapest request after which another broker routes by `binding`, which is committed.
@@ -56,7 +56,7 @@ impl Catalog {
 /// `None` unless the cache shows `binding` in a page of a durable queue.
 fn describe(tree: &Tree, host: &VirtualHost, binding: &Binding) -> Option<AddedBinding> {
     let queue = tree.routing.queue(host, binding.destination.queue()?)?;
-    let stored = tree.queue_bindings(queue).filter(|_| !ephemeral::is(queue))?;
+    let stored = tree.queue_bindings(queue).filter(|_| !QueueKind::of(queue).is_ephemeral())?;
     let page = stored.page_of(&without_destination(binding))?;
     let version = u32::try_from(stored.page(page)?.version.0).ok()?;
     let source_kind = tree.routing.options(host, &binding.exchange)?.kind;

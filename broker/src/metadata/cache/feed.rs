@@ -11,7 +11,7 @@ use bellwether_protocol::ids::{BrokerId, QueueId};
 
 use super::tree::{Changes, Tree};
 use crate::metadata::Shared;
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 use crate::shard::input::{LiveBrokers, QueueUpdate, ShardInput};
 
 /// Maximum number of events per shard input, so that a full reload does not starve other inputs.
@@ -94,7 +94,7 @@ impl Feed {
             state: state.clone(),
             version,
             // The state of an ephemeral queue never changes, so it cannot be stale.
-            synced: synced || ephemeral::is(id),
+            synced: synced || QueueKind::of(id).is_ephemeral(),
         })
     }
 

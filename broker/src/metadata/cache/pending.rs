@@ -15,7 +15,7 @@ use bellwether_coordinator::coordinator::Path;
 use bellwether_coordinator::paths::{self, PathKind};
 use tokio::time::Instant;
 
-use crate::names::ephemeral;
+use crate::names::{QueueKind, ephemeral};
 
 /// How long a change to an ephemeral queue or to bindings waits for another read.
 const DEFER_MAX: Duration = Duration::from_millis(25);
@@ -38,7 +38,7 @@ impl PendingReads {
     /// Adds the path of a watch event.
     pub fn changed(&mut self, path: Path, now: Instant) {
         let may_wait = match paths::parse(&path) {
-            Some(PathKind::Queue(id)) => ephemeral::is(id),
+            Some(PathKind::Queue(id)) => QueueKind::of(id).is_ephemeral(),
             Some(PathKind::Bindings(..)) => true,
             Some(PathKind::Name(_, name)) => name.as_str().starts_with(ephemeral::NAME_PREFIX),
             _ => false,

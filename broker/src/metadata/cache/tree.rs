@@ -30,8 +30,7 @@ use super::format::ClusterFormat;
 use super::recent_updates::RecentUpdates;
 use crate::metadata::declare::policies::Policies;
 use crate::metadata::declare::users::UserEntries;
-use crate::names::ephemeral::is as is_ephemeral;
-use crate::names::exclusive;
+use crate::names::{QueueKind, reply};
 use crate::publish::{LeaderTerm, Leadership};
 
 /// The cached metadata of one queue. The definition and the state may arrive in either order.
@@ -141,7 +140,7 @@ impl Tree {
             PathKind::Queue(id)
             | PathKind::QueueState(id)
             | PathKind::Bindings(id, _)
-            | PathKind::Deleted(id) => !is_ephemeral(*id),
+            | PathKind::Deleted(id) => !QueueKind::of(*id).is_ephemeral(),
             // `apply_name` counts these.
             PathKind::Name(..) => false,
             // The first ephemeral queue may raise the format, which no statistic shows.
@@ -193,7 +192,7 @@ impl Tree {
                 let version = document.map(|document| document.version);
                 self.apply_definition(id, definition.zip(version), changes);
             }
-            PathKind::QueueState(id) if is_ephemeral(id) => {}
+            PathKind::QueueState(id) if QueueKind::of(id).is_ephemeral() => {}
             PathKind::QueueState(id) => {
                 let state = bytes.map(QueueState::parse).transpose()?;
                 self.apply_state(
@@ -294,7 +293,8 @@ impl Tree {
         if before == queue {
             return;
         }
-        self.lasting_updates += u64::from(before.iter().chain(&queue).any(|id| !is_ephemeral(*id)));
+        self.lasting_updates +=
+            u64::from(before.iter().chain(&queue).any(|id| !QueueKind::of(*id).is_ephemeral()));
         if let Some(before) = before {
             // Otherwise its bindings would route to the next queue with that name.
             self.unbind(before);
@@ -326,7 +326,7 @@ impl Tree {
         changes: &mut Changes,
     ) {
         let Some((definition, version)) = definition else {
-            if is_ephemeral(id) {
+            if QueueKind::of(id).is_ephemeral() {
                 return self.delete(id, changes);
             }
             // The state is deleted together with the definition, and decides whether the queue is
@@ -464,7 +464,7 @@ impl Tree {
         changes.queues.remove(&id);
         let Some(entry) = self.queues.remove(&id) else { return };
         changes.leaders = true;
-        if is_ephemeral(id) {
+        if QueueKind::of(id).is_ephemeral() {
             self.uncount_paths(&entry);
         } else {
             self.count_load(entry.state.as_ref().map(|(state, _)| state), None);
@@ -508,8 +508,8 @@ impl Tree {
 
     /// The leadership of a queue.
     pub fn leader(&self, id: QueueId) -> Leadership {
-        if exclusive::is(id) {
-            let broker = self.broker_by_id(exclusive::broker(id));
+        if QueueKind::of(id).is_reply() {
+            let broker = self.broker_by_id(reply::broker(id));
             let lead = broker
                 .map(|record| LeaderTerm { incarnation: record.incarnation, epoch: Epoch(1) });
             return lead.map_or(Leadership::Deleted, Leadership::Led);

@@ -25,7 +25,7 @@ use super::tree::Changes;
 use crate::metadata::declare::users::publish_users;
 use crate::metadata::session::IncarnationSession;
 use crate::metadata::{Command, Shared};
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 
 /// Documents per pipelined read: enough to hide round trips, and few enough that new changes are
 /// handled in between.
@@ -162,7 +162,8 @@ impl Watcher {
                 }
                 // Until the upgrade is final, a bind may come from a broker that announces nothing.
                 Some(PathKind::Bindings(id, _))
-                    if !ephemeral::is(id) && !self.shared.keyed_records.load(Ordering::Acquire) =>
+                    if !QueueKind::of(id).is_ephemeral()
+                        && !self.shared.keyed_records.load(Ordering::Acquire) =>
                 {
                     self.pending.add(path, Instant::now());
                 }
@@ -345,7 +346,7 @@ impl Watcher {
     fn would_remove_live_log(&self, paths: &[Path], documents: &[Option<Document>]) -> bool {
         let missing = paths.iter().zip(documents).filter(|(_, document)| document.is_none());
         missing.filter_map(|(path, _)| paths::parse(path)).any(|kind| {
-            matches!(kind, PathKind::Queue(id) if ephemeral::is(id)
+            matches!(kind, PathKind::Queue(id) if QueueKind::of(id).is_ephemeral()
                 && self.feed.local().contains(&id)
                 && !self.shared.ephemeral_deletes.contains(id)
                 && !self.shared.deferred_deletes.contains(id))
@@ -437,7 +438,7 @@ impl Watcher {
     ) -> Result<(), ReadError> {
         // The state of an ephemeral queue never changes, so the cache answers for it.
         let (cached, queues): (Vec<_>, Vec<_>) =
-            queues.into_iter().partition(|id| ephemeral::is(*id));
+            queues.into_iter().partition(|id| QueueKind::of(*id).is_ephemeral());
         let cached = Changes { queues: cached.into_iter().collect(), ..Changes::default() };
         self.feed.send_queue_events(&self.shared, &cached, true).await;
         if queues.is_empty() {

@@ -24,7 +24,7 @@ use super::queues::{no_such_queue, raced};
 use super::writes::unavailable;
 use crate::metadata::Catalog;
 use crate::metadata::cache::tree::{QueueBindings, Tree};
-use crate::names::ephemeral;
+use crate::names::{QueueKind, ephemeral};
 
 /// A document that stores bindings: one of a queue's pages, or an exchange's record.
 #[derive(Clone, Debug)]
@@ -182,14 +182,14 @@ impl Catalog {
         change: &BindingChange<'_>,
     ) -> Result<DestinationState, ErrorBody> {
         let (id, version) = self.read_queue_name(change.host, name, change.deadline).await?;
-        if ephemeral::is(id) && ephemeral::broker(id) != self.me() {
+        if QueueKind::of(id).is_ephemeral() && ephemeral::broker(id) != self.me() {
             return Err(held_exclusively(name, id));
         }
         for refreshes in 0..RACES_MAX {
             let (page, is_missing) = {
                 let tree = self.shared.tree();
                 // An ephemeral queue is created and deleted together with its page 0.
-                let is_missing = ephemeral::is(id) && !has_first_page(&tree, id);
+                let is_missing = QueueKind::of(id).is_ephemeral() && !has_first_page(&tree, id);
                 (self.cached_page(&tree, id, change), is_missing)
             };
             match page {
@@ -240,8 +240,8 @@ impl Catalog {
         let none = QueueBindings::default();
         let stored = tree.queue_bindings(id).unwrap_or(&none);
         // Release 0.1.0 reads only page 0, so pages need the same guarantee as keyed records.
-        let may_add_page =
-            self.allows_keyed_records() && (!ephemeral::is(id) || self.has_spare_paths(tree));
+        let may_add_page = self.allows_keyed_records()
+            && (!QueueKind::of(id).is_ephemeral() || self.has_spare_paths(tree));
         choose_page((id, stored), (&change.stored, change.wanted), may_add_page)
     }
 

@@ -18,7 +18,7 @@ use tracing::warn;
 
 use super::binding_ends::{BindingsDocument, DestinationState};
 use crate::metadata::cache::tree::QueueBindings;
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 
 /// The size at which page 0 is full: about 300 bindings with short names. It is larger than the
 /// others so that most queues have one document.
@@ -55,7 +55,7 @@ pub(super) fn choose_page(
         version: page.map(|page| page.version),
         steps,
         is_bound: holder.is_some(),
-        is_ephemeral: ephemeral::is(id),
+        is_ephemeral: QueueKind::of(id).is_ephemeral(),
         count: stored.count(),
         bytes_elsewhere: stored.bytes() - page.map_or(0, |page| page.bytes),
     })

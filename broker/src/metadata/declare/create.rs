@@ -56,7 +56,7 @@ impl Catalog {
     }
 
     /// Creates a queue unless one has that name. Returns the queue as declared, and whether this
-    /// call created it. `exclusive` makes it an ephemeral queue, which the caller must delete with
+    /// call created it. `is_ephemeral` makes it an ephemeral queue, which the caller must delete with
     /// [`Catalog::delete_ephemeral`]; if the call fails or is dropped, no such queue remains.
     ///
     /// With `amqp`, the options may have the values that RabbitMQ accepts, such as a TTL of 0.
@@ -71,7 +71,7 @@ impl Catalog {
         name: &QueueName,
         options: QueueOptions,
         amqp: Option<AmqpDeclaration>,
-        exclusive: bool,
+        is_ephemeral: bool,
     ) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
         reject_reserved(name)?;
         let options = match amqp {
@@ -84,12 +84,12 @@ impl Catalog {
         if let Some(amqp) = &wanted.amqp {
             (wanted.limits, wanted.default_delivery_limit) = (options.limits, false);
             // As in RabbitMQ, a later change of the default must not change the queue.
-            let inherits = !exclusive && !amqp.arguments.contains_key("x-queue-type");
+            let inherits = !is_ephemeral && !amqp.arguments.contains_key("x-queue-type");
             let inherited = || self.shared.tree().policies.queue_type(&wanted).to_owned();
             wanted.inherited_type = inherits.then(inherited);
         }
         let mut in_doubt = false;
-        match self.find_or_create_queue(&wanted, &options, exclusive, &mut in_doubt).await {
+        match self.find_or_create_queue(&wanted, &options, is_ephemeral, &mut in_doubt).await {
             Err(error) if in_doubt => Err(ErrorBody { outcome: Outcome::Unknown, ..error }),
             answer => answer,
         }
@@ -174,13 +174,13 @@ impl Catalog {
         &self,
         wanted: &QueueDefinition,
         options: &QueueOptions,
-        exclusive: bool,
+        is_ephemeral: bool,
         in_doubt: &mut bool,
     ) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (host, name) = (&wanted.virtual_host, &wanted.name);
         let at_start = self.host_at_start(host);
-        let kind = if exclusive { ObjectKind::EphemeralQueue } else { ObjectKind::Queue };
+        let kind = if is_ephemeral { ObjectKind::EphemeralQueue } else { ObjectKind::Queue };
         for _ in 0..RACES_MAX {
             if let Some(id) = self.queue_named(host, name) {
                 self.finish_pending_delete(id, deadline).await?;
@@ -194,10 +194,10 @@ impl Catalog {
                 Err(_) if self.find_queue(host, name).is_some() => continue,
                 reserved => reserved?,
             };
-            if let Some(id) = self.deferrable_id(wanted).filter(|_| exclusive) {
+            if let Some(id) = self.deferrable_id(wanted).filter(|_| is_ephemeral) {
                 return Ok((self.defer_create((id, wanted), reservation, deadline).await?, true));
             }
-            let created = match exclusive {
+            let created = match is_ephemeral {
                 true => self.try_create_ephemeral(wanted, deadline).await?,
                 false => {
                     self.try_create_durable(wanted, options, at_start, deadline, in_doubt).await?

@@ -1,4 +1,4 @@
-//! Deferred creation of server-named exclusive queues. Nobody else can take such a name, so the
+//! Deferred creation of server-named ephemeral queues. Nobody else can take such a name, so the
 //! declaration is answered before the coordinator write. The write follows at the queue's first
 //! use, and includes the binding if that use is a bind.
 //!
@@ -117,7 +117,7 @@ impl Catalog {
         true
     }
 
-    /// The id under which the create of this exclusive queue may be deferred.
+    /// The id under which the create of this ephemeral queue may be deferred.
     pub(super) fn deferrable_id(&self, wanted: &QueueDefinition) -> Option<QueueId> {
         // AMQP clients cannot choose a name with this prefix, but native clients can.
         let id = ephemeral::named(wanted.name.as_str()).filter(|_| wanted.amqp.is_some())?;
@@ -168,7 +168,7 @@ impl Catalog {
         writes.extend(first.iter().map(|first| first.source_check.clone()));
         let deletes = self.shared.deferred_deletes.add_to(&mut writes);
         if let Err(error) = session.write(writes).await {
-            debug!(queue = %queue.name, %error, "writing an exclusive queue by itself");
+            debug!(queue = %queue.name, %error, "writing an ephemeral queue by itself");
             return false;
         }
         deletes.committed();
@@ -218,7 +218,7 @@ impl Catalog {
                 Err(WriteError::Undecided(_)) => {}
                 Err(WriteError::SessionOver) => return,
                 Err(error @ (WriteError::Refused { .. } | WriteError::Invalid(_))) => {
-                    error!(queue = %queue.name, %error, "cannot store an exclusive queue; its client will find it missing");
+                    error!(queue = %queue.name, %error, "cannot store an ephemeral queue; its client will find it missing");
                     return;
                 }
             }

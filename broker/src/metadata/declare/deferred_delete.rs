@@ -1,4 +1,4 @@
-//! Deferred deletion of server-named exclusive queues. Such a name is never used again, so the
+//! Deferred deletion of server-named ephemeral queues. Such a name is never used again, so the
 //! queue leaves this broker's cache at once, and its documents are deleted with the next create.
 //!
 //! *Invariant:* until the documents are deleted, the watcher reads them as missing, so that no read

@@ -25,7 +25,7 @@ use super::queues::{RACES_MAX, create, raced};
 use super::writes::{Decision, REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
 use crate::metadata::Catalog;
 use crate::metadata::tombstones::KnownStores;
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 use crate::shard::input::{DeletePermit, ShardInput};
 
 /// The condition under which a queue is deleted.
@@ -95,7 +95,7 @@ impl Catalog {
         let name = tombstone.name.clone();
         match prepared.await.unwrap_or_else(|_| Err(shutting_down(&name))) {
             // Nothing can refuse this delete, so the leader stays stopped until it is done.
-            Ok(_) if ephemeral::is(queue) => {
+            Ok(_) if QueueKind::of(queue).is_ephemeral() => {
                 let deleted = match self.try_defer_delete(queue).await {
                     true => Ok(()),
                     false => self.delete_ephemeral(queue).await,

@@ -29,7 +29,7 @@ use crate::metadata::Catalog;
 use crate::metadata::cache::own_write::OwnWrite;
 use crate::metadata::cache::tree::{document_paths, initial_documents};
 use crate::metadata::session::IncarnationSession;
-use crate::names::ephemeral;
+use crate::names::{QueueKind, ephemeral};
 
 /// The ephemeral queues that this broker is deleting, each with a token that is cancelled when the
 /// delete has ended. Bounded by the number of this broker's ephemeral queues.
@@ -38,7 +38,7 @@ pub(crate) struct EphemeralDeletes(Mutex<HashMap<QueueId, CancellationToken>>);
 
 impl EphemeralDeletes {
     pub fn contains(&self, id: QueueId) -> bool {
-        ephemeral::is(id) && self.lock().contains_key(&id)
+        QueueKind::of(id).is_ephemeral() && self.lock().contains_key(&id)
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<QueueId, CancellationToken>> {
@@ -71,7 +71,7 @@ impl Catalog {
     /// The queue is not an ephemeral queue of this broker, or the coordinator is unreachable. In
     /// the latter case the delete continues in the background.
     pub async fn delete_ephemeral(&self, id: QueueId) -> Result<(), ErrorBody> {
-        if !ephemeral::is(id) || ephemeral::broker(id) != self.me() {
+        if !QueueKind::of(id).is_ephemeral() || ephemeral::broker(id) != self.me() {
             let text = format!("queue {id} is not an exclusive queue of this broker");
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
         }

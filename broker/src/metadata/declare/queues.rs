@@ -27,7 +27,7 @@ use super::writes::{Decision, REQUEST_TIMEOUT};
 use crate::metadata::Catalog;
 use crate::metadata::report::listings::summary;
 use crate::names::shell_quote::vhost_flag;
-use crate::names::{ephemeral, exclusive};
+use crate::names::{QueueKind, reply};
 use crate::publish::{LeaderLookup, Leadership};
 
 /// Maximum replication factor. Further replicas cost more than they add in safety.
@@ -315,7 +315,7 @@ async fn existing(
     name: &QueueName,
 ) -> Result<Option<NameHolder>, ReadError> {
     let Some(id) = read_name(session, &paths::name(host, name)).await? else { return Ok(None) };
-    if ephemeral::is(id) {
+    if QueueKind::of(id).is_ephemeral() {
         return Ok(Some(NameHolder::Ephemeral(id)));
     }
     let documents = session.read_many(&[paths::queue(id), paths::queue_state(id)]).await?;
@@ -341,9 +341,8 @@ async fn read_name(session: &dyn Coordinator, path: &Path) -> Result<Option<Queu
 }
 
 pub(super) fn reject_reserved(name: &QueueName) -> Result<(), ErrorBody> {
-    if exclusive::is_reserved(name.as_str()) {
-        let text =
-            format!("{name} has the prefix reserved for exclusive queues; choose another name");
+    if reply::is_reserved(name.as_str()) {
+        let text = format!("{name} has the prefix reserved for reply queues; choose another name");
         return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
     }
     Ok(())

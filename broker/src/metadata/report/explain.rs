@@ -24,7 +24,7 @@ use crate::metadata::Catalog;
 use crate::metadata::cache::tree::Tree;
 use crate::metadata::declare::queues::no_such_queue;
 use crate::metadata::declare::writes::{REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 use crate::shard::input::{ForceLeaderRequest, ShardInput};
 use election_outcome::{ElectionOutcome, ForcedElection};
 
@@ -110,7 +110,7 @@ impl Catalog {
         for (host, name, id) in hosts
             .into_iter()
             .flat_map(|(host, names)| names.iter().map(move |(n, id)| (host, n, id)))
-            .filter(|(_, _, id)| !ephemeral::is(**id))
+            .filter(|(_, _, id)| !QueueKind::of(**id).is_ephemeral())
         {
             let Some((definition, state, _)) = tree.queue(*id) else { continue };
             let live = state.isr.iter().filter(|member| tree.broker_by_id(member.broker).is_some());

@@ -15,7 +15,7 @@ use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 
 use crate::metadata::Catalog;
 use crate::metadata::cache::tree::Tree;
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 
 /// Maximum number of queues in a page. Each takes a few hundred bytes.
 pub const PAGE_MAX: usize = 1_000;
@@ -116,7 +116,8 @@ impl Catalog {
         let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
         let known = |(name, id): (&QueueName, &QueueId)| {
             tree.queue(*id).filter(|_| visible(name.as_str()))?;
-            let definition = tree.as_declared(*id).filter(|_| !ephemeral::is(*id))?;
+            let definition =
+                tree.as_declared(*id).filter(|_| !QueueKind::of(*id).is_ephemeral())?;
             Some((name.clone(), declared_options(definition)))
         };
         names.range((from, Bound::Unbounded)).filter_map(known).take(limit).collect()
@@ -151,7 +152,7 @@ impl Catalog {
         let tree = self.shared.tree();
         let mut leads: HashMap<BrokerLife, u64> = HashMap::new();
         let (mut queues, mut without_leader, mut under_replicated) = (0, 0, 0);
-        let durable = tree.queues.keys().filter(|id| !ephemeral::is(**id));
+        let durable = tree.queues.keys().filter(|id| !QueueKind::of(**id).is_ephemeral());
         for (definition, state, _) in durable.filter_map(|id| tree.queue(*id)) {
             queues += 1;
             match state.leader.filter(|incarnation| tree.brokers.contains_key(incarnation)) {

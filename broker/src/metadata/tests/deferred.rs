@@ -1,4 +1,4 @@
-//! Deferred creates and deletes of server-named exclusive queues.
+//! Deferred creates and deletes of server-named ephemeral queues.
 
 use bellwether_coordinator::coordinator::Document;
 use bellwether_coordinator::records::BindingsRecord;

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::delete::delete;
-use crate::names::exclusive;
+use crate::names::{QueueKind, reply};
 use crate::native::Service;
 use crate::native::attach::await_attach;
 use crate::native::requests::answer;
@@ -164,8 +164,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 impl Service {
     /// A queue's name for messages, or its id if the catalog does not have it.
     pub(in crate::native) fn display_name(&self, queue: QueueId) -> QueueName {
-        if exclusive::is(queue) {
-            return exclusive::name(queue);
+        if QueueKind::of(queue).is_reply() {
+            return reply::name(queue);
         }
         let by_id = || QueueName::new(queue.0.to_string()).expect("a UUID is a valid name");
         self.catalog.queue_name(queue).unwrap_or_else(by_id)

@@ -105,8 +105,8 @@ pub(super) struct Session<S> {
     pub publisher: Publisher,
     publishing: PublishState,
     pub consumers: HashMap<ConsumerHandle, Arc<ClientConsumer>>,
-    /// The exclusive queues that this connection owns.
-    pub exclusive: HashSet<QueueId>,
+    /// The reply queues that this connection owns.
+    pub reply_queues: HashSet<QueueId>,
     pub ephemeral: Arc<EphemeralQueues>,
     /// Set while the connection is listed in the statistics.
     pub registration: Option<Registration>,
@@ -200,7 +200,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             publisher: Publisher::new(service.publish_limits()),
             publishing: PublishState::new(dispatcher),
             consumers: HashMap::new(),
-            exclusive: HashSet::new(),
+            reply_queues: HashSet::new(),
             ephemeral,
             settles: (0..service.shards.shards()).map(|_| Vec::new()).collect(),
             requests: JoinSet::new(),
@@ -513,7 +513,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
     }
 
-    /// Detaches the consumers, deletes the exclusive queues and releases this connection's gauges.
+    /// Detaches the consumers, deletes the reply queues and releases this connection's gauges.
     async fn release_resources(&mut self) {
         self.send_settles().await;
         let metrics = &self.service.metrics;
@@ -529,7 +529,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     .await;
             }
         }
-        self.close_all_exclusive().await;
+        self.close_all_reply_queues().await;
     }
 }
 

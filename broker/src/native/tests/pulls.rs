@@ -38,7 +38,7 @@ async fn consumer_that_moves_messages_cannot_pull() {
 /// The error must be final. A retryable one would make the client retry every few milliseconds
 /// until its timeout.
 #[tokio::test]
-async fn extend_and_take_are_refused_on_an_exclusive_queue() {
+async fn extend_and_take_are_refused_on_a_reply_queue() {
     let mut world = World::new().await;
     let Response::Exclusive { queue } = world.done(Request::DeclareExclusive).await else {
         panic!("expected an Exclusive response");

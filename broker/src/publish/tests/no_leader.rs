@@ -86,9 +86,9 @@ fn client_is_redirected_when_the_leader_stays_unreachable() {
 /// A redirect cannot help if the queue's broker is dead. It would only make a worker resend all its
 /// replies through one broker after another.
 #[test]
-fn exclusive_queue_counts_as_deleted_when_its_broker_stays_unreachable() {
+fn reply_queue_counts_as_deleted_when_its_broker_stays_unreachable() {
     let mut world = World::named();
-    let replies = exclusive::id(BrokerId(2), &VirtualHost::default(), 1);
+    let replies = crate::names::reply::id(BrokerId(2), &VirtualHost::default(), 1);
     world.leader_changes(replies, led_by(2, 1));
     world.publish(1, 1, &[replies]);
     let began = world.now;

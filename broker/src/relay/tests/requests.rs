@@ -38,7 +38,7 @@ async fn only_the_local_catalog_decides_that_a_queue_is_deleted() {
 #[tokio::test(start_paused = true)]
 async fn an_in_memory_queue_is_gone_when_its_broker_says_so() {
     let mut fixture = Fixture::new();
-    let queue = crate::names::exclusive::id(BrokerId(2), &host(), 1);
+    let queue = crate::names::reply::id(BrokerId(2), &host(), 1);
     let asking = fixture.spawn(|relay| async move { relay.counts(&host(), queue, false).await });
     let mut far = fixture.accept(2).await;
     far.refuse(ErrorCode::NoSuchQueue).await;

@@ -10,7 +10,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use tokio::sync::oneshot;
 
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 use crate::shard::context::ShardContext;
 use crate::shard::input::ConsumerKey;
 use crate::shard::queue::{LocalQueue, send_reply};
@@ -88,7 +88,7 @@ impl LocalQueue {
         }
         let leads = self.replica.leader_epoch().is_some();
         // A new ephemeral queue serves after one local sync, which is sooner than any retry.
-        let serves_soon = ephemeral::is(self.id);
+        let serves_soon = QueueKind::of(self.id).is_ephemeral();
         let Some(leader) = self
             .leader
             .as_mut()

@@ -5,7 +5,7 @@ use bellwether_log::Attached;
 
 use super::Leader;
 use super::takeover::{Takeover, counts_as_return};
-use crate::names::ephemeral;
+use crate::names::QueueKind;
 use crate::shard::context::ShardContext;
 use crate::shard::queue::LocalQueue;
 
@@ -32,7 +32,7 @@ impl LocalQueue {
     /// leader.
     pub(crate) fn logs_consumers(&self, ctx: &ShardContext) -> bool {
         self.machine.logged_consumers().is_some()
-            || ctx.brokers.consumer_records && !ephemeral::is(self.id)
+            || ctx.brokers.consumer_records && !QueueKind::of(self.id).is_ephemeral()
     }
 
     /// Whether a consumer must wait until the log names its kind. A queue that cannot commit

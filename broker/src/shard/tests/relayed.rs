@@ -1,4 +1,4 @@
-//! Relayed consumers and counts, on a queue's leader and on an in-memory exclusive queue.
+//! Relayed consumers and counts, on a queue's leader and on a reply queue.
 
 use bellwether_protocol::client::{ConsumerTerms, Flow, RelayCounts, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
@@ -356,9 +356,9 @@ async fn conditional_delete_of_an_amqp_queue_ignores_held_messages_and_pullers()
 
 #[tokio::test]
 async fn in_memory_queue_serves_relayed_consumers() {
-    let id = crate::names::exclusive::id(BrokerId(1), &VirtualHost::default(), 5);
+    let id = crate::names::reply::id(BrokerId(1), &VirtualHost::default(), 5);
     let mut queue = Served { world: World::new(), queue: id, now: Instant::now() };
-    queue.input(ShardInput::OpenExclusive { queue: id });
+    queue.input(ShardInput::OpenReplyQueue { queue: id });
     let inbox = queue.attach(1, PUSH, Flow { bytes_total: 1, ..prefetch(9) });
     (0..2).for_each(|_| queue.publish(1));
     assert_eq!((inbox.take(), queue.counts()), (vec![0], (1, 1)));
@@ -366,7 +366,7 @@ async fn in_memory_queue_serves_relayed_consumers() {
     queue.regulate(1, CANCELLED);
     queue.publish(1);
     assert_eq!((inbox.take(), queue.counts()), (vec![1], (1, 0)));
-    queue.input(ShardInput::EndExclusive { queues: vec![id] });
+    queue.input(ShardInput::EndReplyQueues { queues: vec![id] });
     let gone = queue.request_counts(false, true).try_recv().unwrap().unwrap_err();
     assert_eq!(gone.code, ErrorCode::NoSuchQueue);
 }

@@ -12,7 +12,7 @@ impl ListedConnection for Idle {
         self.wakes.increment();
     }
 
-    fn exclusive_queues(&self) -> Vec<QueueId> {
+    fn ephemeral_queues(&self) -> Vec<QueueId> {
         Vec::new()
     }
 }

@@ -231,7 +231,7 @@ metrics! {
     Gauge producers "bellwether_producers" "Attached producers.";
     Gauge producers_withheld "bellwether_producers_withheld" "Producers notified that their credit is withheld because of memory pressure.";
     Gauge consumers "bellwether_consumers" "Attached consumers.";
-    Gauge exclusive_queues "bellwether_exclusive_queues" "Exclusive queues owned by this broker's connections.";
+    Gauge reply_queues "bellwether_exclusive_queues" "Reply queues owned by this broker's connections.";
     Gauge publish_bytes_in_flight "bellwether_publish_bytes_in_flight" "Bytes of publishes received and not yet confirmed or refused.";
     Gauge memory_above_limit "bellwether_memory_above_limit" "1 while producers get no credit because the memory limit is exceeded.";
     Gauge queues_led "bellwether_queues_led" "Queues led by this broker.";

@@ -194,7 +194,7 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
     let policies = PolicyJson::read(client).await?;
     let exchanges: BTreeMap<String, Exchange> = exchanges.collect();
     let queues: BTreeMap<String, Options> = queues.collect();
-    // Exclusive queues have bindings but no definition, and end with their connection. An object
+    // Ephemeral queues have bindings but no definition, and end with their connection. An object
     // that was declared between the listings is missing too, and its bindings could not be restored.
     let lasts = |bound: &BindingJson| {
         let has_destination = match &bound.destination {

@@ -1,10 +1,10 @@
-//! Background workloads: requests, moves, policy changes, and exclusive, auto-delete and expiring
+//! Background workloads: requests, moves, policy changes, and reply, auto-delete and expiring
 //! queues. Each is seeded and runs until it is stopped.
 
 mod auto_delete;
-mod exclusive;
 mod moves;
 mod policies;
+mod reply_queues;
 mod requests;
 mod untouched;
 
@@ -40,8 +40,8 @@ pub enum Workload {
     Rules { queue: usize, in_use: Vec<usize> },
     /// Browses a queue that has no consumer until the end.
     Untouched { queue: usize },
-    /// Creates exclusive queues, one after another.
-    Exclusive { name: String, producer: ProducerSpec },
+    /// Creates reply queues, one after another.
+    ReplyQueues { name: String, producer: ProducerSpec },
     /// Declares auto-delete and expiring queues, one after another.
     Passing { name: String, replicas: u8, producer: ProducerSpec, consumer: ConsumerSpec },
 }
@@ -78,7 +78,9 @@ impl Runner {
             Workload::Moves { letters, from } => self.run_moves(letters, &from).await,
             Workload::Rules { queue, in_use } => self.run_policy_changes(queue, &in_use).await,
             Workload::Untouched { queue } => self.watch_untouched(queue).await,
-            Workload::Exclusive { name, producer } => self.make_exclusive(&name, &producer).await,
+            Workload::ReplyQueues { name, producer } => {
+                self.use_reply_queues(&name, &producer).await
+            }
             Workload::Passing { name, replicas, producer, consumer } => {
                 self.run_auto_delete(&name, replicas, &producer, &consumer).await
             }

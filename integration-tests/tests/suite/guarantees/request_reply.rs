@@ -1,4 +1,4 @@
-//! Request/reply and exclusive queues across brokers.
+//! Request/reply and reply queues across brokers.
 
 use std::time::Duration;
 
@@ -80,9 +80,9 @@ async fn unanswered_request_reports_whether_it_may_have_been_processed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn exclusive_queue_is_reachable_from_any_broker_and_deleted_with_its_client() {
+async fn reply_queue_is_reachable_from_any_broker_and_deleted_with_its_client() {
     let mut scenario = Scenario::start().await;
-    let mut consumer = client_at(&mut scenario, 1).await.exclusive_queue().await.unwrap();
+    let mut consumer = client_at(&mut scenario, 1).await.reply_queue().await.unwrap();
     let queue = consumer.queue().to_owned();
     for broker in [1, 2, 3] {
         let client = client_at(&mut scenario, broker).await;
@@ -98,7 +98,7 @@ async fn exclusive_queue_is_reachable_from_any_broker_and_deleted_with_its_clien
     assert!(refused.to_string().contains("only by the connection that declared it"), "{refused}");
     assert!(
         scenario.driver.client().queues().await.unwrap().is_empty(),
-        "an exclusive queue is in the metadata"
+        "a reply queue is in the metadata"
     );
     drop(consumer);
     let late: ProducerBuilder = other.producer().to_queue(&queue).fail_fast();

@@ -48,7 +48,7 @@ pub struct BrokerReport {
     pub queues: Vec<(QueueId, QueueActivity)>,
     /// Its part of each virtual host.
     pub hosts: Vec<HostReport>,
-    /// Its exclusive queues, each with the name and the user of the owning connection.
+    /// Its ephemeral queues, each with the name and the user of the owning connection.
     pub owners: Vec<(QueueId, String, Option<UserName>)>,
 }
 
@@ -76,7 +76,7 @@ pub struct QueueReport {
     pub history: Vec<HistoryPoint>,
     /// The followers.
     pub followers: Vec<ReplicaLag>,
-    /// The name and the user of the connection that owns an exclusive queue.
+    /// The name and the user of the connection that owns an ephemeral queue.
     pub owner: Option<(String, Option<UserName>)>,
 }
 

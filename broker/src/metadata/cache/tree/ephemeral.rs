@@ -11,7 +11,7 @@ use bellwether_protocol::client::Binding;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, QueueId};
 
 use super::{Changes, QueueEntry, Tree, without_destination};
-use crate::names::ephemeral;
+use crate::names::{QueueKind, ephemeral};
 
 /// Bytes that ZooKeeper records in addition to a path and its chroot: their length.
 const PATH_OVERHEAD: usize = 4;
@@ -77,7 +77,7 @@ pub(crate) fn path_cost(definition: &QueueDefinition) -> PathCost {
 
 /// The document whose absence shows that a queue may be gone.
 pub(crate) fn existence_path(id: QueueId) -> Path {
-    if ephemeral::is(id) { paths::queue(id) } else { paths::queue_state(id) }
+    if QueueKind::of(id).is_ephemeral() { paths::queue(id) } else { paths::queue_state(id) }
 }
 
 impl Tree {
@@ -98,7 +98,7 @@ impl Tree {
     /// Counts the path of an ephemeral queue's page that appeared or vanished. Page 0 is part of the
     /// queue's [`path_cost`].
     pub(super) fn count_page_path(&mut self, id: QueueId, page: u8, (was, is): (bool, bool)) {
-        if ephemeral::is(id) && page > 0 && was != is {
+        if QueueKind::of(id).is_ephemeral() && page > 0 && was != is {
             let cost = PathCost::of(&[paths::bindings_page(id, page)]);
             let bytes = self.ephemeral_bytes.entry(ephemeral::broker(id)).or_default();
             if is { bytes.add(cost) } else { bytes.subtract(cost) }
@@ -133,7 +133,9 @@ impl Tree {
 
     /// Derives the states of the ephemeral queues that were read before their owner's registration.
     pub(super) fn derive_states_of(&mut self, owner: BrokerLife, changes: &mut Changes) {
-        let is_owned = |id: &QueueId| ephemeral::is(*id) && ephemeral::broker(*id) == owner.broker;
+        let is_owned = |id: &QueueId| {
+            QueueKind::of(*id).is_ephemeral() && ephemeral::broker(*id) == owner.broker
+        };
         let owned: Vec<QueueId> = self.queues.keys().copied().filter(is_owned).collect();
         for id in owned {
             self.derive_state(id, changes);

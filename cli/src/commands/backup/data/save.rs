@@ -91,12 +91,12 @@ async fn write(args: &BackupArgs) -> Result<(), Failure> {
     ))
 }
 
-/// The queues that match `patterns`, except exclusive queues, which end with their connection and
+/// The queues that match `patterns`, except ephemeral queues, which end with their connection and
 /// so cannot be restored into.
 async fn selected_queues(client: &Client, patterns: &[String]) -> Result<Vec<QueueName>, Failure> {
     let mut queues = client.queues().await?;
     queues.retain(|queue| is_selected(patterns, queue.name.as_str()));
-    // An exclusive queue has one replica and is missing from the definitions.
+    // An ephemeral queue has one replica and is missing from the definitions.
     if queues.iter().any(|queue| queue.replicas.len() == 1) {
         match client.definitions().await {
             Ok(definitions) => {

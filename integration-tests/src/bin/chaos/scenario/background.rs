@@ -38,7 +38,7 @@ impl Scenario {
             asks.clone(),
             asks,
             Workload::Moves { letters: LETTERS, from: vec![FAILING, RULED] },
-            Workload::Exclusive { name: name("exclusive"), producer: producer("exclusive") },
+            Workload::ReplyQueues { name: name("exclusive"), producer: producer("exclusive") },
         ];
         if is_plain {
             let consumer =

@@ -1,4 +1,4 @@
-//! Exclusive queues: in-memory queues that belong to one connection and end with it or its broker.
+//! Reply queues: in-memory queues that belong to one connection and end with it or its broker.
 //! They use the normal queue state machine, but each record commits immediately and is neither
 //! persisted nor replicated.
 
@@ -22,13 +22,13 @@ use super::leader::relayed::{ActiveConsumers, Relayed, not_relayed_error};
 use super::queue::send_reply;
 use super::turn::Shard;
 use crate::names::amqp_producer::is_amqp_producer;
-use crate::names::exclusive;
+use crate::names::{QueueKind, reply};
 use crate::telemetry::memory::{MemoryCharge, Pool};
 
-/// Maximum messages per exclusive queue, including unsettled ones. A reply queue holds only a few.
+/// Maximum messages per reply queue, including unsettled ones. A reply queue holds only a few.
 const MESSAGES_MAX: u64 = 10_000;
 
-/// Maximum bytes per exclusive queue. One message may exceed it.
+/// Maximum bytes per reply queue. One message may exceed it.
 const BYTES_MAX: u64 = 8 * 1024 * 1024;
 
 /// How long an AMQP publisher waits for a full queue whose client settles nothing. After that its
@@ -45,10 +45,10 @@ const PRODUCERS_MAX: usize = 1_000;
 /// Approximate memory used per tracked producer.
 const PRODUCER_BYTES: u64 = 200;
 
-/// An exclusive queue has one leader and one epoch for its lifetime.
+/// A reply queue has one leader and one epoch for its lifetime.
 const EPOCH: Epoch = Epoch(1);
 
-/// A consumer of an exclusive queue.
+/// A consumer of a reply queue.
 struct Consumer {
     sink: Arc<dyn ConsumerSink>,
     outbox_full: bool,
@@ -72,8 +72,8 @@ impl Consumer {
     }
 }
 
-/// One exclusive queue.
-pub(super) struct ExclusiveQueue {
+/// One reply queue.
+pub(super) struct ReplyQueue {
     id: QueueId,
     machine: Queue,
     /// The batches that hold the unsettled messages, in order.
@@ -89,12 +89,12 @@ pub(super) struct ExclusiveQueue {
     held: MemoryCharge,
 }
 
-impl ExclusiveQueue {
-    fn new(ctx: &ShardContext, id: QueueId) -> ExclusiveQueue {
+impl ReplyQueue {
+    fn new(ctx: &ShardContext, id: QueueId) -> ReplyQueue {
         let mut machine = Queue::new();
         machine.start_leading(EPOCH, LeaderOptions::default());
-        ctx.environment.metrics.exclusive_queues.add(1);
-        ExclusiveQueue {
+        ctx.environment.metrics.reply_queues.add(1);
+        ReplyQueue {
             id,
             machine,
             batches: VecDeque::new(),
@@ -159,7 +159,7 @@ impl ExclusiveQueue {
     }
 
     fn check_capacity(&mut self, ctx: &ShardContext) -> Result<(), ErrorBody> {
-        let is_full = |queue: &ExclusiveQueue| {
+        let is_full = |queue: &ReplyQueue| {
             queue.machine.retained() >= MESSAGES_MAX || queue.bytes >= BYTES_MAX
         };
         if is_full(self) && std::mem::take(&mut self.has_settled) {
@@ -167,9 +167,9 @@ impl ExclusiveQueue {
             self.free_all_settled();
         }
         if ctx.environment.metrics.memory.is_full(Pool::Outboxes) {
-            let name = exclusive::name(self.id);
+            let name = reply::name(self.id);
             let text = format!(
-                "exclusive queue {name} accepts nothing for now: its broker's memory for client outboxes is full; try again shortly"
+                "reply queue {name} accepts nothing for now: its broker's memory for client outboxes is full; try again shortly"
             );
             return Err(ErrorBody::not_done(ErrorCode::QueueFull, text));
         }
@@ -177,8 +177,8 @@ impl ExclusiveQueue {
             return Ok(());
         }
         let text = format!(
-            "exclusive queue {} is full: its client does not keep up with {} messages of {} bytes",
-            exclusive::name(self.id),
+            "reply queue {} is full: its client does not keep up with {} messages of {} bytes",
+            reply::name(self.id),
             self.machine.retained(),
             self.bytes
         );
@@ -190,7 +190,7 @@ impl ExclusiveQueue {
         let base = self.machine.applied();
         self.machine.appended(base, record);
         self.machine.apply(base, record, &mut Vec::new()).map_err(|broken| {
-            let text = format!("exclusive queue {}: {broken}", exclusive::name(self.id));
+            let text = format!("reply queue {}: {broken}", reply::name(self.id));
             tracing::error!(error = %text, "internal error in this broker; please report it");
             ErrorBody::unknown(ErrorCode::Internal, text)
         })
@@ -199,7 +199,7 @@ impl ExclusiveQueue {
     fn attach(&mut self, attach: AttachConsumer, relayed: Option<Relayed>) {
         let AttachConsumer { consumer, prefetch, priority, terms, sink, reply, .. } = attach;
         if relayed.is_some() && terms.pulls {
-            let text = "messages cannot be pulled from an in-memory exclusive queue: consume them";
+            let text = "messages cannot be pulled from a reply queue: consume them";
             return send_reply(reply, Err(ErrorBody::not_done(ErrorCode::NotAllowed, text)));
         }
         if let Err(error) = self.active.admit(relayed.as_ref()) {
@@ -245,7 +245,8 @@ impl ExclusiveQueue {
 
     fn settle_ranges(&mut self, settle: &ConsumerSettle) -> Result<(), ErrorBody> {
         if settle.settlement == Settlement::Move {
-            let text = "messages of an exclusive queue cannot be moved: publish them, then acknowledge them";
+            let text =
+                "messages of a reply queue cannot be moved: publish them, then acknowledge them";
             return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
         }
         let ranges = self.machine.settle(settle.consumer.0, settle.epoch, &settle.ranges)?;
@@ -345,98 +346,96 @@ impl ExclusiveQueue {
 }
 
 impl Shard {
-    /// Creates an exclusive queue that a connection declared.
-    pub(super) fn open_exclusive(&mut self, queue: QueueId) {
-        let opened = ExclusiveQueue::new(&self.context, queue);
-        self.exclusive.insert(queue, opened);
+    /// Creates a reply queue that a connection declared.
+    pub(super) fn open_reply_queue(&mut self, queue: QueueId) {
+        let opened = ReplyQueue::new(&self.context, queue);
+        self.reply_queues.insert(queue, opened);
     }
 
-    /// Removes an exclusive queue whose connection closed or released it.
-    pub(super) fn end_exclusive(&mut self, queue: QueueId) {
-        if self.exclusive.remove(&queue).is_some() {
-            self.context.environment.metrics.exclusive_queues.subtract(1);
+    /// Removes a reply queue whose connection closed or released it.
+    pub(super) fn end_reply_queue(&mut self, queue: QueueId) {
+        if self.reply_queues.remove(&queue).is_some() {
+            self.context.environment.metrics.reply_queues.subtract(1);
         }
     }
 
-    /// Handles a publish to a queue with no replica here, which succeeds only for an exclusive
-    /// queue.
+    /// Handles a publish to a queue with no replica here, which succeeds only for a reply queue.
     pub(super) fn publish_without_replica(&mut self, publish: QueuePublish) {
-        let outcome = match self.exclusive.get_mut(&publish.queue) {
+        let outcome = match self.reply_queues.get_mut(&publish.queue) {
             Some(queue) => queue.publish(&self.context, &publish),
             None => Err(missing_error(publish.queue)),
         };
         self.context.outcome(&publish.origin, publish.token, outcome);
     }
 
-    /// Handles an attach to a queue with no replica here, which succeeds only for an exclusive
-    /// queue.
+    /// Handles an attach to a queue with no replica here, which succeeds only for a reply queue.
     pub(super) fn attach_without_replica(
         &mut self,
         attach: AttachConsumer,
         relayed: Option<Relayed>,
     ) {
-        match self.exclusive.get_mut(&attach.queue) {
+        match self.reply_queues.get_mut(&attach.queue) {
             Some(queue) => queue.attach(attach, relayed),
             None => send_reply(attach.reply, Err(missing_error(attach.queue))),
         }
     }
 
-    /// Changes the flow control of an exclusive queue's consumer. Fails for any other queue.
+    /// Changes the flow control of a reply queue's consumer. Fails for any other queue.
     pub(super) fn regulate_without_replica(
         &mut self,
         id: QueueId,
         consumer: ConsumerKey,
         flow: Flow,
     ) -> Result<(), ErrorBody> {
-        self.exclusive.get_mut(&id).ok_or_else(|| missing_error(id))?.regulate(consumer, flow)
+        self.reply_queues.get_mut(&id).ok_or_else(|| missing_error(id))?.regulate(consumer, flow)
     }
 
-    /// The counts of an exclusive queue. Fails for any other queue.
+    /// The counts of a reply queue. Fails for any other queue.
     pub(super) fn counts_without_replica(&self, id: QueueId) -> Result<RelayCounts, ErrorBody> {
-        let queue = self.exclusive.get(&id).ok_or_else(|| missing_error(id))?;
+        let queue = self.reply_queues.get(&id).ok_or_else(|| missing_error(id))?;
         Ok(RelayCounts { ready: queue.machine.waiting(), consumers: queue.active.count() })
     }
 
-    pub(super) fn detach_exclusive(&mut self, queue: QueueId, consumer: ConsumerKey) {
-        self.with_exclusive(queue, |queue| queue.detach(consumer));
+    pub(super) fn detach_reply_queue(&mut self, queue: QueueId, consumer: ConsumerKey) {
+        self.with_reply_queue(queue, |queue| queue.detach(consumer));
     }
 
-    pub(super) fn settle_exclusive(&mut self, settle: &ConsumerSettle) {
-        self.with_exclusive(settle.queue, |queue| {
+    pub(super) fn settle_reply_queue(&mut self, settle: &ConsumerSettle) {
+        self.with_reply_queue(settle.queue, |queue| {
             queue.settle(settle);
             Ok(())
         });
     }
 
-    pub(super) fn drained_exclusive(&mut self, queue: QueueId, consumer: ConsumerKey) {
-        self.with_exclusive(queue, |queue| queue.drained(consumer));
+    pub(super) fn drained_reply_queue(&mut self, queue: QueueId, consumer: ConsumerKey) {
+        self.with_reply_queue(queue, |queue| queue.drained(consumer));
     }
 
     /// Runs `act` on the queue. On error, closes its consumers with that error and removes the
     /// queue.
-    fn with_exclusive(
+    fn with_reply_queue(
         &mut self,
         id: QueueId,
-        act: impl FnOnce(&mut ExclusiveQueue) -> Result<(), ErrorBody>,
+        act: impl FnOnce(&mut ReplyQueue) -> Result<(), ErrorBody>,
     ) {
-        let Some(queue) = self.exclusive.get_mut(&id) else { return };
+        let Some(queue) = self.reply_queues.get_mut(&id) else { return };
         if let Err(error) = act(queue) {
             for Consumer { sink, .. } in std::mem::take(&mut queue.consumers).into_values() {
                 sink.closed(error.clone());
             }
-            self.end_exclusive(id);
+            self.end_reply_queue(id);
         }
     }
 }
 
 /// The error for a queue that this shard does not have.
 fn missing_error(queue: QueueId) -> ErrorBody {
-    if !exclusive::is(queue) {
+    if !QueueKind::of(queue).is_reply() {
         return no_replica_error();
     }
     let text = format!(
-        "exclusive queue {} is gone: it ends with the connection that declared it",
-        exclusive::name(queue)
+        "reply queue {} is gone: it ends with the connection that declared it",
+        reply::name(queue)
     );
     ErrorBody::not_done(ErrorCode::NoSuchQueue, text)
 }

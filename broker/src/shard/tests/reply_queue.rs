@@ -1,4 +1,4 @@
-//! Exclusive queues, which belong to one connection and live only in the shard's memory.
+//! Reply queues, which belong to one connection and live only in the shard's memory.
 
 use bellwether_protocol::client::{ConsumerTerms, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::super::input::{ConsumerSettle, QueuePublish};
 use super::isolation::Listening;
 use super::*;
-use crate::names::exclusive;
+use crate::names::reply;
 
 /// A consumer that records its deliveries.
 #[derive(Default)]
@@ -55,8 +55,8 @@ struct ExclusiveFixture {
 impl ExclusiveFixture {
     fn new() -> ExclusiveFixture {
         let mut world = World::new();
-        let queue = exclusive::id(BrokerId(1), &VirtualHost::default(), rand::random());
-        world.shard.handle_input(ShardInput::OpenExclusive { queue });
+        let queue = reply::id(BrokerId(1), &VirtualHost::default(), rand::random());
+        world.shard.handle_input(ShardInput::OpenReplyQueue { queue });
         ExclusiveFixture { world, queue, producer: Arc::default() }
     }
 
@@ -123,7 +123,7 @@ impl ExclusiveFixture {
 }
 
 #[tokio::test]
-async fn exclusive_queue_delivers_up_to_the_consumers_prefetch() {
+async fn reply_queue_delivers_up_to_the_consumers_prefetch() {
     let mut fixture = ExclusiveFixture::new();
     assert_eq!(fixture.publishes(1, 3), None);
     let consumer = fixture.consumes(1, 2);
@@ -147,7 +147,7 @@ async fn exclusive_queue_delivers_up_to_the_consumers_prefetch() {
 /// Otherwise a client that sends requests and never reads the replies would exhaust the broker's
 /// memory.
 #[tokio::test]
-async fn exclusive_queue_rejects_publishes_at_its_length_limit() {
+async fn reply_queue_rejects_publishes_at_its_length_limit() {
     let mut fixture = ExclusiveFixture::new();
     assert_eq!(fixture.publishes(1, 10_000), None);
     assert_eq!(fixture.publishes(10_001, 1), Some((ErrorCode::QueueFull, Outcome::NotDone)));
@@ -162,12 +162,12 @@ async fn exclusive_queue_rejects_publishes_at_its_length_limit() {
 }
 
 #[tokio::test]
-async fn deleted_exclusive_queue_frees_its_memory_and_rejects_publishes() {
+async fn deleted_reply_queue_frees_its_memory_and_rejects_publishes() {
     let mut fixture = ExclusiveFixture::new();
     assert_eq!(fixture.publishes(1, 5), None);
     let metrics = fixture.world.shard.context.environment.metrics.clone();
-    assert_eq!(metrics.exclusive_queues.get(), 1);
-    fixture.world.shard.handle_input(ShardInput::EndExclusive { queues: vec![fixture.queue] });
-    assert_eq!((metrics.exclusive_queues.get(), metrics.memory.total()), (0, 0));
+    assert_eq!(metrics.reply_queues.get(), 1);
+    fixture.world.shard.handle_input(ShardInput::EndReplyQueues { queues: vec![fixture.queue] });
+    assert_eq!((metrics.reply_queues.get(), metrics.memory.total()), (0, 0));
     assert_eq!(fixture.publishes(6, 1), Some((ErrorCode::NoSuchQueue, Outcome::NotDone)));
 }

@@ -1,4 +1,4 @@
-//! The exclusive-queue workload. Such a queue delivers in order and at most once, and is deleted
+//! The reply-queue workload. Such a queue delivers in order and at most once, and is deleted
 //! with its connection.
 
 use std::sync::Arc;
@@ -13,16 +13,15 @@ use crate::load::{ConsumerSpec, ProducerSpec, consume, redeclared};
 const LASTS_MS: std::ops::RangeInclusive<u64> = 500..=8_000;
 
 impl Runner {
-    pub(super) async fn make_exclusive(mut self, name: &str, spec: &ProducerSpec) -> Result<()> {
+    pub(super) async fn use_reply_queues(mut self, name: &str, spec: &ProducerSpec) -> Result<()> {
         for incarnation in 1.. {
             if self.stop.is_cancelled() {
                 break;
             }
-            let inbox = match self.driver.exclusive().await {
+            let inbox = match self.driver.reply_queue().await {
                 Ok(inbox) => inbox,
                 Err(failure) => {
-                    self.recorder
-                        .note(&format!("could not create an exclusive queue: {}", failure.why));
+                    self.recorder.note(&format!("could not create a reply queue: {}", failure.why));
                     tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! Exclusive queues owned by this client, deleted when their last user drops them.
+//! The reply queues and ephemeral queues of this client, deleted when their last user drops them.
 
 use std::sync::Arc;
 
@@ -11,22 +11,22 @@ use crate::cluster::{Cluster, Target};
 use crate::error::{CallError, unexpected};
 use crate::link::Link;
 
-/// An exclusive queue, deleted on drop. Otherwise it would collect unread messages until its
+/// A queue of one connection, deleted on drop. Otherwise it would collect unread messages until its
 /// connection closes, and count against that connection's queue limit.
 #[derive(Debug)]
-pub(crate) struct ExclusiveQueue {
+pub(crate) struct OwnedQueue {
     name: QueueName,
-    /// The id of an ephemeral queue; `None` for an in-memory queue.
+    /// The id of an ephemeral queue; `None` for a reply queue.
     ephemeral: Option<QueueId>,
     /// The declaring connection. Only it can use the queue, and the queue is deleted when it
     /// closes.
     link: Arc<Link>,
 }
 
-impl ExclusiveQueue {
-    /// Declares an in-memory queue.
-    pub(crate) async fn declare(cluster: &Arc<Cluster>) -> Result<Arc<ExclusiveQueue>, CallError> {
-        ExclusiveQueue::declare_by(cluster, Request::DeclareExclusive).await
+impl OwnedQueue {
+    /// Declares a reply queue.
+    pub(crate) async fn declare(cluster: &Arc<Cluster>) -> Result<Arc<OwnedQueue>, CallError> {
+        OwnedQueue::declare_by(cluster, Request::DeclareExclusive).await
     }
 
     /// Declares an ephemeral queue.
@@ -34,14 +34,14 @@ impl ExclusiveQueue {
         cluster: &Arc<Cluster>,
         queue: Option<QueueName>,
         options: QueueOptions,
-    ) -> Result<Arc<ExclusiveQueue>, CallError> {
-        ExclusiveQueue::declare_by(cluster, Request::DeclareEphemeral { queue, options }).await
+    ) -> Result<Arc<OwnedQueue>, CallError> {
+        OwnedQueue::declare_by(cluster, Request::DeclareEphemeral { queue, options }).await
     }
 
     async fn declare_by(
         cluster: &Arc<Cluster>,
         request: Request,
-    ) -> Result<Arc<ExclusiveQueue>, CallError> {
+    ) -> Result<Arc<OwnedQueue>, CallError> {
         let cluster = Arc::clone(cluster);
         // Spawned so that it completes even if the caller is cancelled: deleting the queue requires
         // the name from the response.
@@ -63,7 +63,7 @@ impl ExclusiveQueue {
                 }
                 other => return Err(unexpected(&other)),
             };
-            Ok(Arc::new(ExclusiveQueue { name, ephemeral, link: found.link }))
+            Ok(Arc::new(OwnedQueue { name, ephemeral, link: found.link }))
         });
         declaring.await.unwrap_or_else(|ended| Err(CallError::Unknown(ended.to_string())))
     }
@@ -89,14 +89,13 @@ impl ExclusiveQueue {
 
     /// The error to report if the queue was lost with its connection.
     pub(crate) fn lost_error(&self) -> Option<ErrorBody> {
-        let text =
-            || format!("exclusive queue {} is gone: {}", self.name, self.link.close_reason());
+        let text = || format!("queue {} is gone: {}", self.name, self.link.close_reason());
         let is_lost = self.link.is_closed();
         is_lost.then(|| ErrorBody::not_done(ErrorCode::NoSuchQueue, text()))
     }
 }
 
-impl Drop for ExclusiveQueue {
+impl Drop for OwnedQueue {
     fn drop(&mut self) {
         self.link.send_and_forget(self.delete_request());
     }

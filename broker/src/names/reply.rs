@@ -1,22 +1,17 @@
-//! Ids and names of exclusive queues. The name encodes the owning broker, so publishing needs no
+//! Ids and names of reply queues. The name encodes the owning broker, so publishing needs no
 //! lookup and the queue is never stored in the coordinator.
 
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use uuid::Uuid;
 
-/// The name prefix reserved for exclusive queues.
+use super::QueueKind;
+
+/// The name prefix reserved for reply queues.
 const PREFIX: &str = "bellwether.gen-";
 
-/// AMQP's direct reply-to addresses are the name of an exclusive queue after this prefix.
+/// AMQP's direct reply-to addresses are the name of a reply queue after this prefix.
 const REPLY_TO_PREFIX: &str = "amq.rabbitmq.reply-to.";
-
-/// UUID version 8 (custom layout). Other queues use version 4.
-const VERSION: u128 = 8 << 76;
-const VERSION_BITS: u128 = 0xf << 76;
-/// The standard UUID variant.
-const VARIANT: u128 = 0b10 << 62;
-const VARIANT_BITS: u128 = 0b11 << 62;
 
 /// Builds an id. The 74 bits after the broker and the virtual host are random, so the name cannot
 /// be guessed.
@@ -26,13 +21,7 @@ const VARIANT_BITS: u128 = 0b11 << 62;
 /// ```
 pub(crate) fn id(broker: BrokerId, host: &VirtualHost, random: u128) -> QueueId {
     let place = u128::from(broker.0) << 96 | u128::from(hash(host)) << 80;
-    let random = random & ((1 << 80) - 1) & !VERSION_BITS & !VARIANT_BITS;
-    QueueId(Uuid::from_u128(place | VERSION | VARIANT | random))
-}
-
-/// Whether the id is that of an exclusive queue.
-pub(crate) fn is(queue: QueueId) -> bool {
-    queue.0.as_u128() & (VERSION_BITS | VARIANT_BITS) == VERSION | VARIANT
+    QueueKind::Reply.id(place | random & ((1 << 80) - 1))
 }
 
 /// The broker that holds the queue in memory.
@@ -44,16 +33,16 @@ pub(crate) fn name(queue: QueueId) -> QueueName {
     QueueName::new(format!("{PREFIX}{}", queue.0.simple())).expect("47 plain characters")
 }
 
-/// Whether a name is reserved for exclusive queues.
+/// Whether a name is reserved for reply queues.
 pub(crate) fn is_reserved(name: &str) -> bool {
     without_reply_to(name).starts_with(PREFIX)
 }
 
-/// Parses the name or the direct reply-to address of an exclusive queue of this virtual host.
+/// Parses the name or the direct reply-to address of a reply queue of this virtual host.
 pub(crate) fn named(host: &VirtualHost, name: &str) -> Option<QueueId> {
     let queue = QueueId(Uuid::try_parse(without_reply_to(name).strip_prefix(PREFIX)?).ok()?);
     let of_host = (queue.0.as_u128() >> 80) as u16 == hash(host);
-    (is(queue) && of_host).then_some(queue)
+    (QueueKind::of(queue).is_reply() && of_host).then_some(queue)
 }
 
 fn without_reply_to(name: &str) -> &str {
@@ -74,11 +63,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn exclusive_queue_name_encodes_its_location() {
+    fn reply_queue_name_encodes_its_location() {
         let host = VirtualHost::default();
         for (broker_id, random) in [(1, 0), (u32::MAX, u128::MAX), (7, 0x1234_5678_9abc)] {
             let queue = id(BrokerId(broker_id), &host, random);
-            assert!(is(queue) && is_reserved(name(queue).as_str()));
+            assert!(QueueKind::of(queue).is_reply() && is_reserved(name(queue).as_str()));
             assert_eq!(broker(queue), BrokerId(broker_id));
             assert_eq!(named(&host, name(queue).as_str()), Some(queue));
             let other = VirtualHost::new("other").unwrap();
@@ -97,10 +86,10 @@ mod tests {
     }
 
     #[test]
-    fn other_queue_names_are_not_parsed_as_exclusive() {
+    fn other_queue_names_are_not_parsed_as_reply_queues() {
         for _ in 0..1_000 {
             let queue = QueueId(Uuid::new_v4());
-            assert!(!is(queue));
+            assert!(!QueueKind::of(queue).is_reply());
             assert_eq!(named(&VirtualHost::default(), name(queue).as_str()), None);
         }
         assert_eq!(named(&VirtualHost::default(), "bellwether.gen-orders"), None);
