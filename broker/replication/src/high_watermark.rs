@@ -50,6 +50,13 @@ impl Replica {
         self.maybe_change_isr(now, effects);
     }
 
+    /// Like [`crate::Event::Appended`], which has no effects.
+    pub fn record_appended(&mut self, now: Instant, end: Offset) {
+        if self.stop_reason().is_none() {
+            self.handle_appended(now, end);
+        }
+    }
+
     pub(crate) fn handle_appended(&mut self, now: Instant, end: Offset) {
         let before = self.log.end;
         self.log.end = end;

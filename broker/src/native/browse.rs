@@ -16,9 +16,9 @@ use bytes::Bytes;
 
 use super::Service;
 use super::shard_requests::ask_shard;
+use crate::shard::batch_slicer::slice_batch;
+use crate::shard::browse::{BrowseRange, BrowseResult, no_lease_error};
 use crate::shard::input::ShardInput;
-use crate::shard::leader::batch_slicer::slice_batch;
-use crate::shard::leader::browse::{BrowseRange, BrowseResult, no_lease_error};
 
 /// Encoded size of a run, excluding its messages, exchange name and routing key.
 const RUN_OVERHEAD_BYTES: usize = 64;

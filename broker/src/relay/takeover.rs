@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::link::Closure;
 use super::subscription::Shared;
 use super::{Relay, retry};
-use crate::shard::leader::takeover::RELAY_WAIT_MAX;
+use crate::shard::RELAY_WAIT_MAX;
 
 /// The delay before a broker is asked again after its link has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

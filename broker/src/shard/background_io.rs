@@ -14,9 +14,9 @@ use bellwether_replication::CasOutcome;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::input::ConsumerKey;
-use super::leader::browse::{BrowseReply, BrowseResult};
+use super::log::browse::{BrowseReply, BrowseResult};
 use super::ports::QueueStateStore;
-use super::queue::send_reply;
+use super::request::send_reply;
 use crate::shard::pacer::Pacer;
 use crate::telemetry::memory::{MemoryCharge, Pool};
 use crate::telemetry::metrics::Metrics;

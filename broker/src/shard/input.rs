@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
-    Claim, ConsumerAttached, ConsumerHistory, ConsumerTerms, CopyStatus, DeliveredRun, Flow,
-    QueueCounts, RelayCounts, RequeueCause, Settlement, StoppedCopy,
+    Claim, ConsumerAttached, ConsumerHistory, ConsumerTerms, CopyStatus, DeliveredRun, Extend,
+    Flow, QueueCounts, RelayCounts, RequeueCause, Settlement, StoppedCopy,
 };
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{
@@ -24,10 +24,8 @@ use super::dead_letter_port::TransferResult;
 use super::statistics::StatisticsQuery;
 use crate::telemetry::metrics::queues::{QueueSelection, ShardSample};
 
-pub use super::features::ack_timeout::ConsumerExtend;
-use super::leader::browse::{BrowseRange, BrowseReply};
-pub use super::leader::lease::{ConnectionId, Lease, LeaseGrants, Leases};
-pub use super::leader::pull::ConsumerTake;
+pub use super::lease::{ConnectionId, Lease, LeaseGrants, Leases};
+use super::log::browse::{BrowseRange, BrowseReply};
 
 /// A request or event for a shard.
 pub enum ShardInput {
@@ -330,6 +328,22 @@ pub struct ConsumerSettle {
     pub to: Option<QueueId>,
     /// The number of revocations that the client had received, if it tracks them.
     pub revocations_seen: Option<u64>,
+}
+
+/// A request to extend the ack timeout of messages.
+pub struct ConsumerExtend {
+    pub queue: QueueId,
+    pub consumer: ConsumerKey,
+    pub extend: Extend,
+    pub reply: oneshot::Sender<Result<(), ErrorBody>>,
+}
+
+/// A request to take specific messages by offset.
+pub struct ConsumerTake {
+    pub queue: QueueId,
+    pub consumer: ConsumerKey,
+    pub ranges: Vec<OffsetRange>,
+    pub reply: oneshot::Sender<Result<(Epoch, Vec<OffsetRange>), ErrorBody>>,
 }
 
 /// Which end of a peer connection this broker is.

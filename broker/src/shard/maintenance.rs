@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bellwether_journal::{
     CompactionRequest, CorruptionReport, DiskLevel, JournalEvent, LiveMessages, QueueExtent,
-    ReadError,
 };
 use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_replication::Event;
@@ -38,13 +37,15 @@ impl Shard {
         let mut delivery_start = None;
         for id in self.timers.ticking(watches) {
             self.with_queue(id, |queue, ctx| {
-                let start = queue.leader.as_ref().map(|leader| leader.deliver_from);
+                let start = queue.log().current_term().map(|term| term.deliver_from());
                 let start = start.filter(|start| *start > ctx.now);
                 delivery_start = delivery_start.into_iter().chain(start).min();
-                if queue.replica.wants_ticks() || queue.replica.has_lagging_follower() {
+                if queue.log().replica().wants_ticks()
+                    || queue.log().replica().has_lagging_follower()
+                {
                     queue.step(ctx, Event::Tick);
                     queue.redirect_clients_if_isolated(ctx);
-                    queue.defer_auto_delete_if_isolated(ctx);
+                    queue.note_isolation(ctx);
                 }
             });
         }
@@ -70,7 +71,8 @@ impl Shard {
     /// Moves leaderships to their preferred brokers, at most `LEADER_MOVES_MAX` at a time.
     fn move_leaderships(&mut self) {
         // A queue whose leadership is moving is in both the ticking and the misplaced set.
-        let moving = |id: &QueueId| self.queues.get(id).is_some_and(|q| q.replica.is_moving());
+        let moving =
+            |id: &QueueId| self.queues.get(id).is_some_and(|q| q.log().replica().is_moving());
         let mut moves = LEADER_MOVES_MAX.saturating_sub(self.timers.count_moving(moving));
         for id in self.timers.misplaced() {
             if moves == 0 {
@@ -79,7 +81,7 @@ impl Shard {
             self.with_queue(id, |queue, ctx| {
                 if queue.may_move_leadership(ctx.now) {
                     moves -= 1;
-                    queue.move_leadership(ctx);
+                    queue.hand_over(ctx, Event::MoveLeadership);
                 }
             });
         }
@@ -89,12 +91,14 @@ impl Shard {
     /// freed.
     pub(super) fn checkpoint(&mut self, id: QueueId) {
         let Some(queue) = self.queues.get(&id) else { return };
-        let replica = &queue.replica;
-        if replica.stop_reason().is_some() || replica.awaits_snapshot() || queue.incoming.is_some()
+        let replica = queue.log().replica();
+        if replica.stop_reason().is_some()
+            || replica.awaits_snapshot()
+            || queue.log().is_receiving_snapshot()
         {
             return;
         }
-        let at = queue.machine.applied();
+        let at = queue.log().machine().applied();
         if self.context.logs.checkpointed(id).is_some_and(|(last, _)| at <= last) {
             return;
         }
@@ -103,9 +107,9 @@ impl Shard {
 
     fn write_checkpoint(&mut self, id: QueueId) {
         let Some(queue) = self.queues.get(&id) else { return };
-        let at = queue.machine.applied();
-        let high_watermark = queue.replica.log().high_watermark.max(at);
-        let state = Bytes::from(queue.machine.checkpoint());
+        let at = queue.log().machine().applied();
+        let high_watermark = queue.log().replica().log().high_watermark.max(at);
+        let state = Bytes::from(queue.log().machine().checkpoint());
         self.context.logs.checkpoint(id, at, high_watermark, state);
     }
 
@@ -113,17 +117,12 @@ impl Shard {
         for progress in self.context.logs.poll_events() {
             match progress {
                 JournalEvent::Durable { queue, end } => {
-                    self.with_queue(queue, |queue, ctx| {
-                        let start = ctx.logs.start(queue.id);
-                        queue.replica.set_log_start(start);
-                        queue.trace_durable(ctx, end);
-                        queue.step(ctx, Event::LocalDurable { end });
-                    });
+                    self.with_log(queue, |log, ctx| Some(log.on_durable(ctx, end)));
                 }
                 JournalEvent::Installed { queue, end } => {
-                    self.with_queue(queue, |queue, ctx| queue.snapshot_installed(ctx, end));
+                    self.with_log(queue, |log, _| log.snapshot_installed(end));
                 }
-                JournalEvent::Compact(evacuation) => self.compact(evacuation),
+                JournalEvent::Compact(request) => self.compact(request),
                 JournalEvent::Corrupt { queue, what } => {
                     self.with_queue(queue, |queue, ctx| queue.on_log_corrupt(ctx, &what));
                 }
@@ -157,12 +156,14 @@ impl Shard {
         }
     }
 
-    fn compact(&mut self, evacuation: CompactionRequest) {
-        let live = self.live_ranges(&evacuation.queues);
+    fn compact(&mut self, request: CompactionRequest) {
+        let live = self.live_ranges(&request.queues);
         for queue in live.iter().filter_map(|live| self.queues.get(&live.queue)) {
-            self.context.logs.retain_from(queue.id, queue.tail_needed_from(&self.context));
+            self.context
+                .logs
+                .retain_from(queue.log().id(), queue.log().tail_needed_from(&self.context));
         }
-        self.context.logs.compact(evacuation, &live);
+        self.context.logs.compact(request, &live);
         self.update_log_starts(&live);
     }
 
@@ -180,16 +181,16 @@ impl Shard {
     /// unusable, treats the log as corrupt.
     pub(super) fn rewrite_checkpoint(&mut self, id: QueueId, what: &str) {
         let before = self.context.logs.checkpointed(id).map_or(Offset(0), |(at, _)| at);
-        let sound = self.queues.get(&id).filter(|queue| {
-            let replica = &queue.replica;
+        let intact = self.queues.get(&id).filter(|queue| {
+            let replica = queue.log().replica();
             replica.stop_reason().is_none()
                 && !replica.awaits_snapshot()
-                && queue.incoming.is_none()
-                && queue.machine.applied() >= before
+                && !queue.log().is_receiving_snapshot()
+                && queue.log().machine().applied() >= before
         });
-        match sound {
+        match intact {
             Some(queue) => {
-                tracing::warn!(queue = %queue.definition.name, what, "a queue's state on disk is damaged; rewriting it");
+                tracing::warn!(queue = %queue.log().name(), what, "a queue's state on disk is damaged; rewriting it");
                 self.context.guards.held(Guard::RegisterWrittenAgain);
                 self.write_checkpoint(id);
             }
@@ -214,11 +215,11 @@ impl Shard {
             }
             // Keep everything not known to be settled. During a snapshot install, the journal may
             // already hold the new log.
-            if queue.replica.stop_reason().is_none()
-                && !queue.is_being_replaced()
-                && kept == Some(queue.machine.applied())
+            if queue.log().replica().stop_reason().is_none()
+                && !queue.log().is_being_replaced()
+                && kept == Some(queue.log().machine().applied())
             {
-                let unsettled = queue.machine.unsettled_in(need.offsets);
+                let unsettled = queue.log().machine().unsettled_in(need.offsets);
                 live.push(LiveMessages { queue: need.queue, unsettled });
             } else {
                 self.context.guards.held(Guard::UnknownKeptByCleaner);
@@ -229,9 +230,8 @@ impl Shard {
 
     fn update_log_starts(&mut self, live: &[LiveMessages]) {
         for queue in live {
-            let start = self.context.logs.start(queue.queue);
             if let Some(queue) = self.queues.get_mut(&queue.queue) {
-                queue.replica.set_log_start(start);
+                queue.log_mut().update_start(&self.context);
             }
         }
     }
@@ -250,18 +250,7 @@ impl Shard {
                 self.with_queue(queue, |queue, ctx| queue.retry_read(ctx, &purpose));
             }
             IoCompletion::Read { queue, purpose, result: Err(error), held: _ } => {
-                self.with_queue(queue, |queue, ctx| match &error {
-                    ReadError::Damaged { .. } => {
-                        queue.on_log_corrupt(ctx, &error.to_string());
-                        if queue.retained_corrupt.is_some() {
-                            queue.schedule_read_retry(ctx, purpose);
-                        }
-                    }
-                    ReadError::Io { .. } => {
-                        let why = format!("its log on this broker cannot be read: {error}");
-                        queue.step(ctx, Event::InvariantViolated { why });
-                    }
-                });
+                self.with_queue(queue, |queue, ctx| queue.read_failed(ctx, purpose, &error));
             }
         }
     }

@@ -9,35 +9,38 @@
 //! *Invariant:* a turn never blocks, reads the clock only through [`crate::shard::ports::ClockAndIds`], and
 //! never lets hash order affect its output.
 
-mod apply;
 mod background_io;
+pub(crate) mod batch_slicer;
 mod context;
-mod corruption;
 pub mod dead_letter_port;
 mod dispatch;
-mod effects;
-pub(super) mod features;
-mod follower;
+mod feature_level;
 mod guard;
 pub mod input;
 mod inspect;
-pub mod leader;
+mod lease;
+mod log;
 mod log_bursts;
 pub mod mailbox;
 mod maintenance;
 pub(crate) mod pacer;
+mod peer_events;
 pub mod ports;
 mod queue;
-mod reads;
+mod relayed;
 mod removal_log;
+mod replicas;
 mod reply_queue;
+mod request;
 mod sample;
+mod service;
 pub mod statistics;
 mod status;
 mod task;
 mod timers;
 mod turn;
 mod waves;
+mod work_queue;
 
 #[cfg(test)]
 mod tests;
@@ -52,14 +55,16 @@ use tokio_util::sync::CancellationToken;
 pub use background_io::{BackgroundIo, IoCompletion, READ_RETRY_DELAY, ReadPurpose};
 pub(crate) use background_io::{IoHandles, TokioBackgroundIo};
 pub use context::Environment;
-#[cfg(test)]
-pub(crate) use dispatch::placeholder_definition;
-pub(crate) use features::auto_delete::is_used_flag_update;
 pub use guard::{Guard, Guards};
 use input::ShardInput;
+pub use log::browse;
+#[cfg(test)]
+pub(crate) use replicas::placeholder_definition;
 use task::ShardTask;
 pub use turn::{Shard, WakeReason};
 pub use waves::WaveThreshold;
+pub(crate) use work_queue::is_used_flag_update;
+pub(crate) use work_queue::takeover::RELAY_WAIT_MAX;
 
 /// The capacity of a shard's mailbox, in batched inputs. A full mailbox makes senders wait, which
 /// withholds publish credit (backpressure).
@@ -158,7 +163,7 @@ impl ShardMailboxes {
         wakes: &[Arc<Notify>],
         shards: &Shards,
         environment: &Arc<Environment>,
-        means: &Arc<IoHandles>,
+        io_handles: &Arc<IoHandles>,
         tracker: &tokio_util::task::TaskTracker,
         shutdown: &CancellationToken,
     ) {
@@ -170,12 +175,12 @@ impl ShardMailboxes {
             self.0.into_iter().zip(logs).zip(by_shard).enumerate()
         {
             let (answer, completions) = mpsc::channel(ANSWERS_MAX);
-            let errands = TokioBackgroundIo::new(means.clone(), answer);
+            let io = TokioBackgroundIo::new(io_handles.clone(), answer);
             let task = ShardTask {
                 mailbox,
                 completions,
                 wake: wakes[index].clone(),
-                shard: Shard::new(logs, environment.clone(), Box::new(errands), shards.count()),
+                shard: Shard::new(logs, environment.clone(), Box::new(io), shards.count()),
                 shutdown: shutdown.clone(),
             };
             tracker.spawn(task.run(recovered));

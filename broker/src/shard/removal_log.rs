@@ -11,8 +11,6 @@ use bellwether_log::{Record, RemovalReason, SettleKind};
 use bellwether_protocol::ids::QueueId;
 use tracing::{info, warn};
 
-use super::context::ShardContext;
-use super::queue::LocalQueue;
 use crate::telemetry::metrics::Metrics;
 
 /// The time between two totals for one queue and reason.
@@ -55,7 +53,7 @@ impl Removal {
         }
     }
 
-    fn count(self, metrics: &Metrics, messages: u64) {
+    pub fn count(self, metrics: &Metrics, messages: u64) {
         match self {
             Removal::Expired => metrics.expired_messages.add(messages),
             Removal::DeliveryLimit => metrics.undeliverable_messages.add(messages),
@@ -125,7 +123,7 @@ impl RemovalLog {
         self.unlogged.iter().map(|((_, why), (_, messages))| (*why, *messages)).collect()
     }
 
-    fn record(&mut self, definition: &Arc<QueueDefinition>, why: Removal, messages: u64) {
+    pub fn record(&mut self, definition: &Arc<QueueDefinition>, why: Removal, messages: u64) {
         match self.unlogged.entry((definition.queue, why)) {
             Entry::Occupied(mut entry) => {
                 *entry.get_mut() = (Arc::clone(definition), entry.get().1 + messages);
@@ -148,16 +146,5 @@ impl RemovalLog {
 impl Drop for RemovalLog {
     fn drop(&mut self) {
         self.log_totals();
-    }
-}
-
-impl LocalQueue {
-    /// Counts and logs removed messages. Only a serving leader does: the records that it replays
-    /// before serving were counted when they first committed.
-    pub(crate) fn note_removed(&self, ctx: &mut ShardContext, why: Removal, messages: u64) {
-        if messages > 0 && self.leader.as_ref().is_some_and(|leader| leader.serving) {
-            why.count(&ctx.environment.metrics, messages);
-            ctx.removals.record(&self.definition, why, messages);
-        }
     }
 }

@@ -12,14 +12,14 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, OffsetRange, QueueId, Seq};
 use bellwether_queue::{Admission, Effect, LeaderOptions, Queue};
 
+use super::batch_slicer::slice_batch;
 use super::context::ShardContext;
 use super::dispatch::no_replica_error;
 use super::input::{
     AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, Lease, QueuePublish,
 };
-use super::leader::batch_slicer::slice_batch;
-use super::leader::relayed::{ActiveConsumers, Relayed, not_relayed_error};
-use super::queue::send_reply;
+use super::relayed::{ActiveConsumers, Relayed, not_relayed_error};
+use super::request::{Request, send_reply};
 use super::turn::Shard;
 use crate::names::amqp_producer::is_amqp_producer;
 use crate::names::{QueueKind, reply};
@@ -196,6 +196,30 @@ impl ReplyQueue {
         })
     }
 
+    /// An error ends the queue.
+    fn handle(&mut self, request: Request) -> Result<(), ErrorBody> {
+        match request {
+            Request::Attach(attach, relayed) => self.attach(attach, relayed),
+            Request::Regulate { consumer, flow, reply } => {
+                send_reply(reply, self.regulate(consumer, flow));
+            }
+            Request::Counts { reply, .. } => {
+                let (ready, consumers) = (self.machine.waiting(), self.active.count());
+                send_reply(reply, Ok(RelayCounts { ready, consumers }));
+            }
+            Request::Detach(consumer) | Request::Close { consumer, .. } => self.detach(consumer)?,
+            Request::Settle(settle) => self.settle(&settle),
+            Request::Drained(consumer) => self.drained(consumer)?,
+            Request::Pull { .. }
+            | Request::Extend(_)
+            | Request::Take(_)
+            | Request::ConsumersAwaited { .. }
+            | Request::TransferFinished(_)
+            | Request::Purge(_) => request.refuse(no_replica_error),
+        }
+        Ok(())
+    }
+
     fn attach(&mut self, attach: AttachConsumer, relayed: Option<Relayed>) {
         let AttachConsumer { consumer, prefetch, priority, terms, sink, reply, .. } = attach;
         if relayed.is_some() && terms.pulls {
@@ -368,58 +392,13 @@ impl Shard {
         self.context.outcome(&publish.origin, publish.token, outcome);
     }
 
-    /// Handles an attach to a queue with no replica here, which succeeds only for a reply queue.
-    pub(super) fn attach_without_replica(
-        &mut self,
-        attach: AttachConsumer,
-        relayed: Option<Relayed>,
-    ) {
-        match self.reply_queues.get_mut(&attach.queue) {
-            Some(queue) => queue.attach(attach, relayed),
-            None => send_reply(attach.reply, Err(missing_error(attach.queue))),
-        }
-    }
-
-    /// Changes the flow control of a reply queue's consumer. Fails for any other queue.
-    pub(super) fn regulate_without_replica(
-        &mut self,
-        id: QueueId,
-        consumer: ConsumerKey,
-        flow: Flow,
-    ) -> Result<(), ErrorBody> {
-        self.reply_queues.get_mut(&id).ok_or_else(|| missing_error(id))?.regulate(consumer, flow)
-    }
-
-    /// The counts of a reply queue. Fails for any other queue.
-    pub(super) fn counts_without_replica(&self, id: QueueId) -> Result<RelayCounts, ErrorBody> {
-        let queue = self.reply_queues.get(&id).ok_or_else(|| missing_error(id))?;
-        Ok(RelayCounts { ready: queue.machine.waiting(), consumers: queue.active.count() })
-    }
-
-    pub(super) fn detach_reply_queue(&mut self, queue: QueueId, consumer: ConsumerKey) {
-        self.with_reply_queue(queue, |queue| queue.detach(consumer));
-    }
-
-    pub(super) fn settle_reply_queue(&mut self, settle: &ConsumerSettle) {
-        self.with_reply_queue(settle.queue, |queue| {
-            queue.settle(settle);
-            Ok(())
-        });
-    }
-
-    pub(super) fn drained_reply_queue(&mut self, queue: QueueId, consumer: ConsumerKey) {
-        self.with_reply_queue(queue, |queue| queue.drained(consumer));
-    }
-
-    /// Runs `act` on the queue. On error, closes its consumers with that error and removes the
-    /// queue.
-    fn with_reply_queue(
-        &mut self,
-        id: QueueId,
-        act: impl FnOnce(&mut ReplyQueue) -> Result<(), ErrorBody>,
-    ) {
-        let Some(queue) = self.reply_queues.get_mut(&id) else { return };
-        if let Err(error) = act(queue) {
+    /// Handles a request for a reply queue. On error, closes its consumers with that error and
+    /// removes the queue.
+    pub(super) fn request_reply_queue(&mut self, id: QueueId, request: Request) {
+        let Some(queue) = self.reply_queues.get_mut(&id) else {
+            return request.refuse(|| missing_error(id));
+        };
+        if let Err(error) = queue.handle(request) {
             for Consumer { sink, .. } in std::mem::take(&mut queue.consumers).into_values() {
                 sink.closed(error.clone());
             }

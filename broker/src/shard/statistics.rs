@@ -4,17 +4,17 @@ use std::time::Instant;
 
 use bellwether_journal::ReadResult;
 use bellwether_protocol::client::stats::{QueueActivity, ReplicaLag, Traffic};
-use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Offset, OffsetRange, QueueId};
-use bellwether_protocol::names::{QueueName, VirtualHost};
-use bellwether_queue::ConsumerState;
+use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
+use bellwether_protocol::names::VirtualHost;
 use tokio::sync::oneshot;
 
 use super::context::ShardContext;
-use super::input::ConsumerKey;
-use super::leader::Leader;
-use super::queue::{LocalQueue, send_reply};
-use super::sample::QueueCounters;
+use super::log::ReplicatedLog;
+use super::queue::LocalQueue;
+use super::request::send_reply;
+pub use super::service::ConsumerSample;
 use super::turn::Shard;
+use crate::telemetry::metrics::queues::QueueCounters;
 
 /// A question about the queues that a shard serves as leader.
 pub enum StatisticsQuery {
@@ -41,89 +41,66 @@ pub struct LeaderSample {
     pub oldest: Option<Offset>,
 }
 
-/// One consumer at its queue's leader.
-#[derive(Clone, Debug)]
-pub struct ConsumerSample {
-    pub key: ConsumerKey,
-    pub queue: (VirtualHost, QueueName),
-    /// For a relayed consumer, the broker of its connection and its handle.
-    pub relayed_by: Option<(BrokerId, ConsumerHandle)>,
-    pub state: ConsumerState,
-}
-
 impl Shard {
     pub(super) fn answer_statistics(&self, query: StatisticsQuery) {
         let (ctx, all) = (&self.context, self.queues.values());
         match query {
             StatisticsQuery::Queues(reply) => {
-                send_reply(reply, all.filter_map(|queue| queue.leader_sample(ctx)).collect());
+                send_reply(reply, all.filter_map(|queue| leader_sample(queue, ctx)).collect());
             }
             StatisticsQuery::Queue(id, reply) => {
                 let sample =
-                    |queue: &LocalQueue| Some((queue.leader_sample(ctx)?, queue.lags(ctx)));
+                    |queue: &LocalQueue| Some((leader_sample(queue, ctx)?, lags(queue.log(), ctx)));
                 send_reply(reply, self.queues.get(&id).and_then(|queue| sample(queue)));
             }
             StatisticsQuery::OldestBatches(ids, reply) => {
-                let locate = |id| Some((id, self.queues.get(&id)?.oldest_batch(ctx)?));
+                let locate = |id| Some((id, oldest_batch(self.queues.get(&id)?.log(), ctx)?));
                 send_reply(reply, ids.into_iter().filter_map(locate).collect());
             }
             StatisticsQuery::Consumers(reply) => {
-                send_reply(reply, all.flat_map(|queue| queue.consumer_samples()).collect());
+                send_reply(reply, all.flat_map(|queue| consumer_samples(queue)).collect());
             }
         }
     }
 }
 
-impl LocalQueue {
-    fn serving_leader(&self) -> Option<&Leader> {
-        self.leader.as_deref().filter(|leader| leader.knows_consumers())
-    }
+fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample> {
+    let log = queue.log();
+    let term = log.current_term().filter(|_| log.knows_consumers())?;
+    let (counts, oldest) = (log.machine().counts(), log.machine().oldest());
+    let mut activity = QueueActivity::default();
+    (activity.ready, activity.unacked) = (counts.ready, counts.delivered);
+    activity.delayed = counts.delayed;
+    activity.dead_letters_waiting = counts.dead_letters_waiting;
+    activity.consumers = queue.consumer_count();
+    // The state machine knows the sizes only if the queue has a byte limit.
+    activity.bytes = match (oldest, log.definition().limits.max_bytes) {
+        (Some(_), None) => ctx.logs.live_bytes(log.id()),
+        (None, _) | (_, Some(_)) => counts.bytes,
+    };
+    activity.traffic = traffic(log.counters()).since(traffic(term.counters_before()));
+    let host = log.definition().virtual_host.clone();
+    Some(LeaderSample { queue: log.id(), host, term: term.since(), activity, oldest })
+}
 
-    fn leader_sample(&self, ctx: &ShardContext) -> Option<LeaderSample> {
-        let leader = self.serving_leader()?;
-        let (counts, oldest) = (self.machine.counts(), self.machine.oldest());
-        let mut activity = QueueActivity::default();
-        (activity.ready, activity.unacked) = (counts.ready, counts.delivered);
-        activity.delayed = counts.delayed;
-        activity.dead_letters_waiting = counts.dead_letters_waiting;
-        activity.consumers = self.consumers();
-        // The state machine knows the sizes only if the queue has a byte limit.
-        activity.bytes = match (oldest, self.definition.limits.max_bytes) {
-            (Some(_), None) => ctx.logs.live_bytes(self.id),
-            (None, _) | (_, Some(_)) => counts.bytes,
-        };
-        activity.traffic = traffic(&self.counters).since(traffic(&leader.counters_before));
-        let host = self.definition.virtual_host.clone();
-        Some(LeaderSample { queue: self.id, host, term: leader.since, activity, oldest })
-    }
+fn lags(log: &ReplicatedLog, ctx: &ShardContext) -> Vec<ReplicaLag> {
+    let lags = log.replica().lags(ctx.now).map(|lag| {
+        let mut follower = ReplicaLag::new(lag.broker);
+        follower.records = lag.records;
+        follower.behind_ms = u64::try_from(lag.behind_for.as_millis()).unwrap_or(u64::MAX);
+        follower
+    });
+    lags.collect()
+}
 
-    fn lags(&self, ctx: &ShardContext) -> Vec<ReplicaLag> {
-        let lags = self.replica.lags(ctx.now).map(|lag| {
-            let mut follower = ReplicaLag::new(lag.broker);
-            follower.records = lag.records;
-            follower.behind_ms = u64::try_from(lag.behind_for.as_millis()).unwrap_or(u64::MAX);
-            follower
-        });
-        lags.collect()
-    }
+fn oldest_batch(log: &ReplicatedLog, ctx: &ShardContext) -> Option<ReadResult> {
+    let oldest = log.machine().oldest().filter(|_| log.knows_consumers())?;
+    Some(ctx.logs.read_live(log.id(), &[OffsetRange::new(oldest, oldest.plus(1))], 1))
+}
 
-    fn oldest_batch(&self, ctx: &ShardContext) -> Option<ReadResult> {
-        let oldest = self.serving_leader().and(self.machine.oldest())?;
-        Some(ctx.logs.read_live(self.id, &[OffsetRange::new(oldest, oldest.plus(1))], 1))
-    }
-
-    fn consumer_samples(&self) -> impl Iterator<Item = ConsumerSample> + '_ {
-        let consumers = self.serving_leader().into_iter().flat_map(|leader| &leader.consumers);
-        consumers.filter_map(|(key, consumer)| {
-            let state = self.machine.consumer_state(key.0)?;
-            (consumer.relayed.is_none() || state.waits).then(|| ConsumerSample {
-                key: *key,
-                queue: (self.definition.virtual_host.clone(), self.definition.name.clone()),
-                relayed_by: consumer.sink.relayed_by(),
-                state,
-            })
-        })
-    }
+fn consumer_samples(queue: &LocalQueue) -> Vec<ConsumerSample> {
+    let service = queue.service().filter(|_| queue.log().knows_consumers());
+    service.map(|service| service.consumer_samples(queue.log())).unwrap_or_default()
 }
 
 fn traffic(counters: &QueueCounters) -> Traffic {

@@ -42,18 +42,16 @@ pub(super) struct Timers {
 impl Timers {
     /// Recomputes the timers of a touched queue.
     pub fn update(&mut self, queue: &LocalQueue) {
-        let id = queue.id;
+        let id = queue.log().id();
         set_membership(&mut self.ticking, id, queue.wants_ticks());
-        set_membership(&mut self.lag_checks, id, queue.replica.has_lagging_follower());
-        set_membership(&mut self.unrecorded_commits, id, queue.replica.should_record_committed());
-        let at = [
-            queue.expires_at(),
-            queue.next_transfer_at(),
-            queue.auto_delete_at(),
-            queue.overdue_at(),
-        ];
-        self.deadline(id, at.into_iter().flatten().min());
-        match queue.replica.is_non_preferred_leader() {
+        set_membership(&mut self.lag_checks, id, queue.log().replica().has_lagging_follower());
+        set_membership(
+            &mut self.unrecorded_commits,
+            id,
+            queue.log().replica().should_record_committed(),
+        );
+        self.deadline(id, queue.service().and_then(|service| service.next_deadline(queue.log())));
+        match queue.log().replica().is_non_preferred_leader() {
             true => self.misplaced.insert(id),
             false => self.misplaced.remove(&id),
         };

@@ -5,7 +5,7 @@ use bellwether_protocol::client::{BROWSE_BYTES_MAX, Browse, Browsed};
 use bellwether_queue::BrowsedRun;
 
 use super::*;
-use crate::shard::leader::browse::{BrowseRange, BrowseReply, BrowseResult};
+use crate::shard::browse::{BrowseRange, BrowseReply, BrowseResult};
 use crate::telemetry::memory::PoolLimits;
 
 fn browse(messages_max: u32, bytes_max: u32) -> Request {

@@ -108,16 +108,7 @@ async fn auto_delete_waits_for_redirected_consumers_although_another_detaches() 
     world.serves().await;
     let _consumer = world.attaches_holding(1, None);
     let now = Instant::now();
-    world
-        .shard
-        .queues
-        .get_mut(&QUEUE)
-        .unwrap()
-        .leader
-        .as_mut()
-        .unwrap()
-        .usage
-        .consumers_redirected(now);
+    world.work_queue(QUEUE).expect_consumers(now);
     world.detaches();
     world.shard.turn(now + Duration::from_secs(59), WakeReason::Tick, [], []);
     assert_eq!(world.auto_deletes_requested(), 0);
@@ -139,7 +130,7 @@ async fn time_spent_isolated_does_not_count_as_unused() {
         world.reads(state(Some(1), &[1, 2]), 0);
         let connection = world.is_followed().await;
         world.goes_down(connection);
-        world.in_touch(false);
+        world.set_coordinator_reachable(false);
         let healed = Instant::now() + minutes;
         world.shard.turn(healed - second, WakeReason::Tick, [], []);
         world.shard.turn(healed, WakeReason::Event, [], [ShardInput::CoordinatorReachable(true)]);
@@ -197,6 +188,6 @@ async fn reject_by_the_last_consumer_blocks_auto_delete() {
     world.settles(1, Settlement::Reject, (1, 2));
     world.detaches();
     assert_eq!(world.prepare_auto_delete().err(), Some(ErrorCode::InUse));
-    world.until(|world| world.shard.queues[&QUEUE].machine.has_dead_letters()).await;
+    world.until(|world| world.shard.queues[&QUEUE].log().machine().has_dead_letters()).await;
     assert_eq!(world.auto_deletes_requested(), 0);
 }

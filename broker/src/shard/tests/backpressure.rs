@@ -4,7 +4,7 @@ use bellwether_journal::DiskLevel;
 use bellwether_protocol::message::MessageBlock;
 use bytes::Bytes;
 
-use super::isolation::Listening;
+use super::isolation::OutcomeRecorder;
 use super::*;
 use crate::telemetry::memory::{Pool, PoolLimits};
 
@@ -24,12 +24,12 @@ async fn full_queue_memory_rejects_publishes_only_to_large_queues() {
     let (mut world, metrics) = small_broker().await;
     let limit = metrics.memory.limit_of(Pool::Queues).unwrap();
     metrics.memory.held(Pool::Queues).set(limit);
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     let mut stored = 0;
     let refused = loop {
         world.publishes_for(&producer, stored);
         world.until(|_| producer.has_heard()).await;
-        match producer.told().pop().unwrap() {
+        match producer.sent().pop().unwrap() {
             (_, None) => stored += 1,
             (_, Some(refused)) => break refused,
         }
@@ -39,7 +39,7 @@ async fn full_queue_memory_rejects_publishes_only_to_large_queues() {
     metrics.memory.held(Pool::Queues).set(limit - 1);
     world.publishes_for(&producer, stored);
     world.until(|_| producer.has_heard()).await;
-    assert_eq!(producer.told(), [(stored, None)]);
+    assert_eq!(producer.sent(), [(stored, None)]);
 }
 
 /// Otherwise a hundred small queues could exhaust the memory together.
@@ -48,22 +48,22 @@ async fn many_queues_that_fill_the_memory_together_are_all_refused_more() {
     let (mut world, metrics) = small_broker().await;
     let limit = metrics.memory.limit_of(Pool::Queues).unwrap();
     metrics.memory.held(Pool::Queues).set(limit + limit / 4);
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     world.publishes_for(&producer, 0);
     world.until(|_| producer.has_heard()).await;
-    assert_eq!(producer.told(), [(0, Some((ErrorCode::QueueFull, Outcome::NotDone)))]);
+    assert_eq!(producer.sent(), [(0, Some((ErrorCode::QueueFull, Outcome::NotDone)))]);
 }
 
 /// G7 and G11: the confirm was lost, and memory ran out before the resend arrived.
 #[tokio::test]
 async fn a_stored_message_is_never_refused_as_not_done_for_lack_of_memory() {
     let (mut world, metrics) = small_broker().await;
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     let mut publish = async |first: u64, count: usize| {
         let messages = std::iter::repeat_n((None, Bytes::from_static(b"body")), count);
         world.publishes_as(Some("sender"), &producer, first, MessageBlock::from_messages(messages));
         world.until(|_| producer.has_heard()).await;
-        (producer.told().pop().unwrap().1, world.end())
+        (producer.sent().pop().unwrap().1, world.end())
     };
     let (refusal, end) = publish(1, 2).await;
     assert_eq!(refusal, None);
@@ -81,9 +81,9 @@ async fn where_the_disk_is_nearly_full_publishes_are_refused_before_they_are_app
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
     world.until(|world| world.shard.context.logs.disk_level() != DiskLevel::Ok).await;
-    let (producer, end) = (Arc::new(Listening::default()), world.end());
+    let (producer, end) = (Arc::new(OutcomeRecorder::default()), world.end());
     world.publishes_for(&producer, 1);
-    assert_eq!(producer.told(), [(1, Some((ErrorCode::DiskFull, Outcome::NotDone)))]);
+    assert_eq!(producer.sent(), [(1, Some((ErrorCode::DiskFull, Outcome::NotDone)))]);
     assert_eq!(world.end(), end);
 }
 
@@ -95,17 +95,18 @@ async fn publishes_are_rejected_when_a_follower_needed_for_min_isr_is_full() {
         let mut world = World::new();
         world.reads(QueueState { min_isr, ..state(Some(1), &[1, 2]) }, 0);
         world.is_followed().await;
-        let mut brokers = [1, 2].map(|broker| crate::metadata::test_support::record(life(broker)));
+        let mut brokers =
+            [1, 2].map(|broker| crate::metadata::test_support::record(incarnation(broker)));
         brokers[1].disk_full = true;
         world.shard.handle_input(ShardInput::Brokers(Arc::new(LiveBrokers {
             brokers: brokers.into(),
             keyed_records: false,
             consumer_records: false,
         })));
-        let (producer, end) = (Arc::new(Listening::default()), world.end());
+        let (producer, end) = (Arc::new(OutcomeRecorder::default()), world.end());
         world.publishes_for(&producer, 1);
         let refusal = [(1, Some((ErrorCode::DiskFull, Outcome::NotDone)))];
-        assert_eq!((producer.told() == refusal, world.end() == end), (is_refused, is_refused));
+        assert_eq!((producer.sent() == refusal, world.end() == end), (is_refused, is_refused));
     }
 }
 
@@ -115,7 +116,7 @@ async fn replica_with_a_full_disk_leaves_the_election_to_others() {
     let mut world = World::new();
     world.shard.disk_exhausted = true;
     world.reads(state(None, &[1, 2]), 0);
-    let told = world.told.0.lock().unwrap();
+    let sent = world.sent.0.lock().unwrap();
     assert!(told.is_empty(), "the replica should not ask for log positions: {told:?}");
 }
 
@@ -146,7 +147,7 @@ impl ConsumerSink for Unread {
 async fn new_consumer_gets_a_large_batch_in_slices_while_outboxes_are_full() {
     const BODY: usize = 1000;
     let (mut world, metrics) = small_broker().await;
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     let bodies = (0..50).map(|_| (None, Bytes::from(vec![7; BODY])));
     world.publishes_all_for(&producer, 1, MessageBlock::from_messages(bodies));
     world.until(|_| producer.has_heard()).await;

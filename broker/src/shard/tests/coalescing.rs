@@ -9,7 +9,7 @@ use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 
 use super::super::input::QueuePublish;
-use super::deduplication::Heard;
+use super::deduplication::Outcomes;
 use super::*;
 
 /// A publish of one message whose body, token and sequence number are `number`.
@@ -17,7 +17,7 @@ pub(super) fn message(number: u8) -> QueuePublish {
     QueuePublish {
         queue: QUEUE,
         token: number.into(),
-        origin: Arc::new(Heard::default()),
+        origin: Arc::new(Outcomes::default()),
         producer: Some(ProducerName::new("shop").unwrap()),
         previous: Seq(0),
         chained: false,
@@ -46,7 +46,7 @@ impl World {
         &mut self,
         all: [QueuePublish; N],
     ) -> Vec<(u64, ErrorCode)> {
-        let heard = Arc::new(Heard::default());
+        let heard = Arc::new(Outcomes::default());
         let all = all.map(|publish| QueuePublish { origin: heard.clone(), ..publish });
         self.shard.handle_input(ShardInput::Publish(all.into()));
         self.shard.end_turn();

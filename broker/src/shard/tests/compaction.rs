@@ -40,7 +40,7 @@ impl World {
     }
 
     pub fn applied(&self) -> Offset {
-        self.shard.queues[&QUEUE].machine.applied()
+        self.shard.queues[&QUEUE].log().machine().applied()
     }
 
     /// Waits until the whole log is committed and applied.
@@ -100,7 +100,7 @@ async fn corrupt_checkpoint_is_rewritten() {
     let checkpointed =
         |world: &World| world.shard.context.logs.checkpointed(QUEUE).map(|(at, _)| at);
     assert_eq!(checkpointed(&world), None);
-    world.shard.rewrite_checkpoint(QUEUE, "a bit has turned");
+    world.shard.rewrite_checkpoint(QUEUE, "a bit has flipped");
     assert_eq!(checkpointed(&world), Some(world.applied()));
-    assert_eq!(world.shard.queues[&QUEUE].corruption, None);
+    assert_eq!(world.shard.queues[&QUEUE].log().corruption(), None);
 }

@@ -4,7 +4,7 @@ use bellwether_journal::{LogCondition, ReadError, RecoveredLog};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::peer::Subscription;
 
-use super::isolation::Listening;
+use super::isolation::OutcomeRecorder;
 use super::*;
 use crate::shard::background_io::ReadReservation;
 
@@ -25,7 +25,7 @@ impl World {
     }
 
     fn report_corruption(&mut self) {
-        let what = "a bit has turned".to_owned();
+        let what = "a bit has flipped".to_owned();
         self.shard.handle_input(ShardInput::CorruptionFound { queue: QUEUE, what });
         self.shard.end_turn();
     }
@@ -40,20 +40,22 @@ async fn last_replica_keeps_serving_although_it_is_corrupt() {
     world.report_corruption();
     world.report_corruption();
     let queue = &world.shard.queues[&QUEUE];
-    assert!(queue.replica.serving_epoch().is_some() && !queue.replica.awaits_snapshot());
+    assert!(
+        queue.log().replica().serving_epoch().is_some() && !queue.log().replica().awaits_snapshot()
+    );
     let why = queue
         .replica_status(&world.shard.context)
         .why
         .expect("the status should explain the corruption");
-    assert!(why.contains("a bit has turned") && why.contains("No other in-sync replica"), "{why}");
+    assert!(why.contains("a bit has flipped") && why.contains("No other in-sync replica"), "{why}");
     let metrics = world.shard.context.environment.metrics.clone();
     assert_eq!((metrics.damaged_copies.get(), metrics.damaged_copies_kept.get()), (1, 1));
     // Once another leader answers, this replica is no longer the last one.
     let elected = QueueState { epoch: Epoch(2), ..state(Some(2), &[1, 2]) };
     world.reads(elected, 1);
-    assert!(!world.shard.queues[&QUEUE].replica.awaits_snapshot());
+    assert!(!world.shard.queues[&QUEUE].log().replica().awaits_snapshot());
     world.is_answered();
-    assert!(world.shard.queues[&QUEUE].replica.awaits_snapshot());
+    assert!(world.shard.queues[&QUEUE].log().replica().awaits_snapshot());
     assert_eq!(metrics.damaged_copies_kept.get(), 0);
 }
 
@@ -63,10 +65,10 @@ async fn last_replica_keeps_serving_although_it_is_corrupt() {
 #[tokio::test]
 async fn corrupt_replica_sends_no_durable_report_after_resubscribing() {
     let mut world = World::follows();
-    world.told.0.lock().unwrap().clear();
-    world.shard.context.report_durable(life(2), QUEUE, invalid_peer::EPOCH, world.end());
+    world.sent.0.lock().unwrap().clear();
+    world.shard.context.report_durable(incarnation(2), QUEUE, invalid_peer::EPOCH, world.end());
     world.report_corruption();
-    let told = world.told.0.lock().unwrap();
+    let sent = world.sent.0.lock().unwrap();
     assert!(matches!(told[..], [PeerFrame::Durable(_), PeerFrame::Subscribe(_)]), "{told:?}");
 }
 
@@ -79,11 +81,15 @@ async fn corrupt_follower_is_rebuilt_only_after_its_leader_answers_again() {
     world.is_answered();
     world.report_corruption();
     let queue = &world.shard.queues[&QUEUE];
-    assert!(!queue.replica.awaits_snapshot() && queue.retained_corrupt.is_some());
+    assert!(!queue.log().replica().awaits_snapshot() && queue.log().is_retained_corrupt());
     world.is_answered();
     let queue = &world.shard.queues[&QUEUE];
-    assert!(queue.replica.awaits_snapshot() && queue.retained_corrupt.is_none());
-    assert_ne!(queue.replica.member(), member(1), "the replica should be rebuilt as a new member");
+    assert!(queue.log().replica().awaits_snapshot() && !queue.log().is_retained_corrupt());
+    assert_ne!(
+        queue.log().replica().member(),
+        member(1),
+        "the replica should be rebuilt as a new member"
+    );
 }
 
 /// One follower report both commits the waiting publishes and ends the leadership. The producers
@@ -95,21 +101,21 @@ async fn corrupt_leader_confirms_replicated_publishes_before_resigning() {
     let connection = world.is_followed().await;
     world.goes_down(connection);
     world.report_corruption();
-    let (producer, log_end) = (Arc::new(Listening::default()), world.end());
+    let (producer, log_end) = (Arc::new(OutcomeRecorder::default()), world.end());
     world.publishes_for(&producer, 1);
     let end = world.end();
-    world.until(|world| world.shard.queues[&QUEUE].replica.log().durable >= end).await;
+    world.until(|world| world.shard.queues[&QUEUE].log().replica().log().durable >= end).await;
     let (epoch, last_epoch) = (Epoch(1), Some(Epoch(1)));
     let subscription =
         Subscription { queue: QUEUE, epoch, member: member(2), last_epoch, log_end, number: 2 };
     world.hears_on(PeerFrame::Subscribe(vec![subscription]), connection);
     assert!(
-        world.shard.queues[&QUEUE].replica.leader_epoch().is_some(),
+        world.shard.queues[&QUEUE].log().replica().leader_epoch().is_some(),
         "the leader should stay until the follower reports its durable offset"
     );
     world.has_everything(connection);
-    assert_eq!(producer.told(), [(1, None)]);
-    assert_eq!(world.shard.queues[&QUEUE].replica.leader_epoch(), None);
+    assert_eq!(producer.sent(), [(1, None)]);
+    assert_eq!(world.shard.queues[&QUEUE].log().replica().leader_epoch(), None);
 }
 
 /// The follower needs the unreadable batch, so a leader that waited for it to catch up would wait
@@ -120,21 +126,20 @@ async fn leader_resigns_for_a_follower_whose_stream_is_blocked_by_corruption() {
     world.reads(QueueState { min_isr: 2, ..state(Some(1), &[1, 2]) }, 0);
     world.is_followed().await;
     let ticket = world.shard.context.next_ticket();
-    let leader = world.shard.queues.get_mut(&QUEUE).unwrap().leader.as_mut().unwrap();
-    leader.streams.get_mut(&life(2)).unwrap().reading = Some(ticket);
-    world.publishes_for(&Arc::new(Listening::default()), 1);
+    *world.log_mut().stream_ticket(incarnation(2)) = Some(ticket);
+    world.publishes_for(&Arc::new(OutcomeRecorder::default()), 1);
     world.shard.context.begin(Instant::now() + Duration::from_secs(10));
-    let what = "a bit has turned".to_owned();
+    let what = "a bit has flipped".to_owned();
     let result = Err(ReadError::Damaged { segment: 0, position: 0, what });
-    let purpose = ReadPurpose::Stream { to: life(2), ticket, anew: false };
+    let purpose = ReadPurpose::Stream { to: incarnation(2), ticket, anew: false };
     let held = ReadReservation::default();
     world.shard.handle_completion(IoCompletion::Read { queue: QUEUE, purpose, result, held });
     assert!(
-        world.shard.queues[&QUEUE].retained_corrupt.is_some(),
+        world.shard.queues[&QUEUE].log().is_retained_corrupt(),
         "the corrupt log should be kept while broker 2 lags"
     );
     world.shard.end_turn();
-    assert_eq!(world.shard.queues[&QUEUE].replica.leader_epoch(), None);
+    assert_eq!(world.shard.queues[&QUEUE].log().replica().leader_epoch(), None);
 }
 
 /// The record may have been settled or repaired by then. Without a retry, every later record would
@@ -145,16 +150,16 @@ async fn failed_read_on_the_last_replica_is_retried() {
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
     let ticket = world.shard.context.next_ticket();
-    world.shard.queues.get_mut(&QUEUE).unwrap().applying_from_disk = Some(ticket);
-    let what = "a bit has turned".to_owned();
+    *world.log_mut().apply_ticket() = Some(ticket);
+    let what = "a bit has flipped".to_owned();
     let result = Err(ReadError::Damaged { segment: 0, position: 0, what });
     let (purpose, held) = (ReadPurpose::Apply { ticket }, ReadReservation::default());
     world.shard.handle_completion(IoCompletion::Read { queue: QUEUE, purpose, result, held });
-    let again = tokio::time::timeout(PATIENCE, world.answers.recv()).await;
+    let again = tokio::time::timeout(TIMEOUT, world.answers.recv()).await;
     world
         .shard
         .handle_completion(again.expect("timed out waiting for the read to be retried").unwrap());
-    assert_eq!(world.shard.queues[&QUEUE].applying_from_disk, None);
+    assert_eq!(*world.log_mut().apply_ticket(), None);
 }
 
 /// Corruption may hide confirmed messages at the end of the log. Under its old member id, which is
@@ -162,8 +167,8 @@ async fn failed_read_on_the_last_replica_is_retried() {
 #[tokio::test]
 async fn log_found_corrupt_at_startup_is_rebuilt_as_a_new_member() {
     let mut world = World::new();
-    world.starts_with_log(member(1).store, LogCondition::Corrupt("a bit has turned".to_owned()));
-    let replica = &world.shard.queues[&QUEUE].replica;
+    world.starts_with_log(member(1).store, LogCondition::Corrupt("a bit has flipped".to_owned()));
+    let replica = world.shard.queues[&QUEUE].log().replica();
     assert!(replica.awaits_snapshot());
     assert_ne!(replica.member(), member(1));
 }

@@ -74,7 +74,7 @@ impl World {
     }
 
     fn dead(&self) -> (u64, u64) {
-        let counts = self.shard.queues[&QUEUE].machine.counts();
+        let counts = self.shard.queues[&QUEUE].log().machine().counts();
         (counts.dead_letters_waiting, counts.dead_lettered)
     }
 
@@ -89,7 +89,7 @@ impl World {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, waits).await.expect("timed out waiting for the condition");
+        tokio::time::timeout(TIMEOUT, waits).await.expect("timed out waiting for the condition");
     }
 
     pub(super) fn posted(&self) -> usize {
@@ -121,14 +121,14 @@ async fn dead_letters_are_transferred_once_and_removed_when_delivered() {
     world.shard.handle_input(delivered(epoch, first));
     world.in_time(|world| world.dead() == (0, 3)).await;
     assert_eq!(world.shard.context.environment.metrics.dead_lettered_messages.get(), 3);
-    assert!(world.shard.queues[&QUEUE].replica.stop_reason().is_none());
+    assert!(world.shard.queues[&QUEUE].log().replica().stop_reason().is_none());
 }
 
 /// A missing exchange or a deleted target queue must not lose messages.
 #[tokio::test]
 async fn unroutable_dead_letters_are_kept_until_a_binding_exists() {
     let mut world = World::with_dead(2).await;
-    world.in_time(|world| world.shard.queues[&QUEUE].machine.unroutable_count() == 2).await;
+    world.in_time(|world| world.shard.queues[&QUEUE].log().machine().unroutable_count() == 2).await;
     assert_eq!((world.dead(), world.posted()), ((2, 0), 0));
     world.mail.bound.store(1, Ordering::Relaxed);
     world.in_time(|world| world.posted() == 1).await;
@@ -199,9 +199,9 @@ async fn dead_letters_split_between_cache_and_disk_are_sent() {
 async fn nothing_is_dead_lettered_while_a_live_broker_lacks_the_feature_level() {
     let mut world = World::new().with_dead_letters().await;
     let brokers = |model| {
-        let mut other = crate::metadata::test_support::record(life(2));
+        let mut other = crate::metadata::test_support::record(incarnation(2));
         other.feature_level = model;
-        let brokers = vec![crate::metadata::test_support::record(life(1)), other];
+        let brokers = vec![crate::metadata::test_support::record(incarnation(1)), other];
         ShardInput::Brokers(Arc::new(LiveBrokers {
             brokers,
             keyed_records: false,
@@ -210,7 +210,7 @@ async fn nothing_is_dead_lettered_while_a_live_broker_lacks_the_feature_level() 
     };
     world.shard.handle_input(brokers(FEATURE_LEVEL_LIMITS));
     world.takes(&[Some(1); 3]).await.unwrap();
-    world.in_time(|world| world.shard.queues[&QUEUE].machine.has_expired()).await;
+    world.in_time(|world| world.shard.queues[&QUEUE].log().machine().has_expired()).await;
     let end = world.shard.context.logs.end(QUEUE);
     for seconds in 100..105 {
         let now = Instant::now() + Duration::from_secs(seconds);
@@ -226,7 +226,7 @@ async fn nothing_is_dead_lettered_while_a_live_broker_lacks_the_feature_level() 
 #[tokio::test]
 async fn newly_routable_dead_letters_are_sent_although_a_later_one_is_unroutable() {
     let mut world = World::with_dead(2).await;
-    let aside = |world: &World| world.shard.queues[&QUEUE].machine.unroutable_count();
+    let aside = |world: &World| world.shard.queues[&QUEUE].log().machine().unroutable_count();
     world.in_time(|world| aside(world) == 2).await;
     let third = world.end().0;
     world.takes(&[None]).await.unwrap();
@@ -247,7 +247,7 @@ async fn newly_routable_dead_letters_are_sent_although_a_later_one_is_unroutable
 #[tokio::test]
 async fn unroutable_dead_letters_are_sent_when_the_dead_letter_exchange_changes() {
     let mut world = World::with_dead(2).await;
-    world.in_time(|world| world.shard.queues[&QUEUE].machine.unroutable_count() == 2).await;
+    world.in_time(|world| world.shard.queues[&QUEUE].log().machine().unroutable_count() == 2).await;
     world.dead_letters.exchange = Some(ExchangeName::new("found").unwrap());
     world.reads(state(Some(1), &[1]), 0);
     world.in_time(|world| world.posted() == 1).await;
@@ -267,7 +267,7 @@ async fn amqp_queue_drops_and_counts_unroutable_dead_letters() {
     world.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
     world.in_time(|world| world.dead() == (0, 0)).await;
     // G9: they are accounted for as dropped.
-    assert_eq!(world.shard.queues[&QUEUE].machine.counts().dropped, 2);
+    assert_eq!(world.shard.queues[&QUEUE].log().machine().counts().dropped, 2);
     assert_eq!(world.shard.context.environment.metrics.dead_letters_dropped.get(), 2);
     assert_eq!(world.shard.context.environment.metrics.dead_lettered_messages.get(), 0);
 }
@@ -289,7 +289,7 @@ async fn amqp_queue_drops_an_unroutable_poison_message_only_at_a_limit_that_it_c
             queue.settle(1, Settlement::Return, 1);
         }
         queue.commit().await;
-        let kept = queue.world.shard.queues[&QUEUE].machine.unroutable_count();
+        let kept = queue.world.shard.queues[&QUEUE].log().machine().unroutable_count();
         let dropped = queue.world.shard.context.environment.metrics.dead_letters_dropped.get();
         assert_eq!((kept, dropped), (u64::from(!is_chosen), u64::from(is_chosen)));
     }
@@ -303,6 +303,6 @@ async fn amqp_queue_with_at_least_once_keeps_unroutable_dead_letters() {
     world.amqp = Some(declaration);
     let mut world = world.with_dead_letters().await;
     world.takes(&[Some(1); 2]).await.unwrap();
-    world.in_time(|world| world.shard.queues[&QUEUE].machine.unroutable_count() == 2).await;
+    world.in_time(|world| world.shard.queues[&QUEUE].log().machine().unroutable_count() == 2).await;
     assert_eq!((world.dead(), world.posted()), ((2, 0), 0));
 }

@@ -10,9 +10,9 @@ use super::*;
 
 /// A producer that records publish outcomes by token.
 #[derive(Default)]
-pub(super) struct Heard(pub Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
+pub(super) struct Outcomes(pub Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
 
-impl PublishOrigin for Heard {
+impl PublishOrigin for Outcomes {
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
         self.0.lock().unwrap().extend(outcomes);
     }
@@ -36,7 +36,7 @@ impl World {
         unsure: bool,
         adjust: impl FnOnce(&mut QueuePublish),
     ) -> Result<(), ErrorBody> {
-        let heard = Arc::new(Heard::default());
+        let heard = Arc::new(Outcomes::default());
         let mut publish = QueuePublish {
             queue: QUEUE,
             token: first,
@@ -65,7 +65,7 @@ impl World {
     }
 
     fn stored(&self) -> u64 {
-        self.shard.queues[&QUEUE].machine.counts().enqueued
+        self.shard.queues[&QUEUE].log().machine().counts().enqueued
     }
 }
 
@@ -118,7 +118,7 @@ async fn a_recent_resend_of_a_new_producer_is_stored_by_a_queue_that_has_forgott
     world.serves().await;
     world.publish_and_wait(1, 1, false).await.unwrap();
     let queue = world.shard.queues.get_mut(&QUEUE).unwrap();
-    queue.clock.advance_to(Instant::now(), queue.machine.time_ms() + 2 * WEEK_MS);
+    queue.log_mut().skip_time(2 * WEEK_MS);
     let of = |name: &'static str, resent, age_ms| {
         move |publish: &mut QueuePublish| {
             publish.producer = Some(ProducerName::new(name).unwrap());
@@ -130,7 +130,7 @@ async fn a_recent_resend_of_a_new_producer_is_stored_by_a_queue_that_has_forgott
     let refused = world.outcome_of(1, 1, false, of("shop", true, Some(2_000))).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::ProducerForgotten);
     let queue = world.shard.queues.get_mut(&QUEUE).unwrap();
-    queue.clock.advance_to(Instant::now(), queue.machine.time_ms() + 60_000);
+    queue.log_mut().skip_time(60_000);
     world.outcome_of(1, 1, false, of("a minute later", false, None)).await.unwrap();
     for age_ms in [None, Some(2 * WEEK_MS)] {
         let refused = world.outcome_of(1, 1, false, of("shop", true, age_ms)).await.unwrap_err();

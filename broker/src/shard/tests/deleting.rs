@@ -30,7 +30,7 @@ impl World {
 async fn a_queue_is_not_empty_while_a_message_is_held_or_waits_as_a_dead_letter() {
     let mut world = World::new().with_dead_letters().await;
     let counts = |world: &World| {
-        let counts = world.shard.queues[&QUEUE].machine.counts();
+        let counts = world.shard.queues[&QUEUE].log().machine().counts();
         (counts.ready, counts.delivered, counts.dead_letters_waiting)
     };
     world.publishes(1, 4);
@@ -51,7 +51,7 @@ async fn leader_rejects_delete_if_empty_until_it_serves() {
     let mut world = World::follows();
     world.streamed(&[batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(1))], 1);
     world.reads(QueueState { epoch: Epoch(EPOCH.0 + 1), ..state(Some(1), &[1]) }, 1);
-    assert!(world.shard.queues[&QUEUE].leader.as_ref().is_some_and(|leader| !leader.serving));
+    assert!(world.shard.leads(QUEUE).is_some() && world.shard.serves(QUEUE).is_none());
     assert_eq!(world.refuses_delete_if_empty(), ErrorCode::NotLeader);
     world.serves().await;
     world.finish_takeover();
@@ -68,8 +68,11 @@ async fn a_queue_that_has_vanished_without_a_tombstone_stops_and_keeps_its_log()
     world.shard.end_turn();
     assert!(world.shard.context.logs.contains(QUEUE));
     assert_eq!(world.end().0, 5);
-    let why =
-        world.shard.queues[&QUEUE].replica.stop_reason().expect("the replica should have stopped");
+    let why = world.shard.queues[&QUEUE]
+        .log()
+        .replica()
+        .stop_reason()
+        .expect("the replica should have stopped");
     assert!(why.contains("neither its state nor a tombstone"), "{why}");
 }
 

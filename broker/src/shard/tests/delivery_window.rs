@@ -9,7 +9,7 @@ use super::*;
 
 /// The number of messages that a restarted replica would mark as redelivered.
 fn marked_after_restart(queue: &Served) -> u64 {
-    let checkpoint = queue.world.shard.queues[&QUEUE].machine.checkpoint();
+    let checkpoint = queue.world.shard.queues[&QUEUE].log().machine().checkpoint();
     let mut next = bellwether_queue::Queue::restore(&checkpoint).unwrap();
     next.start_leading(Epoch(2), bellwether_queue::LeaderOptions::DEFAULT);
     let (runs, _) = next.browse(OffsetRange::new(Offset(0), next.applied()), u64::MAX);
@@ -48,7 +48,7 @@ async fn only_an_unclean_election_marks_the_whole_backlog() {
         let mut elected = QueueState { epoch: Epoch(epoch), ..state(Some(1), &[1]) };
         elected.history.unclean_election = (epoch == 3).then(|| UncleanElection {
             epoch: Epoch(epoch),
-            by: life(1),
+            by: incarnation(1),
             at_ms: 1,
             end: queue.world.end(),
             lost: 0,

@@ -10,9 +10,9 @@ use super::*;
 
 /// A producer that records publish outcomes.
 #[derive(Default)]
-pub(super) struct Heard(Mutex<Vec<Result<(), ErrorBody>>>);
+pub(super) struct Outcomes(Mutex<Vec<Result<(), ErrorBody>>>);
 
-impl Heard {
+impl Outcomes {
     pub fn is_empty(&self) -> bool {
         self.0.lock().unwrap().is_empty()
     }
@@ -23,7 +23,7 @@ impl Heard {
     }
 }
 
-impl PublishOrigin for Heard {
+impl PublishOrigin for Outcomes {
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
         self.0.lock().unwrap().extend(outcomes.into_iter().map(|(_, outcome)| outcome));
     }
@@ -40,7 +40,7 @@ impl World {
                 Properties { ttl_ms: *ttl_ms, ..Properties::default() },
             );
         }
-        let heard = Arc::new(Heard::default());
+        let heard = Arc::new(Outcomes::default());
         let publish = QueuePublish {
             queue: QUEUE,
             token: 1,
@@ -64,7 +64,7 @@ impl World {
     }
 
     fn counts(&self) -> (u64, u64) {
-        let counts = self.shard.queues[&QUEUE].machine.counts();
+        let counts = self.shard.queues[&QUEUE].log().machine().counts();
         (counts.ready, counts.expired)
     }
 }
@@ -80,14 +80,16 @@ async fn expired_message_is_removed_from_an_idle_queue() {
     let after = |seconds| began + Duration::from_secs(seconds);
     world.shard.turn(after(50), WakeReason::Tick, [], []);
     assert!(
-        !world.shard.queues[&QUEUE].machine.has_expired(),
+        !world.shard.queues[&QUEUE].log().machine().has_expired(),
         "no message should expire before its TTL"
     );
     world.shard.turn(after(61), WakeReason::Tick, [], []);
     world.until(|world| world.counts() == (2, 1)).await;
     assert_eq!(world.shard.context.environment.metrics.expired_messages.get(), 1);
     let next = world.shard.queues[&QUEUE]
-        .expires_at()
+        .service()
+        .unwrap()
+        .next_deadline(world.shard.queues[&QUEUE].log())
         .expect("the one-hour message should have a deadline");
     assert!(
         next > after(3_000) && next <= after(3_604),
@@ -105,7 +107,7 @@ async fn forward_wall_clock_step_expires_nothing() {
     world.clock.0.store(3_600_000, Relaxed);
     world.takes(&[Some(60_000)]).await.unwrap();
     world.shard.turn(Instant::now(), WakeReason::Tick, [], []);
-    assert!(!world.shard.queues[&QUEUE].machine.has_expired());
+    assert!(!world.shard.queues[&QUEUE].log().machine().has_expired());
     assert_eq!(world.counts(), (2, 0));
     world.shard.turn(Instant::now() + Duration::from_secs(61), WakeReason::Tick, [], []);
     world.until(|world| world.counts() == (0, 2)).await;
@@ -117,9 +119,9 @@ async fn ttl_is_rejected_while_a_live_broker_lacks_the_feature_level() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    let mut old = crate::metadata::test_support::record(life(2));
+    let mut old = crate::metadata::test_support::record(incarnation(2));
     (old.feature_level, old.version) = (FEATURE_LEVEL_EXCHANGES, "0.0.9".to_owned());
-    let brokers = vec![crate::metadata::test_support::record(life(1)), old];
+    let brokers = vec![crate::metadata::test_support::record(incarnation(1)), old];
     world.shard.handle_input(ShardInput::Brokers(Arc::new(LiveBrokers {
         brokers,
         keyed_records: false,

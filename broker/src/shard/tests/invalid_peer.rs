@@ -20,7 +20,7 @@ pub(super) const EPOCH: Epoch = Epoch(5);
 const MESSAGE: [u8; 4] = [0x92, 0xc0, 0xc4, 0x00];
 
 pub(super) fn epoch_start() -> Record {
-    Record::EpochStart { leader: life(2), time_ms: 1 }
+    Record::EpochStart { leader: incarnation(2), time_ms: 1 }
 }
 
 /// An enqueue record that claims `bytes` holds `count` messages, without validation.
@@ -57,7 +57,7 @@ impl World {
         let mut world = World::with(settings);
         let state = QueueState { epoch: EPOCH, ..state(Some(2), &[1, 2]) };
         world.reads(state, 0);
-        let (peer, side, store) = (life(2), Side::Dialed, StoreId(Uuid::nil()));
+        let (peer, side, store) = (incarnation(2), Side::Dialed, StoreId(Uuid::nil()));
         world.shard.handle_input(ShardInput::Peer(PeerEvent::Up {
             peer,
             store,
@@ -75,8 +75,8 @@ impl World {
 
     /// The latest subscription that the shard sent.
     pub(super) fn subscription(&self) -> Subscription {
-        let told = self.told.0.lock().unwrap();
-        let subscribed = told.iter().rev().find_map(|frame| match frame {
+        let sent = self.sent.0.lock().unwrap();
+        let subscribed = sent.iter().rev().find_map(|frame| match frame {
             PeerFrame::Subscribe(subscriptions) => subscriptions.first().copied(),
             _ => None,
         });
@@ -84,7 +84,7 @@ impl World {
     }
 
     pub(super) fn hears(&mut self, side: Side, frame: PeerFrame) {
-        let (peer, connection, frames) = (life(2), ConnectionId::next(), vec![frame]);
+        let (peer, connection, frames) = (incarnation(2), ConnectionId::next(), vec![frame]);
         self.shard.handle_input(ShardInput::Peer(PeerEvent::Frames {
             peer,
             side,
@@ -109,7 +109,7 @@ impl World {
     }
 
     fn stopped(&self) -> Option<String> {
-        self.shard.queues[&QUEUE].replica.stop_reason().map(str::to_owned)
+        self.shard.queues[&QUEUE].log().replica().stop_reason().map(str::to_owned)
     }
 
     /// Runs [`World::fetches`] on a new, empty follower.
@@ -120,14 +120,14 @@ impl World {
     /// Receives `parts` of a snapshot from broker 2. Returns whether it is being installed.
     pub(super) fn fetches(&mut self, parts: Vec<SnapshotPart>) -> bool {
         self.hears(Side::Dialed, PeerFrame::SnapshotNeeded { queue: QUEUE, epoch: EPOCH });
-        let fetch = self.shard.queues[&QUEUE].fetch;
+        let fetch = self.shard.queues[&QUEUE].log().fetch_ticket();
         for part in parts {
             let news = PeerEvent::Snapshot { queue: QUEUE, fetch, part };
             self.shard.handle_input(ShardInput::Peer(news));
             self.shard.end_turn();
         }
         assert_eq!(self.stopped(), None, "a bad snapshot should not stop the replica");
-        self.shard.queues[&QUEUE].is_installing()
+        self.shard.queues[&QUEUE].log().is_installing()
     }
 }
 
@@ -232,7 +232,7 @@ async fn follower_report_inside_a_batch_is_ignored() {
         log_end: Offset(log_end),
         number: 1,
     };
-    let (peer, side, store) = (life(2), Side::Accepted, StoreId(Uuid::nil()));
+    let (peer, side, store) = (incarnation(2), Side::Accepted, StoreId(Uuid::nil()));
     world.shard.handle_input(ShardInput::Peer(PeerEvent::Up { peer, store, side, promises: None }));
     let reports = |end| PeerFrame::Durable(vec![(QUEUE, Epoch(1), Offset(end))]);
     world.hears(side, PeerFrame::Subscribe(vec![subscribed(0)]));
@@ -242,14 +242,7 @@ async fn follower_report_inside_a_batch_is_ignored() {
     world.until(|world| durable(world) == Offset(5)).await;
     world.hears(side, reports(3));
     assert_eq!((world.applied(), world.stopped()), (Offset(1), None));
-    let streams = |world: &World| {
-        world.shard.queues[&QUEUE]
-            .leader
-            .as_ref()
-            .expect("broker 1 should be the leader")
-            .streams
-            .len()
-    };
+    let streams = |world: &World| world.shard.queues[&QUEUE].log().follower_count();
     assert_eq!(streams(&world), 0);
 
     // A follower whose log ends inside a batch gets no stream either: no batch starts there.

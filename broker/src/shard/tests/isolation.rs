@@ -12,30 +12,30 @@ use super::*;
 
 /// A producer that records publish outcomes.
 #[derive(Default)]
-pub(super) struct Listening(Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
+pub(super) struct OutcomeRecorder(Mutex<Vec<(u64, Result<(), ErrorBody>)>>);
 
-impl PublishOrigin for Listening {
+impl PublishOrigin for OutcomeRecorder {
     fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
         self.0.lock().unwrap().extend(outcomes);
     }
 }
 
-impl Listening {
+impl OutcomeRecorder {
     pub(super) fn has_heard(&self) -> bool {
         !self.0.lock().unwrap().is_empty()
     }
 
     /// The outcomes since the last call, by token. `None` is a confirm.
-    pub(super) fn told(&self) -> Vec<(u64, Option<(ErrorCode, Outcome)>)> {
-        let told = std::mem::take(&mut *self.0.lock().unwrap());
+    pub(super) fn sent(&self) -> Vec<(u64, Option<(ErrorCode, Outcome)>)> {
+        let sent = std::mem::take(&mut *self.0.lock().unwrap());
         let short = |result: Result<(), ErrorBody>| result.err().map(|e| (e.code, e.outcome));
-        told.into_iter().map(|(token, result)| (token, short(result))).collect()
+        sent.into_iter().map(|(token, result)| (token, short(result))).collect()
     }
 }
 
 /// A consumer that expects no deliveries and records why it was closed.
 #[derive(Default)]
-struct CloseRecorder(Mutex<Vec<ErrorCode>>);
+pub(in crate::shard) struct CloseRecorder(Mutex<Vec<ErrorCode>>);
 
 impl ConsumerSink for CloseRecorder {
     fn attached(&self, _attached: ConsumerAttached) {}
@@ -54,14 +54,14 @@ impl ConsumerSink for CloseRecorder {
 }
 
 impl World {
-    pub(super) fn publishes_for(&mut self, origin: &Arc<Listening>, token: u64) {
+    pub(super) fn publishes_for(&mut self, origin: &Arc<OutcomeRecorder>, token: u64) {
         let message = MessageBlock::from_messages([(None, Bytes::from_static(b"body"))]);
         self.publishes_all_for(origin, token, message);
     }
 
     pub(super) fn publishes_all_for(
         &mut self,
-        origin: &Arc<Listening>,
+        origin: &Arc<OutcomeRecorder>,
         token: u64,
         messages: MessageBlock,
     ) {
@@ -72,7 +72,7 @@ impl World {
     pub(super) fn publishes_as(
         &mut self,
         producer: Option<&str>,
-        origin: &Arc<Listening>,
+        origin: &Arc<OutcomeRecorder>,
         token: u64,
         messages: MessageBlock,
     ) {
@@ -102,7 +102,7 @@ impl World {
     }
 
     pub(super) fn hears_on(&mut self, frame: PeerFrame, connection: ConnectionId) {
-        let (peer, side, frames) = (life(2), Side::Accepted, vec![frame]);
+        let (peer, side, frames) = (incarnation(2), Side::Accepted, vec![frame]);
         self.shard.handle_input(ShardInput::Peer(PeerEvent::Frames {
             peer,
             side,
@@ -116,9 +116,10 @@ impl World {
     pub(super) async fn is_followed(&mut self) -> ConnectionId {
         let connection = ConnectionId::next();
         let promises = Some(Arc::new(LeaseGrants::none()));
-        let (peer, side, store) = (life(2), Side::Accepted, member(2).store);
+        let (peer, side, store) = (incarnation(2), Side::Accepted, member(2).store);
         self.shard.handle_input(ShardInput::Peer(PeerEvent::Up { peer, store, side, promises }));
-        self.until(|world| world.shard.queues[&QUEUE].replica.log().durable > Offset(0)).await;
+        self.until(|world| world.shard.queues[&QUEUE].log().replica().log().durable > Offset(0))
+            .await;
         let subscription = Subscription {
             queue: QUEUE,
             epoch: Epoch(1),
@@ -139,14 +140,14 @@ impl World {
     }
 
     pub(super) fn goes_down(&mut self, connection: ConnectionId) {
-        let (peer, side) = (life(2), Side::Accepted);
+        let (peer, side) = (incarnation(2), Side::Accepted);
         self.shard.handle_input(ShardInput::Peer(PeerEvent::Down { peer, side, connection }));
         self.shard.end_turn();
     }
 
-    pub(super) fn in_touch(&mut self, in_touch: bool) {
-        self.shard.handle_input(ShardInput::CoordinatorConnected(in_touch));
-        self.shard.handle_input(ShardInput::CoordinatorReachable(in_touch));
+    pub(super) fn set_coordinator_reachable(&mut self, set_coordinator_reachable: bool) {
+        self.shard.handle_input(ShardInput::CoordinatorConnected(set_coordinator_reachable));
+        self.shard.handle_input(ShardInput::CoordinatorReachable(set_coordinator_reachable));
         self.shard.end_turn();
     }
 
@@ -178,18 +179,19 @@ async fn isolated_leader_redirects_clients_and_reports_appended_publishes_as_unk
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
-    let (producer, consumer) = (Arc::new(Listening::default()), Arc::new(CloseRecorder::default()));
+    let (producer, consumer) =
+        (Arc::new(OutcomeRecorder::default()), Arc::new(CloseRecorder::default()));
     assert!(world.attaches(&consumer).try_recv().unwrap().is_ok());
     world.publishes_for(&producer, 1);
     world.goes_down(connection);
-    assert_eq!(producer.told(), [], "the publish should wait, because the follower may reconnect");
-    world.in_touch(false);
-    assert_eq!(producer.told(), [(1, Some((ErrorCode::Unconfirmed, Outcome::Unknown)))]);
+    assert_eq!(producer.sent(), [], "the publish should wait, because the follower may reconnect");
+    world.set_coordinator_reachable(false);
+    assert_eq!(producer.sent(), [(1, Some((ErrorCode::Unconfirmed, Outcome::Unknown)))]);
     assert_eq!(*consumer.0.lock().unwrap(), [ErrorCode::NotLeader]);
 
     let before = world.end();
     world.publishes_for(&producer, 2);
-    assert_eq!(producer.told(), [(2, Some((ErrorCode::NotLeader, Outcome::NotDone)))]);
+    assert_eq!(producer.sent(), [(2, Some((ErrorCode::NotLeader, Outcome::NotDone)))]);
     assert_eq!(world.end(), before, "a rejected publish should not be appended");
     let mut attached = world.attaches(&consumer);
     assert_eq!(attached.try_recv().unwrap().unwrap_err().code, ErrorCode::NotLeader);
@@ -197,14 +199,14 @@ async fn isolated_leader_redirects_clients_and_reports_appended_publishes_as_unk
     world.shard.handle_input(ShardInput::Describe { queue: QUEUE, reply });
     assert_eq!(described.try_recv().unwrap().unwrap_err().code, ErrorCode::NotLeader);
     assert!(
-        world.shard.queues[&QUEUE].replica.serving_epoch().is_some(),
+        world.shard.queues[&QUEUE].log().replica().serving_epoch().is_some(),
         "an isolated leader should keep its leadership"
     );
 
     // The partition heals and no other leader was elected, so this one resumes.
-    world.in_touch(true);
+    world.set_coordinator_reachable(true);
     world.publishes_for(&producer, 3);
-    assert_eq!(producer.told(), [], "the publish should be accepted and wait for its commit");
+    assert_eq!(producer.sent(), [], "the publish should be accepted and wait for its commit");
 }
 
 /// After an unknown outcome the producer resends, and the leader reconnects before its follower has
@@ -215,7 +217,7 @@ async fn a_retry_is_not_confirmed_before_its_original_is_committed() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     let sends = |world: &mut World, token: u64| {
         let publish = QueuePublish {
             queue: QUEUE,
@@ -238,13 +240,13 @@ async fn a_retry_is_not_confirmed_before_its_original_is_committed() {
     };
     sends(&mut world, 1);
     world.goes_down(connection);
-    world.in_touch(false);
-    assert_eq!(producer.told(), [(1, Some((ErrorCode::Unconfirmed, Outcome::Unknown)))]);
-    world.in_touch(true);
+    world.set_coordinator_reachable(false);
+    assert_eq!(producer.sent(), [(1, Some((ErrorCode::Unconfirmed, Outcome::Unknown)))]);
+    world.set_coordinator_reachable(true);
     let before = world.end();
     sends(&mut world, 2);
     assert_eq!(world.end(), before, "the retry should be deduplicated");
-    assert_eq!(producer.told(), [], "the confirm should wait for broker 2, which is in the ISR");
+    assert_eq!(producer.sent(), [], "the confirm should wait for broker 2, which is in the ISR");
 }
 
 /// Its consumers are redirected through no fault of the messages. Otherwise a flaky network would
@@ -262,7 +264,7 @@ async fn isolated_leader_requeues_messages_that_reach_the_delivery_limit() {
     };
     assert!(matches!(given_up(&mut world), Record::Remove { .. }));
     world.goes_down(connection);
-    world.in_touch(false);
+    world.set_coordinator_reachable(false);
     assert_eq!(given_up(&mut world), Record::Requeue { ranges: ranges.clone() });
 }
 
@@ -273,13 +275,13 @@ async fn isolated_leader_without_clients_does_not_allocate() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     world.publishes_for(&producer, 1);
     let (reply, _gone) = oneshot::channel();
     world.shard.handle_input(ShardInput::Purge { queue: QUEUE, reply });
     world.goes_down(connection);
-    world.in_touch(false);
-    assert_eq!(producer.told().len(), 1);
+    world.set_coordinator_reachable(false);
+    assert_eq!(producer.sent().len(), 1);
     let Shard { queues, context, .. } = &mut world.shard;
     let queue = queues.get_mut(&QUEUE).unwrap();
     assert!(queue.is_isolated(context));
@@ -294,20 +296,16 @@ async fn detach_held_during_a_handover_survives_isolation() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
-    let (producer, consumer) = (Arc::new(Listening::default()), Arc::new(CloseRecorder::default()));
+    let (producer, consumer) =
+        (Arc::new(OutcomeRecorder::default()), Arc::new(CloseRecorder::default()));
     assert!(world.attaches(&consumer).try_recv().unwrap().is_ok());
-    let leader = |world: &mut World| {
-        let queue = world.shard.queues.get_mut(&QUEUE).unwrap();
-        queue.leader.as_mut().unwrap().hold_detach(ConsumerKey(1));
-    };
-    leader(&mut world);
+    world.work_queue(QUEUE).hold_detach(ConsumerKey(1));
     world.publishes_for(&producer, 1);
     world.goes_down(connection);
-    world.in_touch(false);
-    world.in_touch(true);
-    world.shard.with_queue(QUEUE, |queue, ctx| queue.process_held_requests(ctx));
-    let leader = world.shard.queues[&QUEUE].leader.as_ref().unwrap();
-    assert!(leader.consumers.is_empty());
+    world.set_coordinator_reachable(false);
+    world.set_coordinator_reachable(true);
+    world.shard.with_queue(QUEUE, |queue, ctx| queue.resume(ctx));
+    assert_eq!(world.shard.queues[&QUEUE].consumer_count(), 0);
 }
 
 /// When no broker can reach the ensemble, queues with connected followers keep working.
@@ -316,13 +314,13 @@ async fn leader_with_followers_keeps_its_clients_without_the_coordinator() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
-    world.in_touch(false);
-    let producer = Arc::new(Listening::default());
+    world.set_coordinator_reachable(false);
+    let producer = Arc::new(OutcomeRecorder::default());
     world.publishes_for(&producer, 1);
     let end = world.end();
-    world.until(|world| world.shard.queues[&QUEUE].replica.log().durable >= end).await;
+    world.until(|world| world.shard.queues[&QUEUE].log().replica().log().durable >= end).await;
     world.has_everything(connection);
-    assert_eq!(producer.told(), [(1, None)]);
+    assert_eq!(producer.sent(), [(1, None)]);
 }
 
 /// A sole replica needs no peer, and no other broker can lead its queue.
@@ -331,10 +329,10 @@ async fn sole_replica_keeps_its_clients_without_the_coordinator() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    world.in_touch(false);
-    let producer = Arc::new(Listening::default());
+    world.set_coordinator_reachable(false);
+    let producer = Arc::new(OutcomeRecorder::default());
     world.publishes_for(&producer, 1);
     let end = world.end();
-    world.until(|world| world.shard.queues[&QUEUE].replica.log().durable >= end).await;
-    assert_eq!(producer.told(), [(1, None)]);
+    world.until(|world| world.shard.queues[&QUEUE].log().replica().log().durable >= end).await;
+    assert_eq!(producer.sent(), [(1, None)]);
 }

@@ -15,7 +15,7 @@ impl World {
 
     /// Waits for a read to complete and returns the completion without passing it to the shard.
     async fn has_read(&mut self) -> IoCompletion {
-        tokio::time::timeout(PATIENCE, self.answers.recv())
+        tokio::time::timeout(TIMEOUT, self.answers.recv())
             .await
             .expect("timed out waiting for a disk read")
             .unwrap()
@@ -47,7 +47,7 @@ impl World {
     /// Broker 2 subscribes with an empty log.
     fn is_followed_from_the_start(&mut self, epoch: Epoch) {
         let promises = Some(Arc::new(LeaseGrants::none()));
-        let (peer, side, member) = (life(2), Side::Accepted, member(2));
+        let (peer, side, member) = (incarnation(2), Side::Accepted, member(2));
         let store = member.store;
         self.shard.handle_input(ShardInput::Peer(PeerEvent::Up { peer, store, side, promises }));
         let (last_epoch, log_end) = (None, Offset(0));
@@ -57,8 +57,8 @@ impl World {
 
     /// The epoch of each batch that was streamed.
     fn epochs_streamed(&self) -> Vec<u64> {
-        let told = self.told.0.lock().unwrap().clone();
-        let runs = told.into_iter().flat_map(|frame| match frame {
+        let sent = self.sent.0.lock().unwrap().clone();
+        let runs = sent.into_iter().flat_map(|frame| match frame {
             PeerFrame::Append(runs) => runs,
             _ => Vec::new(),
         });
@@ -83,7 +83,7 @@ async fn read_started_before_a_truncation_is_not_applied() {
         let read = world.has_read().await;
         world.handle_late_completion(read);
     }
-    assert_eq!(world.shard.queues[&QUEUE].machine.counts().ready, 1);
+    assert_eq!(world.shard.queues[&QUEUE].log().machine().counts().ready, 1);
 }
 
 /// The follower would store truncated records in place of a confirmed message, and then join the
@@ -133,5 +133,5 @@ async fn failed_delete_of_an_earlier_epoch_does_not_clear_the_pending_one() {
         epoch: Epoch(1),
         deleted: false,
     });
-    assert!(world.shard.queues[&QUEUE].is_delete_pending());
+    assert!(world.shard.queues[&QUEUE].log().is_delete_pending());
 }

@@ -6,7 +6,7 @@ use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use super::super::input::ConsumerSettle;
 use super::invalid_peer::{EPOCH, batch, epoch_start, messages};
-use super::isolation::Listening;
+use super::isolation::OutcomeRecorder;
 use super::*;
 
 /// A consumer that records the ranges that it holds.
@@ -73,7 +73,7 @@ impl World {
     }
 
     fn leader_serves(&self) -> bool {
-        self.shard.queues[&QUEUE].leader.as_ref().expect("broker 1 should be the leader").serving
+        self.shard.queues[&QUEUE].log().is_serving()
     }
 
     fn hands_over(&mut self) {
@@ -94,7 +94,7 @@ async fn leader_serves_only_after_replaying_its_log_from_disk() {
     let durable = |world: &World| world.shard.context.logs.durable(QUEUE);
     world.until(|world| durable(world) == Offset(41)).await;
     world.reads(QueueState { epoch: Epoch(EPOCH.0 + 1), ..state(Some(1), &[1]) }, 1);
-    let committed = |world: &World| world.shard.queues[&QUEUE].replica.log().high_watermark;
+    let committed = |world: &World| world.shard.queues[&QUEUE].log().replica().log().high_watermark;
     world.until(|world| committed(world) == Offset(42)).await;
     assert!(
         !world.leader_serves(),
@@ -102,7 +102,7 @@ async fn leader_serves_only_after_replaying_its_log_from_disk() {
         world.applied()
     );
     while !world.leader_serves() {
-        let answer = tokio::time::timeout(PATIENCE, world.answers.recv()).await;
+        let answer = tokio::time::timeout(TIMEOUT, world.answers.recv()).await;
         world.shard.handle_completion(answer.expect("timed out waiting for a disk read").unwrap());
         world.shard.end_turn();
     }
@@ -118,7 +118,7 @@ async fn deliveries_from_before_an_unclean_election_cannot_be_claimed() {
         let mut world = World::follows();
         world.streamed(&[batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))], 5);
         let epoch = Epoch(EPOCH.0 + 2);
-        let (by, end) = (life(1), Offset(5));
+        let (by, end) = (incarnation(1), Offset(5));
         let election = UncleanElection {
             epoch,
             by,
@@ -156,11 +156,11 @@ async fn publish_waits_until_a_new_leader_serves() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     assert!(!world.leader_serves());
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     world.publishes_for(&producer, 1);
-    assert_eq!(producer.told(), []);
+    assert_eq!(producer.sent(), []);
     world.until(|_| producer.has_heard()).await;
-    assert_eq!(producer.told(), [(1, None)]);
+    assert_eq!(producer.sent(), [(1, None)]);
 }
 
 /// Consumers claim their unacked messages when they reattach. Delivering at once would give one
@@ -192,18 +192,18 @@ async fn leader_accepts_no_publishes_or_settles_during_a_handover() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     world.publishes_for(&producer, 1);
     let end = world.end();
     world.until(|world| world.applied() == end).await;
-    assert_eq!(producer.told(), [(1, None)]);
+    assert_eq!(producer.sent(), [(1, None)]);
     let consumer = world.attaches_holding(1, None);
     let ranges = consumer.0.lock().unwrap().clone();
     assert_eq!(ranges.len(), 1, "the message should have been delivered");
 
     world.hands_over();
     world.publishes_for(&producer, 2);
-    assert_eq!(producer.told(), [(2, Some((ErrorCode::NotLeader, Outcome::NotDone)))]);
+    assert_eq!(producer.sent(), [(2, Some((ErrorCode::NotLeader, Outcome::NotDone)))]);
     let (queue, consumer, epoch) = (QUEUE, ConsumerKey(1), Epoch(1));
     let (number, settlement) = (1, Settlement::Ack);
     let settle = ConsumerSettle {
@@ -229,12 +229,7 @@ async fn lease_ends_when_the_leader_is_deposed() {
     let mut world = World::new();
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
-    let lease = world.shard.queues[&QUEUE]
-        .leader
-        .as_ref()
-        .expect("broker 1 should be the leader")
-        .lease
-        .clone();
+    let lease = world.shard.queues[&QUEUE].log().term().lease().clone();
     assert!(lease.is_valid(Instant::now()));
     world.reads(QueueState { epoch: Epoch(2), ..state(Some(2), &[1, 2]) }, 1);
     assert!(!lease.is_valid(Instant::now()));

@@ -6,7 +6,7 @@ use bellwether_protocol::message::{ASKING_MESSAGES_MAX, MessageBlock};
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 
 use super::super::input::QueuePublish;
-use super::expiring::Heard;
+use super::expiring::Outcomes;
 use super::*;
 
 impl World {
@@ -20,7 +20,7 @@ impl World {
 
     /// Publishes `count` messages from sequence number `first` and waits for the outcome.
     async fn sends(&mut self, first: u64, count: usize) -> Result<(), ErrorBody> {
-        let heard = Arc::new(Heard::default());
+        let heard = Arc::new(Outcomes::default());
         let publish = QueuePublish {
             queue: QUEUE,
             token: 1,
@@ -58,7 +58,7 @@ async fn full_queue_rejects_new_messages_and_confirms_duplicates() {
     let text = "queue orders is full: 2 messages are waiting in it, and max_length is 2";
     assert!(refused.message.starts_with(text), "{}", refused.message);
     world.sends(2, 2).await.expect("a partly stored resend should be accepted");
-    let counts = world.shard.queues[&QUEUE].machine.counts();
+    let counts = world.shard.queues[&QUEUE].log().machine().counts();
     assert_eq!((counts.ready, counts.enqueued), (3, 3));
 }
 
@@ -67,7 +67,7 @@ async fn byte_limit_drops_the_oldest_messages() {
     let limits = QueueLimits { max_bytes: Some(10), ..QueueLimits::default() };
     let mut world = World::limited_to(limits).await;
     world.sends(1, 5).await.unwrap();
-    let counts = |world: &World| world.shard.queues[&QUEUE].machine.counts();
+    let counts = |world: &World| world.shard.queues[&QUEUE].log().machine().counts();
     world.in_time(|world| counts(world).dropped == 3).await;
     assert_eq!((counts(&world).ready, counts(&world).bytes), (2, 8));
     assert_eq!(world.shard.context.environment.metrics.dropped_messages.get(), 3);
@@ -92,6 +92,6 @@ async fn limit_set_while_serving_applies_at_once() {
     world.takes(&[None; 5]).await.unwrap();
     world.limits = QueueLimits { max_length: Some(2), ..QueueLimits::default() };
     world.reads(state(Some(1), &[1]), 0);
-    let left = |world: &World| world.shard.queues[&QUEUE].machine.counts().ready;
+    let left = |world: &World| world.shard.queues[&QUEUE].log().machine().counts().ready;
     world.in_time(|world| left(world) == 2).await;
 }

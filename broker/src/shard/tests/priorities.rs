@@ -3,7 +3,7 @@
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::{MessageBlock, Properties};
 
-use super::isolation::Listening;
+use super::isolation::OutcomeRecorder;
 use super::*;
 
 /// A consumer that records, for each delivery, the first offset of every run.
@@ -42,7 +42,7 @@ async fn interleaved_messages_of_one_priority_are_read_together() {
         world.limits.max_priority = Some(9);
         world.reads(state(Some(1), &[1]), 0);
         world.serves().await;
-        let producer = Arc::new(Listening::default());
+        let producer = Arc::new(OutcomeRecorder::default());
         for batch in 0..2 {
             let mut messages = MessageBlock::builder();
             for number in 0..MESSAGES / 2 {
@@ -55,7 +55,7 @@ async fn interleaved_messages_of_one_priority_are_read_together() {
             }
             world.publishes_all_for(&producer, batch, messages.finish());
             world.in_time(|_| producer.has_heard()).await;
-            assert_eq!(producer.told(), [(batch, None)]);
+            assert_eq!(producer.sent(), [(batch, None)]);
         }
         let sink = Arc::new(DeliveryRecorder::default());
         let soon = Instant::now() + Duration::from_secs(1);

@@ -6,10 +6,10 @@ use bellwether_protocol::message::MessageBlock;
 use bytes::Bytes;
 
 use super::super::input::{ConsumerExtend, ConsumerSettle, ConsumerTake, DeletePermit};
-use super::isolation::Listening;
+use super::isolation::OutcomeRecorder;
 use super::*;
 use crate::shard::dead_letter_port::{TransferOutcome, TransferResult};
-use crate::shard::features::message_move::MOVE_BYTES_MAX;
+use crate::shard::work_queue::message_move::MOVE_BYTES_MAX;
 use crate::telemetry::memory::{Pool, PoolLimits};
 
 /// An event that a consumer received.
@@ -35,7 +35,7 @@ impl EventRecorder {
         self.0.lock().unwrap().push(event);
     }
 
-    fn told(&self) -> Vec<ConsumerEvent> {
+    fn sent(&self) -> Vec<ConsumerEvent> {
         std::mem::take(&mut *self.0.lock().unwrap())
     }
 
@@ -85,11 +85,11 @@ impl World {
         let mut world = World::with(|config| config.segment_bytes = 16 * 1024 * 1024);
         world.reads(state(Some(1), &[1]), 0);
         world.serves().await;
-        let producer = Arc::new(Listening::default());
+        let producer = Arc::new(OutcomeRecorder::default());
         for number in 0..messages {
             world.publishes_for(&producer, number);
             world.until(|_| producer.has_heard()).await;
-            producer.told();
+            producer.sent();
         }
         world
     }
@@ -179,37 +179,37 @@ async fn pull_returns_the_ready_messages_and_waits_only_if_asked_to() {
     let mut world = World::with_messages(3).await;
     let pulls = ConsumerTerms { pulls: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(pulls);
-    assert_eq!(consumer.told(), [], "nothing should be delivered without a pull");
+    assert_eq!(consumer.sent(), [], "nothing should be delivered without a pull");
     world.pulls(2, true);
     assert_eq!(
-        consumer.told(),
+        consumer.sent(),
         [ConsumerEvent::Given(1, 2), ConsumerEvent::Given(2, 3), ConsumerEvent::Pulled(2)]
     );
     world.pulls(10, false);
-    assert_eq!(consumer.told(), [ConsumerEvent::Given(3, 4), ConsumerEvent::Pulled(3)]);
+    assert_eq!(consumer.sent(), [ConsumerEvent::Given(3, 4), ConsumerEvent::Pulled(3)]);
     world.pulls(10, false);
     assert_eq!(
-        consumer.told(),
+        consumer.sent(),
         [ConsumerEvent::Pulled(3)],
         "a pull on an empty queue should complete with no messages"
     );
     world.pulls(10, true);
-    assert_eq!(consumer.told(), []);
-    let producer = Arc::new(Listening::default());
+    assert_eq!(consumer.sent(), []);
+    let producer = Arc::new(OutcomeRecorder::default());
     world.publishes_for(&producer, 9);
     world.in_time(|_| consumer.has_received(&ConsumerEvent::Pulled(4))).await;
-    assert_eq!(consumer.told(), [ConsumerEvent::Given(4, 5), ConsumerEvent::Pulled(4)]);
-    producer.told();
+    assert_eq!(consumer.sent(), [ConsumerEvent::Given(4, 5), ConsumerEvent::Pulled(4)]);
+    producer.sent();
     world.pulls(10, true);
     world.pulls(0, false);
     assert_eq!(
-        consumer.told(),
+        consumer.sent(),
         [ConsumerEvent::Pulled(4), ConsumerEvent::Pulled(4)],
         "the second pull should cancel the waiting one"
     );
     world.publishes_for(&producer, 10);
     world.in_time(|_| producer.has_heard()).await;
-    assert_eq!(consumer.told(), []);
+    assert_eq!(consumer.sent(), []);
 }
 
 /// With ten thousand waiting clients, checking every pull on each pull or publish is too slow.
@@ -218,13 +218,13 @@ async fn waiting_pull_is_checked_only_when_it_is_assigned_messages() {
     let mut world = World::with_messages(0).await;
     let consumer = world.attaches_with(ConsumerTerms { pulls: true, ..ConsumerTerms::default() });
     let looked_at =
-        |world: &World| world.shard.queues[&QUEUE].leader.as_ref().unwrap().pulling.len();
+        |world: &World| world.shard.queues[&QUEUE].service_as::<WorkQueue>().pulling_count();
     world.pulls(10, true);
-    assert_eq!((consumer.told(), looked_at(&world)), (vec![], 0));
-    world.publishes_for(&Arc::new(Listening::default()), 1);
+    assert_eq!((consumer.sent(), looked_at(&world)), (vec![], 0));
+    world.publishes_for(&Arc::new(OutcomeRecorder::default()), 1);
     world.in_time(|_| consumer.has_received(&ConsumerEvent::Pulled(1))).await;
     assert_eq!(
-        (consumer.told(), looked_at(&world)),
+        (consumer.sent(), looked_at(&world)),
         (vec![ConsumerEvent::Given(1, 2), ConsumerEvent::Pulled(1)], 0)
     );
 }
@@ -235,25 +235,25 @@ async fn ack_timeout_requeues_the_message_and_notifies_the_consumer() {
     let mut world = World::with_messages(2).await;
     let consumer =
         world.attaches_with(ConsumerTerms { ack_timeout_ms: 5_000, ..ConsumerTerms::default() });
-    assert_eq!(consumer.told(), [ConsumerEvent::Given(1, 2), ConsumerEvent::Given(2, 3)]);
+    assert_eq!(consumer.sent(), [ConsumerEvent::Given(1, 2), ConsumerEvent::Given(2, 3)]);
     world.settles(1, Settlement::Ack, (1, 2));
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
-    consumer.told();
+    consumer.sent();
     let later = |world: &mut World, ms| {
         let now = Instant::now() + Duration::from_millis(ms);
         world.shard.turn(now, WakeReason::Tick, [], []);
     };
     later(&mut world, 4_000);
-    assert_eq!(consumer.told(), []);
+    assert_eq!(consumer.sent(), []);
     later(&mut world, 7_000);
-    assert_eq!(consumer.told(), [ConsumerEvent::Revoked(2, 3)]);
+    assert_eq!(consumer.sent(), [ConsumerEvent::Revoked(2, 3)]);
     world.settles(2, Settlement::Ack, (2, 3));
     assert!(
         consumer.has_received(&ConsumerEvent::Failed(2, ErrorCode::Stale)),
         "{:?}",
-        consumer.told()
+        consumer.sent()
     );
-    let returned = |world: &World| world.shard.queues[&QUEUE].machine.counts().delivered;
+    let returned = |world: &World| world.shard.queues[&QUEUE].log().machine().counts().delivered;
     world.until(|world| returned(world) == 1).await;
 }
 
@@ -264,17 +264,17 @@ async fn settle_that_races_a_revocation_does_not_settle_the_redelivery() {
     let mut world = World::with_messages(1).await;
     let consumer =
         world.attaches_with(ConsumerTerms { ack_timeout_ms: 600_000, ..ConsumerTerms::default() });
-    consumer.told();
+    consumer.sent();
     world.shard.turn(Instant::now() + Duration::from_secs(1_000), WakeReason::Tick, [], []);
     world.in_time(|_| consumer.has_received(&ConsumerEvent::Given(1, 2))).await;
-    assert_eq!(consumer.told(), [ConsumerEvent::Revoked(1, 2), ConsumerEvent::Given(1, 2)]);
+    assert_eq!(consumer.sent(), [ConsumerEvent::Revoked(1, 2), ConsumerEvent::Given(1, 2)]);
     let of_first =
         ConsumerSettle { revocations_seen: Some(0), ..settle(1, Settlement::Return, (1, 2)) };
     let of_second =
         ConsumerSettle { revocations_seen: Some(1), ..settle(2, Settlement::Ack, (1, 2)) };
     world.shard.handle_input(ShardInput::Settle(vec![of_first, of_second]));
     world.shard.end_turn();
-    assert_eq!(consumer.told(), [ConsumerEvent::Failed(1, ErrorCode::Stale)]);
+    assert_eq!(consumer.sent(), [ConsumerEvent::Failed(1, ErrorCode::Stale)]);
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(2))).await;
 }
 
@@ -290,21 +290,21 @@ async fn settle_or_extend_of_messages_not_yet_sent_is_rejected() {
     metrics.memory.held(Pool::Outboxes).set(1024 * 1024);
     let terms = ConsumerTerms { ack_timeout_ms: 5_000, moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_as(EventRecorder(Mutex::default(), AtomicBool::new(true)), terms);
-    assert_eq!(consumer.told(), [ConsumerEvent::Given(1, 2)]);
+    assert_eq!(consumer.sent(), [ConsumerEvent::Given(1, 2)]);
     assert_eq!(world.extends((1, 3)), Err(ErrorCode::Stale));
     assert_eq!(world.extends((1, 2)), Ok(()));
     let refused = [Settlement::Ack, Settlement::Return, Settlement::Move];
     for (number, settlement) in (1..).zip(refused) {
         world.settles(number, settlement, (2, 4));
         assert_eq!(
-            consumer.told(),
+            consumer.sent(),
             [ConsumerEvent::Failed(number, ErrorCode::Stale)],
             "{settlement:?}"
         );
     }
     for offset in 2..4 {
         world.shard.handle_input(ShardInput::Drained { queue: QUEUE, consumer: ConsumerKey(1) });
-        assert_eq!(consumer.told(), [ConsumerEvent::Given(offset, offset + 1)]);
+        assert_eq!(consumer.sent(), [ConsumerEvent::Given(offset, offset + 1)]);
     }
     world.settles(9, Settlement::Ack, (1, 4));
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(9))).await;
@@ -317,14 +317,14 @@ async fn settles_behind_a_pending_move_wait_for_it() {
     let mut world = World::with_messages(4).await;
     let moves = ConsumerTerms { moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(moves);
-    consumer.told();
+    consumer.sent();
     world.settles(1, Settlement::Move, (1, 2));
     world.in_time(|world| world.posted() == 1).await;
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
     world.settles(2, Settlement::Move, (2, 4));
     world.settles(3, Settlement::Ack, (4, 5));
     assert_eq!(
-        consumer.told(),
+        consumer.sent(),
         [ConsumerEvent::Settled(1)],
         "only one transfer should be in flight"
     );
@@ -335,7 +335,7 @@ async fn settles_behind_a_pending_move_wait_for_it() {
     world.in_time(|world| world.posted() == 1).await;
     let letters = world.take_transfer();
     assert_eq!(letters.transfer.count(), 2);
-    let counts = |world: &World| world.shard.queues[&QUEUE].machine.counts();
+    let counts = |world: &World| world.shard.queues[&QUEUE].log().machine().counts();
     assert_eq!((counts(&world).settled, counts(&world).dead_letters_waiting), (2, 2));
     world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
     world.in_time(|world| counts(world).settled == 4).await;
@@ -360,7 +360,7 @@ async fn message_being_moved_is_reported_as_settled_only_to_moving_consumers() {
         let consumer = Arc::new(EventRecorder::default());
         world.attaches_claiming(ConsumerKey(key), consumer.clone(), terms, Some(claim));
         assert_eq!(
-            consumer.told(),
+            consumer.sent(),
             [ConsumerEvent::ClaimSettled(1, settled_below)],
             "moves: {moves}"
         );
@@ -377,7 +377,7 @@ async fn timely_settle_is_not_revoked_while_it_waits_behind_a_move() {
     world.settles(1, Settlement::Move, (1, 2));
     world.in_time(|world| world.posted() == 1).await;
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
-    consumer.told();
+    consumer.sent();
     world.settles(2, Settlement::Move, (2, 3));
     world.settles(3, Settlement::Ack, (3, 4));
     let to_nowhere = ConsumerSettle { to: None, ..settle(4, Settlement::Move, (4, 5)) };
@@ -385,7 +385,7 @@ async fn timely_settle_is_not_revoked_while_it_waits_behind_a_move() {
     let began = Instant::now();
     let after = |seconds| began + Duration::from_secs(seconds);
     world.shard.turn(after(1_000), WakeReason::Tick, [], []);
-    assert_eq!(consumer.told(), [ConsumerEvent::Revoked(5, 6)]);
+    assert_eq!(consumer.sent(), [ConsumerEvent::Revoked(5, 6)]);
     let letters = world.take_transfer();
     world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(3))).await;
@@ -405,7 +405,7 @@ async fn queue_is_not_deleted_while_a_move_from_it_is_pending() {
     // A slow disk lets enough ticks pass to record the commit in the coordinator. That change would
     // stay pending here, and block the delete for another reason.
     let never = Instant::now() + Duration::from_secs(86_400);
-    world.shard.queues.get_mut(&QUEUE).unwrap().commit_recorded_at = Some(never);
+    world.log_mut().set_commit_recorded_at(never);
     world.shard.ticks = 9;
     let moves = ConsumerTerms { moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(moves);
@@ -421,7 +421,7 @@ async fn queue_is_not_deleted_while_a_move_from_it_is_pending() {
     assert!(second.try_recv().is_err(), "the delete should wait for the move");
     let letters = world.take_transfer();
     world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
-    world.until(|world| !world.shard.queues[&QUEUE].machine.is_moving()).await;
+    world.until(|world| !world.shard.queues[&QUEUE].log().machine().is_moving()).await;
     assert!(second.try_recv().unwrap().is_ok());
 }
 
@@ -432,15 +432,15 @@ async fn invalid_moves_are_rejected_a_few_per_turn() {
     let mut world = World::with_messages(1).await;
     let moves = ConsumerTerms { moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(moves);
-    consumer.told();
+    consumer.sent();
     let settles = (0..20).map(|number| settle(number, Settlement::Move, (0, 1 << 60)));
     world.shard.handle_input(ShardInput::Settle(settles.collect()));
     let mut refused = Vec::new();
     for expected_count in [8, 8, 4] {
         world.shard.end_turn();
-        let told = consumer.told();
-        assert_eq!(told.len(), expected_count);
-        refused.extend(told);
+        let sent = consumer.sent();
+        assert_eq!(sent.len(), expected_count);
+        refused.extend(sent);
     }
     let expected = (0..20).map(|number| ConsumerEvent::Failed(number, ErrorCode::InvalidOption));
     assert_eq!(refused, expected.collect::<Vec<_>>());
@@ -454,7 +454,7 @@ async fn taken_messages_are_not_delivered_and_can_be_settled() {
     assert_eq!(world.takes_chosen((2, 4)), [OffsetRange::new(Offset(2), Offset(4))]);
     world.settles(1, Settlement::Move, (2, 4));
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
-    assert_eq!(consumer.told(), [ConsumerEvent::Settled(1)]);
+    assert_eq!(consumer.sent(), [ConsumerEvent::Settled(1)]);
 }
 
 /// Messages being moved must not count toward the size limit of a take. Otherwise the second take
@@ -462,13 +462,13 @@ async fn taken_messages_are_not_delivered_and_can_be_settled() {
 #[tokio::test]
 async fn repeated_take_skips_messages_that_are_being_moved() {
     let mut world = World::with_messages(0).await;
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     let body = Bytes::from(vec![7; MOVE_BYTES_MAX / 2 + 1]);
     for number in 0..3 {
         let message = MessageBlock::from_messages([(None, body.clone())]);
         world.publishes_all_for(&producer, number, message);
         world.until(|_| producer.has_heard()).await;
-        producer.told();
+        producer.sent();
     }
     let pulls = ConsumerTerms { pulls: true, moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(pulls);
@@ -532,7 +532,8 @@ async fn a_reject_is_not_confirmed_when_only_the_ack_of_its_turn_is_committed() 
     let mut world = World::new();
     world.reads(state(Some(1), &[1, 2]), 0);
     let connection = world.is_followed().await;
-    let is_synced = |world: &World| world.shard.queues[&QUEUE].replica.log().durable == world.end();
+    let is_synced =
+        |world: &World| world.shard.queues[&QUEUE].log().replica().log().durable == world.end();
     world.publishes(2, 4);
     world.until(is_synced).await;
     world.has_everything(connection);

@@ -120,7 +120,7 @@ async fn run_seed(seed: u64) {
     world.reads(QueueState { epoch: Epoch(5), ..state(leader, &[1, 2]) }, 0);
     let connection = ConnectionId::next();
     for side in [Side::Dialed, Side::Accepted] {
-        let (peer, store) = (life(2), member(2).store);
+        let (peer, store) = (incarnation(2), member(2).store);
         world.shard.handle_input(ShardInput::Peer(PeerEvent::Up {
             peer,
             store,
@@ -131,7 +131,7 @@ async fn run_seed(seed: u64) {
     for _ in 0..FRAMES_PER_SEED {
         let side =
             *[Side::Dialed, Side::Accepted].choose(&mut fuzzer.0).expect("the array is not empty");
-        let (peer, frames) = (life(2), vec![fuzzer.frame()]);
+        let (peer, frames) = (incarnation(2), vec![fuzzer.frame()]);
         world.shard.handle_input(ShardInput::Peer(PeerEvent::Frames {
             peer,
             side,
@@ -146,7 +146,7 @@ async fn run_seed(seed: u64) {
             world.shard.end_turn();
         }
     }
-    world.until(|world| world.shard.queues[&OTHER].replica.serving_epoch().is_some()).await;
+    world.until(|world| world.shard.queues[&OTHER].log().replica().serving_epoch().is_some()).await;
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use super::super::input::{ConsumerSettle, QueuePublish};
-use super::expiring::Heard;
+use super::expiring::Outcomes;
 use super::*;
 
 /// Records what a consumer receives.
@@ -93,7 +93,7 @@ impl Served {
     /// Runs turns until every appended record is applied.
     pub async fn commit(&mut self) {
         while self.world.applied() < self.world.end() {
-            tokio::time::timeout(PATIENCE, self.world.wake.notified())
+            tokio::time::timeout(TIMEOUT, self.world.wake.notified())
                 .await
                 .expect("timed out waiting for a journal sync");
             self.world.shard.handle_journal_progress();
@@ -110,7 +110,7 @@ impl Served {
         self.input(ShardInput::Publish(vec![QueuePublish {
             queue: self.queue,
             token: 1,
-            origin: Arc::new(Heard::default()),
+            origin: Arc::new(Outcomes::default()),
             producer: None,
             previous: Seq(0),
             chained: false,
@@ -279,8 +279,8 @@ async fn counts_wait_for_a_new_ephemeral_queue_to_serve() {
     world.reads_of(queue, state(Some(1), &[1]), 0);
     let (reply, mut counts) = oneshot::channel();
     world.shard.handle_input(ShardInput::Counts { queue, touch: false, committed: false, reply });
-    world.until(|world| !world.shard.queues[&queue].has_barriers()).await;
-    assert!(world.shard.queues[&queue].replica.serving_epoch().is_some());
+    world.until(|world| !world.shard.queues[&queue].service_as::<WorkQueue>().has_barriers()).await;
+    assert!(world.shard.queues[&queue].log().replica().serving_epoch().is_some());
     assert_eq!(counts.try_recv().unwrap().unwrap(), RelayCounts::default());
 }
 

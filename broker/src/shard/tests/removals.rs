@@ -17,7 +17,7 @@ async fn drop_head_spares_a_burst_that_a_consumer_has_room_for() {
     queue.publish(100);
     queue.commit().await;
     assert_eq!(inbox.take(), Vec::from_iter(1..=85));
-    assert_eq!(queue.world.shard.queues[&QUEUE].machine.counts().dropped, 5);
+    assert_eq!(queue.world.shard.queues[&QUEUE].log().machine().counts().dropped, 5);
 }
 
 #[tokio::test]
@@ -42,8 +42,8 @@ async fn drop_head_waits_for_a_delivery_that_a_requeue_holds_up() {
     queue.publish(3);
     let end = queue.world.end();
     // Let the publish become durable, so that it commits ahead of the requeue.
-    while queue.world.shard.queues[&QUEUE].replica.log().high_watermark < end {
-        tokio::time::timeout(PATIENCE, queue.world.wake.notified()).await.unwrap();
+    while queue.world.shard.queues[&QUEUE].log().replica().log().high_watermark < end {
+        tokio::time::timeout(TIMEOUT, queue.world.wake.notified()).await.unwrap();
         queue.world.shard.handle_journal_progress();
     }
     queue.settle(1, Settlement::Return, 1);
@@ -99,7 +99,7 @@ async fn ttl_of_zero_delivers_to_a_consumer_with_room_and_expires_the_rest() {
         queue.settle(1, Settlement::Return, 1);
         queue.advance(100);
         queue.commit().await;
-        assert_eq!(queue.world.shard.queues[&QUEUE].machine.counts().expired, 2);
+        assert_eq!(queue.world.shard.queues[&QUEUE].log().machine().counts().expired, 2);
         assert_eq!(pushed.take(), [0; 0], "a requeued one expires");
     }
 }

@@ -7,7 +7,7 @@ use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bytes::Bytes;
 
 use super::super::input::{ConsumerSettle, QueuePublish};
-use super::isolation::Listening;
+use super::isolation::OutcomeRecorder;
 use super::*;
 use crate::names::reply;
 
@@ -49,7 +49,7 @@ impl DeliveryRecorder {
 struct ExclusiveFixture {
     world: World,
     queue: QueueId,
-    producer: Arc<Listening>,
+    producer: Arc<OutcomeRecorder>,
 }
 
 impl ExclusiveFixture {
@@ -81,7 +81,7 @@ impl ExclusiveFixture {
         };
         self.world.shard.handle_input(ShardInput::Publish(vec![publish]));
         self.world.shard.end_turn();
-        let [(_, answer)] = self.producer.told()[..] else {
+        let [(_, answer)] = self.producer.sent()[..] else {
             panic!("expected exactly one immediate answer")
         };
         answer

@@ -54,16 +54,16 @@ async fn replica_reports_no_position_while_a_snapshot_is_installed() {
     let next = Epoch(EPOCH.0 + 1);
     world.reads(QueueState { epoch: next, ..state(Some(2), &[1, 2]) }, 1);
     let number = world.subscription().number;
-    world.told.0.lock().unwrap().clear();
+    world.sent.0.lock().unwrap().clear();
     let (last_epoch, end) = (Some(EPOCH), Offset(5));
     let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch: next, last_epoch, end, number };
     world.hears(Side::Dialed, answer);
     assert_eq!(
-        *world.told.0.lock().unwrap(),
+        *world.sent.0.lock().unwrap(),
         [],
         "the replica should send nothing during the install"
     );
-    world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
+    world.until(|world| !world.shard.queues[&QUEUE].log().is_installing()).await;
     assert_eq!(world.end(), Offset(1));
 }
 
@@ -88,12 +88,12 @@ async fn replica_resubscribes_after_installing_a_snapshot() {
     world.shard.handle_input(ShardInput::Incarnation(None));
     world.shard.handle_input(ShardInput::Incarnation(Some(BrokerLife {
         incarnation: Incarnation(2),
-        ..life(1)
+        ..incarnation(1)
     })));
     world.reads(QueueState { epoch: EPOCH, ..state(Some(2), &[2]) }, 1);
     assert!(world.subscription().number > before, "the new incarnation should have subscribed");
     world.hears(Side::Dialed, PeerFrame::SnapshotNeeded { queue: QUEUE, epoch: EPOCH });
-    world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
+    world.until(|world| !world.shard.queues[&QUEUE].log().is_installing()).await;
     assert_eq!(world.subscription().log_end, Offset(1));
 }
 
@@ -108,9 +108,9 @@ async fn late_snapshot_is_not_installed_once_the_replica_follows_again() {
     assert!(world.fetches(of_an_empty_queue()));
     let epoch = Epoch(EPOCH.0 + 1);
     world.reads(QueueState { epoch, ..state(Some(2), &[2]) }, 2);
-    world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
+    world.until(|world| !world.shard.queues[&QUEUE].log().is_installing()).await;
 
-    let (peer, side, store) = (life(2), Side::Dialed, StoreId(Uuid::nil()));
+    let (peer, side, store) = (incarnation(2), Side::Dialed, StoreId(Uuid::nil()));
     world.shard.handle_input(ShardInput::Peer(PeerEvent::Up { peer, store, side, promises: None }));
     let (number, last_epoch, end) = (world.subscription().number, Some(EPOCH), Offset(1));
     world.hears(side, PeerFrame::EpochEnd { queue: QUEUE, epoch, last_epoch, end, number });
@@ -119,10 +119,12 @@ async fn late_snapshot_is_not_installed_once_the_replica_follows_again() {
         let run = AppendRun { queue: QUEUE, epoch, high_watermark: end, batches };
         world.hears(side, PeerFrame::Append(vec![run]));
     }
-    world.until(|world| world.shard.queues[&QUEUE].replica.log().durable == Offset(6)).await;
+    world
+        .until(|world| world.shard.queues[&QUEUE].log().replica().log().durable == Offset(6))
+        .await;
 
     world.fetches(of_an_empty_queue());
-    world.until(|world| !world.shard.queues[&QUEUE].is_installing()).await;
+    world.until(|world| !world.shard.queues[&QUEUE].log().is_installing()).await;
     assert_eq!(world.end(), Offset(6), "the replica should keep the records that it reported");
 }
 
@@ -132,7 +134,7 @@ async fn late_snapshot_is_not_installed_once_the_replica_follows_again() {
 async fn parts_of_an_abandoned_snapshot_are_ignored() {
     let mut world = World::follows();
     world.fetches(vec![head_of(&[epoch_start()])]);
-    let given_up = world.shard.queues[&QUEUE].fetch;
+    let given_up = world.shard.queues[&QUEUE].log().fetch_ticket();
     let epoch = Epoch(EPOCH.0 + 1);
     world.reads(QueueState { epoch, ..state(Some(2), &[1, 2]) }, 1);
     world.hears(Side::Dialed, PeerFrame::SnapshotNeeded { queue: QUEUE, epoch });
@@ -145,7 +147,7 @@ async fn parts_of_an_abandoned_snapshot_are_ignored() {
             }));
             world.shard.end_turn();
         }
-        world.shard.queues[&QUEUE].is_installing()
+        world.shard.queues[&QUEUE].log().is_installing()
     };
     assert!(!arrives(&mut world, given_up));
     assert!(arrives(&mut world, given_up + 1));
@@ -192,7 +194,7 @@ impl World {
     ) -> oneshot::Receiver<Result<Box<QueueState>, ForceError>> {
         let (state, version) = (QueueState { epoch: EPOCH, ..state(Some(2), &[2, 3]) }, Version(1));
         let (last_epoch, log_end) = (Epoch(0), Offset(0));
-        let (given_up, must_reply) = (state.isr.clone(), vec![life(3)]);
+        let (given_up, must_reply) = (state.isr.clone(), vec![incarnation(3)]);
         let order = ForceRequest {
             version,
             last_epoch,
@@ -203,7 +205,7 @@ impl World {
             maybe_more_lost: true,
         };
         let (reply, answer) = oneshot::channel();
-        let gone = Some(life(2));
+        let gone = Some(incarnation(2));
         self.shard.force(ForceLeaderRequest { queue: QUEUE, state, version, gone, order, reply });
         answer
     }
@@ -238,7 +240,7 @@ async fn replica_ahead_of_an_unclean_leader_is_rebuilt_as_a_new_member() {
     let mut world = World::follows();
     world.streamed(&[batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))], 5);
     let epoch = Epoch(EPOCH.0 + 1);
-    let (by, end) = (life(2), Offset(1));
+    let (by, end) = (incarnation(2), Offset(1));
     let election = UncleanElection {
         epoch,
         by,
@@ -256,7 +258,7 @@ async fn replica_ahead_of_an_unclean_leader_is_rebuilt_as_a_new_member() {
     let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch, last_epoch, end, number };
     world.hears(Side::Dialed, answer);
     assert_eq!(world.shard.context.guards.times(Guard::SupersededGivenUp), 1);
-    let replica = &world.shard.queues[&QUEUE].replica;
+    let replica = world.shard.queues[&QUEUE].log().replica();
     assert!(replica.awaits_snapshot());
     assert_ne!(replica.member(), member(1));
 }
@@ -269,5 +271,5 @@ async fn rebuilt_replica_keeps_its_new_member_id_after_a_restart() {
     let mut world = World::new();
     let store = StoreId(Uuid::from_u128(0xa2));
     world.starts_with_log(store, LogCondition::Ok);
-    assert_eq!(world.shard.queues[&QUEUE].replica.member(), Member { store, ..member(1) });
+    assert_eq!(world.shard.queues[&QUEUE].log().replica().member(), Member { store, ..member(1) });
 }

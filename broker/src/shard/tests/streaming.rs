@@ -10,9 +10,9 @@ use super::*;
 impl World {
     /// Subscribes broker 2 with an empty log and a full outbox.
     fn subscribe_blocked_follower(&mut self) {
-        self.told.1.store(true, Relaxed);
+        self.sent.1.store(true, Relaxed);
         let promises = Some(Arc::new(LeaseGrants::none()));
-        let (peer, side, store) = (life(2), Side::Accepted, member(2).store);
+        let (peer, side, store) = (incarnation(2), Side::Accepted, member(2).store);
         self.shard.handle_input(ShardInput::Peer(PeerEvent::Up { peer, store, side, promises }));
         let subscription = Subscription {
             queue: QUEUE,
@@ -27,11 +27,12 @@ impl World {
 
     /// Drains the follower's outbox and returns the frames that the leader then sends.
     fn drain_follower_outbox(&mut self) -> Vec<PeerFrame> {
-        self.told.1.store(false, Relaxed);
-        self.told.0.lock().unwrap().clear();
-        self.shard.handle_input(ShardInput::Peer(PeerEvent::OutboxDrained { peer: life(2) }));
+        self.sent.1.store(false, Relaxed);
+        self.sent.0.lock().unwrap().clear();
+        self.shard
+            .handle_input(ShardInput::Peer(PeerEvent::OutboxDrained { peer: incarnation(2) }));
         self.shard.end_turn();
-        std::mem::take(&mut *self.told.0.lock().unwrap())
+        std::mem::take(&mut *self.sent.0.lock().unwrap())
     }
 }
 
@@ -73,7 +74,11 @@ async fn snapshot_is_preferred_only_to_a_long_log_of_settled_messages() {
     world.serves().await;
     world.fills_segments().await;
     let is_cheaper = |world: &World, margin| {
-        world.shard.queues[&QUEUE].is_snapshot_cheaper(&world.shard.context, Offset(0), margin)
+        world.shard.queues[&QUEUE].log().is_snapshot_cheaper(
+            &world.shard.context,
+            Offset(0),
+            margin,
+        )
     };
     assert!(!is_cheaper(&world, 1024), "the snapshot would hold every message");
     let (reply, _purged) = oneshot::channel();
@@ -83,6 +88,6 @@ async fn snapshot_is_preferred_only_to_a_long_log_of_settled_messages() {
     assert!(is_cheaper(&world, 1024));
     assert!(!is_cheaper(&world, 1024 * 1024));
     let queue = world.shard.queues.get_mut(&QUEUE).unwrap();
-    queue.leader.as_mut().unwrap().snapshot_at = Some(Offset(0));
+    queue.log_mut().set_snapshot_served(Offset(0));
     assert!(!is_cheaper(&world, 1024), "the follower has just installed a snapshot");
 }

@@ -3,11 +3,11 @@
 use bellwether_protocol::client::{Claim, ConsumerHistory, Overflow};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
-use super::super::leader::takeover::NATIVE_WAIT_MAX;
-use super::isolation::Listening;
+use super::isolation::OutcomeRecorder;
 use super::relayed::{Inbox, PUSH, Served, prefetch};
 use super::*;
 use crate::metadata::test_support::record;
+use crate::shard::work_queue::takeover::NATIVE_WAIT_MAX;
 
 /// A consumer's attach request. The default is a new native consumer with a prefetch of 2.
 #[derive(Clone, Default)]
@@ -45,11 +45,7 @@ impl Served {
     }
 
     fn epoch(&self) -> Epoch {
-        self.world.shard.queues[&QUEUE]
-            .leader
-            .as_ref()
-            .expect("broker 1 should be the leader")
-            .epoch
+        self.world.shard.queues[&QUEUE].log().term().epoch()
     }
 
     /// Starts the next epoch on the same log, which discards the leader's state.
@@ -97,7 +93,7 @@ impl Served {
     }
 
     fn relay_answers(&mut self, broker: u32) {
-        let (epoch, broker) = (self.epoch(), life(broker));
+        let (epoch, broker) = (self.epoch(), incarnation(broker));
         self.input(ShardInput::ConsumersAwaited { queue: QUEUE, epoch, broker, answered: true });
     }
 
@@ -125,7 +121,7 @@ impl Served {
 }
 
 fn live(brokers: &[u32]) -> ShardInput {
-    let brokers = brokers.iter().map(|broker| record(life(*broker))).collect();
+    let brokers = brokers.iter().map(|broker| record(incarnation(*broker))).collect();
     let live = LiveBrokers { brokers, keyed_records: true, consumer_records: true };
     ShardInput::Brokers(Arc::new(live))
 }
@@ -228,9 +224,9 @@ async fn takeover_waits_for_each_broker_until_it_answers_or_expires() {
     let mut queue = Served::logging(|_| {}).await;
     queue.join(1, RELAYED).await;
     queue.fail_over().await;
-    assert_eq!(*queue.world.relays.0.lock().unwrap(), [life(1), life(2)]);
+    assert_eq!(*queue.world.relays.0.lock().unwrap(), [incarnation(1), incarnation(2)]);
     queue.relay_answers(1);
-    let (epoch, broker) = (Epoch(1), life(2));
+    let (epoch, broker) = (Epoch(1), incarnation(2));
     queue.input(ShardInput::ConsumersAwaited { queue: QUEUE, epoch, broker, answered: true });
     queue.advance(5_000);
     assert_eq!(queue.delete_if_unused(), Some(ErrorCode::NotLeader), "that answer is outdated");
@@ -285,12 +281,12 @@ async fn held_messages_do_not_fill_the_queue() {
     queue.fill(2).await;
     queue.join(1, Attach::default()).await;
     queue.fail_over().await;
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     queue.world.publishes_for(&producer, 1);
     queue.commit().await;
-    assert_eq!(producer.told(), []);
+    assert_eq!(producer.sent(), []);
     queue.join(2, Attach::default().returning(&[1, 2])).await;
-    assert_eq!(producer.told(), [(1, None)]);
+    assert_eq!(producer.sent(), [(1, None)]);
 }
 
 #[tokio::test]
@@ -298,11 +294,11 @@ async fn publish_without_a_length_limit_does_not_wait() {
     let mut queue = Served::logging(|_| {}).await;
     queue.join(1, Attach::default()).await;
     queue.fail_over().await;
-    let producer = Arc::new(Listening::default());
+    let producer = Arc::new(OutcomeRecorder::default());
     queue.world.publishes_for(&producer, 1);
     queue.commit().await;
-    assert!(queue.world.shard.queues[&QUEUE].is_taking_over());
-    assert_eq!(producer.told(), [(1, None)]);
+    assert!(queue.world.shard.queues[&QUEUE].log().is_taking_over());
+    assert_eq!(producer.sent(), [(1, None)]);
 }
 
 #[tokio::test]
@@ -327,7 +323,7 @@ async fn older_cluster_gets_no_consumer_record_until_its_upgrade_is_final() {
     assert_eq!(queue.world.end(), Offset(1));
     queue.input(live(&[1, 2]));
     queue.commit().await;
-    let logged = queue.world.shard.queues[&QUEUE].machine.logged_consumers();
+    let logged = queue.world.shard.queues[&QUEUE].log().machine().logged_consumers();
     assert_eq!(logged.map(|logged| logged.native), Some(1));
 }
 
@@ -340,7 +336,7 @@ async fn consumer_that_returns_twice_counts_once() {
     queue.join(3, Attach::default().returning(&[])).await;
     queue.detach(3);
     queue.join(4, Attach::default().returning(&[])).await;
-    assert!(queue.world.shard.queues[&QUEUE].is_taking_over());
+    assert!(queue.world.shard.queues[&QUEUE].log().is_taking_over());
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use bellwether_protocol::names::ProducerName;
 
 use super::super::input::{ConsumerSettle, QueuePublish};
 use super::coalescing::message;
-use super::isolation::Listening;
+use super::isolation::OutcomeRecorder;
 use super::keyed::RecordingConsumer;
 use super::*;
 
@@ -17,21 +17,20 @@ struct Leading {
     world: World,
     now: Instant,
     follower: ConnectionId,
-    producer: Arc<Listening>,
+    producer: Arc<OutcomeRecorder>,
 }
 
 impl Leading {
     /// Holds back once `publishes` publishes wait for their commit.
     async fn new(publishes: usize) -> Leading {
         let mut world = World::with(|journal| journal.segment_bytes = 16 << 20);
-        world.in_touch(true);
+        world.set_coordinator_reachable(true);
         world.reads(state(Some(1), &[1, 2]), 0);
         let follower = world.is_followed().await;
         let now = Instant::now() + Duration::from_secs(1);
         world.shard.with_queue(QUEUE, |queue, ctx| {
-            let stream = &queue.leader.as_ref().unwrap().streams[&life(2)];
-            stream.lease_grants.as_ref().unwrap().extend(now + PATIENCE);
-            queue.renew_lease(ctx);
+            queue.log().lease_grants(incarnation(2)).extend(now + TIMEOUT);
+            queue.log().renew_lease(ctx);
         });
         world.shard.set_wave_threshold(WaveThreshold { publishes, queues: 1 });
         Leading { world, now, follower, producer: Arc::default() }
@@ -84,22 +83,22 @@ impl Leading {
     /// Commits what is appended now, but not what that releases.
     async fn commit(&mut self) {
         let end = self.world.end();
-        while self.world.shard.queues[&QUEUE].replica.log().durable < end {
-            tokio::time::timeout(PATIENCE, self.world.wake.notified())
+        while self.world.shard.queues[&QUEUE].log().replica().log().durable < end {
+            tokio::time::timeout(TIMEOUT, self.world.wake.notified())
                 .await
                 .expect("timed out waiting for a journal sync");
             self.turn(None);
         }
         let frames = vec![PeerFrame::Durable(vec![(QUEUE, Epoch(1), end)])];
-        let (peer, side, connection) = (life(2), Side::Accepted, self.follower);
+        let (peer, side, connection) = (incarnation(2), Side::Accepted, self.follower);
         self.turn(Some(ShardInput::Peer(PeerEvent::Frames { peer, side, connection, frames })));
     }
 
     /// The tokens that were confirmed since the last call.
     fn confirmed(&self) -> Vec<u64> {
-        let told = self.producer.told();
+        let sent = self.producer.sent();
         assert!(told.iter().all(|(_, error)| error.is_none()), "{told:?}");
-        told.into_iter().map(|(token, _)| token).collect()
+        sent.into_iter().map(|(token, _)| token).collect()
     }
 }
 
@@ -243,7 +242,7 @@ async fn a_deposed_leader_fails_what_it_holds() {
     assert_eq!(consumer.take(), ["settle 1: NotLeader, NotDone", "closed: NotLeader"]);
     let unknown = Some((ErrorCode::Unconfirmed, Outcome::Unknown));
     let not_done = Some((ErrorCode::NotLeader, Outcome::NotDone));
-    assert_eq!(leader.producer.told(), [(10, unknown), (20, not_done)]);
+    assert_eq!(leader.producer.sent(), [(10, unknown), (20, not_done)]);
 }
 
 /// Commits a wave of two publishes in 10 ms, with a third one held.

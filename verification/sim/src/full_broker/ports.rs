@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use bellwether_broker::shard::leader::browse::{BrowseReply, BrowseResult};
+use bellwether_broker::shard::browse::{BrowseReply, BrowseResult};
 use bellwether_broker::shard::ports::{ClockAndIds, FetchGuard, PeerLinks, RelayPort, SendOutcome};
 use bellwether_broker::shard::{BackgroundIo, ReadPurpose};
 use bellwether_coordinator::coordinator::Version;

@@ -1,0 +1,76 @@
+//! Appending on the leader: gives a record its offset, time and delivery window, and passes it to
+//! the journal. The window limits which messages the next leader marks as redelivered; the queue
+//! state machine sizes and enforces it.
+
+use bellwether_log::{Batch, DeliveryWindow, Record};
+use bellwether_protocol::ids::{Epoch, Offset};
+
+use super::ReplicatedLog;
+use crate::names::QueueKind;
+use crate::shard::context::ShardContext;
+
+impl ReplicatedLog {
+    /// Appends a record, reports the append to the state machine, and returns the new log end.
+    pub fn append(&mut self, ctx: &mut ShardContext, record: &Record) -> Offset {
+        let base = ctx.logs.end(self.id);
+        let end = self.append_batch(ctx, record);
+        self.machine.appended(base, record);
+        end
+    }
+
+    pub(super) fn append_epoch_start(&mut self, ctx: &mut ShardContext) {
+        let Some(leader) = ctx.incarnation else { return };
+        let record = Record::EpochStart { leader, time_ms: self.next_time(ctx) };
+        self.append_batch(ctx, &record);
+    }
+
+    /// The timestamp for the next record.
+    pub fn next_time(&mut self, ctx: &ShardContext) -> u64 {
+        self.clock.advance_to(ctx.now, self.machine.time_ms());
+        self.clock.slew_toward(ctx.now, ctx.time_ms);
+        self.clock.time_ms(ctx.now)
+    }
+
+    /// Whether this queue's leaders write `Consumers` records. An ephemeral queue has only one
+    /// leader.
+    pub fn logs_consumers(&self, ctx: &ShardContext) -> bool {
+        self.machine.logged_consumers().is_some()
+            || ctx.brokers.consumer_records && QueueKind::of(self.id).is_replicated()
+    }
+
+    /// Whether dead letters are waiting, including uncommitted ones that the last consumer rejected
+    /// as it left.
+    pub fn has_pending_dead_letters(&self) -> bool {
+        let end = self.term.as_ref().map(|term| term.dead_letters_end);
+        self.machine.has_dead_letters() || Some(self.machine.applied()) < end
+    }
+
+    fn append_batch(&mut self, ctx: &mut ShardContext, record: &Record) -> Offset {
+        let epoch = self.term.as_ref().map_or_else(Epoch::default, |term| term.epoch());
+        let base = ctx.logs.end(self.id);
+        let window = self.window_for(ctx, base, record);
+        let batch = Batch::encode_with_window(self.id, epoch, base, record, window);
+        let end = batch.end();
+        ctx.logs.append(batch);
+        if let (Record::DeadLetter { .. }, Some(term)) = (record, &mut self.term) {
+            term.dead_letters_end = end;
+        }
+        self.replica.record_appended(ctx.now, end);
+        ctx.touch(self.id);
+        end
+    }
+
+    /// The window for `record`, which is about to be appended at `base`.
+    fn window_for(&mut self, ctx: &ShardContext, base: Offset, record: &Record) -> DeliveryWindow {
+        if base == Offset(0) && self.logs_consumers(ctx) {
+            return DeliveryWindow::NEW_QUEUE;
+        }
+        // An unclean election may have lost the batches that allowed a delivery (guarantee G5).
+        if let Record::EpochStart { .. } = record
+            && Some(self.replica.last_forced_epoch()) > ctx.logs.epochs(self.id).last()
+        {
+            return DeliveryWindow::UNBOUNDED;
+        }
+        self.machine.stamp_window(base, record, self.led_for_ms(ctx.now))
+    }
+}

@@ -1,0 +1,220 @@
+//! A leader term: the log's state from an election until the leadership ends.
+//!
+//! A term *leads* at once, *serves* once the inherited log is committed and applied, and *knows its
+//! consumers* once the service has ended its takeover (guarantee G13).
+
+use std::time::Instant;
+
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{Epoch, Offset};
+
+use super::ReplicatedLog;
+use super::confirm::{CommitWaits, UnknownSettle};
+use super::delete::Deletion;
+use super::followers::Followers;
+use super::publish::HeldPublishes;
+use super::trace::TracedMessages;
+use crate::shard::context::ShardContext;
+use crate::shard::guard::Guard;
+use crate::shard::lease::Lease;
+use crate::shard::log_bursts::log_in_burst;
+use crate::telemetry::metrics::queues::QueueCounters;
+
+/// The reason given for unknown outcomes.
+const LEADERSHIP_LOST: &str = "its leadership was lost";
+
+/// The log's state while this broker leads. Each part keeps its own fields private.
+pub(crate) struct Term {
+    epoch: Epoch,
+    since: Instant,
+    counters_before: QueueCounters,
+    /// Set once everything in the log at the start of the term is committed and applied.
+    serving: bool,
+    /// Set once the epoch start is committed: `deliver_from`, and the offset to apply before
+    /// serving.
+    serve_at: Option<(Instant, Offset)>,
+    deliver_from: Instant,
+    taking_over: bool,
+    lease: Lease,
+    /// The end of the last record that dead-letters messages.
+    pub(super) dead_letters_end: Offset,
+    pub(super) waits: CommitWaits,
+    pub(super) held_publishes: HeldPublishes,
+    pub(super) followers: Followers,
+    pub(super) deletion: Deletion,
+    pub(super) traced: TracedMessages,
+}
+
+impl Term {
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// When the term began.
+    pub fn since(&self) -> Instant {
+        self.since
+    }
+
+    /// The queue's counters when the term began.
+    pub fn counters_before(&self) -> &QueueCounters {
+        &self.counters_before
+    }
+
+    /// When consumers may attach. By then every deposed leader's lease has expired.
+    pub fn deliver_from(&self) -> Instant {
+        self.deliver_from
+    }
+
+    pub fn lease(&self) -> &Lease {
+        &self.lease
+    }
+}
+
+impl ReplicatedLog {
+    /// The term, if this broker leads.
+    pub fn current_term(&self) -> Option<&Term> {
+        self.term.as_deref()
+    }
+
+    /// The term, for a service. A service exists only during a term and cannot end it.
+    pub fn term(&self) -> &Term {
+        self.current_term().expect("a service runs only during a leader term")
+    }
+
+    /// Whether the inherited log is committed and applied.
+    pub fn is_serving(&self) -> bool {
+        self.term.as_ref().is_some_and(|term| term.serving)
+    }
+
+    /// Whether the leader serves and has not stopped for a delete.
+    pub fn is_open(&self) -> bool {
+        self.is_serving() && !self.is_deleting()
+    }
+
+    /// Whether records may be appended: neither a leadership move nor a delete is undecided.
+    pub fn may_append(&self) -> bool {
+        self.replica.leader_epoch().is_some() && !self.is_deleting()
+    }
+
+    /// Whether the previous leader's consumers may still return.
+    pub fn is_taking_over(&self) -> bool {
+        self.term.as_ref().is_some_and(|term| term.taking_over)
+    }
+
+    /// Records that the service has started or ended its takeover.
+    pub fn set_taking_over(&mut self, taking_over: bool) {
+        if let Some(term) = &mut self.term {
+            term.taking_over = taking_over;
+        }
+    }
+
+    /// Whether the leader serves, and its takeover is over.
+    pub fn knows_consumers(&self) -> bool {
+        self.is_serving() && !self.is_taking_over()
+    }
+
+    /// Whether the leader may hand out or remove ready messages.
+    pub fn may_dispatch(&self, now: Instant) -> bool {
+        self.knows_consumers() && self.term.as_ref().is_some_and(|term| now >= term.deliver_from)
+    }
+
+    /// The retryable error for a request that depends on consumers, if the takeover is not over.
+    pub fn check_takeover_is_over(&self) -> Result<(), ErrorBody> {
+        if !self.is_taking_over() {
+            return Ok(());
+        }
+        let text = format!(
+            "the new leader of queue {} is waiting for its consumers to return; try again shortly",
+            self.definition.name
+        );
+        Err(ErrorBody::not_done(ErrorCode::NotLeader, text))
+    }
+
+    /// Milliseconds since the term began: the monotonic clock for ack timeouts.
+    pub fn led_for_ms(&self, now: Instant) -> u64 {
+        let led = self.term.as_ref().map(|term| now.saturating_duration_since(term.since));
+        u64::try_from(led.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Becomes leader, without serving clients yet.
+    pub(super) fn begin_term(&mut self, ctx: &mut ShardContext, epoch: Epoch) {
+        log_in_burst!(ctx.log_bursts.became_leader, ctx.now, queue = %self.definition.name, queue.id = %self.id, %epoch, "this broker leads the queue");
+        std::mem::take(&mut self.trigger).count(&ctx.environment.metrics);
+        ctx.environment.metrics.queues_led.add(1);
+        self.clock.start_leading(ctx.now, ctx.time_ms);
+        self.term = Some(Box::new(Term {
+            epoch,
+            since: ctx.now,
+            counters_before: self.counters,
+            serving: false,
+            serve_at: None,
+            deliver_from: ctx.now,
+            taking_over: false,
+            lease: Lease::default(),
+            dead_letters_end: Offset(0),
+            waits: CommitWaits::default(),
+            held_publishes: HeldPublishes::default(),
+            followers: Followers::default(),
+            deletion: Deletion::default(),
+            traced: TracedMessages::default(),
+        }));
+    }
+
+    /// Plans to serve once the whole committed log is applied. A long log may have to be read from
+    /// disk first.
+    pub fn serve_when_applied(&mut self, deliver_from: Instant) {
+        if let Some(term) = &mut self.term {
+            term.serve_at = Some((deliver_from, self.replica.log().high_watermark));
+        }
+    }
+
+    /// Starts serving if that is planned and the log is applied. Returns whether it started.
+    pub fn begin_serving(&mut self, ctx: &mut ShardContext) -> bool {
+        let applied = self.machine.applied();
+        let Some(term) = &mut self.term else { return false };
+        let Some((deliver_from, _)) = term.serve_at.take_if(|(_, end)| applied >= *end) else {
+            if term.serve_at.is_some() {
+                ctx.guards.held(Guard::ServesAfterReplay);
+            }
+            return false;
+        };
+        (term.serving, term.deliver_from) = (true, deliver_from);
+        term.waits.forget_earlier_purges();
+        true
+    }
+
+    /// Stops leading. Uncommitted records are reported with an unknown outcome (guarantee G11).
+    /// Returns the settles among them, which the service must report.
+    #[must_use]
+    pub fn end_term(&mut self, ctx: &mut ShardContext) -> Vec<UnknownSettle> {
+        let Some(mut term) = self.term.take() else { return Vec::new() };
+        log_in_burst!(ctx.log_bursts.lost_leadership, ctx.now, queue = %self.definition.name, queue.id = %self.id, epoch = %term.epoch, "this broker no longer leads the queue");
+        term.lease.end();
+        ctx.waves.committed(self.id, Offset(u64::MAX));
+        ctx.environment.leases.remove(self.id);
+        ctx.environment.metrics.queues_led.subtract(1);
+        ctx.environment.metrics.leaderships_ended.increment();
+        self.machine.stop_leading();
+        if let Some(traces) = &ctx.environment.traces {
+            term.traced.abort(traces, &self.definition);
+        }
+        let settles = term.waits.fail(ctx, &self.definition.name, LEADERSHIP_LOST);
+        let error = self.not_leader(ctx);
+        term.held_publishes.refuse(ctx, &error);
+        term.deletion.refuse(&error);
+        settles
+    }
+
+    /// Recomputes the lease after a possible change in the replicas whose grants it needs.
+    pub fn renew_lease(&self, ctx: &ShardContext) {
+        let Some(term) = &self.term else { return };
+        let members = self.replica.lease_members().filter(|_| !self.is_deleting());
+        let grants = members.and_then(|members| {
+            members.iter().map(|member| term.followers.lease_grants(member)).collect()
+        });
+        match grants {
+            Some(grants) => ctx.environment.leases.grant(self.id, &term.lease, grants),
+            None => ctx.environment.leases.suspend(&term.lease),
+        }
+    }
+}

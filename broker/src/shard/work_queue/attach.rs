@@ -1,0 +1,187 @@
+//! Admits consumers to a leader, or holds them until it may deliver.
+
+use bellwether_protocol::client::Flow;
+use bellwether_protocol::error::ErrorBody;
+
+use super::auto_delete::UsageTracker;
+use super::consumers::Consumers;
+use super::takeover::{Takeover, counts_as_return};
+use crate::shard::context::ShardContext;
+use crate::shard::guard::Guard;
+use crate::shard::input::{AttachConsumer, ConsumerKey};
+use crate::shard::log::ReplicatedLog;
+use crate::shard::relayed::{Relayed, not_relayed_error};
+use crate::shard::request::send_reply;
+
+/// Maximum attaches held until a new leader serves. Further consumers are told to look up the
+/// leader again.
+const HELD_ATTACHES_MAX: usize = 4096;
+/// Maximum claim ranges, at 16 bytes each, across all held attaches.
+const HELD_CLAIM_RANGES_MAX: usize = 1_000_000;
+
+/// The consumers that wait to attach. The second field is `None` for a native one.
+#[derive(Default)]
+pub(super) struct HeldAttaches(Vec<(AttachConsumer, Option<Relayed>)>);
+
+impl HeldAttaches {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn has_relayed(&self) -> bool {
+        self.0.iter().any(|(_, relayed)| relayed.is_some())
+    }
+
+    /// The number of native consumers, and how many of them return from the previous leader.
+    pub fn natives(&self) -> (usize, usize) {
+        let natives = || self.0.iter().filter(|(_, relayed)| relayed.is_none());
+        (natives().count(), natives().filter(|(attach, _)| counts_as_return(attach)).count())
+    }
+
+    pub fn remove(&mut self, key: ConsumerKey) {
+        self.0.retain(|(attach, _)| attach.consumer != key);
+    }
+
+    /// Changes the flow control of a relayed consumer that waits.
+    pub fn regulate(&mut self, key: ConsumerKey, flow: Flow) -> Result<(), ErrorBody> {
+        let held = self.0.iter_mut().find(|(attach, _)| attach.consumer == key);
+        let relayed = held.and_then(|(_, relayed)| relayed.as_mut());
+        relayed.map(|relayed| relayed.regulate(flow)).ok_or_else(not_relayed_error)
+    }
+
+    pub fn refuse(&mut self, error: &ErrorBody) {
+        for (attach, _) in std::mem::take(&mut self.0) {
+            send_reply(attach.reply, Err(error.clone()));
+        }
+    }
+
+    /// Holds an attach, or returns it if too much is held.
+    fn hold(&mut self, attach: AttachConsumer, relayed: Option<Relayed>) -> Option<AttachConsumer> {
+        let ranges =
+            |attach: &AttachConsumer| attach.claim.as_ref().map_or(0, |claim| claim.ranges.len());
+        let held: usize = self.0.iter().map(|(held, _)| ranges(held)).sum();
+        if self.0.len() < HELD_ATTACHES_MAX && held + ranges(&attach) <= HELD_CLAIM_RANGES_MAX {
+            self.0.push((attach, relayed));
+            return None;
+        }
+        Some(attach)
+    }
+}
+
+/// The handler of attaches, with the features that an attach changes.
+pub(super) struct AttachHandler<'a> {
+    pub held: &'a mut HeldAttaches,
+    pub consumers: &'a mut Consumers,
+    pub takeover: &'a mut Takeover,
+    pub usage: &'a mut UsageTracker,
+}
+
+impl AttachHandler<'_> {
+    /// Attaches a consumer, or holds it until this leader may deliver.
+    pub fn attach(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        attach: AttachConsumer,
+        relayed: Option<Relayed>,
+    ) {
+        if log.is_isolated(ctx) {
+            return send_reply(attach.reply, Err(log.isolated_error(ctx)));
+        }
+        if !log.may_append() {
+            return send_reply(attach.reply, Err(log.not_leader(ctx)));
+        }
+        if self.must_wait(log, ctx, &attach, relayed.as_ref()) {
+            if let Some(attach) = self.held.hold(attach, relayed) {
+                send_reply(attach.reply, Err(log.not_leader(ctx)));
+            }
+            return;
+        }
+        let attached = match self.consumers.add(log, ctx, &attach, relayed) {
+            Ok(attached) => attached,
+            Err(error) => return send_reply(attach.reply, Err(error)),
+        };
+        self.takeover.count_return(log, &attach, relayed.is_none());
+        let is_passive = relayed.is_some_and(|relayed| relayed.is_passive());
+        self.usage.consumer_attached(ctx.now, attach.terms.stays() && !is_passive);
+        attach.sink.attached(attached);
+        send_reply(attach.reply, Ok(()));
+        self.consumers.update_flow_control(log, attach.consumer);
+        ctx.touch(log.id());
+    }
+
+    /// Attaches the held consumers that need not wait any longer.
+    pub fn process_held(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        if self.held.is_empty() || !log.is_serving() || ctx.now < log.term().deliver_from() {
+            return;
+        }
+        for (attach, relayed) in std::mem::take(&mut self.held.0) {
+            self.attach(log, ctx, attach, relayed);
+        }
+    }
+
+    fn must_wait(
+        &self,
+        log: &ReplicatedLog,
+        ctx: &mut ShardContext,
+        attach: &AttachConsumer,
+        relayed: Option<&Relayed>,
+    ) -> bool {
+        // A consumer may settle its claim immediately. A deposed leader must have stopped
+        // delivering by then, or it could deliver a message settled here (guarantee G3).
+        if !log.is_serving() || ctx.now < log.term().deliver_from() {
+            ctx.guards.held(Guard::ConsumerAttachedLater);
+            return true;
+        }
+        // A relay whose connection broke is back before the requeue of its messages has committed.
+        // Its claim would fail, and its client would get them a second time (G6).
+        let is_early =
+            relayed.is_some() && attach.claim.is_some() && log.machine().has_uncommitted_requeues();
+        // The log must name the consumer's kind first. A queue that cannot commit attaches it at
+        // once; the seal still keeps messages from it.
+        let is_unlogged = !log.machine().has_logged_kind(relayed.is_some())
+            && !log.replica().lacks_min_isr(ctx.now);
+        is_early || is_unlogged || self.takeover.holds(attach, relayed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bellwether_protocol::client::Claim;
+    use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId};
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::shard::tests::isolation::CloseRecorder;
+
+    fn attach(ranges: usize) -> AttachConsumer {
+        let queue = QueueId(uuid::Uuid::from_u128(1));
+        let ranges = vec![OffsetRange::new(Offset(0), Offset(1)); ranges];
+        let (reply, _) = oneshot::channel();
+        AttachConsumer {
+            history: None,
+            queue,
+            consumer: ConsumerKey(1),
+            prefetch: 1,
+            prefetch_bytes: 0,
+            claim: Some(Box::new(Claim { queue, epoch: Epoch(1), ranges })),
+            priority: 0,
+            terms: bellwether_protocol::client::ConsumerTerms::default(),
+            sink: Arc::new(CloseRecorder::default()),
+            reply,
+        }
+    }
+
+    #[test]
+    fn held_attaches_and_their_claimed_ranges_are_bounded() {
+        let mut held = HeldAttaches::default();
+        let few = (0..2 * HELD_ATTACHES_MAX).filter(|_| held.hold(attach(1), None).is_none());
+        assert_eq!(few.count(), HELD_ATTACHES_MAX);
+
+        let mut held = HeldAttaches::default();
+        let large = (0..200).filter(|_| held.hold(attach(10_000), None).is_none());
+        assert_eq!(large.count(), HELD_CLAIM_RANGES_MAX / 10_000);
+    }
+}

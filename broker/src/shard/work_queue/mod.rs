@@ -1,0 +1,30 @@
+//! The work queue: the kind whose consumers compete for messages and remove them by settling.
+//!
+//! Each feature is a type with private fields in a module of its own, and its methods borrow only
+//! the log and the other features that they need. `service.rs` owns them and runs them in order.
+
+mod attach;
+mod auto_delete;
+mod barrier;
+mod consumer_log;
+mod consumers;
+mod dead_letter;
+mod expiry;
+mod held_settles;
+mod length_limit;
+pub(super) mod message_move;
+mod options;
+mod priority;
+mod requeue;
+pub(super) mod service;
+mod settle;
+pub(super) mod takeover;
+
+pub(crate) use auto_delete::is_used_flag_update;
+
+use super::service::KindBehavior;
+
+pub(super) static WORK_QUEUE: KindBehavior = KindBehavior {
+    publish_rules: &options::WorkQueueRules,
+    new_service: |log| Box::new(service::WorkQueue::new(log)),
+};

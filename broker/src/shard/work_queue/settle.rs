@@ -1,0 +1,160 @@
+//! Settles on the leader: acks, rejects and requeues. The settles of one turn become one record of
+//! each kind, and are confirmed once it is committed (G3).
+//!
+//! If a new leader neither has an earlier settle nor accepts it again, the outcome is unknown: a
+//! later unclean election could bring its record back.
+
+use std::collections::BTreeMap;
+
+use bellwether_coordinator::records::FEATURE_LEVEL_DEAD_LETTERS;
+use bellwether_log::{Record, SettleKind};
+use bellwether_protocol::client::{RequeueCause, Settlement};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_queue::merged;
+
+use super::consumers::Consumers;
+use super::requeue::{append_outcomes, requeue_time_ms};
+use crate::shard::context::ShardContext;
+use crate::shard::feature_level::broker_below_feature_level;
+use crate::shard::input::ConsumerSettle;
+use crate::shard::log::{ReplicatedLog, SettleId, Waiter};
+
+/// The settles that are accepted but not appended yet.
+#[derive(Default)]
+pub(super) struct Settles {
+    batch: SettleBatch,
+    /// The end of the last record of settles.
+    end: Offset,
+}
+
+/// The settled ranges, by kind of settlement.
+#[derive(Default)]
+struct SettleBatch {
+    acks: Vec<OffsetRange>,
+    rejects: Vec<OffsetRange>,
+    requeues: BTreeMap<RequeueCause, Vec<OffsetRange>>,
+    /// The settles to confirm on commit.
+    to_confirm: Vec<SettleId>,
+}
+
+impl SettleBatch {
+    fn add(&mut self, settle: &ConsumerSettle, ranges: Vec<OffsetRange>) {
+        match settle.settlement {
+            Settlement::Ack => self.acks.extend(ranges),
+            Settlement::Reject => self.rejects.extend(ranges),
+            Settlement::Return => self.requeues.entry(settle.cause).or_default().extend(ranges),
+            // Moves are appended as transfer records instead.
+            Settlement::Move => {}
+        }
+    }
+}
+
+impl Settles {
+    /// Validates an ack, reject or requeue, and adds it to the batch.
+    pub fn add(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        consumers: &mut Consumers,
+        settle: &ConsumerSettle,
+    ) {
+        let (key, id) = (settle.consumer, (settle.consumer, settle.number));
+        if !consumers.contains(key) {
+            return;
+        }
+        let is_unsent = settle.cause == RequeueCause::Unsent;
+        let checked = check_reject(log, ctx, settle)
+            .and_then(|()| consumers.check_delivered(ctx, key, &settle.ranges));
+        let settled = checked.and_then(|()| match is_unsent {
+            true => log.machine_mut().release(key.0, settle.epoch, &settle.ranges),
+            false => log.machine_mut().settle(key.0, settle.epoch, &settle.ranges),
+        });
+        let messages = match settled {
+            Err(error) => return consumers.fail_settle(id, error),
+            // There is no record, but the confirm must keep its place among the others.
+            Ok(ranges) if is_unsent => ranges.iter().map(|range| range.count()).sum(),
+            Ok(ranges) => {
+                let messages = log.count_settled(ctx, settle.settlement, &ranges);
+                self.batch.add(settle, ranges);
+                messages
+            }
+        };
+        self.batch.to_confirm.push(id);
+        consumers.release(log, key, messages);
+        ctx.touch(log.id());
+    }
+
+    /// Appends the batch, unless it has only acks that can share a later record: with the next
+    /// wave, or once the previous settles are committed. An ack frees its prefetch at once, whereas
+    /// a requeued message cannot be delivered until its commit.
+    pub fn append_or_hold(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        let SettleBatch { acks, rejects, requeues, .. } = &self.batch;
+        let are_acks = !acks.is_empty() && rejects.is_empty() && requeues.is_empty();
+        if !are_acks || log.replica().leader_epoch().is_none() {
+            self.append(log, ctx);
+        } else if ctx.waves.is_holding() {
+            ctx.waves.hold_acks(log.id());
+        } else if self.end <= log.replica().log().high_watermark {
+            self.append(log, ctx);
+        }
+    }
+
+    /// Appends the batch as one record per kind of settlement, across all consumers and frames.
+    pub fn append(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        if self.batch.to_confirm.is_empty() {
+            return;
+        }
+        let batch = std::mem::take(&mut self.batch);
+        let acks = settle_record(SettleKind::Ack, batch.acks);
+        let rejects = match batch.rejects.is_empty() {
+            true => None,
+            false => {
+                let rejects = merged(batch.rejects);
+                let dies = log.machine_mut().reject(rejects.clone());
+                dies.or_else(|| settle_record(SettleKind::Reject, rejects))
+            }
+        };
+        let mut requeues = Vec::new();
+        for (cause, ranges) in batch.requeues {
+            let now_ms = requeue_time_ms(log, ctx);
+            requeues.extend(log.machine_mut().requeue_because(cause, merged(ranges), now_ms));
+        }
+        self.end = append_outcomes(log, ctx, acks.into_iter().chain(rejects).chain(requeues));
+        log.trace_settles_appended(self.end);
+        for settle in batch.to_confirm {
+            log.wait_for_commit(ctx, self.end, Waiter::Settle(settle));
+        }
+    }
+
+    /// The settles that were never appended.
+    pub fn into_unappended(self) -> Vec<SettleId> {
+        self.batch.to_confirm
+    }
+}
+
+/// Refuses a reject whose dead-letter record a live broker could not read. Confirming it and then
+/// requeuing the message would redeliver it (guarantee G3).
+fn check_reject(
+    log: &ReplicatedLog,
+    ctx: &ShardContext,
+    settle: &ConsumerSettle,
+) -> Result<(), ErrorBody> {
+    if settle.settlement == Settlement::Reject
+        && log.definition().dead_letters.exchange.is_some()
+        && let Some(old) = broker_below_feature_level(ctx, FEATURE_LEVEL_DEAD_LETTERS)
+    {
+        let text = format!(
+            "broker {} runs version {}, which does not support dead letters, and queue {} has a dead-letter exchange; upgrade all brokers first",
+            old.incarnation.broker,
+            old.version,
+            log.name()
+        );
+        return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
+    }
+    Ok(())
+}
+
+fn settle_record(kind: SettleKind, ranges: Vec<OffsetRange>) -> Option<Record> {
+    (!ranges.is_empty()).then(|| Record::Settle { kind, ranges: merged(ranges) })
+}
