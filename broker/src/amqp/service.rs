@@ -18,8 +18,8 @@ use super::listener::{Opened, Sessions};
 use super::outbound::ProducerPool;
 use super::topology::Client;
 use crate::listener::Duplex;
-use crate::metadata::Catalog;
 use crate::metadata::session::IncarnationSession;
+use crate::metadata::{Catalog, Declarations};
 use crate::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use crate::relay::Relay;
 use crate::stats::Registry;
@@ -38,7 +38,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parts of the broker that AMQP connections use.
 pub struct Parts {
-    pub catalog: Catalog,
+    pub declarations: Declarations,
     pub shards: Arc<dyn ShardPort>,
     pub peers: Arc<dyn PeerPort>,
     pub relay: Relay,
@@ -50,6 +50,7 @@ pub struct Parts {
 /// Serves the connections that have completed the AMQP handshake.
 pub struct Service {
     pub(super) catalog: Catalog,
+    pub(super) declarations: Declarations,
     pub(super) shards: Arc<dyn ShardPort>,
     pub(super) peers: Arc<dyn PeerPort>,
     pub(super) relay: Relay,
@@ -71,9 +72,10 @@ impl Service {
     /// Connections are closed at `shutdown`.
     #[must_use]
     pub fn new(parts: Parts, shutdown: CancellationToken) -> Arc<Service> {
-        let Parts { catalog, shards, peers, relay, registry, metrics, incarnations } = parts;
+        let Parts { declarations, shards, peers, relay, registry, metrics, incarnations } = parts;
         Arc::new(Service {
-            catalog,
+            catalog: declarations.catalog().clone(),
+            declarations,
             shards,
             peers,
             relay,
@@ -223,6 +225,7 @@ impl Sessions for Service {
             return Err(self.closing_reason());
         }
         let catalog = &self.catalog;
+        let declarations = &self.declarations;
         if !catalog.is_complete() || !catalog.virtual_host_exists(host) {
             catalog.try_catch_up(CATALOG_TIMEOUT).await;
         }
@@ -233,7 +236,7 @@ impl Sessions for Service {
         if !catalog.virtual_host_exists(host) || catalog.is_being_deleted(host) {
             return Err(Exception::new(ReplyCode::NotAllowed, format!("vhost {host} not found")));
         }
-        catalog
+        declarations
             .allow_amqp()
             .await
             .map_err(|error| Exception::new(ReplyCode::NotAllowed, error.message))

@@ -23,7 +23,7 @@ use tracing::{debug, info, warn};
 
 use crate::config::BrokerConfig;
 use crate::metadata::session::IncarnationSession;
-use crate::metadata::{Catalog, MoveRound, ReplacedStores};
+use crate::metadata::{Catalog, Declarations, MoveRound, ReplacedStores};
 use crate::shard::ports::QueueStateStore as _;
 use crate::telemetry::metrics::Metrics;
 
@@ -42,16 +42,17 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Campaigns for the controller role, and does the controller's work while this broker holds it.
 pub async fn run(
     config: watch::Receiver<Arc<BrokerConfig>>,
-    catalog: Catalog,
+    declarations: Declarations,
     metrics: Arc<Metrics>,
     incarnations: watch::Receiver<Option<IncarnationSession>>,
     stop: CancellationToken,
 ) {
+    let catalog = declarations.catalog();
     let mut changes = catalog.changes();
     let mut state = Controller::new(&metrics);
     let mut polls = 0_u32;
     loop {
-        catalog.set_move_round(state.round);
+        declarations.set_move_round(state.round);
         tokio::select! {
             () = tokio::time::sleep(state.poll_interval()) => {}
             () = stop.cancelled() => return,
@@ -76,12 +77,10 @@ pub async fn run(
         let changed = changes.has_changed().unwrap_or(false);
         changes.mark_unchanged();
         // Planning iterates over all queues, so skip it unless there may be work.
-        if state.poll_moves_finished(&catalog)
-            || changed
-            || polls.is_multiple_of(REPLAN_EVERY_POLLS)
+        if state.poll_moves_finished(catalog) || changed || polls.is_multiple_of(REPLAN_EVERY_POLLS)
         {
             let replace_after = config.borrow().timing.replace_after;
-            state.reconcile(&catalog, &incarnation, replace_after).await;
+            state.reconcile(&declarations, &incarnation, replace_after).await;
         }
     }
 }
@@ -142,10 +141,11 @@ impl Controller {
 
     async fn reconcile(
         &mut self,
-        catalog: &Catalog,
+        declarations: &Declarations,
         incarnation: &IncarnationSession,
         replace_after: Option<Duration>,
     ) {
+        let catalog = declarations.catalog();
         let now = Instant::now();
         self.track_absent(catalog, now);
         // Replace brokers only while a majority is live. Otherwise the fault is probably elsewhere,
@@ -164,7 +164,7 @@ impl Controller {
         let running_before = self.moves.len() as u64;
         // Concurrent changes share coordinator writes.
         let writes = plan.into_iter().map(|Change { queue, version, state, why }| async move {
-            (queue, why, catalog.cas(incarnation.id, queue, version, state).await)
+            (queue, why, declarations.cas(incarnation.id, queue, version, state).await)
         });
         for (queue, why, outcome) in join_all(writes).await {
             self.record_change(catalog, queue, why, outcome, now);
@@ -174,8 +174,8 @@ impl Controller {
         let (since, started) = self.round.map_or((now, 0), |round| (round.since, round.started));
         let (started, waiting) = (started + begun, unplanned.saturating_sub(begun));
         self.round = (running > 0).then_some(MoveRound { since, started, running, waiting });
-        catalog.delete_unbound_exchanges().await;
-        if let Err(error) = catalog.maintain_tombstones(&mut self.replaced, now).await {
+        declarations.delete_unbound_exchanges().await;
+        if let Err(error) = declarations.maintain_tombstones(&mut self.replaced, now).await {
             debug!(%error, "tombstone maintenance failed; will retry");
         }
     }

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
 
 use super::session::IncarnationSession;
-use super::{Catalog, CatalogConfig};
+use super::{Catalog, CatalogConfig, Declarations};
 use crate::config::{Addresses, BrokerConfig, Quotas};
 use crate::publish::{PeerPort, ShardPort};
 use crate::shard::input::{LiveBrokers, QueuePublish, ShardInput};
@@ -193,6 +193,7 @@ pub struct TestBroker {
     pub session: Arc<dyn Coordinator>,
     pub me: BrokerLife,
     pub catalog: Catalog,
+    pub declarations: Declarations,
     pub shard: Arc<RecordingShard>,
     pub peers: Arc<RecordingPeers>,
     pub incarnations: watch::Sender<Option<IncarnationSession>>,
@@ -300,12 +301,14 @@ impl TestBroker {
             watch::channel(Arc::new(BrokerConfig::new(me.broker, "data".into(), addresses)));
         let gate = Arc::clone(&shard) as Arc<dyn ShardPort>;
         let links = Arc::clone(&peers) as Arc<dyn PeerPort>;
-        let (catalog, watcher) = Catalog::new(config, set, lived, gate, links, stop.clone());
+        let (declarations, watcher) =
+            Declarations::new(config, set, lived, gate, links, stop.clone());
         let test_broker = TestBroker {
             embedded,
             session,
             me,
-            catalog,
+            catalog: declarations.catalog().clone(),
+            declarations,
             shard,
             peers,
             incarnations,
@@ -363,7 +366,7 @@ impl TestBroker {
 
     /// Declares a queue with one replica.
     pub async fn declare(&self, name: &str) -> QueueId {
-        match self.catalog.declare_queue(&host(), &queue(name), options(1)).await.unwrap() {
+        match self.declarations.declare_queue(&host(), &queue(name), options(1)).await.unwrap() {
             Response::Declared { queue, .. } => queue.id,
             other => panic!("{other:?}"),
         }

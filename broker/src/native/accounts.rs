@@ -100,19 +100,21 @@ async fn execute_put(
     put: Put,
     dry_run: bool,
 ) -> Result<PutOutcome, ErrorBody> {
-    let catalog = &service.catalog;
+    let declarations = &service.declarations;
     let outcome = match put {
         Put::Account(update) => {
             let (user, keep_administrator) = (update.user.clone(), !update.force);
-            catalog.put_user(&user, &UserChange::Put(update), keep_administrator, dry_run).await?
+            declarations
+                .put_user(&user, &UserChange::Put(update), keep_administrator, dry_run)
+                .await?
         }
         Put::Grant(user, grant) => {
-            catalog.put_user(&user, &UserChange::Grant(grant), true, dry_run).await?
+            declarations.put_user(&user, &UserChange::Grant(grant), true, dry_run).await?
         }
         Put::VirtualHost(name, options) => {
-            catalog.put_virtual_host(&name, options.as_ref(), dry_run).await?
+            declarations.put_virtual_host(&name, options.as_ref(), dry_run).await?
         }
-        Put::Policy(policy) => catalog.put_policy(host, policy, dry_run).await?,
+        Put::Policy(policy) => declarations.put_policy(host, policy, dry_run).await?,
     };
     if !dry_run && outcome != PutOutcome::Unchanged {
         service.propagate().await;
@@ -124,7 +126,7 @@ async fn delete_virtual_host(
     service: &Service,
     host: &VirtualHost,
 ) -> Result<AccountResponse, ErrorBody> {
-    if !service.catalog.begin_virtual_host_deletion(host).await? {
+    if !service.declarations.begin_virtual_host_deletion(host).await? {
         return Ok(AccountResponse::Deletion { existed: false, finished: true });
     }
     // Every broker must see the marker before it is removed, or its connections would stay open.
@@ -143,7 +145,7 @@ async fn work_on_deletion(service: &Service, host: &VirtualHost) -> Result<bool,
     let deadline = Instant::now() + DELETION_TIME;
     let mut deleted = 0;
     loop {
-        let obstacle = match service.catalog.continue_virtual_host_deletion(host).await? {
+        let obstacle = match service.declarations.continue_virtual_host_deletion(host).await? {
             DeletionStep::Finished => return Ok(true),
             DeletionStep::Repeat => "it keeps being changed".to_owned(),
             DeletionStep::DeleteQueues(queues) => {

@@ -8,7 +8,7 @@ use bellwether_protocol::names::VirtualHost;
 use serde_json::{Map, Value};
 
 use crate::auth::Rights;
-use crate::metadata::Catalog;
+use crate::metadata::{Catalog, Declarations};
 
 /// Declarations per page: 1 MiB if all have the largest arguments.
 const PAGE_ENTRIES: usize = 64;
@@ -21,25 +21,27 @@ const SCAN_QUEUES: u32 = 256;
 const ARGUMENTS_DEPTH_MAX: usize = 100;
 
 pub(super) async fn execute(
-    catalog: &Catalog,
+    declarations: &Declarations,
     host: &VirtualHost,
     rights: &Rights,
     request: AmqpRequest,
 ) -> Result<Response, ErrorBody> {
     let (name, same) = match request {
         AmqpRequest::ListDeclarations { after } => {
-            return Ok(Response::AmqpDeclarations(page(catalog, host, rights, after.as_ref())));
+            let page = page(declarations.catalog(), host, rights, after.as_ref());
+            return Ok(Response::AmqpDeclarations(page));
         }
         AmqpRequest::DeclareQueue { queue, options, declaration } => {
             let wanted = Some(to_record(&declaration)?);
             let (found, _) =
-                catalog.create_queue(host, &queue, options, wanted.clone(), false).await?;
+                declarations.create_queue(host, &queue, options, wanted.clone(), false).await?;
             (format!("queue {queue}"), found.amqp == wanted && found.owner.is_none())
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
             let wanted = to_record(&declaration)?;
-            let (found_options, found, _) =
-                catalog.create_exchange(host, &exchange, options.clone(), wanted.clone()).await?;
+            let (found_options, found, _) = declarations
+                .create_exchange(host, &exchange, options.clone(), wanted.clone())
+                .await?;
             (format!("exchange {exchange}"), found_options == options && found == Some(wanted))
         }
         AmqpRequest::AttachImporter { .. } => {
@@ -135,13 +137,14 @@ mod tests {
     }
 
     async fn declare_queue(
-        catalog: &Catalog,
+        declarations: &Declarations,
         name: &str,
         arguments: &str,
     ) -> Result<(), ErrorCode> {
         let (options, declaration) = (QueueOptions::default(), declaration(arguments));
         let request = AmqpRequest::DeclareQueue { queue: queue(name), options, declaration };
-        execute(catalog, &host(), &anonymous(), request).await.map(drop).map_err(|error| error.code)
+        let answer = execute(declarations, &host(), &anonymous(), request).await;
+        answer.map(drop).map_err(|error| error.code)
     }
 
     #[tokio::test]
@@ -154,11 +157,11 @@ mod tests {
             expected.push((Destination::Exchange(exchange.clone()), declaration("{}")));
             let (options, declaration) = (ExchangeKind::Topic.into(), declaration("{}"));
             let request = AmqpRequest::DeclareExchange { exchange, options, declaration };
-            execute(&broker.catalog, &host(), &anonymous(), request).await.unwrap();
+            execute(&broker.declarations, &host(), &anonymous(), request).await.unwrap();
         }
         for index in 0..PAGE_ENTRIES {
             let (name, arguments) = (format!("q{index:03}"), r#"{"a":[1]}"#);
-            declare_queue(&broker.catalog, &name, arguments).await.unwrap();
+            declare_queue(&broker.declarations, &name, arguments).await.unwrap();
             expected.push((Destination::Queue(queue(&name)), declaration(arguments)));
         }
         let mut listed: Vec<(Destination, AmqpDeclaration)> = Vec::new();
@@ -174,7 +177,8 @@ mod tests {
     #[tokio::test]
     async fn a_repeated_declaration_succeeds_and_a_different_or_invalid_one_is_refused() {
         let broker = TestBroker::new().await;
-        let declare = async |arguments: &str| declare_queue(&broker.catalog, "q", arguments).await;
+        let declare =
+            async |arguments: &str| declare_queue(&broker.declarations, "q", arguments).await;
         let deep = format!(r#"{{"a":{}{}}}"#, "[".repeat(120), "]".repeat(120));
         let long = format!(r#"{{"a":"{}"}}"#, "x".repeat(ARGUMENTS_JSON_BYTES_MAX));
         for invalid in ["[]", "{", &deep, &long] {

@@ -177,7 +177,7 @@ async fn attach(
         Ok(id) => id,
         Err(error) => return outlet.fail_attach(error),
     };
-    if let Err(error) = service.catalog.allow_terms(terms, SHARD_REPLY_TIMEOUT).await {
+    if let Err(error) = service.declarations.allow_terms(terms, SHARD_REPLY_TIMEOUT).await {
         return outlet.fail_attach(error);
     }
     outlet.set_queue(id);
@@ -225,7 +225,7 @@ pub(super) async fn await_attach(
         service.shards.send(shard, ShardInput::Detach { queue: id, consumer }).await;
     }
     if is_attached && terms.stays() {
-        service.catalog.record_consumer(id).await;
+        service.declarations.record_consumer(id).await;
     }
 }
 

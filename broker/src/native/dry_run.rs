@@ -14,20 +14,20 @@ pub(super) async fn execute(
     host: &VirtualHost,
     dry_run: DryRun,
 ) -> Result<Response, ErrorBody> {
-    let catalog = &service.catalog;
+    let declarations = &service.declarations;
     let is_amqp = |amqp: Option<AmqpDeclaration>| {
         amqp.as_ref().map(to_record).transpose().map(|record| record.is_some())
     };
     let mut quotas = Vec::new();
     match dry_run {
         DryRun::DeclareQueue { queue, options, amqp } => {
-            catalog.dry_run_queue(host, &queue, options, is_amqp(amqp)?)?;
+            declarations.dry_run_queue(host, &queue, options, is_amqp(amqp)?)?;
         }
         DryRun::DeclareExchange { exchange, options, amqp } => {
-            catalog.dry_run_exchange(&exchange, &options, is_amqp(amqp)?)?;
+            declarations.dry_run_exchange(&exchange, &options, is_amqp(amqp)?)?;
         }
-        DryRun::Bind(binding) => quotas.push(catalog.dry_run_binding(&binding)?),
-        DryRun::SetPolicy(policy) => catalog.dry_run_policy(policy)?,
+        DryRun::Bind(binding) => quotas.push(declarations.dry_run_binding(&binding)?),
+        DryRun::SetPolicy(policy) => declarations.dry_run_policy(policy)?,
         DryRun::ChangeSetting { key } => {
             let refused = |why| ErrorBody::not_done(ErrorCode::SettingRefused, why);
             service.settings.validate(&key, None).map_err(refused)?;

@@ -69,7 +69,7 @@ impl EphemeralQueues {
     pub async fn delete(&self, queue: QueueId) -> Result<Response, ErrorBody> {
         let is_owned = self.owned().contains_key(&queue);
         if is_owned {
-            self.service.catalog.delete_ephemeral(queue).await?;
+            self.service.declarations.delete_ephemeral(queue).await?;
             self.owned().remove(&queue);
         }
         Ok(Response::Done)
@@ -115,12 +115,13 @@ impl EphemeralQueues {
     ) -> Result<(QueueId, bool), ErrorBody> {
         let _alone = self.declaring.lock().await;
         let catalog = &self.service.catalog;
+        let declarations = &self.service.declarations;
         if catalog.find_queue(&self.host, name).is_none() {
             self.check_limit()?;
         }
         // If this task is aborted here, the catalog undoes the create.
         let (definition, created) =
-            catalog.create_queue(&self.host, name, options.clone(), None, true).await?;
+            declarations.create_queue(&self.host, name, options.clone(), None, true).await?;
         let mut owned = self.owned();
         if created {
             owned.insert(definition.queue, options);
@@ -165,9 +166,9 @@ impl Drop for EphemeralQueues {
         // Without a runtime the process is exiting, and the queues end with its session.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         for queue in std::mem::take(&mut *self.owned()).into_keys() {
-            let catalog = self.service.catalog.clone();
+            let declarations = self.service.declarations.clone();
             runtime.spawn(async move {
-                if let Err(error) = catalog.delete_ephemeral(queue).await {
+                if let Err(error) = declarations.delete_ephemeral(queue).await {
                     tracing::debug!(queue.id = %queue, error = %error.message, "the ephemeral queue of a closed connection is not deleted yet");
                 }
             });

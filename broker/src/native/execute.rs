@@ -22,14 +22,17 @@ pub(super) async fn execute(
     request: Request,
 ) -> Result<Response, ErrorBody> {
     let catalog = &service.catalog;
+    let declarations = &service.declarations;
     let done = |()| Response::Done;
     match request {
         Request::DeclareExchange { exchange, options } => {
-            service.declare(catalog.declare_exchange(host, &exchange, options).map_ok(done)).await
+            service
+                .declare(declarations.declare_exchange(host, &exchange, options).map_ok(done))
+                .await
         }
         Request::DeleteExchange { exchange, if_unused } => {
             let unless = if if_unused { Unless::Used } else { Unless::Nothing };
-            catalog.delete_exchange(host, &exchange, unless).await.map(done)
+            declarations.delete_exchange(host, &exchange, unless).await.map(done)
         }
         Request::ListExchanges
         | Request::DescribeExchanges
@@ -51,11 +54,11 @@ pub(super) async fn execute(
             Ok(Response::ExchangeSummaries(exchanges(catalog, host, rights)))
         }
         Request::DeclareQueue { queue, options } => {
-            service.declare(catalog.declare_queue(host, &queue, options)).await
+            service.declare(declarations.declare_queue(host, &queue, options)).await
         }
         Request::DeleteQueue { queue, if_unused, if_empty } => {
             find_led_queue(service, host, &queue).await?;
-            catalog.delete_queue(host, &queue, if_unused, if_empty).await.map(done)
+            declarations.delete_queue(host, &queue, if_unused, if_empty).await.map(done)
         }
         Request::PurgeQueue { queue } => {
             let purge = |queue, reply| ShardInput::Purge { queue, reply };
@@ -73,8 +76,10 @@ pub(super) async fn execute(
             let summary = catalog.summary(id).ok_or_else(|| catalog.not_leader(id, &queue))?;
             Ok(Response::Queue { summary: Box::new(summary), counts: Box::new(counts) })
         }
-        Request::Bind(binding) => service.declare(catalog.bind(host, &binding).map_ok(done)).await,
-        Request::Unbind(binding) => catalog.unbind(host, &binding).await.map(done),
+        Request::Bind(binding) => {
+            service.declare(declarations.bind(host, &binding).map_ok(done)).await
+        }
+        Request::Unbind(binding) => declarations.unbind(host, &binding).await.map(done),
         Request::ListAllBindings { destination } => {
             Ok(Response::AllBindings(bindings(catalog, host, rights, destination.as_ref())))
         }
@@ -87,7 +92,7 @@ pub(super) async fn execute(
             catalog.definitions(host, after.as_ref(), limit, |name| rights.can_see(name)),
         )),
         Request::Amqp(request) => {
-            super::amqp_declarations::execute(catalog, host, rights, request).await
+            super::amqp_declarations::execute(declarations, host, rights, request).await
         }
         Request::Accounts(request) => {
             Box::pin(super::accounts::execute(service, host, rights, request))
@@ -103,29 +108,34 @@ pub(super) async fn execute(
         Request::CountObjects => Ok(Response::Counted(catalog.quota_usage())),
         Request::ListPolicies if !catalog.is_complete() => Err(catalog_not_loaded()),
         Request::ListPolicies => Ok(Response::Policies(catalog.policies(host))),
-        Request::SetPolicy(policy) => catalog.set_policy(host, policy).await.map(done),
-        Request::DeletePolicy { policy } => catalog.delete_policy(host, &policy).await.map(done),
+        Request::SetPolicy(policy) => declarations.set_policy(host, policy).await.map(done),
+        Request::DeletePolicy { policy } => {
+            declarations.delete_policy(host, &policy).await.map(done)
+        }
         Request::ListSettings => {
-            let settings = catalog.cluster_settings().await?;
+            let settings = declarations.cluster_settings().await?;
             Ok(Response::Settings(settings.into_iter().collect()))
         }
         Request::ChangeSetting { key, value } => {
             if let Err(why) = service.settings.validate(&key, value.as_deref()) {
                 // Any stored setting can be unset, including one that only a later version knows.
-                let set = value.is_none() && catalog.cluster_settings().await?.contains_key(&key);
+                let set =
+                    value.is_none() && declarations.cluster_settings().await?.contains_key(&key);
                 if !set {
                     return Err(ErrorBody::not_done(ErrorCode::SettingRefused, why));
                 }
             }
-            catalog.change_setting(key, value).await.map(done)
+            declarations.change_setting(key, value).await.map(done)
         }
-        Request::Drain { broker, drain } => catalog.drain(broker, drain, false).await.map(done),
+        Request::Drain { broker, drain } => {
+            declarations.drain(broker, drain, false).await.map(done)
+        }
         Request::Retire { broker } => {
-            catalog.drain(broker, Some(Drain::Copies), true).await.map(done)
+            declarations.drain(broker, Some(Drain::Copies), true).await.map(done)
         }
-        Request::FinalizeUpgrade => catalog.finalize_upgrade().await,
+        Request::FinalizeUpgrade => declarations.finalize_upgrade().await,
         Request::ClearTaint { queue, epoch } => {
-            catalog.clear_taint(host, &queue, epoch, rights.user_name()).await.map(done)
+            declarations.clear_taint(host, &queue, epoch, rights.user_name()).await.map(done)
         }
         Request::ClusterStatus | Request::Attention { .. } if !catalog.is_complete() => {
             // An incomplete catalog would report unloaded objects as missing.
@@ -134,7 +144,7 @@ pub(super) async fn execute(
         Request::Plan | Request::Stuck { .. } if !catalog.is_complete() => {
             Err(catalog_not_loaded())
         }
-        Request::MoveProgress => Ok(Response::MoveProgress(catalog.move_progress())),
+        Request::MoveProgress => Ok(Response::MoveProgress(declarations.move_progress())),
         Request::Plan => {
             catalog.planned_moves().await.map(|(moves, more)| Response::Plan { moves, more })
         }
@@ -210,6 +220,7 @@ fn catalog_not_loaded() -> ErrorBody {
 /// Executes a user management request. The caller has already checked the administrator tag.
 async fn execute_user_request(service: &Service, request: Request) -> Result<Response, ErrorBody> {
     let catalog = &service.catalog;
+    let declarations = &service.declarations;
     let mut keep_administrator = true;
     let (user, change) = match request {
         Request::AddUser { user, credentials, tags } => {
@@ -232,5 +243,5 @@ async fn execute_user_request(service: &Service, request: Request) -> Result<Res
         }
         _ => return Ok(Response::Users(catalog.users()?.list())),
     };
-    catalog.change_user(&user, &change, keep_administrator).await.map(|()| Response::Done)
+    declarations.change_user(&user, &change, keep_administrator).await.map(|()| Response::Done)
 }

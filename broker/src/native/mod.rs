@@ -56,7 +56,7 @@ use crate::config::reload::{ClusterSettings, NoClusterSettings};
 use crate::config::tls::ClientTls;
 use crate::config::{BrokerConfig, Limits, Timing};
 use crate::listener::fd_limit;
-use crate::metadata::Catalog;
+use crate::metadata::{Catalog, Declarations};
 use crate::publish::{PeerPort, PublishLimits, ShardPort};
 use crate::relay::Relay;
 use crate::shard::input::{ConsumerKey, ShardInput};
@@ -101,6 +101,7 @@ const LINGER: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct Service {
     pub catalog: Catalog,
+    pub declarations: Declarations,
     pub shards: Arc<dyn ShardPort>,
     pub peers: Arc<dyn PeerPort>,
     pub metrics: Arc<Metrics>,
@@ -132,7 +133,7 @@ pub struct Service {
 impl Service {
     #[must_use]
     pub fn new(
-        catalog: Catalog,
+        declarations: Declarations,
         shards: Arc<dyn ShardPort>,
         peers: Arc<dyn PeerPort>,
         metrics: Arc<Metrics>,
@@ -143,7 +144,8 @@ impl Service {
         let room = metrics.memory.limit_of(Pool::Frames).unwrap_or(FRAME_BUDGET_UNLIMITED);
         let frame_budget = FrameBudget::new(room.max(2 * limits.frame_bytes_max));
         Service {
-            catalog,
+            catalog: declarations.catalog().clone(),
+            declarations,
             shards,
             peers,
             metrics,

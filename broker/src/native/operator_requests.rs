@@ -27,6 +27,7 @@ pub(super) async fn execute(
     request: Request,
 ) -> Result<Response, ErrorBody> {
     let catalog = &service.catalog;
+    let declarations = &service.declarations;
     match request {
         Request::QueueCondition { queue } => {
             refresh_if_unknown(service, host, &queue).await;
@@ -43,7 +44,7 @@ pub(super) async fn execute(
             Ok(Response::Elections(elections))
         }
         Request::Recover(recover) => {
-            let queue = catalog.recover(host, recover).await?;
+            let queue = declarations.recover(host, recover).await?;
             Ok(Response::Recovered(Box::new(queue)))
         }
         Request::Attention { limit } => {

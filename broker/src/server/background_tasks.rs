@@ -197,6 +197,7 @@ fn update_free_disk(metrics: &Metrics, free: u64, warn_below: u64) {
 /// Periodically updates the cluster-wide queue health metrics.
 pub(super) async fn update_queue_metrics(
     catalog: Catalog,
+    refused_by_quota: impl Fn() -> u64,
     metrics: Arc<Metrics>,
     stop: CancellationToken,
 ) {
@@ -215,12 +216,12 @@ pub(super) async fn update_queue_metrics(
         ] {
             gauge.set(troubled.count);
         }
-        update_quota_metrics(&catalog, &metrics);
+        update_quota_metrics(&catalog, refused_by_quota(), &metrics);
     }
 }
 
 /// Updates the quota usage metrics.
-fn update_quota_metrics(catalog: &Catalog, metrics: &Metrics) {
+fn update_quota_metrics(catalog: &Catalog, refused_by_quota: u64, metrics: &Metrics) {
     for number in catalog.quota_usage() {
         let (used, most) = match number.of {
             NumberOf::Queues => (&metrics.objects_queues, &metrics.objects_max_queues),
@@ -238,7 +239,7 @@ fn update_quota_metrics(catalog: &Catalog, metrics: &Metrics) {
         used.set(number.used);
         most.set(number.most);
     }
-    let refused = catalog.refused_by_quota();
+    let refused = refused_by_quota;
     metrics.objects_refused.add(refused.saturating_sub(metrics.objects_refused.get()));
 }
 

@@ -34,7 +34,7 @@ use crate::dead_letter;
 use crate::gateway::{self, Gateway, StartHttp};
 use crate::http::{Health, HealthIssue, Scraper};
 use crate::listener::fd_limit;
-use crate::metadata::{Catalog, CatalogConfig};
+use crate::metadata::{CatalogConfig, Declarations};
 use crate::native::Service;
 use crate::peers::{self, Peers, PeersConfig};
 use crate::relay::Relay;
@@ -173,7 +173,7 @@ async fn serve(
         metrics.clone(),
         stop.clone(),
     ));
-    let (catalog, watcher) = Catalog::new(
+    let (declarations, watcher) = Declarations::new(
         CatalogConfig { me: config.id, store, cluster, local_queues },
         live.config.clone(),
         incarnations.clone(),
@@ -182,6 +182,7 @@ async fn serve(
         stop.clone(),
     );
     tracker.spawn(watcher);
+    let catalog = declarations.catalog().clone();
 
     let gate = Arc::new(shards.clone());
     let dead_letters = dead_letter::DeadLetterRouter::start(
@@ -213,7 +214,7 @@ async fn serve(
         health: health.clone(),
     });
     let runtime = tokio::runtime::Handle::current();
-    let keeper = Arc::new(catalog.clone());
+    let keeper = Arc::new(declarations.clone());
     let means = Arc::new(IoHandles::new(keeper, runtime, metrics.clone(), peers.pacer()));
     let (disk_status, disk_status_rx) = watch::channel(disk_stall::DiskStatus::default());
     let watched = disk_stall::StallContext {
@@ -233,7 +234,9 @@ async fn serve(
         config.timing.lag_limit,
         stop.clone(),
     ));
-    tracker.spawn(update_queue_metrics(catalog.clone(), metrics.clone(), stop.clone()));
+    let counted = declarations.clone();
+    let refused = move || counted.refused_by_quota();
+    tracker.spawn(update_queue_metrics(catalog.clone(), refused, metrics.clone(), stop.clone()));
     tracker.spawn(broadcast_session_state(
         incarnations.clone(),
         shards.clone(),
@@ -264,7 +267,7 @@ async fn serve(
     ));
     tracker.spawn(controller::run(
         live.config.clone(),
-        catalog.clone(),
+        declarations.clone(),
         metrics.clone(),
         incarnations.clone(),
         stop.clone(),
@@ -283,7 +286,7 @@ async fn serve(
     tracker.spawn(stop.clone().run_until_cancelled_owned(statistics.clone().keep_history()));
     let parts = amqp::Parts {
         registry: statistics.registry().clone(),
-        catalog: catalog.clone(),
+        declarations: declarations.clone(),
         shards: Arc::new(shards.clone()),
         peers: peers.clone(),
         relay: relay.clone(),
@@ -295,7 +298,7 @@ async fn serve(
     let partitioned = move || dialed.partitioned(session_timeout);
     tracker.spawn(sessions.clone().watch_isolation(move || links.has_links(), partitioned));
     let service = Service::new(
-        catalog,
+        declarations,
         Arc::new(shards.clone()),
         peers,
         metrics,

@@ -193,7 +193,7 @@ mod tests {
         };
         assert!(next().await.is_empty(), "no settings are expected initially");
         let set = |key: &str, value: Option<&str>| {
-            world.catalog.change_setting(key.to_owned(), value.map(str::to_owned))
+            world.declarations.change_setting(key.to_owned(), value.map(str::to_owned))
         };
         set("heartbeat", Some("20s")).await.unwrap();
         assert_eq!(next().await, ["heartbeat=20s"]);

@@ -50,6 +50,7 @@ impl Client {
     async fn bind(&self, binding: Binding, arguments: &Table) -> Result<(), Exception> {
         let Some(binding) = self.resolve(binding, arguments).await? else { return Ok(()) };
         let catalog = &self.service.catalog;
+        let declarations = &self.service.declarations;
         if let Some(queue) = binding.destination.queue().and_then(|name| self.deferred_queue(name))
         {
             self.finish_create(queue, Some(&binding)).await?;
@@ -58,7 +59,7 @@ impl Client {
             self.ensure_current().await?;
         }
         if !catalog.has_binding(&self.host, &binding) {
-            with_retries(|| catalog.bind(&self.host, &binding)).await.map_err(exception)?;
+            with_retries(|| declarations.bind(&self.host, &binding)).await.map_err(exception)?;
         } else if !catalog.is_connected() {
             return Ok(());
         }
@@ -74,7 +75,7 @@ impl Client {
             Err(error) if error.code != ReplyCode::NotFound => return Err(error),
             Ok(None) | Err(_) => return Ok(()),
         };
-        match with_retries(|| self.service.catalog.unbind(&self.host, &binding)).await {
+        match with_retries(|| self.service.declarations.unbind(&self.host, &binding)).await {
             Ok(()) => self.service.relay.propagate().await,
             Err(error)
                 if matches!(error.code, ErrorCode::NoSuchQueue | ErrorCode::NoSuchExchange) => {}

@@ -37,9 +37,9 @@ impl Client {
         options: &ExchangeOptions,
         declaration: &AmqpDeclaration,
     ) -> Result<Found, Exception> {
-        let catalog = &self.service.catalog;
+        let declarations = &self.service.declarations;
         let create =
-            || catalog.create_exchange(&self.host, name, options.clone(), declaration.clone());
+            || declarations.create_exchange(&self.host, name, options.clone(), declaration.clone());
         let (options, declaration, created) = with_retries(create).await.map_err(exception)?;
         if created {
             // Another exchange may already name this one as its alternate.
@@ -131,7 +131,8 @@ impl Client {
         self.flush_deferred().await;
         let unless = if if_unused { Unless::Used } else { Unless::Nothing };
         let deleted =
-            with_retries(|| self.service.catalog.delete_exchange(&self.host, &name, unless)).await;
+            with_retries(|| self.service.declarations.delete_exchange(&self.host, &name, unless))
+                .await;
         self.audit(&request, &deleted);
         match deleted {
             Ok(()) => self.service.relay.propagate().await,

@@ -193,7 +193,7 @@ impl Client {
         binding: Option<&Binding>,
     ) -> Result<(), Exception> {
         let deadline = Instant::now() + COORDINATOR_WAIT;
-        let is_written = self.service.catalog.finish_create(queue, binding, deadline).await;
+        let is_written = self.service.declarations.finish_create(queue, binding, deadline).await;
         let text = "the coordinator cannot be reached, so the exclusive queue is not stored yet";
         is_written.then_some(()).ok_or_else(|| Exception::new(ReplyCode::InternalError, text))
     }
@@ -202,12 +202,12 @@ impl Client {
     fn deferred_queue(&self, name: &QueueName) -> Option<QueueId> {
         let queue = ephemeral::named(name.as_str())?;
         let is_owned = self.owned().contains_key(&queue);
-        (is_owned && self.service.catalog.is_create_deferred(queue)).then_some(queue)
+        (is_owned && self.service.declarations.is_create_deferred(queue)).then_some(queue)
     }
 
     /// Writes this broker's deferred creates and deletes, which the next change may depend on.
     async fn flush_deferred(&self) {
-        if !self.service.catalog.flush_deferred(Instant::now() + CATCH_UP_TIMEOUT).await {
+        if !self.service.declarations.flush_deferred(Instant::now() + CATCH_UP_TIMEOUT).await {
             tracing::debug!("the deferred writes of server-named queues are not done yet");
         }
     }
@@ -249,7 +249,7 @@ impl Client {
     pub async fn delete_owned_queues(&self) {
         let owned = std::mem::take(&mut *self.owned());
         let deletes = owned.into_keys().map(|queue| async move {
-            if let Err(error) = self.service.catalog.delete_ephemeral(queue).await {
+            if let Err(error) = self.service.declarations.delete_ephemeral(queue).await {
                 tracing::debug!(queue.id = %queue, error = %error.message, "the delete of an exclusive queue continues in the background");
             }
         });

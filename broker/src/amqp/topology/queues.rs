@@ -165,7 +165,7 @@ impl Client {
         let in_doubt = &AtomicBool::new(false);
         let create = || {
             let (options, declaration) = (options.clone(), Some(declaration.clone()));
-            let created = self.service.catalog.create_queue(
+            let created = self.service.declarations.create_queue(
                 &self.host,
                 name,
                 options,
@@ -190,8 +190,9 @@ impl Client {
         if owned.len() >= max {
             // Queues that expired or deleted themselves are still listed.
             let catalog = &self.service.catalog;
+            let declarations = &self.service.declarations;
             owned.retain(|queue, _| {
-                catalog.is_create_deferred(*queue) || catalog.effective_queue(*queue).is_some()
+                declarations.is_create_deferred(*queue) || catalog.effective_queue(*queue).is_some()
             });
         }
         match owned.len() < max {

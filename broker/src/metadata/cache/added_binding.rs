@@ -15,9 +15,9 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::names::VirtualHost;
 use tokio::time::Instant;
 
+use super::Catalog;
 use super::feed::publish;
 use super::tree::{Changes, Tree, without_destination};
-use crate::metadata::Catalog;
 use crate::names::QueueKind;
 
 impl Catalog {

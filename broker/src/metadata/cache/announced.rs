@@ -21,7 +21,7 @@ use tracing::debug;
 
 use super::pending::PendingReads;
 use super::tree::{Changes, Tree, initial_documents, only_binding};
-use crate::metadata::{Catalog, Command};
+use super::{Catalog, Command};
 use crate::names::ephemeral;
 
 /// How long an announcement waits for its watch events before the broker catches up instead.

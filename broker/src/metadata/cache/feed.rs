@@ -9,8 +9,8 @@ use bellwether_coordinator::records::{
 };
 use bellwether_protocol::ids::{BrokerId, QueueId};
 
+use super::Shared;
 use super::tree::{Changes, Tree};
-use crate::metadata::Shared;
 use crate::names::QueueKind;
 use crate::shard::input::{LiveBrokers, QueueUpdate, ShardInput};
 
@@ -18,7 +18,7 @@ use crate::shard::input::{LiveBrokers, QueueUpdate, ShardInput};
 const EVENTS_MAX: usize = 1_024;
 
 /// Tracks which queues the shards need events for.
-pub(crate) struct Feed {
+pub(super) struct Feed {
     /// Queues with a replica or a log on this broker.
     local: HashSet<QueueId>,
 }
@@ -125,7 +125,7 @@ fn live_brokers(tree: &Tree) -> LiveBrokers {
 }
 
 /// Makes applied changes visible to publishers and requests.
-pub(crate) fn publish(shared: &Shared, changes: &Changes) {
+pub(super) fn publish(shared: &Shared, changes: &Changes) {
     if changes.routing {
         let version = shared.tree().routing_version;
         shared.routing_version.fetch_max(version, Ordering::AcqRel);

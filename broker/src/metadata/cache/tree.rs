@@ -19,19 +19,20 @@ use bellwether_routing::{RoutingTable, Target};
 use tracing::{error, warn};
 
 use self::bindings::with_destination;
+use self::load::Load;
+use super::format::ClusterFormat;
+use super::policies::Policies;
+use super::recent_updates::RecentUpdates;
+use super::users::UserEntries;
+use crate::names::{QueueKind, reply};
+use crate::publish::{LeaderTerm, Leadership};
+
 pub(crate) use self::bindings::without_destination;
 pub(crate) use self::ephemeral::{
     document_paths, existence_path, initial_documents, only_binding, path_cost,
 };
-use self::load::Load;
 pub(crate) use self::load::PlacementCandidates;
 pub(crate) use self::queue_bindings::{Page, QueueBindings};
-use super::format::ClusterFormat;
-use super::recent_updates::RecentUpdates;
-use crate::metadata::declare::policies::Policies;
-use crate::metadata::declare::users::UserEntries;
-use crate::names::{QueueKind, reply};
-use crate::publish::{LeaderTerm, Leadership};
 
 /// The cached metadata of one queue. The definition and the state may arrive in either order.
 #[derive(Clone, Debug, Default)]

@@ -22,9 +22,9 @@ use super::feed::{Feed, publish};
 use super::own_write::OwnWrite;
 use super::pending::PendingReads;
 use super::tree::Changes;
-use crate::metadata::declare::users::publish_users;
+use super::users::publish_users;
+use super::{Command, Shared};
 use crate::metadata::session::IncarnationSession;
-use crate::metadata::{Command, Shared};
 use crate::names::QueueKind;
 
 /// Documents per pipelined read: enough to hide round trips, and few enough that new changes are
@@ -37,7 +37,7 @@ const RETRY: Duration = Duration::from_millis(200);
 type Events = mpsc::Receiver<SessionEvent>;
 
 /// The task that updates the cache.
-pub(crate) struct Watcher {
+pub(super) struct Watcher {
     shared: Arc<Shared>,
     commands: mpsc::Receiver<Command>,
     feed: Feed,
@@ -326,7 +326,7 @@ impl Watcher {
             session.sync().await?;
             documents = session.read_many(paths).await?;
         }
-        self.shared.deferred_deletes.hide(paths, &mut documents);
+        self.shared.deletes.hide_deferred(paths, &mut documents);
         debug!(documents = documents.len(), synced, took = ?begun.elapsed(), "read metadata documents");
         let mut changes = Changes::default();
         {
@@ -348,8 +348,8 @@ impl Watcher {
         missing.filter_map(|(path, _)| paths::parse(path)).any(|kind| {
             matches!(kind, PathKind::Queue(id) if QueueKind::of(id).is_ephemeral()
                 && self.feed.local().contains(&id)
-                && !self.shared.ephemeral_deletes.contains(id)
-                && !self.shared.deferred_deletes.contains(id))
+                && !self.shared.deletes.is_deleting_ephemeral(id)
+                && !self.shared.deletes.is_deferred(id))
         })
     }
 
@@ -371,7 +371,7 @@ impl Watcher {
         changes.deleted.retain(|id| self.shared.tree().tombstones.contains_key(id));
         if !changes.deleted.is_empty() {
             // Tombstones may be acknowledged only after the shards have been notified.
-            self.shared.tombstones.told(&changes.deleted);
+            self.shared.deletes.shards_notified(&changes.deleted);
         }
         if changes.brokers {
             self.feed.send_live_brokers(&self.shared).await;

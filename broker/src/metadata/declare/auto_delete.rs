@@ -14,10 +14,11 @@ use bellwether_protocol::message::TTL_MS_MAX;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::Declarations;
 use super::delete::{DeleteCondition, tombstone};
 use super::queues::RACES_MAX;
-use super::writes::{Decision, REQUEST_TIMEOUT};
-use crate::metadata::Catalog;
+use super::writes::Decision;
+use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
 use crate::shard::is_used_flag_update;
 
 /// Minimum queue expiry. A shorter one could elapse before the client has acted on the response to
@@ -53,7 +54,7 @@ fn parse(document: &Document) -> Result<QueueDefinition, ErrorBody> {
     QueueDefinition::parse(&document.bytes).map_err(|error| super::exchanges::unreadable(&error))
 }
 
-impl Catalog {
+impl Declarations {
     /// Ensures that all brokers support these options. An older leader would never delete the
     /// queue.
     pub(crate) async fn allow_lifetime(
@@ -77,7 +78,7 @@ impl Catalog {
         deadline: Instant,
     ) -> Result<bool, ErrorBody> {
         let declared = Arc::new(definition.clone());
-        let (under_policy, _) = self.shared.tree().policies.queue(&declared);
+        let (under_policy, _) = self.catalog.tree().policies.queue(&declared);
         if under_policy.lifetime == Lifetime::default() {
             return Ok(true);
         }
@@ -91,7 +92,7 @@ impl Catalog {
                 session.sync().await?;
                 session.read(at).await
             };
-            let Some(document) = self.read_with_retry(deadline, read).await? else {
+            let Some(document) = self.catalog.read_with_retry(deadline, read).await? else {
                 return Ok(false);
             };
             let now = parse(&document)?;
@@ -135,7 +136,7 @@ impl Catalog {
         let is_first = |definition: &QueueDefinition| {
             definition.lifetime.auto_delete && !definition.used && definition.owner.is_none()
         };
-        if !self.shared.tree().queue(queue).is_some_and(|(known, ..)| is_first(known)) {
+        if !self.catalog.tree().queue(queue).is_some_and(|(known, ..)| is_first(known)) {
             return Ok(());
         }
         let (deadline, path) = (Instant::now() + REQUEST_TIMEOUT, paths::queue(queue));
@@ -160,14 +161,14 @@ impl Catalog {
                 break;
             }
         }
-        self.refresh_paths(vec![path], deadline).await;
+        self.catalog.refresh_paths(vec![path], deadline).await;
         Ok(())
     }
 
     /// Deletes a queue that its local leader found unused, if it is still unused.
     pub(crate) async fn auto_delete_queue(self, queue: QueueId) {
-        let known = self.shared.tree().queue(queue).map(|(definition, ..)| Arc::clone(definition));
-        let Some(definition) = known.filter(|_| self.shared.connected().is_some()) else { return };
+        let known = self.catalog.tree().queue(queue).map(|(definition, ..)| Arc::clone(definition));
+        let Some(definition) = known.filter(|_| self.catalog.connected().is_some()) else { return };
         let (host, name) = (&definition.virtual_host, &definition.name);
         let (result_tx, decided) = oneshot::channel();
         let tombstone = tombstone(queue, host, name);

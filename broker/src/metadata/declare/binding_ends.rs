@@ -16,13 +16,14 @@ use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::Declarations;
 use super::binding_pages::{choose_page, deciding_pages};
 use super::bindings::{BindingChange, check_arguments};
 use super::ephemeral::held_exclusively;
 use super::exchanges::{RACES_MAX, no_such_exchange, unreadable};
-use super::queues::{no_such_queue, raced};
-use super::writes::unavailable;
-use crate::metadata::Catalog;
+use super::queues::raced;
+use crate::metadata::cache::lookups::no_such_queue;
+use crate::metadata::cache::refresh::unavailable;
 use crate::metadata::cache::tree::{QueueBindings, Tree};
 use crate::names::{QueueKind, ephemeral};
 
@@ -111,17 +112,17 @@ pub(super) struct Ends {
     pub is_cached: bool,
 }
 
-impl Catalog {
+impl Declarations {
     /// The ends from the cache. `None` if the cache shows nothing to change, which no write would
     /// verify, or if a durable queue's bind has to rewrite the source.
     pub(super) fn cached_ends(&self, change: &BindingChange<'_>) -> Option<Ends> {
         let BindingChange { host, binding, .. } = *change;
-        let tree = self.shared.tree();
+        let tree = self.catalog.tree();
         let id = tree.routing.queue(host, binding.destination.queue()?)?;
         let mut destination = self.cached_page(&tree, id, change)?;
         let is_usable = match destination.is_ephemeral {
             // Page 0 exists exactly as long as the queue has its name.
-            true => ephemeral::broker(id) == self.me() && has_first_page(&tree, id),
+            true => ephemeral::broker(id) == self.catalog.me() && has_first_page(&tree, id),
             false => destination.is_guarded_by(&binding.exchange),
         };
         if !is_usable || destination.is_bound == change.wanted {
@@ -182,12 +183,12 @@ impl Catalog {
         change: &BindingChange<'_>,
     ) -> Result<DestinationState, ErrorBody> {
         let (id, version) = self.read_queue_name(change.host, name, change.deadline).await?;
-        if QueueKind::of(id).is_ephemeral() && ephemeral::broker(id) != self.me() {
+        if QueueKind::of(id).is_ephemeral() && ephemeral::broker(id) != self.catalog.me() {
             return Err(held_exclusively(name, id));
         }
         for refreshes in 0..RACES_MAX {
             let (page, is_missing) = {
-                let tree = self.shared.tree();
+                let tree = self.catalog.tree();
                 // An ephemeral queue is created and deleted together with its page 0.
                 let is_missing = QueueKind::of(id).is_ephemeral() && !has_first_page(&tree, id);
                 (self.cached_page(&tree, id, change), is_missing)
@@ -213,17 +214,17 @@ impl Catalog {
     ) -> Result<(), ErrorBody> {
         if !change.wanted {
             // A lagging server may lack a binding that another broker has just added.
-            self.catch_up(change.deadline).await?;
+            self.catalog.catch_up(change.deadline).await?;
         }
         let mut refreshed = Vec::new();
         // The second round follows a page table that has changed.
         for _ in 0..2 {
-            let pages = self.shared.tree().queue_bindings(id).map_or_else(
+            let pages = self.catalog.tree().queue_bindings(id).map_or_else(
                 || vec![paths::bindings(id)],
                 |stored| deciding_pages((id, stored), &change.stored),
             );
             let is_new = pages.iter().any(|page| !refreshed.contains(page));
-            if is_new && !self.try_refresh_paths(pages.clone(), change.deadline).await {
+            if is_new && !self.catalog.try_refresh_paths(pages.clone(), change.deadline).await {
                 return Err(unavailable());
             }
             refreshed = pages;
@@ -240,7 +241,7 @@ impl Catalog {
         let none = QueueBindings::default();
         let stored = tree.queue_bindings(id).unwrap_or(&none);
         // Release 0.1.0 reads only page 0, so pages need the same guarantee as keyed records.
-        let may_add_page = self.allows_keyed_records()
+        let may_add_page = self.catalog.allows_keyed_records()
             && (!QueueKind::of(id).is_ephemeral() || self.has_spare_paths(tree));
         choose_page((id, stored), (&change.stored, change.wanted), may_add_page)
     }
@@ -259,7 +260,7 @@ impl Catalog {
             session.sync().await?;
             session.read(path).await
         };
-        self.read_with_retry(deadline, read).await
+        self.catalog.read_with_retry(deadline, read).await
     }
 
     async fn read_queue_name(

@@ -24,13 +24,15 @@ use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::Declarations;
 use super::binding_ends::{BindingsDocument, DestinationState, Ends};
 use super::exchanges::{RACES_MAX, no_such_exchange, reject_default, unreadable};
 use super::queues::raced;
-use super::quotas::{ObjectKind, QuotaReservation};
-use super::writes::{Decision, REQUEST_TIMEOUT};
-use crate::metadata::Catalog;
+use super::quotas::QuotaReservation;
+use super::writes::Decision;
 use crate::metadata::cache::own_write::OwnWrite;
+use crate::metadata::cache::quota_usage::ObjectKind;
+use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
 use crate::metadata::cache::tree::without_destination;
 
 /// A bind or an unbind in progress.
@@ -53,7 +55,7 @@ impl BindingChange<'_> {
     }
 }
 
-impl Catalog {
+impl Declarations {
     /// Binds a queue or an exchange to an exchange. Idempotent.
     ///
     /// # Errors
@@ -62,7 +64,10 @@ impl Catalog {
     pub async fn bind(&self, host: &VirtualHost, binding: &Binding) -> Result<(), ErrorBody> {
         check_ends(binding)?;
         match self.set_binding(host, binding, true).await {
-            Err(error) if self.may_answer_from_cache(&error) && self.has_binding(host, binding) => {
+            Err(error)
+                if self.may_answer_from_cache(&error)
+                    && self.catalog.has_binding(host, binding) =>
+            {
                 Ok(())
             }
             answer => answer,
@@ -72,7 +77,7 @@ impl Catalog {
     /// Removes a binding. Idempotent. An auto-delete exchange is deleted with its last binding.
     ///
     /// # Errors
-    /// As for [`Catalog::bind`].
+    /// As for [`Declarations::bind`].
     pub async fn unbind(&self, host: &VirtualHost, binding: &Binding) -> Result<(), ErrorBody> {
         reject_default(&binding.exchange, "every queue stays bound to it by its own name")?;
         self.set_binding(host, binding, false).await?;
@@ -86,7 +91,7 @@ impl Catalog {
         binding: &Binding,
         wanted: bool,
     ) -> Result<(), ErrorBody> {
-        let (deadline, locks) = (Instant::now() + REQUEST_TIMEOUT, &self.shared.bind_locks);
+        let (deadline, locks) = (Instant::now() + REQUEST_TIMEOUT, &self.state.bind_locks);
         let turn = locks.destinations.lock((host, &binding.destination), deadline).await?;
         let (stored, is_queued) = (without_destination(binding), turn.has_waited);
         let mut change =
@@ -134,7 +139,7 @@ impl Catalog {
             check_arguments(change.binding, source.options.kind)?;
         }
         if end.is_bound == change.wanted {
-            self.refresh_paths(vec![end.path, source_path], deadline).await;
+            self.catalog.refresh_paths(vec![end.path, source_path], deadline).await;
             return Ok(true);
         }
         if change.wanted {
@@ -199,7 +204,7 @@ impl Catalog {
         let is_current = match (decision, own_write.flatten()) {
             // After an undecided write, the page may be the result of another broker's change.
             (Decision::Done, Some(write)) if !was_undecided.load(Ordering::Relaxed) => {
-                self.cache_own_write(write, deadline).await
+                self.catalog.cache_own_write(write, deadline).await
             }
             (Decision::Refused { index: 0, conflict: Conflict::Missing }, _)
                 if end.version.is_none() =>
@@ -210,7 +215,7 @@ impl Catalog {
             (Decision::Done | Decision::Refused { .. }, _) => false,
         };
         if !is_current {
-            self.refresh_paths(involved, deadline).await;
+            self.catalog.refresh_paths(involved, deadline).await;
         }
         Ok(decision == Decision::Done)
     }
@@ -223,7 +228,7 @@ impl Catalog {
         let (version, own_ephemeral) = (Version(version.0.checked_add(1)?), end.is_ephemeral);
         let document = Document { bytes: bytes.clone(), version, own_ephemeral };
         let is_alone = others.iter().all(|step| matches!(step, Write::Check { .. }));
-        is_alone.then(|| OwnWrite::new(&self.shared.tree(), vec![(path.clone(), Some(document))]))
+        is_alone.then(|| OwnWrite::new(&self.catalog.tree(), vec![(path.clone(), Some(document))]))
     }
 
     /// The second write of a large bind. From then on, a delete of the exchange that did not see the

@@ -19,15 +19,16 @@ use tokio::time::Instant;
 use tracing::debug;
 use uuid::Uuid;
 
+use super::Declarations;
 use super::exchanges::reject_default;
 use super::placement::definition;
 use super::queues::{
     RACES_MAX, REPLICAS_MAX, check_options, checked_native, create, raced, reject_reserved,
 };
-use super::quotas::ObjectKind;
 use super::virtual_host_deletion::HostAtStart;
-use super::writes::{Decision, REQUEST_TIMEOUT, unavailable};
-use crate::metadata::Catalog;
+use super::writes::Decision;
+use crate::metadata::cache::quota_usage::ObjectKind;
+use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, unavailable};
 
 /// The feature's name in error messages.
 const FEATURE: &str = "AMQP or named exclusive queues";
@@ -35,7 +36,7 @@ const FEATURE: &str = "AMQP or named exclusive queues";
 /// How long a new connection waits for the cluster format to be raised.
 const ADMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Catalog {
+impl Declarations {
     /// Checks that every live broker supports AMQP, and raises the cluster format the first time.
     /// Without the coordinator the format stays as it is, and the next declaration raises it.
     ///
@@ -48,19 +49,19 @@ impl Catalog {
             return Ok(());
         };
         let is_away = matches!(error.code, ErrorCode::CoordinatorUnavailable | ErrorCode::TimedOut);
-        if !is_away || !self.is_complete() {
+        if !is_away || !self.catalog.is_complete() {
             return Err(error);
         }
         debug!(error = %error.message, "the cluster format could not be raised for AMQP yet");
-        self.check_live_feature_level(FEATURE_LEVEL_AMQP, FEATURE)
+        self.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, FEATURE)
     }
 
     /// Creates a queue unless one has that name. Returns the queue as declared, and whether this
     /// call created it. `is_ephemeral` makes it an ephemeral queue, which the caller must delete with
-    /// [`Catalog::delete_ephemeral`]; if the call fails or is dropped, no such queue remains.
+    /// [`Declarations::delete_ephemeral`]; if the call fails or is dropped, no such queue remains.
     ///
     /// With `amqp`, the options may have the values that RabbitMQ accepts, such as a TTL of 0.
-    /// Without it they are validated like those of [`Catalog::declare_queue`].
+    /// Without it they are validated like those of [`Declarations::declare_queue`].
     ///
     /// # Errors
     /// The name is reserved, an option is invalid, a quota is reached, a live broker is too old, or
@@ -85,7 +86,7 @@ impl Catalog {
             (wanted.limits, wanted.default_delivery_limit) = (options.limits, false);
             // As in RabbitMQ, a later change of the default must not change the queue.
             let inherits = !is_ephemeral && !amqp.arguments.contains_key("x-queue-type");
-            let inherited = || self.shared.tree().policies.queue_type(&wanted).to_owned();
+            let inherited = || self.catalog.tree().policies.queue_type(&wanted).to_owned();
             wanted.inherited_type = inherits.then(inherited);
         }
         let mut in_doubt = false;
@@ -113,12 +114,12 @@ impl Catalog {
         let (path, at_start) = (&paths::exchange(host, name), self.host_at_start(host));
         let record = ExchangeRecord { amqp: Some(amqp), ..ExchangeRecord::from(options) };
         for _ in 0..RACES_MAX {
-            if let Some((options, amqp)) = self.find_exchange(host, name) {
+            if let Some((options, amqp)) = self.catalog.find_exchange(host, name) {
                 return Ok((options, amqp, false));
             }
             self.require_amqp(deadline).await?;
             let _reservation = match self.reserve_quota(ObjectKind::Exchange, deadline).await {
-                Err(_) if self.find_exchange(host, name).is_some() => continue,
+                Err(_) if self.catalog.find_exchange(host, name).is_some() => continue,
                 reserved => reserved?,
             };
             let is_there = |session: Arc<dyn Coordinator>| async move {
@@ -126,9 +127,9 @@ impl Catalog {
             };
             match self.decide(vec![create(path, record.to_bytes())], deadline, is_there).await? {
                 Decision::Done => {
-                    self.refresh_paths(vec![path.clone()], deadline).await;
+                    self.catalog.refresh_paths(vec![path.clone()], deadline).await;
                     // If the response was lost, another client's write may be the one that applied.
-                    let found = self.find_exchange(host, name);
+                    let found = self.catalog.find_exchange(host, name);
                     let written = (record.options, record.amqp);
                     let created = found.as_ref().is_none_or(|found| *found == written);
                     let (options, amqp) = found.unwrap_or(written);
@@ -137,7 +138,7 @@ impl Catalog {
                 Decision::Refused { conflict: Conflict::Missing, .. } => {
                     self.create_parents_in(at_start, std::slice::from_ref(path), deadline).await?;
                 }
-                Decision::Refused { .. } => self.catch_up(deadline).await?,
+                Decision::Refused { .. } => self.catalog.catch_up(deadline).await?,
             }
         }
         Err(raced())
@@ -151,19 +152,19 @@ impl Catalog {
         dry_run: bool,
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
-        self.check_live_feature_level(FEATURE_LEVEL_AMQP, what)?;
+        self.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, what)?;
         if dry_run { Ok(()) } else { self.require_amqp(deadline).await }
     }
 
     /// Ensures that all current and future brokers support AMQP and ephemeral queues.
     async fn require_amqp(&self, deadline: Instant) -> Result<(), ErrorBody> {
-        let shared = &self.shared;
-        if shared.amqp_allowed.load(Ordering::Acquire) {
-            return self.check_live_feature_level(FEATURE_LEVEL_AMQP, FEATURE);
+        let state = &self.state;
+        if state.amqp_allowed.load(Ordering::Acquire) {
+            return self.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, FEATURE);
         }
         self.require_feature_level(FEATURE_LEVEL_AMQP, FEATURE, deadline).await?;
         // A feature level includes all lower ones.
-        for allowed in [&shared.ttls_allowed, &shared.moves_allowed, &shared.amqp_allowed] {
+        for allowed in [&state.ttls_allowed, &state.moves_allowed, &state.amqp_allowed] {
             allowed.store(true, Ordering::Release);
         }
         Ok(())
@@ -182,16 +183,16 @@ impl Catalog {
         let at_start = self.host_at_start(host);
         let kind = if is_ephemeral { ObjectKind::EphemeralQueue } else { ObjectKind::Queue };
         for _ in 0..RACES_MAX {
-            if let Some(id) = self.queue_named(host, name) {
+            if let Some(id) = self.catalog.queue_named(host, name) {
                 self.finish_pending_delete(id, deadline).await?;
             }
-            if let Some(existing) = self.find_queue(host, name) {
+            if let Some(existing) = self.catalog.find_queue(host, name) {
                 return Ok((existing, false));
             }
             self.require_amqp(deadline).await?;
             let reservation = match self.reserve_quota(kind, deadline).await {
                 // The cache has caught up by now. An existing queue needs no quota.
-                Err(_) if self.find_queue(host, name).is_some() => continue,
+                Err(_) if self.catalog.find_queue(host, name).is_some() => continue,
                 reserved => reserved?,
             };
             if let Some(id) = self.deferrable_id(wanted).filter(|_| is_ephemeral) {
@@ -226,7 +227,7 @@ impl Catalog {
         plan.definition = QueueDefinition { queue: id, replicas_wanted, min_isr, ..wanted.clone() };
         match self.write_queue(&plan, at_start, deadline).await? {
             Some(Decision::Done) => return Ok(Some(Arc::new(plan.definition))),
-            Some(Decision::Refused { .. }) => self.catch_up(deadline).await?,
+            Some(Decision::Refused { .. }) => self.catalog.catch_up(deadline).await?,
             None => *in_doubt = true,
         }
         Ok(None)

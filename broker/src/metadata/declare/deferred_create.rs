@@ -23,10 +23,11 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error};
 
+use super::Declarations;
 use super::bindings::check_arguments;
-use super::quotas::{ObjectKind, QuotaReservation};
-use super::writes::{REQUEST_TIMEOUT, RETRY_DELAY};
-use crate::metadata::Catalog;
+use super::quotas::QuotaReservation;
+use crate::metadata::cache::quota_usage::ObjectKind;
+use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::metadata::cache::tree::{document_paths, only_binding};
 use crate::names::ephemeral;
 
@@ -85,11 +86,11 @@ struct FirstBinding {
     _quota: QuotaReservation,
 }
 
-impl Catalog {
+impl Declarations {
     /// Whether this broker has answered the queue's declaration and has not cached the queue yet.
     #[must_use]
     pub fn is_create_deferred(&self, id: QueueId) -> bool {
-        self.shared.deferred_creates.lock().contains_key(&id)
+        self.state.deferred_creates.lock().contains_key(&id)
     }
 
     /// Returns whether a deferred create has ended by `deadline`. If possible, the same write
@@ -100,15 +101,15 @@ impl Catalog {
         binding: Option<&Binding>,
         deadline: Instant,
     ) -> bool {
-        let Some(ended) = self.shared.deferred_creates.start(id, binding) else { return true };
+        let Some(ended) = self.state.deferred_creates.start(id, binding) else { return true };
         tokio::time::timeout_at(deadline, ended.cancelled()).await.is_ok()
     }
 
     /// Writes this broker's deferred creates and deletes now. Returns whether they ended before the
     /// deadline and before the coordinator became unreachable.
     pub async fn flush_deferred(&self, deadline: Instant) -> bool {
-        let mut writes = self.shared.deferred_creates.start_all();
-        writes.extend(self.shared.deferred_deletes.start_all());
+        let mut writes = self.state.deferred_creates.start_all();
+        writes.extend(self.state.deferred_deletes.start_all());
         for ended in &writes {
             if !self.wait_for_write(ended, deadline).await {
                 return false;
@@ -121,8 +122,8 @@ impl Catalog {
     pub(super) fn deferrable_id(&self, wanted: &QueueDefinition) -> Option<QueueId> {
         // AMQP clients cannot choose a name with this prefix, but native clients can.
         let id = ephemeral::named(wanted.name.as_str()).filter(|_| wanted.amqp.is_some())?;
-        let has_room = self.shared.deferred_creates.lock().len() < DEFERRED_MAX;
-        (has_room && ephemeral::broker(id) == self.me()).then_some(id)
+        let has_room = self.state.deferred_creates.lock().len() < DEFERRED_MAX;
+        (has_room && ephemeral::broker(id) == self.catalog.me()).then_some(id)
     }
 
     /// Accepts a declaration and writes it in the background. Nothing is awaited after the queue
@@ -140,14 +141,14 @@ impl Catalog {
         let end = ended.clone().drop_guard();
         let create =
             DeferredCreate { definition: Arc::clone(&definition), start: Some(start), ended };
-        self.shared.deferred_creates.lock().insert(id, create);
-        let (catalog, queue) = (self.clone(), Arc::clone(&definition));
+        self.state.deferred_creates.lock().insert(id, create);
+        let (declarations, queue) = (self.clone(), Arc::clone(&definition));
         tokio::spawn(async move {
             let binding = tokio::time::timeout(CREATE_DELAY, started).await;
-            if !catalog.try_first_write(&queue, binding.ok().and_then(Result::ok)).await {
-                catalog.create_until_decided(&queue).await;
+            if !declarations.try_first_write(&queue, binding.ok().and_then(Result::ok)).await {
+                declarations.create_until_decided(&queue).await;
             }
-            catalog.shared.deferred_creates.lock().remove(&id);
+            declarations.state.deferred_creates.lock().remove(&id);
             drop((quota, paths, end));
         });
         Ok(definition)
@@ -166,13 +167,13 @@ impl Catalog {
         let bindings = first.as_ref().map_or(&none, |first| &first.record);
         let (mut writes, created) = self.prepare_create(queue, bindings);
         writes.extend(first.iter().map(|first| first.source_check.clone()));
-        let deletes = self.shared.deferred_deletes.add_to(&mut writes);
+        let deletes = self.state.deferred_deletes.add_to(&mut writes);
         if let Err(error) = session.write(writes).await {
             debug!(queue = %queue.name, %error, "writing an ephemeral queue by itself");
             return false;
         }
         deletes.committed();
-        self.cache_own_write(created, deadline).await
+        self.catalog.cache_own_write(created, deadline).await
     }
 
     /// `None` if the binding needs the ordinary bind, which also reports why it is refused.
@@ -185,7 +186,7 @@ impl Catalog {
         let host = &queue.virtual_host;
         let key = (host.clone(), binding.exchange.clone());
         let (options, version) = {
-            let tree = self.shared.tree();
+            let tree = self.catalog.tree();
             tree.exchanges.get(&key).map(|(source, version)| (source.options.clone(), *version))?
         };
         // A bind must mark an auto-delete exchange as used.
@@ -205,7 +206,7 @@ impl Catalog {
             let (writes, _) = self.prepare_create(queue, &BindingsRecord::default());
             match session.write(writes).await {
                 Ok(_) | Err(WriteError::Refused { index: 0, conflict: Conflict::Exists }) => {
-                    if self.try_refresh_paths(documents.to_vec(), deadline).await {
+                    if self.catalog.try_refresh_paths(documents.to_vec(), deadline).await {
                         return;
                     }
                 }

@@ -16,10 +16,10 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::Declarations;
 use super::binding_pages::may_have_pages;
-use super::writes::REQUEST_TIMEOUT;
-use crate::metadata::Catalog;
 use crate::metadata::cache::own_write::OwnWrite;
+use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
 use crate::metadata::cache::tree::document_paths;
 use crate::names::ephemeral;
 
@@ -94,34 +94,34 @@ impl DeferredDeletes {
     }
 }
 
-impl Catalog {
+impl Declarations {
     /// Deletes a queue on this broker without waiting for the coordinator. Returns `false` if the
-    /// caller must use [`Catalog::delete_ephemeral`].
+    /// caller must use [`Declarations::delete_ephemeral`].
     pub(crate) async fn try_defer_delete(&self, id: QueueId) -> bool {
         let Some(definition) = self.deferrable_delete(id) else { return false };
         let ((committed, is_committed), ended) = (oneshot::channel(), CancellationToken::new());
         let end = ended.clone().drop_guard();
         {
-            let mut deletes = self.shared.deferred_deletes.lock();
+            let mut deletes = self.state.deferred_deletes.lock();
             if deletes.len() >= DEFERRED_MAX || deletes.contains_key(&id) {
                 return false;
             }
             let documents = document_paths(&definition);
             deletes.insert(id, DeferredDelete { documents, committed: Some(committed), ended });
         }
-        let catalog = self.clone();
+        let declarations = self.clone();
         tokio::spawn(async move {
             if !matches!(tokio::time::timeout(DELETE_DELAY, is_committed).await, Ok(Ok(()))) {
-                catalog.delete_documents(&definition).await;
+                declarations.delete_documents(&definition).await;
             }
             // The watcher must first apply any read that began before the write. If it does not
             // answer, it has lost its connection and reads everything again.
-            catalog.refresh_paths(Vec::new(), Instant::now() + REQUEST_TIMEOUT).await;
-            catalog.shared.deferred_deletes.lock().remove(&id);
+            declarations.catalog.refresh_paths(Vec::new(), Instant::now() + REQUEST_TIMEOUT).await;
+            declarations.state.deferred_deletes.lock().remove(&id);
             drop(end);
         });
         let deleted = OwnWrite::hidden(paths::queue(id));
-        self.cache_own_write(deleted, Instant::now() + REQUEST_TIMEOUT).await
+        self.catalog.cache_own_write(deleted, Instant::now() + REQUEST_TIMEOUT).await
     }
 
     /// The definition of a server-named queue with one page of bindings, whose deletion cannot
@@ -132,7 +132,7 @@ impl Catalog {
         if self.is_create_deferred(id) {
             return None;
         }
-        let tree = self.shared.tree();
+        let tree = self.catalog.tree();
         if tree.queue_bindings(id).is_some_and(may_have_pages) {
             return None;
         }

@@ -20,11 +20,12 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::Declarations;
 use super::binding_pages::delete_steps;
 use super::queues::{RACES_MAX, create, raced};
-use super::writes::{Decision, REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
-use crate::metadata::Catalog;
-use crate::metadata::tombstones::KnownStores;
+use super::tombstones::KnownStores;
+use super::writes::Decision;
+use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
 use crate::names::QueueKind;
 use crate::shard::input::{DeletePermit, ShardInput};
 
@@ -50,7 +51,7 @@ enum Deletion {
     NoTombstone,
 }
 
-impl Catalog {
+impl Declarations {
     /// Deletes a queue that this broker leads. Runs to completion even if the caller is dropped,
     /// because a leader that has stopped for the delete must learn the outcome.
     ///
@@ -64,15 +65,15 @@ impl Catalog {
         if_unused: bool,
         if_empty: bool,
     ) -> Result<(), ErrorBody> {
-        let queue = self.led_here(host, name)?;
-        if self.shared.connected().is_none() {
+        let queue = self.catalog.led_here(host, name)?;
+        if self.catalog.connected().is_none() {
             return Err(unavailable());
         }
         let (result_tx, decided) = oneshot::channel();
-        let (catalog, tombstone) = (self.clone(), tombstone(queue, host, name));
+        let (declarations, tombstone) = (self.clone(), tombstone(queue, host, name));
         // Run every step in a separate task, because the caller may be dropped at any point.
         let condition = DeleteCondition::Unless { used: if_unused, not_empty: if_empty };
-        tokio::spawn(catalog.begin_delete(tombstone, condition, result_tx));
+        tokio::spawn(declarations.begin_delete(tombstone, condition, result_tx));
         decided.await.map_err(|_| shutting_down(name))?
     }
 
@@ -84,14 +85,14 @@ impl Catalog {
     ) {
         let queue = tombstone.queue;
         let (reply, prepared) = oneshot::channel();
-        let shard = self.shared.shards.shard_of(queue);
+        let shard = self.catalog.shards().shard_of(queue);
         let prepare = match condition {
             DeleteCondition::Unless { used: if_unused, not_empty: if_empty } => {
                 ShardInput::PrepareDelete { queue, if_unused, if_empty, reply }
             }
             DeleteCondition::AutoDelete => ShardInput::PrepareAutoDelete { queue, reply },
         };
-        self.shared.shards.send(shard, prepare).await;
+        self.catalog.shards().send(shard, prepare).await;
         let name = tombstone.name.clone();
         match prepared.await.unwrap_or_else(|_| Err(shutting_down(&name))) {
             // Nothing can refuse this delete, so the leader stays stopped until it is done.
@@ -117,9 +118,9 @@ impl Catalog {
         deletable: DeletePermit,
         result_tx: oneshot::Sender<Result<(), ErrorBody>>,
     ) {
-        let (queue, shard) = (tombstone.queue, self.shared.shards.shard_of(tombstone.queue));
-        self.shared.tombstones.set_deleting(queue, true);
-        let sources = self.shared.tree().binding_sources(queue);
+        let (queue, shard) = (tombstone.queue, self.catalog.shards().shard_of(tombstone.queue));
+        self.state.tombstones.set_deleting(queue, true);
+        let sources = self.catalog.tree().binding_sources(queue);
         let mut result_tx = Some(result_tx);
         let mut in_doubt = false;
         let decided = loop {
@@ -138,15 +139,19 @@ impl Catalog {
                 decided => break decided,
             }
         };
-        self.shared.tombstones.set_deleting(queue, false);
+        self.state.tombstones.set_deleting(queue, false);
         // The leader resumes only if the delete was refused. A leader that resumed without a state
         // would confirm messages for a queue that no longer exists (G1).
         let (deleted, epoch) = (decided.is_ok(), deletable.epoch);
-        self.shared.shards.send(shard, ShardInput::DeleteDecided { queue, epoch, deleted }).await;
+        self.catalog
+            .shards()
+            .send(shard, ShardInput::DeleteDecided { queue, epoch, deleted })
+            .await;
         if decided == Ok(Deletion::Done) {
             info!(queue = %tombstone.name, queue.id = %queue, "queue deleted");
             let name = paths::name(&tombstone.virtual_host, &tombstone.name);
-            self.refresh_paths(vec![paths::deleted(queue), name], Instant::now() + REQUEST_TIMEOUT)
+            self.catalog
+                .refresh_paths(vec![paths::deleted(queue), name], Instant::now() + REQUEST_TIMEOUT)
                 .await;
             // Before the response, so that the client finds its auto-delete exchanges gone.
             self.delete_unbound(&tombstone.virtual_host, sources).await;
@@ -233,7 +238,7 @@ impl Catalog {
     /// Removes bindings that were added during the delete. They route nothing, so this is best
     /// effort.
     async fn sweep_bindings(&self, queue: QueueId, bindings: &Path) {
-        let Some(session) = self.shared.connected() else { return };
+        let Some(session) = self.catalog.connected() else { return };
         if let Ok(Some(first)) = session.read(bindings).await
             && let Err(error) = session.write(delete_steps(queue, &first)).await
         {
@@ -250,14 +255,14 @@ impl Catalog {
         bindings: &Path,
         deadline: Instant,
     ) -> Result<DeleteInputs, ErrorBody> {
-        let shared = &self.shared;
+        let catalog = &self.catalog;
         let read = |session: Arc<dyn Coordinator>| async move {
-            let known = KnownStores::read(shared, &session).await?;
+            let known = KnownStores::read(catalog, &session).await?;
             Ok((session.read(bindings).await?, known))
         };
-        let (document, mut known) = self.read_with_retry(deadline, read).await?;
+        let (document, mut known) = self.catalog.read_with_retry(deadline, read).await?;
         let mut store_checks = Vec::new();
-        if let Some((_, state, _)) = shared.tree().queue(queue) {
+        if let Some((_, state, _)) = catalog.tree().queue(queue) {
             let members = state.isr.iter().chain(&state.given_up).map(|member| member.broker);
             let holders: BTreeSet<BrokerId> =
                 members.chain(state.replicas.iter().copied()).collect();

@@ -11,10 +11,9 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use uuid::Uuid;
 
-use super::{bindings, create, ephemeral, exchanges, policies, queue_limits, queues};
-use crate::metadata::Catalog;
+use super::{Declarations, bindings, create, ephemeral, exchanges, policies, queue_limits, queues};
 
-impl Catalog {
+impl Declarations {
     /// Checks the declaration of a new queue.
     pub(crate) fn dry_run_queue(
         &self,
@@ -28,7 +27,9 @@ impl Catalog {
             true => create::checked_amqp(options)?,
             false => queues::checked_native(options)?,
         };
-        if let Some(holder) = self.find_queue(host, name).filter(|queue| queue.owner.is_some()) {
+        if let Some(holder) =
+            self.catalog.find_queue(host, name).filter(|queue| queue.owner.is_some())
+        {
             return Err(ephemeral::held_exclusively(name, holder.queue));
         }
         let levels = [
@@ -38,7 +39,7 @@ impl Catalog {
             queue_limits::feature_level(&options).map(|(level, _)| level),
         ];
         if let Some(level) = levels.into_iter().flatten().max() {
-            self.check_live_feature_level(level, "queues with these options")?;
+            self.catalog.check_live_feature_level(level, "queues with these options")?;
         }
         self.plan(QueueId(Uuid::nil()), host, name, &options).map(drop)
     }
@@ -52,13 +53,14 @@ impl Catalog {
     ) -> Result<(), ErrorBody> {
         exchanges::reject_default(name, "it always exists and cannot be declared")?;
         if is_amqp {
-            return self.check_live_feature_level(FEATURE_LEVEL_AMQP, "AMQP");
+            return self.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, "AMQP");
         }
         exchanges::check_options(name, options)?;
         if exchanges::needs_no_feature_level(options) {
             return Ok(());
         }
-        self.check_live_feature_level(FEATURE_LEVEL_EXCHANGES, "exchanges with these options")
+        self.catalog
+            .check_live_feature_level(FEATURE_LEVEL_EXCHANGES, "exchanges with these options")
     }
 
     /// Checks a binding whose ends need not exist. Returns the limit on the bindings of one
@@ -66,16 +68,16 @@ impl Catalog {
     pub(crate) fn dry_run_binding(&self, binding: &Binding) -> Result<Number, ErrorBody> {
         bindings::check_ends(binding)?;
         if let Some((level, what)) = bindings::feature_level(binding) {
-            self.check_live_feature_level(level, what)?;
+            self.catalog.check_live_feature_level(level, what)?;
         }
-        let most = self.shared.settings.borrow().limits.quotas.bindings_per_queue_max as u64;
+        let most = self.catalog.quotas().bindings_per_queue_max as u64;
         Ok(Number { of: NumberOf::BindingsOfQueue, used: 0, most })
     }
 
     /// Checks a policy.
     pub(crate) fn dry_run_policy(&self, policy: Policy) -> Result<(), ErrorBody> {
         policies::checked(policy)?;
-        self.check_live_feature_level(FEATURE_LEVEL_POLICIES, "policies")
+        self.catalog.check_live_feature_level(FEATURE_LEVEL_POLICIES, "policies")
     }
 }
 
@@ -92,18 +94,20 @@ mod tests {
     async fn a_dry_run_refuses_what_an_older_broker_does_not_support() {
         let broker = TestBroker::new().await;
         let exchange = ExchangeName::new("e").unwrap();
-        let results = |catalog: &Catalog| {
+        let results = |declarations: &Declarations| {
             [
-                catalog.dry_run_queue(&host(), &queue("q"), options(1), true),
-                catalog.dry_run_exchange(&exchange, &ExchangeKind::Direct.into(), true),
+                declarations.dry_run_queue(&host(), &queue("q"), options(1), true),
+                declarations.dry_run_exchange(&exchange, &ExchangeKind::Direct.into(), true),
             ]
             .map(|result| result.map_err(|error| error.code))
         };
-        assert_eq!(results(&broker.catalog), [Ok(()); 2]);
+        assert_eq!(results(&broker.declarations), [Ok(()); 2]);
         assert!(broker.catalog.find_queue(&host(), &queue("q")).is_none());
         let older = BrokerRecord { feature_level: FEATURE_LEVEL_POLICIES, ..record(life(2)) };
         register_with(&*broker.session, older).await;
-        let refused = |catalog: &Catalog| results(catalog) == [Err(ErrorCode::NotAllowed); 2];
+        let refused = |_: &crate::metadata::Catalog| {
+            results(&broker.declarations) == [Err(ErrorCode::NotAllowed); 2]
+        };
         broker.until("both are refused", refused).await;
     }
 }

@@ -23,10 +23,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, error};
 
+use super::Declarations;
 use super::binding_pages::{delete_steps, may_have_pages};
-use super::writes::{REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
-use crate::metadata::Catalog;
 use crate::metadata::cache::own_write::OwnWrite;
+use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
 use crate::metadata::cache::tree::{document_paths, initial_documents};
 use crate::metadata::session::IncarnationSession;
 use crate::names::{QueueKind, ephemeral};
@@ -48,7 +48,7 @@ impl EphemeralDeletes {
 
 /// Deletes a queue when dropped, unless the create was reported to the caller or never applied.
 struct UndoCreate<'a> {
-    catalog: &'a Catalog,
+    declarations: &'a Declarations,
     definition: Option<Arc<QueueDefinition>>,
 }
 
@@ -58,12 +58,12 @@ impl Drop for UndoCreate<'_> {
         if let Some(definition) = self.definition.take()
             && tokio::runtime::Handle::try_current().is_ok()
         {
-            self.catalog.start_ephemeral_delete(definition);
+            self.declarations.start_ephemeral_delete(definition);
         }
     }
 }
 
-impl Catalog {
+impl Declarations {
     /// Deletes an ephemeral queue of this broker. Idempotent, and runs to completion even if the
     /// caller is dropped.
     ///
@@ -71,13 +71,13 @@ impl Catalog {
     /// The queue is not an ephemeral queue of this broker, or the coordinator is unreachable. In
     /// the latter case the delete continues in the background.
     pub async fn delete_ephemeral(&self, id: QueueId) -> Result<(), ErrorBody> {
-        if !QueueKind::of(id).is_ephemeral() || ephemeral::broker(id) != self.me() {
+        if !QueueKind::of(id).is_ephemeral() || ephemeral::broker(id) != self.catalog.me() {
             let text = format!("queue {id} is not an exclusive queue of this broker");
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
         }
         // In this order, because a deferred create enters the cache before it ends.
-        let deferred = self.shared.deferred_creates.definition(id);
-        let definition = deferred.or_else(|| self.shared.tree().as_declared(id).cloned());
+        let deferred = self.state.deferred_creates.definition(id);
+        let definition = deferred.or_else(|| self.catalog.tree().as_declared(id).cloned());
         let Some(definition) = definition else { return Ok(()) };
         let ended = self.start_ephemeral_delete(definition);
         if self.wait_for_write(&ended, Instant::now() + REQUEST_TIMEOUT).await {
@@ -93,7 +93,7 @@ impl Catalog {
         id: QueueId,
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
-        let ended = self.shared.ephemeral_deletes.lock().get(&id).cloned();
+        let ended = self.state.ephemeral_deletes.lock().get(&id).cloned();
         match ended {
             Some(ended) if !self.wait_for_write(&ended, deadline).await => Err(unavailable()),
             Some(_) | None => Ok(()),
@@ -108,11 +108,11 @@ impl Catalog {
         deadline: Instant,
     ) -> Result<Option<Arc<QueueDefinition>>, ErrorBody> {
         let incarnation = self.registered_incarnation(deadline).await?;
-        let id = ephemeral::id(self.me(), rand::random());
+        let id = ephemeral::id(self.catalog.me(), rand::random());
         let definition = owned_by(incarnation.id, id, definition);
         let _reservation = self.reserve_paths(&definition)?;
         let documents = document_paths(&definition);
-        let mut undo = UndoCreate { catalog: self, definition: Some(Arc::clone(&definition)) };
+        let mut undo = UndoCreate { declarations: self, definition: Some(Arc::clone(&definition)) };
         let (writes, created) = self.prepare_create(&definition, &BindingsRecord::default());
         let written = incarnation.coordinator.write(writes);
         match tokio::time::timeout_at(deadline, written).await.map_err(|_| unavailable())? {
@@ -123,7 +123,7 @@ impl Catalog {
                     Conflict::Missing => {
                         self.create_buckets(&*incarnation.coordinator, &documents, deadline).await?
                     }
-                    _ => self.catch_up(deadline).await?,
+                    _ => self.catalog.catch_up(deadline).await?,
                 }
                 return Ok(None);
             }
@@ -139,7 +139,7 @@ impl Catalog {
         }
         // `delete_ephemeral` finds a queue through the cache, so the caller must not get the id of
         // a queue that is not cached yet.
-        if !self.cache_own_write(created, deadline).await {
+        if !self.catalog.cache_own_write(created, deadline).await {
             return Err(unavailable());
         }
         debug!(queue = %definition.name, queue.id = %definition.queue, "ephemeral queue declared");
@@ -163,7 +163,7 @@ impl Catalog {
                 )
             });
         let (writes, documents) = created.unzip();
-        (writes, OwnWrite::new(&self.shared.tree(), documents))
+        (writes, OwnWrite::new(&self.catalog.tree(), documents))
     }
 
     /// The current incarnation, once its registration is in the cache.
@@ -171,24 +171,24 @@ impl Catalog {
         &self,
         deadline: Instant,
     ) -> Result<IncarnationSession, ErrorBody> {
-        let incarnation = self.shared.incarnations.borrow().clone();
+        let incarnation = self.catalog.incarnations().borrow().clone();
         let incarnation = incarnation.filter(|now| now.connected).ok_or_else(unavailable)?;
-        if !self.shared.tree().brokers.contains_key(&incarnation.id) {
-            self.catch_up(deadline).await?;
+        if !self.catalog.tree().brokers.contains_key(&incarnation.id) {
+            self.catalog.catch_up(deadline).await?;
         }
         Ok(incarnation)
     }
 
     /// Starts the delete unless it is running. The token is cancelled when it has ended.
     fn start_ephemeral_delete(&self, definition: Arc<QueueDefinition>) -> CancellationToken {
-        let ended = match self.shared.ephemeral_deletes.lock().entry(definition.queue) {
+        let ended = match self.state.ephemeral_deletes.lock().entry(definition.queue) {
             Entry::Occupied(running) => return running.get().clone(),
             Entry::Vacant(free) => free.insert(CancellationToken::new()).clone(),
         };
-        let (catalog, end) = (self.clone(), ended.clone().drop_guard());
+        let (declarations, end) = (self.clone(), ended.clone().drop_guard());
         tokio::spawn(async move {
-            catalog.run_ephemeral_delete(&definition).await;
-            catalog.shared.ephemeral_deletes.lock().remove(&definition.queue);
+            declarations.run_ephemeral_delete(&definition).await;
+            declarations.state.ephemeral_deletes.lock().remove(&definition.queue);
             drop(end);
         });
         ended
@@ -200,7 +200,7 @@ impl Catalog {
         ended: &CancellationToken,
         deadline: Instant,
     ) -> bool {
-        let mut incarnations = self.shared.incarnations.clone();
+        let mut incarnations = self.catalog.incarnations().clone();
         let disconnected =
             incarnations.wait_for(|now| now.as_ref().is_some_and(|now| !now.connected));
         tokio::select! {
@@ -213,15 +213,15 @@ impl Catalog {
 
     async fn run_ephemeral_delete(&self, definition: &QueueDefinition) {
         let id = definition.queue;
-        if let Some(created) = self.shared.deferred_creates.start(id, None) {
+        if let Some(created) = self.state.deferred_creates.start(id, None) {
             created.cancelled().await;
         }
-        let sources = self.shared.tree().binding_sources(id);
-        let deleted = OwnWrite::new(&self.shared.tree(), vec![(paths::queue(id), None)]);
+        let sources = self.catalog.tree().binding_sources(id);
+        let deleted = OwnWrite::new(&self.catalog.tree(), vec![(paths::queue(id), None)]);
         if !self.delete_documents(definition).await {
             return;
         }
-        if !self.cache_own_write(deleted, Instant::now() + REQUEST_TIMEOUT).await {
+        if !self.catalog.cache_own_write(deleted, Instant::now() + REQUEST_TIMEOUT).await {
             debug!(queue.id = %id, "the deletion is not in the cache yet; the watch will load it");
         }
         self.delete_unbound(&definition.virtual_host, sources).await;
@@ -265,7 +265,7 @@ impl Catalog {
     ) -> Result<Vec<Write>, ReadError> {
         let id = definition.queue;
         let steps = document_paths(definition).map(|path| Write::Delete { path, version: None });
-        let needs_table = self.shared.tree().queue_bindings(id).is_some_and(may_have_pages);
+        let needs_table = self.catalog.tree().queue_bindings(id).is_some_and(may_have_pages);
         if needs_table && let Some(first) = session.read(&paths::bindings(id)).await? {
             let [definition, _, name] = steps;
             return Ok([vec![definition], delete_steps(id, &first), vec![name]].concat());
@@ -279,7 +279,7 @@ impl Catalog {
         owner: Option<BrokerLife>,
     ) -> Option<Arc<dyn Coordinator>> {
         let is_owner = |now: &&IncarnationSession| Some(now.id) == owner;
-        let mut incarnations = self.shared.incarnations.clone();
+        let mut incarnations = self.catalog.incarnations().clone();
         let decided = incarnations
             .wait_for(|now| now.as_ref().filter(is_owner).is_none_or(|now| now.connected));
         let now = decided.await.ok()?;

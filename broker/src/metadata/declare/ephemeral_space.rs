@@ -17,8 +17,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tracing::debug;
 
+use super::Declarations;
 use super::queues::create;
-use crate::metadata::Catalog;
 use crate::metadata::cache::tree::{Tree, path_cost};
 
 /// Maximum total [`path_cost`] of one broker's ephemeral queues.
@@ -36,27 +36,27 @@ impl Drop for PathReservation {
     }
 }
 
-impl Catalog {
+impl Declarations {
     /// Reserves room in this broker's session for the documents of an ephemeral queue.
     pub(super) fn reserve_paths(
         &self,
         definition: &QueueDefinition,
     ) -> Result<PathReservation, ErrorBody> {
         let chroot_bytes = self.chroot_bytes();
-        let in_flight = &self.shared.ephemeral_bytes_in_flight;
+        let in_flight = &self.state.ephemeral_bytes_in_flight;
         let bytes = path_cost(definition).bytes(chroot_bytes);
         let reserved = in_flight.fetch_add(bytes, Ordering::AcqRel) + bytes;
         let reservation = PathReservation { in_flight: Arc::clone(in_flight), bytes };
-        if self.shared.tree().ephemeral_path_bytes(self.me(), chroot_bytes) + reserved
+        if self.catalog.tree().ephemeral_path_bytes(self.catalog.me(), chroot_bytes) + reserved
             <= PATH_BYTES_MAX
         {
             return Ok(reservation);
         }
-        self.shared.refused_by_quota.increment();
+        self.state.refused_by_quota.increment();
         let text = format!(
             "broker {} has as many exclusive queues as one ZooKeeper session can hold (about 9,000, \
              fewer with long names or a long chroot); delete some, or connect to another broker",
-            self.me()
+            self.catalog.me()
         );
         Err(ErrorBody::not_done(ErrorCode::LimitReached, text))
     }
@@ -64,12 +64,12 @@ impl Catalog {
     /// Whether an ephemeral queue of this broker may get another page of bindings. The few that are
     /// added at once fit in the margin of the budget.
     pub(super) fn has_spare_paths(&self, tree: &Tree) -> bool {
-        tree.ephemeral_path_bytes(self.me(), self.chroot_bytes()) < PATH_BYTES_MAX
+        tree.ephemeral_path_bytes(self.catalog.me(), self.chroot_bytes()) < PATH_BYTES_MAX
     }
 
     /// Without a session no document can be created, so the value does not matter then.
     fn chroot_bytes(&self) -> usize {
-        let incarnation = self.shared.incarnations.borrow();
+        let incarnation = self.catalog.incarnations().borrow();
         incarnation.as_ref().map_or(0, |current| current.coordinator.session().chroot_bytes)
     }
 
@@ -87,7 +87,7 @@ impl Catalog {
         for dir in documents.iter().filter_map(|path| path.parent()?.parent()) {
             let at = &dir;
             let listed =
-                self.read_with_retry(deadline, |now| async move { now.children(at).await });
+                self.catalog.read_with_retry(deadline, |now| async move { now.children(at).await });
             let present: HashSet<String> = listed.await?.into_iter().collect();
             let all = (0..BUCKETS).map(|bucket| format!("{bucket:02x}"));
             let missing = all.filter(|bucket| !present.contains(bucket));

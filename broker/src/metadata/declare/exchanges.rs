@@ -19,11 +19,12 @@ use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
+use super::Declarations;
 use super::binding_ends::BindingsDocument;
 use super::queues::{create, raced};
-use super::quotas::ObjectKind;
-use super::writes::{Decision, REQUEST_TIMEOUT, unavailable};
-use crate::metadata::Catalog;
+use super::writes::Decision;
+use crate::metadata::cache::quota_usage::ObjectKind;
+use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, unavailable};
 use crate::names::shell_quote::vhost_flag;
 
 /// Maximum number of attempts at a contended change. Many clients may bind to one exchange at once.
@@ -43,7 +44,7 @@ pub enum Unless {
     NotAutoDeletable,
 }
 
-impl Catalog {
+impl Declarations {
     /// Creates an exchange, or succeeds if it exists with the same options.
     ///
     /// # Errors
@@ -57,7 +58,8 @@ impl Catalog {
         options: impl Into<ExchangeOptions>,
     ) -> Result<(), ErrorBody> {
         let options = options.into();
-        let is_cached = || self.find_exchange(host, name).is_some_and(|(is, _)| is == options);
+        let is_cached =
+            || self.catalog.find_exchange(host, name).is_some_and(|(is, _)| is == options);
         match self.create_or_compare_exchange(host, name, &options).await {
             Err(error) if self.may_answer_from_cache(&error) && is_cached() => Ok(()),
             answer => answer,
@@ -79,12 +81,13 @@ impl Catalog {
             let mut found = self.read_exchange(&path, deadline).await?;
             if found.is_some() {
                 // A lagging server may still show a deleted exchange.
-                self.read_with_retry(deadline, |session| async move { session.sync().await })
+                self.catalog
+                    .read_with_retry(deadline, |session| async move { session.sync().await })
                     .await?;
                 found = self.read_exchange(&path, deadline).await?;
             }
             if let Some((record, _)) = found {
-                self.refresh_paths(vec![path], deadline).await;
+                self.catalog.refresh_paths(vec![path], deadline).await;
                 return check_same_options(name, &record.options, options);
             }
             if !needs_no_feature_level(options) {
@@ -132,26 +135,11 @@ impl Catalog {
         what: &str,
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
-        self.check_live_feature_level(feature_level, what)?;
+        self.catalog.check_live_feature_level(feature_level, what)?;
         self.raise_cluster_format(feature_level, deadline).await?;
         // Catch up to see any broker that joined before the format was raised.
-        self.catch_up(deadline).await?;
-        self.check_live_feature_level(feature_level, what)
-    }
-
-    pub(crate) fn check_live_feature_level(
-        &self,
-        feature_level: u32,
-        what: &str,
-    ) -> Result<(), ErrorBody> {
-        let tree = self.shared.tree();
-        let before = tree.brokers.values().find(|record| record.feature_level < feature_level);
-        let Some(before) = before else { return Ok(()) };
-        let text = format!(
-            "broker {} runs version {}, which does not support {what}; upgrade all brokers first",
-            before.incarnation.broker, before.version
-        );
-        Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
+        self.catalog.catch_up(deadline).await?;
+        self.catalog.check_live_feature_level(feature_level, what)
     }
 
     /// Raises the metadata format in the cluster record, which every version checks before it
@@ -234,8 +222,8 @@ impl Catalog {
             let Some((record, version)) = self.read_exchange(&path, deadline).await? else {
                 return Err(no_such_exchange(host, name));
             };
-            self.catch_up(deadline).await?;
-            let mut bound = self.shared.tree().binding_documents(host, name);
+            self.catalog.catch_up(deadline).await?;
+            let mut bound = self.catalog.tree().binding_documents(host, name);
             self.check_deletable(host, name, &record, &bound, unless)?;
             // A binding to itself is stored in the document that is deleted.
             bound.remove(&path);
@@ -255,7 +243,7 @@ impl Catalog {
                 async move { Ok(session.read(&path).await?.is_none()) }
             };
             if self.decide(writes, deadline, is_gone).await? == Decision::Done {
-                self.refresh_paths(touched, deadline).await;
+                self.catalog.refresh_paths(touched, deadline).await;
                 if let Err(error) = self.remove_late_bindings(host, name, deadline).await {
                     warn!(exchange = %name, virtual_host = %host, error = %error.message, "could not check a deleted exchange for late bindings");
                 }
@@ -274,10 +262,10 @@ impl Catalog {
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
         let path = paths::exchange(host, name);
-        self.catch_up(deadline).await?;
+        self.catalog.catch_up(deadline).await?;
         for _ in 0..RACES_MAX {
-            let bound = self.shared.tree().binding_documents(host, name);
-            if bound.is_empty() || self.find_exchange(host, name).is_some() {
+            let bound = self.catalog.tree().binding_documents(host, name);
+            if bound.is_empty() || self.catalog.find_exchange(host, name).is_some() {
                 return Ok(());
             }
             let unbinds = self.unbind_all(name, &bound, deadline).await?;
@@ -304,7 +292,7 @@ impl Catalog {
             },
             Unless::Used if !bound.is_empty() => in_use(format!(
                 "exchange {name} has bindings to {} queues or exchanges",
-                self.shared.tree().binding_targets(host, name).len().max(1)
+                self.catalog.tree().binding_targets(host, name).len().max(1)
             )),
             Unless::Used => {
                 let of = self.alternate_of(host, name);
@@ -334,10 +322,10 @@ impl Catalog {
         let mut ahead: Vec<ExchangeName> = names.into_iter().collect();
         while let Some(name) = ahead.pop().filter(|_| Instant::now() < deadline) {
             // Another broker may have just removed the last of the other bindings.
-            if self.shared.tree().is_auto_delete_in_use(host, &name) {
-                self.try_catch_up(deadline.saturating_duration_since(Instant::now())).await;
+            if self.catalog.tree().is_auto_delete_in_use(host, &name) {
+                self.catalog.try_catch_up(deadline.saturating_duration_since(Instant::now())).await;
             }
-            if !self.shared.tree().is_auto_deletable(host, &name) {
+            if !self.catalog.tree().is_auto_deletable(host, &name) {
                 continue;
             }
             match self.delete_one(host, &name, Unless::NotAutoDeletable, &mut false).await {
@@ -355,7 +343,7 @@ impl Catalog {
     /// Deletes all auto-delete exchanges that have lost their last binding. The controller calls
     /// this because the broker that removed the binding may have been interrupted.
     pub async fn delete_unbound_exchanges(&self) {
-        let unbound = self.shared.tree().auto_deletable_exchanges();
+        let unbound = self.catalog.tree().auto_deletable_exchanges();
         for (host, name) in unbound {
             self.delete_unbound(&host, [name]).await;
         }
@@ -374,7 +362,7 @@ impl Catalog {
                 let text = format!("the bindings were not all removed within {REQUEST_TIMEOUT:?}");
                 return Err(ErrorBody::unknown(ErrorCode::TimedOut, text));
             }
-            match self.shared.connected().ok_or_else(unavailable)?.write(batch).await {
+            match self.catalog.connected().ok_or_else(unavailable)?.write(batch).await {
                 Ok(_) => {}
                 Err(WriteError::Invalid(why)) => {
                     return Err(ErrorBody::not_done(ErrorCode::InvalidOption, why));
@@ -386,7 +374,7 @@ impl Catalog {
                 ) => debug!(%error, "failed to remove a batch of an exchange's bindings; retrying"),
             }
         }
-        self.catch_up(deadline).await
+        self.catalog.catch_up(deadline).await
     }
 
     /// The writes that remove the bindings of `exchange` from these documents.
@@ -399,6 +387,7 @@ impl Catalog {
         let paths: Vec<Path> = bound.iter().cloned().collect();
         let all = &paths;
         let documents = self
+            .catalog
             .read_with_retry(deadline, |session| async move { session.read_many(all).await })
             .await?;
         let mut writes = Vec::with_capacity(paths.len());
@@ -415,7 +404,7 @@ impl Catalog {
     }
 
     fn alternate_of(&self, host: &VirtualHost, name: &ExchangeName) -> Vec<ExchangeName> {
-        let tree = self.shared.tree();
+        let tree = self.catalog.tree();
         let exchanges = tree.routing.exchanges(host);
         let of = exchanges.filter(|(_, options, _)| options.alternate.as_ref() == Some(name));
         let mut of: Vec<_> = of.map(|(name, ..)| name.clone()).collect();

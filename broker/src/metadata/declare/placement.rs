@@ -12,9 +12,8 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, Epoch, Member, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 
-use super::queue_limits;
 use super::queues::now_ms;
-use crate::metadata::Catalog;
+use super::{Declarations, queue_limits};
 use crate::metadata::cache::tree::PlacementCandidates;
 
 /// The definition and initial state of a queue that is about to be created.
@@ -24,7 +23,7 @@ pub(crate) struct Plan {
     pub warning: Option<String>,
 }
 
-impl Catalog {
+impl Declarations {
     /// Chooses the replica set, which may be smaller than requested.
     pub(crate) fn plan(
         &self,
@@ -33,7 +32,7 @@ impl Catalog {
         name: &QueueName,
         options: &QueueOptions,
     ) -> Result<Plan, ErrorBody> {
-        let tree = self.shared.tree();
+        let tree = self.catalog.tree();
         let candidates = tree.placement_candidates();
         let chosen = place(id, &candidates.brokers, options.replicas);
         let records: Vec<&Arc<BrokerRecord>> =

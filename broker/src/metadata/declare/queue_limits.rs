@@ -15,12 +15,12 @@ use bellwether_protocol::ids::POSITION_MAX;
 use bellwether_protocol::message::{MessageBlock, PRIORITY_MAX, TTL_MS_MAX};
 use tokio::time::Instant;
 
-use crate::metadata::Catalog;
+use super::Declarations;
 
 /// The feature's name in error messages.
 const TTLS: &str = "per-message TTLs";
 
-impl Catalog {
+impl Declarations {
     /// Ensures that all current and future brokers support these limits. The queue's log will
     /// contain records that older versions cannot read.
     pub(crate) async fn allow_limits(
@@ -36,21 +36,21 @@ impl Catalog {
     ///
     /// # Errors
     /// `NotAllowed` if a live broker is too old. `CoordinatorUnavailable`: see
-    /// [`Catalog::needs_ttl_activation`].
+    /// [`Declarations::needs_ttl_activation`].
     pub fn check_ttls_allowed(&self, messages: &MessageBlock) -> Result<(), ErrorBody> {
         if messages.is_plain()
-            || self.shared.ttls_allowed.load(Ordering::Acquire)
+            || self.state.ttls_allowed.load(Ordering::Acquire)
             || messages.properties().all(|asked| asked.ttl_ms.is_none())
         {
             return Ok(());
         }
-        self.check_live_feature_level(FEATURE_LEVEL_LIMITS, TTLS)?;
+        self.catalog.check_live_feature_level(FEATURE_LEVEL_LIMITS, TTLS)?;
         let text = "the first message with a TTL needs the coordinator, to keep brokers without TTL support from joining, and the coordinator cannot be reached: try again";
         Err(ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text))
     }
 
-    /// Whether [`Catalog::allow_ttls`] must be called first, because these are the first messages
-    /// with a TTL that this broker has seen.
+    /// Whether [`Declarations::allow_ttls`] must be called first, because these are the first
+    /// messages with a TTL that this broker has seen.
     #[must_use]
     pub fn needs_ttl_activation(&self, messages: &MessageBlock) -> bool {
         let refused = self.check_ttls_allowed(messages).err();
@@ -60,7 +60,7 @@ impl Catalog {
     /// Tries for up to `time` to keep brokers without TTL support from joining the cluster.
     pub async fn allow_ttls(&self, time: Duration) {
         match self.require_feature_level(FEATURE_LEVEL_LIMITS, TTLS, Instant::now() + time).await {
-            Ok(()) => self.shared.ttls_allowed.store(true, Ordering::Release),
+            Ok(()) => self.state.ttls_allowed.store(true, Ordering::Release),
             Err(error) => {
                 tracing::debug!(error = %error.message, "per-message TTLs could not be enabled yet");
             }

@@ -1,5 +1,5 @@
-//! Declaring and looking up queues. A declare is one multi-write, so the name, definition and state
-//! are created atomically.
+//! Declaring queues. A declare is one multi-write, so the name, definition and state are created
+//! atomically.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -17,18 +17,15 @@ use tokio::time::Instant;
 use tracing::info;
 use uuid::Uuid;
 
-use super::auto_delete;
 use super::ephemeral::held_exclusively;
 use super::placement::{Plan, min_isr};
-use super::queue_limits;
-use super::quotas::ObjectKind;
 use super::virtual_host_deletion::HostAtStart;
-use super::writes::{Decision, REQUEST_TIMEOUT};
-use crate::metadata::Catalog;
+use super::writes::Decision;
+use super::{Declarations, auto_delete, queue_limits};
+use crate::metadata::cache::quota_usage::ObjectKind;
+use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
 use crate::metadata::report::listings::summary;
-use crate::names::shell_quote::vhost_flag;
 use crate::names::{QueueKind, reply};
-use crate::publish::{LeaderLookup, Leadership};
 
 /// Maximum replication factor. Further replicas cost more than they add in safety.
 pub const REPLICAS_MAX: u8 = 7;
@@ -37,7 +34,7 @@ pub const REPLICAS_MAX: u8 = 7;
 /// progress.
 pub(crate) const RACES_MAX: usize = 20;
 
-impl Catalog {
+impl Declarations {
     /// Creates a queue, or succeeds if it exists with the same options.
     ///
     /// # Errors
@@ -69,8 +66,8 @@ impl Catalog {
         name: &QueueName,
         options: &QueueOptions,
     ) -> Option<Response> {
-        let declared = self.find_queue(host, name)?;
-        let queue = Box::new(self.summary(declared.queue)?);
+        let declared = self.catalog.find_queue(host, name)?;
+        let queue = Box::new(self.catalog.summary(declared.queue)?);
         let is_unchanged = declared.owner.is_none()
             && queue.lifetime == Lifetime::default()
             && differences(&declared, options).is_empty();
@@ -121,7 +118,7 @@ impl Catalog {
             match self.write_queue(&plan, at_start, deadline).await? {
                 Some(Decision::Done) => {
                     let made = || summary(&plan.definition, &plan.state);
-                    let queue = Box::new(self.summary(id).unwrap_or_else(made));
+                    let queue = Box::new(self.catalog.summary(id).unwrap_or_else(made));
                     return Ok(Response::Declared { created: true, queue, warning: plan.warning });
                 }
                 // If another client created it first, the next round compares the options.
@@ -164,7 +161,7 @@ impl Catalog {
         if decision == Some(Decision::Done) {
             info!(queue = %name, queue.id = %id, virtual_host = %host, replicas = ?plan.state.replicas, "queue declared");
             let written = vec![paths::queue(id), paths::queue_state(id), name_path];
-            self.refresh_paths(written, deadline).await;
+            self.catalog.refresh_paths(written, deadline).await;
         }
         Ok(decision)
     }
@@ -185,53 +182,14 @@ impl Catalog {
             session.sync().await?;
             existing(&*session, host, name).await
         };
-        match self.read_with_retry(deadline, read).await? {
+        match self.catalog.read_with_retry(deadline, read).await? {
             Some(NameHolder::Durable(existing)) => Ok(Some(*existing)),
-            Some(NameHolder::Ephemeral(id)) if self.shared.ephemeral_deletes.contains(id) => {
+            Some(NameHolder::Ephemeral(id)) if self.state.ephemeral_deletes.contains(id) => {
                 self.finish_pending_delete(id, deadline).await.map(|()| None)
             }
             Some(NameHolder::Ephemeral(id)) => Err(held_exclusively(name, id)),
             None => Ok(None),
         }
-    }
-
-    /// Looks up a queue that this broker leads.
-    ///
-    /// # Errors
-    /// There is no such queue, or it is not led here. The error names the leader, if known.
-    pub fn led_here(&self, host: &VirtualHost, name: &QueueName) -> Result<QueueId, ErrorBody> {
-        let unknown = || self.not_found_or_unavailable(no_such_queue(host, name));
-        let queue = self.queue_named(host, name).ok_or_else(unknown)?;
-        match self.shared.tree().leader(queue) {
-            Leadership::Led(lead) if lead.incarnation.broker == self.shared.config.me => {
-                return Ok(queue);
-            }
-            Leadership::Led(_) | Leadership::Vacant => {}
-            Leadership::Deleted => return Err(unknown()),
-        }
-        Err(self.not_leader(queue, name))
-    }
-
-    /// A `NotLeader` error, with the leader's address if known.
-    #[must_use]
-    pub fn not_leader(&self, queue: QueueId, name: &QueueName) -> ErrorBody {
-        let leader = self.leader_address(queue);
-        let text = match &leader {
-            Some(leader) => {
-                format!("queue {name} is led by broker {} at {}", leader.broker, leader.address)
-            }
-            None => format!("queue {name} has no leader at the moment; try again shortly"),
-        };
-        ErrorBody { leader, ..ErrorBody::not_done(ErrorCode::NotLeader, text) }
-    }
-
-    /// Adds a redirect address to a `NotLeader` error that has none.
-    #[must_use]
-    pub fn with_leader(&self, queue: QueueId, mut error: ErrorBody) -> ErrorBody {
-        if error.code == ErrorCode::NotLeader && error.leader.is_none() {
-            error.leader = self.alternative_broker(queue);
-        }
-        error
     }
 }
 
@@ -253,7 +211,7 @@ impl Existing {
     /// Answers a redeclare of this queue. `None` if it has been deleted in the meantime.
     async fn compare(
         self,
-        catalog: &Catalog,
+        declarations: &Declarations,
         options: &QueueOptions,
         deadline: Instant,
     ) -> Result<Option<Response>, ErrorBody> {
@@ -266,20 +224,23 @@ impl Existing {
             );
             return Err(ErrorBody::not_done(ErrorCode::OptionsDiffer, text));
         }
-        if !catalog.record_redeclare(&self.definition, self.version, deadline).await? {
+        if !declarations.record_redeclare(&self.definition, self.version, deadline).await? {
             return Ok(None);
         }
         let id = self.definition.queue;
-        if catalog.queue_named(&self.definition.virtual_host, &self.definition.name) != Some(id) {
+        if declarations.catalog.queue_named(&self.definition.virtual_host, &self.definition.name)
+            != Some(id)
+        {
             // Another broker just created the queue. Load it into the cache before reporting that
             // it exists.
             let name = paths::name(&self.definition.virtual_host, &self.definition.name);
-            catalog
+            declarations
+                .catalog
                 .refresh_paths(vec![paths::queue(id), paths::queue_state(id), name], deadline)
                 .await;
         }
         let own = || summary(&self.definition, &self.state);
-        let queue = Box::new(catalog.summary(id).unwrap_or_else(own));
+        let queue = Box::new(declarations.catalog.summary(id).unwrap_or_else(own));
         Ok(Some(Response::Declared { created: false, queue, warning: None }))
     }
 }
@@ -381,15 +342,6 @@ pub(crate) fn now_ms() -> u64 {
 
 pub(crate) fn create(path: &Path, bytes: bytes::Bytes) -> Write {
     Write::Create { path: path.clone(), bytes, ephemeral: false }
-}
-
-pub(crate) fn no_such_queue(host: &VirtualHost, name: &QueueName) -> ErrorBody {
-    let text = format!(
-        "there is no queue {name} in virtual host {host}; run `bellwether queue list{}` to see \
-         the queues",
-        vhost_flag(host)
-    );
-    ErrorBody::not_done(ErrorCode::NoSuchQueue, text)
 }
 
 pub(crate) fn raced() -> ErrorBody {

@@ -13,10 +13,10 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
+use super::Declarations;
 use super::bindings::destination_kind;
-use super::writes::unavailable;
-use crate::config::Quotas;
-use crate::metadata::Catalog;
+use crate::metadata::cache::quota_usage::ObjectKind;
+use crate::metadata::cache::refresh::unavailable;
 use crate::metadata::cache::tree::Tree;
 
 /// Limits up to this value are always counted exactly, because one burst of declarations could use
@@ -25,16 +25,6 @@ const EXACT_COUNT_MAX: usize = 1_000;
 
 /// Maximum number of offline brokers named in an error message.
 const NAMED_MAX: usize = 5;
-
-/// The kind of object being declared.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ObjectKind {
-    Queue,
-    /// Counts as a queue, but leaves no tombstone.
-    EphemeralQueue,
-    Exchange,
-    Binding,
-}
 
 /// This broker's in-flight declarations of one kind.
 #[derive(Debug)]
@@ -88,7 +78,13 @@ impl Drop for QuotaReservation {
     }
 }
 
-impl Catalog {
+impl Declarations {
+    /// The number of declarations refused because a quota was reached.
+    #[must_use]
+    pub fn refused_by_quota(&self) -> u64 {
+        self.state.refused_by_quota.get()
+    }
+
     /// Reserves quota for one more object of this kind.
     ///
     /// # Errors
@@ -98,9 +94,9 @@ impl Catalog {
         what: ObjectKind,
         deadline: Instant,
     ) -> Result<QuotaReservation, ErrorBody> {
-        let in_flight = self.shared.declarations_in_flight.of(what);
+        let in_flight = self.state.declarations_in_flight.of(what);
         let count = in_flight.count.load(Ordering::Acquire);
-        if self.usage_for(what).iter().all(|number| is_far_from_limit(number, count)) {
+        if self.catalog.usage_for(what).iter().all(|number| is_far_from_limit(number, count)) {
             return Ok(QuotaReservation::new(in_flight, None));
         }
         let queued =
@@ -109,11 +105,11 @@ impl Catalog {
             let text = "too many concurrent declarations; nothing was declared: try again";
             return Err(ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text));
         };
-        if self.shared.connected().is_none() {
+        if self.catalog.connected().is_none() {
             return Err(unavailable());
         }
-        self.catch_up(deadline).await?;
-        for number in self.usage_for(what) {
+        self.catalog.catch_up(deadline).await?;
+        for number in self.catalog.usage_for(what) {
             if number.used >= number.most {
                 return Err(self.quota_exceeded(&number));
             }
@@ -127,12 +123,12 @@ impl Catalog {
         end: &Destination,
         bindings: usize,
     ) -> Result<(), ErrorBody> {
-        let most = self.quotas().bindings_per_queue_max;
+        let most = self.catalog.quotas().bindings_per_queue_max;
         let (used, most) = (bindings as u64, most as u64);
         if used < most {
             return Ok(());
         }
-        self.shared.refused_by_quota.increment();
+        self.state.refused_by_quota.increment();
         let text = format!(
             "the {} has {used} bindings; bindings-per-queue-max allows {most}. Unbind some, use a fanout exchange, or raise it: `bellwether cluster config set bindings-per-queue-max N`",
             destination_kind(end)
@@ -140,50 +136,12 @@ impl Catalog {
         Err(ErrorBody::not_done(ErrorCode::LimitReached, text))
     }
 
-    /// Usage and limit of each cluster-wide quota, according to this broker's cache. Excludes
-    /// per-queue quotas.
-    #[must_use]
-    pub fn quota_usage(&self) -> Vec<Number> {
-        let mut all = self.usage_for(ObjectKind::Queue);
-        all.extend(self.usage_for(ObjectKind::Exchange));
-        all.extend(self.usage_for(ObjectKind::Binding));
-        all
-    }
-
-    fn quotas(&self) -> Quotas {
-        self.shared.settings.borrow().limits.quotas.clone()
-    }
-
-    /// The quotas that a declaration of this kind counts against.
-    fn usage_for(&self, what: ObjectKind) -> Vec<Number> {
-        let (quotas, tree) = (self.quotas(), self.shared.tree());
-        let number =
-            |of, used: usize, most: usize| Number { of, used: used as u64, most: most as u64 };
-        match what {
-            ObjectKind::Queue => vec![
-                number(NumberOf::Queues, tree.queues.len(), quotas.queues_max),
-                // Every queue eventually leaves a tombstone, so the tombstone quota also blocks new
-                // queues.
-                number(NumberOf::DeletedQueues, tree.tombstones.len(), quotas.deleted_queues_max),
-            ],
-            ObjectKind::EphemeralQueue => {
-                vec![number(NumberOf::Queues, tree.queues.len(), quotas.queues_max)]
-            }
-            ObjectKind::Exchange => {
-                vec![number(NumberOf::Exchanges, tree.exchanges.len(), quotas.exchanges_max)]
-            }
-            ObjectKind::Binding => {
-                vec![number(NumberOf::Bindings, tree.bindings_count(), quotas.bindings_max)]
-            }
-        }
-    }
-
     fn quota_exceeded(&self, number: &Number) -> ErrorBody {
-        self.shared.refused_by_quota.increment();
+        self.state.refused_by_quota.increment();
         let Number { of, used, most } = number;
         let text = match of {
             NumberOf::DeletedQueues => {
-                let tree = self.shared.tree();
+                let tree = self.catalog.tree();
                 let mut waited =
                     tree.pending_tombstone_acks().into_iter().map(|(broker, _)| broker);
                 let offline = waited.find(|broker| tree.broker_by_id(*broker).is_none());

@@ -7,17 +7,20 @@ use bellwether_protocol::scram::Credentials;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
+use super::Declarations;
 use crate::auth::VerifiedPassword;
-use crate::metadata::Catalog;
 
 /// Passwords waiting for their derivation. If more arrive, a later login offers them again.
 pub(crate) const WAITING_MAX: usize = 256;
 
 /// Derives and stores one user's keys at a time, so that many first logins take one CPU at most.
-pub(crate) async fn run(catalog: Catalog, mut verified: mpsc::Receiver<VerifiedPassword>) {
+pub(crate) async fn run(
+    declarations: Declarations,
+    mut verified: mpsc::Receiver<VerifiedPassword>,
+) {
     while let Some(login) = verified.recv().await {
         let user = &login.user.name;
-        match store(&catalog, &login).await {
+        match store(&declarations, &login).await {
             Ok(()) => info!(%user, "added SCRAM keys to an imported user"),
             Err(error) => {
                 warn!(%user, error = %error.message, "could not add SCRAM keys to an imported user; its next login tries again");
@@ -27,11 +30,11 @@ pub(crate) async fn run(catalog: Catalog, mut verified: mpsc::Receiver<VerifiedP
     }
 }
 
-async fn store(catalog: &Catalog, login: &VerifiedPassword) -> Result<(), ErrorBody> {
+async fn store(declarations: &Declarations, login: &VerifiedPassword) -> Result<(), ErrorBody> {
     let password = login.password.clone();
     let keys = tokio::task::spawn_blocking(move || Credentials::derive(&password, rand::random()))
         .await
         .map_err(|error| ErrorBody::not_done(ErrorCode::Internal, error.to_string()))?;
     let change = UserChange::AddScramKeys { hash: login.hash.clone(), keys };
-    catalog.change_user(&login.user.name, &change, false).await
+    declarations.change_user(&login.user.name, &change, false).await
 }

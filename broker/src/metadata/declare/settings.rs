@@ -9,15 +9,16 @@ use bellwether_coordinator::records::{RecordError, SettingsRecord};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use tokio::time::Instant;
 
+use super::Declarations;
 use super::queues::{create, raced};
-use super::writes::{Decision, REQUEST_TIMEOUT};
-use crate::metadata::Catalog;
+use super::writes::Decision;
+use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
 
 /// Maximum number of settings in the document: more than there are keys, and few enough to read at
 /// once.
 const SETTINGS_MAX: usize = 1_000;
 
-impl Catalog {
+impl Declarations {
     /// The cluster-wide settings by key.
     ///
     /// # Errors
@@ -26,6 +27,7 @@ impl Catalog {
     pub async fn cluster_settings(&self) -> Result<BTreeMap<String, String>, ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let document = self
+            .catalog
             .read_with_retry(deadline, |session: Arc<dyn Coordinator>| async move {
                 session.sync().await?;
                 session.read(&paths::settings()).await
@@ -55,7 +57,7 @@ impl Catalog {
                 Ok(setting_write(document.as_ref(), &key, value))
             }
         };
-        while let Some(write) = self.read_with_retry(deadline, next).await?? {
+        while let Some(write) = self.catalog.read_with_retry(deadline, next).await?? {
             let done = |session: Arc<dyn Coordinator>| {
                 let next = next(session);
                 async move { Ok(matches!(next.await?, Ok(None))) }
@@ -122,16 +124,17 @@ mod tests {
     async fn cluster_setting_is_listed_until_it_is_unset() {
         let world = TestBroker::new().await;
         let set = |key: &str, value: Option<&str>| {
-            world.catalog.change_setting(key.to_owned(), value.map(str::to_owned))
+            world.declarations.change_setting(key.to_owned(), value.map(str::to_owned))
         };
-        assert_eq!(world.catalog.cluster_settings().await.unwrap(), BTreeMap::new());
+        assert_eq!(world.declarations.cluster_settings().await.unwrap(), BTreeMap::new());
         set("heartbeat", None).await.unwrap();
         assert_eq!(document(&world).await, None, "unsetting an absent setting must write nothing");
         set("heartbeat", Some("20s")).await.unwrap();
         set("log", Some("debug")).await.unwrap();
         set("heartbeat", Some("21s")).await.unwrap();
         set("log", None).await.unwrap();
-        let listed: Vec<_> = world.catalog.cluster_settings().await.unwrap().into_iter().collect();
+        let listed: Vec<_> =
+            world.declarations.cluster_settings().await.unwrap().into_iter().collect();
         assert_eq!(listed, [("heartbeat".to_owned(), "21s".to_owned())]);
     }
 
@@ -141,9 +144,13 @@ mod tests {
         let world = TestBroker::new().await;
         let other = TestBroker::join(world.embedded.clone(), 2, Vec::new()).await;
         world.faults().serve_stale();
-        world.catalog.change_setting("log".to_owned(), Some("debug".to_owned())).await.unwrap();
-        other.catalog.change_setting("log".to_owned(), None).await.unwrap();
-        assert_eq!(world.catalog.cluster_settings().await.unwrap(), BTreeMap::new());
+        world
+            .declarations
+            .change_setting("log".to_owned(), Some("debug".to_owned()))
+            .await
+            .unwrap();
+        other.declarations.change_setting("log".to_owned(), None).await.unwrap();
+        assert_eq!(world.declarations.cluster_settings().await.unwrap(), BTreeMap::new());
     }
 
     #[tokio::test]
@@ -152,7 +159,7 @@ mod tests {
         let later = br#"{"settings":{"wibble":"1"},"note":{"by":"a later version"}}"#;
         let write = create(&paths::settings(), bytes::Bytes::from_static(later));
         world.session.write(vec![write]).await.unwrap();
-        world.catalog.change_setting("log".to_owned(), Some("warn".to_owned())).await.unwrap();
+        world.declarations.change_setting("log".to_owned(), Some("warn".to_owned())).await.unwrap();
         let text = document(&world).await.unwrap().bytes;
         let json: serde_json::Value = serde_json::from_slice(&text).unwrap();
         let whole = serde_json::json!({
@@ -167,7 +174,7 @@ mod tests {
         let strange = bytes::Bytes::from_static(br#"{"settings":["another","form"]}"#);
         let write = create(&paths::settings(), strange.clone());
         world.session.write(vec![write]).await.unwrap();
-        let change = world.catalog.change_setting("log".to_owned(), Some("warn".to_owned()));
+        let change = world.declarations.change_setting("log".to_owned(), Some("warn".to_owned()));
         let error = change.await.unwrap_err();
         assert_eq!((error.code, error.outcome), (ErrorCode::SettingRefused, Outcome::NotDone));
         assert!(error.message.contains("left unchanged"), "{}", error.message);

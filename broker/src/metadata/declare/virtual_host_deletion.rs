@@ -7,7 +7,7 @@
 //!   that was added again. Queues are deleted by id, and each id is read before the marker is.
 //! - The last write also removes the directories of queue names and exchanges, and fails unless
 //!   they are empty. A declaration that was in flight is therefore deleted too, or finds them
-//!   missing and fails in [`Catalog::create_parents_in`].
+//!   missing and fails in [`Declarations::create_parents_in`].
 
 use std::sync::Arc;
 
@@ -22,9 +22,10 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 use tracing::info;
 
+use super::Declarations;
 use super::queues::{RACES_MAX, create, raced};
-use super::writes::{Decision, REQUEST_TIMEOUT};
-use crate::metadata::Catalog;
+use super::writes::Decision;
+use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
 
 /// What a deletion has to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,11 +47,11 @@ pub(in crate::metadata) struct HostAtStart<'a> {
     was_added: bool,
 }
 
-impl Catalog {
+impl Declarations {
     pub(in crate::metadata) fn host_at_start<'a>(&self, host: &'a VirtualHost) -> HostAtStart<'a> {
-        let was_added = self.shared.tree().virtual_hosts.contains_key(host);
-        let was_added = was_added || self.is_being_deleted(host);
-        HostAtStart { host, users_version: self.users_version(), was_added }
+        let was_added = self.catalog.tree().virtual_hosts.contains_key(host);
+        let was_added = was_added || self.catalog.is_being_deleted(host);
+        HostAtStart { host, users_version: self.catalog.users_version(), was_added }
     }
 
     /// Creates the directories that a declaration lacks, and fails if its virtual host was deleted
@@ -75,11 +76,11 @@ impl Catalog {
         if *host == VirtualHost::default() {
             return Ok(());
         }
-        self.catch_up(deadline).await?;
-        let has_vanished = was_added && !self.shared.tree().virtual_hosts.contains_key(host);
+        self.catalog.catch_up(deadline).await?;
+        let has_vanished = was_added && !self.catalog.tree().virtual_hosts.contains_key(host);
         // A deletion that is still running will remove the new object too.
-        if (has_vanished || self.was_deleted_since(host, users_version))
-            && !self.is_being_deleted(host)
+        if (has_vanished || self.catalog.was_deleted_since(host, users_version))
+            && !self.catalog.is_being_deleted(host)
         {
             let text = format!("virtual host {host} was deleted; add it again, then declare");
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
@@ -99,7 +100,7 @@ impl Catalog {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         self.allow_rabbitmq_metadata("deleting virtual hosts", false, deadline).await?;
         self.sync_cache(deadline).await?;
-        if !self.virtual_host_exists(host) {
+        if !self.catalog.virtual_host_exists(host) {
             return Ok(false);
         }
         let marker = &paths::virtual_host_deletion(host);
@@ -108,10 +109,10 @@ impl Catalog {
         };
         for _ in 0..RACES_MAX {
             let mark = vec![create(marker, Bytes::new())];
-            if self.read_with_retry(deadline, is_marked).await?
+            if self.catalog.read_with_retry(deadline, is_marked).await?
                 || self.decide(mark, deadline, is_marked).await? == Decision::Done
             {
-                self.refresh_paths(vec![marker.clone()], deadline).await;
+                self.catalog.refresh_paths(vec![marker.clone()], deadline).await;
                 return Ok(true);
             }
             self.create_parents(std::slice::from_ref(marker)).await?;
@@ -129,13 +130,13 @@ impl Catalog {
     ) -> Result<DeletionStep, ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         self.sync_cache(deadline).await?;
-        let queues = self.shared.tree().names.get(host).cloned().unwrap_or_default();
+        let queues = self.catalog.tree().names.get(host).cloned().unwrap_or_default();
         let marker = &paths::virtual_host_deletion(host);
         let is_marked = |session: Arc<dyn Coordinator>| async move {
             session.sync().await?;
             Ok(session.read(marker).await?.is_some())
         };
-        if !self.read_with_retry(deadline, is_marked).await? {
+        if !self.catalog.read_with_retry(deadline, is_marked).await? {
             return Ok(DeletionStep::Finished);
         }
         if !queues.is_empty() {
@@ -148,14 +149,16 @@ impl Catalog {
             return Ok(DeletionStep::Repeat);
         }
         info!(virtual_host = %host, "virtual host deleted");
-        self.catch_up(deadline).await?;
+        self.catalog.catch_up(deadline).await?;
         Ok(DeletionStep::Finished)
     }
 
     /// Loads everything that was committed before this call into the cache.
     async fn sync_cache(&self, deadline: Instant) -> Result<(), ErrorBody> {
-        self.read_with_retry(deadline, |session| async move { session.sync().await }).await?;
-        self.catch_up(deadline).await
+        self.catalog
+            .read_with_retry(deadline, |session| async move { session.sync().await })
+            .await?;
+        self.catalog.catch_up(deadline).await
     }
 
     /// Revokes every user's permissions. Returns `false` if a write was refused.
@@ -166,10 +169,10 @@ impl Catalog {
         deadline: Instant,
     ) -> Result<bool, ErrorBody> {
         let users: Vec<UserName> =
-            self.shared.tree().users.with_permissions(host).cloned().collect();
+            self.catalog.tree().users.with_permissions(host).cloned().collect();
         let all: &[Path] = &users.iter().map(paths::user).collect::<Vec<_>>();
         let read = |session: Arc<dyn Coordinator>| async move { session.read_many(all).await };
-        let documents = self.read_with_retry(deadline, read).await?;
+        let documents = self.catalog.read_with_retry(deadline, read).await?;
         let revoke = UserChange::SetPermissions(host.clone(), None);
         let mut writes = Vec::new();
         for (user, document) in users.iter().zip(&documents).filter(|(_, found)| found.is_some()) {
@@ -189,7 +192,7 @@ impl Catalog {
             let buckets = children(&*session, &paths::exchanges_in(host)).await?;
             try_join_all(buckets.iter().map(|bucket| children(&*session, bucket))).await
         };
-        let exchanges = self.read_with_retry(deadline, read).await?;
+        let exchanges = self.catalog.read_with_retry(deadline, read).await?;
         self.write_batches(marked, exchanges.into_iter().flatten().map(delete).collect(), deadline)
             .await
     }
@@ -232,7 +235,7 @@ impl Catalog {
             }
             Ok(writes)
         };
-        self.write_once(self.read_with_retry(deadline, read).await?, deadline).await
+        self.write_once(self.catalog.read_with_retry(deadline, read).await?, deadline).await
     }
 
     /// Whether the write is known to be applied. If it is not, the next step reads what is left.

@@ -1,23 +1,23 @@
-//! Adding and listing virtual hosts. A virtual host exists once it is added, or while a queue, an
-//! exchange, a policy or a permission names it. Only an added one has a document.
+//! Adding virtual hosts. A virtual host exists once it is added, or while a queue, an exchange, a
+//! policy or a permission names it. Only an added one has a document.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{Coordinator, Document, Path, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::VirtualHostRecord;
 use bellwether_coordinator::users::check_tags;
-use bellwether_protocol::client::{PutOutcome, VirtualHostOptions, VirtualHostSummary};
+use bellwether_protocol::client::{PutOutcome, VirtualHostOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::names::{QueueName, VirtualHost};
+use bellwether_protocol::names::VirtualHost;
 use tokio::time::Instant;
 
+use super::Declarations;
 use super::exchanges::unreadable;
 use super::queues::{RACES_MAX, create, raced};
-use super::writes::{Decision, REQUEST_TIMEOUT};
+use super::writes::Decision;
 use crate::auth::being_deleted;
-use crate::metadata::Catalog;
+use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
 
 /// Maximum number of added virtual hosts. With the longest names, their list stays below
 /// ZooKeeper's limit of 1 MB.
@@ -29,34 +29,7 @@ const DESCRIPTION_BYTES_MAX: usize = 1_024;
 /// RabbitMQ's queue types.
 const QUEUE_TYPES: [&str; 3] = ["classic", "quorum", "stream"];
 
-impl Catalog {
-    /// The names of all virtual hosts. Scans every exchange and every user.
-    #[must_use]
-    pub fn virtual_host_names(&self) -> BTreeSet<VirtualHost> {
-        let (tree, default) = (self.shared.tree(), VirtualHost::default());
-        let names = (tree.virtual_hosts.keys().chain([&default]).chain(tree.names.keys()))
-            .chain(tree.exchanges.keys().map(|(host, _)| host))
-            .chain(tree.policies.hosts())
-            .chain(tree.users.hosts());
-        names.collect::<BTreeSet<_>>().into_iter().cloned().collect()
-    }
-
-    /// Describes a virtual host, counting only the queues that are `visible`.
-    #[must_use]
-    pub fn describe_virtual_host(
-        &self,
-        host: &VirtualHost,
-        visible: impl Fn(&QueueName) -> bool,
-    ) -> VirtualHostSummary {
-        let tree = self.shared.tree();
-        let options = tree.virtual_hosts.get(host).cloned().unwrap_or_default();
-        let mut summary = VirtualHostSummary::new(host.clone(), options);
-        let queues = tree.names.get(host).into_iter().flat_map(|names| names.keys());
-        summary.queues = queues.filter(|name| visible(name)).count() as u64;
-        summary.deleting = tree.users.deletions.is_running(host);
-        summary
-    }
-
+impl Declarations {
     /// Adds a virtual host, or replaces its options if there are any.
     ///
     /// # Errors
@@ -78,7 +51,7 @@ impl Catalog {
             Ok((session.read(path).await?, session.read(marker).await?.is_some()))
         };
         for _ in 0..RACES_MAX {
-            let (present, deleting) = self.read_with_retry(deadline, read).await?;
+            let (present, deleting) = self.catalog.read_with_retry(deadline, read).await?;
             if deleting {
                 return Err(being_deleted(host, ErrorCode::NotAllowed));
             }
@@ -95,7 +68,7 @@ impl Catalog {
                     continue;
                 }
             }
-            self.refresh_paths(vec![path.clone()], deadline).await;
+            self.catalog.refresh_paths(vec![path.clone()], deadline).await;
             return Ok(outcome);
         }
         Err(raced())
@@ -108,11 +81,11 @@ impl Catalog {
         present: Option<&Document>,
         options: Option<&VirtualHostOptions>,
     ) -> Result<PutOutcome, ErrorBody> {
-        if present.is_none() && self.shared.tree().virtual_hosts.len() >= ADDED_MAX {
+        if present.is_none() && self.catalog.tree().virtual_hosts.len() >= ADDED_MAX {
             let text = format!("the cluster has the maximum of {ADDED_MAX} added virtual hosts");
             return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
         }
-        if present.is_none() && !self.virtual_host_exists(host) {
+        if present.is_none() && !self.catalog.virtual_host_exists(host) {
             return Ok(PutOutcome::Created);
         }
         let before = parse(present)?.options;

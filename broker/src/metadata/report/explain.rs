@@ -1,6 +1,4 @@
-//! Operator reports and recovery: a queue's condition, recent elections, queues that need
-//! attention, and unclean leader election, from the initial read to the read that confirms its
-//! outcome.
+//! Operator reports: a queue's condition, recent elections and queues that need attention.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,33 +7,28 @@ use bellwether_coordinator::coordinator::{Coordinator, Version};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{Election, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
-    Attention, CommittedNote, ElectionReport, LiveBroker, QueueCondition, QueueSummary, Recover,
-    Resigned, TaintCleared, TaintNote,
+    Attention, CommittedNote, ElectionReport, LiveBroker, QueueCondition, Resigned, TaintCleared,
+    TaintNote,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, Epoch, QueueId};
+use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
-use bellwether_replication::{ForceError, ForceRequest};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::listings::{PAGE_MAX, summary};
-use crate::metadata::Catalog;
+use crate::metadata::cache::Catalog;
+use crate::metadata::cache::lookups::no_such_queue;
 use crate::metadata::cache::tree::Tree;
-use crate::metadata::declare::queues::no_such_queue;
-use crate::metadata::declare::writes::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::names::QueueKind;
-use crate::shard::input::{ForceLeaderRequest, ShardInput};
-use election_outcome::{ElectionOutcome, ForcedElection};
 
 /// How long to wait for the coordinator before answering from the cache.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A queue's state and then the live brokers, read in that order after a sync on one session.
-struct SyncedState {
-    state: QueueState,
-    version: Version,
-    live: Vec<BrokerLife>,
+pub(in crate::metadata) struct SyncedState {
+    pub state: QueueState,
+    pub version: Version,
+    pub live: Vec<BrokerLife>,
 }
 
 impl Catalog {
@@ -49,7 +42,7 @@ impl Catalog {
         name: &QueueName,
     ) -> Result<QueueCondition, ErrorBody> {
         let id = self.resolve_queue(host, name)?;
-        let read = match self.shared.connected() {
+        let read = match self.connected() {
             Some(_) => {
                 let read = self.read_state(id, Instant::now() + READ_TIMEOUT);
                 let read = tokio::time::timeout(READ_TIMEOUT, read).await;
@@ -57,7 +50,7 @@ impl Catalog {
             }
             None => None,
         };
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let (definition, state, version) = tree
             .queue(id)
             .ok_or_else(|| self.not_found_or_unavailable(no_such_queue(host, name)))?;
@@ -78,7 +71,7 @@ impl Catalog {
         limit: u32,
     ) -> Result<Vec<ElectionReport>, ErrorBody> {
         let only = queue.map(|name| self.resolve_queue(host, name)).transpose()?;
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let of_host = tree.names.get(host).filter(|_| only.is_none());
         let all = of_host.into_iter().flat_map(|names| names.values().copied());
         let mut elections: Vec<(&QueueDefinition, &Election)> = all
@@ -103,7 +96,7 @@ impl Catalog {
     #[must_use]
     pub fn health_issues(&self, limit: u32) -> Attention {
         let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).min(PAGE_MAX);
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let mut attention = Attention::healthy(self.me());
         let mut hosts: Vec<_> = tree.names.iter().collect();
         hosts.sort_unstable_by_key(|(host, _)| *host);
@@ -135,99 +128,9 @@ impl Catalog {
         attention
     }
 
-    /// Unclean leader election: makes the local replica lead without the in-sync replicas, at the
-    /// request of an operator who was shown the data loss.
-    ///
-    /// # Errors
-    /// The queue has changed since the preview, or does not need recovery. The outcome is unknown
-    /// if the coordinator connection was lost during the operation.
-    pub async fn recover(
-        &self,
-        host: &VirtualHost,
-        asked: Recover,
-    ) -> Result<QueueSummary, ErrorBody> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let id = self.resolve_queue(host, &asked.queue)?;
-        let gone = || no_such_queue(host, &asked.queue);
-        let read = self.read_state(id, deadline).await?.ok_or_else(gone)?;
-        let shown = Version(i32::try_from(asked.version).unwrap_or(i32::MAX));
-        if read.version != shown {
-            let what = format!("the queue's state is now at version {}", read.version.0);
-            return Err(refusal(&ForceError::Changed { what }));
-        }
-        let proposal = &self.send_force_order(id, &read, &asked, deadline).await?;
-        let order = ForcedElection { before: &read.state, version: shown, proposal };
-        loop {
-            let now = self.read_state(id, deadline).await.map_err(undecided)?;
-            let Some(now) = now else { return Err(gone()) };
-            match order.outcome(&now.state, now.version) {
-                ElectionOutcome::Pending => {}
-                ElectionOutcome::NotDone => {
-                    let what = "another change to the queue was applied first".to_owned();
-                    return Err(refusal(&ForceError::Changed { what }));
-                }
-                ElectionOutcome::Unknown => return Err(outcome_undeterminable(&asked.queue)),
-                ElectionOutcome::Done => {
-                    tracing::warn!(queue = %asked.queue, queue.id = %id, "an operator recovered the queue from the replica on this broker");
-                    self.refresh_paths(vec![paths::queue_state(id)], deadline).await;
-                    let tree = self.shared.tree();
-                    let (definition, ..) = tree.queue(id).ok_or_else(gone)?;
-                    return Ok(summary(definition, &now.state));
-                }
-            }
-            if Instant::now() + RETRY_DELAY >= deadline {
-                return Err(undecided(crate::metadata::declare::writes::unavailable()));
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
-    }
-
-    /// Sends the order to the local replica. Returns the state that it proposed to the coordinator.
-    async fn send_force_order(
-        &self,
-        id: QueueId,
-        read: &SyncedState,
-        asked: &Recover,
-        deadline: Instant,
-    ) -> Result<Box<QueueState>, ErrorBody> {
-        let me = self.me();
-        let given_up = |incarnation: &BrokerLife| {
-            asked.given_up.iter().any(|m| m.broker == incarnation.broker)
-        };
-        let incarnations = read
-            .live
-            .iter()
-            .filter(|incarnation| incarnation.broker != me && given_up(incarnation));
-        let must_reply = incarnations.copied().collect();
-        let order = ForceRequest {
-            version: read.version,
-            last_epoch: asked.last_epoch.unwrap_or(Epoch(0)),
-            log_end: asked.log_end,
-            given_up: asked.given_up.clone(),
-            must_reply,
-            lost: asked.lost,
-            maybe_more_lost: asked.more,
-        };
-        let gone = read.state.leader.filter(|leader| !read.live.contains(leader));
-        let (reply, answered) = oneshot::channel();
-        let (state, version) = (read.state.clone(), read.version);
-        let input = ForceLeaderRequest { queue: id, state, version, gone, order, reply };
-        let shard = self.shared.shards.shard_of(id);
-        self.shared.shards.send(shard, ShardInput::Force(Box::new(input))).await;
-        match tokio::time::timeout_at(deadline, answered).await {
-            Ok(Ok(outcome)) => outcome.map_err(|refused| refusal(&refused)),
-            Ok(Err(_)) | Err(_) => Err(undecided(crate::metadata::declare::writes::unavailable())),
-        }
-    }
-
-    fn resolve_queue(&self, host: &VirtualHost, name: &QueueName) -> Result<QueueId, ErrorBody> {
-        self.queue_named(host, name)
-            .ok_or_else(|| self.not_found_or_unavailable(no_such_queue(host, name)))
-    }
-
     /// Syncs, then reads the state and then the live brokers on one session. Only in this order
     /// does a missing registration prove that the leader is gone.
-    async fn read_state(
+    pub(in crate::metadata) async fn read_state(
         &self,
         id: QueueId,
         deadline: Instant,
@@ -314,34 +217,3 @@ fn report(definition: &QueueDefinition, election: &Election) -> ElectionReport {
         took_ms: election.took_ms,
     }
 }
-
-fn refusal(refused: &ForceError) -> ErrorBody {
-    let code = match refused {
-        ForceError::Changed { .. } => ErrorCode::Changed,
-        ForceError::InSync(_) | ForceError::NoReply(_) | ForceError::LeaderAlive(_) => {
-            ErrorCode::InSyncCopyLives
-        }
-        ForceError::NotNeeded { .. } => ErrorCode::NothingToRecover,
-        ForceError::Unusable { .. } => ErrorCode::CopyUnusable,
-    };
-    ErrorBody::not_done(code, refused.to_string())
-}
-
-/// The error for an order whose outcome later state changes have obscured.
-fn outcome_undeterminable(queue: &QueueName) -> ErrorBody {
-    let text = format!(
-        "the state of queue {queue} has changed more than once since the recovery was requested, so \
-         its outcome is unknown; check `queue explain`"
-    );
-    ErrorBody::unknown(ErrorCode::Changed, text)
-}
-
-/// The error for an order that was sent but whose outcome could not be read.
-fn undecided(error: ErrorBody) -> ErrorBody {
-    ErrorBody::unknown(ErrorCode::TimedOut, error.message)
-}
-
-mod election_outcome;
-
-#[cfg(test)]
-mod tests;

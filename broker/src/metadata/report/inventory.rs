@@ -10,7 +10,7 @@ use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::VirtualHost;
 
 use super::listings::{SCAN_CHUNK_MAX, current_summary};
-use crate::metadata::Catalog;
+use crate::metadata::cache::Catalog;
 use crate::metadata::cache::tree::Tree;
 
 /// What the catalog knows about a queue.
@@ -28,14 +28,14 @@ impl Catalog {
     /// All queues, sorted by virtual host and name. The cache lock is released between chunks.
     pub async fn queue_records(&self) -> Vec<QueueRecord> {
         let ids: Vec<QueueId> = {
-            let tree = self.shared.tree();
+            let tree = self.tree();
             let hosts: BTreeMap<_, _> = tree.names.iter().collect();
             hosts.into_values().flat_map(|names| names.values().copied()).collect()
         };
         let mut records = Vec::with_capacity(ids.len());
         for chunk in ids.chunks(SCAN_CHUNK_MAX) {
             {
-                let tree = self.shared.tree();
+                let tree = self.tree();
                 records.extend(chunk.iter().filter_map(|id| record(&tree, *id)));
             }
             tokio::task::yield_now().await;
@@ -46,20 +46,20 @@ impl Catalog {
     /// A counter that grows with every change, except those of ephemeral queues.
     #[must_use]
     pub fn lasting_version(&self) -> u64 {
-        self.shared.tree().lasting_updates
+        self.tree().lasting_updates
     }
 
     /// One queue.
     #[must_use]
     pub fn queue_record(&self, id: QueueId) -> Option<QueueRecord> {
-        record(&self.shared.tree(), id)
+        record(&self.tree(), id)
     }
 
     /// The number of declared exchanges in each virtual host that has any.
     #[must_use]
     pub fn exchange_counts(&self) -> BTreeMap<VirtualHost, u64> {
         let mut counts = BTreeMap::new();
-        for (host, _) in self.shared.tree().exchanges.keys() {
+        for (host, _) in self.tree().exchanges.keys() {
             *counts.entry(host.clone()).or_default() += 1;
         }
         counts
@@ -68,7 +68,7 @@ impl Catalog {
     /// This broker, the live ones and the expected ones, each with its newest registration.
     #[must_use]
     pub fn members(&self) -> BTreeMap<BrokerId, Option<Arc<BrokerRecord>>> {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let ids = tree.brokers.keys().map(|live| live.broker).chain(tree.absent());
         ids.chain([self.me()]).map(|id| (id, tree.broker_by_id(id).cloned())).collect()
     }
@@ -76,7 +76,7 @@ impl Catalog {
     /// A broker's registration, replica count and drain mode.
     #[must_use]
     pub fn describe_broker(&self, id: BrokerId) -> BrokerStats {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let mut broker = BrokerStats::new(id);
         broker.replicas = tree.replica_count(id).into();
         broker.drain = tree.drained.get(&id).copied();

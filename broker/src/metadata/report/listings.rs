@@ -8,12 +8,13 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{QueueDefinition, QueueState};
 use bellwether_protocol::client::{
     AbsentBroker, Binding, BrokerStatus, ClusterStatus, Destination, ExchangeKind, ExchangeOptions,
-    ExchangeSummary, QueueLimits, QueueOptions, QueueSummary,
+    ExchangeSummary, QueueOptions, QueueSummary,
 };
 use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 
-use crate::metadata::Catalog;
+use crate::metadata::cache::Catalog;
+use crate::metadata::cache::effective::declared_options;
 use crate::metadata::cache::tree::Tree;
 use crate::names::QueueKind;
 
@@ -27,7 +28,7 @@ impl Catalog {
     /// All exchanges of a virtual host, the default exchange first.
     #[must_use]
     pub fn exchanges(&self, host: &VirtualHost) -> Vec<ExchangeSummary> {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let summary = |(name, options, bindings): (&ExchangeName, &ExchangeOptions, usize)| {
             let record = tree.exchanges.get(&(host.clone(), name.clone()));
             let declared = record.map_or(options, |(record, _)| &record.options);
@@ -84,7 +85,7 @@ impl Catalog {
         is_visible: &impl Fn(&QueueName) -> bool,
         page: &mut Vec<QueueSummary>,
     ) -> Option<QueueName> {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let names = tree.names.get(host)?.range((from, Bound::Unbounded)).take(SCAN_CHUNK_MAX);
         let mut last = None;
@@ -110,7 +111,7 @@ impl Catalog {
         limit: u32,
         visible: impl Fn(&str) -> bool,
     ) -> Vec<(QueueName, QueueOptions)> {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let Some(names) = tree.names.get(host) else { return Vec::new() };
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
@@ -126,14 +127,14 @@ impl Catalog {
     /// The summary of one queue.
     #[must_use]
     pub fn summary(&self, queue: QueueId) -> Option<QueueSummary> {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         tree.queue(queue).map(|known| current_summary(&tree, known))
     }
 
     /// The sorted bindings of a virtual host, or only those whose destination is `end`.
     #[must_use]
     pub fn bindings(&self, host: &VirtualHost, end: Option<&Destination>) -> Vec<Binding> {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let mut bindings: Vec<Binding> = tree
             .routing
             .bindings(host)
@@ -147,9 +148,9 @@ impl Catalog {
     /// The brokers of the cluster and aggregate queue health.
     #[must_use]
     pub fn status(&self) -> ClusterStatus {
-        let session = self.shared.session();
+        let session = self.session();
         let timeout = session.map_or(0, |session| session.session().timeout.as_millis());
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let mut leads: HashMap<BrokerLife, u64> = HashMap::new();
         let (mut queues, mut without_leader, mut under_replicated) = (0, 0, 0);
         let durable = tree.queues.keys().filter(|id| !QueueKind::of(**id).is_ephemeral());
@@ -176,7 +177,7 @@ impl Catalog {
                     drain: tree.drained.get(&record.incarnation.broker).copied(),
                 })
                 .collect(),
-            coordinator_connected: self.shared.connected().is_some(),
+            coordinator_connected: self.connected().is_some(),
             session_timeout_ms: u32::try_from(timeout).unwrap_or(u32::MAX),
             queues,
             queues_without_leader: without_leader,
@@ -224,21 +225,5 @@ pub(crate) fn summary(definition: &QueueDefinition, state: &QueueState) -> Queue
         dead_letters: definition.dead_letters.clone(),
         lifetime: definition.lifetime,
         policy: None,
-    }
-}
-
-/// The options that would declare this queue again.
-pub(crate) fn declared_options(definition: &QueueDefinition) -> QueueOptions {
-    let delivery_limit =
-        definition.limits.delivery_limit.filter(|_| !definition.default_delivery_limit);
-    QueueOptions {
-        replicas: definition.replicas_wanted,
-        min_isr: Some(definition.min_isr),
-        strict: false,
-        class: definition.class,
-        single_active_consumer: definition.single_active_consumer,
-        limits: QueueLimits { delivery_limit, ..definition.limits },
-        dead_letters: definition.dead_letters.clone(),
-        lifetime: definition.lifetime,
     }
 }

@@ -1,7 +1,8 @@
-//! Operator reports: listings, cluster status and queue diagnostics, and the unclean election that
-//! an operator can order from them.
+//! Operator reports: listings, cluster status, queue diagnostics and rebalancing plans. They only
+//! read, so they are methods of the catalog.
 
 pub(super) mod explain;
 pub(super) mod inventory;
 pub(super) mod listings;
-pub(super) mod unclean_election;
+mod rebalance;
+mod virtual_hosts;

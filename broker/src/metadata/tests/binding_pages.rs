@@ -20,20 +20,20 @@ fn long(to: &str, number: usize) -> Binding {
 
 async fn broker() -> TestBroker {
     let world = TestBroker::new().await;
-    world.catalog.finalize_upgrade().await.unwrap();
+    world.declarations.finalize_upgrade().await.unwrap();
     declare_events(&world).await;
     world
 }
 
 async fn declare_events(world: &TestBroker) {
     let events = exchange("events");
-    world.catalog.declare_exchange(&host(), &events, ExchangeKind::Direct).await.unwrap();
+    world.declarations.declare_exchange(&host(), &events, ExchangeKind::Direct).await.unwrap();
 }
 
 async fn bind_all(world: &TestBroker, to: &str, numbers: std::ops::Range<usize>) {
     for number in numbers {
         let binding = long(to, number);
-        world.catalog.bind(&host(), &binding).await.unwrap();
+        world.declarations.bind(&host(), &binding).await.unwrap();
         assert!(world.catalog.has_binding(&host(), &binding));
     }
 }
@@ -71,7 +71,7 @@ async fn bind_and_unbind_rewrite_one_small_page_and_new_brokers_load_all() {
 
     let before = pages(&world, id).await;
     bind_all(&world, "q", MANY..MANY + 1).await;
-    world.catalog.unbind(&host(), &long("q", 60)).await.unwrap();
+    world.declarations.unbind(&host(), &long("q", 60)).await.unwrap();
     let after = pages(&world, id).await;
     let changed: Vec<_> = after.iter().filter(|page| !before.contains(page)).collect();
     assert_eq!(changed.len(), 2);
@@ -90,7 +90,7 @@ async fn emptied_pages_are_used_again() {
     bind_all(&world, "q", 0..MANY).await;
     let count = pages(&world, id).await.len();
     for number in 60..400 {
-        world.catalog.unbind(&host(), &long("q", number)).await.unwrap();
+        world.declarations.unbind(&host(), &long("q", number)).await.unwrap();
         bind_all(&world, "q", number + 60..number + 61).await;
     }
     assert_eq!(pages(&world, id).await.len(), count);
@@ -105,14 +105,14 @@ async fn concurrent_changes_through_two_brokers_store_each_binding_once() {
     let all: Vec<_> = (0..2 * MANY).map(|number| long("q", number)).collect();
     let (first, second) = all.split_at(MANY);
     tokio::try_join!(
-        try_join_all(first.iter().map(|binding| one.catalog.bind(&host, binding))),
-        try_join_all(first.iter().rev().map(|binding| two.catalog.bind(&host, binding))),
+        try_join_all(first.iter().map(|binding| one.declarations.bind(&host, binding))),
+        try_join_all(first.iter().rev().map(|binding| two.declarations.bind(&host, binding))),
     )
     .unwrap();
     assert!(stored(&one, id).await.into_iter().eq(0..MANY));
     tokio::try_join!(
-        try_join_all(first.iter().map(|binding| one.catalog.unbind(&host, binding))),
-        try_join_all(second.iter().map(|binding| two.catalog.bind(&host, binding))),
+        try_join_all(first.iter().map(|binding| one.declarations.unbind(&host, binding))),
+        try_join_all(second.iter().map(|binding| two.declarations.bind(&host, binding))),
     )
     .unwrap();
     assert!(stored(&one, id).await.into_iter().eq(MANY..2 * MANY));
@@ -132,10 +132,10 @@ async fn stale_cache_neither_duplicates_nor_misses_a_binding() {
     bind_all(&two, "q", 90..91).await;
     assert!(stored(&one, id).await.into_iter().eq(0..MANY));
 
-    one.catalog.unbind(&host, &long("q", 90)).await.unwrap();
+    one.declarations.unbind(&host, &long("q", 90)).await.unwrap();
     bind_all(&two, "q", 90..91).await;
     assert!(stored(&one, id).await.into_iter().eq(0..MANY), "the cached binding was gone");
-    one.catalog.unbind(&host, &long("q", 90)).await.unwrap();
+    one.declarations.unbind(&host, &long("q", 90)).await.unwrap();
     assert!(!stored(&one, id).await.contains(&90), "the cache lacked the binding");
 }
 
@@ -162,7 +162,7 @@ async fn quota_is_exact_across_pages_and_brokers() {
     for world in [&one, &two] {
         world.set_quotas(|quotas| quotas.bindings_per_queue_max = 100);
     }
-    let bind = async |n: usize| [&one, &two][n % 2].catalog.bind(&host, &long("q", n)).await;
+    let bind = async |n: usize| [&one, &two][n % 2].declarations.bind(&host, &long("q", n)).await;
     let results = join_all((0..MANY).map(bind)).await;
     let refused: Vec<_> =
         results.into_iter().filter_map(|result| Some(result.err()?.code)).collect();
@@ -185,7 +185,7 @@ async fn large_single_document_stays_in_place_and_counts_against_the_size_limit(
     let (path, bytes) = (paths::bindings(id), document(fitting - 20));
     world.session.write(vec![Write::Set { path, bytes, version: Version(0) }]).await.unwrap();
     bind_all(&world, "q", fitting - 21..fitting).await;
-    let refused = world.catalog.bind(&host(), &long("q", fitting)).await.unwrap_err();
+    let refused = world.declarations.bind(&host(), &long("q", fitting)).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::LimitReached);
     assert_eq!(pages(&world, id).await.len(), 3);
     assert!(stored(&world, id).await.into_iter().eq(0..fitting));
@@ -199,7 +199,7 @@ async fn cluster_that_an_older_broker_can_join_keeps_one_document() {
     let id = world.declare("q").await;
     bind_all(&world, "q", 0..MANY).await;
     assert_eq!((pages(&world, id).await.len(), format(&world).await), (1, FORMAT_FIRST));
-    world.catalog.finalize_upgrade().await.unwrap();
+    world.declarations.finalize_upgrade().await.unwrap();
     bind_all(&world, "q", MANY..MANY + 1).await;
     assert_eq!(pages(&world, id).await.len(), 2);
 }
@@ -212,11 +212,11 @@ async fn deleted_queue_takes_all_pages_along_and_a_stale_broker_binds_its_succes
     bind_all(&one, "q", 0..MANY).await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     one.faults().drop_changes();
-    let deleting = one.catalog.delete_queue(&host, &name, false, false);
+    let deleting = one.declarations.delete_queue(&host, &name, false, false);
     tokio::join!(deleting, allow_delete(&one, id)).0.unwrap();
-    assert_eq!(one.catalog.shared.tree().bindings_count(), 0);
+    assert_eq!(one.catalog.tree().bindings_count(), 0);
     let next = one.declare("q").await;
-    two.catalog.bind(&host, &long("q", MANY)).await.unwrap();
+    two.declarations.bind(&host, &long("q", MANY)).await.unwrap();
     assert_eq!(pages(&one, id).await, []);
     assert_eq!(stored(&one, next).await, [MANY]);
 }
@@ -227,16 +227,16 @@ async fn deleted_exchange_leaves_no_binding_in_any_page_even_with_a_racing_bind(
     let (world, host, events) = (broker().await, host(), exchange("events"));
     let id = world.declare("q").await;
     bind_all(&world, "q", 0..MANY).await;
-    let used = world.catalog.delete_exchange(&host, &events, Unless::Used).await.unwrap_err();
+    let used = world.declarations.delete_exchange(&host, &events, Unless::Used).await.unwrap_err();
     assert!(used.message.contains("bindings to 1 queues"), "{}", used.message);
     for head_start in 0..40 {
         let binding = async {
             for _ in 0..head_start {
                 tokio::task::yield_now().await;
             }
-            world.catalog.bind(&host, &long("q", MANY)).await
+            world.declarations.bind(&host, &long("q", MANY)).await
         };
-        let deleting = world.catalog.delete_exchange(&host, &events, Unless::Nothing);
+        let deleting = world.declarations.delete_exchange(&host, &events, Unless::Nothing);
         let (deleted, bound) = tokio::join!(deleting, binding);
         deleted.unwrap();
         assert!(bound.err().is_none_or(|error| error.code == ErrorCode::NoSuchExchange));
@@ -250,18 +250,18 @@ async fn deleted_exchange_leaves_no_binding_in_any_page_even_with_a_racing_bind(
 async fn pages_of_an_ephemeral_queue_are_ephemeral_and_deleted_with_it() {
     let world = broker().await;
     let name = crate::names::ephemeral::name(crate::names::ephemeral::id(world.me.broker, 1));
-    let path_bytes = || world.catalog.shared.tree().ephemeral_path_bytes(world.me.broker, 60);
+    let path_bytes = || world.catalog.tree().ephemeral_path_bytes(world.me.broker, 60);
     let id = exclusive(&world, &name).await;
-    assert!(world.catalog.flush_deferred(tokio::time::Instant::now() + TEST_TIMEOUT).await);
+    assert!(world.declarations.flush_deferred(tokio::time::Instant::now() + TEST_TIMEOUT).await);
     let unbound = path_bytes();
     bind_all(&world, &name, 0..MANY).await;
     let stored = pages(&world, id).await;
     assert!(stored.len() > 3 && stored.iter().all(|(_, page)| page.own_ephemeral));
     assert!(path_bytes() > unbound + 300, "pages count against the session's budget");
-    assert!(!world.catalog.try_defer_delete(id).await);
-    world.catalog.delete_ephemeral(id).await.unwrap();
+    assert!(!world.declarations.try_defer_delete(id).await);
+    world.declarations.delete_ephemeral(id).await.unwrap();
     assert_eq!(pages(&world, id).await, []);
-    assert_eq!((path_bytes(), world.catalog.shared.tree().bindings_count()), (0, 0));
+    assert_eq!((path_bytes(), world.catalog.tree().bindings_count()), (0, 0));
 }
 
 #[tokio::test]
@@ -271,7 +271,7 @@ async fn unreadable_page_is_reported_and_left_unchanged() {
     bind_all(&world, "q", 0..1).await;
     let (path, bytes) = (paths::bindings(id), bytes::Bytes::from_static(b"{}"));
     world.session.write(vec![Write::Set { path, bytes, version: Version(0) }]).await.unwrap();
-    let refused = world.catalog.bind(&host(), &long("q", 1)).await.unwrap_err();
+    let refused = world.declarations.bind(&host(), &long("q", 1)).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::Internal);
     assert_eq!(pages(&world, id).await[0].1.bytes, "{}");
 }

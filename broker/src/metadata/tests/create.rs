@@ -17,7 +17,7 @@ async fn create(
     name: &str,
     options: QueueOptions,
 ) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
-    world.catalog.create_queue(&host(), &queue(name), options, Some(durable()), false).await
+    world.declarations.create_queue(&host(), &queue(name), options, Some(durable()), false).await
 }
 
 async fn format(world: &TestBroker) -> u32 {
@@ -41,7 +41,7 @@ async fn amqp_options_that_native_declarations_refuse_are_stored() {
         ..options(1)
     };
     let (host, name) = (host(), queue("q"));
-    let refused = one.catalog.create_queue(&host, &name, lenient.clone(), None, true).await;
+    let refused = one.declarations.create_queue(&host, &name, lenient.clone(), None, true).await;
     assert_eq!(refused.unwrap_err().code, ErrorCode::InvalidOption);
     let (definition, created) = create(&one, "q", lenient.clone()).await.unwrap();
     assert!(created);
@@ -62,8 +62,8 @@ async fn two_brokers_that_create_the_same_objects_make_one_of_each() {
     let looped = ExchangeOptions { alternate: Some(name.clone()), ..ExchangeKind::Topic.into() };
     let absent = ExchangeOptions { alternate: Some(exchange("absent")), ..looped.clone() };
     let (a, b) = tokio::join!(
-        one.catalog.create_exchange(&host, &name, looped, durable()),
-        two.catalog.create_exchange(&host, &name, absent, durable())
+        one.declarations.create_exchange(&host, &name, looped, durable()),
+        two.declarations.create_exchange(&host, &name, absent, durable())
     );
     let (a, b) = (a.unwrap(), b.unwrap());
     assert!(a.0 == b.0 && a.2 != b.2, "{a:?} {b:?}");
@@ -73,27 +73,30 @@ async fn two_brokers_that_create_the_same_objects_make_one_of_each() {
 #[tokio::test]
 async fn unchanged_redeclares_succeed_without_the_coordinator() {
     let world = TestBroker::new().await;
-    let (catalog, host, events) = (&world.catalog, host(), exchange("events"));
+    let (declarations, host, events) = (&world.declarations, host(), exchange("events"));
     let expiring = QueueOptions {
         lifetime: Lifetime { expires_ms: Some(60_000), auto_delete: false },
         ..options(1)
     };
     let id = create(&world, "q", options(1)).await.unwrap().0.queue;
     create(&world, "expiring", expiring.clone()).await.unwrap();
-    catalog.create_exchange(&host, &events, ExchangeKind::Topic.into(), durable()).await.unwrap();
-    catalog.bind(&host, &bound("events", "q", "a")).await.unwrap();
+    declarations
+        .create_exchange(&host, &events, ExchangeKind::Topic.into(), durable())
+        .await
+        .unwrap();
+    declarations.bind(&host, &bound("events", "q", "a")).await.unwrap();
     world.isolate();
 
     assert!(!create(&world, "q", options(1)).await.unwrap().1);
     assert_eq!(world.declare("q").await, id, "a native redeclare ignores the AMQP declaration");
-    catalog.declare_exchange(&host, &events, ExchangeKind::Topic).await.unwrap();
-    catalog.bind(&host, &bound("events", "q", "a")).await.unwrap();
+    declarations.declare_exchange(&host, &events, ExchangeKind::Topic).await.unwrap();
+    declarations.bind(&host, &bound("events", "q", "a")).await.unwrap();
     for refused in [
         create(&world, "new", options(1)).await.map(drop),
-        catalog.declare_queue(&host, &queue("q"), options(2)).await.map(drop),
-        catalog.declare_queue(&host, &queue("expiring"), expiring).await.map(drop),
-        catalog.declare_exchange(&host, &events, ExchangeKind::Fanout).await,
-        catalog.bind(&host, &bound("events", "q", "b")).await,
+        declarations.declare_queue(&host, &queue("q"), options(2)).await.map(drop),
+        declarations.declare_queue(&host, &queue("expiring"), expiring).await.map(drop),
+        declarations.declare_exchange(&host, &events, ExchangeKind::Fanout).await,
+        declarations.bind(&host, &bound("events", "q", "b")).await,
     ] {
         assert_eq!(refused.unwrap_err().code, ErrorCode::CoordinatorUnavailable);
     }
@@ -103,7 +106,7 @@ async fn unchanged_redeclares_succeed_without_the_coordinator() {
 async fn amqp_raises_the_format_once_the_coordinator_is_reachable() {
     let world = TestBroker::new().await;
     world.set_connected(false);
-    world.catalog.allow_amqp().await.unwrap();
+    world.declarations.allow_amqp().await.unwrap();
     assert_eq!(format(&world).await, FORMAT_FIRST);
     world.set_connected(true);
     create(&world, "q", options(1)).await.unwrap();
@@ -116,7 +119,7 @@ async fn amqp_is_refused_while_an_older_broker_is_live() {
     let old = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(life(2)) };
     register_with(&*world.session, old).await;
     world.until("both are known", |catalog| catalog.live_brokers().len() == 2).await;
-    assert_eq!(world.catalog.allow_amqp().await.unwrap_err().code, ErrorCode::NotAllowed);
+    assert_eq!(world.declarations.allow_amqp().await.unwrap_err().code, ErrorCode::NotAllowed);
     assert_eq!(create(&world, "q", options(1)).await.unwrap_err().code, ErrorCode::NotAllowed);
     assert_eq!(format(&world).await, FORMAT_FIRST);
 }
@@ -127,7 +130,11 @@ async fn virtual_host_exists_once_something_names_it() {
     let other = VirtualHost::new("other").unwrap();
     assert!(world.catalog.virtual_host_exists(&host()));
     assert!(!world.catalog.virtual_host_exists(&other));
-    world.catalog.declare_exchange(&other, &exchange("e"), ExchangeKind::Direct).await.unwrap();
+    world
+        .declarations
+        .declare_exchange(&other, &exchange("e"), ExchangeKind::Direct)
+        .await
+        .unwrap();
     assert!(world.catalog.virtual_host_exists(&other));
 }
 
@@ -140,7 +147,7 @@ async fn later_registration_of_a_broker_is_preferred() {
         world
             .until("the registration is cached", |catalog| catalog.live_brokers().len() == count)
             .await;
-        let tree = world.catalog.shared.tree();
+        let tree = world.catalog.tree();
         assert_eq!(tree.broker_by_id(BrokerId(2)).unwrap().incarnation, incarnation);
     }
 }

@@ -13,7 +13,7 @@ async fn broker() -> TestBroker {
     let world = TestBroker::new().await;
     fanout(&world, "events", false).await;
     let first = exclusive(&world, "first").await;
-    world.catalog.delete_ephemeral(first).await.unwrap();
+    world.declarations.delete_ephemeral(first).await.unwrap();
     world
 }
 
@@ -23,7 +23,7 @@ async fn declare(world: &TestBroker, number: u128) -> QueueId {
 
 async fn bind(world: &TestBroker, queue: QueueId, source: &str) -> bool {
     let binding = bound(source, &name(queue), "");
-    world.catalog.finish_create(queue, Some(&binding), deadline()).await;
+    world.declarations.finish_create(queue, Some(&binding), deadline()).await;
     world.catalog.has_binding(&host(), &binding)
 }
 
@@ -39,7 +39,7 @@ fn deadline() -> Instant {
 async fn first_binding_is_stored_by_the_write_that_creates_the_queue() {
     let world = broker().await;
     let queue = declare(&world, 1).await;
-    assert!(world.catalog.is_create_deferred(queue));
+    assert!(world.declarations.is_create_deferred(queue));
     assert_eq!(world.catalog.leader(queue), Leadership::Deleted, "it cannot store messages yet");
     assert!(bind(&world, queue, "events").await);
     assert_eq!(stored_bindings(&world, queue).await.unwrap().version, Version(0));
@@ -60,7 +60,11 @@ async fn refused_first_binding_still_creates_the_queue() {
     let world = broker().await;
     let other = TestBroker::join(world.embedded.clone(), 2, Vec::new()).await;
     world.faults().drop_changes();
-    other.catalog.delete_exchange(&host(), &exchange("events"), Unless::Nothing).await.unwrap();
+    other
+        .declarations
+        .delete_exchange(&host(), &exchange("events"), Unless::Nothing)
+        .await
+        .unwrap();
     let queue = declare(&world, 1).await;
     assert!(!bind(&world, queue, "events").await);
     assert!(world.catalog.effective_queue(queue).is_some());
@@ -84,8 +88,11 @@ async fn connection_that_closes_during_an_outage_leaves_no_queue() {
     let world = broker().await;
     let queue = declare(&world, 1).await;
     world.set_connected(false);
-    assert!(!world.catalog.flush_deferred(deadline()).await);
-    assert_eq!(world.catalog.delete_ephemeral(queue).await.unwrap_err().outcome, Outcome::Unknown);
+    assert!(!world.declarations.flush_deferred(deadline()).await);
+    assert_eq!(
+        world.declarations.delete_ephemeral(queue).await.unwrap_err().outcome,
+        Outcome::Unknown
+    );
     world.set_connected(true);
     shard_deletes(&world, queue).await;
     assert_eq!(stored_queues(&world).await, 0);
@@ -96,9 +103,9 @@ async fn create_that_cannot_be_written_is_reported_as_unfinished() {
     let world = broker().await;
     let queue = declare(&world, 1).await;
     world.set_connected(false);
-    assert!(!world.catalog.finish_create(queue, None, Instant::now()).await);
+    assert!(!world.declarations.finish_create(queue, None, Instant::now()).await);
     world.set_connected(true);
-    assert!(world.catalog.finish_create(queue, None, deadline()).await);
+    assert!(world.declarations.finish_create(queue, None, deadline()).await);
 }
 
 /// G8: a retry of the create would bring the queue back.
@@ -109,13 +116,13 @@ async fn delete_is_not_deferred_while_the_create_is_retried() {
     let definition = try_exclusive(&world, &name(queue)).await.unwrap();
     // The state after a lost reply: the documents exist, and the create waits to try again.
     world.set_connected(false);
-    let (writes, _) = world.catalog.prepare_create(&definition, &BindingsRecord::default());
+    let (writes, _) = world.declarations.prepare_create(&definition, &BindingsRecord::default());
     world.session.write(writes).await.unwrap();
     world.until("the watch caches it", |catalog| catalog.effective_queue(queue).is_some()).await;
-    assert!(!world.catalog.try_defer_delete(queue).await);
+    assert!(!world.declarations.try_defer_delete(queue).await);
     world.set_connected(true);
-    assert!(world.catalog.finish_create(queue, None, deadline()).await);
-    world.catalog.delete_ephemeral(queue).await.unwrap();
+    assert!(world.declarations.finish_create(queue, None, deadline()).await);
+    world.declarations.delete_ephemeral(queue).await.unwrap();
     assert_eq!(stored_queues(&world).await, 0);
 }
 
@@ -126,7 +133,7 @@ async fn read_before_a_deferred_delete_is_written_does_not_restore_the_queue() {
     let queue = declare(&world, 1).await;
     assert!(bind(&world, queue, "events").await);
     world.faults().lose_requests(u32::MAX);
-    assert!(world.catalog.try_defer_delete(queue).await);
+    assert!(world.declarations.try_defer_delete(queue).await);
     shard_deletes(&world, queue).await;
     let named = super::queue(&name(queue));
     let documents = vec![paths::queue(queue), paths::bindings(queue), paths::name(&host(), &named)];
@@ -136,7 +143,7 @@ async fn read_before_a_deferred_delete_is_written_does_not_restore_the_queue() {
     assert_eq!(world.catalog.queue_named(&host(), &named), None);
 
     world.faults().lose_requests(0);
-    assert!(world.catalog.flush_deferred(deadline()).await);
+    assert!(world.declarations.flush_deferred(deadline()).await);
     assert_eq!(stored_queues(&world).await, 0);
 }
 
@@ -146,13 +153,13 @@ async fn cycles_leave_nothing_behind() {
     for number in 0..200 {
         let queue = declare(&world, number).await;
         assert!(bind(&world, queue, "events").await);
-        assert!(world.catalog.try_defer_delete(queue).await);
+        assert!(world.declarations.try_defer_delete(queue).await);
         shard_deletes(&world, queue).await;
     }
-    assert!(world.catalog.flush_deferred(deadline()).await);
+    assert!(world.declarations.flush_deferred(deadline()).await);
     assert_eq!(stored_queues(&world).await, 0);
     world.catalog.try_catch_up(TEST_TIMEOUT).await;
-    let tree = world.catalog.shared.tree();
+    let tree = world.catalog.tree();
     assert!(tree.queues.is_empty() && tree.names.is_empty());
     assert_eq!((tree.bindings_count(), tree.ephemeral_path_bytes(world.me.broker, 60)), (0, 0));
 }
@@ -161,12 +168,12 @@ async fn cycles_leave_nothing_behind() {
 async fn named_queues_and_auto_delete_sources_wait_for_the_write() {
     let world = broker().await;
     let named = exclusive(&world, "mine").await;
-    assert!(!world.catalog.is_create_deferred(named));
-    assert!(!world.catalog.try_defer_delete(named).await);
+    assert!(!world.declarations.is_create_deferred(named));
+    assert!(!world.declarations.try_defer_delete(named).await);
 
     fanout(&world, "brief", true).await;
     let queue = declare(&world, 1).await;
     assert!(!bind(&world, queue, "brief").await);
-    world.catalog.bind(&host(), &bound("brief", &name(queue), "")).await.unwrap();
-    assert!(!world.catalog.try_defer_delete(queue).await);
+    world.declarations.bind(&host(), &bound("brief", &name(queue), "")).await.unwrap();
+    assert!(!world.declarations.try_defer_delete(queue).await);
 }

@@ -8,7 +8,7 @@ async fn deleted_queue_leaves_a_tombstone_and_frees_its_name() {
     let id = world.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
     let (deleted, ()) = tokio::join!(
-        world.catalog.delete_queue(&host, &name, false, false),
+        world.declarations.delete_queue(&host, &name, false, false),
         allow_delete(&world, id)
     );
     deleted.unwrap();
@@ -40,8 +40,10 @@ async fn declare_on_a_lagging_broker_does_not_return_a_deleted_queue() {
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     one.faults().serve_stale();
     let (host, name) = (host(), queue("orders"));
-    let (deleted, ()) =
-        tokio::join!(one.catalog.delete_queue(&host, &name, false, false), allow_delete(&one, id));
+    let (deleted, ()) = tokio::join!(
+        one.declarations.delete_queue(&host, &name, false, false),
+        allow_delete(&one, id)
+    );
     deleted.unwrap();
     assert_ne!(two.declare("orders").await, id);
 }
@@ -54,7 +56,11 @@ async fn declare_with_a_lost_reply_does_not_recreate_a_deleted_queue() {
     let name = paths::name(&host(), &queue("orders"));
     let queues =
         (0..=u8::MAX).map(|byte| paths::queue(QueueId(uuid::Uuid::from_bytes([byte; 16]))));
-    world.catalog.create_parents(&queues.chain([name.clone()]).collect::<Vec<_>>()).await.unwrap();
+    world
+        .declarations
+        .create_parents(&queues.chain([name.clone()]).collect::<Vec<_>>())
+        .await
+        .unwrap();
     let late = DelayedCoordinator { inner: world.session.clone(), after: Duration::from_secs(2) };
     world
         .incarnations
@@ -83,7 +89,7 @@ async fn delete_with_a_lost_reply_is_reported_as_done() {
         world.faults().lose_replies(1);
     };
     let (deleted, ()) =
-        tokio::join!(world.catalog.delete_queue(&host, &name, false, false), delete);
+        tokio::join!(world.declarations.delete_queue(&host, &name, false, false), delete);
     deleted.unwrap();
     assert!(world.deleted(id).await);
 }
@@ -96,12 +102,12 @@ async fn undecided_delete_is_not_treated_as_refused_during_a_coordinator_outage(
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
-    world.catalog.create_parents(&[paths::deleted(id)]).await.unwrap();
+    world.declarations.create_parents(&[paths::deleted(id)]).await.unwrap();
     let late = DelayedCoordinator { inner: world.session.clone(), after: Duration::from_secs(60) };
     world
         .incarnations
         .send_modify(|incarnation| incarnation.as_mut().unwrap().coordinator = Arc::new(late));
-    let delete = world.catalog.delete_queue(&host, &name, false, false);
+    let delete = world.declarations.delete_queue(&host, &name, false, false);
     let mut deleting = std::pin::pin!(futures::future::join(delete, allow_delete(&world, id)));
     assert!(tokio::time::timeout(Duration::from_secs(1), &mut deleting).await.is_err());
     world.isolate();
@@ -149,7 +155,7 @@ async fn delete_is_refused_when_the_queue_state_has_changed() {
         reply.send(Ok(DeletePermit { version, epoch: Epoch(1), declared: None })).unwrap();
     };
     let (deleted, ()) =
-        tokio::join!(world.catalog.delete_queue(&host, &name, false, false), refuse);
+        tokio::join!(world.declarations.delete_queue(&host, &name, false, false), refuse);
     assert_eq!(deleted.unwrap_err().outcome, Outcome::NotDone);
     assert!(!world.deleted(id).await);
     let told = world.shard.next(|input| match input {
@@ -180,7 +186,7 @@ async fn delete_is_not_reported_as_refused_when_queue_and_tombstone_are_both_gon
         reply.send(Ok(DeletePermit { version, epoch: Epoch(1), declared: None })).unwrap();
     };
     let (deleted, ()) =
-        tokio::join!(world.catalog.delete_queue(&host, &name, false, false), vanish);
+        tokio::join!(world.declarations.delete_queue(&host, &name, false, false), vanish);
     assert_eq!(deleted.unwrap_err().outcome, Outcome::Unknown);
     let told = world.shard.next(|input| match input {
         ShardInput::DeleteDecided { deleted, .. } => Some(deleted),
@@ -199,11 +205,11 @@ async fn only_the_leader_deletes_and_other_brokers_redirect_to_it() {
     })
     .await;
     let error =
-        two.catalog.delete_queue(&host(), &queue("orders"), false, false).await.unwrap_err();
+        two.declarations.delete_queue(&host(), &queue("orders"), false, false).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::NotLeader);
     assert_eq!(error.leader.unwrap().address, "127.0.0.1:5001");
     let error =
-        two.catalog.delete_queue(&host(), &queue("nothing"), false, false).await.unwrap_err();
+        two.declarations.delete_queue(&host(), &queue("nothing"), false, false).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::NoSuchQueue);
 }
 
@@ -224,8 +230,10 @@ async fn a_local_log_of_a_queue_deleted_meanwhile_is_deleted() {
     let one = TestBroker::new().await;
     let id = one.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
-    let (deleted, ()) =
-        tokio::join!(one.catalog.delete_queue(&host, &name, false, false), allow_delete(&one, id));
+    let (deleted, ()) = tokio::join!(
+        one.declarations.delete_queue(&host, &name, false, false),
+        allow_delete(&one, id)
+    );
     deleted.unwrap();
     let two = TestBroker::join(one.embedded.clone(), 2, vec![id]).await;
     let news = two.shard.next(|input| match input {

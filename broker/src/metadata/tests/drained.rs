@@ -6,17 +6,18 @@ use super::*;
 async fn broker_drained_of_replicas_gets_no_new_ones_until_the_drain_is_cancelled() {
     let world = three_brokers().await;
     for (drain, copies) in [(Some(Drain::Leaderships), 3), (Some(Drain::Copies), 2), (None, 3)] {
-        world.catalog.drain(BrokerId(2), drain, false).await.unwrap();
+        world.declarations.drain(BrokerId(2), drain, false).await.unwrap();
         // Repeating the request is not an error.
-        world.catalog.drain(BrokerId(2), drain, false).await.unwrap();
+        world.declarations.drain(BrokerId(2), drain, false).await.unwrap();
         let name = queue(&format!("orders-{drain:?}"));
-        let declared = world.catalog.declare_queue(&host(), &name, options(3)).await;
+        let declared = world.declarations.declare_queue(&host(), &name, options(3)).await;
         let Ok(Response::Declared { queue, .. }) = declared else { panic!("{declared:?}") };
         assert_eq!(queue.replicas.len(), copies, "{drain:?}");
         assert_eq!(queue.replicas.contains(&BrokerId(2)), copies == 3);
         assert_eq!(world.catalog.status().brokers[1].drain, drain);
     }
-    let error = world.catalog.drain(BrokerId(9), Some(Drain::Copies), false).await.unwrap_err();
+    let error =
+        world.declarations.drain(BrokerId(9), Some(Drain::Copies), false).await.unwrap_err();
     assert!(error.message.contains("live brokers: 1, 2, 3"), "{}", error.message);
 }
 
@@ -26,12 +27,12 @@ async fn broker_drained_of_replicas_gets_no_new_ones_until_the_drain_is_cancelle
 async fn brokers_drained_of_leaderships_hold_replicas_of_new_queues_but_lead_none() {
     let world = three_brokers().await;
     for broker in [1, 3] {
-        world.catalog.drain(BrokerId(broker), Some(Drain::Leaderships), false).await.unwrap();
+        world.declarations.drain(BrokerId(broker), Some(Drain::Leaderships), false).await.unwrap();
     }
     for n in 0..8 {
         let strict = QueueOptions { strict: true, ..options(3) };
         let name = queue(&format!("q{n}"));
-        match world.catalog.declare_queue(&host(), &name, strict).await.unwrap() {
+        match world.declarations.declare_queue(&host(), &name, strict).await.unwrap() {
             Response::Declared { queue, warning: None, .. } => {
                 assert_eq!((queue.replicas.len(), queue.min_isr), (3, 2));
                 assert_eq!((queue.leader, queue.replicas[0]), (Some(BrokerId(2)), BrokerId(2)));
@@ -40,8 +41,8 @@ async fn brokers_drained_of_leaderships_hold_replicas_of_new_queues_but_lead_non
         }
     }
     // Some broker has to lead, even if it is drained.
-    world.catalog.drain(BrokerId(2), Some(Drain::Leaderships), false).await.unwrap();
-    let declared = world.catalog.declare_queue(&host(), &queue("last"), options(3)).await;
+    world.declarations.drain(BrokerId(2), Some(Drain::Leaderships), false).await.unwrap();
+    let declared = world.declarations.declare_queue(&host(), &queue("last"), options(3)).await;
     assert!(
         matches!(&declared, Ok(Response::Declared { queue, .. }) if queue.leader.is_some()),
         "{declared:?}"
@@ -54,9 +55,9 @@ async fn too_few_brokers_error_names_the_drained_ones_and_how_to_undo_the_drain(
     let declare = |options| {
         let name = queue("orders");
         let world = &world;
-        async move { world.catalog.declare_queue(&host(), &name, options).await }
+        async move { world.declarations.declare_queue(&host(), &name, options).await }
     };
-    world.catalog.drain(BrokerId(3), Some(Drain::Copies), false).await.unwrap();
+    world.declarations.drain(BrokerId(3), Some(Drain::Copies), false).await.unwrap();
     let strict = QueueOptions { strict: true, ..options(3) };
     let error = declare(strict).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::TooFewBrokers);
@@ -65,11 +66,11 @@ async fn too_few_brokers_error_names_the_drained_ones_and_how_to_undo_the_drain(
         "3 replicas were requested, but 3 brokers are live, of which broker 3 is being drained of its replicas: start more brokers, \
          or end a drain (`bellwether cluster drain 3 --undo`), request fewer replicas, or declare the queue without strict"
     );
-    world.catalog.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
+    world.declarations.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
     let error = declare(QueueOptions { min_isr: Some(2), ..options(3) }).await.unwrap_err();
     let text = &error.message;
     assert!(text.contains("of which brokers 2, 3 are being drained of their replicas"), "{text}");
-    world.catalog.drain(BrokerId(1), Some(Drain::Copies), false).await.unwrap();
+    world.declarations.drain(BrokerId(1), Some(Drain::Copies), false).await.unwrap();
     let error = declare(options(1)).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::TooFewBrokers);
     let text = &error.message;
@@ -89,7 +90,7 @@ async fn replicas_are_spread_evenly_over_the_live_brokers() {
     let mut leads = [0; 4];
     for n in 0..12 {
         match world
-            .catalog
+            .declarations
             .declare_queue(&host(), &queue(&format!("q{n}")), options(3))
             .await
             .unwrap()
@@ -110,7 +111,7 @@ async fn broker_change_is_reported_as_done_when_its_reply_arrives_just_before_th
     let world = TestBroker::new().await;
     let coordinator = Arc::new(DelayedCoordinator {
         inner: Arc::clone(&world.session),
-        after: super::declare::writes::REQUEST_TIMEOUT,
+        after: super::cache::refresh::REQUEST_TIMEOUT,
     });
     world.incarnations.send_replace(Some(IncarnationSession {
         id: world.me,
@@ -119,7 +120,7 @@ async fn broker_change_is_reported_as_done_when_its_reply_arrives_just_before_th
         recently_connected: true,
     }));
     tokio::time::pause();
-    world.catalog.drain(BrokerId(1), Some(Drain::Copies), false).await.unwrap();
+    world.declarations.drain(BrokerId(1), Some(Drain::Copies), false).await.unwrap();
     let drained = world.session.read(&paths::drained(BrokerId(1))).await.unwrap();
     assert!(drained.is_some());
 }
@@ -130,18 +131,18 @@ async fn offline_retired_broker_can_be_retired_again_and_reinstated() {
     let one = TestBroker::new().await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     one.until("broker 2 is known", |catalog| catalog.status().brokers.len() == 2).await;
-    one.catalog.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
+    one.declarations.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
     two.session.close().await.unwrap();
     one.until("broker 2 is gone", |catalog| catalog.status().brokers.len() == 1).await;
 
     let copies = Some(Drain::Copies);
-    one.catalog.drain(BrokerId(2), copies, true).await.unwrap();
-    let error = one.catalog.drain(BrokerId(2), copies, false).await.unwrap_err();
+    one.declarations.drain(BrokerId(2), copies, true).await.unwrap();
+    let error = one.declarations.drain(BrokerId(2), copies, false).await.unwrap_err();
     assert!(error.message.contains("there is no broker 2"), "{error:?}");
-    one.catalog.drain(BrokerId(2), None, false).await.unwrap();
+    one.declarations.drain(BrokerId(2), None, false).await.unwrap();
     assert_eq!(one.session.read(&paths::drained(BrokerId(2))).await.unwrap(), None);
     for (drain, retire) in [(None, false), (copies, true)] {
-        let error = one.catalog.drain(BrokerId(2), drain, retire).await.unwrap_err();
+        let error = one.declarations.drain(BrokerId(2), drain, retire).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::InvalidOption, "the broker must have no record left");
     }
 }
@@ -171,7 +172,7 @@ async fn queues_that_block_a_drain_are_named_in_the_preview_and_during_the_drain
     let stuck = (Moved::Leadership, false, 1, "orders".to_owned());
     assert_eq!(named(&one, resigned).await, (vec![2], vec![stuck]));
 
-    two.catalog
+    two.declarations
         .declare_queue(&host(), &queue("wide"), QueueOptions { replicas: 3, ..options(3) })
         .await
         .unwrap();
@@ -182,7 +183,7 @@ async fn queues_that_block_a_drain_are_named_in_the_preview_and_during_the_drain
     let missing = (Moved::Copy, true, 3, "wide".to_owned());
     assert_eq!(named(&one, None).await, (vec![1, 2], vec![missing]));
     // The real drain reports the same as the preview.
-    one.catalog.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
+    one.declarations.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
     let leaving = (Moved::Copy, false, 3, "wide".to_owned());
     let now = named(&one, None).await;
     assert_eq!(now, (vec![1], vec![leaving]));

@@ -14,7 +14,7 @@ pub(super) async fn try_exclusive(
 ) -> Result<Arc<QueueDefinition>, ErrorBody> {
     let amqp = Some(AmqpDeclaration::default());
     let (definition, created) =
-        world.catalog.create_queue(&host(), &queue(name), options(3), amqp, true).await?;
+        world.declarations.create_queue(&host(), &queue(name), options(3), amqp, true).await?;
     assert!(created, "{name} already existed");
     Ok(definition)
 }
@@ -25,7 +25,7 @@ pub(super) async fn exclusive(world: &TestBroker, name: &str) -> QueueId {
 
 pub(super) async fn fanout(world: &TestBroker, name: &str, auto_delete: bool) {
     let options = ExchangeOptions { auto_delete, ..ExchangeKind::Fanout.into() };
-    world.catalog.declare_exchange(&host(), &exchange(name), options).await.unwrap();
+    world.declarations.declare_exchange(&host(), &exchange(name), options).await.unwrap();
 }
 
 async fn next_update<T>(world: &TestBroker, pick: impl Fn(&QueueUpdate) -> Option<T>) -> T {
@@ -66,7 +66,7 @@ async fn owner_leads_the_only_replica_and_other_brokers_route_to_it() {
     let one = TestBroker::new().await;
     fanout(&one, "events", false).await;
     let id = exclusive(&one, "mine").await;
-    one.catalog.bind(&host(), &bound("events", "mine", "")).await.unwrap();
+    one.declarations.bind(&host(), &bound("events", "mine", "")).await.unwrap();
     let (state, synced) = next_update(&one, |update| match update {
         QueueUpdate::State { state, synced, .. } => Some((state.clone(), *synced)),
         _ => None,
@@ -80,11 +80,15 @@ async fn owner_leads_the_only_replica_and_other_brokers_route_to_it() {
     assert_eq!(queues_of(&two, &exchange("events"), ""), [id]);
     let term = LeaderTerm { incarnation: one.me, epoch: Epoch(1) };
     assert_eq!(two.catalog.leader(id), Leadership::Led(term));
-    let refused = two.catalog.bind(&host(), &bound("events", "mine", "k")).await.unwrap_err();
+    let refused = two.declarations.bind(&host(), &bound("events", "mine", "k")).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::InUse);
-    let refused = two.catalog.declare_queue(&host(), &queue("mine"), options(1)).await.unwrap_err();
+    let refused =
+        two.declarations.declare_queue(&host(), &queue("mine"), options(1)).await.unwrap_err();
     assert!(refused.message.contains("exclusive to a connection on broker 1"), "{refused:?}");
-    assert_eq!(two.catalog.delete_ephemeral(id).await.unwrap_err().code, ErrorCode::NotAllowed);
+    assert_eq!(
+        two.declarations.delete_ephemeral(id).await.unwrap_err().code,
+        ErrorCode::NotAllowed
+    );
 
     assert!(one.faults().expire(one.session.session().id));
     two.until("it ends with the session", |catalog| catalog.leader(id) == Leadership::Deleted)
@@ -99,9 +103,9 @@ async fn cycles_leave_nothing_in_the_coordinator_or_the_cache() {
     let cycle = async |number: usize| {
         let name = format!("amq.gen-{number}");
         let id = exclusive(&world, &name).await;
-        world.catalog.bind(&host(), &bound("events", &name, "")).await.unwrap();
-        world.catalog.delete_ephemeral(id).await.unwrap();
-        world.catalog.delete_ephemeral(id).await.unwrap();
+        world.declarations.bind(&host(), &bound("events", &name, "")).await.unwrap();
+        world.declarations.delete_ephemeral(id).await.unwrap();
+        world.declarations.delete_ephemeral(id).await.unwrap();
         shard_deletes(&world, id).await;
     };
     cycle(0).await;
@@ -113,7 +117,7 @@ async fn cycles_leave_nothing_in_the_coordinator_or_the_cache() {
     let source = world.session.read(&paths::exchange(&host(), &exchange("events"))).await;
     assert_eq!(source.unwrap().unwrap().version, Version(0), "binds only check the exchange");
     world.catalog.try_catch_up(TEST_TIMEOUT).await;
-    let tree = world.catalog.shared.tree();
+    let tree = world.catalog.tree();
     assert!(tree.queues.is_empty() && tree.names.is_empty() && tree.tombstones.is_empty());
     assert_eq!((tree.bindings_count(), tree.ephemeral_path_bytes(world.me.broker, 60)), (0, 0));
 }
@@ -122,14 +126,14 @@ async fn cycles_leave_nothing_in_the_coordinator_or_the_cache() {
 async fn balancer_drain_health_and_backups_skip_it() {
     let world = three_brokers().await;
     let id = exclusive(&world, "mine").await;
-    world.catalog.shared.tree_mut().drained.insert(world.me.broker, Drain::Copies);
+    world.catalog.tree_mut().drained.insert(world.me.broker, Drain::Copies);
     assert!(world.catalog.balance(|_| false, 1, |_| false).is_empty());
     assert!(world.catalog.definitions(&host(), None, 10, |_| true).is_empty());
     let status = world.catalog.status();
     assert!(status.brokers.iter().all(|broker| broker.copies + broker.leads == 0));
     assert_eq!(world.catalog.queues(&host(), None, 10, |_| true).await.len(), 1);
-    let state = world.catalog.shared.tree().queue(id).unwrap().1.clone();
-    assert_eq!(world.catalog.cas(world.me, id, Version(0), state).await, CasOutcome::NotSent);
+    let state = world.catalog.tree().queue(id).unwrap().1.clone();
+    assert_eq!(world.declarations.cas(world.me, id, Version(0), state).await, CasOutcome::NotSent);
 }
 
 /// G8: there is no tombstone, so the missing definition must remove the log.
@@ -159,8 +163,8 @@ async fn lagging_server_does_not_delete_a_live_queue() {
     let create = Write::Create { path: path.clone(), bytes: bytes.clone(), ephemeral: true };
     creator.session.write(vec![create]).await.unwrap();
     let document = creator.session.read(&path).await.unwrap();
-    world.catalog.shared.tree_mut().apply(&path, document.as_ref(), false, &mut Default::default());
-    world.catalog.reread(vec![id]);
+    world.catalog.tree_mut().apply(&path, document.as_ref(), false, &mut Default::default());
+    world.declarations.reread(vec![id]);
     next_update(&world, |update| matches!(update, QueueUpdate::State { .. }).then_some(())).await;
     assert!(world.session.read(&path).await.unwrap().is_none(), "the server lags");
 
@@ -173,7 +177,7 @@ async fn delete_continues_after_an_outage_and_frees_the_name() {
     let world = TestBroker::new().await;
     let first = exclusive(&world, "mine").await;
     world.set_connected(false);
-    let error = world.catalog.delete_ephemeral(first).await.unwrap_err();
+    let error = world.declarations.delete_ephemeral(first).await.unwrap_err();
     assert_eq!((error.code, error.outcome), (ErrorCode::CoordinatorUnavailable, Outcome::Unknown));
     assert!(world.catalog.find_queue(&host(), &queue("mine")).is_none());
     world.set_connected(true);
@@ -186,7 +190,7 @@ async fn lost_responses_leave_exactly_the_reported_queue() {
     let world = TestBroker::new().await;
     let first = exclusive(&world, "first").await;
     world.faults().lose_replies(1);
-    world.catalog.delete_ephemeral(first).await.unwrap();
+    world.declarations.delete_ephemeral(first).await.unwrap();
     world.catalog.try_catch_up(TEST_TIMEOUT).await;
     world.faults().lose_replies(1);
     let second = exclusive(&world, "second").await;
@@ -199,7 +203,7 @@ async fn lost_responses_leave_exactly_the_reported_queue() {
 async fn dropped_create_is_undone() {
     let world = TestBroker::new().await;
     let first = exclusive(&world, "first").await;
-    world.catalog.delete_ephemeral(first).await.unwrap();
+    world.declarations.delete_ephemeral(first).await.unwrap();
     let mut creating = Box::pin(try_exclusive(&world, "abandoned"));
     assert!(matches!(futures::poll!(&mut creating), Poll::Pending));
     let is_known = |catalog: &Catalog| catalog.queue_named(&host(), &queue("abandoned")).is_some();
@@ -215,8 +219,8 @@ async fn delete_queue_leaves_no_tombstone_and_takes_auto_delete_exchanges_along(
     fanout(&world, "brief", true).await;
     let id = exclusive(&world, "mine").await;
     let (host, name) = (host(), queue("mine"));
-    world.catalog.bind(&host, &bound("brief", "mine", "")).await.unwrap();
-    let deleting = world.catalog.delete_queue(&host, &name, false, false);
+    world.declarations.bind(&host, &bound("brief", "mine", "")).await.unwrap();
+    let deleting = world.declarations.delete_queue(&host, &name, false, false);
     tokio::join!(deleting, allow_delete(&world, id)).0.unwrap();
     assert!(!world.deleted(id).await);
     assert_eq!(world.catalog.leader(id), Leadership::Deleted);
@@ -230,14 +234,14 @@ async fn bind_from_a_stale_cache_is_refused_and_unbind_works() {
     exclusive(&one, "mine").await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     let binding = bound("events", "mine", "");
-    one.catalog.bind(&host(), &binding).await.unwrap();
+    one.declarations.bind(&host(), &binding).await.unwrap();
     assert!(one.catalog.has_binding(&host(), &binding));
-    one.catalog.unbind(&host(), &binding).await.unwrap();
+    one.declarations.unbind(&host(), &binding).await.unwrap();
     assert!(!one.catalog.has_binding(&host(), &binding));
 
     one.faults().drop_changes();
-    two.catalog.delete_exchange(&host(), &exchange("events"), Unless::Nothing).await.unwrap();
-    let refused = one.catalog.bind(&host(), &binding).await.unwrap_err();
+    two.declarations.delete_exchange(&host(), &exchange("events"), Unless::Nothing).await.unwrap();
+    let refused = one.declarations.bind(&host(), &binding).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::NoSuchExchange);
 }
 
@@ -253,9 +257,9 @@ async fn bind_that_races_an_exchange_delete_leaves_no_binding() {
             for _ in 0..head_start {
                 tokio::task::yield_now().await;
             }
-            world.catalog.bind(&host, &binding).await
+            world.declarations.bind(&host, &binding).await
         };
-        let deleting = world.catalog.delete_exchange(&host, &name, Unless::Nothing);
+        let deleting = world.declarations.delete_exchange(&host, &name, Unless::Nothing);
         let (deleted, bound) = tokio::join!(deleting, binding);
         deleted.unwrap();
         assert!(bound.err().is_none_or(|error| error.code == ErrorCode::NoSuchExchange));
@@ -277,7 +281,7 @@ async fn paths_of_one_session_are_bounded() {
         assert!(created.len() * 750 < 2 << 20, "the paths exceed 2 MiB");
     };
     assert_eq!(refused.code, ErrorCode::LimitReached);
-    world.catalog.delete_ephemeral(created[0]).await.unwrap();
+    world.declarations.delete_ephemeral(created[0]).await.unwrap();
     exclusive(&world, &name(0)).await;
 }
 

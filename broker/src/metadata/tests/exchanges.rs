@@ -11,6 +11,7 @@ use bellwether_protocol::message::{MessageBlock, Properties};
 use bytes::Bytes;
 
 use super::*;
+use crate::metadata::cache::routing::{LOOKUP_BATCH_MAX, next_headers};
 
 fn with_alternate(name: &str) -> ExchangeOptions {
     ExchangeOptions { alternate: Some(exchange(name)), ..ExchangeKind::Topic.into() }
@@ -21,11 +22,11 @@ fn auto_delete() -> ExchangeOptions {
 }
 
 async fn declare(world: &TestBroker, name: &str, options: impl Into<ExchangeOptions>) {
-    world.catalog.declare_exchange(&host(), &exchange(name), options).await.unwrap();
+    world.declarations.declare_exchange(&host(), &exchange(name), options).await.unwrap();
 }
 
 async fn bind(world: &TestBroker, binding: Binding) {
-    world.catalog.bind(&host(), &binding).await.unwrap();
+    world.declarations.bind(&host(), &binding).await.unwrap();
 }
 
 fn names(world: &TestBroker) -> Vec<String> {
@@ -102,7 +103,7 @@ async fn headers_are_decoded_in_batches_and_runs_span_the_batches() {
     assert_eq!(runs, [(many as u32, vec![pdf]), (50, vec![all])]);
 
     let mut left = messages.iter();
-    let mut at_once = || crate::metadata::routing::next_headers(&mut left).unwrap().len();
+    let mut at_once = || next_headers(&mut left).unwrap().len();
     assert_eq!([at_once(), at_once(), at_once()], [LOOKUP_BATCH_MAX; 3]);
     assert_eq!([at_once(), at_once()], [8, 7], "large headers must be decoded in small batches");
 }
@@ -111,7 +112,7 @@ async fn headers_are_decoded_in_batches_and_runs_span_the_batches() {
 async fn every_option_is_validated_and_a_redeclare_reports_the_differences() {
     let world = TestBroker::new().await;
     let refused = async |name: &str, options: ExchangeOptions| {
-        let answer = world.catalog.declare_exchange(&host(), &exchange(name), options).await;
+        let answer = world.declarations.declare_exchange(&host(), &exchange(name), options).await;
         let error = answer.unwrap_err();
         (error.code, error.message)
     };
@@ -148,7 +149,7 @@ async fn invalid_bindings_are_refused_with_the_reason() {
     world.declare("orders").await;
     declare(&world, "events", ExchangeKind::Topic).await;
     let refused = async |binding: Binding| {
-        let error = world.catalog.bind(&host(), &binding).await.unwrap_err();
+        let error = world.declarations.bind(&host(), &binding).await.unwrap_err();
         (error.code, error.message)
     };
     let (code, _) = refused(bound_exchange("events", "nothing", "#")).await;
@@ -187,8 +188,8 @@ async fn exchange_to_exchange_binding_routes_until_it_is_unbound() {
         "exchange-to-exchange bindings must count against the quota"
     );
 
-    world.catalog.unbind(&host(), &bound_exchange("in", "copies", "order.#")).await.unwrap();
-    world.catalog.unbind(&host(), &bound_exchange("in", "copies", "order.#")).await.unwrap();
+    world.declarations.unbind(&host(), &bound_exchange("in", "copies", "order.#")).await.unwrap();
+    world.declarations.unbind(&host(), &bound_exchange("in", "copies", "order.#")).await.unwrap();
     assert_eq!(queues_of(&world, &exchange("in"), "order.new"), []);
 }
 
@@ -203,11 +204,11 @@ async fn deleting_an_exchange_removes_its_bindings_in_both_directions() {
     bind(&world, bound_exchange("b", "c", "")).await;
     bind(&world, bound("b", "orders", "")).await;
     bind(&world, bound("a", "orders", "")).await;
-    let error = world.catalog.delete_exchange(&host(), &exchange("b"), Unless::Used).await;
+    let error = world.declarations.delete_exchange(&host(), &exchange("b"), Unless::Used).await;
     let error = error.unwrap_err();
     assert_eq!(error.code, ErrorCode::InUse);
     assert!(error.message.contains("2 queues or exchanges"), "{}", error.message);
-    world.catalog.delete_exchange(&host(), &exchange("b"), Unless::Nothing).await.unwrap();
+    world.declarations.delete_exchange(&host(), &exchange("b"), Unless::Nothing).await.unwrap();
     assert_eq!(world.catalog.bindings(&host(), None), [bound("a", "orders", "")]);
     // A redeclared exchange has none of the old bindings.
     declare(&world, "b", ExchangeKind::Fanout).await;
@@ -222,10 +223,10 @@ async fn alternate_exchange_counts_as_in_use_but_can_be_deleted_unconditionally(
     declare(&world, "events", with_alternate("lost")).await;
     bind(&world, bound("lost", "rest", "")).await;
     assert_eq!(queues_of(&world, &exchange("events"), "strange"), [id]);
-    world.catalog.unbind(&host(), &bound("lost", "rest", "")).await.unwrap();
-    let error = world.catalog.delete_exchange(&host(), &exchange("lost"), Unless::Used).await;
+    world.declarations.unbind(&host(), &bound("lost", "rest", "")).await.unwrap();
+    let error = world.declarations.delete_exchange(&host(), &exchange("lost"), Unless::Used).await;
     assert!(error.unwrap_err().message.contains("is the alternate of events"));
-    world.catalog.delete_exchange(&host(), &exchange("lost"), Unless::Nothing).await.unwrap();
+    world.declarations.delete_exchange(&host(), &exchange("lost"), Unless::Nothing).await.unwrap();
     assert_eq!(queues_of(&world, &exchange("events"), "strange"), []);
 }
 
@@ -233,15 +234,15 @@ async fn alternate_exchange_counts_as_in_use_but_can_be_deleted_unconditionally(
 #[tokio::test]
 async fn auto_delete_exchange_is_deleted_when_two_brokers_remove_its_last_bindings() {
     let one = TestBroker::new().await;
-    one.catalog.finalize_upgrade().await.unwrap();
+    one.declarations.finalize_upgrade().await.unwrap();
     declare(&one, "events", auto_delete()).await;
     for name in ["a", "b"] {
         one.declare(name).await;
         bind(&one, bound("events", name, "")).await;
     }
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
-    one.catalog.unbind(&host(), &bound("events", "a", "")).await.unwrap();
-    two.catalog.unbind(&host(), &bound("events", "b", "")).await.unwrap();
+    one.declarations.unbind(&host(), &bound("events", "a", "")).await.unwrap();
+    two.declarations.unbind(&host(), &bound("events", "b", "")).await.unwrap();
     assert_eq!(names(&two), [""; 0]);
 }
 
@@ -253,24 +254,24 @@ async fn auto_delete_exchange_is_deleted_however_its_last_binding_is_removed() {
     for name in ["by unbind", "by delete", "by exchange"] {
         declare(&world, name, auto_delete()).await;
     }
-    world.catalog.delete_unbound_exchanges().await;
+    world.declarations.delete_unbound_exchanges().await;
     assert_eq!(names(&world).len(), 4, "exchanges that never had a binding must stay");
 
     bind(&world, bound("by unbind", "orders", "a")).await;
     bind(&world, bound("by unbind", "orders", "b")).await;
-    world.catalog.unbind(&host(), &bound("by unbind", "orders", "a")).await.unwrap();
+    world.declarations.unbind(&host(), &bound("by unbind", "orders", "a")).await.unwrap();
     assert_eq!(names(&world).len(), 4, "an exchange with a remaining binding must stay");
-    world.catalog.unbind(&host(), &bound("by unbind", "orders", "b")).await.unwrap();
+    world.declarations.unbind(&host(), &bound("by unbind", "orders", "b")).await.unwrap();
     assert_eq!(names(&world), ["by delete", "by exchange", "in"]);
 
     bind(&world, bound_exchange("by exchange", "in", "")).await;
-    world.catalog.delete_exchange(&host(), &exchange("in"), Unless::Nothing).await.unwrap();
+    world.declarations.delete_exchange(&host(), &exchange("in"), Unless::Nothing).await.unwrap();
     assert_eq!(names(&world), ["by delete"]);
 
     bind(&world, bound("by delete", "orders", "")).await;
     let (host, orders) = (host(), queue("orders"));
     let (deleted, ()) = tokio::join!(
-        world.catalog.delete_queue(&host, &orders, false, false),
+        world.declarations.delete_queue(&host, &orders, false, false),
         allow_delete(&world, id)
     );
     deleted.unwrap();
@@ -303,10 +304,10 @@ async fn chain_of_a_thousand_auto_delete_exchanges_is_deleted_iteratively() {
     world
         .until("all exchanges are cached", |catalog| catalog.exchanges(&host()).len() == 1_001)
         .await;
-    world.catalog.delete_exchange(&host(), &name(999), Unless::Nothing).await.unwrap();
+    world.declarations.delete_exchange(&host(), &name(999), Unless::Nothing).await.unwrap();
     // The controller finishes what the request leaves undone at its timeout.
     while !names(&world).is_empty() {
-        world.catalog.delete_unbound_exchanges().await;
+        world.declarations.delete_unbound_exchanges().await;
     }
 }
 
@@ -325,7 +326,7 @@ async fn first_use_of_a_new_feature_locks_out_earlier_versions() {
     bind(&world, bound("plain", "orders", "")).await;
     assert_eq!(format(&world).await, FORMAT_FIRST, "a downgrade must still be possible");
     let ledger = QueueOptions { single_active_consumer: true, ..options(1) };
-    world.catalog.declare_queue(&host(), &queue("ledger"), ledger).await.unwrap();
+    world.declarations.declare_queue(&host(), &queue("ledger"), ledger).await.unwrap();
     assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_EXCHANGES));
     declare(&world, "events", ExchangeKind::Topic).await;
     assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_EXCHANGES));
@@ -342,11 +343,11 @@ async fn features_that_a_live_broker_does_not_support_are_refused() {
     let create = |bytes| Write::Create { path: path.clone(), bytes, ephemeral: false };
     world.session.write(vec![create(old.to_bytes())]).await.unwrap();
     // The older broker joined just before it could be locked out.
-    let answer = world.catalog.declare_exchange(&host(), &exchange("e"), auto_delete()).await;
+    let answer = world.declarations.declare_exchange(&host(), &exchange("e"), auto_delete()).await;
     assert_eq!(answer.unwrap_err().code, ErrorCode::NotAllowed);
     assert_eq!(names(&world), [""; 0]);
     for options in [ExchangeKind::Topic.into(), ExchangeKind::Headers.into(), auto_delete()] {
-        let answer = world.catalog.declare_exchange(&host(), &exchange("e"), options).await;
+        let answer = world.declarations.declare_exchange(&host(), &exchange("e"), options).await;
         let error = answer.unwrap_err();
         assert_eq!(error.code, ErrorCode::NotAllowed);
         for part in ["broker 7", "version 0.0.9", "upgrade all brokers first"] {
@@ -355,20 +356,21 @@ async fn features_that_a_live_broker_does_not_support_are_refused() {
     }
     declare(&world, "plain", ExchangeKind::Fanout).await;
     declare(&world, "other", ExchangeKind::Direct).await;
-    let error = world.catalog.bind(&host(), &bound_exchange("plain", "other", "")).await;
+    let error = world.declarations.bind(&host(), &bound_exchange("plain", "other", "")).await;
     assert_eq!(error.unwrap_err().code, ErrorCode::NotAllowed);
     let options = QueueOptions { single_active_consumer: true, ..QueueOptions::default() };
-    let error = world.catalog.declare_queue(&host(), &queue("ledger"), options).await;
+    let error = world.declarations.declare_queue(&host(), &queue("ledger"), options).await;
     assert_eq!(error.unwrap_err().code, ErrorCode::NotAllowed);
     for limits in [
         QueueLimits { message_ttl_ms: Some(1_000), ..QueueLimits::default() },
         QueueLimits { delivery_limit: Some(5), ..QueueLimits::default() },
     ] {
         let options = QueueOptions { limits, ..QueueOptions::default() };
-        let error = world.catalog.declare_queue(&host(), &queue("ledger"), options).await;
+        let error = world.declarations.declare_queue(&host(), &queue("ledger"), options).await;
         assert_eq!(error.unwrap_err().code, ErrorCode::NotAllowed);
     }
-    let error = world.catalog.declare_queue(&host(), &queue("ledger"), with_dead_letters()).await;
+    let error =
+        world.declarations.declare_queue(&host(), &queue("ledger"), with_dead_letters()).await;
     assert_eq!(error.unwrap_err().code, ErrorCode::NotAllowed);
     // A limit of 0 means unlimited.
     let (host, jobs) = (host(), queue("jobs"));
@@ -376,7 +378,7 @@ async fn features_that_a_live_broker_does_not_support_are_refused() {
         let limits = QueueLimits { delivery_limit, ..QueueLimits::default() };
         let options = QueueOptions { limits, ..QueueOptions::default() };
         let Response::Declared { created, queue, .. } =
-            world.catalog.declare_queue(&host, &jobs, options).await.unwrap()
+            world.declarations.declare_queue(&host, &jobs, options).await.unwrap()
         else {
             panic!("a declare must be answered with the declared queue");
         };
@@ -398,16 +400,16 @@ async fn queue_limits_and_message_ttls_lock_out_earlier_versions() {
     ] {
         let world = TestBroker::new().await;
         let options = QueueOptions { limits, ..options(1) };
-        world.catalog.declare_queue(&host(), &queue("quotes"), options).await.unwrap();
+        world.declarations.declare_queue(&host(), &queue("quotes"), options).await.unwrap();
         assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_LIMITS));
     }
     let world = TestBroker::new().await;
-    world.catalog.declare_queue(&host(), &queue("jobs"), with_dead_letters()).await.unwrap();
+    world.declarations.declare_queue(&host(), &queue("jobs"), with_dead_letters()).await.unwrap();
     assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_DEAD_LETTERS));
     let world = TestBroker::new().await;
     let mut messages = MessageBlock::builder();
     messages.push_with_properties(None, b"plain", Properties::default());
-    assert!(!world.catalog.needs_ttl_activation(&messages.finish()));
+    assert!(!world.declarations.needs_ttl_activation(&messages.finish()));
     messages.push_with_properties(
         None,
         b"quote",
@@ -415,13 +417,13 @@ async fn queue_limits_and_message_ttls_lock_out_earlier_versions() {
     );
     let messages = messages.finish();
     assert!(
-        world.catalog.needs_ttl_activation(&messages)
-            && world.catalog.check_ttls_allowed(&messages).is_err()
+        world.declarations.needs_ttl_activation(&messages)
+            && world.declarations.check_ttls_allowed(&messages).is_err()
     );
     assert_eq!(format(&world).await, FORMAT_FIRST);
-    world.catalog.allow_ttls(std::time::Duration::from_secs(10)).await;
+    world.declarations.allow_ttls(std::time::Duration::from_secs(10)).await;
     assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_LIMITS));
-    assert_eq!(world.catalog.check_ttls_allowed(&messages), Ok(()));
+    assert_eq!(world.declarations.check_ttls_allowed(&messages), Ok(()));
 }
 
 /// Broker 2 is connected to a lagging ensemble server. If it reported that the exchange still
@@ -433,7 +435,7 @@ async fn deleted_exchange_is_redeclared_by_a_broker_that_has_not_seen_the_deleti
     declare(&one, "events", ExchangeKind::Fanout).await;
     one.faults().serve_stale();
     one.session.sync().await.unwrap();
-    one.catalog.delete_exchange(&host(), &exchange("events"), Unless::Nothing).await.unwrap();
+    one.declarations.delete_exchange(&host(), &exchange("events"), Unless::Nothing).await.unwrap();
     declare(&two, "events", ExchangeKind::Fanout).await;
     one.session.sync().await.unwrap();
     let document = one.session.read(&paths::exchange(&host(), &exchange("events"))).await;
@@ -445,14 +447,14 @@ async fn deleted_exchange_is_redeclared_by_a_broker_that_has_not_seen_the_deleti
 async fn concurrent_binds_of_many_queues_to_one_exchange_all_succeed() {
     let (world, host) = (TestBroker::new().await, host());
     let options = ExchangeKind::Fanout;
-    world.catalog.declare_exchange(&host, &exchange("events"), options).await.unwrap();
+    world.declarations.declare_exchange(&host, &exchange("events"), options).await.unwrap();
     let mut bindings = Vec::new();
     for number in 0..300 {
         let name = format!("q{number}");
         world.declare(&name).await;
         bindings.push(bound("events", &name, ""));
     }
-    let binds = bindings.iter().map(|binding| world.catalog.bind(&host, binding));
+    let binds = bindings.iter().map(|binding| world.declarations.bind(&host, binding));
     futures::future::try_join_all(binds).await.unwrap();
     assert_eq!(queues_of(&world, &exchange("events"), "").len(), bindings.len());
 }

@@ -29,7 +29,7 @@ async fn rewrite(world: &TestBroker, path: Path, change: impl FnOnce(&[u8]) -> B
 
 async fn declare_large_queue(world: &TestBroker, name: &str) {
     let id = world.declare(name).await;
-    world.catalog.bind(&host(), &bound("old", name, "first")).await.unwrap();
+    world.declarations.bind(&host(), &bound("old", name, "first")).await.unwrap();
     rewrite(world, paths::bindings(id), |bytes| {
         let mut record = BindingsRecord::parse(bytes).unwrap();
         record.bindings.extend(ballast());
@@ -42,13 +42,13 @@ async fn broker_with_exchanges() -> TestBroker {
     let world = TestBroker::new().await;
     for name in ["old", "keep"] {
         let name = exchange(name);
-        world.catalog.declare_exchange(&host(), &name, ExchangeKind::Direct).await.unwrap();
+        world.declarations.declare_exchange(&host(), &name, ExchangeKind::Direct).await.unwrap();
     }
     world
 }
 
 async fn delete_old(world: &TestBroker) -> Result<(), ErrorBody> {
-    world.catalog.delete_exchange(&host(), &exchange("old"), Unless::Nothing).await
+    world.declarations.delete_exchange(&host(), &exchange("old"), Unless::Nothing).await
 }
 
 #[tokio::test]
@@ -69,7 +69,11 @@ async fn a_large_queue_is_bound_to_a_large_exchange() {
     let world = broker_with_exchanges().await;
     declare_large_queue(&world, "a").await;
     // The queue has no binding from this exchange yet, so the bind must rewrite the exchange.
-    world.catalog.declare_exchange(&host(), &exchange("new"), ExchangeKind::Direct).await.unwrap();
+    world
+        .declarations
+        .declare_exchange(&host(), &exchange("new"), ExchangeKind::Direct)
+        .await
+        .unwrap();
     let source = paths::exchange(&host(), &exchange("new"));
     rewrite(&world, source.clone(), |bytes| {
         ExchangeRecord { bindings: ballast(), ..ExchangeRecord::parse(bytes).unwrap() }.to_bytes()
@@ -77,7 +81,7 @@ async fn a_large_queue_is_bound_to_a_large_exchange() {
     .await;
     let version = async || world.session.read(&source).await.unwrap().unwrap().version;
     let before = version().await;
-    world.catalog.bind(&host(), &bound("new", "a", "second")).await.unwrap();
+    world.declarations.bind(&host(), &bound("new", "a", "second")).await.unwrap();
     assert_eq!(queues_of(&world, &exchange("new"), "second").len(), 1);
     assert!(version().await > before, "a delete that missed the binding must fail");
 }

@@ -14,7 +14,7 @@ fn expiring() -> QueueOptions {
 
 impl TestBroker {
     async fn declares(&self, options: QueueOptions) -> QueueId {
-        match self.catalog.declare_queue(&host(), &queue("q"), options).await.unwrap() {
+        match self.declarations.declare_queue(&host(), &queue("q"), options).await.unwrap() {
             Response::Declared { queue, .. } => queue.id,
             other => panic!("{other:?}"),
         }
@@ -54,7 +54,7 @@ async fn redeclared_queue_is_not_deleted_as_unused() {
         };
         reply.send(Ok(deletable)).unwrap();
     };
-    tokio::join!(world.catalog.clone().auto_delete_queue(id), found_unused);
+    tokio::join!(world.declarations.clone().auto_delete_queue(id), found_unused);
     assert!(!world.deleted(id).await);
     let told = world.shard.next(|input| match input {
         ShardInput::DeleteDecided { deleted, .. } => Some(deleted),
@@ -83,7 +83,7 @@ async fn first_consumer_of_an_auto_delete_queue_is_recorded_once() {
     let lifetime = Lifetime { expires_ms: None, auto_delete: true };
     let id = world.declares(QueueOptions { lifetime, ..options(1) }).await;
     for _ in 0..2 {
-        world.catalog.record_consumer(id).await;
+        world.declarations.record_consumer(id).await;
         let document = world.session.read(&paths::queue(id)).await.unwrap().unwrap();
         assert!(QueueDefinition::parse(&document.bytes).unwrap().used);
         assert_eq!(document.version, Version(1));
@@ -102,9 +102,9 @@ async fn redeclare_counts_as_use_when_it_races_the_record_of_the_first_consumer(
     let read = || async { world.session.read(&paths::queue(id)).await.unwrap().unwrap() };
     let before = read().await;
     let definition = QueueDefinition::parse(&before.bytes).unwrap();
-    world.catalog.record_consumer(id).await;
+    world.declarations.record_consumer(id).await;
     let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
-    let is_used = || world.catalog.record_redeclare(&definition, before.version, deadline);
+    let is_used = || world.declarations.record_redeclare(&definition, before.version, deadline);
     assert!(is_used().await.unwrap());
     assert_eq!(read().await.version, Version(2));
     assert!(QueueDefinition::parse(&read().await.bytes).unwrap().used);
@@ -118,11 +118,11 @@ async fn invalid_queue_expiry_is_refused_with_the_allowed_range() {
     let world = TestBroker::new().await;
     let lifetime = Lifetime { expires_ms: Some(5), auto_delete: false };
     let options = QueueOptions { lifetime, ..options(1) };
-    let error = world.catalog.declare_queue(&host(), &queue("q"), options).await.unwrap_err();
+    let error = world.declarations.declare_queue(&host(), &queue("q"), options).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::InvalidOption);
     assert!(error.message.starts_with("expires_ms is 5; 1000 to "), "{}", error.message);
     world.declares(expiring()).await;
     let plain = QueueOptions { lifetime: Lifetime::default(), ..expiring() };
-    let error = world.catalog.declare_queue(&host(), &queue("q"), plain).await.unwrap_err();
+    let error = world.declarations.declare_queue(&host(), &queue("q"), plain).await.unwrap_err();
     assert!(error.message.contains("expires_ms is 3600000, not none"), "{}", error.message);
 }

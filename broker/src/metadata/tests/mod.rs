@@ -1,19 +1,28 @@
 //! Tests of the catalog against an embedded coordinator.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Connector, Version, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::client::QueueClass;
 use bellwether_protocol::client::{
-    Binding, Destination, Drain, ExchangeKind, ExchangeOptions, Moved, QueueOptions, Response,
+    Binding, Destination, Drain, ExchangeKind, ExchangeOptions, Moved, QueueClass, QueueOptions,
+    Response,
 };
-use bellwether_protocol::error::{ErrorCode, Outcome};
-use bellwether_protocol::ids::{BrokerId, Epoch, Incarnation};
-use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation, QueueId};
+use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
+use bellwether_replication::CasOutcome;
 use bellwether_routing::Route;
 use uuid::Uuid;
+
+use super::session::IncarnationSession;
+use super::test_support::*;
+use super::*;
+use crate::publish::{LeaderLookup, LeaderTerm, Leadership};
+use crate::shard::input::{DeletePermit, QueueUpdate, ShardInput};
+use crate::shard::ports::QueueStateStore;
 
 mod binding_pages;
 mod create;
@@ -22,17 +31,13 @@ mod deleting;
 mod drained;
 mod ephemeral;
 mod exchanges;
+mod explain;
 mod large_writes;
 mod lifetimes;
 mod readiness;
 mod routing_keys;
 mod upgrade;
 mod virtual_hosts;
-
-use super::test_support::*;
-use super::*;
-use crate::publish::LeaderTerm;
-use crate::shard::input::{DeletePermit, QueueUpdate, ShardInput};
 
 fn exchange(name: &str) -> ExchangeName {
     ExchangeName::new(name).unwrap()
@@ -71,7 +76,7 @@ pub(super) async fn allow_delete(world: &TestBroker, queue: QueueId) {
 
 impl TestBroker {
     fn shared_version(&self, queue: QueueId) -> Version {
-        self.catalog.shared.tree().queue(queue).expect("the queue is cached").2
+        self.catalog.tree().queue(queue).expect("the queue is cached").2
     }
 
     async fn deleted(&self, queue: QueueId) -> bool {
@@ -102,14 +107,14 @@ async fn declared_queue_is_usable_as_soon_as_the_declare_returns() {
 async fn redeclare_reports_which_options_differ_and_how() {
     let world = TestBroker::new().await;
     let (host, name) = (host(), queue("orders"));
-    world.catalog.declare_queue(&host, &name, options(1)).await.unwrap();
-    match world.catalog.declare_queue(&host, &name, options(1)).await.unwrap() {
+    world.declarations.declare_queue(&host, &name, options(1)).await.unwrap();
+    match world.declarations.declare_queue(&host, &name, options(1)).await.unwrap() {
         Response::Declared { created, .. } => assert!(!created),
         other => panic!("{other:?}"),
     }
     let other =
         QueueOptions { min_isr: Some(2), class: QueueClass::Bulk, ..QueueOptions::default() };
-    let error = world.catalog.declare_queue(&host, &name, other).await.unwrap_err();
+    let error = world.declarations.declare_queue(&host, &name, other).await.unwrap_err();
     assert_eq!((error.code, error.outcome), (ErrorCode::OptionsDiffer, Outcome::NotDone));
     assert!(error.message.contains("replicas is 1, not 3"), "{}", error.message);
     assert!(error.message.contains("min_isr is 1, not 2"), "{}", error.message);
@@ -122,7 +127,7 @@ async fn options_out_of_range_are_refused_with_the_allowed_range() {
     for (replicas, min_isr) in [(0, None), (8, None), (3, Some(0)), (3, Some(4))] {
         let options = QueueOptions { replicas, min_isr, ..QueueOptions::default() };
         let error =
-            world.catalog.declare_queue(&host(), &queue("orders"), options).await.unwrap_err();
+            world.declarations.declare_queue(&host(), &queue("orders"), options).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::InvalidOption, "{replicas} {min_isr:?}");
     }
 }
@@ -131,9 +136,10 @@ async fn options_out_of_range_are_refused_with_the_allowed_range() {
 async fn fewer_brokers_than_replicas_is_reported_or_refused_in_strict_mode() {
     let world = TestBroker::new().await;
     let strict = QueueOptions { strict: true, ..options(3) };
-    let error = world.catalog.declare_queue(&host(), &queue("orders"), strict).await.unwrap_err();
+    let error =
+        world.declarations.declare_queue(&host(), &queue("orders"), strict).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::TooFewBrokers);
-    match world.catalog.declare_queue(&host(), &queue("orders"), options(3)).await.unwrap() {
+    match world.declarations.declare_queue(&host(), &queue("orders"), options(3)).await.unwrap() {
         Response::Declared { created: true, queue, warning: Some(_) } => {
             assert_eq!((queue.replicas, queue.min_isr), (vec![BrokerId(1)], 1));
         }
@@ -149,7 +155,8 @@ async fn queue_with_fewer_replicas_than_requested_still_tolerates_losing_one() {
     }
     world.until("three brokers are live", |catalog| catalog.addresses().len() == 3).await;
     for again in [false, true] {
-        let declared = world.catalog.declare_queue(&host(), &queue("orders"), options(5)).await;
+        let declared =
+            world.declarations.declare_queue(&host(), &queue("orders"), options(5)).await;
         let Ok(Response::Declared { created, queue, .. }) = declared else {
             panic!("{declared:?}")
         };
@@ -190,7 +197,7 @@ async fn declare_without_the_coordinator_is_refused_and_not_applied() {
     let world = TestBroker::new().await;
     world.set_connected(false);
     let error =
-        world.catalog.declare_queue(&host(), &queue("orders"), options(1)).await.unwrap_err();
+        world.declarations.declare_queue(&host(), &queue("orders"), options(1)).await.unwrap_err();
     assert_eq!((error.code, error.outcome), (ErrorCode::CoordinatorUnavailable, Outcome::NotDone));
     world.set_connected(true);
     world.declare("orders").await;
@@ -200,7 +207,7 @@ async fn declare_without_the_coordinator_is_refused_and_not_applied() {
 #[tokio::test]
 async fn isolated_broker_redirects_to_another_in_sync_broker_for_queues_it_led() {
     let world = three_brokers().await;
-    let declared = world.catalog.declare_queue(&host(), &queue("orders"), options(3)).await;
+    let declared = world.declarations.declare_queue(&host(), &queue("orders"), options(3)).await;
     let Response::Declared { queue: summary, .. } = declared.unwrap() else { unreachable!() };
     let (leader, instead) = (summary.leader.unwrap(), |world: &TestBroker| {
         world.catalog.alternative_broker(summary.id).map(|address| address.broker)
@@ -220,7 +227,7 @@ async fn isolated_broker_does_not_wait_for_the_outcome_of_a_declare() {
     let world = TestBroker::new().await;
     world.faults().go_offline();
     let (host, name) = (host(), queue("orders"));
-    let declaring = world.catalog.declare_queue(&host, &name, options(1));
+    let declaring = world.declarations.declare_queue(&host, &name, options(1));
     let losing = async {
         // The test double of the session task reports nothing by itself. The session is lost here,
         // and the test reports the loss later.
@@ -231,7 +238,7 @@ async fn isolated_broker_does_not_wait_for_the_outcome_of_a_declare() {
     let (declared, ()) = tokio::join!(declaring, losing);
     let error = declared.unwrap_err();
     assert!(error.code.is_worth_retrying(), "{error:?}");
-    assert!(begun.elapsed() < super::declare::writes::REQUEST_TIMEOUT, "{:?}", begun.elapsed());
+    assert!(begun.elapsed() < super::cache::refresh::REQUEST_TIMEOUT, "{:?}", begun.elapsed());
 }
 
 #[tokio::test]
@@ -239,7 +246,7 @@ async fn synced_reread_sends_the_queue_state_before_the_live_brokers() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     world.shard.next(|input| matches!(input, ShardInput::Queues(_)).then_some(())).await;
-    world.catalog.reread(vec![id]);
+    world.declarations.reread(vec![id]);
     let synced = world.shard.next(|input| match input {
         ShardInput::Queues(news) => news.iter().find_map(|news| match news {
             QueueUpdate::State { synced, .. } => Some(*synced),
@@ -269,14 +276,17 @@ async fn missed_changes_are_found_after_a_reconnect() {
 async fn an_exchange_is_declared_once_and_with_one_kind() {
     let world = TestBroker::new().await;
     let (host, events) = (host(), exchange("events"));
-    world.catalog.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
-    world.catalog.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
-    let error =
-        world.catalog.declare_exchange(&host, &events, ExchangeKind::Direct).await.unwrap_err();
+    world.declarations.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
+    world.declarations.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
+    let error = world
+        .declarations
+        .declare_exchange(&host, &events, ExchangeKind::Direct)
+        .await
+        .unwrap_err();
     assert_eq!(error.code, ErrorCode::OptionsDiffer);
     assert!(error.message.contains("it is fanout, not direct"), "{}", error.message);
     let error = world
-        .catalog
+        .declarations
         .declare_exchange(&host, &exchange(""), ExchangeKind::Direct)
         .await
         .unwrap_err();
@@ -290,16 +300,16 @@ async fn an_exchange_is_declared_once_and_with_one_kind() {
 async fn both_ends_of_a_binding_must_exist() {
     let world = TestBroker::new().await;
     let (host, events) = (host(), exchange("events"));
-    let error = world.catalog.bind(&host, &bound("events", "orders", "")).await.unwrap_err();
+    let error = world.declarations.bind(&host, &bound("events", "orders", "")).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::NoSuchExchange);
-    world.catalog.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
-    let error = world.catalog.bind(&host, &bound("events", "orders", "")).await.unwrap_err();
+    world.declarations.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
+    let error = world.declarations.bind(&host, &bound("events", "orders", "")).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::NoSuchQueue);
     let id = world.declare("orders").await;
-    world.catalog.bind(&host, &bound("events", "orders", "")).await.unwrap();
-    world.catalog.bind(&host, &bound("events", "orders", "")).await.unwrap();
+    world.declarations.bind(&host, &bound("events", "orders", "")).await.unwrap();
+    world.declarations.bind(&host, &bound("events", "orders", "")).await.unwrap();
     assert_eq!(queues_of(&world, &events, "any"), [id]);
-    world.catalog.unbind(&host, &bound("events", "orders", "")).await.unwrap();
+    world.declarations.unbind(&host, &bound("events", "orders", "")).await.unwrap();
     assert_eq!(queues_of(&world, &events, "any"), []);
 }
 
@@ -307,14 +317,14 @@ async fn both_ends_of_a_binding_must_exist() {
 async fn concurrent_binds_all_succeed() {
     let world = TestBroker::new().await;
     let (host, events) = (host(), exchange("events"));
-    world.catalog.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
+    world.declarations.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
     let names: Vec<_> = (0..8).map(|n| format!("q{n}")).collect();
     for name in &names {
         world.declare(name).await;
     }
     let binds = names.iter().map(|name| {
-        let (catalog, host, binding) = (&world.catalog, &host, bound("events", name, ""));
-        async move { catalog.bind(host, &binding).await }
+        let (declarations, host, binding) = (&world.declarations, &host, bound("events", name, ""));
+        async move { declarations.bind(host, &binding).await }
     });
     for bound in futures::future::join_all(binds).await {
         bound.unwrap();
@@ -327,19 +337,19 @@ async fn deleting_an_exchange_removes_its_bindings() {
     let world = TestBroker::new().await;
     let (host, events, other) = (host(), exchange("events"), exchange("other"));
     for exchange in [&events, &other] {
-        world.catalog.declare_exchange(&host, exchange, ExchangeKind::Fanout).await.unwrap();
+        world.declarations.declare_exchange(&host, exchange, ExchangeKind::Fanout).await.unwrap();
     }
     world.declare("orders").await;
-    world.catalog.bind(&host, &bound("events", "orders", "a")).await.unwrap();
-    world.catalog.bind(&host, &bound("other", "orders", "b")).await.unwrap();
-    let error = world.catalog.delete_exchange(&host, &events, Unless::Used).await.unwrap_err();
+    world.declarations.bind(&host, &bound("events", "orders", "a")).await.unwrap();
+    world.declarations.bind(&host, &bound("other", "orders", "b")).await.unwrap();
+    let error = world.declarations.delete_exchange(&host, &events, Unless::Used).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::InUse);
-    world.catalog.delete_exchange(&host, &events, Unless::Nothing).await.unwrap();
+    world.declarations.delete_exchange(&host, &events, Unless::Nothing).await.unwrap();
     assert_eq!(world.catalog.bindings(&host, None), [bound("other", "orders", "b")]);
-    world.catalog.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
+    world.declarations.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
     assert_eq!(queues_of(&world, &events, "a"), []);
     let error = world
-        .catalog
+        .declarations
         .delete_exchange(&host, &exchange("nothing"), Unless::Nothing)
         .await
         .unwrap_err();
@@ -350,11 +360,11 @@ async fn deleting_an_exchange_removes_its_bindings() {
 async fn bindings_of_a_deleted_queue_do_not_apply_to_a_new_queue_of_the_same_name() {
     let world = TestBroker::new().await;
     let (host, events, orders) = (host(), exchange("events"), queue("orders"));
-    world.catalog.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
+    world.declarations.declare_exchange(&host, &events, ExchangeKind::Fanout).await.unwrap();
     let id = world.declare("orders").await;
-    world.catalog.bind(&host, &bound("events", "orders", "")).await.unwrap();
+    world.declarations.bind(&host, &bound("events", "orders", "")).await.unwrap();
     let (deleted, ()) = tokio::join!(
-        world.catalog.delete_queue(&host, &orders, false, false),
+        world.declarations.delete_queue(&host, &orders, false, false),
         allow_delete(&world, id)
     );
     deleted.unwrap();
@@ -432,16 +442,16 @@ async fn a_change_of_a_state_from_one_incarnation_is_not_sent_by_the_next() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let version = world.shared_version(id);
-    let before = world.catalog.shared.tree().queue(id).expect("the queue is cached").1.clone();
+    let before = world.catalog.tree().queue(id).expect("the queue is cached").1.clone();
     let elected = QueueState { epoch: Epoch(2), ..before };
     let coordinator = world.embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
     let next = BrokerLife { incarnation: Incarnation(world.me.incarnation.0 + 1), ..world.me };
     let lives_anew =
         IncarnationSession { id: next, coordinator, connected: true, recently_connected: true };
     world.incarnations.send_replace(Some(lives_anew));
-    let late = world.catalog.cas(world.me, id, version, elected.clone()).await;
+    let late = world.declarations.cas(world.me, id, version, elected.clone()).await;
     assert_eq!(late, CasOutcome::NotSent);
-    let own = world.catalog.cas(next, id, version, elected).await;
+    let own = world.declarations.cas(next, id, version, elected).await;
     assert!(matches!(own, CasOutcome::Done { .. }), "{own:?}");
 }
 
@@ -466,14 +476,14 @@ async fn an_exchange_routes_nothing_before_all_of_its_bindings_are_read() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let copies = exchange("copies");
-    world.catalog.declare_exchange(&host(), &copies, ExchangeKind::Fanout).await.unwrap();
+    world.declarations.declare_exchange(&host(), &copies, ExchangeKind::Fanout).await.unwrap();
 
-    world.catalog.shared.complete.store(false, Ordering::Release);
+    world.catalog.set_complete(false);
     let refused = world.catalog.route(&host(), &copies, &key("")).unwrap_err();
     assert_eq!(refused.code, ErrorCode::CoordinatorUnavailable);
     assert!(refused.code.is_worth_retrying());
     assert_eq!(queues_of(&world, &exchange(""), "orders"), [id]);
 
-    world.catalog.shared.complete.store(true, Ordering::Release);
+    world.catalog.set_complete(true);
     assert_eq!(queues_of(&world, &copies, ""), []);
 }

@@ -5,7 +5,7 @@ use super::*;
 #[tokio::test]
 async fn a_replica_is_behind_only_while_its_queue_has_a_live_leader() {
     let world = three_brokers().await;
-    let declared = world.catalog.declare_queue(&host(), &queue("logs"), options(3)).await;
+    let declared = world.declarations.declare_queue(&host(), &queue("logs"), options(3)).await;
     let Ok(Response::Declared { queue, .. }) = declared else { panic!("{declared:?}") };
     let path = paths::queue_state(queue.id);
     // Broker 9 is not live.

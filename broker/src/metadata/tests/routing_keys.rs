@@ -45,14 +45,14 @@ async fn every_exchange_on_the_route_matches_all_keys() {
         ("first", first),
     ];
     for (name, options) in exchanges {
-        world.catalog.declare_exchange(&host(), &exchange(name), options).await.unwrap();
+        world.declarations.declare_exchange(&host(), &exchange(name), options).await.unwrap();
     }
     for binding in [
         bound_exchange("first", "second", "a"),
         bound("second", "orders", "b"),
         bound("other", "rest", ""),
     ] {
-        world.catalog.bind(&host(), &binding).await.unwrap();
+        world.declarations.bind(&host(), &binding).await.unwrap();
     }
     assert_eq!(route_keys(&world, "first", &["", "a", "b", "b"]), [orders]);
     assert_eq!(route_keys(&world, "first", &["", "b"]), [rest]);
@@ -65,9 +65,9 @@ async fn dead_letter_is_dropped_only_while_the_cache_is_complete_and_current() {
     world.declare("orders").await;
     assert_eq!(route_dead_letter(&world, "missing", true), DeadLetterRoute::Dropped);
     assert_eq!(route_dead_letter(&world, "missing", false), DeadLetterRoute::Unroutable);
-    world.catalog.shared.complete.store(false, Ordering::Release);
+    world.catalog.set_complete(false);
     assert_eq!(route_dead_letter(&world, "missing", true), DeadLetterRoute::Unroutable);
-    world.catalog.shared.complete.store(true, Ordering::Release);
+    world.catalog.set_complete(true);
     world.isolate();
     assert_eq!(route_dead_letter(&world, "missing", true), DeadLetterRoute::Unroutable);
 }

@@ -23,17 +23,17 @@ fn grant(host: VirtualHost) -> UserChange {
 }
 
 async fn declare(world: &TestBroker, name: &str) -> QueueId {
-    world.catalog.declare_queue(&shop(), &queue(name), options(1)).await.unwrap();
+    world.declarations.declare_queue(&shop(), &queue(name), options(1)).await.unwrap();
     world.catalog.queue_named(&shop(), &queue(name)).unwrap()
 }
 
 async fn step(world: &TestBroker) -> DeletionStep {
-    world.catalog.continue_virtual_host_deletion(&shop()).await.unwrap()
+    world.declarations.continue_virtual_host_deletion(&shop()).await.unwrap()
 }
 
 async fn delete_queue(world: &TestBroker, name: &str, id: QueueId) {
     let (host, name) = (shop(), queue(name));
-    let deleted = world.catalog.delete_queue(&host, &name, false, false);
+    let deleted = world.declarations.delete_queue(&host, &name, false, false);
     tokio::join!(deleted, allow_delete(world, id)).0.unwrap();
 }
 
@@ -42,8 +42,9 @@ async fn put_reports_its_effect_and_a_dry_run_changes_nothing() {
     let world = TestBroker::new().await;
     let mut described = VirtualHostOptions::default();
     described.description = "The shop".into();
-    let put =
-        async |options, dry_run| world.catalog.put_virtual_host(&shop(), options, dry_run).await;
+    let put = async |options, dry_run| {
+        world.declarations.put_virtual_host(&shop(), options, dry_run).await
+    };
     assert_eq!(put(None, true).await, Ok(PutOutcome::Created));
     assert!(!world.catalog.virtual_host_exists(&shop()));
     assert_eq!(put(None, false).await, Ok(PutOutcome::Created));
@@ -62,28 +63,28 @@ async fn put_reports_its_effect_and_a_dry_run_changes_nothing() {
 #[tokio::test]
 async fn queue_declared_during_host_deletion_is_deleted_and_a_recreated_host_is_empty() {
     let world = TestBroker::new().await;
-    let (catalog, first) = (&world.catalog, declare(&world, "first").await);
-    catalog.declare_exchange(&shop(), &exchange("e"), ExchangeKind::Fanout).await.unwrap();
-    catalog.bind(&shop(), &bound("e", "first", "")).await.unwrap();
+    let (declarations, first) = (&world.declarations, declare(&world, "first").await);
+    declarations.declare_exchange(&shop(), &exchange("e"), ExchangeKind::Fanout).await.unwrap();
+    declarations.bind(&shop(), &bound("e", "first", "")).await.unwrap();
     let options = PolicyOptions { expires_ms: Some(60_000), ..PolicyOptions::default() };
     let name = PolicyName::new("p").unwrap();
     let policy = Policy { name, pattern: "x".into(), priority: 0, options };
-    catalog.set_policy(&shop(), policy).await.unwrap();
+    declarations.set_policy(&shop(), policy).await.unwrap();
     for change in [UserChange::Put(AccountUpdate::new(ann())), grant(shop()), grant(host())] {
-        catalog.change_user(&ann(), &change, true).await.unwrap();
+        declarations.change_user(&ann(), &change, true).await.unwrap();
     }
 
-    assert_eq!(catalog.begin_virtual_host_deletion(&shop()).await, Ok(true));
-    let added = catalog.put_virtual_host(&shop(), None, false).await;
+    assert_eq!(declarations.begin_virtual_host_deletion(&shop()).await, Ok(true));
+    let added = declarations.put_virtual_host(&shop(), None, false).await;
     assert_eq!(added.unwrap_err().code, ErrorCode::NotAllowed);
-    let granted = catalog.change_user(&ann(), &grant(shop()), true).await;
+    let granted = declarations.change_user(&ann(), &grant(shop()), true).await;
     assert_eq!(granted.unwrap_err().code, ErrorCode::NotAllowed);
     assert_eq!(step(&world).await, DeletionStep::DeleteQueues(vec![(queue("first"), first)]));
     delete_queue(&world, "first", first).await;
     // This declaration arrives between the last listing of the queues and the last write.
     let late = declare(&world, "late").await;
     let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
-    assert_eq!(catalog.remove_directories(&shop(), deadline).await, Ok(false));
+    assert_eq!(declarations.remove_directories(&shop(), deadline).await, Ok(false));
     assert_eq!(step(&world).await, DeletionStep::DeleteQueues(vec![(queue("late"), late)]));
     delete_queue(&world, "late", late).await;
 
@@ -92,8 +93,9 @@ async fn queue_declared_during_host_deletion_is_deleted_and_a_recreated_host_is_
     assert!(other.catalog.is_being_deleted(&shop()));
     assert_eq!(step(&other).await, DeletionStep::Finished);
     let catalog = &other.catalog;
-    assert_eq!(catalog.begin_virtual_host_deletion(&shop()).await, Ok(false));
-    assert_eq!(catalog.put_virtual_host(&shop(), None, false).await, Ok(PutOutcome::Created));
+    let declarations = &other.declarations;
+    assert_eq!(declarations.begin_virtual_host_deletion(&shop()).await, Ok(false));
+    assert_eq!(declarations.put_virtual_host(&shop(), None, false).await, Ok(PutOutcome::Created));
     assert_eq!(catalog.describe_virtual_host(&shop(), |_| true).queues, 0);
     assert!(catalog.find_exchange(&shop(), &exchange("e")).is_none());
     assert!(catalog.policies(&shop()).is_empty() && catalog.bindings(&shop(), None).is_empty());
@@ -104,12 +106,12 @@ async fn queue_declared_during_host_deletion_is_deleted_and_a_recreated_host_is_
 #[tokio::test]
 async fn a_slow_deletion_does_not_touch_the_host_that_was_added_again() {
     let world = TestBroker::new().await;
-    world.catalog.put_virtual_host(&shop(), None, false).await.unwrap();
-    assert_eq!(world.catalog.begin_virtual_host_deletion(&shop()).await, Ok(true));
+    world.declarations.put_virtual_host(&shop(), None, false).await.unwrap();
+    assert_eq!(world.declarations.begin_virtual_host_deletion(&shop()).await, Ok(true));
     assert_eq!(step(&world).await, DeletionStep::Finished);
-    world.catalog.put_virtual_host(&shop(), None, false).await.unwrap();
+    world.declarations.put_virtual_host(&shop(), None, false).await.unwrap();
     let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
-    assert_eq!(world.catalog.remove_directories(&shop(), deadline).await, Ok(false));
+    assert_eq!(world.declarations.remove_directories(&shop(), deadline).await, Ok(false));
     let kept = declare(&world, "kept").await;
     assert_eq!(step(&world).await, DeletionStep::Finished);
     assert_eq!(world.catalog.queue_named(&shop(), &queue("kept")), Some(kept));
@@ -118,16 +120,16 @@ async fn a_slow_deletion_does_not_touch_the_host_that_was_added_again() {
 #[tokio::test]
 async fn default_host_cannot_be_deleted_and_an_old_broker_blocks_new_host_records() {
     let world = TestBroker::new().await;
-    let catalog = &world.catalog;
-    let refused = catalog.begin_virtual_host_deletion(&host()).await.unwrap_err();
+    let declarations = &world.declarations;
+    let refused = declarations.begin_virtual_host_deletion(&host()).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::NotAllowed);
     let older = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(life(2)) };
     register_with(&*world.session, older).await;
     world.until("the old broker is known", |catalog| catalog.addresses().len() == 2).await;
     for refused in [
-        catalog.put_virtual_host(&shop(), None, false).await.map(drop),
-        catalog.begin_virtual_host_deletion(&shop()).await.map(drop),
-        catalog.change_user(&ann(), &UserChange::Put(AccountUpdate::new(ann())), true).await,
+        declarations.put_virtual_host(&shop(), None, false).await.map(drop),
+        declarations.begin_virtual_host_deletion(&shop()).await.map(drop),
+        declarations.change_user(&ann(), &UserChange::Put(AccountUpdate::new(ann())), true).await,
     ] {
         assert!(refused.unwrap_err().message.contains("upgrade all brokers"));
     }
@@ -137,15 +139,16 @@ async fn default_host_cannot_be_deleted_and_an_old_broker_blocks_new_host_record
 async fn slow_declaration_does_not_recreate_a_deleted_host() {
     let (world, host) = (TestBroker::new().await, shop());
     let catalog = &world.catalog;
-    catalog.put_virtual_host(&host, None, false).await.unwrap();
+    let declarations = &world.declarations;
+    declarations.put_virtual_host(&host, None, false).await.unwrap();
     let name = [bellwether_coordinator::paths::name(&host, &queue("late"))];
     let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
-    let at_start = catalog.host_at_start(&host);
-    assert_eq!(catalog.create_parents_in(at_start, &name, deadline).await, Ok(()));
+    let at_start = declarations.host_at_start(&host);
+    assert_eq!(declarations.create_parents_in(at_start, &name, deadline).await, Ok(()));
 
-    assert_eq!(catalog.begin_virtual_host_deletion(&host).await, Ok(true));
+    assert_eq!(declarations.begin_virtual_host_deletion(&host).await, Ok(true));
     assert_eq!(step(&world).await, DeletionStep::Finished);
-    let refused = catalog.create_parents_in(at_start, &name, deadline).await.unwrap_err();
+    let refused = declarations.create_parents_in(at_start, &name, deadline).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::NotAllowed);
     assert!(!catalog.virtual_host_exists(&host));
 }

@@ -99,7 +99,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 Ok(Response::Done)
             }),
             RelayRequest::Flush => self.answer_later(id, async move {
-                let is_written = service.catalog.flush_deferred(Instant::now() + CATCH_UP_TIMEOUT);
+                let is_written =
+                    service.declarations.flush_deferred(Instant::now() + CATCH_UP_TIMEOUT);
                 let text = "the coordinator cannot be reached";
                 let unwritten = || ErrorBody::unknown(ErrorCode::CoordinatorUnavailable, text);
                 is_written.await.then_some(Response::Done).ok_or_else(unwritten)

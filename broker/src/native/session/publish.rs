@@ -107,10 +107,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 return;
             }
             let (catalog, host) = (&self.service.catalog, &self.host);
+            let declarations = &self.service.declarations;
             match self.publishing.routes.route(version, exchange, routing_key, || {
                 catalog.route_with_limit(host, exchange, routing_key)
             }) {
-                Ok(route) if !catalog.needs_ttl_activation(&publish.messages) => {
+                Ok(route) if !declarations.needs_ttl_activation(&publish.messages) => {
                     return self.publish_routed(publish, Ok(route));
                 }
                 Ok(_) | Err(_) => self.refresh_catalog(ephemeral::named(routing_key.as_str())),
@@ -128,7 +129,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     ) {
         let traced = traced(&self.service, &publish);
         let now = Instant::now();
-        let route = self.service.catalog.check_ttls_allowed(&publish.messages).and(route);
+        let route = self.service.declarations.check_ttls_allowed(&publish.messages).and(route);
         match route {
             Ok(CachedRoute::To(targets)) => {
                 self.publisher.publish_traced(now, publish, Ok(&targets), traced);
@@ -166,7 +167,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         self.requests.spawn(async move {
             if let (Some(queue), Some(relay)) = (server_named, &service.relay) {
                 let deadline = tokio::time::Instant::now() + CATALOG_REFRESH_TIMEOUT;
-                service.catalog.finish_create(queue, None, deadline).await;
+                service.declarations.finish_create(queue, None, deadline).await;
                 relay.flush_owners(&[queue]).await;
             }
             service.catalog.try_catch_up(CATALOG_REFRESH_TIMEOUT).await;
@@ -176,9 +177,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     fn allow_ttls(&mut self) {
-        let (catalog, inbox) = (self.service.catalog.clone(), Arc::clone(&self.inbox));
+        let (declarations, inbox) = (self.service.declarations.clone(), Arc::clone(&self.inbox));
         self.requests.spawn(async move {
-            catalog.allow_ttls(CATALOG_REFRESH_TIMEOUT).await;
+            declarations.allow_ttls(CATALOG_REFRESH_TIMEOUT).await;
             inbox.add(|events| events.catalog_refreshed = true);
             Finished::Other
         });
@@ -186,8 +187,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 
     /// Publishes what was parked. A name that is still unknown does not exist.
     pub(super) fn publish_parked(&mut self) {
-        let catalog = &self.service.catalog;
-        let has_to_ask = |publish: &Publish| catalog.needs_ttl_activation(&publish.messages);
+        let declarations = &self.service.declarations;
+        let has_to_ask = |publish: &Publish| declarations.needs_ttl_activation(&publish.messages);
         // Try to enable TTLs only once. If that fails, the publishes are refused.
         self.publishing.enabling_ttls =
             !self.publishing.enabling_ttls && self.publishing.parked.iter().any(has_to_ask);

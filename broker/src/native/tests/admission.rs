@@ -131,7 +131,7 @@ async fn handshake_limit_refuses_clients_with_a_reason_until_a_slot_is_free() {
     let bounds = crate::config::Bounds { handshakes_max: 1, ..Default::default() };
     let limits = Limits { bounds, ..Limits::default() };
     let service = Service::new(
-        world.around.catalog.clone(),
+        world.around.declarations.clone(),
         Arc::clone(&world.around.shard) as Arc<dyn ShardPort>,
         Arc::clone(&world.around.peers) as Arc<dyn PeerPort>,
         Arc::default(),

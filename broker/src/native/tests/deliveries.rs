@@ -211,7 +211,7 @@ async fn detach_during_an_attach_does_not_wait_for_the_coordinator() {
     let mut world = World::new().await;
     let lifetime = Lifetime { expires_ms: None, auto_delete: true };
     let options = QueueOptions { lifetime, replicas: 1, ..QueueOptions::default() };
-    world.around.catalog.declare_queue(&host(), &queue("brief"), options).await.unwrap();
+    world.around.declarations.declare_queue(&host(), &queue("brief"), options).await.unwrap();
     world.ask(attach_consumer("brief")).await;
     let attach = world.shard_takes_attach().await;
     world.around.set_connected(false);

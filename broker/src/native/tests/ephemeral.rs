@@ -90,6 +90,6 @@ async fn queues_that_were_deleted_do_not_count_towards_the_limit() {
     let (first, _) = world.declared(None).await;
     assert_eq!(world.refused(declare(None)).await.code, ErrorCode::ConnectionLimit);
     // As when the queue expires.
-    world.around.catalog.delete_ephemeral(first.id).await.unwrap();
+    world.around.declarations.delete_ephemeral(first.id).await.unwrap();
     world.declared(None).await;
 }

@@ -37,12 +37,13 @@ impl World {
     async fn with_events(refunds: QueueLimits) -> World {
         let world = World::new().await;
         let (catalog, events) = (&world.around.catalog, ExchangeName::new("events").unwrap());
+        let declarations = &world.around.declarations;
         let limited = QueueOptions { limits: refunds, ..options(1) };
-        catalog.declare_queue(&host(), &queue("refunds"), limited).await.unwrap();
-        catalog.declare_exchange(&host(), &events, ExchangeKind::Topic).await.unwrap();
+        declarations.declare_queue(&host(), &queue("refunds"), limited).await.unwrap();
+        declarations.declare_exchange(&host(), &events, ExchangeKind::Topic).await.unwrap();
         for (to, key) in [("orders", "o.*"), ("refunds", "r.*")] {
             let binding = Binding::of_queue(events.clone(), queue(to), key.parse().unwrap());
-            catalog.bind(&host(), &binding).await.unwrap();
+            declarations.bind(&host(), &binding).await.unwrap();
         }
         catalog.catch_up(tokio::time::Instant::now() + TEST_TIMEOUT).await.unwrap();
         world
@@ -57,7 +58,7 @@ impl World {
     }
 
     pub(super) async fn allow_keyed_records(&self) {
-        self.around.catalog.finalize_upgrade().await.unwrap();
+        self.around.declarations.finalize_upgrade().await.unwrap();
         let allowed = |input| matches!(input, ShardInput::Brokers(live) if live.keyed_records);
         self.around.shard.next(|input| allowed(input).then_some(())).await;
     }
@@ -159,7 +160,7 @@ async fn keyed_messages_wait_behind_a_parked_publish() {
     let mut expiring = MessageBlock::builder();
     expiring.push_with_properties(None, b"o.a", Properties { ttl_ms: Some(60_000), priority: 0 });
     let parked = Publish { messages: expiring.finish(), ..keyed(1, "events", &["o.a"]) };
-    assert!(world.around.catalog.needs_ttl_activation(&parked.messages));
+    assert!(world.around.declarations.needs_ttl_activation(&parked.messages));
     world.client.feed(ClientFrame::Publish(parked)).await.unwrap();
     world.send(ClientFrame::Publish(keyed(2, "events", &["o.b", "o.c"]))).await;
     assert_eq!(world.described_runs(3).await, ["1 o.a", "2 o.b", "3 o.c"]);

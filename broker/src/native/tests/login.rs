@@ -210,7 +210,7 @@ async fn an_unknown_user_has_the_same_salt_each_time() {
 async fn logins_fail_with_a_retryable_error_until_the_users_are_loaded() {
     let around = TestBroker::without_watcher().await;
     let service = Service::new(
-        around.catalog.clone(),
+        around.declarations.clone(),
         Arc::clone(&around.shard) as Arc<dyn ShardPort>,
         Arc::clone(&around.peers) as Arc<dyn PeerPort>,
         Arc::default(),
@@ -618,13 +618,13 @@ async fn key_derivation_holds_its_permit_after_the_client_is_gone() {
 #[tokio::test]
 async fn a_keyed_publish_needs_the_permission_for_its_exchange_or_for_each_queue() {
     let mut world = World::locked(near()).await;
-    let catalog = world.around.catalog.clone();
+    let declarations = world.around.declarations.clone();
     let events = ExchangeName::new("events").unwrap();
     let fanout = bellwether_protocol::client::ExchangeKind::Fanout;
-    catalog.declare_exchange(&host(), &events, fanout).await.unwrap();
+    declarations.declare_exchange(&host(), &events, fanout).await.unwrap();
     let key = RoutingKey::new("").unwrap();
     let binding = bellwether_protocol::client::Binding::of_queue(events, queue("orders"), key);
-    catalog.bind(&host(), &binding).await.unwrap();
+    declarations.bind(&host(), &binding).await.unwrap();
     world.around.declare("secret").await;
     world.allow_keyed_records().await;
     world.permit("alice", Some(permissions("", "orders", ""))).await;

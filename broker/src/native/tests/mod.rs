@@ -129,7 +129,7 @@ impl World {
     ) -> World {
         let metrics: Arc<Metrics> = Arc::default();
         let service = Service::new(
-            around.catalog.clone(),
+            around.declarations.clone(),
             Arc::clone(&around.shard) as Arc<dyn ShardPort>,
             Arc::clone(&around.peers) as Arc<dyn PeerPort>,
             Arc::clone(&metrics),

@@ -59,7 +59,7 @@ impl Port {
             .map(|certificates| Tls::default().with_client(files, certificates).unwrap());
         let around = TestBroker::new().await;
         let service = Service::new(
-            around.catalog.clone(),
+            around.declarations.clone(),
             Arc::clone(&around.shard) as Arc<dyn ShardPort>,
             Arc::clone(&around.peers) as Arc<dyn PeerPort>,
             Arc::default(),

@@ -40,7 +40,11 @@ async fn a_bind_is_answered_after_the_other_broker_has_loaded_it() {
     world.around.until("both brokers are live", |catalog| catalog.live_broker_count() == 2).await;
 
     let service = Service::clone(&world.service);
-    let far = Arc::new(Service { catalog: other.catalog.clone(), ..service.clone() });
+    let far = Arc::new(Service {
+        catalog: other.catalog.clone(),
+        declarations: other.declarations.clone(),
+        ..service.clone()
+    });
     let dialer = Arc::new(HeldDialer { other: far, allowed: Semaphore::new(0) });
     let (catalog, metrics) = (service.catalog.clone(), Arc::clone(&world.metrics));
     let relay = Relay::new(catalog, dialer.clone(), metrics, world.shutdown.clone());

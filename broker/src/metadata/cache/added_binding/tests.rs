@@ -18,16 +18,20 @@ struct Cluster {
 impl Cluster {
     async fn new() -> Cluster {
         let binder = TestBroker::new().await;
-        binder.catalog.declare_exchange(&host(), &source(), ExchangeKind::Direct).await.unwrap();
+        binder
+            .declarations
+            .declare_exchange(&host(), &source(), ExchangeKind::Direct)
+            .await
+            .unwrap();
         let id = binder.declare("q").await;
-        binder.catalog.bind(&host(), &binding("first")).await.unwrap();
+        binder.declarations.bind(&host(), &binding("first")).await.unwrap();
         let peer = TestBroker::join(binder.embedded.clone(), 2, Vec::new()).await;
         peer.catalog.catch_up(deadline()).await.unwrap();
         Cluster { binder, peer, id }
     }
 
     async fn bind(&self, key: &str) -> AddedBinding {
-        self.binder.catalog.bind(&host(), &binding(key)).await.unwrap();
+        self.binder.declarations.bind(&host(), &binding(key)).await.unwrap();
         match self.binder.catalog.request_to_load(&host(), &binding(key)) {
             RelayRequest::AnnounceBinding(added) => *added,
             other => panic!("the binding is not announced: {other:?}"),
@@ -36,7 +40,7 @@ impl Cluster {
 
     /// Whether the peer can answer without the coordinator.
     fn peer_applies(&self, added: &AddedBinding) -> bool {
-        apply(&mut self.peer.catalog.shared.tree_mut(), added, &mut Changes::default())
+        apply(&mut self.peer.catalog.tree_mut(), added, &mut Changes::default())
     }
 
     fn peer_routes(&self, key: &str) -> bool {
@@ -48,7 +52,7 @@ impl Cluster {
     }
 
     fn peer_reads(&self, page: &Document, synced: bool) {
-        let (path, mut tree) = (paths::bindings(self.id), self.peer.catalog.shared.tree_mut());
+        let (path, mut tree) = (paths::bindings(self.id), self.peer.catalog.tree_mut());
         tree.apply(&path, Some(page), synced, &mut Changes::default());
     }
 }
@@ -77,7 +81,7 @@ async fn peer_routes_by_the_binding_before_its_watch_event_and_invalidates_route
     assert!(cluster.peer_routes("first") && cluster.peer_routes("second"));
     assert!(cluster.peer.catalog.routing_version() > before);
     let stored = cluster.stored_page().await;
-    let tree = cluster.peer.catalog.shared.tree();
+    let tree = cluster.peer.catalog.tree();
     let page = tree.queue_bindings(cluster.id).unwrap().page(0).unwrap();
     assert_eq!((page.record.to_bytes(), page.version), (stored.bytes, stored.version));
 }
@@ -112,7 +116,7 @@ async fn peer_that_missed_a_version_catches_up() {
 async fn binding_from_before_an_unread_unbind_does_not_count() {
     let cluster = Cluster::new().await;
     cluster.binder.faults().delay_changes();
-    cluster.binder.catalog.unbind(&host(), &binding("first")).await.unwrap();
+    cluster.binder.declarations.unbind(&host(), &binding("first")).await.unwrap();
     let again = cluster.bind("first").await;
     assert!(cluster.peer_routes("first") && !cluster.peer_applies(&again));
 }
@@ -131,7 +135,7 @@ async fn repeated_bind_does_not_stand_in_for_another_change() {
 async fn late_announcement_restores_no_removed_binding() {
     let cluster = Cluster::new().await;
     let added = cluster.bind("second").await;
-    cluster.binder.catalog.unbind(&host(), &binding("second")).await.unwrap();
+    cluster.binder.declarations.unbind(&host(), &binding("second")).await.unwrap();
     cluster.peer.catalog.catch_up(deadline()).await.unwrap();
     cluster.peer.catalog.load_added_binding(&added, deadline()).await.unwrap();
     assert!(!cluster.peer_routes("second"));
@@ -143,7 +147,7 @@ async fn late_announcement_does_not_bind_a_new_queue_of_the_same_name() {
     let cluster = Cluster::new().await;
     let added = cluster.bind("second").await;
     let (virtual_host, name) = (host(), queue("q"));
-    let deleting = cluster.binder.catalog.delete_queue(&virtual_host, &name, false, false);
+    let deleting = cluster.binder.declarations.delete_queue(&virtual_host, &name, false, false);
     tokio::join!(deleting, allow_delete(&cluster.binder, cluster.id)).0.unwrap();
     cluster.binder.declare("q").await;
     cluster.bind("first").await;
@@ -163,7 +167,7 @@ async fn source_of_another_kind_is_not_bound() {
 #[tokio::test]
 async fn first_binding_from_an_exchange_is_read() {
     let cluster = Cluster::new().await;
-    cluster.binder.catalog.unbind(&host(), &binding("first")).await.unwrap();
+    cluster.binder.declarations.unbind(&host(), &binding("first")).await.unwrap();
     cluster.peer.catalog.catch_up(deadline()).await.unwrap();
     cluster.binder.faults().delay_changes();
     assert!(!cluster.peer_applies(&cluster.bind("second").await));

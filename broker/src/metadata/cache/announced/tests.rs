@@ -21,10 +21,10 @@ impl Cluster {
     async fn new() -> Cluster {
         let owner = TestBroker::new().await;
         let direct = ExchangeOptions::from(ExchangeKind::Direct);
-        owner.catalog.declare_exchange(&host(), &source(), direct).await.unwrap();
+        owner.declarations.declare_exchange(&host(), &source(), direct).await.unwrap();
         // A first queue creates the buckets, without which a first write fails.
         let first = declare(&owner, "first").await;
-        owner.catalog.delete_ephemeral(first).await.unwrap();
+        owner.declarations.delete_ephemeral(first).await.unwrap();
         let peer = TestBroker::join(owner.embedded.clone(), 2, Vec::new()).await;
         Cluster { owner, peer }
     }
@@ -33,7 +33,7 @@ impl Cluster {
         let name = ephemeral::name(ephemeral::id(self.owner.me.broker, 1));
         let id = declare(&self.owner, &name).await;
         let binding = binding(id, "first");
-        assert!(self.owner.catalog.finish_create(id, Some(&binding), deadline()).await);
+        assert!(self.owner.declarations.finish_create(id, Some(&binding), deadline()).await);
         (id, self.owner.catalog.announcement(&binding).unwrap())
     }
 
@@ -77,7 +77,7 @@ impl Cache {
 
 async fn declare(broker: &TestBroker, name: &str) -> QueueId {
     let (host, name, amqp) = (host(), queue(name), Some(AmqpDeclaration::default()));
-    broker.catalog.create_queue(&host, &name, options(1), amqp, true).await.unwrap().0.queue
+    broker.declarations.create_queue(&host, &name, options(1), amqp, true).await.unwrap().0.queue
 }
 
 fn source() -> ExchangeName {
@@ -152,10 +152,10 @@ async fn peer_whose_events_are_delayed_answers_only_after_loading_the_binding() 
 async fn announcement_after_the_deletion_restores_nothing() {
     let cluster = Cluster::new().await;
     let (id, announcement) = cluster.declare_and_bind().await;
-    cluster.owner.catalog.delete_ephemeral(id).await.unwrap();
+    cluster.owner.declarations.delete_ephemeral(id).await.unwrap();
     cluster.peer.catalog.catch_up(deadline()).await.unwrap();
     cluster.peer.catalog.load_announced(announcement, deadline()).await.unwrap();
-    let tree = cluster.peer.catalog.shared.tree();
+    let tree = cluster.peer.catalog.tree();
     assert!(tree.queues.is_empty() && tree.names.is_empty() && tree.bindings_count() == 0);
 }
 
@@ -164,8 +164,9 @@ async fn changed_bindings_are_not_announced_and_a_late_announcement_keeps_them()
     let cluster = Cluster::new().await;
     let (id, announcement) = cluster.declare_and_bind().await;
     let catalog = &cluster.owner.catalog;
-    catalog.bind(&host(), &binding(id, "second")).await.unwrap();
-    catalog.unbind(&host(), &binding(id, "first")).await.unwrap();
+    let declarations = &cluster.owner.declarations;
+    declarations.bind(&host(), &binding(id, "second")).await.unwrap();
+    declarations.unbind(&host(), &binding(id, "first")).await.unwrap();
     assert_eq!(catalog.announcement(&binding(id, "second")), None);
     cluster.peer.catalog.catch_up(deadline()).await.unwrap();
     cluster.peer.catalog.load_announced(announcement, deadline()).await.unwrap();
@@ -189,7 +190,7 @@ async fn source_of_another_kind_does_not_count_as_routed() {
     let catalog = &cluster.peer.catalog;
     catalog.catch_up(deadline()).await.unwrap();
     let mut queue = catalog.parse_announcement(announcement).unwrap();
-    assert!(queue.is_routed(&catalog.shared.tree()));
+    assert!(queue.is_routed(&catalog.tree()));
     queue.source_kind = ExchangeKind::Topic;
-    assert!(!queue.is_routed(&catalog.shared.tree()));
+    assert!(!queue.is_routed(&catalog.tree()));
 }

@@ -1,10 +1,12 @@
 //! The effect of policies, and policy changes on running brokers.
 
-use bellwether_protocol::client::{ExchangeKind, Overflow, Response, RetryDelays};
+use bellwether_coordinator::records::QueueDefinition;
+use bellwether_protocol::client::{ApplyTo, ExchangeKind, Overflow, Response, RetryDelays};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::RoutingKey;
 
 use super::*;
+use crate::metadata::cache::policies::Policies;
 use crate::metadata::test_support::{TestBroker, host, options, queue};
 use crate::shard::input::{QueueUpdate, ShardInput};
 
@@ -114,7 +116,7 @@ fn empty_or_invalid_policy_is_refused_with_the_allowed_values() {
 impl TestBroker {
     async fn sets(&self, name: &str, pattern: &str, priority: i16, options: PolicyOptions) {
         let policy = policy(name, pattern, priority, options);
-        self.catalog.set_policy(&host(), policy).await.unwrap();
+        self.declarations.set_policy(&host(), policy).await.unwrap();
     }
 
     /// The queue's policy and its effective maximum length.
@@ -152,7 +154,7 @@ async fn highest_priority_policy_applies_until_it_is_deleted() {
         "a backup must contain the declared limits"
     );
     for name in ["orders", "orders"] {
-        world.catalog.delete_policy(&host(), &PolicyName::new(name).unwrap()).await.unwrap();
+        world.declarations.delete_policy(&host(), &PolicyName::new(name).unwrap()).await.unwrap();
     }
     assert_eq!(world.policy_and_max_length(id), (Some("all".to_owned()), Some(100)));
     let names: Vec<_> = world.catalog.policies(&host()).into_iter().map(|one| one.name).collect();
@@ -164,7 +166,7 @@ async fn policy_applies_to_a_queue_declared_later_on_another_broker() {
     let one = TestBroker::new().await;
     one.sets("all", ".*", 0, at_most(100)).await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
-    match two.catalog.declare_queue(&host(), &queue("q"), options(1)).await.unwrap() {
+    match two.declarations.declare_queue(&host(), &queue("q"), options(1)).await.unwrap() {
         Response::Declared { queue, .. } => assert_eq!(queue.limits.max_length, Some(100)),
         other => panic!("{other:?}"),
     }
@@ -175,7 +177,7 @@ async fn policy_sets_the_alternate_of_every_exchange_except_the_alternate_itself
     let world = TestBroker::new().await;
     for name in ["events", "lost"] {
         world
-            .catalog
+            .declarations
             .declare_exchange(&host(), &exchange(name), ExchangeKind::Fanout)
             .await
             .unwrap();
@@ -203,7 +205,7 @@ async fn a_policy_with_a_target_hides_lower_ones_even_without_options() {
     let put = async |apply_to, dry_run| {
         let mut details = PolicyDetails::from(policy("ha", ".*", 1, PolicyOptions::default()));
         details.apply_to = Some(apply_to);
-        world.catalog.put_policy(&host(), details, dry_run).await.unwrap()
+        world.declarations.put_policy(&host(), details, dry_run).await.unwrap()
     };
     let (short, hidden) = ((Some("short".to_owned()), Some(100)), (Some("ha".to_owned()), None));
     assert_eq!(
@@ -223,7 +225,7 @@ async fn a_policy_with_a_target_hides_lower_ones_even_without_options() {
     }
     let mut quorum = bellwether_protocol::client::VirtualHostOptions::default();
     quorum.default_queue_type = Some("quorum".into());
-    world.catalog.put_virtual_host(&host(), Some(&quorum), false).await.unwrap();
+    world.declarations.put_virtual_host(&host(), Some(&quorum), false).await.unwrap();
     assert_eq!(world.policy_and_max_length(id), hidden);
 }
 
@@ -235,14 +237,16 @@ async fn an_amqp_queue_keeps_the_type_that_it_was_declared_with() {
             durable: true,
             ..Default::default()
         };
-        let created =
-            world.catalog.create_queue(&host(), &queue(name), options(1), Some(amqp), false).await;
+        let created = world
+            .declarations
+            .create_queue(&host(), &queue(name), options(1), Some(amqp), false)
+            .await;
         created.unwrap().0.queue
     };
     let before = create("before").await;
     let mut quorum = bellwether_protocol::client::VirtualHostOptions::default();
     quorum.default_queue_type = Some("quorum".into());
-    world.catalog.put_virtual_host(&host(), Some(&quorum), false).await.unwrap();
+    world.declarations.put_virtual_host(&host(), Some(&quorum), false).await.unwrap();
     let is_quorum = |id| world.catalog.effective_queue(id).unwrap().behavior.is_quorum;
     assert_eq!([before, create("after").await].map(is_quorum), [false, true]);
 }

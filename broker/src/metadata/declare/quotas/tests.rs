@@ -15,11 +15,11 @@ fn exchange(name: &str) -> ExchangeName {
 }
 
 async fn declares(world: &TestBroker, name: &str) -> Result<(), ErrorBody> {
-    world.catalog.declare_queue(&host(), &queue(name), options(1)).await.map(drop)
+    world.declarations.declare_queue(&host(), &queue(name), options(1)).await.map(drop)
 }
 
 async fn declares_exchange(world: &TestBroker, name: &str) -> Result<(), ErrorBody> {
-    world.catalog.declare_exchange(&host(), &exchange(name), ExchangeKind::Direct).await
+    world.declarations.declare_exchange(&host(), &exchange(name), ExchangeKind::Direct).await
 }
 
 fn bound(name: &str, key: &str) -> Binding {
@@ -27,7 +27,7 @@ fn bound(name: &str, key: &str) -> Binding {
 }
 
 async fn binds(world: &TestBroker, name: &str, key: &str) -> Result<(), ErrorBody> {
-    world.catalog.bind(&host(), &bound(name, key)).await
+    world.declarations.bind(&host(), &bound(name, key)).await
 }
 
 #[track_caller]
@@ -49,7 +49,7 @@ async fn queue_quota_refuses_new_queues_until_there_is_capacity_but_allows_redec
     let parts = ["there are 2 queues", "queues-max allows 2", "config set queues-max"];
     expect_full(declares(&world, "c").await, &parts);
     declares(&world, "a").await.expect("a redeclare must succeed at the quota");
-    assert_eq!(world.catalog.refused_by_quota(), 1);
+    assert_eq!(world.declarations.refused_by_quota(), 1);
     world.set_quotas(|numbers| numbers.queues_max = 3);
     declares(&world, "c").await.unwrap();
     let queues = world.catalog.quota_usage().into_iter().find(|one| one.of == NumberOf::Queues);
@@ -100,13 +100,13 @@ async fn declarations_far_below_the_quota_do_not_wait_for_each_other() {
     let world = TestBroker::new().await;
     let deadline = Instant::now() + TEST_TIMEOUT;
     let rooms = futures::future::join_all(
-        (0..100).map(|_| world.catalog.reserve_quota(ObjectKind::Queue, deadline)),
+        (0..100).map(|_| world.declarations.reserve_quota(ObjectKind::Queue, deadline)),
     );
     let rooms: Vec<QuotaReservation> = rooms.await.into_iter().map(Result::unwrap).collect();
     assert_eq!(
         world
-            .catalog
-            .shared
+            .declarations
+            .state
             .declarations_in_flight
             .of(ObjectKind::Queue)
             .count
@@ -116,8 +116,8 @@ async fn declarations_far_below_the_quota_do_not_wait_for_each_other() {
     drop(rooms);
     assert_eq!(
         world
-            .catalog
-            .shared
+            .declarations
+            .state
             .declarations_in_flight
             .of(ObjectKind::Queue)
             .count
@@ -152,7 +152,7 @@ async fn exchanges_and_bindings_have_their_own_quotas() {
     binds(&world, "q", "2").await.expect("a repeated bind must succeed at the quota");
     binds(&world, "r", "1").await.unwrap();
     expect_full(binds(&world, "r", "2").await, &["3 bindings in the cluster", "bindings-max"]);
-    world.catalog.unbind(&host(), &bound("q", "1")).await.unwrap();
+    world.declarations.unbind(&host(), &bound("q", "1")).await.unwrap();
     binds(&world, "r", "2").await.expect("the unbind must free capacity");
 }
 
@@ -189,6 +189,6 @@ async fn declaration_is_refused_when_the_quota_cannot_be_checked_without_the_coo
     world.set_quotas(|numbers| numbers.exchanges_max = 1);
     world.set_connected(false);
     let deadline = Instant::now() + TEST_TIMEOUT;
-    let error = world.catalog.reserve_quota(ObjectKind::Exchange, deadline).await.unwrap_err();
+    let error = world.declarations.reserve_quota(ObjectKind::Exchange, deadline).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::CoordinatorUnavailable);
 }

@@ -1,26 +1,21 @@
-//! Rebalancing and draining: builds the cluster view that the controller plans from, reports
-//! planned and stuck moves, and stores operators' drain and retire requests.
+//! Rebalancing: builds the cluster view that the controller plans from, and reports planned and
+//! stuck moves.
 
 use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
 
 use bellwether_coordinator::balance::{
     BrokerAvailability, BrokerView, Change, ChangeReason, ClusterView, QueueView, preview,
 };
-use bellwether_coordinator::coordinator::{Coordinator, Document, Path, ReadError, Version, Write};
-use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{DrainRecord, QueueState, UnknownFields};
+use bellwether_coordinator::coordinator::Version;
+use bellwether_coordinator::records::QueueState;
 use bellwether_coordinator::stuck::{StuckKind, active_brokers, stuck};
 use bellwether_protocol::client::{Drain, Moved, PlannedMove, Stuck, StuckQueues, Troubled};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Member, QueueId};
-use tokio::time::Instant;
 
-use super::Catalog;
-use super::cache::tree::Tree;
-use super::declare::queues::{create, raced};
-use super::declare::writes::{Decision, REQUEST_TIMEOUT};
-use super::report::listings::PAGE_MAX;
+use super::listings::PAGE_MAX;
+use crate::metadata::cache::Catalog;
+use crate::metadata::cache::tree::Tree;
 use crate::names::QueueKind;
 use crate::names::shell_quote::{quote_for_shell, vhost_flag};
 
@@ -35,26 +30,26 @@ impl Catalog {
     /// The incarnation that holds `/controller`.
     #[must_use]
     pub fn controller(&self) -> Option<BrokerLife> {
-        self.shared.tree().controller
+        self.tree().controller
     }
 
     /// Offline brokers that have replicas or are being drained.
     #[must_use]
     pub fn absent(&self) -> Vec<BrokerId> {
-        self.shared.tree().absent()
+        self.tree().absent()
     }
 
     /// The number of live brokers.
     #[must_use]
     pub fn live_broker_count(&self) -> usize {
-        self.shared.tree().brokers.len()
+        self.tree().brokers.len()
     }
 
     /// Whether the queue's in-sync replicas (ISR) equal its replica set. `None` if the queue no
     /// longer exists.
     #[must_use]
     pub fn is_fully_replicated(&self, queue: QueueId) -> Option<bool> {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let (_, state, _) = tree.queue(queue)?;
         let in_sync = |broker: &BrokerId| state.isr.iter().any(|member| member.broker == *broker);
         Some(state.isr.len() == state.replicas.len() && state.replicas.iter().all(in_sync))
@@ -63,7 +58,7 @@ impl Catalog {
     /// The queue's name for logging, or an empty string if it no longer exists.
     #[must_use]
     pub fn name_of(&self, queue: QueueId) -> String {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         tree.queue(queue).map_or_else(String::new, |(definition, ..)| definition.name.to_string())
     }
 
@@ -71,7 +66,7 @@ impl Catalog {
     /// longer exists, the command that lists the queues.
     #[must_use]
     pub fn queue_command(&self, verb: &str, queue: QueueId) -> String {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let Some((definition, ..)) = tree.queue(queue) else {
             return "bellwether queue list".to_owned();
         };
@@ -84,9 +79,9 @@ impl Catalog {
     /// cannot interrupt them.
     #[must_use]
     pub fn replicas_out_of_sync(&self) -> Vec<QueueId> {
-        let (me, tree) = (self.me(), self.shared.tree());
+        let (me, tree) = (self.me(), self.tree());
         // Match the store too: an ISR entry for a previous disk of this broker does not count.
-        let here = Member { broker: me, store: self.shared.config.store };
+        let here = Member { broker: me, store: self.config().store };
         let states = tree.queues.keys().filter_map(|id| Some((*id, tree.queue(*id)?.1)));
         let is_behind =
             |state: &&QueueState| state.replicas.contains(&me) && !state.isr.contains(&here);
@@ -107,7 +102,7 @@ impl Catalog {
         moves: usize,
         is_moving: impl Fn(QueueId) -> bool,
     ) -> Vec<Change> {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         let views = queue_views(&tree);
         let picture = ClusterView::new(broker_views(&tree, given_up), views);
         let mut changes = picture.min_isr_to_raise();
@@ -121,7 +116,7 @@ impl Catalog {
     /// An estimate of the replica moves that [`Catalog::balance`] has yet to plan.
     #[must_use]
     pub fn replica_moves_left(&self, given_up: impl Fn(BrokerId) -> bool) -> u64 {
-        let tree = self.shared.tree();
+        let tree = self.tree();
         ClusterView::new(broker_views(&tree, given_up), queue_views(&tree)).replica_changes_left()
     }
 
@@ -132,7 +127,7 @@ impl Catalog {
         // Planning may iterate over all queues many times.
         let planned = tokio::task::spawn_blocking(move || {
             let (brokers, queues) = {
-                let tree = catalog.shared.tree();
+                let tree = catalog.tree();
                 let queues: Vec<_> = queue_views(&tree)
                     .into_iter()
                     .map(|view| (view.queue, view.wanted, view.min_isr, view.state.clone()))
@@ -150,7 +145,7 @@ impl Catalog {
                 })
                 .collect();
             let steps = preview(&brokers, &views, PLAN_MAX + 1);
-            let tree = catalog.shared.tree();
+            let tree = catalog.tree();
             let planned = steps.iter().filter_map(|(queue, why)| Some((*queue, moved(*why)?)));
             let again: HashSet<QueueId> = steps.iter().map(|(queue, _)| *queue).collect();
             let pending = pending_leader_moves(&tree);
@@ -183,7 +178,7 @@ impl Catalog {
         // This iterates over all queues and clones the names of the stuck ones.
         let judged = tokio::task::spawn_blocking(move || {
             let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).min(PAGE_MAX);
-            let tree = catalog.shared.tree();
+            let tree = catalog.tree();
             let mut brokers = broker_views(&tree, |_| false);
             for view in &mut brokers {
                 match suppose {
@@ -205,114 +200,6 @@ impl Catalog {
             )
         })
     }
-
-    /// Stores or cancels a drain request for a broker. `retire` removes the broker permanently.
-    ///
-    /// A broker that is known only by its drain record is accepted in two cases, so that the
-    /// request can be retried: retiring it again, and cancelling the drain.
-    ///
-    /// # Errors
-    /// There is no such broker, or the coordinator is unreachable.
-    pub async fn drain(
-        &self,
-        broker: BrokerId,
-        drain: Option<Drain>,
-        retire: bool,
-    ) -> Result<(), ErrorBody> {
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let path = paths::drained(broker);
-        if let Some(text) = self.unknown_broker(broker) {
-            let written = |session: Arc<dyn Coordinator>| {
-                let path = path.clone();
-                async move {
-                    session.sync().await?;
-                    let document = session.read(&path).await?;
-                    Ok(document.map(|document| DrainRecord::parse(&document.bytes).ok()))
-                }
-            };
-            let written = self.read_with_retry(deadline, written).await?;
-            let again = match drain {
-                None => written.is_some(),
-                Some(_) => retire && written.flatten().is_some_and(|record| record.retired),
-            };
-            if !again {
-                return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
-            }
-        }
-        let next = |session: Arc<dyn Coordinator>| {
-            let path = path.clone();
-            async move {
-                // Another broker may have just written the opposite request.
-                session.sync().await?;
-                let present = session.read(&path).await?;
-                let Some(write) = drain_write(&path, present.as_ref(), drain, retire) else {
-                    return Ok(None);
-                };
-                let mut writes = vec![write];
-                let record = present.and_then(|document| DrainRecord::parse(&document.bytes).ok());
-                if !retire && record.is_some_and(|record| record.retired) {
-                    writes.extend(reinstatement_writes(&*session, broker).await?);
-                }
-                Ok(Some(writes))
-            }
-        };
-        while let Some(writes) = self.read_with_retry(deadline, next).await? {
-            let done = |session: Arc<dyn Coordinator>| {
-                let next = next(session);
-                async move { Ok(next.await?.is_none()) }
-            };
-            if self.decide(writes, deadline, done).await? == Decision::Done {
-                tracing::info!(
-                    broker = broker.0,
-                    ?drain,
-                    retire,
-                    "an operator changed a broker's drain state"
-                );
-                // Succeed even past the deadline: "not done" would be false (G11).
-                break;
-            }
-            if Instant::now() >= deadline {
-                return Err(raced());
-            }
-        }
-        self.refresh_paths(vec![path], deadline).await;
-        Ok(())
-    }
-
-    /// An error message if the broker is neither live nor referenced by any metadata.
-    fn unknown_broker(&self, broker: BrokerId) -> Option<String> {
-        let tree = self.shared.tree();
-        let known = tree.broker_by_id(broker).is_some()
-            || tree.absent().contains(&broker)
-            || tree.pending_tombstone_acks().iter().any(|(waited, _)| *waited == broker);
-        if known {
-            return None;
-        }
-        let mut live: Vec<u32> =
-            tree.brokers.keys().map(|incarnation| incarnation.broker.0).collect();
-        live.sort_unstable();
-        let live: Vec<String> = live.iter().map(ToString::to_string).collect();
-        Some(format!(
-            "there is no broker {broker}: it is not live, holds no replicas, and is neither drained \
-             nor retired; live brokers: {}",
-            live.join(", ")
-        ))
-    }
-}
-
-/// Writes that leave a permanent trace of a broker whose retirement is cancelled. Its store record
-/// may be gone, and a broker that finds no trace of itself assumes that the state was lost.
-async fn reinstatement_writes(
-    session: &dyn Coordinator,
-    broker: BrokerId,
-) -> Result<Vec<Write>, ReadError> {
-    let mut writes = Vec::new();
-    for path in [paths::all_reinstated(), paths::reinstated(broker)] {
-        if session.read(&path).await?.is_none() {
-            writes.push(Write::Create { path, bytes: bytes::Bytes::new(), ephemeral: false });
-        }
-    }
-    Ok(writes)
 }
 
 /// Groups the stuck queues by what is stuck and by their requested replica count.
@@ -400,35 +287,5 @@ fn moved(why: ChangeReason) -> Option<Move> {
         ChangeReason::AddReplica { to } => Some((Moved::Copy, None, to)),
         ChangeReason::MoveLeader { from, to } => Some((Moved::Leadership, Some(from), to)),
         ChangeReason::RaiseMinIsr { .. } => None,
-    }
-}
-
-/// The write that brings the drain record to the requested state, or `None` if it already matches.
-fn drain_write(
-    path: &Path,
-    present: Option<&Document>,
-    drain: Option<Drain>,
-    retired: bool,
-) -> Option<Write> {
-    let record = present.and_then(|document| DrainRecord::parse(&document.bytes).ok());
-    match (present, drain) {
-        (None, None) => None,
-        (Some(_), Some(wanted))
-            if record.as_ref().is_some_and(|now| (now.drain, now.retired) == (wanted, retired)) =>
-        {
-            None
-        }
-        (Some(document), None) => {
-            Some(Write::Delete { path: path.clone(), version: Some(document.version) })
-        }
-        (None, Some(drain)) => {
-            let bytes = DrainRecord { drain, retired, unknown: UnknownFields::new() }.to_bytes();
-            Some(create(path, bytes))
-        }
-        (Some(document), Some(drain)) => {
-            let unknown = record.map_or_else(UnknownFields::new, |record| record.unknown);
-            let bytes = DrainRecord { drain, retired, unknown }.to_bytes();
-            Some(Write::Set { path: path.clone(), bytes, version: document.version })
-        }
     }
 }

@@ -9,14 +9,16 @@ use std::time::Instant;
 use bellwether_coordinator::coordinator::{Coordinator, Path, ReadError, Version, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{BrokerRecord, DrainRecord, RecordError, StoreRecord};
-pub use bellwether_coordinator::tombstone::ReplacedStores;
 use bellwether_coordinator::tombstone::{Stores, lost, reconcile, without_given_up};
 use bellwether_protocol::ids::{BrokerId, Incarnation, QueueId, StoreId};
 use tracing::{debug, info};
 
-use super::cache::tree::PendingStores;
+use super::Declarations;
 use super::tombstone_ack::{BATCH, rewrite};
-use super::{Catalog, Shared};
+use crate::metadata::cache::Catalog;
+use crate::metadata::cache::tree::PendingStores;
+
+pub use bellwether_coordinator::tombstone::ReplacedStores;
 
 /// The store of each broker, read after a sync.
 pub(super) struct KnownStores {
@@ -36,13 +38,13 @@ impl KnownStores {
     /// tombstone could bring deleted data back (G8), so a broker that does not know every store
     /// deletes nothing.
     pub async fn read(
-        shared: &Shared,
+        catalog: &Catalog,
         session: &Arc<dyn Coordinator>,
     ) -> Result<KnownStores, ReadError> {
         session.sync().await?;
         let mut known = KnownStores {
             stores: Stores {
-                counted: shared.tree().replica_holders().collect(),
+                counted: catalog.tree().replica_holders().collect(),
                 ..Stores::default()
             },
             records: BTreeMap::new(),
@@ -91,7 +93,7 @@ async fn documents(
     Ok(session.read_many(&children).await?.into_iter().flatten().collect())
 }
 
-impl Catalog {
+impl Declarations {
     /// Runs one batch of tombstone maintenance. Does not sync if there is no work.
     ///
     /// # Errors
@@ -102,16 +104,16 @@ impl Catalog {
         now: Instant,
     ) -> Result<(), ReadError> {
         let (none, retired) = {
-            let tree = self.shared.tree();
+            let tree = self.catalog.tree();
             (tree.tombstones.is_empty() && tree.former_stores.is_empty(), tree.retired.clone())
         };
-        let Some(session) = self.shared.connected() else { return Ok(()) };
+        let Some(session) = self.catalog.connected() else { return Ok(()) };
         // A broker stays retired for good, and a sync on every poll would fill ZooKeeper's log.
         let stores: Vec<Path> = retired.iter().map(|broker| paths::store(*broker)).collect();
         if none && session.read_many(&stores).await?.iter().all(Option::is_none) {
             return Ok(());
         }
-        let known = KnownStores::read(&self.shared, &session).await?;
+        let known = KnownStores::read(&self.catalog, &session).await?;
         let gone = retired_and_offline(&session, &known, retired).await?;
         let to_update = self.tombstones_to_update(&known, &gone, replaced, now);
         let update = |record: &_| {
@@ -135,7 +137,7 @@ impl Catalog {
         replaced: &mut ReplacedStores,
         now: Instant,
     ) -> Vec<QueueId> {
-        let tree = self.shared.tree();
+        let tree = self.catalog.tree();
         let listed = tree.tombstones.values().flatten().flat_map(|stores| stores.iter().copied());
         let lost = lost(listed, &known.stores, &known.live);
         replaced.update(&lost, now);
@@ -159,7 +161,7 @@ impl Catalog {
         gone: &BTreeSet<BrokerId>,
     ) {
         let waited: HashSet<BrokerId> = self
-            .shared
+            .catalog
             .tree()
             .pending_tombstone_acks()
             .into_iter()
@@ -181,7 +183,7 @@ impl Catalog {
     }
 }
 
-impl Catalog {
+impl Declarations {
     /// Removes former stores that were given up and that no tombstone lists, so later deletes do
     /// not wait for them. A concurrent registration changes the version and makes the write fail.
     async fn remove_former_stores(
@@ -192,7 +194,7 @@ impl Catalog {
         now: Instant,
     ) {
         let listed: HashSet<(BrokerId, Option<StoreId>)> = {
-            let tree = self.shared.tree();
+            let tree = self.catalog.tree();
             tree.tombstones.values().flatten().flat_map(|stores| stores.iter().copied()).collect()
         };
         for (broker, (record, version)) in &known.records {

@@ -1,22 +1,18 @@
 //! Routing: finds the queues that a publish or a dead letter goes to, from the cached bindings.
 
 use bellwether_protocol::client::Overflow;
-use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::message::{Message, MessageBlock};
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
-use bellwether_routing::Targets;
+use bellwether_routing::{Route, RouteError, RoutingTable, Targets};
 use bytes::Bytes;
 
-use crate::metadata::Catalog;
-use crate::metadata::LOOKUP_BATCH_MAX;
+use super::Catalog;
 use crate::names::reply;
 use crate::publish::{CachedRoute, RunLimit};
 use crate::shard::dead_letter_port::{DeadLetterRoute, SourceQueue};
-use bellwether_protocol::error::ErrorCode;
-use bellwether_protocol::message::Message;
-use bellwether_protocol::message::MessageBlock;
-use bellwether_routing::Route;
 
 /// Minimum number of publish runs needed to fill a reject-publish queue. The queue overshoots its
 /// limit by less than one run, and not at all if the limit is small.
@@ -91,6 +87,10 @@ impl Catalog {
         letters.iter().map(route).collect()
     }
 }
+
+/// Maximum number of messages routed by headers per acquisition of the tree lock, which blocks the
+/// watcher and any reader queued behind it.
+pub(in crate::metadata) const LOOKUP_BATCH_MAX: usize = 256;
 
 /// Maximum bytes of encoded headers decoded at once, not counting the last message. Decoded headers
 /// can be 200 times larger and are not charged to any memory pool.
@@ -183,10 +183,32 @@ impl Catalog {
             })?;
         }
     }
+
+    fn look_up<T>(
+        &self,
+        exchange: &ExchangeName,
+        look: impl FnOnce(&RoutingTable) -> Result<T, RouteError>,
+    ) -> Result<T, ErrorBody> {
+        // Exchanges are loaded before their bindings. With a partly loaded cache, messages would be
+        // confirmed without reaching the queues whose bindings load later. The default exchange is
+        // safe because it routes to a single named queue.
+        if !exchange.is_default() && !self.is_complete() {
+            let text = "this broker has just started and has not read all bindings yet; try again";
+            return Err(ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text));
+        }
+        let found = look(&self.shared.tree().routing);
+        found.map_err(|error| match &error {
+            // The exchange exists, so this error is definite.
+            RouteError::Internal { .. } => error.into(),
+            RouteError::NoSuchExchange { .. } | RouteError::NoSuchQueue { .. } => {
+                self.not_found_or_unavailable(error.into())
+            }
+        })
+    }
 }
 
 /// Decodes the headers of the next batch of messages. Empty when no messages are left.
-pub(super) fn next_headers(
+pub(in crate::metadata) fn next_headers(
     messages: &mut impl Iterator<Item = Message>,
 ) -> Result<Vec<Headers>, ErrorBody> {
     let (mut found, mut bytes) = (Vec::new(), 0);

@@ -13,10 +13,10 @@ use bellwether_protocol::ids::{BrokerId, Epoch, StoreId};
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
-use super::super::tombstones::KnownStores;
-use super::super::{Catalog, ReplacedStores};
 use super::*;
+use crate::metadata::declare::tombstones::KnownStores;
 use crate::metadata::test_support::*;
+use crate::metadata::{Declarations, ReplacedStores};
 use crate::shard::input::{DeletePermit, QueueUpdate};
 
 /// Shards that hold no logs and allow every delete.
@@ -35,7 +35,7 @@ fn empty_shards(world: &TestBroker) -> EmptyShards {
             let answered = shard.next(|input| match input {
                 ShardInput::DurablyGone { queues, reply } => Some(reply.send(queues).is_ok()),
                 ShardInput::PrepareDelete { queue, reply, .. } => {
-                    let version = catalog.shared.tree().queue(queue).expect("it is known").2;
+                    let version = catalog.tree().queue(queue).expect("it is known").2;
                     Some(
                         reply
                             .send(Ok(DeletePermit { version, epoch: Epoch(1), declared: None }))
@@ -100,7 +100,7 @@ async fn until_left(session: &Arc<dyn Coordinator>, queue: QueueId, left: &[u32]
 }
 
 async fn delete(world: &TestBroker, name: &str) {
-    world.catalog.delete_queue(&host(), &queue(name), false, false).await.unwrap();
+    world.declarations.delete_queue(&host(), &queue(name), false, false).await.unwrap();
 }
 
 /// Registers a broker and takes it offline.
@@ -118,8 +118,8 @@ impl TestBroker {
 }
 
 /// Runs one controller pass.
-async fn attend(catalog: &Catalog, replaced: &mut ReplacedStores, now: Instant) {
-    catalog.maintain_tombstones(replaced, now).await.unwrap();
+async fn attend(declarations: &Declarations, replaced: &mut ReplacedStores, now: Instant) {
+    declarations.maintain_tombstones(replaced, now).await.unwrap();
 }
 
 /// The queue's replica on broker 2 was moved away while that broker was offline, so no metadata
@@ -134,7 +134,7 @@ async fn broker_that_was_offline_during_a_delete_drops_its_old_replica_on_return
     until_left(&one.session, id, &[2]).await;
     // However long it takes, only the broker itself can report what its disk holds.
     for _ in 0..3 {
-        attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
+        attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
     }
     assert_eq!(brokers(waits_for(&one.session, id).await), [2]);
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
@@ -219,9 +219,9 @@ async fn write_tombstone(session: &Arc<dyn Coordinator>, record: &TombstoneRecor
 async fn tombstone_is_kept_until_the_deleter_has_seen_it() {
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
-    let version = world.catalog.shared.tree().queue(id).unwrap().2;
+    let version = world.catalog.tree().queue(id).unwrap().2;
     let (host, name) = (host(), queue("orders"));
-    let deleting = world.catalog.delete_queue(&host, &name, false, false);
+    let deleting = world.declarations.delete_queue(&host, &name, false, false);
     let shards = async {
         let prepared = world.shard.next(|input| match input {
             ShardInput::PrepareDelete { reply, .. } => Some(reply),
@@ -267,7 +267,7 @@ async fn tombstone_of_an_earlier_version_gets_a_store_list_and_is_removed_normal
         None,
         "the tombstone must have no store list yet"
     );
-    attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
+    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
     until_left(&one.session, id, &[3]).await;
     let three = TestBroker::join(one.embedded.clone(), 3, vec![id]).await;
     let _its_shards = empty_shards(&three);
@@ -287,14 +287,14 @@ async fn retired_store_that_returns_after_tombstone_removal_restores_nothing() {
     until_left(&one.session, id, &[2]).await;
 
     // The tombstone still waits for a broker that is only drained of its replicas.
-    one.catalog.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
-    attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
+    one.declarations.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
+    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
     assert_eq!(brokers(waits_for(&one.session, id).await), [2]);
-    one.catalog.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
-    attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
+    one.declarations.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
+    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
     until_left(&one.session, id, &[]).await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
-    attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
+    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
     assert!(one.session.read(&paths::store(BrokerId(2))).await.unwrap().is_none());
     assert_eq!(one.catalog.absent(), [], "a retired broker must not be listed as absent");
 
@@ -312,11 +312,11 @@ async fn tombstone_waits_for_a_retired_broker_that_is_live() {
     let one = TestBroker::new().await;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     let _shards = empty_shards(&one);
-    one.catalog.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
+    one.declarations.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
     let id = one.declare("orders").await;
     delete(&one, "orders").await;
     until_left(&one.session, id, &[2]).await;
-    attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
+    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
     assert_eq!(brokers(waits_for(&one.session, id).await), [2]);
     assert!(one.session.read(&paths::store(BrokerId(2))).await.unwrap().is_some());
     let _its_shards = empty_shards(&two);
@@ -343,16 +343,16 @@ async fn tombstone_waits_for_a_replaced_store_for_a_while_and_then_for_its_succe
     let (mut replaced, seen) = (ReplacedStores::default(), Instant::now());
     // The broker was seen once with another store and is offline, perhaps to get its disk back.
     for later in [0, 600, 6_000] {
-        attend(&one.catalog, &mut replaced, seen + Duration::from_secs(later)).await;
+        attend(&one.declarations, &mut replaced, seen + Duration::from_secs(later)).await;
         assert_eq!(waits_for(&one.session, id).await.unwrap()[0].store, Some(lost));
     }
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     let seen = seen + Duration::from_secs(7_000);
     for later in [0, 599] {
-        attend(&one.catalog, &mut replaced, seen + Duration::from_secs(later)).await;
+        attend(&one.declarations, &mut replaced, seen + Duration::from_secs(later)).await;
         assert_eq!(waits_for(&one.session, id).await.unwrap()[0].store, Some(lost));
     }
-    attend(&one.catalog, &mut replaced, seen + Duration::from_secs(600)).await;
+    attend(&one.declarations, &mut replaced, seen + Duration::from_secs(600)).await;
     assert_eq!(waits_for(&one.session, id).await.unwrap()[0].store, store(2));
     let _its_shards = empty_shards(&two);
     until_left(&one.session, id, &[]).await;
@@ -383,7 +383,7 @@ async fn disk_removed_before_a_delete_drops_its_replica_when_it_is_put_back() {
     register_then_disconnect(&one, 2).await;
     let session = comes_with_a_new_disk(&one).await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
-    one.catalog.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
+    one.declarations.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
     let _shards = empty_shards(&one);
     let id = one.declare("orders").await;
     delete(&one, "orders").await;
@@ -410,7 +410,7 @@ async fn tombstone_lists_a_disk_that_appears_during_the_delete() {
     register_then_disconnect(&one, 2).await;
     let id = one.declare("orders").await;
     let (state, version) = {
-        let tree = one.catalog.shared.tree();
+        let tree = one.catalog.tree();
         let (_, state, version) = tree.queue(id).unwrap();
         (state.clone(), version)
     };
@@ -418,7 +418,7 @@ async fn tombstone_lists_a_disk_that_appears_during_the_delete() {
     let set = Write::Set { path: paths::queue_state(id), bytes: state.to_bytes(), version };
     one.session.write(vec![set]).await.unwrap();
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
-    let known = KnownStores::read(&one.catalog.shared, &one.session).await.unwrap();
+    let known = KnownStores::read(&one.catalog, &one.session).await.unwrap();
     let before = known.unchanged(BrokerId(2));
     comes_with_a_new_disk(&one).await.close().await.unwrap();
     let refused = one.session.write(before).await.unwrap_err();
@@ -439,7 +439,7 @@ async fn tombstone_lists_a_disk_that_appears_during_the_delete() {
 #[tokio::test]
 async fn delete_detects_a_broker_that_registers_its_first_disk() {
     let one = TestBroker::new().await;
-    let known = KnownStores::read(&one.catalog.shared, &one.session).await.unwrap();
+    let known = KnownStores::read(&one.catalog, &one.session).await.unwrap();
     one.session.write(known.unchanged(BrokerId(2))).await.unwrap();
     register_then_disconnect(&one, 2).await;
     let refused = one.session.write(known.unchanged(BrokerId(2))).await.unwrap_err();
@@ -457,7 +457,7 @@ async fn long_absent_disk_is_forgotten() {
     let _session = comes_with_a_new_disk(&one).await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
     // This broker must lead the queue that is declared next.
-    one.catalog.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
+    one.declarations.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
     let _shards = empty_shards(&one);
     let id = one.declare("orders").await;
     delete(&one, "orders").await;
@@ -465,7 +465,7 @@ async fn long_absent_disk_is_forgotten() {
     let (mut replaced, seen) = (ReplacedStores::default(), Instant::now());
     for (later, former, listed) in [(0, 1, 2), (599, 1, 2), (600, 1, 1), (601, 0, 1)] {
         one.catalog.try_catch_up(TEST_TIMEOUT).await;
-        attend(&one.catalog, &mut replaced, seen + Duration::from_secs(later)).await;
+        attend(&one.declarations, &mut replaced, seen + Duration::from_secs(later)).await;
         assert_eq!(store_record(&one.session).await.former.len(), former, "after {later} s");
         assert_eq!(waits_for(&one.session, id).await.unwrap().len(), listed, "after {later} s");
     }
@@ -489,7 +489,7 @@ async fn delete_is_refused_when_a_store_record_is_unreadable() {
     let later = bytes::Bytes::from_static(br#"{"broker":2,"folders":["a","b"]}"#);
     let set = |bytes, version| Write::Set { path: path.clone(), bytes, version };
     let versions = one.session.write(vec![set(later, before.version)]).await.unwrap();
-    let refused = one.catalog.delete_queue(&host(), &queue("orders"), false, false).await;
+    let refused = one.declarations.delete_queue(&host(), &queue("orders"), false, false).await;
     let refused = refused.unwrap_err();
     assert_eq!(refused.outcome, bellwether_protocol::error::Outcome::NotDone);
     assert!(refused.message.contains("a newer broker version"), "{}", refused.message);
@@ -513,7 +513,7 @@ async fn delete_is_refused_when_a_store_record_is_unreadable() {
     .await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
     let mut replaced = ReplacedStores::default();
-    one.catalog.maintain_tombstones(&mut replaced, Instant::now()).await.unwrap_err();
+    one.declarations.maintain_tombstones(&mut replaced, Instant::now()).await.unwrap_err();
 
     one.session.write(vec![set(before.bytes, versions[0].unwrap())]).await.unwrap();
     delete(&one, "orders").await;
@@ -549,7 +549,7 @@ async fn hundreds_of_tombstones_are_acknowledged_in_batches_by_all_brokers_concu
     let all_gone = async {
         loop {
             one.catalog.try_catch_up(TEST_TIMEOUT).await;
-            if one.catalog.shared.tree().tombstones.is_empty() {
+            if one.catalog.tree().tombstones.is_empty() {
                 return;
             }
             events.recv().await.expect("the session is open");
@@ -559,7 +559,7 @@ async fn hundreds_of_tombstones_are_acknowledged_in_batches_by_all_brokers_concu
         .await
         .expect("all tombstones are removed in time");
     assert!(
-        locked(&one.catalog.shared.tombstones.told).oldest().is_none(),
+        locked(&one.declarations.state.tombstones.told).oldest().is_none(),
         "no state of the deleted queues may remain"
     );
 }
@@ -571,12 +571,12 @@ async fn a_broker_whose_retirement_was_cancelled_does_not_assume_that_the_state_
     let cluster = ClusterRecord::parse(&document.bytes).unwrap().cluster;
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     one.until("broker 2 is known", |catalog| catalog.status().brokers.len() == 2).await;
-    one.catalog.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
+    one.declarations.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
     two.session.close().await.unwrap();
     one.until("broker 2 is gone", |catalog| catalog.status().brokers.len() == 1).await;
-    attend(&one.catalog, &mut ReplacedStores::default(), Instant::now()).await;
+    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
     assert!(one.session.read(&paths::store(BrokerId(2))).await.unwrap().is_none());
-    one.catalog.drain(BrokerId(2), None, false).await.unwrap();
+    one.declarations.drain(BrokerId(2), None, false).await.unwrap();
 
     let deleted = [QueueId(Uuid::from_u128(7))];
     for (broker, loss) in [(2, None), (3, Some(StateLoss::Forgotten))] {

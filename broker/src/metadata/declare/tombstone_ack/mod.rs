@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use self::backlog::Backlog;
-use super::Shared;
+use crate::metadata::cache::Catalog;
 use crate::shard::input::ShardInput;
 
 /// Tombstones per batch: enough to hide round trips, and below a session's limit on outstanding
@@ -76,11 +76,11 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Acknowledges tombstones for as long as the broker runs.
-pub(super) async fn run(shared: Arc<Shared>) {
+pub(super) async fn run(catalog: &Catalog, acks: &TombstoneAcks) {
     let mut pause = RETRY_DELAY;
     loop {
-        let wake = shared.tombstones.wake.notified();
-        match round(&shared).await {
+        let wake = acks.wake.notified();
+        match round(catalog, acks).await {
             Round::Idle => {
                 wake.await;
                 pause = RETRY_DELAY;
@@ -109,13 +109,14 @@ enum Round {
     Blocked,
 }
 
-async fn round(shared: &Shared) -> Round {
-    let (acks, delay) = (&shared.tombstones, turn_delay(shared));
-    let batch = due_acks(shared, delay);
+async fn round(catalog: &Catalog, acks: &TombstoneAcks) -> Round {
+    let delay = turn_delay(catalog);
+    let batch = due_acks(catalog, acks, delay);
     if batch.is_empty() {
         return locked(&acks.told).oldest().map_or(Round::Idle, |at| Round::NotDue(at + delay));
     }
-    let settled: HashSet<QueueId> = acknowledge_all(shared, &batch).await.into_iter().collect();
+    let settled: HashSet<QueueId> =
+        acknowledge_all(catalog, acks, &batch).await.into_iter().collect();
     let left = batch.into_iter().filter(|queue| !settled.contains(queue));
     locked(&acks.told).extend(left, Instant::now());
     if settled.is_empty() {
@@ -126,16 +127,16 @@ async fn round(shared: &Shared) -> Round {
 }
 
 /// How long this broker leaves a tombstone to the brokers before it.
-fn turn_delay(shared: &Shared) -> Duration {
-    let tree = shared.tree();
-    tree.brokers.keys().filter(|live| live.broker < shared.config.me).map(|_| TURN).sum()
+fn turn_delay(catalog: &Catalog) -> Duration {
+    let tree = catalog.tree();
+    tree.brokers.keys().filter(|live| live.broker < catalog.config().me).map(|_| TURN).sum()
 }
 
 /// Takes a batch of tombstones that list this store and have waited for `delay`.
-fn due_acks(shared: &Shared, delay: Duration) -> Vec<QueueId> {
-    let (me, store, now) = (shared.config.me, shared.config.store, Instant::now());
-    let mut told = locked(&shared.tombstones.told);
-    let tree = shared.tree();
+fn due_acks(catalog: &Catalog, acks: &TombstoneAcks, delay: Duration) -> Vec<QueueId> {
+    let (me, store, now) = (catalog.config().me, catalog.config().store, Instant::now());
+    let mut told = locked(&acks.told);
+    let tree = catalog.tree();
     let lists_this_store = |queue: &QueueId| match tree.tombstones.get(queue) {
         Some(Some(stores)) => stores.iter().any(|listed| matches_store(*listed, me, store)),
         // Removed, or written by an older version. The latter is reported again once it has a
@@ -146,26 +147,30 @@ fn due_acks(shared: &Shared, delay: Duration) -> Vec<QueueId> {
 }
 
 /// Acknowledges the tombstones whose logs are durably removed (G8), and returns them.
-async fn acknowledge_all(shared: &Shared, batch: &[QueueId]) -> Vec<QueueId> {
-    let Some(session) = shared.connected() else { return Vec::new() };
+async fn acknowledge_all(
+    catalog: &Catalog,
+    acks: &TombstoneAcks,
+    batch: &[QueueId],
+) -> Vec<QueueId> {
+    let Some(session) = catalog.connected() else { return Vec::new() };
     let decided: Vec<QueueId> = {
-        let deleting = locked(&shared.tombstones.deleting);
+        let deleting = locked(&acks.deleting);
         batch.iter().copied().filter(|queue| !deleting.contains(queue)).collect()
     };
-    let gone = durably_gone(shared, decided).await;
-    let config = &shared.config;
+    let gone = durably_gone(catalog, decided).await;
+    let config = catalog.config();
     rewrite(&session, &gone, |record| acknowledge(record, config.me, config.store)).await
 }
 
-async fn durably_gone(shared: &Shared, queues: Vec<QueueId>) -> Vec<QueueId> {
+async fn durably_gone(catalog: &Catalog, queues: Vec<QueueId>) -> Vec<QueueId> {
     let mut by_shard: BTreeMap<usize, Vec<QueueId>> = BTreeMap::new();
     for queue in queues {
-        by_shard.entry(shared.shards.shard_of(queue)).or_default().push(queue);
+        by_shard.entry(catalog.shards().shard_of(queue)).or_default().push(queue);
     }
     let mut gone = Vec::new();
     for (shard, queues) in by_shard {
         let (reply, answered) = oneshot::channel();
-        shared.shards.send(shard, ShardInput::DurablyGone { queues, reply }).await;
+        catalog.shards().send(shard, ShardInput::DurablyGone { queues, reply }).await;
         match tokio::time::timeout(SHARD_TIMEOUT, answered).await {
             Ok(Ok(answer)) => gone.extend(answer),
             // Retried later. Without an answer the shard may still hold the logs.

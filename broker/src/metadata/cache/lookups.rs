@@ -5,10 +5,12 @@ use std::sync::Arc;
 
 use bellwether_coordinator::records::{AmqpDeclaration, BrokerRecord, QueueDefinition};
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
+use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 
 use super::Catalog;
+use crate::names::shell_quote::vhost_flag;
 
 impl Catalog {
     /// The queues in the cache, followed by those that had a local log at startup.
@@ -39,7 +41,7 @@ impl Catalog {
             let tree = self.shared.tree();
             Arc::clone(tree.as_declared(tree.routing.queue(host, name)?)?)
         };
-        (!self.shared.ephemeral_deletes.contains(definition.queue)).then_some(definition)
+        (!self.shared.deletes.is_deleting_ephemeral(definition.queue)).then_some(definition)
     }
 
     /// A queue's definition with its policy applied.
@@ -74,4 +76,70 @@ impl Catalog {
     pub fn live_brokers(&self) -> Vec<Arc<BrokerRecord>> {
         self.shared.tree().brokers.values().cloned().collect()
     }
+
+    /// The client addresses of the live brokers.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<BrokerAddress> {
+        self.shared.tree().brokers.values().map(|record| record.address()).collect()
+    }
+
+    /// Looks up a queue by name.
+    #[must_use]
+    pub fn queue_named(&self, host: &VirtualHost, name: &QueueName) -> Option<QueueId> {
+        self.shared.tree().routing.queue(host, name)
+    }
+
+    /// Like [`Catalog::queue_named`], with the error for a missing queue.
+    pub(in crate::metadata) fn resolve_queue(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+    ) -> Result<QueueId, ErrorBody> {
+        self.queue_named(host, name)
+            .ok_or_else(|| self.not_found_or_unavailable(no_such_queue(host, name)))
+    }
+
+    /// Looks up the destination queue of a move.
+    ///
+    /// # Errors
+    /// There is no such queue.
+    pub fn move_destination(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+    ) -> Result<QueueId, ErrorBody> {
+        self.queue_named(host, name)
+            .ok_or_else(|| self.not_found_or_unavailable(no_such_queue(host, name)))
+    }
+
+    /// The queue's name, if it is in the cache.
+    #[must_use]
+    pub fn queue_name(&self, queue: QueueId) -> Option<QueueName> {
+        let tree = self.shared.tree();
+        tree.queue(queue).map(|(definition, ..)| definition.name.clone())
+    }
+
+    /// Returns a not-found error unchanged only if the cache is fully loaded and the session is
+    /// connected. Otherwise makes it retryable, because clients treat not-found as final and the
+    /// cache may be stale.
+    pub(in crate::metadata) fn not_found_or_unavailable(&self, error: ErrorBody) -> ErrorBody {
+        if self.is_complete() && self.shared.connected().is_some() {
+            return error;
+        }
+        let text = format!(
+            "{}; this broker's metadata may be out of date and the coordinator cannot be reached: \
+             try again",
+            error.message
+        );
+        ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text)
+    }
+}
+
+pub(crate) fn no_such_queue(host: &VirtualHost, name: &QueueName) -> ErrorBody {
+    let text = format!(
+        "there is no queue {name} in virtual host {host}; run `bellwether queue list{}` to see \
+         the queues",
+        vhost_flag(host)
+    );
+    ErrorBody::not_done(ErrorCode::NoSuchQueue, text)
 }

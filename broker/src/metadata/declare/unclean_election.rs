@@ -13,11 +13,13 @@ use bellwether_protocol::names::{QueueName, UserName, VirtualHost};
 use tokio::time::Instant;
 use tracing::warn;
 
-use crate::metadata::Catalog;
-use crate::metadata::declare::queues::{RACES_MAX, no_such_queue, now_ms, raced};
-use crate::metadata::declare::writes::{Decision, REQUEST_TIMEOUT};
+use super::Declarations;
+use super::queues::{RACES_MAX, now_ms, raced};
+use super::writes::Decision;
+use crate::metadata::cache::lookups::no_such_queue;
+use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
 
-impl Catalog {
+impl Declarations {
     /// Records that `user` has dealt with the unclean election of `epoch`. Idempotent.
     ///
     /// # Errors
@@ -32,10 +34,12 @@ impl Catalog {
     ) -> Result<(), ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let gone = || no_such_queue(host, name);
-        let id =
-            self.queue_named(host, name).ok_or_else(|| self.not_found_or_unavailable(gone()))?;
+        let id = self
+            .catalog
+            .queue_named(host, name)
+            .ok_or_else(|| self.catalog.not_found_or_unavailable(gone()))?;
         let path = paths::queue_state(id);
-        let cleared = Cleared { at_ms: now_ms(), by: describe_operator(user, self.me().0) };
+        let cleared = Cleared { at_ms: now_ms(), by: describe_operator(user, self.catalog.me().0) };
         let read = |session: Arc<dyn Coordinator>| {
             let path = path.clone();
             async move {
@@ -44,7 +48,7 @@ impl Catalog {
             }
         };
         for _ in 0..RACES_MAX {
-            let document = self.read_with_retry(deadline, read).await?.ok_or_else(gone)?;
+            let document = self.catalog.read_with_retry(deadline, read).await?.ok_or_else(gone)?;
             let state = parse(&document)?;
             let Some(next) = next_state(name, &state, epoch, &cleared)? else { return Ok(()) };
             let write = Write::Set {
@@ -67,7 +71,7 @@ impl Catalog {
             // On a refusal, the leader or another broker changed the state first: retry.
             if self.decide(vec![write], deadline, done).await? == Decision::Done {
                 warn!(queue = %name, queue.id = %id, by = %cleared.by, "an operator cleared the queue's unclean-election mark (tainted)");
-                self.refresh_paths(vec![path], deadline).await;
+                self.catalog.refresh_paths(vec![path], deadline).await;
                 return Ok(());
             }
         }

@@ -5,9 +5,7 @@ use bellwether_amqp::options::{
     PolicySettings, QueueType, Settings, default_delivery_limit, key, resolve,
 };
 use bellwether_coordinator::records::{QueueBehavior, QueueDefinition};
-use bellwether_protocol::client::{Lifetime, QueueLimits, RetryDelays};
-
-use crate::metadata::declared_options;
+use bellwether_protocol::client::{Lifetime, QueueLimits, QueueOptions, RetryDelays};
 
 /// A queue's options in effect, without defaults.
 pub(crate) struct Effective {
@@ -81,5 +79,21 @@ impl Effective {
             failed_delay_ms_max: delay_max.unwrap_or(0),
             returned_delay_ms: delay("returned"),
         }
+    }
+}
+
+/// The options that would declare this queue again.
+pub(crate) fn declared_options(definition: &QueueDefinition) -> QueueOptions {
+    let delivery_limit =
+        definition.limits.delivery_limit.filter(|_| !definition.default_delivery_limit);
+    QueueOptions {
+        replicas: definition.replicas_wanted,
+        min_isr: Some(definition.min_isr),
+        strict: false,
+        class: definition.class,
+        single_active_consumer: definition.single_active_consumer,
+        limits: QueueLimits { delivery_limit, ..definition.limits },
+        dead_letters: definition.dead_letters.clone(),
+        lifetime: definition.lifetime,
     }
 }

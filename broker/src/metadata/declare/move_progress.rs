@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bellwether_protocol::client::MoveProgress;
 
-use super::Catalog;
+use super::Declarations;
 
 /// The moves since the controller last had none in progress.
 #[derive(Clone, Copy, Debug)]
@@ -16,15 +16,15 @@ pub struct MoveRound {
     pub waiting: u64,
 }
 
-impl Catalog {
+impl Declarations {
     /// Records the controller's progress. `None`: this broker is moving no replica.
     pub fn set_move_round(&self, round: Option<MoveRound>) {
-        *self.shared.move_round.lock().unwrap_or_else(PoisonError::into_inner) = round;
+        *self.state.move_round.lock().unwrap_or_else(PoisonError::into_inner) = round;
     }
 
     #[must_use]
     pub fn move_progress(&self) -> MoveProgress {
-        let round = *self.shared.move_round.lock().unwrap_or_else(PoisonError::into_inner);
+        let round = *self.state.move_round.lock().unwrap_or_else(PoisonError::into_inner);
         round.map_or_else(
             MoveProgress::default,
             |MoveRound { since, started, running, waiting }| {

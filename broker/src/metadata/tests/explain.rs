@@ -2,13 +2,15 @@
 
 use bellwether_coordinator::coordinator::Write;
 use bellwether_coordinator::records::{LeaderHistory, UncleanElection};
+use bellwether_protocol::client::Recover;
 use bellwether_protocol::error::Outcome;
 use bellwether_protocol::ids::{BrokerId, Member, Offset, StoreId};
 use bellwether_protocol::names::UserName;
+use bellwether_replication::ForceError;
 use uuid::Uuid;
 
 use super::*;
-use crate::metadata::test_support::*;
+use crate::shard::input::ForceLeaderRequest;
 
 fn member(broker: u32) -> Member {
     Member { broker: BrokerId(broker), store: StoreId(Uuid::from_u128(u128::from(broker))) }
@@ -28,7 +30,7 @@ impl TestBroker {
         let write = Write::Set { path: paths::queue_state(queue), bytes, version };
         self.session.write(vec![write]).await.unwrap();
         let seen = |catalog: &Catalog| {
-            catalog.shared.tree().queue(queue).is_some_and(|(_, _, seen)| seen > version)
+            catalog.tree().queue(queue).is_some_and(|(_, _, seen)| seen > version)
         };
         self.until_seen(seen).await;
     }
@@ -150,7 +152,7 @@ async fn recover_request_for_an_outdated_state_reaches_no_replica() {
     let id = world.declare("orders").await;
     let (_, shown) = world.held(id).await;
     world.holds(id, lost).await;
-    let refused = world.catalog.recover(&host(), order("orders", shown)).await.unwrap_err();
+    let refused = world.declarations.recover(&host(), order("orders", shown)).await.unwrap_err();
     assert_eq!((refused.code, refused.outcome), (ErrorCode::Changed, Outcome::NotDone));
 }
 
@@ -161,7 +163,7 @@ async fn recover_request_passes_the_state_to_the_replica_and_reports_the_stored_
     world.holds(id, lost).await;
     register(&*world.session, life(8)).await;
     let (state, version) = world.held(id).await;
-    let (catalog, host) = (world.catalog.clone(), host());
+    let (declarations, host) = (world.declarations.clone(), host());
     let copy = async {
         let asked = next_order(&world).await;
         assert_eq!((asked.version, asked.gone), (version, Some(life(7))));
@@ -176,7 +178,7 @@ async fn recover_request_passes_the_state_to_the_replica_and_reports_the_stored_
         let write = Write::Set { path: paths::queue_state(id), bytes, version };
         world.session.write(vec![write]).await.unwrap();
     };
-    let (now, ()) = tokio::join!(catalog.recover(&host, order("orders", version)), copy);
+    let (now, ()) = tokio::join!(declarations.recover(&host, order("orders", version)), copy);
     let now = now.unwrap();
     assert_eq!((now.leader, now.epoch, now.min_isr), (Some(BrokerId(1)), Epoch(2), 1));
     assert_eq!(state.epoch, Epoch(1));
@@ -189,7 +191,7 @@ async fn recover_request_preempted_by_another_election_is_reported_as_not_done()
     let id = world.declare("orders").await;
     world.holds(id, lost).await;
     let (_, version) = world.held(id).await;
-    let (catalog, host) = (world.catalog.clone(), host());
+    let (declarations, host) = (world.declarations.clone(), host());
     let copy = async {
         let asked = next_order(&world).await;
         let proposal = forced(&world, &asked.state);
@@ -199,7 +201,7 @@ async fn recover_request_preempted_by_another_election_is_reported_as_not_done()
         world.session.write(vec![write]).await.unwrap();
         asked.reply.send(Ok(Box::new(proposal))).unwrap();
     };
-    let (refused, ()) = tokio::join!(catalog.recover(&host, order("orders", version)), copy);
+    let (refused, ()) = tokio::join!(declarations.recover(&host, order("orders", version)), copy);
     let refused = refused.unwrap_err();
     assert_eq!((refused.code, refused.outcome), (ErrorCode::Changed, Outcome::NotDone));
 }
@@ -210,12 +212,12 @@ async fn recover_request_refused_by_the_replica_is_refused() {
     let id = world.declare("orders").await;
     world.holds(id, lost).await;
     let (_, version) = world.held(id).await;
-    let (catalog, host) = (world.catalog.clone(), host());
+    let (declarations, host) = (world.declarations.clone(), host());
     let copy = async {
         let asked = next_order(&world).await;
         asked.reply.send(Err(ForceError::InSync(BrokerId(8)))).unwrap();
     };
-    let (refused, ()) = tokio::join!(catalog.recover(&host, order("orders", version)), copy);
+    let (refused, ()) = tokio::join!(declarations.recover(&host, order("orders", version)), copy);
     assert_eq!(refused.unwrap_err().code, ErrorCode::InSyncCopyLives);
 }
 
@@ -226,7 +228,7 @@ async fn applied_recover_request_is_reported_as_done_although_other_members_are_
     let id = world.declare("orders").await;
     world.holds(id, lost).await;
     let (_, version) = world.held(id).await;
-    let (catalog, host) = (world.catalog.clone(), host());
+    let (declarations, host) = (world.declarations.clone(), host());
     let copy = async {
         let asked = next_order(&world).await;
         let proposal = forced(&world, &asked.state);
@@ -238,7 +240,7 @@ async fn applied_recover_request_is_reported_as_done_although_other_members_are_
         }
         asked.reply.send(Ok(Box::new(proposal))).unwrap();
     };
-    let (now, ()) = tokio::join!(catalog.recover(&host, order("orders", version)), copy);
+    let (now, ()) = tokio::join!(declarations.recover(&host, order("orders", version)), copy);
     assert_eq!(now.unwrap().in_sync, [1, 8].map(BrokerId));
 }
 
@@ -247,7 +249,7 @@ async fn outcome_of_a_recover_request_is_unknown_once_the_state_no_longer_shows_
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (_, version) = world.held(id).await;
-    let (catalog, host) = (world.catalog.clone(), host());
+    let (declarations, host) = (world.declarations.clone(), host());
     let copy = async {
         let asked = next_order(&world).await;
         // The local leader continues alone, and the controller changes the replica set twice.
@@ -262,7 +264,7 @@ async fn outcome_of_a_recover_request_is_unknown_once_the_state_no_longer_shows_
         }
         asked.reply.send(Ok(Box::new(proposal))).unwrap();
     };
-    let (answer, ()) = tokio::join!(catalog.recover(&host, order("orders", version)), copy);
+    let (answer, ()) = tokio::join!(declarations.recover(&host, order("orders", version)), copy);
     assert_eq!(answer.unwrap_err().outcome, Outcome::Unknown);
 }
 
@@ -273,8 +275,8 @@ async fn taint_is_cleared_once_records_the_user_and_stays_in_the_history() {
     let (host, name) = (host(), queue("orders"));
     let clear = |epoch, user: Option<&'static str>| {
         let user = user.map(|user| UserName::new(user).unwrap());
-        let (catalog, host, name) = (&world.catalog, &host, &name);
-        async move { catalog.clear_taint(host, name, Epoch(epoch), user.as_ref()).await }
+        let (declarations, host, name) = (&world.declarations, &host, &name);
+        async move { declarations.clear_taint(host, name, Epoch(epoch), user.as_ref()).await }
     };
     let refused = clear(2, None).await.unwrap_err();
     assert_eq!((refused.code, refused.outcome), (ErrorCode::NothingToRecover, Outcome::NotDone));
