@@ -1,24 +1,38 @@
-//! The top-level modules of the broker and client crates import each other without a cycle.
+//! The top-level modules of the broker and client crates import each other without a cycle, and so
+//! do the submodules of `metadata`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 
-/// For each top-level module, the other top-level modules that it names.
+/// For each child of a module, the other children that it names.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
 fn top_level_modules_form_no_cycle() {
     for source in ["src", "../client/src"] {
-        let imports = imports_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join(source));
+        let imports = imports_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join(source), "crate::");
         assert!(imports.values().flatten().count() > 20, "{source}: too few imports: {imports:?}");
         assert_eq!(in_cycles(imports), Imports::new(), "{source} has an import cycle");
     }
 }
 
 #[test]
+fn metadata_submodules_form_no_cycle() {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/metadata");
+    let imports = imports_of(&source, "crate::metadata::");
+    assert!(imports["declare"].contains("cache"), "too few imports: {imports:?}");
+    for (module, named) in &imports {
+        // An item that is imported through a re-export of `metadata` could hide a cycle.
+        let item = named.iter().find(|name| !imports.contains_key(*name));
+        assert_eq!(item, None, "{module} must import this from the submodule that defines it");
+    }
+    assert_eq!(in_cycles(imports), Imports::new(), "metadata has an import cycle");
+}
+
+#[test]
 fn a_cycle_is_reported_without_the_modules_below_it() {
-    let module = |name: &str, code: &str| (name.to_owned(), named_in(code, 1));
+    let module = |name: &str, code: &str| (name.to_owned(), named_in(code, 1, "crate::"));
     let imports = Imports::from([
         module("a", "use crate::{b::B, c};"),
         module("b", "fn f() { super::a::g() }"),
@@ -27,14 +41,15 @@ fn a_cycle_is_reported_without_the_modules_below_it() {
     assert_eq!(in_cycles(imports).into_keys().collect::<Vec<_>>(), ["a", "b"]);
 }
 
-fn imports_of(source: &Path) -> Imports {
+/// The imports among the children of the module in the directory `source`, whose path is `root`.
+fn imports_of(source: &Path, root: &str) -> Imports {
     let mut imports = Imports::new();
     let mut pending = vec![source.to_owned()];
     while let Some(path) = pending.pop() {
         let relative = path.strip_prefix(source).unwrap().with_extension("");
         let parts: Vec<&str> = relative.iter().map(|part| part.to_str().unwrap()).collect();
         let is_test = |part: &&str| part.ends_with("tests") || *part == "test_support";
-        if parts == ["lib"] || parts.iter().any(is_test) {
+        if parts == ["lib"] || parts == ["mod"] || parts.iter().any(is_test) {
             continue;
         }
         if path.is_dir() {
@@ -42,23 +57,23 @@ fn imports_of(source: &Path) -> Imports {
             continue;
         }
         let depth = parts.iter().filter(|part| **part != "mod").count();
-        let mut named = named_in(&fs::read_to_string(&path).unwrap(), depth);
+        let mut named = named_in(&fs::read_to_string(&path).unwrap(), depth, root);
         named.remove(parts[0]);
         imports.entry(parts[0].to_owned()).or_default().extend(named);
     }
     imports
 }
 
-/// The names that follow a path to the crate root in a module at `depth`, outside comments and
-/// the inline test module.
-fn named_in(file: &str, depth: usize) -> BTreeSet<String> {
+/// The names that follow a path to `root` in a module `depth` levels below it, outside comments
+/// and the inline test module.
+fn named_in(file: &str, depth: usize, root: &str) -> BTreeSet<String> {
     let product = file.split("#[cfg(test)]\nmod tests {").next().unwrap();
     let code: Vec<&str> = product.lines().filter_map(|line| line.split("//").next()).collect();
-    let code = code.join("\n").replace(&"super::".repeat(depth), "crate::");
+    let code = code.join("\n").replace(&"super::".repeat(depth), root);
     let first_word = |path: &str| {
         path.trim().chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect::<String>()
     };
-    let names = code.split("crate::").skip(1).flat_map(|rest| match rest.strip_prefix('{') {
+    let names = code.split(root).skip(1).flat_map(|rest| match rest.strip_prefix('{') {
         Some(list) => list.split(';').next().unwrap().split(',').map(first_word).collect(),
         None => vec![first_word(rest)],
     });
