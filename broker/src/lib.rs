@@ -20,4 +20,7 @@ pub mod shard;
 pub mod stats;
 pub mod telemetry;
 
+// For the fuzz target.
+#[doc(hidden)]
+pub use listener::proxy;
 pub use server::{BrokerError, run};

@@ -9,7 +9,7 @@ pub(crate) mod connection_slots;
 pub(crate) mod drain;
 pub(crate) mod fd_limit;
 pub(crate) mod frame_budget;
-pub(crate) mod proxy;
+pub mod proxy;
 pub(crate) mod slow_client;
 pub(crate) mod transport;
 

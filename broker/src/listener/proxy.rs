@@ -9,7 +9,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 
 const V1_PREFIX: [u8; 6] = *b"PROXY ";
@@ -23,7 +23,7 @@ const V2_PROXY: u8 = 0x21;
 
 /// Why a connection has no usable PROXY header.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ProxyError {
+pub enum ProxyError {
     #[error("the connection does not start with a PROXY header, which this port requires")]
     Missing,
     #[error("invalid PROXY header: {0}")]
@@ -32,9 +32,22 @@ pub(crate) enum ProxyError {
     Io(#[from] io::Error),
 }
 
+/// A stream whose next bytes can be inspected without consuming them: a socket, or a fuzzer's
+/// input.
+pub trait Peek: AsyncRead + Unpin {
+    /// Waits for data and copies it to `buffer`. Returns its length, or 0 at the end of the stream.
+    fn peek(&mut self, buffer: &mut [u8]) -> impl Future<Output = io::Result<usize>> + Send;
+}
+
+impl Peek for TcpStream {
+    async fn peek(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        TcpStream::peek(self, buffer).await
+    }
+}
+
 /// Reads the header and no byte beyond it. Returns the client's address, or `None` if the header
 /// has none, as in a load balancer's health check. The caller sets the time limit.
-pub(crate) async fn read_header(socket: &mut TcpStream) -> Result<Option<IpAddr>, ProxyError> {
+pub async fn read_header(socket: &mut impl Peek) -> Result<Option<IpAddr>, ProxyError> {
     let mut prefix = [0; V1_PREFIX.len()];
     socket.read_exact(&mut prefix).await?;
     if prefix == V1_PREFIX {
@@ -59,7 +72,7 @@ pub(crate) async fn read_header(socket: &mut TcpStream) -> Result<Option<IpAddr>
 }
 
 /// Reads the rest of a version 1 header, including the line feed.
-async fn read_line(socket: &mut TcpStream) -> Result<Vec<u8>, ProxyError> {
+async fn read_line(socket: &mut impl Peek) -> Result<Vec<u8>, ProxyError> {
     let mut line = vec![0; V1_BYTES_MAX - V1_PREFIX.len()];
     let mut filled = 0;
     while filled < line.len() {

@@ -11,6 +11,7 @@ mod choices;
 mod frames;
 mod journal;
 mod login;
+mod proxy_header;
 mod queue_machine;
 mod records;
 mod segments;
@@ -23,6 +24,7 @@ pub use checkpoints::checkpoints;
 pub use frames::{broker_frames, client_frames, peer_frames};
 pub use journal::journal;
 pub use login::login;
+pub use proxy_header::proxy_header;
 pub use queue_machine::queue_machine;
 pub use records::records;
 pub use segments::segments;
@@ -37,7 +39,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 13] = [
+pub const TARGETS: [Target; 14] = [
     Target { name: "amqp", run: amqp },
     Target { name: "backups", run: backups },
     Target { name: "batches", run: batches },
@@ -47,6 +49,7 @@ pub const TARGETS: [Target; 13] = [
     Target { name: "journal", run: journal },
     Target { name: "login", run: login },
     Target { name: "peer_frames", run: peer_frames },
+    Target { name: "proxy_header", run: proxy_header },
     Target { name: "queue_machine", run: queue_machine },
     Target { name: "records", run: records },
     Target { name: "segments", run: segments },

@@ -4,6 +4,7 @@
 //! Run it with `cargo run -p bellwether-fuzz-targets --example seeds`.
 
 mod amqp;
+mod proxy_header;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -28,6 +29,7 @@ fn main() -> std::io::Result<()> {
     checkpoints(&corpus)?;
     documents(&corpus)?;
     logins(&corpus)?;
+    proxy_header::seeds(&corpus)?;
     backups(&corpus)?;
     settings(&corpus, &read("deploy/bellwether.toml")?)?;
     scenarios(&corpus)
