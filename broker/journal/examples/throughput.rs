@@ -1,5 +1,7 @@
-//! How fast the journal is here: `cargo run --release -p bellwether-journal --example throughput -- FOLDER [MESSAGES [BATCH]]`.
-//! Appends 1 KiB messages in batches (of 100), then one by one, then restarts with all of them waiting.
+//! Journal benchmark: appends 1 KiB messages in batches (default 100), then one by one, and then
+//! restarts and reads them back.
+//!
+//! `cargo run --release -p bellwether-journal --example throughput -- DIR [MESSAGES [BATCH]]`
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TrySendError, sync_channel};
 use std::time::{Duration, Instant};
@@ -16,7 +18,7 @@ const QUEUE: QueueId = QueueId(Uuid::from_u128(1));
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut arguments = std::env::args().skip(1);
-    let dir = arguments.next().ok_or("usage: throughput FOLDER [MESSAGES [BATCH]]")?;
+    let dir = arguments.next().ok_or("usage: throughput DIR [MESSAGES [BATCH]]")?;
     let messages: u64 = arguments.next().map_or(Ok(1_000_000), |count| count.parse())?;
 
     let batch: u64 = arguments.next().map_or(Ok(100), |count| count.parse())?;
@@ -66,12 +68,12 @@ impl Running {
         Ok(Running { logs, woken, thread })
     }
 
-    /// Appends so many messages, so many a batch; `patient` waits for each batch.
+    /// Appends `messages` in batches of `batch`. With `wait_for_sync`, each waits for its sync.
     fn append(
         &mut self,
         messages: u64,
         batch: u64,
-        patient: bool,
+        wait_for_sync: bool,
     ) -> Result<(), Box<dyn std::error::Error>> {
         let body = Bytes::from(vec![7; 1024]);
         let block = MessageBlock::from_messages((0..batch).map(|_| (None, body.clone())));
@@ -88,13 +90,13 @@ impl Running {
             self.logs.append(Batch::encode(QUEUE, Epoch(1), self.logs.end(QUEUE), &record));
             self.logs.flush();
             while !self.logs.has_capacity()
-                || (patient && self.logs.durable(QUEUE) < self.logs.end(QUEUE))
+                || (wait_for_sync && self.logs.durable(QUEUE) < self.logs.end(QUEUE))
             {
-                self.hear()?;
+                self.handle_events()?;
             }
         }
         while self.logs.durable(QUEUE) < self.logs.end(QUEUE) {
-            self.hear()?;
+            self.handle_events()?;
         }
         let took = began.elapsed();
         let rate = messages as f64 / took.as_secs_f64();
@@ -105,7 +107,7 @@ impl Running {
         Ok(())
     }
 
-    fn hear(&mut self) -> Result<(), Box<dyn std::error::Error>> {
+    fn handle_events(&mut self) -> Result<(), Box<dyn std::error::Error>> {
         match self.woken.recv_timeout(Duration::from_secs(1)) {
             Ok(()) | Err(RecvTimeoutError::Timeout) => {}
             Err(RecvTimeoutError::Disconnected) => return Err("the journal thread is gone".into()),
@@ -113,7 +115,7 @@ impl Running {
         for progress in self.logs.poll_events() {
             match progress {
                 JournalEvent::Failed(error) => return Err(error.into()),
-                JournalEvent::Compact(evacuation) => self.logs.compact(evacuation, &[]),
+                JournalEvent::Compact(compaction) => self.logs.compact(compaction, &[]),
                 JournalEvent::Durable { .. }
                 | JournalEvent::Installed { .. }
                 | JournalEvent::Corrupt { .. }

@@ -133,14 +133,14 @@ fn record() -> impl Strategy<Value = Record> {
         ),
         (any::<u64>(), ranges(), proptest::collection::vec(0..4_usize, 1..4), any::<bool>())
             .prop_map(|(first, ranges, routes, moved)| {
-                let letter = |(n, run)| TransferRun {
+                let transfer_run = |(n, run)| TransferRun {
                     run,
                     why: if moved { RemovalReason::Moved } else { RemovalReason::Expired },
                     route: n as u32 % routes.len() as u32,
                 };
-                let letters = ranges.into_iter().enumerate().map(letter).collect();
+                let runs = ranges.into_iter().enumerate().map(transfer_run).collect();
                 let routes = routes.iter().map(|count| vec![QUEUE; *count]).collect();
-                Record::Transfer(Transfer { first: Seq(first), time_ms: 7, routes, runs: letters })
+                Record::Transfer(Transfer { first: Seq(first), time_ms: 7, routes, runs })
             }),
         (any::<bool>(), ranges()).prop_map(|(ack, ranges)| Record::Settle {
             kind: if ack { SettleKind::Ack } else { SettleKind::Reject },

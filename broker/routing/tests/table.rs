@@ -276,7 +276,7 @@ fn a_stamp_changes_only_with_the_set_of_target_queues() {
     let mut table = table.unbound(&to_queue("copies", "audit", ""));
     assert_eq!(stamp(&table), first);
     table.0.unbind(&host(), &to_queue("in", "orders", "a"));
-    table.0.bind(&host(), to_queue("copies", "orders", ""), Target::Queue(id("declared anew")));
+    table.0.bind(&host(), to_queue("copies", "orders", ""), Target::Queue(id("redeclared")));
     assert_ne!(stamp(&table), first, "another queue of the same name");
     table.0.unbind(&host(), &to_queue("copies", "orders", ""));
     assert_ne!(stamp(&table), 0, "an empty route has a stamp too");

@@ -369,11 +369,11 @@ mod tests {
         let (ann, bob) = (user("ann", &[], b"a"), user("bob", &[], b"b"));
         let cat = user("cat", &[], b"c");
         let bob_now = user("bob", &[UserTag::Administrator], b"other");
-        let told = changes(&users(&[&ann, &bob]), &users(&[&bob_now, &cat]));
-        let told: Vec<(&str, &str)> =
-            told.iter().map(|(name, what)| (name.as_str(), what.as_str())).collect();
+        let logged = changes(&users(&[&ann, &bob]), &users(&[&bob_now, &cat]));
+        let logged: Vec<(&str, &str)> =
+            logged.iter().map(|(name, what)| (name.as_str(), what.as_str())).collect();
         assert_eq!(
-            told,
+            logged,
             [
                 ("ann", "deleted or unreadable"),
                 ("bob", "changed password, tags"),

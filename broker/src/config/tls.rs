@@ -343,7 +343,7 @@ mod tests {
     use super::*;
 
     const LASTS: Duration = Duration::from_secs(30 * 24 * 3600);
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
         let waiting = async {
@@ -351,7 +351,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, waiting)
+        tokio::time::timeout(TIMEOUT, waiting)
             .await
             .unwrap_or_else(|_| panic!("timed out waiting for {what}"));
     }

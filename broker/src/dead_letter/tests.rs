@@ -74,7 +74,7 @@ fn led() -> Leadership {
 }
 
 /// A transfer of `batches` of message bodies to all of `queues`, with sequence numbers from 100.
-fn letters(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest {
+fn transfer_request(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest {
     let (mut base, mut all) = (Offset(1), Vec::new());
     for bodies in batches {
         let mut messages = MessageBlock::builder();
@@ -97,7 +97,7 @@ fn letters(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest {
         base = batch.end();
         all.push(batch);
     }
-    let letter = TransferRun {
+    let transfer_run = TransferRun {
         run: OffsetRange::new(Offset(1), base),
         why: RemovalReason::Expired,
         route: 0,
@@ -114,7 +114,7 @@ fn letters(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest {
             restarts_history: false,
         },
         epoch: Epoch(3),
-        transfer: Transfer { first, time_ms: 7, routes, runs: vec![letter] },
+        transfer: Transfer { first, time_ms: 7, routes, runs: vec![transfer_run] },
         batches: all,
         memory: MemoryCharge::new(&Arc::new(Metrics::default()), Pool::DeadLetters, 1),
     }
@@ -146,8 +146,8 @@ impl World {
         }
     }
 
-    fn start_transfer(&mut self, letters: TransferRequest) {
-        self.rounds.start(self.now, &self.known, letters).unwrap();
+    fn start_transfer(&mut self, request: TransferRequest) {
+        self.rounds.start(self.now, &self.known, request).unwrap();
         self.step();
     }
 
@@ -198,7 +198,7 @@ fn delivered(back: &[(u64, u64)]) -> (QueueId, TransferResult) {
 #[test]
 fn dead_letters_reach_all_targets_under_the_source_queues_producer_name() {
     let mut world = World::new(&[GRAVEYARD, AUDIT]);
-    world.start_transfer(letters(&[&["a", "b"], &["c"]], &[GRAVEYARD, AUDIT]));
+    world.start_transfer(transfer_request(&[&["a", "b"], &["c"]], &[GRAVEYARD, AUDIT]));
     for queue in [GRAVEYARD, AUDIT] {
         assert_eq!(world.has_stored(queue), [(100, "a"), (101, "b"), (102, "c")]);
     }
@@ -212,7 +212,7 @@ fn dead_letters_reach_all_targets_under_the_source_queues_producer_name() {
 fn refused_transfer_is_retried_and_then_rejected() {
     let mut world = World::new(&[GRAVEYARD, AUDIT]);
     world.refusing.insert(GRAVEYARD);
-    world.start_transfer(letters(&[&["a"]], &[GRAVEYARD, AUDIT]));
+    world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD, AUDIT]));
     assert_eq!(world.over, []);
     world.advance(Duration::from_secs(1));
     let [(JOBS, TransferResult { outcome: TransferOutcome::Rejected(error), .. })] =
@@ -224,7 +224,7 @@ fn refused_transfer_is_retried_and_then_rejected() {
     assert_eq!(world.rounds.wake_at(), None, "a rejected transfer must leave no timer");
     world.over.clear();
     world.refusing.clear();
-    world.start_transfer(letters(&[&["a"]], &[GRAVEYARD, AUDIT]));
+    world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD, AUDIT]));
     assert_eq!(world.over, [delivered(&[])]);
     assert!(
         world.has_stored(AUDIT).iter().all(|stored| *stored == (100, "a")),
@@ -238,7 +238,7 @@ fn refused_transfer_is_retried_and_then_rejected() {
 fn transfer_to_a_queue_without_a_leader_is_rejected_quickly() {
     let mut world = World::new(&[GRAVEYARD]);
     world.known.queues.insert(GRAVEYARD, Leadership::Vacant);
-    world.start_transfer(letters(&[&["a"]], &[GRAVEYARD]));
+    world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD]));
     world.advance(Duration::from_secs(1));
     assert!(matches!(
         world.over.as_slice(),
@@ -254,7 +254,7 @@ fn dead_letters_are_handed_back_after_a_delay_only_if_all_targets_are_deleted() 
         [(vec![GRAVEYARD], vec![(1, 3), (3, 4)]), (vec![GRAVEYARD, AUDIT], vec![])]
     {
         let mut world = World::new(&[AUDIT]);
-        world.start_transfer(letters(&[&["a", "b"], &["c"]], &queues));
+        world.start_transfer(transfer_request(&[&["a", "b"], &["c"]], &queues));
         world.advance(Duration::from_secs(9));
         assert!(
             world.over.iter().all(|(_, over)| matches!(over.outcome, TransferOutcome::Rejected(_))),
@@ -263,7 +263,7 @@ fn dead_letters_are_handed_back_after_a_delay_only_if_all_targets_are_deleted() 
         );
         world.advance(Duration::from_secs(2));
         world.over.clear();
-        world.start_transfer(letters(&[&["a", "b"], &["c"]], &queues));
+        world.start_transfer(transfer_request(&[&["a", "b"], &["c"]], &queues));
         world.advance(Duration::from_secs(1));
         assert_eq!(world.over, [delivered(&back)]);
     }
@@ -274,7 +274,7 @@ fn isolated_broker_does_not_treat_an_unknown_target_as_deleted() {
     let mut world = World::new(&[]);
     world.known.isolated = true;
     for _ in 0..3 {
-        world.start_transfer(letters(&[&["a"]], &[GRAVEYARD]));
+        world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD]));
         world.advance(Duration::from_secs(60));
     }
     assert!(
@@ -288,9 +288,12 @@ fn isolated_broker_does_not_treat_an_unknown_target_as_deleted() {
 fn transfer_from_a_later_epoch_replaces_the_earlier_one() {
     let mut world = World::new(&[GRAVEYARD]);
     world.refusing.insert(GRAVEYARD);
-    world.start_transfer(letters(&[&["a"]], &[GRAVEYARD]));
+    world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD]));
     world.refusing.clear();
-    world.start_transfer(TransferRequest { epoch: Epoch(4), ..letters(&[&["a"]], &[GRAVEYARD]) });
+    world.start_transfer(TransferRequest {
+        epoch: Epoch(4),
+        ..transfer_request(&[&["a"]], &[GRAVEYARD])
+    });
     world.advance(Duration::from_secs(60));
     assert_eq!(world.over.iter().map(|(_, over)| over.epoch).collect::<Vec<_>>(), [Epoch(4)]);
 }
@@ -298,7 +301,7 @@ fn transfer_from_a_later_epoch_replaces_the_earlier_one() {
 /// A message that kept the TTL that expired it would expire again in the target queue.
 #[test]
 fn dead_letter_gains_a_death_history_and_loses_its_ttl() {
-    let built = build_batches(&letters(&[&["a"]], &[GRAVEYARD]), |_| None).unwrap();
+    let built = build_batches(&transfer_request(&[&["a"]], &[GRAVEYARD]), |_| None).unwrap();
     let messages = &built[0].messages;
     assert!(messages.properties().all(|properties| properties == Properties::default()));
     let headers = messages.iter().next().unwrap().headers.unwrap();
@@ -313,7 +316,8 @@ fn large_transfer_is_split_into_batches_and_the_largest_message_goes_alone() {
     let text = "x".repeat(100 * 1024);
     let bodies = vec![text.as_str(); 9];
     let large = "x".repeat(MESSAGE_BYTES_MAX);
-    let built = build_batches(&letters(&[&bodies, &[&large]], &[GRAVEYARD]), |_| None).unwrap();
+    let built =
+        build_batches(&transfer_request(&[&bodies, &[&large]], &[GRAVEYARD]), |_| None).unwrap();
     let counts: Vec<_> = built.iter().map(|batch| batch.messages.count()).collect();
     assert_eq!(counts, [2, 2, 2, 2, 1, 1]);
     let numbers: Vec<_> = built.iter().map(|batch| batch.first.0).collect();
@@ -325,9 +329,10 @@ fn large_transfer_is_split_into_batches_and_the_largest_message_goes_alone() {
 /// they must see the original key and not the dead-letter key.
 #[test]
 fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_queue() {
-    let died = build_batches(&letters(&[&["a"]], &[GRAVEYARD]), |_| None).unwrap().remove(0);
+    let died =
+        build_batches(&transfer_request(&[&["a"]], &[GRAVEYARD]), |_| None).unwrap().remove(0);
     let moved = |to: QueueId, by: ProducerName| {
-        let mut letters = letters(&[], &[to]);
+        let mut request = transfer_request(&[], &[to]);
         let enqueue = Enqueue {
             producer: Some(ProducerSequence { name: by, first: Seq(1) }),
             time_ms: 1,
@@ -336,20 +341,24 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
             messages: died.messages.clone(),
             attributes: Vec::new(),
         };
-        letters.batches = vec![Batch::encode(JOBS, Epoch(1), Offset(1), &Record::Enqueue(enqueue))];
+        request.batches = vec![Batch::encode(JOBS, Epoch(1), Offset(1), &Record::Enqueue(enqueue))];
         let run = OffsetRange::new(Offset(1), Offset(2));
-        letters.transfer.runs = vec![TransferRun { run, why: RemovalReason::Moved, route: 0 }];
-        letters
+        request.transfer.runs = vec![TransferRun { run, why: RemovalReason::Moved, route: 0 }];
+        request
     };
     let name_of = |queue| (queue == JOBS).then(|| QueueName::new("jobs").unwrap());
-    let address = |letters: &TransferRequest| {
-        let batch = build_batches(letters, name_of).unwrap().remove(0);
+    let address = |request: &TransferRequest| {
+        let batch = build_batches(request, name_of).unwrap().remove(0);
         assert_eq!(batch.messages, died.messages, "a move must not change the messages");
         (batch.exchange.to_string(), batch.routing_key.to_string())
     };
-    let (letter, client) = (ProducerName::of_dead_letters(JOBS), ProducerName::new("p").unwrap());
-    assert_eq!(address(&moved(JOBS, letter.clone())), ("shop".to_owned(), "order.new".to_owned()));
-    for other in [moved(AUDIT, letter), moved(JOBS, client)] {
+    let (dead_letter, client) =
+        (ProducerName::of_dead_letters(JOBS), ProducerName::new("p").unwrap());
+    assert_eq!(
+        address(&moved(JOBS, dead_letter.clone())),
+        ("shop".to_owned(), "order.new".to_owned())
+    );
+    for other in [moved(AUDIT, dead_letter), moved(JOBS, client)] {
         assert_eq!(address(&other), ("lost".to_owned(), "dead".to_owned()));
     }
     let mut world = World::new(&[GRAVEYARD]);
@@ -364,7 +373,7 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
 #[test]
 fn unanswered_transfer_times_out_on_an_idle_broker() {
     let mut world = World::new(&[GRAVEYARD]);
-    world.rounds.start(world.now, &world.known, letters(&[&["a"]], &[GRAVEYARD])).unwrap();
+    world.rounds.start(world.now, &world.known, transfer_request(&[&["a"]], &[GRAVEYARD])).unwrap();
     world.rounds.publisher.dispatch(world.now, &world.known, &mut Vec::new());
     world.step();
     world.advance(Duration::from_secs(60));
@@ -381,13 +390,13 @@ fn unanswered_transfer_times_out_on_an_idle_broker() {
 #[test]
 fn transfer_with_several_routes_completes_only_when_each_is_confirmed() {
     let mut world = World::new(&[GRAVEYARD, AUDIT]);
-    let mut both = letters(&[&["a"], &["b"]], &[GRAVEYARD]);
-    let letter = |at: u64, route: u32| {
+    let mut both = transfer_request(&[&["a"], &["b"]], &[GRAVEYARD]);
+    let transfer_run = |at: u64, route: u32| {
         let run = OffsetRange::new(Offset(at), Offset(at + 1));
         TransferRun { run, why: RemovalReason::Expired, route }
     };
     both.transfer.routes.push(vec![AUDIT]);
-    both.transfer.runs = vec![letter(1, 0), letter(2, 1)];
+    both.transfer.runs = vec![transfer_run(1, 0), transfer_run(2, 1)];
     world.rounds.start(world.now, &world.known, both).unwrap();
     let mut dispatches = Vec::new();
     world.rounds.publisher.dispatch(world.now, &world.known, &mut dispatches);

@@ -62,15 +62,17 @@ mod tests {
 
     #[test]
     fn only_a_lasting_outage_of_one_incarnation_is_warned_about() {
-        let life = |number| BrokerLife { broker: BrokerId(2), incarnation: Incarnation(number) };
+        let incarnation =
+            |number| BrokerLife { broker: BrokerId(2), incarnation: Incarnation(number) };
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut peer = Unreachable::default();
-        let warnings = (0..25).filter_map(|second| peer.warning_due(life(1), at(second)));
+        let warnings = (0..25).filter_map(|second| peer.warning_due(incarnation(1), at(second)));
         assert_eq!(warnings.map(|lasted| lasted.as_secs()).collect::<Vec<_>>(), [10, 20]);
-        assert_eq!(peer.warning_due(life(2), at(40)), None);
-        let target = Target { incarnation: life(2), address: "b2:7410".to_owned(), tls: false };
+        assert_eq!(peer.warning_due(incarnation(2), at(40)), None);
+        let target =
+            Target { incarnation: incarnation(2), address: "b2:7410".to_owned(), tls: false };
         peer.record(&target, None, at(45));
-        assert_eq!(peer.warning_due(life(2), at(60)), None);
+        assert_eq!(peer.warning_due(incarnation(2), at(60)), None);
     }
 }

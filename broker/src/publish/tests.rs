@@ -24,7 +24,7 @@ use super::*;
 const P: ProducerHandle = ProducerHandle(7);
 const ORDERS: QueueId = QueueId(uuid::Uuid::from_u128(1));
 /// A queue redeclared under the name of `ORDERS` after that one was deleted.
-const ORDERS_ANEW: QueueId = QueueId(uuid::Uuid::from_u128(u128::MAX >> 64));
+const ORDERS_REDECLARED: QueueId = QueueId(uuid::Uuid::from_u128(u128::MAX >> 64));
 const AUDIT: QueueId = QueueId(uuid::Uuid::from_u128(2));
 
 struct Led {
@@ -42,7 +42,7 @@ impl LeaderLookup for Led {
     }
 
     fn default_routing_key(&self, queue: QueueId) -> Option<RoutingKey> {
-        let is_orders = queue == ORDERS || queue == ORDERS_ANEW;
+        let is_orders = queue == ORDERS || queue == ORDERS_REDECLARED;
         RoutingKey::new(if is_orders { "orders".to_owned() } else { queue.to_string() }).ok()
     }
 
@@ -115,7 +115,7 @@ impl World {
 
     fn publish_routed(&mut self, first: u64, count: usize, route: Result<Targets, ErrorBody>) {
         let name = match route.as_ref().map(|to| &to.queues[..]) {
-            Ok([queue]) if *queue != ORDERS_ANEW && *queue != ORDERS => queue.to_string(),
+            Ok([queue]) if *queue != ORDERS_REDECLARED && *queue != ORDERS => queue.to_string(),
             Ok(_) | Err(_) => "orders".to_owned(),
         };
         let messages =

@@ -165,9 +165,9 @@ mod tests {
     use crate::metadata::test_support::{TEST_TIMEOUT, TestBroker};
 
     /// Records the settings that it receives.
-    struct Noted(mpsc::Sender<BTreeMap<String, String>>);
+    struct Recorder(mpsc::Sender<BTreeMap<String, String>>);
 
-    impl ClusterSettings for Noted {
+    impl ClusterSettings for Recorder {
         fn validate(&self, _key: &str, _value: Option<&str>) -> Result<(), String> {
             Ok(())
         }
@@ -180,15 +180,16 @@ mod tests {
     #[tokio::test]
     async fn every_change_of_the_cluster_settings_is_applied() {
         let world = TestBroker::new().await;
-        let (told, mut heard) = mpsc::channel(100);
+        let (sender, mut applied) = mpsc::channel(100);
         let stop = CancellationToken::new();
-        let attending = tokio::spawn(watch_cluster_settings(
+        let watching = tokio::spawn(watch_cluster_settings(
             world.incarnations.subscribe(),
-            Arc::new(Noted(told)),
+            Arc::new(Recorder(sender)),
             stop.clone(),
         ));
         let mut next = async || {
-            let settings = tokio::time::timeout(TEST_TIMEOUT, heard.recv()).await.unwrap().unwrap();
+            let settings =
+                tokio::time::timeout(TEST_TIMEOUT, applied.recv()).await.unwrap().unwrap();
             settings.into_iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>()
         };
         assert!(next().await.is_empty(), "no settings are expected initially");
@@ -200,6 +201,6 @@ mod tests {
         set("heartbeat", None).await.unwrap();
         assert!(next().await.is_empty());
         stop.cancel();
-        attending.await.unwrap();
+        watching.await.unwrap();
     }
 }

@@ -90,10 +90,10 @@ mod tests {
     #[test]
     fn first_events_of_a_burst_are_logged_and_the_rest_counted() {
         let (mut burst, begin) = (BurstLogLimiter::default(), Instant::now());
-        let said = |burst: &mut BurstLogLimiter, times: u32, at| {
+        let logged = |burst: &mut BurstLogLimiter, times: u32, at| {
             (0..times).filter(|_| burst.should_log(at)).count()
         };
-        assert_eq!(said(&mut burst, 3, begin), 3);
+        assert_eq!(logged(&mut burst, 3, begin), 3);
         assert_eq!(
             burst.suppressed(begin + 9 * BURST_GAP),
             None,
@@ -101,17 +101,17 @@ mod tests {
         );
 
         let begin = begin + 9 * BURST_GAP;
-        assert_eq!(said(&mut burst, 2_500, begin), 10);
+        assert_eq!(logged(&mut burst, 2_500, begin), 10);
         assert_eq!(burst.suppressed(begin + BURST_GAP / 2), None);
         assert_eq!(
-            said(&mut burst, 2_500, begin + BURST_GAP / 2),
+            logged(&mut burst, 2_500, begin + BURST_GAP / 2),
             0,
             "a continuing burst must stay suppressed"
         );
         assert_eq!(burst.suppressed(begin + BURST_GAP), Some(4_990));
         assert_eq!(burst.suppressed(begin + 2 * BURST_GAP), None);
         assert_eq!(
-            said(&mut burst, 1, begin + 2 * BURST_GAP),
+            logged(&mut burst, 1, begin + 2 * BURST_GAP),
             1,
             "logging must resume after the burst"
         );

@@ -9,7 +9,7 @@ use bellwether_protocol::ids::{ConsumerHandle, Offset, OffsetRange};
 
 use crate::support::{FakeBroker, Session, brokers, client_builder, soon};
 
-struct Given {
+struct Fixture {
     client: Client,
     consumer: Consumer,
     session: Session,
@@ -23,7 +23,7 @@ async fn connected(broker: &FakeBroker) -> (Client, Session) {
 }
 
 /// A consumer attached in `epoch`, to which offsets 100 to 102 have been sent.
-async fn given(broker: &FakeBroker, epoch: u64) -> Given {
+async fn attached(broker: &FakeBroker, epoch: u64) -> Fixture {
     let (client, mut session) = connected(broker).await;
     let starting = tokio::spawn(client.consumer("orders").prefetch(10).start());
     let handle = session.attach_consumer(epoch).await;
@@ -32,7 +32,7 @@ async fn given(broker: &FakeBroker, epoch: u64) -> Given {
         consumer = soon("a consumer", starting) => consumer.unwrap().unwrap(),
         settle = session.settle() => panic!("nothing to settle yet: {settle:?}"),
     };
-    Given { client, consumer, session, handle }
+    Fixture { client, consumer, session, handle }
 }
 
 async fn next(consumer: &mut Consumer) -> Delivery {
@@ -46,17 +46,17 @@ fn ranges(ranges: &[(u64, u64)]) -> Vec<OffsetRange> {
 #[tokio::test]
 async fn deliveries_carry_what_was_published_and_acks_go_out_as_one_range() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 3).await;
-    let first = next(&mut given.consumer).await;
+    let mut fixture = attached(&broker, 3).await;
+    let first = next(&mut fixture.consumer).await;
     assert_eq!((&first.body()[..], first.offset(), first.epoch()), (&b"a"[..], 100, 3));
     assert_eq!((first.exchange(), first.routing_key()), ("", "orders"));
-    let second = next(&mut given.consumer).await;
-    let third = next(&mut given.consumer).await;
+    let second = next(&mut fixture.consumer).await;
+    let third = next(&mut fixture.consumer).await;
     let acks = [first.ack(), third.ack(), second.ack()];
-    let settle = given.session.settle().await;
+    let settle = fixture.session.settle().await;
     assert_eq!((settle.number, settle.epoch.0, settle.settlement), (1, 3, Settlement::Ack));
     assert_eq!(settle.ranges, ranges(&[(100, 103)]));
-    given.session.settled(given.handle, 1).await;
+    fixture.session.settled(fixture.handle, 1).await;
     for ack in acks {
         soon("the confirm of an ack", ack).await.unwrap();
     }
@@ -65,9 +65,9 @@ async fn deliveries_carry_what_was_published_and_acks_go_out_as_one_range() {
 #[tokio::test]
 async fn a_dropped_delivery_is_requeued() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
-    drop(next(&mut given.consumer).await);
-    let settle = given.session.settle().await;
+    let mut fixture = attached(&broker, 1).await;
+    drop(next(&mut fixture.consumer).await);
+    let settle = fixture.session.settle().await;
     assert_eq!(settle.settlement, Settlement::Return);
     assert_eq!(settle.ranges, ranges(&[(100, 101)]));
 }
@@ -75,24 +75,24 @@ async fn a_dropped_delivery_is_requeued() {
 #[tokio::test]
 async fn each_kind_of_settlement_has_its_own_frame_in_number_order() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
+    let mut fixture = attached(&broker, 1).await;
     let (a, b, c) = (
-        next(&mut given.consumer).await,
-        next(&mut given.consumer).await,
-        next(&mut given.consumer).await,
+        next(&mut fixture.consumer).await,
+        next(&mut fixture.consumer).await,
+        next(&mut fixture.consumer).await,
     );
     let settled = [a.reject(), b.requeue(), c.ack()];
     let mut seen = Vec::new();
     for number in 1..=3 {
-        let settle = given.session.settle().await;
+        let settle = fixture.session.settle().await;
         assert_eq!(settle.number, number);
         seen.push(settle.settlement);
     }
     assert_eq!(seen, [Settlement::Reject, Settlement::Return, Settlement::Ack]);
     let error = ErrorBody::not_done(ErrorCode::Stale, "not held");
-    let refused = BrokerFrame::SettleFailed { consumer: given.handle, number: 2, error };
-    given.session.send(refused).await;
-    given.session.settled(given.handle, 3).await;
+    let refused = BrokerFrame::SettleFailed { consumer: fixture.handle, number: 2, error };
+    fixture.session.send(refused).await;
+    fixture.session.settled(fixture.handle, 3).await;
     let [reject, requeue, ack] = settled;
     soon("the reject", reject).await.unwrap();
     soon("the ack", ack).await.unwrap();
@@ -103,38 +103,38 @@ async fn each_kind_of_settlement_has_its_own_frame_in_number_order() {
 #[tokio::test]
 async fn cumulative_and_batch_acks_settle_only_held_messages() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
-    let a = next(&mut given.consumer).await;
-    let b = next(&mut given.consumer).await;
-    let c = next(&mut given.consumer).await;
+    let mut fixture = attached(&broker, 1).await;
+    let a = next(&mut fixture.consumer).await;
+    let b = next(&mut fixture.consumer).await;
+    let c = next(&mut fixture.consumer).await;
     drop(b.requeue());
-    let up_to = given.consumer.ack_up_to(&c);
-    assert_eq!(given.session.settle().await.ranges, ranges(&[(101, 102)]));
-    assert_eq!(given.session.settle().await.ranges, ranges(&[(100, 101), (102, 103)]));
-    given.session.settled(given.handle, 2).await;
+    let up_to = fixture.consumer.ack_up_to(&c);
+    assert_eq!(fixture.session.settle().await.ranges, ranges(&[(101, 102)]));
+    assert_eq!(fixture.session.settle().await.ranges, ranges(&[(100, 101), (102, 103)]));
+    fixture.session.settled(fixture.handle, 2).await;
     soon("the range", up_to).await.unwrap();
     // Both are settled, so dropping one requeues nothing, and a second ack is stale.
     drop(a);
     let error = soon("a second ack", c.ack()).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::NotDone);
-    given.session.deliver(given.handle, 1, 103, &["d", "e"]).await;
-    let rest = [next(&mut given.consumer).await, next(&mut given.consumer).await];
-    let all = given.consumer.ack_all(rest);
-    let settle = given.session.settle().await;
+    fixture.session.deliver(fixture.handle, 1, 103, &["d", "e"]).await;
+    let rest = [next(&mut fixture.consumer).await, next(&mut fixture.consumer).await];
+    let all = fixture.consumer.ack_all(rest);
+    let settle = fixture.session.settle().await;
     assert_eq!((settle.number, settle.ranges), (3, ranges(&[(103, 105)])));
-    given.session.settled(given.handle, 3).await;
+    fixture.session.settled(fixture.handle, 3).await;
     soon("the batch", all).await.unwrap();
 }
 
 #[tokio::test]
 async fn deliveries_from_an_older_epoch_are_dropped() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 5).await;
-    given.session.deliver(given.handle, 4, 200, &["from a deposed leader"]).await;
-    given.session.deliver(given.handle, 5, 103, &["d"]).await;
+    let mut fixture = attached(&broker, 5).await;
+    fixture.session.deliver(fixture.handle, 4, 200, &["from a deposed leader"]).await;
+    fixture.session.deliver(fixture.handle, 5, 103, &["d"]).await;
     let mut seen = Vec::new();
     for _ in 0..4 {
-        seen.push(next(&mut given.consumer).await);
+        seen.push(next(&mut fixture.consumer).await);
     }
     let offsets: Vec<u64> = seen.iter().map(Delivery::offset).collect();
     assert_eq!(offsets, [100, 101, 102, 103]);
@@ -154,13 +154,13 @@ struct Failover {
 
 async fn failover() -> Failover {
     let [old, new] = brokers().await;
-    let mut given = given(&old, 1).await;
-    let held = next(&mut given.consumer).await;
-    let b = next(&mut given.consumer).await.ack();
-    given.session.settle().await;
-    let c = next(&mut given.consumer).await.ack();
-    given.session.settle().await;
-    drop((given.session, old));
+    let mut fixture = attached(&old, 1).await;
+    let held = next(&mut fixture.consumer).await;
+    let b = next(&mut fixture.consumer).await.ack();
+    fixture.session.settle().await;
+    let c = next(&mut fixture.consumer).await.ack();
+    fixture.session.settle().await;
+    drop((fixture.session, old));
     let mut session = new.accept().await;
     // The cluster does not know the new leader at once.
     for _ in 0..2 {
@@ -168,13 +168,13 @@ async fn failover() -> Failover {
         assert!(matches!(request, Request::AttachConsumer { .. }), "{request:?}");
         session.redirect(id, None).await;
     }
-    Failover { consumer: given.consumer, held, b, c, session, _new: new }
+    Failover { consumer: fixture.consumer, held, b, c, session, _new: new }
 }
 
 #[tokio::test]
 async fn reattach_states_the_consumers_history() {
     let [broker] = brokers().await;
-    let first = given(&broker, 1).await.session.history;
+    let first = attached(&broker, 1).await.session.history;
     assert_eq!(first.map(|history| (history.age_ms, history.was_served)), Some((None, false)));
     let again = failover().await.session.history.unwrap();
     assert!(again.age_ms.is_some() && again.was_served, "{again:?}");
@@ -182,42 +182,42 @@ async fn reattach_states_the_consumers_history() {
 
 #[tokio::test]
 async fn a_consumer_claims_its_messages_at_the_next_leader_and_settles_them_there() {
-    let mut given = failover().await;
+    let mut fixture = failover().await;
     let (handle, claim) =
-        given.session.attach_consumer_with_claim(2, 7, &[(100, 102)], &[(102, 103)]).await;
+        fixture.session.attach_consumer_with_claim(2, 7, &[(100, 102)], &[(102, 103)]).await;
     let claim = claim.unwrap();
     assert_eq!((claim.epoch.0, claim.ranges), (1, ranges(&[(100, 103)])));
-    soon("the ack that was committed", given.c).await.unwrap();
-    let settle = given.session.settle().await;
+    soon("the ack that was committed", fixture.c).await.unwrap();
+    let settle = fixture.session.settle().await;
     assert_eq!((settle.number, settle.epoch.0), (1, 2), "frame numbers restart");
     assert_eq!(settle.ranges, ranges(&[(101, 102)]), "the uncommitted ack is resent");
-    let acked = given.held.ack();
-    let settle = given.session.settle().await;
+    let acked = fixture.held.ack();
+    let settle = fixture.session.settle().await;
     assert_eq!((settle.number, settle.epoch.0), (3, 2), "the committed ack used one number");
     assert_eq!(settle.ranges, ranges(&[(100, 101)]));
-    given.session.settled(handle, 3).await;
-    soon("the ack that was sent again", given.b).await.unwrap();
+    fixture.session.settled(handle, 3).await;
+    soon("the ack that was sent again", fixture.b).await.unwrap();
     soon("the ack of the held message", acked).await.unwrap();
-    given.session.deliver(handle, 2, 103, &["d"]).await;
-    assert_eq!(next(&mut given.consumer).await.offset(), 103);
+    fixture.session.deliver(handle, 2, 103, &["d"]).await;
+    assert_eq!(next(&mut fixture.consumer).await.offset(), 103);
 }
 
 #[tokio::test]
 async fn a_settle_of_a_reassigned_message_is_unknown_if_sent_and_stale_if_not() {
-    let mut given = failover().await;
-    let (handle, _) = given.session.attach_consumer_with_claim(2, 7, &[], &[(102, 103)]).await;
-    let error = soon("the ack that was sent", given.b).await.unwrap_err();
+    let mut fixture = failover().await;
+    let (handle, _) = fixture.session.attach_consumer_with_claim(2, 7, &[], &[(102, 103)]).await;
+    let error = soon("the ack that was sent", fixture.b).await.unwrap_err();
     assert!(matches!(error, SettleError::Unsettled { .. }), "{error:?}");
-    let error = soon("the ack of the held message", given.held.ack()).await.unwrap_err();
+    let error = soon("the ack of the held message", fixture.held.ack()).await.unwrap_err();
     assert!(matches!(error, SettleError::Stale { stale: 1, .. }), "{error:?}");
     // The other consumer has left, so the messages are redelivered to this one.
-    given.session.deliver(handle, 2, 100, &["a", "b"]).await;
-    let again = next(&mut given.consumer).await;
+    fixture.session.deliver(handle, 2, 100, &["a", "b"]).await;
+    let again = next(&mut fixture.consumer).await;
     assert_eq!((again.offset(), again.epoch()), (100, 2));
     let acked = again.ack();
-    let settle = given.session.settle().await;
+    let settle = fixture.session.settle().await;
     assert_eq!((settle.number, settle.ranges), (1, ranges(&[(100, 101)])));
-    given.session.settled(handle, 1).await;
+    fixture.session.settled(handle, 1).await;
     soon("the ack", acked).await.unwrap();
 }
 
@@ -225,11 +225,11 @@ async fn a_settle_of_a_reassigned_message_is_unknown_if_sent_and_stale_if_not() 
 /// detached.
 #[tokio::test]
 async fn a_requeue_during_a_claim_is_sent_to_the_next_leader() {
-    let mut given = failover().await;
+    let mut fixture = failover().await;
     // The leader grants offset 100 whether or not the claim in flight includes it.
-    drop(given.held);
-    given.session.attach_consumer_with_claim(2, 7, &[(100, 101)], &[(101, 103)]).await;
-    let settle = given.session.settle().await;
+    drop(fixture.held);
+    fixture.session.attach_consumer_with_claim(2, 7, &[(100, 101)], &[(101, 103)]).await;
+    let settle = fixture.session.settle().await;
     assert_eq!((settle.settlement, settle.ranges), (Settlement::Return, ranges(&[(100, 101)])));
 }
 
@@ -238,7 +238,7 @@ async fn a_requeue_during_a_claim_is_sent_to_the_next_leader() {
 #[tokio::test]
 async fn deliveries_of_another_consumer_settle_nothing() {
     let ([here], [there]) = (brokers().await, brokers().await);
-    let (mut one, mut other) = (given(&here, 1).await, given(&there, 1).await);
+    let (mut one, mut other) = (attached(&here, 1).await, attached(&there, 1).await);
     let (own, foreign) = (next(&mut one.consumer).await, next(&mut other.consumer).await);
     for settled in [one.consumer.ack_up_to(&foreign), one.consumer.ack_all([foreign])] {
         let error = soon("the refusal", settled).await.unwrap_err();
@@ -253,10 +253,10 @@ async fn deliveries_of_another_consumer_settle_nothing() {
 #[tokio::test]
 async fn a_sent_settle_that_the_same_leader_reports_neither_held_nor_settled_is_unknown() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 3).await;
-    let sent = next(&mut given.consumer).await.ack();
-    given.session.settle().await;
-    drop(given.session);
+    let mut fixture = attached(&broker, 3).await;
+    let sent = next(&mut fixture.consumer).await.ack();
+    fixture.session.settle().await;
+    drop(fixture.session);
     let mut session = broker.accept().await;
     session.attach_consumer_with_claim(3, 7, &[], &[]).await;
     let error = soon("the ack that was sent", sent).await.unwrap_err();
@@ -267,32 +267,36 @@ async fn a_sent_settle_that_the_same_leader_reports_neither_held_nor_settled_is_
 #[tokio::test]
 async fn a_settle_refused_during_a_handover_is_resent_to_the_next_leader() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
-    let acked = next(&mut given.consumer).await.ack();
-    let number = given.session.settle().await.number;
+    let mut fixture = attached(&broker, 1).await;
+    let acked = next(&mut fixture.consumer).await.ack();
+    let number = fixture.session.settle().await.number;
     let error = ErrorBody::not_done(ErrorCode::NotLeader, "being handed over");
-    let consumer = given.handle;
-    given.session.send(BrokerFrame::SettleFailed { consumer, number, error: error.clone() }).await;
-    given.session.send(BrokerFrame::ConsumerClosed { consumer, error }).await;
-    let (handle, _) = given.session.attach_consumer_with_claim(2, 7, &[(100, 101)], &[]).await;
-    assert_eq!(given.session.settle().await.ranges, ranges(&[(100, 101)]));
-    given.session.settled(handle, 1).await;
+    let consumer = fixture.handle;
+    fixture
+        .session
+        .send(BrokerFrame::SettleFailed { consumer, number, error: error.clone() })
+        .await;
+    fixture.session.send(BrokerFrame::ConsumerClosed { consumer, error }).await;
+    let (handle, _) = fixture.session.attach_consumer_with_claim(2, 7, &[(100, 101)], &[]).await;
+    assert_eq!(fixture.session.settle().await.ranges, ranges(&[(100, 101)]));
+    fixture.session.settled(handle, 1).await;
     soon("the ack", acked).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_consumer_that_is_closed_during_a_failover_settles_with_the_next_leader() {
-    let mut given = failover().await;
+    let mut fixture = failover().await;
     // A message that is not claimed is requeued.
-    drop(given.held);
-    let closing = tokio::spawn(given.consumer.close());
-    let (handle, claim) = given.session.attach_consumer_with_claim(2, 7, &[(101, 103)], &[]).await;
+    drop(fixture.held);
+    let closing = tokio::spawn(fixture.consumer.close());
+    let (handle, claim) =
+        fixture.session.attach_consumer_with_claim(2, 7, &[(101, 103)], &[]).await;
     assert_eq!(claim.unwrap().ranges, ranges(&[(101, 103)]));
-    given.session.settle().await;
-    let last = given.session.settle().await;
-    given.session.settled(handle, last.number).await;
-    soon("the first ack", given.b).await.unwrap();
-    soon("the second ack", given.c).await.unwrap();
+    fixture.session.settle().await;
+    let last = fixture.session.settle().await;
+    fixture.session.settled(handle, last.number).await;
+    soon("the first ack", fixture.b).await.unwrap();
+    soon("the second ack", fixture.c).await.unwrap();
     soon("the close", closing).await.unwrap();
 }
 
@@ -316,19 +320,19 @@ async fn a_redirect_is_followed_to_the_leader() {
 #[tokio::test]
 async fn a_consumer_closed_by_its_broker_follows_the_leader_hint() {
     let [old, new] = brokers().await;
-    let mut given = given(&old, 1).await;
+    let mut fixture = attached(&old, 1).await;
     let error = ErrorBody {
         code: ErrorCode::NotLeader,
         outcome: WireOutcome::NotDone,
         message: "handed over".to_owned(),
         leader: Some(new.address()),
     };
-    let closed = BrokerFrame::ConsumerClosed { consumer: given.handle, error };
-    given.session.send(closed).await;
+    let closed = BrokerFrame::ConsumerClosed { consumer: fixture.handle, error };
+    fixture.session.send(closed).await;
     let mut session = new.accept().await;
     let handle = session.attach_consumer(2).await;
     session.deliver(handle, 2, 100, &["a"]).await;
-    assert_eq!(next(&mut given.consumer).await.epoch(), 2);
+    assert_eq!(next(&mut fixture.consumer).await.epoch(), 2);
 }
 
 #[tokio::test]
@@ -366,8 +370,8 @@ async fn a_slow_leader_is_reached_on_the_pending_connection() {
 #[tokio::test]
 async fn a_consumer_leaves_a_deposed_leader_that_still_answers() {
     let [old, new] = brokers().await;
-    let mut given = given(&old, 5).await;
-    drop(given.session);
+    let mut fixture = attached(&old, 5).await;
+    drop(fixture.session);
     // The old leader is reachable again and reports an older epoch.
     let mut deposed = tokio::select! {
         session = old.accept() => session,
@@ -383,25 +387,25 @@ async fn a_consumer_leaves_a_deposed_leader_that_still_answers() {
     // until the epoch is current.
     let handle = deposed.attach_consumer(6).await;
     deposed.deliver(handle, 6, 100, &["a"]).await;
-    assert_eq!(next(&mut given.consumer).await.epoch(), 6);
+    assert_eq!(next(&mut fixture.consumer).await.epoch(), 6);
 }
 
 #[tokio::test]
 async fn a_queue_redeclared_under_the_same_name_ends_the_stream() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 5).await;
-    drop(given.session);
+    let mut fixture = attached(&broker, 5).await;
+    drop(fixture.session);
     let mut session = broker.accept().await;
     let serving = async {
         session.attach_consumer_of(1, 8).await;
         session.attach_consumer_of(1, 8).await;
     };
     let ended = tokio::select! {
-        ended = soon("the end of the stream", given.consumer.next()) => ended.unwrap(),
+        ended = soon("the end of the stream", fixture.consumer.next()) => ended.unwrap(),
         () = serving => panic!("attached to another queue of the same name"),
     };
     assert!(matches!(ended, Err(ConsumeError::NoSuchQueue { .. })), "{ended:?}");
-    assert!(soon("the end", given.consumer.next()).await.is_none());
+    assert!(soon("the end", fixture.consumer.next()).await.is_none());
 }
 
 /// A restarted broker may accept clients before it has read the catalog. A single `NoSuchQueue`
@@ -409,65 +413,65 @@ async fn a_queue_redeclared_under_the_same_name_ends_the_stream() {
 #[tokio::test]
 async fn a_broker_that_does_not_know_the_queue_after_a_failover_is_asked_twice() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
-    drop(given.session);
+    let mut fixture = attached(&broker, 1).await;
+    drop(fixture.session);
     let mut session = broker.accept().await;
     let (id, _) = session.request().await;
     session.refuse(id, ErrorCode::NoSuchQueue, "there is no queue orders").await;
     let handle = session.attach_consumer(2).await;
     session.deliver(handle, 2, 100, &["a"]).await;
-    assert_eq!(next(&mut given.consumer).await.epoch(), 2);
+    assert_eq!(next(&mut fixture.consumer).await.epoch(), 2);
 }
 
 #[tokio::test]
 async fn a_queue_that_is_gone_after_a_failover_ends_the_stream() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
-    drop(given.session);
+    let mut fixture = attached(&broker, 1).await;
+    drop(fixture.session);
     let mut session = broker.accept().await;
     for _ in 0..2 {
         let (id, _) = session.request().await;
         session.refuse(id, ErrorCode::NoSuchQueue, "there is no queue orders").await;
     }
-    let end = soon("the end of the stream", given.consumer.next()).await.unwrap();
+    let end = soon("the end of the stream", fixture.consumer.next()).await.unwrap();
     assert!(matches!(end, Err(ConsumeError::NoSuchQueue { .. })), "{end:?}");
 }
 
 #[tokio::test]
 async fn a_deleted_queue_ends_the_stream_with_its_reason() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
+    let mut fixture = attached(&broker, 1).await;
     let error = ErrorBody::not_done(ErrorCode::NoSuchQueue, "queue \"orders\" was deleted");
-    let closed = BrokerFrame::ConsumerClosed { consumer: given.handle, error };
-    given.session.send(closed).await;
+    let closed = BrokerFrame::ConsumerClosed { consumer: fixture.handle, error };
+    fixture.session.send(closed).await;
     let end = loop {
-        match soon("the end", given.consumer.next()).await.expect("an error comes first") {
+        match soon("the end", fixture.consumer.next()).await.expect("an error comes first") {
             Ok(delivery) => drop(delivery),
             Err(error) => break error,
         }
     };
     assert!(matches!(end, ConsumeError::NoSuchQueue { .. }), "{end:?}");
-    assert!(soon("the end", given.consumer.next()).await.is_none());
+    assert!(soon("the end", fixture.consumer.next()).await.is_none());
 }
 
 #[tokio::test]
 async fn more_messages_than_the_prefetch_end_the_connection() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
-    given.session.deliver(given.handle, 1, 103, &["x"; 8]).await;
-    assert_eq!(given.session.next_or_end().await, None);
+    let mut fixture = attached(&broker, 1).await;
+    fixture.session.deliver(fixture.handle, 1, 103, &["x"; 8]).await;
+    assert_eq!(fixture.session.next_or_end().await, None);
 }
 
 #[tokio::test]
 async fn a_dropped_consumer_sends_its_pending_settles_and_detaches() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
-    drop(next(&mut given.consumer).await.ack());
-    drop(given.consumer);
-    assert_eq!(given.session.settle().await.ranges, ranges(&[(100, 101)]));
-    given.session.settled(given.handle, 1).await;
-    let (_, request) = given.session.request().await;
-    assert_eq!(request, Request::DetachConsumer { consumer: given.handle });
+    let mut fixture = attached(&broker, 1).await;
+    drop(next(&mut fixture.consumer).await.ack());
+    drop(fixture.consumer);
+    assert_eq!(fixture.session.settle().await.ranges, ranges(&[(100, 101)]));
+    fixture.session.settled(fixture.handle, 1).await;
+    let (_, request) = fixture.session.request().await;
+    assert_eq!(request, Request::DetachConsumer { consumer: fixture.handle });
 }
 
 /// An explicit requeue would free prefetch for the next message, which the closing consumer would
@@ -475,27 +479,27 @@ async fn a_dropped_consumer_sends_its_pending_settles_and_detaches() {
 #[tokio::test]
 async fn a_delivery_dropped_after_close_is_requeued_by_the_detach() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
-    let delivery = next(&mut given.consumer).await;
-    given.consumer.close().await;
+    let mut fixture = attached(&broker, 1).await;
+    let delivery = next(&mut fixture.consumer).await;
+    fixture.consumer.close().await;
     drop(delivery);
-    let (_, request) = given.session.request().await;
-    assert_eq!(request, Request::DetachConsumer { consumer: given.handle });
+    let (_, request) = fixture.session.request().await;
+    assert_eq!(request, Request::DetachConsumer { consumer: fixture.handle });
 }
 
 #[tokio::test]
 async fn a_closed_consumer_waits_for_its_confirms_and_then_detaches() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
-    let acked = next(&mut given.consumer).await.ack();
-    let closing = tokio::spawn(given.consumer.close());
-    given.session.settle().await;
+    let mut fixture = attached(&broker, 1).await;
+    let acked = next(&mut fixture.consumer).await.ack();
+    let closing = tokio::spawn(fixture.consumer.close());
+    fixture.session.settle().await;
     assert!(!closing.is_finished());
-    given.session.settled(given.handle, 1).await;
+    fixture.session.settled(fixture.handle, 1).await;
     soon("the ack", acked).await.unwrap();
     soon("the close", closing).await.unwrap();
-    let (_, request) = given.session.request().await;
-    assert_eq!(request, Request::DetachConsumer { consumer: given.handle });
+    let (_, request) = fixture.session.request().await;
+    assert_eq!(request, Request::DetachConsumer { consumer: fixture.handle });
 }
 
 #[tokio::test]
@@ -520,17 +524,17 @@ async fn an_unconfirmed_settle_is_unknown_at_the_deadline() {
 #[tokio::test]
 async fn a_closing_client_waits_for_settle_confirms_and_sends_goodbye() {
     let [broker] = brokers().await;
-    let mut given = given(&broker, 1).await;
-    let acked = next(&mut given.consumer).await.ack();
-    let closing = tokio::spawn(given.client.close());
-    given.session.settle().await;
-    given.session.settled(given.handle, 1).await;
+    let mut fixture = attached(&broker, 1).await;
+    let acked = next(&mut fixture.consumer).await.ack();
+    let closing = tokio::spawn(fixture.client.close());
+    fixture.session.settle().await;
+    fixture.session.settled(fixture.handle, 1).await;
     soon("the ack", acked).await.unwrap();
-    assert_eq!(given.session.next().await, ClientFrame::Goodbye);
-    assert_eq!(given.session.next_or_end().await, None);
+    assert_eq!(fixture.session.next().await, ClientFrame::Goodbye);
+    assert_eq!(fixture.session.next_or_end().await, None);
     soon("the close", closing).await.unwrap().unwrap();
     let end = loop {
-        match soon("the end of the stream", given.consumer.next()).await {
+        match soon("the end of the stream", fixture.consumer.next()).await {
             Some(Ok(delivery)) => drop(delivery),
             end => break end,
         }

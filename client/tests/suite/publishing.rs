@@ -10,11 +10,11 @@ use bellwether_protocol::ids::{ProducerHandle, Seq, SeqRange};
 use crate::support::{FakeBroker, Session, bodies, brokers, client_builder, numbers, soon};
 
 /// A client with a producer that is attached to `broker` and has unlimited credit.
-async fn given(broker: &FakeBroker) -> Given {
-    given_with(broker, Duration::from_secs(30)).await
+async fn attached(broker: &FakeBroker) -> Fixture {
+    attached_with_deadline(broker, Duration::from_secs(30)).await
 }
 
-struct Given {
+struct Fixture {
     client: Client,
     producer: Producer,
     session: Session,
@@ -22,29 +22,29 @@ struct Given {
     name: String,
 }
 
-async fn given_with(broker: &FakeBroker, deadline: Duration) -> Given {
+async fn attached_with_deadline(broker: &FakeBroker, deadline: Duration) -> Fixture {
     let connecting = client_builder().connect([broker.socket().to_string()]);
     let (client, mut session) = tokio::join!(connecting, broker.accept());
     let client = client.unwrap();
     let starting = client.producer().to_queue("orders").deadline(deadline).start();
     let (producer, (handle, name, next)) = tokio::join!(starting, session.attach_producer());
     assert_eq!(next.0, 1);
-    Given { client, producer: producer.unwrap(), session, handle, name }
+    Fixture { client, producer: producer.unwrap(), session, handle, name }
 }
 
 #[tokio::test]
 async fn messages_queued_during_a_write_are_sent_as_one_batch() {
     let [broker] = brokers().await;
-    let mut given = given(&broker).await;
+    let mut fixture = attached(&broker).await;
     // The runtime has one thread, so the writer runs only after all messages are queued.
     let mut receipts = Vec::new();
     for number in 0..100 {
-        receipts.push(given.producer.send(format!("message {number}")).await.unwrap());
+        receipts.push(fixture.producer.send(format!("message {number}")).await.unwrap());
     }
-    let publishes = given.session.publishes(100).await;
+    let publishes = fixture.session.publishes(100).await;
     assert!(publishes.len() <= 3, "100 messages came in {} frames", publishes.len());
     assert_eq!(bodies(&publishes[0])[0], "message 0");
-    given.session.confirm(given.handle, 1, 100).await;
+    fixture.session.confirm(fixture.handle, 1, 100).await;
     for receipt in receipts {
         soon("a confirm", receipt).await.unwrap();
     }
@@ -53,12 +53,12 @@ async fn messages_queued_during_a_write_are_sent_as_one_batch() {
 #[tokio::test]
 async fn messages_with_different_addresses_keep_their_order() {
     let [broker] = brokers().await;
-    let mut given = given(&broker).await;
+    let mut fixture = attached(&broker).await;
     for key in ["a", "a", "b", "a"] {
         let message = Message::new(key).with_key(key).unwrap();
-        drop(given.producer.send(message).await.unwrap());
+        drop(fixture.producer.send(message).await.unwrap());
     }
-    let publishes = given.session.publishes(4).await;
+    let publishes = fixture.session.publishes(4).await;
     let seen: Vec<(u64, String)> = publishes
         .iter()
         .map(|publish| (publish.first.0, publish.routing_key.to_string()))
@@ -133,23 +133,23 @@ async fn a_producer_reports_that_it_is_blocked_on_memory_until_it_gets_credit() 
 #[tokio::test]
 async fn unconfirmed_messages_are_resent_in_order_with_their_numbers_after_a_lost_connection() {
     let [first, second] = brokers().await;
-    let mut given = given(&first).await;
+    let mut fixture = attached(&first).await;
     let mut receipts = Vec::new();
     for number in 1..=6 {
-        receipts.push(given.producer.send(format!("{number}")).await.unwrap());
+        receipts.push(fixture.producer.send(format!("{number}")).await.unwrap());
     }
-    given.session.publishes(6).await;
+    fixture.session.publishes(6).await;
     // Confirms need not come in order.
-    given.session.confirm(given.handle, 1, 2).await;
-    given.session.confirm(given.handle, 4, 4).await;
+    fixture.session.confirm(fixture.handle, 1, 2).await;
+    fixture.session.confirm(fixture.handle, 4, 4).await;
     for receipt in [receipts.remove(0), receipts.remove(0), receipts.remove(1)] {
         soon("an early confirm", receipt).await.unwrap();
     }
-    drop((given.session, first));
+    drop((fixture.session, first));
 
     let mut session = second.accept().await;
     let (handle, name, next) = session.attach_producer().await;
-    assert_eq!((name, next.0), (given.name, 3), "the same producer, from the lowest unconfirmed");
+    assert_eq!((name, next.0), (fixture.name, 3), "the same producer, from the lowest unconfirmed");
     let publishes = session.publishes(3).await;
     assert_eq!(numbers(&publishes), [(3, 1, true), (5, 2, true)]);
     assert_eq!(bodies(&publishes[1]), ["5", "6"]);
@@ -162,25 +162,25 @@ async fn unconfirmed_messages_are_resent_in_order_with_their_numbers_after_a_los
 #[tokio::test]
 async fn after_a_retryable_refusal_all_messages_are_resent_in_order() {
     let [broker] = brokers().await;
-    let mut given = given(&broker).await;
+    let mut fixture = attached(&broker).await;
     let mut receipts = Vec::new();
     for number in 1..=3 {
-        receipts.push(given.producer.send(format!("{number}")).await.unwrap());
+        receipts.push(fixture.producer.send(format!("{number}")).await.unwrap());
     }
-    given.session.publishes(3).await;
+    fixture.session.publishes(3).await;
     let error = ErrorBody::not_done(ErrorCode::NotEnoughReplicas, "one replica is away");
-    given.session.fail_publish(given.handle, 1, 1, error).await;
+    fixture.session.fail_publish(fixture.handle, 1, 1, error).await;
     let error = ErrorBody::not_done(ErrorCode::OutOfSequence, "1 is missing");
-    given.session.fail_publish(given.handle, 2, 3, error).await;
-    let publishes = given.session.publishes(3).await;
+    fixture.session.fail_publish(fixture.handle, 2, 3, error).await;
+    let publishes = fixture.session.publishes(3).await;
     assert_eq!(numbers(&publishes), [(1, 3, false)], "a refused attempt must not set `resent`");
-    let reason = given.producer.stall_reason().unwrap();
+    let reason = fixture.producer.stall_reason().unwrap();
     assert!(["one replica is away", "1 is missing"].contains(&reason.as_str()), "{reason}");
-    given.session.confirm(given.handle, 1, 3).await;
+    fixture.session.confirm(fixture.handle, 1, 3).await;
     for receipt in receipts {
         soon("a confirm", receipt).await.unwrap();
     }
-    assert_eq!(given.producer.stall_reason(), None);
+    assert_eq!(fixture.producer.stall_reason(), None);
 }
 
 /// Message 1 is refused by its queue. Another queue, which has later sequence numbers of this
@@ -239,30 +239,30 @@ async fn after_a_route_change_only_the_refused_messages_are_resent() {
 #[tokio::test]
 async fn a_producer_reattaches_if_its_refused_messages_have_expired() {
     let [broker] = brokers().await;
-    let mut given = given_with(&broker, Duration::from_millis(50)).await;
+    let mut fixture = attached_with_deadline(&broker, Duration::from_millis(50)).await;
     let sending = async {
         loop {
-            drop(given.producer.send("in time or never").await.unwrap().await);
+            drop(fixture.producer.send("in time or never").await.unwrap().await);
         }
     };
     let refusing = async {
         loop {
-            match given.session.next().await {
+            match fixture.session.next().await {
                 ClientFrame::Publish(publish) => {
                     let error = ErrorBody::not_done(ErrorCode::OutOfSequence, "go back");
                     let first = publish.first.0;
-                    given.session.fail_publish(given.handle, first, first, error).await;
+                    fixture.session.fail_publish(fixture.handle, first, first, error).await;
                 }
                 ClientFrame::Request { id, request: Request::DetachProducer { .. } } => {
-                    given.session.respond(id, Response::Done).await;
-                    return given.session.attach_producer().await;
+                    fixture.session.respond(id, Response::Done).await;
+                    return fixture.session.attach_producer().await;
                 }
                 other => panic!("a publish was expected, not {other:?}"),
             }
         }
     };
     tokio::select! {
-        (_, name, _) = soon("the producer to reattach", refusing) => assert_eq!(name, given.name),
+        (_, name, _) = soon("the producer to reattach", refusing) => assert_eq!(name, fixture.name),
         () = sending => unreachable!("sends for ever"),
     }
 }
@@ -271,20 +271,20 @@ async fn a_producer_reattaches_if_its_refused_messages_have_expired() {
 #[tokio::test]
 async fn after_not_leader_a_producer_resends_unconfirmed_messages_to_another_broker() {
     let [first, second] = brokers().await;
-    let mut given = given(&first).await;
-    let stored = given.producer.send("1").await.unwrap();
-    given.session.publishes(1).await;
-    let refused = given.producer.send("2").await.unwrap();
-    given.session.publishes(1).await;
+    let mut fixture = attached(&first).await;
+    let stored = fixture.producer.send("1").await.unwrap();
+    fixture.session.publishes(1).await;
+    let refused = fixture.producer.send("2").await.unwrap();
+    fixture.session.publishes(1).await;
     let error = ErrorBody::unknown(ErrorCode::NotLeader, "cut off, and it may be stored");
-    given.session.fail_publish(given.handle, 1, 1, error).await;
+    fixture.session.fail_publish(fixture.handle, 1, 1, error).await;
     let error = ErrorBody::not_done(ErrorCode::OutOfSequence, "1 is missing");
-    given.session.fail_publish(given.handle, 2, 2, error).await;
+    fixture.session.fail_publish(fixture.handle, 2, 2, error).await;
 
     // The first broker is still up and would accept a connection.
     let mut session = second.accept().await;
     let (handle, name, next) = session.attach_producer().await;
-    assert_eq!((name, next.0), (given.name, 1));
+    assert_eq!((name, next.0), (fixture.name, 1));
     let publishes = session.publishes(2).await;
     assert_eq!(bodies(&publishes[0])[0], "1");
     assert!(publishes[0].resent, "the first may be stored");
@@ -347,81 +347,81 @@ async fn a_mandatory_producer_skips_older_brokers() {
 #[tokio::test]
 async fn after_not_leader_from_the_only_broker_a_producer_reattaches_to_it() {
     let [broker] = brokers().await;
-    let mut given = given(&broker).await;
-    let receipt = given.producer.send("1").await.unwrap();
-    given.session.publishes(1).await;
+    let mut fixture = attached(&broker).await;
+    let receipt = fixture.producer.send("1").await.unwrap();
+    fixture.session.publishes(1).await;
     let error = ErrorBody::not_done(ErrorCode::NotLeader, "cut off");
-    given.session.fail_publish(given.handle, 1, 1, error).await;
+    fixture.session.fail_publish(fixture.handle, 1, 1, error).await;
     // An older broker may still hold state for the producer and refuse the first attach.
     loop {
-        match given.session.request().await {
+        match fixture.session.request().await {
             (id, Request::AttachProducer { .. }) => {
                 let text = "a producer of this name is attached on this connection already";
-                break given.session.refuse(id, ErrorCode::InvalidOption, text).await;
+                break fixture.session.refuse(id, ErrorCode::InvalidOption, text).await;
             }
-            (id, _) => given.session.respond(id, Response::Done).await,
+            (id, _) => fixture.session.respond(id, Response::Done).await,
         }
     }
-    let (handle, _, next) = given.session.attach_producer().await;
+    let (handle, _, next) = fixture.session.attach_producer().await;
     assert_eq!(next.0, 1);
-    assert_eq!(numbers(&given.session.publishes(1).await), [(1, 1, false)]);
-    given.session.confirm(handle, 1, 1).await;
+    assert_eq!(numbers(&fixture.session.publishes(1).await), [(1, 1, false)]);
+    fixture.session.confirm(handle, 1, 1).await;
     soon("a confirm", receipt).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_late_refusal_of_an_earlier_attempt_does_not_fail_the_resend() {
     let [broker] = brokers().await;
-    let mut given = given(&broker).await;
-    let first = given.producer.send("1").await.unwrap();
-    given.session.publishes(1).await;
-    let mut second = given.producer.send("2").await.unwrap();
-    given.session.publishes(1).await;
+    let mut fixture = attached(&broker).await;
+    let first = fixture.producer.send("1").await.unwrap();
+    fixture.session.publishes(1).await;
+    let mut second = fixture.producer.send("2").await.unwrap();
+    fixture.session.publishes(1).await;
     let error = ErrorBody::not_done(ErrorCode::NotEnoughReplicas, "one replica is away");
-    given.session.fail_publish(given.handle, 1, 1, error).await;
-    let publishes = given.session.publishes(2).await;
+    fixture.session.fail_publish(fixture.handle, 1, 1, error).await;
+    let publishes = fixture.session.publishes(2).await;
     assert_eq!(publishes.len(), 2);
     assert!(publishes[1].resent, "the first attempt is still unanswered");
     let error = ErrorBody::not_done(ErrorCode::NoSuchQueue, "of the first attempt");
-    given.session.fail_publish(given.handle, 2, 2, error).await;
-    given.session.confirm(given.handle, 1, 1).await;
+    fixture.session.fail_publish(fixture.handle, 2, 2, error).await;
+    fixture.session.confirm(fixture.handle, 1, 1).await;
     soon("the first confirm", first).await.unwrap();
     assert!(futures::poll!(&mut second).is_pending());
-    given.session.confirm(given.handle, 2, 2).await;
+    fixture.session.confirm(fixture.handle, 2, 2).await;
     soon("the second confirm", second).await.unwrap();
 }
 
 #[tokio::test]
 async fn a_definite_refusal_reaches_its_receipt_and_no_other() {
     let [broker] = brokers().await;
-    let mut given = given(&broker).await;
-    let first = given.producer.send("1").await.unwrap();
-    let second = given.producer.send("2").await.unwrap();
-    given.session.publishes(2).await;
+    let mut fixture = attached(&broker).await;
+    let first = fixture.producer.send("1").await.unwrap();
+    let second = fixture.producer.send("2").await.unwrap();
+    fixture.session.publishes(2).await;
     let error = ErrorBody::not_done(ErrorCode::NoSuchQueue, "no queue \"orders\"");
-    given.session.fail_publish(given.handle, 1, 1, error).await;
-    given.session.confirm(given.handle, 2, 2).await;
+    fixture.session.fail_publish(fixture.handle, 1, 1, error).await;
+    fixture.session.confirm(fixture.handle, 2, 2).await;
     let error = soon("the refusal", first).await.unwrap_err();
     assert!(matches!(error, PublishError::NoSuchQueue { .. }), "{error:?}");
     assert_eq!(error.outcome(), Outcome::NotDone);
     soon("the confirm", second).await.unwrap();
-    let flushed = soon("a flush", given.producer.flush()).await.unwrap_err();
+    let flushed = soon("a flush", fixture.producer.flush()).await.unwrap_err();
     assert_eq!(flushed.failed, 1);
-    soon("another flush", given.producer.flush()).await.unwrap();
+    soon("another flush", fixture.producer.flush()).await.unwrap();
 }
 
 #[tokio::test]
 async fn at_the_deadline_a_sent_message_is_unknown_and_an_unsent_one_is_not_done() {
     let [broker] = brokers().await;
-    let mut given = given_with(&broker, Duration::from_millis(300)).await;
-    let sent = given.producer.send("sent").await.unwrap();
-    given.session.publishes(1).await;
-    drop((given.session, broker));
+    let mut fixture = attached_with_deadline(&broker, Duration::from_millis(300)).await;
+    let sent = fixture.producer.send("sent").await.unwrap();
+    fixture.session.publishes(1).await;
+    drop((fixture.session, broker));
     let unsent = {
         // Wait until the client has noticed the lost connection. Only then is a message certain to
         // be unsent.
         loop {
-            let receipt = given.producer.send("unsent").await.unwrap();
+            let receipt = fixture.producer.send("unsent").await.unwrap();
             match soon("an outcome", receipt).await {
                 Err(error) if error.outcome() == Outcome::NotDone => break error,
                 other => assert!(other.is_err(), "there is no broker to confirm it"),
@@ -459,10 +459,10 @@ async fn a_message_with_retryable_refusals_until_the_deadline_is_not_done() {
 #[tokio::test]
 async fn a_refusal_of_a_message_that_was_sent_before_a_failover_is_unknown() {
     let [first, second] = brokers().await;
-    let mut given = given(&first).await;
-    let receipt = given.producer.send("1").await.unwrap();
-    given.session.publishes(1).await;
-    drop((given.session, first));
+    let mut fixture = attached(&first).await;
+    let receipt = fixture.producer.send("1").await.unwrap();
+    fixture.session.publishes(1).await;
+    drop((fixture.session, first));
     let mut session = second.accept().await;
     let (handle, ..) = session.attach_producer().await;
     session.publishes(1).await;
@@ -475,34 +475,34 @@ async fn a_refusal_of_a_message_that_was_sent_before_a_failover_is_unknown() {
 #[tokio::test]
 async fn a_dropped_receipt_cancels_nothing_and_a_closed_producer_has_sent_everything() {
     let [broker] = brokers().await;
-    let mut given = given(&broker).await;
-    drop(given.producer.send("1").await.unwrap());
-    let closing = tokio::spawn(given.producer.close());
-    assert_eq!(bodies(&given.session.publish().await), ["1"]);
+    let mut fixture = attached(&broker).await;
+    drop(fixture.producer.send("1").await.unwrap());
+    let closing = tokio::spawn(fixture.producer.close());
+    assert_eq!(bodies(&fixture.session.publish().await), ["1"]);
     assert!(!closing.is_finished());
-    given.session.confirm(given.handle, 1, 1).await;
+    fixture.session.confirm(fixture.handle, 1, 1).await;
     soon("the close", closing).await.unwrap().unwrap();
-    drop(given.client);
+    drop(fixture.client);
 }
 
 #[tokio::test]
 async fn a_message_over_the_limit_is_refused_before_it_is_sent() {
     let [mut broker] = brokers().await;
     broker.message_bytes_max = 100;
-    let mut given = given(&broker).await;
-    let error = given.producer.send(vec![0; 101]).await.unwrap_err();
+    let mut fixture = attached(&broker).await;
+    let error = fixture.producer.send(vec![0; 101]).await.unwrap_err();
     assert_eq!(error, PublishError::TooLarge { bytes: 101, bytes_max: 100 });
-    drop(given.producer.send(vec![0; 100]).await.unwrap());
-    assert_eq!(given.session.publish().await.first.0, 1);
+    drop(fixture.producer.send(vec![0; 100]).await.unwrap());
+    assert_eq!(fixture.session.publish().await.first.0, 1);
 }
 
 #[tokio::test]
 async fn a_forgotten_producer_gets_a_new_name_and_resends_nothing_in_doubt() {
     let [first, second] = brokers().await;
-    let mut given = given(&first).await;
-    let in_doubt = given.producer.send("doubtful").await.unwrap();
-    given.session.publishes(1).await;
-    drop((given.session, first));
+    let mut fixture = attached(&first).await;
+    let in_doubt = fixture.producer.send("doubtful").await.unwrap();
+    fixture.session.publishes(1).await;
+    drop((fixture.session, first));
     let mut session = second.accept().await;
     let (handle, ..) = session.attach_producer().await;
     session.publishes(1).await;
@@ -510,9 +510,9 @@ async fn a_forgotten_producer_gets_a_new_name_and_resends_nothing_in_doubt() {
     session.fail_publish(handle, 1, 1, error).await;
     let error = soon("an outcome", in_doubt).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown);
-    let fresh = given.producer.send("fresh").await.unwrap();
+    let fresh = fixture.producer.send("fresh").await.unwrap();
     let (handle, name, next) = session.attach_producer().await;
-    assert_ne!(name, given.name);
+    assert_ne!(name, fixture.name);
     assert_eq!(numbers(&session.publishes(1).await), [(next.0, 1, false)]);
     session.confirm(handle, next.0, next.0).await;
     soon("a confirm", fresh).await.unwrap();
@@ -524,19 +524,19 @@ async fn a_forgotten_producer_gets_a_new_name_and_resends_nothing_in_doubt() {
 #[tokio::test]
 async fn unanswered_messages_of_a_forgotten_producer_are_not_resent_under_its_new_name() {
     let [first, second] = brokers().await;
-    let mut given = given(&first).await;
-    drop(given.producer.send("1").await.unwrap());
-    given.session.publishes(1).await;
-    let unanswered = given.producer.send("2").await.unwrap();
-    given.session.publishes(1).await;
-    drop((given.session, first));
+    let mut fixture = attached(&first).await;
+    drop(fixture.producer.send("1").await.unwrap());
+    fixture.session.publishes(1).await;
+    let unanswered = fixture.producer.send("2").await.unwrap();
+    fixture.session.publishes(1).await;
+    drop((fixture.session, first));
     let mut session = second.accept().await;
     let (handle, ..) = session.attach_producer().await;
     session.publishes(2).await;
     let error = ErrorBody::not_done(ErrorCode::ProducerForgotten, "the producer was forgotten");
     session.fail_publish(handle, 1, 1, error).await;
     let (_, name, next) = session.attach_producer().await;
-    assert_ne!(name, given.name);
+    assert_ne!(name, fixture.name);
     assert_eq!(next, Seq(3), "neither is sent again");
     let error = soon("an outcome", unanswered).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown);

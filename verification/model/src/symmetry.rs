@@ -39,7 +39,7 @@ pub fn representative(world: &World) -> World {
 fn renamed(world: &World, to: &[Id; BROKERS]) -> World {
     let mut next = *world;
     next.state = state(&world.state, to);
-    next.late = world.late.map(|(id, said)| (to[usize::from(id)] as u8, state(&said, to)));
+    next.late = world.late.map(|(id, delayed)| (to[usize::from(id)] as u8, state(&delayed, to)));
     next.grants = grants(world.grants, to);
     for (from, name) in to.iter().copied().enumerate() {
         next.in_flight[name] = world.in_flight[from].map(|asked| cas(&asked, to));

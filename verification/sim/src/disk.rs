@@ -107,9 +107,9 @@ pub struct Disk {
     /// The store id under which the log takes part in replication.
     store: StoreId,
     /// The synced data is corrupt and unusable.
-    damaged: bool,
+    known_corrupt: bool,
     /// The synced data is corrupt, but that is not detected before the next start.
-    damaged_unseen: bool,
+    silently_corrupt: bool,
     /// The corrupt log stays in use until another replica is known to be available.
     kept: bool,
     free_space: FreeSpace,
@@ -125,8 +125,8 @@ impl Disk {
         let synced = Image::default();
         Disk {
             store,
-            damaged: false,
-            damaged_unseen: false,
+            known_corrupt: false,
+            silently_corrupt: false,
             kept: false,
             free_space: FreeSpace::Enough,
             synced,
@@ -136,25 +136,25 @@ impl Disk {
     }
 
     /// Corrupts the synced data, and a read detects it.
-    pub fn damage(&mut self) {
-        self.damaged = true;
+    pub fn corrupt_log(&mut self) {
+        self.known_corrupt = true;
     }
 
     /// Corrupts the synced data, undetected until the next start.
     pub fn corrupt_undetected(&mut self) {
-        self.damaged_unseen = true;
+        self.silently_corrupt = true;
     }
 
     /// Whether the data is corrupt, detected or not. Even a log that is kept may be discarded at
     /// any time.
     #[must_use]
     pub fn is_corrupt(&self) -> bool {
-        self.damaged || self.damaged_unseen
+        self.known_corrupt || self.silently_corrupt
     }
 
     /// Sets whether a corrupt log stays in use.
-    pub fn keep_damaged(&mut self, kept: bool) {
-        self.kept = self.damaged && kept;
+    pub fn keep_corrupt(&mut self, kept: bool) {
+        self.kept = self.known_corrupt && kept;
     }
 
     /// Whether the synced data is available to the broker.
@@ -168,7 +168,7 @@ impl Disk {
     /// # Panics
     /// If a batch with a flipped bit decodes.
     pub fn verify_at_start(&mut self, random: &mut Random) -> bool {
-        let found = std::mem::take(&mut self.damaged_unseen) && !self.damaged;
+        let found = std::mem::take(&mut self.silently_corrupt) && !self.known_corrupt;
         if found {
             let batches: Vec<&Batch> = self.synced.batches.values().collect();
             if let Some(batch) = random.pick(&batches) {
@@ -177,7 +177,7 @@ impl Disk {
                 bytes[bit / 8] ^= 1 << (bit % 8);
                 expect_refused(bytes, "a bit flip was not detected");
             }
-            self.damaged = true;
+            self.known_corrupt = true;
         }
         found
     }
@@ -196,18 +196,18 @@ impl Disk {
     /// Whether the disk holds a log, even a corrupt one.
     #[must_use]
     pub fn has_log(&self) -> bool {
-        self.damaged || self.synced.end > Offset(0)
+        self.known_corrupt || self.synced.end > Offset(0)
     }
 
     #[must_use]
-    pub fn is_damaged(&self) -> bool {
-        self.damaged
+    pub fn is_known_corrupt(&self) -> bool {
+        self.known_corrupt
     }
 
     /// The log's store id, or `None` until a corrupt log has been rebuilt.
     #[must_use]
     pub fn store(&self) -> Option<StoreId> {
-        (!self.damaged || self.kept).then_some(self.store)
+        (!self.known_corrupt || self.kept).then_some(self.store)
     }
 
     /// The store id of the log that is being written, even if that id is not durable yet.
@@ -318,7 +318,7 @@ impl Disk {
     fn reached(&mut self, write: &Write) {
         self.synced.apply(write);
         if let Write::Replace(_, store) | Write::Drop(store) = write {
-            (self.store, self.damaged, self.damaged_unseen) = (*store, false, false);
+            (self.store, self.known_corrupt, self.silently_corrupt) = (*store, false, false);
             self.kept = false;
         }
     }

@@ -53,7 +53,7 @@ impl World {
                 self.fail_store(node);
             }
             88..93 => self.hand_over(node),
-            93..95 => self.damage(node),
+            93..95 => self.corrupt_log(node),
             95 => self.leader_goes_on_alone(),
             98 => self.leave_one_behind(),
             96..98 => self.move_replicas(),
@@ -409,7 +409,7 @@ impl World {
 
     /// Corrupts the synced log. A running process detects it at once, otherwise the next start
     /// does.
-    fn damage(&mut self, node: usize) {
+    fn corrupt_log(&mut self, node: usize) {
         let it = &self.nodes[node];
         let installing = it.process.as_ref().is_some_and(Running::is_installing);
         let has_log = it.process.as_ref().map_or(it.disk.has_log(), Running::hosts);
@@ -424,13 +424,13 @@ impl World {
             }
             self.counts.fault(Fault::BitsTurned);
             self.counts.mishap(Mishap::DamageByRead);
-            self.nodes[node].disk.damage();
+            self.nodes[node].disk.corrupt_log();
             self.report_corruption(node);
         }
     }
 
     pub(crate) fn report_corruption(&mut self, node: usize) {
-        if self.nodes[node].disk.is_damaged() && self.nodes[node].process.is_some() {
+        if self.nodes[node].disk.is_known_corrupt() && self.nodes[node].process.is_some() {
             let store = self.new_store();
             self.feed(node, Input::LogLost(store));
         }

@@ -71,7 +71,7 @@ impl Process {
         disk: &Disk,
         stores: u128,
     ) -> Process {
-        let log = if disk.is_damaged() { Image::default() } else { disk.synced().clone() };
+        let log = if disk.is_known_corrupt() { Image::default() } else { disk.synced().clone() };
         let checkpoint = log.checkpoint.as_ref();
         let machine = checkpoint.map_or_else(Queue::new, |checkpoint| {
             Queue::restore(&checkpoint.state).expect("a checkpoint was written by this very build")

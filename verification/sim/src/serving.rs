@@ -316,11 +316,11 @@ impl Process {
         let committed = self.replica.log().high_watermark.min(self.machine.applied());
         let Some(leader) = &mut self.leader else { return };
         let epoch = leader.epoch;
-        let mut told = Vec::new();
+        let mut answered = Vec::new();
         while leader.waiting.front().is_some_and(|(end, ..)| *end <= committed) {
-            told.extend(leader.waiting.pop_front());
+            answered.extend(leader.waiting.pop_front());
         }
-        for (end, client, waiter) in told {
+        for (end, client, waiter) in answered {
             self.out.push(Output::Fact(Fact::Confirms { epoch, end }));
             match waiter {
                 Waiter::Publish { token } => {
@@ -409,12 +409,12 @@ impl Process {
         let messages = batches.iter().flat_map(messages_of);
         let messages =
             messages.filter(|(at, _)| (run.first..run.end).contains(at)).collect::<Vec<_>>();
-        let told = messages.clone();
+        let delivered = messages.clone();
         self.out.push(Output::Fact(Fact::Delivers {
             epoch,
             within: 0,
             run,
-            messages: told,
+            messages: delivered,
             redelivered,
         }));
         self.reply(client, Reply::Deliver { consumer, epoch, messages });

@@ -85,12 +85,12 @@ fn malformed_frames_get_rabbitmqs_reply_codes() {
 
 #[test]
 fn body_is_split_into_frames_of_at_most_frame_max() {
-    let room = FRAME_MAX - FRAME_OVERHEAD;
+    let capacity = FRAME_MAX - FRAME_OVERHEAD;
     for (size, frame_max, expected) in [
         (0, FRAME_MAX, vec![]),
-        (room, FRAME_MAX, vec![room]),
-        (2 * room + 1, FRAME_MAX, vec![room, room, 1]),
-        (3 * room, 0, vec![3 * room]),
+        (capacity, FRAME_MAX, vec![capacity]),
+        (2 * capacity + 1, FRAME_MAX, vec![capacity, capacity, 1]),
+        (3 * capacity, 0, vec![3 * capacity]),
     ] {
         let body: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
         let stream = written(|out| encode_content(out, 1, frame_max, &body, |out| out.put_u16(0)));

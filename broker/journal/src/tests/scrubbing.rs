@@ -28,7 +28,7 @@ struct ScrubTest {
     scrub: Scrubber,
     unsettled: Vec<(QueueId, OffsetRange)>,
     /// Queues whose live data was found corrupt.
-    damaged: Vec<QueueId>,
+    corrupt: Vec<QueueId>,
     /// Queues that lost a log metadata record.
     rewritten: Vec<QueueId>,
 }
@@ -55,7 +55,7 @@ impl ScrubTest {
 
     fn over(fixture: Fixture, unsettled: Vec<(QueueId, OffsetRange)>) -> ScrubTest {
         let scrub = fixture.scrub();
-        ScrubTest { fixture, scrub, unsettled, damaged: Vec::new(), rewritten: Vec::new() }
+        ScrubTest { fixture, scrub, unsettled, corrupt: Vec::new(), rewritten: Vec::new() }
     }
 
     fn disk(&self) -> &CrashDisk {
@@ -117,7 +117,7 @@ impl ScrubTest {
     }
 
     fn quarantine(&mut self, queue: QueueId, what: String) {
-        self.damaged.push(queue);
+        self.corrupt.push(queue);
         self.fixture.logs.quarantine(queue, what);
     }
 
@@ -147,8 +147,8 @@ impl ScrubTest {
 
     /// Checks that no log was quarantined and that every unsettled message survives a restart.
     fn assert_intact(self) {
-        let ScrubTest { fixture, unsettled, damaged, .. } = self;
-        assert_eq!(damaged, [], "no replica may be quarantined");
+        let ScrubTest { fixture, unsettled, corrupt, .. } = self;
+        assert_eq!(corrupt, [], "no replica may be quarantined");
         let fixture = fixture.restart();
         for log in &fixture.recovered {
             assert_eq!(log.condition, LogCondition::Ok, "{log:?}");
@@ -163,17 +163,17 @@ impl ScrubTest {
 }
 
 fn distinct_corrupt_queues(test: &ScrubTest) -> Vec<QueueId> {
-    let mut damaged = test.damaged.clone();
-    damaged.sort_unstable();
-    damaged.dedup();
-    damaged
+    let mut corrupt = test.corrupt.clone();
+    corrupt.sort_unstable();
+    corrupt.dedup();
+    corrupt
 }
 
 #[test]
 fn a_bit_flip_in_an_unsettled_message_is_detected_without_a_read() {
     let mut test = ScrubTest::begin();
     test.flip_bit_in("body 4 of 2");
-    test.until("the corruption is detected", |test| !test.damaged.is_empty());
+    test.until("the corruption is detected", |test| !test.corrupt.is_empty());
     assert_eq!(distinct_corrupt_queues(&test), [queue(2)], "only queue 2 is affected");
     assert!(test.found() >= 1);
     // The journal writes nothing more to a corrupt segment.
@@ -242,7 +242,7 @@ fn an_unreadable_sector_is_handled_like_other_corrupt_data() {
     // The page holds the segment header, both layout records and the first messages. Those of queue
     // 1 are all settled.
     test.disk().make_unreadable("segment-00000000", 0);
-    test.until("the corruption is detected", |test| !test.damaged.is_empty());
+    test.until("the corruption is detected", |test| !test.corrupt.is_empty());
     test.until("the metadata of queue 1 is rewritten", |test| test.rewritten.contains(&queue(1)));
     assert_eq!(distinct_corrupt_queues(&test), [queue(2)], "only queue 2 is affected");
     assert!(
@@ -332,9 +332,9 @@ fn sealed_segments_and_auxiliary_files_are_scrubbed() {
     test.disk().flip_bit("store.json", 12 * 8);
     test.until("the identity file is rewritten", |test| test.disk().content("store.json") == name);
     assert_eq!(test.found(), 2);
-    assert_eq!(test.damaged, []);
+    assert_eq!(test.corrupt, []);
     test.flip_bit_in("body 3 of 1");
-    test.until("the corruption is detected", |test| !test.damaged.is_empty());
+    test.until("the corruption is detected", |test| !test.corrupt.is_empty());
 }
 
 /// Otherwise every busy broker would warn its operator about a healthy disk.

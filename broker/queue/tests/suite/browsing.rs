@@ -1,21 +1,21 @@
 //! Browsing a queue shows its messages without consuming them.
 
-use crate::fixture::{Given, again, fresh, range};
+use crate::fixture::{Fixture, again, fresh, range};
 use bellwether_protocol::ids::Offset;
 use bellwether_queue::{BROWSE_RUNS_MAX, BrowsedRun, Queue};
 
 const EVERYTHING: (u64, u64) = (0, u64::MAX);
 
 /// Browses page by page up to `until`. Each run is (first, end, redelivered, requeue count).
-fn seen(given: &Given, (mut from, until): (u64, u64), most: u64) -> Vec<(u64, u64, bool, u32)> {
+fn seen(fixture: &Fixture, (mut from, until): (u64, u64), max: u64) -> Vec<(u64, u64, bool, u32)> {
     let mut seen = Vec::new();
     loop {
-        let (shown, next) = given.queue.browse(range(from, until), most);
-        assert!(shown.iter().map(|shown| shown.run.count()).sum::<u64>() <= most);
+        let (shown, next) = fixture.queue.browse(range(from, until), max);
+        assert!(shown.iter().map(|shown| shown.run.count()).sum::<u64>() <= max);
         for BrowsedRun { run, redelivered, returns } in shown {
             seen.push((run.first.0, run.end.0, redelivered, returns));
         }
-        if next.0 >= until.min(given.queue.applied().0) {
+        if next.0 >= until.min(fixture.queue.applied().0) {
             return seen;
         }
         assert!(next.0 > from, "the browse cursor must advance");
@@ -25,7 +25,7 @@ fn seen(given: &Given, (mut from, until): (u64, u64), most: u64) -> Vec<(u64, u6
 
 #[test]
 fn browse_shows_ready_and_held_messages_in_order_without_consuming_them() {
-    let mut queue = Given::queue().messages(6).consumer("a", 4);
+    let mut queue = Fixture::queue().messages(6).consumer("a", 4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 5)]);
     queue.acks("a", &[(2, 3)]).unwrap(); // takes offset 7
     let before = queue.counts();
@@ -36,7 +36,7 @@ fn browse_shows_ready_and_held_messages_in_order_without_consuming_them() {
 
 #[test]
 fn browse_omits_uncommitted_messages() {
-    let mut queue = Given::queue().messages(2).holding_commits_back().messages(3);
+    let mut queue = Fixture::queue().messages(2).holding_commits_back().messages(3);
     assert_eq!(seen(&queue, EVERYTHING, 100), [(1, 3, false, 0)]);
     queue.commits();
     assert_eq!(seen(&queue, EVERYTHING, 100), [(1, 6, false, 0)]);
@@ -44,7 +44,7 @@ fn browse_omits_uncommitted_messages() {
 
 #[test]
 fn browse_stops_at_its_limit_and_the_next_page_continues_there() {
-    let mut queue = Given::queue().messages(10).consumer("a", 10);
+    let mut queue = Fixture::queue().messages(10).consumer("a", 10);
     queue.delivers();
     queue.acks("a", &[(3, 5), (7, 8)]).unwrap();
     assert_eq!(
@@ -62,7 +62,7 @@ fn browse_stops_at_its_limit_and_the_next_page_continues_there() {
 
 #[test]
 fn browse_shows_the_redelivery_marks_that_a_consumer_would_see() {
-    let mut queue = Given::queue().messages(4).consumer("a", 4);
+    let mut queue = Fixture::queue().messages(4).consumer("a", 4);
     queue.delivers();
     queue.returns("a", &[(2, 3)]);
     assert_eq!(
@@ -82,7 +82,7 @@ fn browse_shows_the_redelivery_marks_that_a_consumer_would_see() {
 #[test]
 fn browse_returns_a_bounded_number_of_runs() {
     let messages = 2 * (BROWSE_RUNS_MAX as u64) + 10;
-    let mut queue = Given::queue().messages(messages as u32).consumer("a", messages as u32);
+    let mut queue = Fixture::queue().messages(messages as u32).consumer("a", messages as u32);
     queue.delivers();
     let every_other: Vec<_> = (1..=messages).step_by(2).map(|first| (first, first + 1)).collect();
     queue.acks("a", &every_other).unwrap();
@@ -94,7 +94,7 @@ fn browse_returns_a_bounded_number_of_runs() {
 
 #[test]
 fn browse_of_an_empty_queue_or_past_the_end_returns_nothing() {
-    let queue = Given::queue();
+    let queue = Fixture::queue();
     assert_eq!(queue.queue.browse(range(0, u64::MAX), 10), (Vec::new(), Offset(1)));
     let (shown, next) = queue.queue.browse(range(50, u64::MAX), 10);
     assert_eq!((shown, next), (Vec::new(), Offset(50)));

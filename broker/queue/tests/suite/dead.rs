@@ -1,6 +1,6 @@
 //! Dead letters, and moves of messages between queues.
 
-use crate::fixture::{Given, again, fresh, range};
+use crate::fixture::{Fixture, again, fresh, range};
 use bellwether_log::{Record, RemovalReason, Transfer, TransferRun};
 use bellwether_protocol::ids::{OffsetRange, QueueId};
 use bellwether_queue::{
@@ -15,34 +15,34 @@ fn target_routes() -> Vec<Vec<QueueId>> {
 }
 
 /// Starts a transfer of all routable dead letters, as the leader does.
-fn start_transfer(queue: &mut Given) -> Option<Transfer> {
-    let letters = queue.queue.next_dead_letters();
-    if !letters.is_empty() {
-        let record = queue.queue.transfer_record(queue.time_ms, target_routes(), letters);
+fn start_transfer(queue: &mut Fixture) -> Option<Transfer> {
+    let dead_letters = queue.queue.next_dead_letters();
+    if !dead_letters.is_empty() {
+        let record = queue.queue.transfer_record(queue.time_ms, target_routes(), dead_letters);
         queue.append(record);
     }
     queue.queue.current_transfer().cloned()
 }
 
-fn complete_transfer(queue: &mut Given, back: &[OffsetRange]) {
+fn complete_transfer(queue: &mut Fixture, back: &[OffsetRange]) {
     queue.append(Record::CompleteTransfer { reroute: back.to_vec() });
 }
 
-fn runs(post: &Transfer) -> Vec<(OffsetRange, RemovalReason)> {
-    post.runs.iter().map(|letter| (letter.run, letter.why)).collect()
+fn runs(transfer: &Transfer) -> Vec<(OffsetRange, RemovalReason)> {
+    transfer.runs.iter().map(|transfer_run| (transfer_run.run, transfer_run.why)).collect()
 }
 
 #[test]
 fn removed_message_is_kept_as_a_dead_letter_until_its_transfer_completes() {
-    let mut queue = Given::queue_served(DEAD_LETTERING).consumer("a", 10);
-    queue.publishes_until(&[9_000, 9_000, 9_000, 3_000]);
+    let mut queue = Fixture::with_options(DEAD_LETTERING).consumer("a", 10);
+    queue.publishes_with_deadlines(&[9_000, 9_000, 9_000, 3_000]);
     assert_eq!(queue.delivers(), [fresh("a", 1, 5)]);
     queue.rejects("a", &[(1, 2)]);
     queue.returns("a", &[(2, 3)]);
     assert_eq!(queue.delivers(), [again("a", 2, 3, 1)]);
     queue.returns("a", &[(2, 3)]);
     queue.returns("a", &[(4, 5)]);
-    queue.it_is(3_000);
+    queue.advance_to(3_000);
     assert_eq!(queue.delivers(), []);
     let counts = queue.counts();
     assert_eq!((counts.dead_letters_waiting, counts.delivered, counts.ready), (3, 1, 0));
@@ -50,13 +50,13 @@ fn removed_message_is_kept_as_a_dead_letter_until_its_transfer_completes() {
         (queue.gone.clone(), queue.queue.unsettled_in(range(0, 9))),
         (vec![], vec![range(1, 5)])
     );
-    let post = start_transfer(&mut queue).unwrap();
+    let transfer = start_transfer(&mut queue).unwrap();
     let died = [
         (range(1, 2), RemovalReason::Rejected),
         (range(2, 3), RemovalReason::Undeliverable),
         (range(4, 5), RemovalReason::Expired),
     ];
-    assert_eq!(runs(&post), died);
+    assert_eq!(runs(&transfer), died);
     queue.purges();
     assert_eq!(queue.counts().dead_letters_waiting, 3, "a purge must spare dead letters");
     complete_transfer(&mut queue, &[]);
@@ -69,21 +69,21 @@ fn removed_message_is_kept_as_a_dead_letter_until_its_transfer_completes() {
 /// (guarantee G7). A different target might mistake them for duplicates.
 #[test]
 fn next_leader_repeats_a_transfer_with_the_same_sequence_numbers_and_targets() {
-    let mut queue = Given::queue_served(DEAD_LETTERING).messages(5).consumer("a", 3);
+    let mut queue = Fixture::with_options(DEAD_LETTERING).messages(5).consumer("a", 3);
     let checkpoint = queue.queue.checkpoint();
     queue.delivers();
     queue.rejects("a", &[(1, 3)]);
-    let post = start_transfer(&mut queue).unwrap();
+    let transfer = start_transfer(&mut queue).unwrap();
     queue.rejects("a", &[(3, 4)]);
     for from in [checkpoint, queue.queue.checkpoint()] {
         queue.fails_over(&from);
-        assert_eq!(queue.queue.current_transfer(), Some(&post));
+        assert_eq!(queue.queue.current_transfer(), Some(&transfer));
         assert_eq!(queue.queue.next_dead_letters(), [], "only one transfer may run at a time");
     }
     complete_transfer(&mut queue, &[]);
     let next = start_transfer(&mut queue).unwrap();
     assert_eq!(runs(&next), [(range(3, 4), RemovalReason::Rejected)]);
-    assert!(next.first.0 >= post.first.0 + post.count(), "a sequence number was reused");
+    assert!(next.first.0 >= transfer.first.0 + transfer.count(), "a sequence number was reused");
 }
 
 /// One transfer has dead letters for two queues, and the next leader restores it from a checkpoint.
@@ -91,25 +91,25 @@ fn next_leader_repeats_a_transfer_with_the_same_sequence_numbers_and_targets() {
 /// never get its share (guarantee G9).
 #[test]
 fn checkpoint_keeps_the_route_of_each_dead_letter_in_a_transfer() {
-    let mut queue = Given::queue_served(DEAD_LETTERING).messages(2).consumer("a", 2);
+    let mut queue = Fixture::with_options(DEAD_LETTERING).messages(2).consumer("a", 2);
     queue.delivers();
     queue.rejects("a", &[(1, 3)]);
-    let ways = [7, 8].map(|id| vec![QueueId(uuid::Uuid::from_u128(id))]).to_vec();
-    let letter = |run, route| TransferRun { run, why: RemovalReason::Rejected, route };
-    let letters = vec![letter(range(1, 2), 0), letter(range(2, 3), 1)];
-    let record = queue.queue.transfer_record(queue.time_ms, ways, letters);
+    let routes = [7, 8].map(|id| vec![QueueId(uuid::Uuid::from_u128(id))]).to_vec();
+    let transfer_run = |run, route| TransferRun { run, why: RemovalReason::Rejected, route };
+    let dead_letters = vec![transfer_run(range(1, 2), 0), transfer_run(range(2, 3), 1)];
+    let record = queue.queue.transfer_record(queue.time_ms, routes, dead_letters);
     queue.append(record);
-    let post = queue.queue.current_transfer().cloned().unwrap();
+    let transfer = queue.queue.current_transfer().cloned().unwrap();
     let checkpoint = queue.queue.checkpoint();
     queue.fails_over(&checkpoint);
-    assert_eq!(queue.queue.current_transfer(), Some(&post));
+    assert_eq!(queue.queue.current_transfer(), Some(&transfer));
 }
 
 /// An unclean election picks a replica that lacks the last transfer. If it reused that transfer's
 /// sequence numbers, the targets would confirm new dead letters as duplicates and lose them.
 #[test]
 fn dead_letter_sequence_numbers_are_not_reused_after_an_unclean_election() {
-    let (mut numbers, mut queue) = (Vec::new(), Given::queue_served(DEAD_LETTERING).messages(2));
+    let (mut numbers, mut queue) = (Vec::new(), Fixture::with_options(DEAD_LETTERING).messages(2));
     let before = (queue.queue.checkpoint(), queue.log.len());
     for _ in 0..2 {
         queue.log.truncate(before.1);
@@ -125,7 +125,7 @@ fn dead_letter_sequence_numbers_are_not_reused_after_an_unclean_election() {
 
 #[test]
 fn unroutable_dead_letters_are_skipped_until_routing_is_retried() {
-    let mut queue = Given::queue_served(DEAD_LETTERING).messages(4).consumer("a", 4);
+    let mut queue = Fixture::with_options(DEAD_LETTERING).messages(4).consumer("a", 4);
     queue.delivers();
     queue.rejects("a", &[(1, 5)]);
     queue.queue.mark_unroutable(range(1, 3));
@@ -147,11 +147,11 @@ fn unroutable_dead_letters_are_skipped_until_routing_is_retried() {
 
 #[test]
 fn dead_letter_in_a_cycle_is_discarded_and_counted_as_dropped() {
-    let mut queue = Given::queue_served(DEAD_LETTERING).messages(1).consumer("a", 1);
+    let mut queue = Fixture::with_options(DEAD_LETTERING).messages(1).consumer("a", 1);
     queue.delivers();
     queue.rejects("a", &[(1, 2)]);
-    let letters = queue.queue.next_dead_letters();
-    let record = queue.queue.transfer_record(1, vec![vec![]], letters);
+    let dead_letters = queue.queue.next_dead_letters();
+    let record = queue.queue.transfer_record(1, vec![vec![]], dead_letters);
     queue.append(record);
     complete_transfer(&mut queue, &[]);
     let counts = queue.counts();
@@ -163,7 +163,7 @@ fn dead_letter_in_a_cycle_is_discarded_and_counted_as_dropped() {
 #[test]
 fn routable_dead_letters_do_not_block_incoming_dead_letters() {
     let length_limit = LengthLimit { messages: Some(2), bytes: None, reject_publish: true };
-    let mut queue = Given::queue_served(LeaderOptions { length_limit, ..DEAD_LETTERING })
+    let mut queue = Fixture::with_options(LeaderOptions { length_limit, ..DEAD_LETTERING })
         .messages(2)
         .consumer("a", 2);
     queue.delivers();
@@ -180,19 +180,19 @@ fn routable_dead_letters_do_not_block_incoming_dead_letters() {
 /// Waiting dead letters cost only disk space and a bitmap, so the checkpoint stays small.
 #[test]
 fn a_million_dead_letters_fill_the_queue_and_are_transferred_in_batches() {
-    let mut queue = Given::queue_served(DEAD_LETTERING).messages(DEAD_LETTERS_MAX as u32);
+    let mut queue = Fixture::with_options(DEAD_LETTERING).messages(DEAD_LETTERS_MAX as u32);
     queue.joins("a", u32::MAX);
     queue.delivers();
     assert_eq!(queue.queue.is_full(false), None);
     queue.rejects("a", &[(1, 1 + DEAD_LETTERS_MAX)]);
     assert!(queue.queue.is_full(false).unwrap().starts_with("1000000 dead letters"));
-    let letters = queue.queue.next_dead_letters();
-    let posted = TransferRun {
+    let dead_letters = queue.queue.next_dead_letters();
+    let expected = TransferRun {
         run: range(1, 1 + TRANSFER_MESSAGES_MAX),
         why: RemovalReason::Rejected,
         route: 0,
     };
-    assert_eq!(letters, [posted]);
+    assert_eq!(dead_letters, [expected]);
     let bytes = queue.queue.checkpoint().len();
     assert!(bytes < 10_000, "{bytes} bytes");
 }
@@ -203,9 +203,10 @@ fn transfer_of_a_message_that_is_not_dead_stops_the_queue() {
     let mut queue = Queue::new();
     queue.apply(range(0, 1).first, &crate::fixture::epoch_start(1, 1), &mut Vec::new()).unwrap();
     queue.apply(range(1, 2).first, &crate::fixture::enqueue(None, 1, 1), &mut Vec::new()).unwrap();
-    let letters = vec![TransferRun { run: range(1, 2), why: RemovalReason::Expired, route: 0 }];
-    let post = queue.transfer_record(1, target_routes(), letters);
-    let error = queue.apply(range(2, 3).first, &post, &mut Vec::new()).unwrap_err();
+    let dead_letters =
+        vec![TransferRun { run: range(1, 2), why: RemovalReason::Expired, route: 0 }];
+    let transfer = queue.transfer_record(1, target_routes(), dead_letters);
+    let error = queue.apply(range(2, 3).first, &transfer, &mut Vec::new()).unwrap_err();
     assert!(error.what.contains("not dead"), "{error}");
 }
 
@@ -214,14 +215,14 @@ fn transfer_of_a_message_that_is_not_dead_stops_the_queue() {
 /// it from the dead-letter queue.
 #[test]
 fn claim_does_not_report_a_dead_letter_as_settled() {
-    let mut queue = Given::queue_served(DEAD_LETTERING).messages(3).consumer("a", 3);
+    let mut queue = Fixture::with_options(DEAD_LETTERING).messages(3).consumer("a", 3);
     queue.delivers();
     queue.acks("a", &[(1, 2)]).unwrap();
     queue.rejects("a", &[(2, 3)]);
     queue.joins("b", 3);
     assert_eq!(queue.claims("b", &[(1, 3)]), (vec![], vec![range(1, 2)]));
-    let letters = queue.queue.next_dead_letters();
-    let record = queue.queue.transfer_record(0, target_routes(), letters);
+    let dead_letters = queue.queue.next_dead_letters();
+    let record = queue.queue.transfer_record(0, target_routes(), dead_letters);
     queue.append(record);
     queue.append(Record::CompleteTransfer { reroute: vec![] });
     assert_eq!(
@@ -232,14 +233,14 @@ fn claim_does_not_report_a_dead_letter_as_settled() {
 }
 
 /// Settles the ranges as moved and starts their transfer, as the leader does.
-fn moves(queue: &mut Given, name: &'static str, ranges: &[(u64, u64)]) -> Transfer {
+fn moves(queue: &mut Fixture, name: &'static str, ranges: &[(u64, u64)]) -> Transfer {
     assert!(queue.queue.can_move());
     let runs = queue.settles(name, ranges).unwrap();
-    let letter = |run| TransferRun { run, why: RemovalReason::Moved, route: 0 };
+    let transfer_run = |run| TransferRun { run, why: RemovalReason::Moved, route: 0 };
     let record = queue.queue.transfer_record(
         queue.time_ms,
         target_routes(),
-        runs.into_iter().map(letter).collect(),
+        runs.into_iter().map(transfer_run).collect(),
     );
     queue.append(record);
     queue.queue.current_transfer().cloned().unwrap()
@@ -249,16 +250,16 @@ fn moves(queue: &mut Given, name: &'static str, ranges: &[(u64, u64)]) -> Transf
 /// queue would duplicate the messages, and forgetting the transfer would lose them.
 #[test]
 fn moved_message_is_kept_until_the_target_has_it_and_then_counts_as_settled() {
-    let mut queue = Given::queue().messages(5).consumer("a", 5);
+    let mut queue = Fixture::queue().messages(5).consumer("a", 5);
     let checkpoint = queue.queue.checkpoint();
     queue.delivers();
-    let post = moves(&mut queue, "a", &[(1, 2), (3, 5)]);
+    let transfer = moves(&mut queue, "a", &[(1, 2), (3, 5)]);
     let counts = queue.counts();
     assert_eq!((counts.dead_letters_waiting, counts.delivered, counts.settled), (3, 2, 0));
     assert_eq!(queue.gone, [], "bodies must be kept until the transfer completes");
     for from in [checkpoint, queue.queue.checkpoint()] {
         queue.fails_over(&from);
-        assert_eq!(queue.queue.current_transfer(), Some(&post));
+        assert_eq!(queue.queue.current_transfer(), Some(&transfer));
         assert!(
             queue.queue.is_moving() && !queue.queue.can_move(),
             "only one transfer may run at a time"
@@ -277,7 +278,7 @@ fn moved_message_is_kept_until_the_target_has_it_and_then_counts_as_settled() {
 /// messages could be neither sent nor requeued, and would be lost (guarantee G1).
 #[test]
 fn compaction_keeps_messages_that_are_being_moved() {
-    let mut queue = Given::queue().messages(3).consumer("a", 3);
+    let mut queue = Fixture::queue().messages(3).consumer("a", 3);
     queue.delivers();
     moves(&mut queue, "a", &[(1, 3)]);
     assert_eq!(queue.queue.unsettled_in(range(0, 9)), [range(1, 4)]);
@@ -288,8 +289,8 @@ fn compaction_keeps_messages_that_are_being_moved() {
 /// The target queue is deleted during the transfer.
 #[test]
 fn move_to_a_deleted_queue_requeues_the_messages_in_place() {
-    let mut queue = Given::queue();
-    queue.publishes_of(&[10, 20, 30, 40]).joins("a", 3);
+    let mut queue = Fixture::queue();
+    queue.publishes_with_sizes(&[10, 20, 30, 40]).joins("a", 3);
     queue.delivers();
     moves(&mut queue, "a", &[(1, 3)]);
     assert_eq!(queue.counts().bytes, 70);
@@ -310,7 +311,7 @@ fn move_to_a_deleted_queue_requeues_the_messages_in_place() {
 /// them at once (guarantee G6).
 #[test]
 fn messages_of_a_move_that_fails_after_a_failover_are_delivered_once() {
-    let mut queue = Given::queue().messages(4).consumer("a", 2);
+    let mut queue = Fixture::queue().messages(4).consumer("a", 2);
     queue.delivers();
     moves(&mut queue, "a", &[(1, 3)]);
     let checkpoint = queue.queue.checkpoint();
@@ -324,7 +325,7 @@ fn messages_of_a_move_that_fails_after_a_failover_are_delivered_once() {
 /// before it committed.
 #[test]
 fn purge_spares_messages_of_a_move_that_fails_before_the_purge_commits() {
-    let mut queue = Given::queue().messages(5).consumer("a", 3);
+    let mut queue = Fixture::queue().messages(5).consumer("a", 3);
     queue.delivers();
     moves(&mut queue, "a", &[(1, 3)]);
     let mut queue = queue.holding_commits_back();
@@ -338,8 +339,8 @@ fn purge_spares_messages_of_a_move_that_fails_before_the_purge_commits() {
 fn move_of_a_missing_message_stops_the_queue() {
     let mut queue = Queue::new();
     queue.apply(range(0, 1).first, &crate::fixture::epoch_start(1, 1), &mut Vec::new()).unwrap();
-    let letters = vec![TransferRun { run: range(0, 1), why: RemovalReason::Moved, route: 0 }];
-    let post = queue.transfer_record(1, target_routes(), letters);
-    let error = queue.apply(range(1, 2).first, &post, &mut Vec::new()).unwrap_err();
+    let dead_letters = vec![TransferRun { run: range(0, 1), why: RemovalReason::Moved, route: 0 }];
+    let transfer = queue.transfer_record(1, target_routes(), dead_letters);
+    let error = queue.apply(range(1, 2).first, &transfer, &mut Vec::new()).unwrap_err();
     assert!(error.what.contains("a moved message is not in the queue"), "{error}");
 }

@@ -1,13 +1,13 @@
 //! Core queue guarantees, one scenario each.
 
-use crate::fixture::{Given, Sent, again, enqueue, epoch_start, fresh, range};
+use crate::fixture::{Fixture, Sent, again, enqueue, epoch_start, fresh, range};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_queue::{Admission, CHECKPOINT_VERSION, LeaderOptions, Queue, merged};
 
 #[test]
 fn messages_are_delivered_in_offset_order() {
-    let mut queue = Given::queue().messages(3).messages(2).consumer("a", 10);
+    let mut queue = Fixture::queue().messages(3).messages(2).consumer("a", 10);
     assert_eq!(queue.delivers(), [fresh("a", 1, 6)]);
     queue.acks("a", &[(1, 3)]).unwrap(); // takes offset 6 in the log
     queue.publishes(1);
@@ -16,14 +16,14 @@ fn messages_are_delivered_in_offset_order() {
 
 #[test]
 fn nothing_is_delivered_before_it_is_committed() {
-    let mut queue = Given::queue().consumer("a", 10).holding_commits_back().messages(3);
+    let mut queue = Fixture::queue().consumer("a", 10).holding_commits_back().messages(3);
     assert_eq!(queue.delivers(), []);
     assert_eq!(queue.commits().delivers(), [fresh("a", 1, 4)]);
 }
 
 #[test]
 fn a_consumer_never_holds_more_than_its_prefetch() {
-    let mut queue = Given::queue().messages(10).consumer("a", 4);
+    let mut queue = Fixture::queue().messages(10).consumer("a", 4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 5)]);
     assert_eq!(queue.delivers(), []);
     queue.acks("a", &[(2, 3), (4, 5)]).unwrap();
@@ -32,7 +32,7 @@ fn a_consumer_never_holds_more_than_its_prefetch() {
 
 #[test]
 fn prefetch_capacity_is_freed_when_a_settle_is_appended() {
-    let mut queue = Given::queue().messages(2).consumer("a", 1).holding_commits_back();
+    let mut queue = Fixture::queue().messages(2).consumer("a", 1).holding_commits_back();
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
     queue.acks("a", &[(1, 2)]).unwrap();
     assert_eq!(queue.delivers(), [fresh("a", 2, 3)]);
@@ -42,7 +42,7 @@ fn prefetch_capacity_is_freed_when_a_settle_is_appended() {
 
 #[test]
 fn consumers_with_capacity_share_the_ready_messages() {
-    let mut queue = Given::queue().messages(10).consumer("a", 100).consumer("b", 100);
+    let mut queue = Fixture::queue().messages(10).consumer("a", 100).consumer("b", 100);
     assert_eq!(queue.delivers(), [fresh("a", 1, 6), fresh("b", 6, 11)]);
     queue.publishes(1);
     assert_eq!(queue.delivers(), [fresh("a", 11, 12)]);
@@ -52,7 +52,7 @@ fn consumers_with_capacity_share_the_ready_messages() {
 
 #[test]
 fn requeued_message_keeps_its_place_and_is_marked_and_counted() {
-    let mut queue = Given::queue().messages(5).consumer("a", 2);
+    let mut queue = Fixture::queue().messages(5).consumer("a", 2);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     queue.returns("a", &[(2, 3)]);
     assert_eq!(queue.delivers(), [again("a", 2, 3, 1)]);
@@ -62,7 +62,7 @@ fn requeued_message_keeps_its_place_and_is_marked_and_counted() {
 
 #[test]
 fn messages_are_requeued_in_place_when_their_consumer_detaches() {
-    let mut queue = Given::queue().messages(3).consumer("a", 2).consumer("b", 10);
+    let mut queue = Fixture::queue().messages(3).consumer("a", 2).consumer("b", 10);
     queue.queue.pause(2);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     queue.resumes("b").leaves("a");
@@ -71,7 +71,7 @@ fn messages_are_requeued_in_place_when_their_consumer_detaches() {
 
 #[test]
 fn messages_of_a_detached_consumer_are_in_flight_until_their_requeue_commits() {
-    let mut queue = Given::queue().messages(2).consumer("a", 2).holding_commits_back();
+    let mut queue = Fixture::queue().messages(2).consumer("a", 2).holding_commits_back();
     queue.delivers();
     queue.joins("b", 10).leaves("a");
     assert_eq!((queue.delivers(), queue.counts().delivered), (vec![], 2));
@@ -80,7 +80,7 @@ fn messages_of_a_detached_consumer_are_in_flight_until_their_requeue_commits() {
 
 #[test]
 fn a_paused_consumer_gets_nothing_until_it_is_resumed() {
-    let mut queue = Given::queue().messages(6).consumer("a", 4);
+    let mut queue = Fixture::queue().messages(6).consumer("a", 4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 5)]);
     queue.acks("a", &[(1, 5)]).unwrap();
     assert_eq!(queue.pauses("a").delivers(), []);
@@ -89,7 +89,7 @@ fn a_paused_consumer_gets_nothing_until_it_is_resumed() {
 
 #[test]
 fn settle_is_atomic() {
-    let mut queue = Given::queue().messages(4).consumer("a", 2).consumer("b", 2);
+    let mut queue = Fixture::queue().messages(4).consumer("a", 2).consumer("b", 2);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3), fresh("b", 3, 5)]);
     assert_eq!(queue.acks("a", &[(1, 2), (3, 4)]), Err(ErrorCode::Stale), "b holds offset 3");
     assert_eq!(queue.queue.held_by(1), [range(1, 3)]);
@@ -103,7 +103,7 @@ fn settle_is_atomic() {
 
 #[test]
 fn settle_from_an_older_epoch_is_stale() {
-    let mut queue = Given::queue().messages(1).consumer("a", 1);
+    let mut queue = Fixture::queue().messages(1).consumer("a", 1);
     queue.delivers();
     let checkpoint = queue.queue.checkpoint();
     queue.fails_over(&checkpoint).joins("a", 1);
@@ -116,7 +116,7 @@ fn settle_from_an_older_epoch_is_stale() {
 /// The consumer's messages are being requeued and may soon be held by another (guarantee G6).
 #[test]
 fn settle_from_a_detached_consumer_is_refused() {
-    let mut queue = Given::queue().messages(1).consumer("a", 1);
+    let mut queue = Fixture::queue().messages(1).consumer("a", 1);
     queue.delivers();
     queue.leaves("a");
     assert_eq!(queue.acks("a", &[(1, 2)]), Err(ErrorCode::NoSuchConsumer));
@@ -126,7 +126,7 @@ fn settle_from_a_detached_consumer_is_refused() {
 
 #[test]
 fn unsettled_messages_are_redelivered_and_marked_after_a_failover() {
-    let mut queue = Given::queue().messages(4).consumer("a", 3);
+    let mut queue = Fixture::queue().messages(4).consumer("a", 3);
     let early = queue.queue.checkpoint();
     queue.delivers();
     queue.acks("a", &[(1, 2)]).unwrap();
@@ -138,7 +138,7 @@ fn unsettled_messages_are_redelivered_and_marked_after_a_failover() {
 
 #[test]
 fn a_leader_that_stops_forgets_its_consumers_and_what_they_held() {
-    let mut queue = Given::queue().messages(2).consumer("a", 2);
+    let mut queue = Fixture::queue().messages(2).consumer("a", 2);
     queue.delivers();
     queue.queue.stop_leading();
     assert_eq!((queue.counts().ready, queue.counts().delivered), (2, 0));
@@ -148,7 +148,7 @@ fn a_leader_that_stops_forgets_its_consumers_and_what_they_held() {
 
 #[test]
 fn purge_removes_ready_messages_and_spares_held_ones() {
-    let mut queue = Given::queue().messages(6).consumer("a", 3);
+    let mut queue = Fixture::queue().messages(6).consumer("a", 3);
     queue.delivers();
     queue.returns("a", &[(1, 2)]);
     queue.queue.pause(1);
@@ -163,7 +163,7 @@ fn purge_removes_ready_messages_and_spares_held_ones() {
 
 #[test]
 fn messages_are_not_delivered_while_their_purge_is_uncommitted() {
-    let mut queue = Given::queue().messages(3).consumer("a", 1).holding_commits_back();
+    let mut queue = Fixture::queue().messages(3).consumer("a", 1).holding_commits_back();
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
     queue.purges().joins("b", 10).publishes(1);
     queue.returns("a", &[(1, 2)]);
@@ -179,7 +179,7 @@ fn messages_are_not_delivered_while_their_purge_is_uncommitted() {
 /// client (guarantee G4).
 #[test]
 fn requeue_during_a_purge_does_not_release_the_purged_messages() {
-    let mut queue = Given::queue().messages(3).holding_commits_back();
+    let mut queue = Fixture::queue().messages(3).holding_commits_back();
     queue.publishes(1).purges().joins("a", 10).commits_one();
     assert_eq!(queue.delivers(), [fresh("a", 4, 5)]);
     queue.commits();
@@ -189,7 +189,7 @@ fn requeue_during_a_purge_does_not_release_the_purged_messages() {
 
 #[test]
 fn removed_messages_are_reported_as_effects() {
-    let mut queue = Given::queue().messages(5).consumer("a", 3);
+    let mut queue = Fixture::queue().messages(5).consumer("a", 3);
     queue.delivers();
     queue.acks("a", &[(1, 2), (3, 4)]).unwrap();
     queue.purges();
@@ -201,7 +201,7 @@ fn removed_messages_are_reported_as_effects() {
 #[test]
 fn a_publish_without_messages_or_numbered_from_zero_is_refused() {
     use bellwether_protocol::ids::Seq;
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     let named = crate::fixture::producer("p");
     for (producer, first, count) in
         [(None, 1, 0), (Some(&named), 1, 0), (Some(&named), 0, 1), (Some(&named), u64::MAX, 1)]
@@ -214,7 +214,7 @@ fn a_publish_without_messages_or_numbered_from_zero_is_refused() {
 
 #[test]
 fn a_retry_is_stored_once() {
-    let mut queue = Given::queue().holding_commits_back();
+    let mut queue = Fixture::queue().holding_commits_back();
     assert_eq!(queue.sends("p", 1, 3, Sent::New), Admission::Append { skip: 0 });
     assert_eq!(
         queue.sends("p", 1, 3, Sent::Again),
@@ -229,7 +229,7 @@ fn a_retry_is_stored_once() {
 
 #[test]
 fn a_retry_is_stored_once_also_across_a_failover() {
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     queue.sends("p", 1, 3, Sent::New);
     let checkpoint = queue.queue.checkpoint();
     queue.sends("p", 4, 2, Sent::New);
@@ -240,7 +240,7 @@ fn a_retry_is_stored_once_also_across_a_failover() {
 
 #[test]
 fn sequence_gaps_are_allowed_for_a_producer_that_also_publishes_elsewhere() {
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     assert_eq!(queue.sends("p", 5, 1, Sent::New), Admission::Append { skip: 0 });
     assert_eq!(queue.sends("p", 90, 2, Sent::After(5)), Admission::Append { skip: 0 });
 }
@@ -248,7 +248,7 @@ fn sequence_gaps_are_allowed_for_a_producer_that_also_publishes_elsewhere() {
 /// Otherwise the retry of message 3 would be confirmed without being stored.
 #[test]
 fn a_batch_does_not_overtake_a_single_missing_message() {
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     queue.sends("p", 1, 2, Sent::New);
     let Admission::Refused(error) = queue.sends("p", 4, 1, Sent::After(3)) else { panic!() };
     assert_eq!(error.code, ErrorCode::OutOfSequence);
@@ -257,7 +257,7 @@ fn a_batch_does_not_overtake_a_single_missing_message() {
 
 #[test]
 fn a_message_never_overtakes_an_earlier_one_that_is_not_confirmed() {
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     queue.sends("p", 1, 2, Sent::New);
     // 3 and 4 were refused in transit, and 5 is pipelined after them.
     let Admission::Refused(error) = queue.sends("p", 5, 1, Sent::After(4)) else { panic!() };
@@ -272,7 +272,7 @@ fn a_message_never_overtakes_an_earlier_one_that_is_not_confirmed() {
 #[test]
 fn retry_of_an_evicted_producer_is_refused_instead_of_stored_twice() {
     const WEEK: u64 = 7 * 24 * 60 * 60 * 1000;
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     queue.sends("old", 1, 1, Sent::New);
     queue.time_ms += WEEK;
     queue.sends("new", 1, 1, Sent::New);
@@ -298,7 +298,7 @@ fn retry_of_an_evicted_producer_is_refused_instead_of_stored_twice() {
 
 #[test]
 fn retry_of_an_unknown_producer_is_stored_if_none_was_ever_evicted() {
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     assert_eq!(queue.sends("p", 7, 1, Sent::Again), Admission::Append { skip: 0 });
 }
 
@@ -306,7 +306,7 @@ fn retry_of_an_unknown_producer_is_stored_if_none_was_ever_evicted() {
 /// sequence number 2^62. The owner's later messages would be confirmed as duplicates and lost.
 #[test]
 fn producer_names_are_deduplicated_per_user() {
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     assert_eq!(queue.sends("@7:mallory/p", 1 << 62, 1, Sent::New), Admission::Append { skip: 0 });
     assert_eq!(queue.sends("@7:billing/p", 1, 3, Sent::New), Admission::Append { skip: 0 });
     assert_eq!(queue.sends("@7:billing/p", 4, 3, Sent::Again), Admission::Append { skip: 0 });
@@ -318,7 +318,7 @@ fn producer_names_are_deduplicated_per_user() {
 /// owner.
 #[test]
 fn bare_producer_name_does_not_affect_the_producer_of_a_user() {
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     queue.sends("p", u64::MAX - 2, 1, Sent::New);
     assert_eq!(queue.sends("@7:billing/p", 1, 3, Sent::Again), Admission::Append { skip: 0 });
     assert_eq!(queue.sends("@7:billing/p", 4, 1, Sent::After(3)), Admission::Append { skip: 0 });
@@ -359,11 +359,11 @@ fn user_with_too_many_producers_evicts_only_its_own() {
     };
     publish(&mut queue, "@7:billing/p");
     for number in 0..bellwether_queue::PRODUCERS_MAX {
-        publish(&mut queue, &format!("@5:crowd/{number}"));
+        publish(&mut queue, &format!("@5:many/{number}"));
     }
     let mut restored = Queue::restore(&queue.checkpoint()).unwrap();
     let next = restored.applied();
-    let record = publish(&mut queue, "@5:crowd/one more");
+    let record = publish(&mut queue, "@5:many/one more");
     restored.apply(next, &record, &mut Vec::new()).unwrap();
     assert_eq!(queue.checkpoint(), restored.checkpoint());
     assert_eq!(queue.producers(), bellwether_queue::PRODUCERS_MAX);
@@ -382,15 +382,15 @@ fn replica_accepts_a_restart_of_a_producer_that_only_the_leader_evicted() {
     queue.apply(Offset(0), &enqueue(Some(("old", 1)), 1, 5), &mut Vec::new()).unwrap();
     let later = 6 + bellwether_queue::PRODUCER_RETENTION_MS;
     queue.apply(Offset(1), &enqueue(Some(("p", 1)), 5, later), &mut Vec::new()).unwrap();
-    let anew = enqueue(Some(("p", 1)), 2, later);
-    queue.apply(Offset(6), &anew, &mut Vec::new()).unwrap();
+    let restarted = enqueue(Some(("p", 1)), 2, later);
+    queue.apply(Offset(6), &restarted, &mut Vec::new()).unwrap();
     let in_the_middle = enqueue(Some(("p", 2)), 2, later);
     queue.apply(Offset(8), &in_the_middle, &mut Vec::new()).unwrap_err();
 }
 
 #[test]
 fn record_times_never_decrease() {
-    let mut queue = Given::queue().holding_commits_back();
+    let mut queue = Fixture::queue().holding_commits_back();
     queue.time_ms = 9_000;
     queue.publishes(1);
     assert_eq!(queue.queue.time_ms(), 9_000);
@@ -441,7 +441,7 @@ fn settles_of_one_turn_are_merged_into_few_ranges() {
 /// only together with the version byte.
 #[test]
 fn checkpoint_encoding_is_stable() {
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     queue.sends("p", 1, 3, Sent::New);
     queue.publishes(2).joins("a", 3);
     queue.delivers();
@@ -460,7 +460,7 @@ const GOLDEN: &str = "0108050100e807000100183a3000000100000000000300100000000100
 
 #[test]
 fn truncated_corrupt_or_newer_checkpoint_is_refused() {
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     queue.sends("p", 1, 3, Sent::New);
     let bytes = queue.queue.checkpoint();
     for length in 0..bytes.len() {
@@ -486,7 +486,7 @@ fn truncated_corrupt_or_newer_checkpoint_is_refused() {
 
 #[test]
 fn consumer_keeps_claimed_messages_across_a_failover_without_redelivery() {
-    let mut queue = Given::queue().messages(6).consumer("a", 4);
+    let mut queue = Fixture::queue().messages(6).consumer("a", 4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 5)]);
     queue.fails_over(&Queue::new().checkpoint());
     queue.joins("b", 10).joins("a2", 4);
@@ -500,7 +500,7 @@ fn consumer_keeps_claimed_messages_across_a_failover_without_redelivery() {
 
 #[test]
 fn claim_distinguishes_settled_messages_from_those_held_by_another_consumer() {
-    let mut queue = Given::queue().messages(4).consumer("a", 4);
+    let mut queue = Fixture::queue().messages(4).consumer("a", 4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 5)]);
     queue.acks("a", &[(1, 2)]).unwrap(); // takes offset 5 in the log
     queue.fails_over(&Queue::new().checkpoint()); // the epoch start takes offset 6
@@ -514,7 +514,7 @@ fn claim_distinguishes_settled_messages_from_those_held_by_another_consumer() {
 
 #[test]
 fn claimed_messages_count_against_the_prefetch() {
-    let mut queue = Given::queue().messages(5).consumer("a", 3);
+    let mut queue = Fixture::queue().messages(5).consumer("a", 3);
     assert_eq!(queue.delivers(), [fresh("a", 1, 4)]);
     queue.fails_over(&Queue::new().checkpoint());
     queue.joins("a2", 2);
@@ -532,9 +532,9 @@ fn claimed_messages_count_against_the_prefetch() {
 /// return a million runs with one request.
 #[test]
 fn claim_returns_a_bounded_number_of_runs_and_the_rest_is_redelivered() {
-    let most = bellwether_queue::CLAIM_RUNS_MAX as u64;
-    let count = 4 * most;
-    let mut queue = Given::queue().messages(count as u32).consumer("a", count as u32);
+    let max = bellwether_queue::CLAIM_RUNS_MAX as u64;
+    let count = 4 * max;
+    let mut queue = Fixture::queue().messages(count as u32).consumer("a", count as u32);
     queue.delivers();
     let every_second: Vec<_> = (1..count).step_by(2).map(|at| (at, at + 1)).collect();
     for settled in every_second.chunks(1000) {
@@ -543,7 +543,7 @@ fn claim_returns_a_bounded_number_of_runs_and_the_rest_is_redelivered() {
     queue.fails_over(&Queue::new().checkpoint());
     queue.joins("a2", 10);
     let (held, settled) = queue.claims("a2", &[(1, count + 1)]);
-    assert_eq!((held.len() as u64, settled.len() as u64), (most, most));
+    assert_eq!((held.len() as u64, settled.len() as u64), (max, max));
     assert_eq!(
         queue.queue.held_by(1),
         held,
@@ -554,12 +554,12 @@ fn claim_returns_a_bounded_number_of_runs_and_the_rest_is_redelivered() {
 #[test]
 fn oversized_claim_is_refused_and_claim_of_undelivered_messages_is_empty() {
     use bellwether_queue::IN_FLIGHT_MAX;
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     for _ in 0..=IN_FLIGHT_MAX / 4096 {
         queue.publishes(4096);
     }
     queue.joins("a", 5);
-    let claim = |queue: &mut Given, first, end| queue.queue.claim(1, &[range(first, end)]);
+    let claim = |queue: &mut Fixture, first, end| queue.queue.claim(1, &[range(first, end)]);
     for (first, end) in [(0, 1 << 62), (1, IN_FLIGHT_MAX + 2)] {
         let error = claim(&mut queue, first, end).unwrap_err();
         assert_eq!(error.code, ErrorCode::InvalidOption, "{error:?}");
@@ -572,7 +572,7 @@ fn oversized_claim_is_refused_and_claim_of_undelivered_messages_is_empty() {
 
 #[test]
 fn claim_in_the_middle_keeps_the_other_messages_in_order() {
-    let mut queue = Given::queue().messages(6).consumer("a", 6);
+    let mut queue = Fixture::queue().messages(6).consumer("a", 6);
     queue.delivers();
     queue.fails_over(&Queue::new().checkpoint());
     queue.joins("a2", 6);

@@ -1,13 +1,13 @@
 //! Poison messages and delivery limits.
 
-use crate::fixture::{Given, again, fresh, range};
+use crate::fixture::{Fixture, again, fresh, range};
 use bellwether_queue::LeaderOptions;
 
 const TWICE: LeaderOptions = LeaderOptions { delivery_limit: 2, ..LeaderOptions::DEFAULT };
 
 #[test]
 fn message_requeued_beyond_the_delivery_limit_is_removed() {
-    let mut queue = Given::queue_served(TWICE).messages(2).consumer("a", 2);
+    let mut queue = Fixture::with_options(TWICE).messages(2).consumer("a", 2);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     queue.returns("a", &[(1, 2)]);
     assert_eq!(queue.delivers(), [again("a", 1, 2, 1)]);
@@ -25,7 +25,7 @@ fn message_requeued_beyond_the_delivery_limit_is_removed() {
 /// The message crashes every consumer that receives it, and the leader changes in between.
 #[test]
 fn delivery_limit_of_a_poison_message_is_exact_across_failovers() {
-    let mut queue = Given::queue_served(TWICE).messages(1);
+    let mut queue = Fixture::with_options(TWICE).messages(1);
     let checkpoint = queue.queue.checkpoint();
     for (returns, victim) in ["a", "b", "c"].into_iter().enumerate() {
         queue.fails_over(&checkpoint).joins(victim, 1);
@@ -44,7 +44,7 @@ fn delivery_limit_of_a_poison_message_is_exact_across_failovers() {
 #[test]
 fn standby_takes_over_when_the_messages_of_the_active_consumer_are_removed() {
     let once = LeaderOptions { single_active_consumer: true, delivery_limit: 1, ..TWICE };
-    let mut queue = Given::queue_served(once).messages(2).consumer("a", 1).consumer("b", 5);
+    let mut queue = Fixture::with_options(once).messages(2).consumer("a", 1).consumer("b", 5);
     queue.delivers();
     queue.returns("a", &[(1, 2)]);
     assert_eq!(queue.delivers(), [again("a", 1, 2, 1)]);
@@ -57,7 +57,7 @@ fn standby_takes_over_when_the_messages_of_the_active_consumer_are_removed() {
 
 #[test]
 fn without_a_delivery_limit_a_message_is_redelivered_indefinitely() {
-    let mut queue = Given::queue().messages(1).consumer("a", 1);
+    let mut queue = Fixture::queue().messages(1).consumer("a", 1);
     queue.delivers();
     for returns in 1..50 {
         queue.returns("a", &[(1, 2)]);

@@ -50,7 +50,7 @@ impl ReferenceStateMachine for Plan {
             5 => publish.prop_map(|(producer, back, gap, count, ttl)| Step::Publish { producer, back, gap, count, ttl }),
             3 => (0..12_u64).prop_map(|ms| Step::PassTime { ms }),
             2 => Just(Step::DropOldest),
-            3 => Just(Step::Post),
+            3 => Just(Step::Transfer),
             6 => (1..6_usize).prop_map(|records| Step::Commit { records }),
             2 => (1..7_u32, -1..2_i16).prop_map(|(prefetch, priority)| Step::Attach { prefetch, priority }),
             1 => Just(Step::Purge),
@@ -96,7 +96,7 @@ impl ReferenceStateMachine for Plan {
             | Step::Commit { .. }
             | Step::PassTime { .. }
             | Step::DropOldest
-            | Step::Post
+            | Step::Transfer
             | Step::Purge
             | Step::Checkpoint
             | Step::FailOver { .. } => true,
@@ -113,7 +113,7 @@ impl ReferenceStateMachine for Plan {
                 plan.append(2);
             }
             Step::Settle { .. } => plan.append(2),
-            Step::Purge | Step::PassTime { .. } | Step::DropOldest | Step::Post => {
+            Step::Purge | Step::PassTime { .. } | Step::DropOldest | Step::Transfer => {
                 plan.append(1);
             }
             Step::FailOver { .. } => {

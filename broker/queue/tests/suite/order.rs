@@ -1,11 +1,11 @@
 //! A requeued message is never overtaken (guarantee G5), although its requeue takes time to commit.
 
-use crate::fixture::{Given, again, fresh, range};
+use crate::fixture::{Fixture, again, fresh, range};
 use bellwether_queue::LeaderOptions;
 
 #[test]
 fn requeued_message_is_delivered_before_later_ones() {
-    let mut queue = Given::queue().messages(3).consumer("a", 1).holding_commits_back();
+    let mut queue = Fixture::queue().messages(3).consumer("a", 1).holding_commits_back();
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
     queue.returns("a", &[(1, 2)]);
     assert_eq!(queue.delivers(), []);
@@ -15,7 +15,7 @@ fn requeued_message_is_delivered_before_later_ones() {
 
 #[test]
 fn messages_of_a_detached_consumer_are_delivered_before_later_ones() {
-    let mut queue = Given::queue().messages(3).consumer("a", 1).holding_commits_back();
+    let mut queue = Fixture::queue().messages(3).consumer("a", 1).holding_commits_back();
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
     queue.leaves("a").joins("b", 2);
     assert_eq!(queue.delivers(), []);
@@ -24,10 +24,10 @@ fn messages_of_a_detached_consumer_are_delivered_before_later_ones() {
 
 #[test]
 fn only_a_higher_priority_passes_an_uncommitted_requeue() {
-    let mut queue = Given::queue().consumer("a", 1);
-    queue.publishes_urgent(&[5, 5, 0]);
+    let mut queue = Fixture::queue().consumer("a", 1);
+    queue.publishes_with_priorities(&[5, 5, 0]);
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
-    queue.publishes_urgent(&[7]);
+    queue.publishes_with_priorities(&[7]);
     let mut queue = queue.consumer("b", 9).holding_commits_back();
     queue.returns("a", &[(1, 2)]);
     assert_eq!(queue.delivers(), [fresh("b", 4, 5)]);
@@ -37,7 +37,7 @@ fn only_a_higher_priority_passes_an_uncommitted_requeue() {
 /// uncommitted.
 #[test]
 fn steady_requeues_do_not_starve_later_messages() {
-    let mut queue = Given::queue().messages(2).consumer("a", 1).consumer("b", 1);
+    let mut queue = Fixture::queue().messages(2).consumer("a", 1).consumer("b", 1);
     assert_eq!(queue.delivers(), [fresh("a", 1, 2), fresh("b", 2, 3)]);
     let mut queue = queue.messages(5).holding_commits_back();
     queue.returns("a", &[(1, 2)]);
@@ -56,7 +56,7 @@ fn steady_requeues_do_not_starve_later_messages() {
 
 #[test]
 fn recalled_message_keeps_its_place_and_is_not_marked() {
-    let mut queue = Given::queue().messages(3).consumer("a", 2);
+    let mut queue = Fixture::queue().messages(3).consumer("a", 2);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     let a = queue.key("a");
     queue.queue.set_prefetch(a, 0);
@@ -66,9 +66,9 @@ fn recalled_message_keeps_its_place_and_is_not_marked() {
 
 #[test]
 fn recall_in_order_marks_only_overtaken_messages_and_counts_no_requeue() {
-    let mut queue = Given::queue().messages(4).consumer("a", 2);
+    let mut queue = Fixture::queue().messages(4).consumer("a", 2);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
-    let recall = |queue: &mut Given, consumer, first, end| {
+    let recall = |queue: &mut Fixture, consumer, first, end| {
         let key = queue.key(consumer);
         queue.queue.set_prefetch(key, 0);
         queue.queue.recall_in_order(key, &[range(first, end)]);
@@ -85,7 +85,7 @@ fn recall_in_order_marks_only_overtaken_messages_and_counts_no_requeue() {
 #[test]
 fn passive_consumer_is_served_beside_the_single_active_one() {
     let options = LeaderOptions { single_active_consumer: true, ..LeaderOptions::default() };
-    let mut queue = Given::queue_served(options).messages(5).consumer("get", 1);
+    let mut queue = Fixture::with_options(options).messages(5).consumer("get", 1);
     let get = queue.key("get");
     queue.queue.make_passive(get);
     queue.joins("a", 1).joins("b", 1);

@@ -1,12 +1,12 @@
 //! Message priorities. The order of guarantee G5 holds within one priority.
 
-use crate::fixture::{Given, again, fresh, range};
+use crate::fixture::{Fixture, again, fresh, range};
 use bellwether_queue::{LeaderOptions, LengthLimit};
 
 #[test]
 fn higher_priority_is_delivered_first_and_equal_priorities_in_order() {
-    let mut queue = Given::queue();
-    queue.publishes(2).publishes_urgent(&[4, 9, 0, 4]).publishes(1);
+    let mut queue = Fixture::queue();
+    queue.publishes(2).publishes_with_priorities(&[4, 9, 0, 4]).publishes(1);
     queue.joins("a", 10);
     assert_eq!(
         queue.delivers(),
@@ -23,17 +23,17 @@ fn higher_priority_is_delivered_first_and_equal_priorities_in_order() {
 
 #[test]
 fn later_message_of_higher_priority_overtakes_waiting_ones() {
-    let mut queue = Given::queue().messages(3).consumer("a", 1);
+    let mut queue = Fixture::queue().messages(3).consumer("a", 1);
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
-    queue.publishes_urgent(&[1]);
+    queue.publishes_with_priorities(&[1]);
     queue.acks("a", &[(1, 2)]).unwrap();
     assert_eq!(queue.delivers(), [fresh("a", 4, 5)]);
 }
 
 #[test]
 fn requeued_message_keeps_its_place_within_its_priority() {
-    let mut queue = Given::queue().consumer("a", 1);
-    queue.publishes_urgent(&[5, 5, 7]);
+    let mut queue = Fixture::queue().consumer("a", 1);
+    queue.publishes_with_priorities(&[5, 5, 7]);
     assert_eq!(queue.delivers(), [fresh("a", 3, 4)]);
     queue.returns("a", &[(3, 4)]);
     assert_eq!(
@@ -53,10 +53,10 @@ fn requeued_message_keeps_its_place_within_its_priority() {
 
 #[test]
 fn priorities_survive_a_failover() {
-    let mut queue = Given::queue();
-    queue.publishes_urgent(&[0, 3]);
+    let mut queue = Fixture::queue();
+    queue.publishes_with_priorities(&[0, 3]);
     let checkpoint = queue.queue.checkpoint();
-    queue.publishes_urgent(&[6]);
+    queue.publishes_with_priorities(&[6]);
     queue.fails_over(&checkpoint).joins("b", 10);
     assert_eq!(queue.delivers(), [again("b", 3, 4, 0), again("b", 2, 3, 0), again("b", 1, 2, 0)]);
 }
@@ -65,8 +65,9 @@ fn priorities_survive_a_failover() {
 #[test]
 fn overflow_drops_the_lowest_priority_first() {
     let length_limit = LengthLimit { messages: Some(3), ..LengthLimit::default() };
-    let mut queue = Given::queue_served(LeaderOptions { length_limit, ..LeaderOptions::default() });
-    queue.publishes_urgent(&[2, 9, 0, 2, 0, 9]).drops();
+    let mut queue =
+        Fixture::with_options(LeaderOptions { length_limit, ..LeaderOptions::default() });
+    queue.publishes_with_priorities(&[2, 9, 0, 2, 0, 9]).drops();
     assert_eq!(queue.gone, [range(1, 2), range(3, 4), range(5, 6)]);
     assert_eq!(queue.counts().dropped, 3);
 }
@@ -76,8 +77,8 @@ const CHECKPOINT_VERSION_6: &[u8] = include_bytes!("../../fixtures/checkpoint-ve
 
 #[test]
 fn priorities_above_nine_use_checkpoint_version_6_only_while_they_are_present() {
-    let mut queue = Given::queue();
-    queue.publishes_urgent(&[10, 255, 9]);
+    let mut queue = Fixture::queue();
+    queue.publishes_with_priorities(&[10, 255, 9]);
     assert_eq!(queue.queue.checkpoint(), CHECKPOINT_VERSION_6);
     assert_eq!(CHECKPOINT_VERSION_6[0], 6);
     queue.fails_over(CHECKPOINT_VERSION_6).joins("b", 2);

@@ -1,17 +1,17 @@
 //! Pull consumers, ack timeouts, and acquiring messages by offset.
 
-use crate::fixture::{Given, again, fresh, range};
+use crate::fixture::{Fixture, again, fresh, range};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::OffsetRange;
 use bellwether_queue::{LeaderOptions, merged};
 
-impl Given {
-    fn pulls(&mut self, name: &'static str, messages: u64) -> &mut Given {
+impl Fixture {
+    fn pulls(&mut self, name: &'static str, messages: u64) -> &mut Fixture {
         self.queue.grant(self.key(name), messages);
         self
     }
 
-    fn with_ack_timeout(&mut self, name: &'static str, timeout_ms: u64) -> &mut Given {
+    fn with_ack_timeout(&mut self, name: &'static str, timeout_ms: u64) -> &mut Fixture {
         self.queue.set_ack_timeout(self.key(name), timeout_ms);
         self
     }
@@ -55,7 +55,7 @@ impl Given {
 /// attempt of every prefetched message.
 #[test]
 fn pull_consumer_receives_only_what_it_requested() {
-    let mut queue = Given::queue().messages(10).consumer("a", 100);
+    let mut queue = Fixture::queue().messages(10).consumer("a", 100);
     queue.pulls("a", 0);
     assert_eq!(queue.delivers(), []);
     assert_eq!(queue.pulls("a", 3).delivers(), [fresh("a", 1, 4)]);
@@ -69,7 +69,7 @@ fn pull_consumer_receives_only_what_it_requested() {
 
 #[test]
 fn pull_consumer_without_credit_does_not_block_lower_priorities() {
-    let mut queue = Given::queue().messages(3);
+    let mut queue = Fixture::queue().messages(3);
     queue.joins_as("high", 10, 5).pulls("high", 0).joins("low", 10);
     assert_eq!(queue.delivers(), [fresh("low", 1, 4)]);
 }
@@ -79,7 +79,7 @@ fn pull_consumer_without_credit_does_not_block_lower_priorities() {
 /// once (guarantee G6).
 #[test]
 fn timed_out_messages_go_to_another_consumer_and_a_late_settle_is_refused() {
-    let mut queue = Given::queue().messages(3).consumer("a", 10);
+    let mut queue = Fixture::queue().messages(3).consumer("a", 10);
     queue.with_ack_timeout("a", 1_000);
     assert_eq!(queue.deliver_at(50), [fresh("a", 1, 4)]);
     assert_eq!(queue.requeue_timed_out(1_050), [], "an ack timeout must not fire early");
@@ -95,7 +95,7 @@ fn timed_out_messages_go_to_another_consumer_and_a_late_settle_is_refused() {
 /// after its settle was confirmed (guarantee G3).
 #[test]
 fn uncommitted_settle_prevents_an_ack_timeout() {
-    let mut queue = Given::queue().messages(3).consumer("a", 10);
+    let mut queue = Fixture::queue().messages(3).consumer("a", 10);
     queue.with_ack_timeout("a", 1_000).deliver_at(0);
     let mut queue = queue.holding_commits_back();
     queue.acks("a", &[(1, 3)]).unwrap();
@@ -107,7 +107,7 @@ fn uncommitted_settle_prevents_an_ack_timeout() {
 
 #[test]
 fn extension_applies_only_to_the_requested_messages_while_they_are_held() {
-    let mut queue = Given::queue().messages(6).consumer("a", 10);
+    let mut queue = Fixture::queue().messages(6).consumer("a", 10);
     queue.with_ack_timeout("a", 1_000).deliver_at(0);
     queue.extends("a", (2, 4), 900, 5_000).unwrap();
     assert_eq!(queue.requeue_timed_out(1_100), [range(1, 2), range(4, 7)]);
@@ -125,8 +125,8 @@ fn extension_applies_only_to_the_requested_messages_while_they_are_held() {
 /// A consumer that never answers counts against the delivery limit like one that crashes.
 #[test]
 fn ack_timeout_counts_as_a_requeue() {
-    let manner = LeaderOptions { delivery_limit: 1, ..LeaderOptions::default() };
-    let mut queue = Given::queue_served(manner).messages(1).consumer("a", 1);
+    let options = LeaderOptions { delivery_limit: 1, ..LeaderOptions::default() };
+    let mut queue = Fixture::with_options(options).messages(1).consumer("a", 1);
     queue.with_ack_timeout("a", 1_000);
     assert_eq!(queue.deliver_at(0), [fresh("a", 1, 2)]);
     queue.requeue_timed_out(2_000);
@@ -139,7 +139,7 @@ fn ack_timeout_counts_as_a_requeue() {
 /// A thousand messages delivered one by one within a second share a few rounded deadlines.
 #[test]
 fn held_messages_share_a_bounded_number_of_ack_deadlines() {
-    let mut queue = Given::queue().consumer("a", 10_000);
+    let mut queue = Fixture::queue().consumer("a", 10_000);
     queue.with_ack_timeout("a", 1_000);
     for now_ms in 0..1_000 {
         queue.publishes(1);
@@ -160,7 +160,7 @@ fn held_messages_share_a_bounded_number_of_ack_deadlines() {
 #[test]
 fn distinct_ack_deadlines_do_not_cause_quadratic_work() {
     const MESSAGES: u64 = 60_000;
-    let mut queue = Given::queue().messages(MESSAGES as u32).consumer("a", MESSAGES as u32);
+    let mut queue = Fixture::queue().messages(MESSAGES as u32).consumer("a", MESSAGES as u32);
     queue.with_ack_timeout("a", 100).deliver_at(0);
     for offset in 1..=MESSAGES {
         queue.extends("a", (offset, offset + 1), 0, 100 * offset).unwrap();
@@ -173,7 +173,7 @@ fn distinct_ack_deadlines_do_not_cause_quadratic_work() {
 
 #[test]
 fn acquire_takes_only_the_requested_ready_messages() {
-    let mut queue = Given::queue().messages(10).consumer("a", 2).consumer("b", 10);
+    let mut queue = Fixture::queue().messages(10).consumer("a", 2).consumer("b", 10);
     queue.pulls("b", 0);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     let taken = queue.queue.acquire(queue.key("b"), &[range(2, 5), range(9, 12)]).unwrap();
@@ -190,7 +190,7 @@ fn acquire_takes_only_the_requested_ready_messages() {
 /// second message is settled.
 #[test]
 fn acquire_from_a_fragmented_queue_proceeds_in_bounded_batches() {
-    let mut queue = Given::queue().messages(30_000).consumer("a", 60_000).consumer("b", 1);
+    let mut queue = Fixture::queue().messages(30_000).consumer("a", 60_000).consumer("b", 1);
     queue.pulls("b", 0);
     assert_eq!(queue.delivers(), [fresh("a", 1, 30_001)]);
     let settled: Vec<_> = (1..30_000).step_by(2).map(|first| (first, first + 1)).collect();
@@ -216,22 +216,22 @@ fn acquire_from_a_fragmented_queue_proceeds_in_bounded_batches() {
 #[test]
 fn mover_gets_no_deliveries_and_its_messages_return_unmarked_when_it_detaches() {
     for single_active_consumer in [false, true] {
-        let manner = LeaderOptions { single_active_consumer, ..LeaderOptions::DEFAULT };
-        let mut queue = Given::queue_served(manner).messages(6);
+        let options = LeaderOptions { single_active_consumer, ..LeaderOptions::DEFAULT };
+        let mut queue = Fixture::with_options(options).messages(6);
         queue.joins("mover", 100);
         let mover = queue.key("mover");
         queue.queue.exclude_from_dispatch(mover);
         queue.pulls("mover", 0).joins("worker", 2);
-        assert_eq!(queue.delivers(), [fresh("worker", 1, 3)], "{manner:?}");
+        assert_eq!(queue.delivers(), [fresh("worker", 1, 3)], "{options:?}");
         assert_eq!(queue.queue.acquire(mover, &[range(3, 5)]).unwrap(), [range(3, 5)]);
         queue.leaves("mover").acks("worker", &[(1, 3)]).unwrap();
-        assert_eq!(queue.delivers(), [fresh("worker", 3, 5)], "{manner:?}");
+        assert_eq!(queue.delivers(), [fresh("worker", 3, 5)], "{options:?}");
     }
 }
 
-fn single_active(messages: u32) -> Given {
+fn single_active(messages: u32) -> Fixture {
     let options = LeaderOptions { single_active_consumer: true, ..LeaderOptions::default() };
-    Given::queue_served(options).messages(messages)
+    Fixture::with_options(options).messages(messages)
 }
 
 #[test]

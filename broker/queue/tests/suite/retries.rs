@@ -1,6 +1,6 @@
 //! Retry delays of requeued messages.
 
-use crate::fixture::{Given, again, fresh, range};
+use crate::fixture::{Fixture, again, fresh, range};
 use bellwether_protocol::client::RetryDelays;
 use bellwether_queue::{LeaderOptions, LengthLimit};
 
@@ -8,8 +8,8 @@ use bellwether_queue::{LeaderOptions, LengthLimit};
 const DELAYS: RetryDelays =
     RetryDelays { first_ms: 1_000, factor_percent: 200, jitter_percent: 0, most_ms: 5_000 };
 
-fn queue_with_retry_delays() -> Given {
-    Given::queue_served(LeaderOptions { retries: Some(DELAYS), ..LeaderOptions::default() })
+fn queue_with_retry_delays() -> Fixture {
+    Fixture::with_options(LeaderOptions { retries: Some(DELAYS), ..LeaderOptions::default() })
 }
 
 #[test]
@@ -25,8 +25,8 @@ fn retry_delay_grows_with_each_requeue_and_does_not_block_other_messages() {
     for (returns, delay) in [(1, 1_000), (2, 2_000), (3, 4_000), (4, 5_000), (5, 5_000)] {
         let at = queue.time_ms + delay;
         assert_eq!(queue.queue.next_deadline(), Some(at));
-        assert_eq!(queue.it_is(at - 1).delivers(), []);
-        assert_eq!(queue.it_is(at).delivers(), [again("a", 1, 2, returns)]);
+        assert_eq!(queue.advance_to(at - 1).delivers(), []);
+        assert_eq!(queue.advance_to(at).delivers(), [again("a", 1, 2, returns)]);
         queue.returns("a", &[(1, 2)]);
     }
 }
@@ -43,8 +43,8 @@ fn retry_delays_survive_a_failover() {
     queue.returns("a", &[(2, 3)]);
     queue.fails_over(&checkpoint).joins("b", 9);
     assert_eq!(queue.delivers(), []);
-    assert_eq!(queue.it_is(2_000).delivers(), [again("b", 1, 2, 1)]);
-    assert_eq!(queue.it_is(2_300).delivers(), [again("b", 2, 3, 1)]);
+    assert_eq!(queue.advance_to(2_000).delivers(), [again("b", 1, 2, 1)]);
+    assert_eq!(queue.advance_to(2_300).delivers(), [again("b", 2, 3, 1)]);
 }
 
 #[test]
@@ -53,18 +53,18 @@ fn messages_of_a_detached_consumer_get_a_retry_delay() {
     queue.delivers();
     queue.leaves("a");
     assert_eq!(queue.delivers(), []);
-    assert_eq!(queue.it_is(2_000).delivers(), [again("b", 1, 2, 1)]);
+    assert_eq!(queue.advance_to(2_000).delivers(), [again("b", 1, 2, 1)]);
 }
 
 #[test]
 fn delayed_messages_expire_are_purged_and_count_against_the_length_limit() {
     let length_limit = LengthLimit { messages: Some(2), ..LengthLimit::default() };
-    let manner = LeaderOptions { retries: Some(DELAYS), length_limit, ..LeaderOptions::default() };
-    let mut queue = Given::queue_served(manner).consumer("a", 2);
-    queue.publishes_until(&[1_500, 9_000]);
+    let options = LeaderOptions { retries: Some(DELAYS), length_limit, ..LeaderOptions::default() };
+    let mut queue = Fixture::with_options(options).consumer("a", 2);
+    queue.publishes_with_deadlines(&[1_500, 9_000]);
     queue.delivers();
     queue.returns("a", &[(1, 3)]);
-    assert_eq!(queue.it_is(1_500).counts().expired, 1);
+    assert_eq!(queue.advance_to(1_500).counts().expired, 1);
     queue.publishes(2).drops();
     assert_eq!(
         queue.gone,
@@ -75,7 +75,7 @@ fn delayed_messages_expire_are_purged_and_count_against_the_length_limit() {
     queue.returns("a", &[(5, 7)]);
     queue.purges();
     assert_eq!((queue.counts().purged, queue.counts().delayed), (2, 0));
-    assert_eq!(queue.it_is(60_000).delivers(), []);
+    assert_eq!(queue.advance_to(60_000).delivers(), []);
 }
 
 /// The message was requeued once and is held when the leader dies. If another consumer received it,
@@ -85,13 +85,13 @@ fn consumer_keeps_a_retried_message_across_a_failover() {
     let mut queue = queue_with_retry_delays().messages(1).consumer("a", 1);
     queue.delivers();
     queue.returns("a", &[(1, 2)]);
-    assert_eq!(queue.it_is(2_000).delivers(), [again("a", 1, 2, 1)]);
+    assert_eq!(queue.advance_to(2_000).delivers(), [again("a", 1, 2, 1)]);
     let checkpoint = queue.queue.checkpoint();
     queue.fails_over(&checkpoint).joins("a", 1).joins("b", 1);
     assert_eq!(queue.claims("a", &[(1, 2)]), (vec![range(1, 2)], vec![]));
-    assert_eq!(queue.it_is(3_000).delivers(), []);
+    assert_eq!(queue.advance_to(3_000).delivers(), []);
     // The next requeue waits for the second delay, not for the remainder of the first.
     queue.returns("a", &[(1, 2)]);
-    assert_eq!(queue.it_is(4_999).delivers(), []);
-    assert_eq!(queue.it_is(5_000).delivers().len(), 1);
+    assert_eq!(queue.advance_to(4_999).delivers(), []);
+    assert_eq!(queue.advance_to(5_000).delivers().len(), 1);
 }

@@ -1,6 +1,6 @@
 //! Consumer selection: consumer priorities and the single active consumer.
 
-use crate::fixture::{Given, again, fresh};
+use crate::fixture::{Fixture, again, fresh};
 use bellwether_queue::LeaderOptions;
 
 const SINGLE: LeaderOptions =
@@ -8,7 +8,7 @@ const SINGLE: LeaderOptions =
 
 #[test]
 fn lower_priority_consumer_is_served_only_when_higher_ones_are_full() {
-    let mut queue = Given::queue();
+    let mut queue = Fixture::queue();
     queue.joins_as("low", 10, -1).joins_as("high", 3, 5).joins_as("also high", 2, 5).publishes(4);
     assert_eq!(queue.delivers(), [fresh("high", 1, 3), fresh("also high", 3, 5)]);
     queue.publishes(4);
@@ -20,7 +20,7 @@ fn lower_priority_consumer_is_served_only_when_higher_ones_are_full() {
 
 #[test]
 fn only_the_single_active_consumer_receives_messages() {
-    let mut queue = Given::queue_served(SINGLE).consumer("first", 2).consumer("second", 10);
+    let mut queue = Fixture::with_options(SINGLE).consumer("first", 2).consumer("second", 10);
     queue.publishes(5);
     assert_eq!(queue.delivers(), [fresh("first", 1, 3)]);
     assert_eq!(queue.delivers(), [], "the standby must wait although the active consumer is full");
@@ -30,7 +30,7 @@ fn only_the_single_active_consumer_receives_messages() {
 
 #[test]
 fn next_active_consumer_is_chosen_by_priority_and_then_by_attach_order() {
-    let mut queue = Given::queue_served(SINGLE).consumer("a", 1).consumer("b", 1);
+    let mut queue = Fixture::with_options(SINGLE).consumer("a", 1).consumer("b", 1);
     queue.joins_as("c", 1, 1).joins_as("d", 1, 1).publishes(1);
     assert_eq!(queue.delivers(), [fresh("a", 1, 2)]);
     queue.leaves("a");
@@ -45,7 +45,7 @@ fn next_active_consumer_is_chosen_by_priority_and_then_by_attach_order() {
 /// consumer for its ordering.
 #[test]
 fn messages_of_a_detached_active_consumer_are_requeued_before_the_standby_is_served() {
-    let mut queue = Given::queue_served(SINGLE).consumer("a", 2).consumer("b", 10);
+    let mut queue = Fixture::with_options(SINGLE).consumer("a", 2).consumer("b", 10);
     queue.publishes(4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     let mut queue = queue.holding_commits_back();
@@ -58,7 +58,7 @@ fn messages_of_a_detached_active_consumer_are_requeued_before_the_standby_is_ser
 /// A closing consumer requeues its messages and detaches without waiting for a reply.
 #[test]
 fn requeue_of_a_closing_active_consumer_commits_before_the_standby_is_served() {
-    let mut queue = Given::queue_served(SINGLE).consumer("a", 2).consumer("b", 10);
+    let mut queue = Fixture::with_options(SINGLE).consumer("a", 2).consumer("b", 10);
     queue.publishes(4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     let mut queue = queue.holding_commits_back();
@@ -75,7 +75,7 @@ fn requeue_of_a_closing_active_consumer_commits_before_the_standby_is_served() {
 /// The previously active consumer may be the last to reach the new leader.
 #[test]
 fn consumer_that_claims_messages_after_a_failover_becomes_active_again() {
-    let mut queue = Given::queue_served(SINGLE).consumer("a", 2).consumer("b", 10);
+    let mut queue = Fixture::with_options(SINGLE).consumer("a", 2).consumer("b", 10);
     queue.publishes(4);
     assert_eq!(queue.delivers(), [fresh("a", 1, 3)]);
     let checkpoint = queue.queue.checkpoint();
@@ -89,7 +89,7 @@ fn consumer_that_claims_messages_after_a_failover_becomes_active_again() {
 /// No consumer may hold messages while another is active, unless both received some earlier.
 #[test]
 fn claim_does_not_displace_an_active_consumer_that_holds_messages() {
-    let mut queue = Given::queue_served(SINGLE).messages(4);
+    let mut queue = Fixture::with_options(SINGLE).messages(4);
     let checkpoint = queue.queue.checkpoint();
     queue.fails_over(&checkpoint).joins("a", 2);
     assert_eq!(queue.delivers(), [again("a", 1, 3, 0)]);

@@ -10,7 +10,7 @@ use crate::fixture::*;
 
 fn log_is_lost(store: u128) -> Event {
     let store = StoreId(Uuid::from_u128(store));
-    Event::LogLost { store, why: "a record is damaged".to_owned() }
+    Event::LogLost { store, why: "a record is corrupt".to_owned() }
 }
 
 /// Under its old member id, the replica would be relied on for data that it no longer has.
@@ -106,14 +106,14 @@ fn a_follower_may_discard_a_corrupt_log_once_its_leader_answers() {
 /// logs, each relying on the other (G1).
 #[test]
 fn one_of_two_simultaneously_corrupt_replicas_is_kept() {
-    let damaged = || {
+    let corrupt = || {
         let mut two = Fixture::follower(2, &[1, 2]);
         two.handle(Event::LogCorrupt);
         let asked = two.subscription().expect("the follower subscribes again");
         (two, Event::Subscribe { from: incarnation(2), subscription: asked })
     };
     // The leader finds its corruption first, and still counts on the follower.
-    let (mut two, asks) = damaged();
+    let (mut two, asks) = corrupt();
     let mut one = Fixture::leader_with_isr(&[1, 2]);
     one.handle(Event::LogCorrupt);
     assert!(!one.is_last_replica());
@@ -125,7 +125,7 @@ fn one_of_two_simultaneously_corrupt_replicas_is_kept() {
     assert!(two.is_last_replica());
 
     // The follower finds its corruption first, so the leader knows of no successor.
-    let (mut two, asks) = damaged();
+    let (mut two, asks) = corrupt();
     let mut one = Fixture::leader_with_isr(&[1, 2]);
     one.handle(asks);
     two.epoch_ends(1, 1, Some(1), 1);

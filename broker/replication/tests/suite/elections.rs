@@ -150,12 +150,12 @@ fn the_committed_offset_is_not_recorded_while_an_isr_change_is_undecided() {
 fn a_resignation_gives_the_corrupt_log_as_its_reason() {
     let mut one = Fixture::leader_of_three();
     let store = StoreId(Uuid::from_u128(11));
-    one.handle(Event::LogLost { store, why: "a record is damaged".to_owned() });
+    one.handle(Event::LogLost { store, why: "a record is corrupt".to_owned() });
     let resigns = one.effects().iter().find_map(|effect| match effect {
         Effect::Cas { state, .. } => state.history.resignation.clone(),
         _ => None,
     });
-    assert_eq!(resigns.map(|resigned| resigned.why).as_deref(), Some("a record is damaged"));
+    assert_eq!(resigns.map(|resigned| resigned.why).as_deref(), Some("a record is corrupt"));
 }
 
 #[test]

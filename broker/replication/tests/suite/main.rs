@@ -417,7 +417,7 @@ fn a_follower_whose_connection_is_up_is_not_dead() {
 #[test]
 fn a_stopped_leader_keeps_resigning_until_the_state_no_longer_names_it() {
     let mut one = Fixture::leader_of_three();
-    one.handle(Event::InvariantViolated { why: "a record is damaged".to_owned() });
+    one.handle(Event::InvariantViolated { why: "a record is corrupt".to_owned() });
     let resigns = one.cas().expect("the leader resigns so that a valid replica can lead");
     assert_eq!((resigns.1.leader, resigns.1.epoch), (None, Epoch(1)));
     one.cas_completes(&resigns, CasOutcome::Undecided);

@@ -236,7 +236,7 @@ fn a_replica_outside_the_replica_set_deletes_its_log_only_once_its_removal_is_re
 fn a_rebuilding_replica_is_not_removed_while_its_old_member_is_in_the_isr() {
     let mut three = Fixture::follower_of_three(3);
     let store = StoreId(Uuid::from_u128(33));
-    three.handle(Event::LogLost { store, why: "a record is damaged".to_owned() });
+    three.handle(Event::LogLost { store, why: "a record is corrupt".to_owned() });
     three.reads_state(on(&[1, 2, 4], state(1, Some(1), &[1, 2, 4, 3])), 1);
     assert_eq!(three.cas(), None);
     three.reads_state(on(&[1, 2, 4], state(1, Some(1), &[1, 2, 4])), 2);
@@ -335,7 +335,7 @@ fn a_replica_outside_the_replica_set_does_not_join_the_isr() {
 fn a_rebuilt_replica_resigns_when_its_old_member_is_named_leader() {
     let mut two = Fixture::follower_of_three(2);
     let store = StoreId(Uuid::from_u128(22));
-    two.handle(Event::LogLost { store, why: "a record is damaged".to_owned() });
+    two.handle(Event::LogLost { store, why: "a record is corrupt".to_owned() });
     two.reads_state(state(1, Some(1), &[1, 2, 3]), 0);
     let epochs = vec![(Epoch(1), Offset(0))];
     two.handle(Event::SnapshotInstalled { at: Offset(1), epochs });

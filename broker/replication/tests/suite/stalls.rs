@@ -280,7 +280,7 @@ fn a_stopped_replica_still_tracks_the_disk_status() {
         two.handle(Event::DiskStalled(before));
         // The replica stays stopped until the state names another leader.
         two.reads_state(state(2, Some(2), &[1, 2, 3]), 1);
-        two.handle(Event::LogLost { store, why: "a record is damaged".to_owned() });
+        two.handle(Event::LogLost { store, why: "a record is corrupt".to_owned() });
         assert!(two.stopped().is_some());
         two.handle(Event::DiskStalled(meanwhile));
         two.reads_state(state(3, Some(1), &[1, 2, 3]), 2);

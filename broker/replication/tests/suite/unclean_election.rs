@@ -390,7 +390,7 @@ fn a_request_is_refused_before_a_synced_read_of_the_state() {
 fn a_request_is_refused_while_the_replica_waits_for_a_snapshot() {
     let mut three = survivor();
     let store = StoreId(Uuid::from_u128(33));
-    three.handle(Event::LogLost { store, why: "a record is damaged".to_owned() });
+    three.handle(Event::LogLost { store, why: "a record is corrupt".to_owned() });
     three.reads_state(state(1, Some(1), &[1, 2]), 0);
     three.take_effects();
     three.handle(Event::ForceLeader(ForceRequest {

@@ -363,8 +363,8 @@ fn alternate_and_destination_exchanges_need_write_permission() {
 fn any_user_of_the_virtual_host_may_publish_to_an_exclusive_queue_by_name() {
     let reply_to = key("bellwether.gen-00000001000080008000000000000000");
     access(user(&[], Some(["", "", "q"]))).may_publish(&exchange(""), &reply_to).unwrap();
-    let stranger = access(user(&[], None)).may_publish(&exchange(""), &reply_to);
-    assert_eq!(stranger.unwrap_err().code, ErrorCode::AccessRefused);
+    let unprivileged = access(user(&[], None)).may_publish(&exchange(""), &reply_to);
+    assert_eq!(unprivileged.unwrap_err().code, ErrorCode::AccessRefused);
     let mut elsewhere = access(user(&[], Some(["", "", "q"])));
     assert!(elsewhere.may_publish(&exchange("bellwether.gen-x"), &reply_to).is_err());
 }

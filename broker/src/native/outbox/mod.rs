@@ -359,9 +359,9 @@ mod tests {
             Item::Frame(frame) => Some(frame),
             Item::Delivery(_) | Item::DoneBehindDeliveries(..) => None,
         };
-        let told: Vec<_> = outbox.take().items.into_iter().filter_map(frame).collect();
+        let queued: Vec<_> = outbox.take().items.into_iter().filter_map(frame).collect();
         let settled = |up_to| BrokerFrame::Settled { consumer, up_to };
-        assert_eq!(told, [settled(1), refusal, settled(3)]);
+        assert_eq!(queued, [settled(1), refusal, settled(3)]);
     }
 
     /// One consumer's settle number would confirm uncommitted settles of the other (guarantee G3).
@@ -371,11 +371,11 @@ mod tests {
         for (consumer, up_to) in [(1, 1), (1, 2), (2, 9), (1, 3)] {
             outbox.push_settled(ConsumerHandle(consumer), up_to);
         }
-        let told = |item: &Item| match item {
+        let summary = |item: &Item| match item {
             Item::Frame(BrokerFrame::Settled { consumer, up_to }) => Some((consumer.0, *up_to)),
             _ => None,
         };
-        let told: Vec<_> = outbox.waiting().items.iter().filter_map(told).collect();
-        assert_eq!(told, [(1, 2), (2, 9), (1, 3)]);
+        let queued: Vec<_> = outbox.waiting().items.iter().filter_map(summary).collect();
+        assert_eq!(queued, [(1, 2), (2, 9), (1, 3)]);
     }
 }

@@ -131,9 +131,9 @@ async fn handshake_limit_refuses_clients_with_a_reason_until_a_slot_is_free() {
     let bounds = crate::config::Bounds { handshakes_max: 1, ..Default::default() };
     let limits = Limits { bounds, ..Limits::default() };
     let service = Service::new(
-        world.around.catalog.clone(),
-        Arc::clone(&world.around.shard) as Arc<dyn ShardPort>,
-        Arc::clone(&world.around.peers) as Arc<dyn PeerPort>,
+        world.test_broker.catalog.clone(),
+        Arc::clone(&world.test_broker.shard) as Arc<dyn ShardPort>,
+        Arc::clone(&world.test_broker.peers) as Arc<dyn PeerPort>,
         Arc::default(),
         limits,
         &timing(),
@@ -146,9 +146,9 @@ async fn handshake_limit_refuses_clients_with_a_reason_until_a_slot_is_free() {
         Framed::new(socket, FrameCodec::<BrokerFrame>::new(FrameLimits::CLIENT))
     };
     let mut silent = connect().await;
-    let mut turned_away = connect().await;
-    turned_away.send(ClientFrame::Hello(hello())).await.unwrap();
-    match turned_away.next().await.unwrap().unwrap() {
+    let mut rejected = connect().await;
+    rejected.send(ClientFrame::Hello(hello())).await.unwrap();
+    match rejected.next().await.unwrap().unwrap() {
         BrokerFrame::Goodbye(error) => {
             assert_eq!(error.code, ErrorCode::TooManyHandshakes);
             assert!(error.code.is_worth_retrying() && error.message.contains("handshakes-max"));

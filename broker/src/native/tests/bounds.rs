@@ -120,7 +120,7 @@ async fn large_frame_stays_in_the_socket_until_the_frame_budget_has_capacity() {
     // The pipe buffers the whole frame. The broker stops reading once it knows the length.
     world.client.get_mut().write_all(&bytes).await.unwrap();
     let reads = world.metrics.memory.held(Pool::Connections);
-    world.around.until("the broker has begun to read", |_| reads.get() > 0).await;
+    world.test_broker.until("the broker has begun to read", |_| reads.get() > 0).await;
     assert!(reads.get() < 100_000, "{} bytes are held", reads.get());
     assert_eq!(world.metrics.published_messages.get(), 0);
     drop(all);
@@ -155,10 +155,10 @@ async fn client_that_stops_reading_is_disconnected_after_the_write_timeout() {
     // The delivery is larger than the pipe's buffer.
     consumer.sink.deliver(Epoch(1), lease(), vec![run(0, big(1024 * 1024))]);
     let gone = |input| matches!(input, ShardInput::Detach { .. }).then_some(());
-    world.around.shard.next(gone).await;
+    world.test_broker.shard.next(gone).await;
     let metrics = Arc::clone(&world.metrics);
     world
-        .around
+        .test_broker
         .until("the outbox memory is released", |_| metrics.memory.held(Pool::Outboxes).get() == 0)
         .await;
 }
@@ -168,7 +168,7 @@ async fn client_that_stops_reading_is_disconnected_after_the_write_timeout() {
 async fn slow_reader_is_disconnected_only_when_response_memory_is_exhausted() {
     let mut world = World::with(timing(), Limits::default()).await;
     for number in 0..200 {
-        world.around.declare(&format!("queue-{number}")).await;
+        world.test_broker.declare(&format!("queue-{number}")).await;
     }
     world.metrics.memory.set_limits(PoolLimits::split(1000 * MIB, MIB, MIB));
     for id in 0..20 {
@@ -205,7 +205,7 @@ async fn full_outbox_pool_still_lets_each_consumer_receive_one_run_at_a_time() {
         let room = consumer.sink.deliver(Epoch(1), lease(), vec![run(first, block(1))]);
         assert!(!room, "a full pool must apply backpressure after each run");
         assert_eq!(world.delivered().await, Offset(first));
-        world.shard_hears_that_it_may_go_on().await;
+        world.expect_drained().await;
     }
 }
 
@@ -325,7 +325,7 @@ async fn small_frame_needs_no_budget_and_a_partial_frame_does_not_grow_the_read_
 async fn broker_stops_reading_from_a_client_until_it_reads_its_responses() {
     let world = World::new().await;
     for number in 0..200 {
-        world.around.declare(&format!("queue-{number}")).await;
+        world.test_broker.declare(&format!("queue-{number}")).await;
     }
     let metrics = Arc::clone(&world.metrics);
     let held = |pool| metrics.memory.held(pool).get();

@@ -31,7 +31,7 @@ fn shown(first: u64, end: u64) -> BrowsedRun {
 }
 
 async fn look(world: &World) -> (BrowseRange, BrowseReply) {
-    let look = world.around.shard.next(|input| match input {
+    let look = world.test_broker.shard.next(|input| match input {
         ShardInput::Browse { look, reply, .. } => Some((look, reply)),
         _ => None,
     });

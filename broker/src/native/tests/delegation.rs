@@ -10,7 +10,7 @@ use crate::auth::Delegation;
 
 impl World {
     fn alice_credentials_id(&self) -> [u8; 32] {
-        let users = self.around.catalog.users().unwrap();
+        let users = self.test_broker.catalog.users().unwrap();
         users.get(&UserName::new("alice").unwrap()).unwrap().credentials_id()
     }
 

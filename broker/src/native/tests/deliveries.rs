@@ -22,7 +22,7 @@ async fn deliveries_reach_the_client_and_settles_the_shard() {
         take_backs: None,
     };
     world.send(ClientFrame::Settle(settle)).await;
-    let settles = world.around.shard.next(|input| match input {
+    let settles = world.test_broker.shard.next(|input| match input {
         ShardInput::Settle(settles) => Some(settles),
         _ => None,
     });
@@ -95,7 +95,7 @@ async fn deferred_deliveries_take_no_outbox_capacity_from_other_queues() {
     assert!(!consumer.sink.deliver(Epoch(1), withdrawn, vec![run(0, big())]));
     assert!(!consumer.sink.deliver(Epoch(1), lease(), vec![run(1, big())]));
     assert_eq!(world.delivered().await, Offset(1), "a valid lease must not wait for another");
-    world.shard_hears_that_it_may_go_on().await;
+    world.expect_drained().await;
 }
 
 /// Otherwise each of a connection's consumers could be sent one large message.
@@ -108,7 +108,7 @@ async fn full_outbox_admits_no_delivery_until_it_drains() {
     consumer.sink.deliver(Epoch(1), lease(), vec![run(0, big(1024 * 1024))]);
     assert!(!consumer.sink.has_capacity());
     assert_eq!(world.delivered().await, Offset(0));
-    world.shard_hears_that_it_may_go_on().await;
+    world.expect_drained().await;
     assert!(consumer.sink.has_capacity());
 }
 
@@ -121,7 +121,7 @@ async fn disk_reads_of_a_connection_wait_for_earlier_ones() {
     assert!(consumer.sink.reserve_read(1).is_none());
     assert!(consumer.sink.has_capacity(), "messages in memory need not wait for the disk");
     drop(first);
-    world.shard_hears_that_it_may_go_on().await;
+    world.expect_drained().await;
     assert!(consumer.sink.reserve_read(1).is_some());
 }
 
@@ -170,15 +170,18 @@ async fn slow_consumer_gets_backpressure_until_its_outbox_drains() {
     assert!(!consumer.sink.deliver(Epoch(1), lease(), vec![run(1, big())]));
     world.answer().await;
     world.answer().await;
-    world.shard_hears_that_it_may_go_on().await;
+    world.expect_drained().await;
 }
 
 #[tokio::test]
 async fn consumer_is_redirected_when_the_leader_moves() {
     let mut world = World::new().await;
     let consumer = world.attach_consumer().await;
-    let two = TestBroker::join(world.around.embedded.clone(), 2, Vec::new()).await;
-    world.around.until("the other broker is known", |catalog| catalog.addresses().len() == 2).await;
+    let two = TestBroker::join(world.test_broker.embedded.clone(), 2, Vec::new()).await;
+    world
+        .test_broker
+        .until("the other broker is known", |catalog| catalog.addresses().len() == 2)
+        .await;
     move_leader(&world, 2).await;
     consumer.sink.closed(ErrorBody::not_done(ErrorCode::NotLeader, "led elsewhere"));
     match world.answer().await {
@@ -197,7 +200,7 @@ async fn consumer_is_detached_when_its_client_disconnects() {
     world.attach_consumer().await;
     world.send(ClientFrame::Goodbye).await;
     let orders = world.orders;
-    let detached = world.around.shard.next(|input| match input {
+    let detached = world.test_broker.shard.next(|input| match input {
         ShardInput::Detach { queue, .. } => Some(queue),
         _ => None,
     });
@@ -211,17 +214,17 @@ async fn detach_during_an_attach_does_not_wait_for_the_coordinator() {
     let mut world = World::new().await;
     let lifetime = Lifetime { expires_ms: None, auto_delete: true };
     let options = QueueOptions { lifetime, replicas: 1, ..QueueOptions::default() };
-    world.around.catalog.declare_queue(&host(), &queue("brief"), options).await.unwrap();
+    world.test_broker.catalog.declare_queue(&host(), &queue("brief"), options).await.unwrap();
     world.ask(attach_consumer("brief")).await;
     let attach = world.shard_takes_attach().await;
-    world.around.set_connected(false);
+    world.test_broker.set_connected(false);
     let left = tokio::time::Instant::now();
     world.done(Request::DetachConsumer { consumer: CONSUMER }).await;
     let detached = |input| matches!(input, ShardInput::Detach { .. }).then_some(());
-    world.around.shard.next(detached).await;
+    world.test_broker.shard.next(detached).await;
     // The first detach came before the attach completed, so a second one must follow.
     attach.reply.send(Ok(())).unwrap();
-    world.around.shard.next(detached).await;
+    world.test_broker.shard.next(detached).await;
     assert_eq!(left.elapsed(), Duration::ZERO, "the detach must not wait");
 }
 
@@ -292,5 +295,5 @@ async fn routing_keys_count_toward_the_outbox_limit() {
     });
     assert!(!consumer.sink.deliver(Epoch(1), lease(), runs.collect()));
     assert_eq!(world.delivered().await, Offset(0));
-    world.shard_hears_that_it_may_go_on().await;
+    world.expect_drained().await;
 }

@@ -31,7 +31,7 @@ async fn an_ephemeral_queue_is_deleted_when_its_connection_ends() {
     assert_eq!(summary.replicas.len(), 1);
     drop(world.switch_connection().await);
     let is_gone = |catalog: &Catalog| catalog.queue_named(&host(), &summary.name).is_none();
-    world.around.until("the queue is deleted", is_gone).await;
+    world.test_broker.until("the queue is deleted", is_gone).await;
 }
 
 #[tokio::test]
@@ -78,9 +78,9 @@ async fn a_late_delete_spares_a_newer_queue_of_the_same_name() {
     let mut world = World::new().await;
     let (first, _) = world.declared(Some("mine")).await;
     world.done(Request::DeleteEphemeral { queue: first.id }).await;
-    let durable = world.around.declare("mine").await;
+    let durable = world.test_broker.declare("mine").await;
     world.done(Request::DeleteEphemeral { queue: first.id }).await;
-    assert_eq!(world.around.catalog.queue_named(&host(), &queue("mine")), Some(durable));
+    assert_eq!(world.test_broker.catalog.queue_named(&host(), &queue("mine")), Some(durable));
 }
 
 #[tokio::test]
@@ -90,6 +90,6 @@ async fn queues_that_were_deleted_do_not_count_towards_the_limit() {
     let (first, _) = world.declared(None).await;
     assert_eq!(world.refused(declare(None)).await.code, ErrorCode::ConnectionLimit);
     // As when the queue expires.
-    world.around.catalog.delete_ephemeral(first.id).await.unwrap();
+    world.test_broker.catalog.delete_ephemeral(first.id).await.unwrap();
     world.declared(None).await;
 }

@@ -36,7 +36,7 @@ impl World {
     /// The topic exchange `events` routes `o.*` to `orders`, and `r.*` to `refunds`.
     async fn with_events(refunds: QueueLimits) -> World {
         let world = World::new().await;
-        let (catalog, events) = (&world.around.catalog, ExchangeName::new("events").unwrap());
+        let (catalog, events) = (&world.test_broker.catalog, ExchangeName::new("events").unwrap());
         let limited = QueueOptions { limits: refunds, ..options(1) };
         catalog.declare_queue(&host(), &queue("refunds"), limited).await.unwrap();
         catalog.declare_exchange(&host(), &events, ExchangeKind::Topic).await.unwrap();
@@ -57,9 +57,9 @@ impl World {
     }
 
     pub(super) async fn allow_keyed_records(&self) {
-        self.around.catalog.finalize_upgrade().await.unwrap();
+        self.test_broker.catalog.finalize_upgrade().await.unwrap();
         let allowed = |input| matches!(input, ShardInput::Brokers(live) if live.keyed_records);
-        self.around.shard.next(|input| allowed(input).then_some(())).await;
+        self.test_broker.shard.next(|input| allowed(input).then_some(())).await;
     }
 
     /// The next `count` publishes that reach the shard, in their order for each queue.
@@ -124,7 +124,7 @@ async fn an_unknown_queue_fails_its_message_and_the_later_ones() {
 async fn an_unexpected_route_fails_its_message_and_the_later_ones() {
     let mut world = World::with_keyed_records(QueueLimits::default()).await;
     let frame = keyed(1, "events", &["o.a", "o.b", "r.a", "o.c"]);
-    let route = world.around.catalog.route(&host(), &frame.exchange, &frame.routing_key);
+    let route = world.test_broker.catalog.route(&host(), &frame.exchange, &frame.routing_key);
     let Ok(Route::To(orders)) = route else { panic!("{route:?}") };
     world.send(ClientFrame::Publish(Publish { expected_route: Some(orders.stamp), ..frame })).await;
     assert_eq!(world.failed_publish().await, (3, ErrorCode::Rerouted));
@@ -159,7 +159,7 @@ async fn keyed_messages_wait_behind_a_parked_publish() {
     let mut expiring = MessageBlock::builder();
     expiring.push_with_properties(None, b"o.a", Properties { ttl_ms: Some(60_000), priority: 0 });
     let parked = Publish { messages: expiring.finish(), ..keyed(1, "events", &["o.a"]) };
-    assert!(world.around.catalog.needs_ttl_activation(&parked.messages));
+    assert!(world.test_broker.catalog.needs_ttl_activation(&parked.messages));
     world.client.feed(ClientFrame::Publish(parked)).await.unwrap();
     world.send(ClientFrame::Publish(keyed(2, "events", &["o.b", "o.c"]))).await;
     assert_eq!(world.described_runs(3).await, ["1 o.a", "2 o.b", "3 o.c"]);

@@ -49,7 +49,7 @@ impl World {
     /// A broker that requires a login and has the user `alice`, with the password `pencil` and all
     /// permissions.
     pub(super) async fn locked(origin: Origin) -> World {
-        let world = World::at_the_door(timing(), Limits::default(), true, origin).await;
+        let world = World::accepted(timing(), Limits::default(), true, origin).await;
         world
             .change(
                 "alice",
@@ -61,10 +61,10 @@ impl World {
     }
 
     async fn change(&self, name: &str, change: UserChange) {
-        let before = self.around.catalog.users_version();
-        apply(&*self.around.session, &user(name), &change).await.unwrap();
+        let before = self.test_broker.catalog.users_version();
+        apply(&*self.test_broker.session, &user(name), &change).await.unwrap();
         let known = |catalog: &crate::metadata::Catalog| catalog.users_version() > before;
-        self.around.until("the change of the user is known", known).await;
+        self.test_broker.until("the change of the user is known", known).await;
     }
 
     async fn permit(&self, name: &str, permissions: Option<Permissions>) {
@@ -161,8 +161,8 @@ async fn credentials_are_not_sent_over_a_network_without_tls() {
         world.change("alice", UserChange::SetTags([UserTag::Administrator].into())).await;
         world.scram("alice", "pencil").await.unwrap();
         if is_allowed {
-            let told = world.done(Request::ListCredentials).await;
-            assert!(matches!(told, Response::Credentials(list) if list.len() == 1));
+            let response = world.done(Request::ListCredentials).await;
+            assert!(matches!(response, Response::Credentials(list) if list.len() == 1));
         } else {
             let error = world.refused(Request::ListCredentials).await;
             assert_eq!(error.code, ErrorCode::AccessRefused);
@@ -193,7 +193,7 @@ async fn wrong_password_and_unknown_user_get_the_same_error() {
 #[tokio::test]
 async fn an_unknown_user_has_the_same_salt_each_time() {
     let mut world = World::locked(near()).await;
-    let users = world.around.catalog.users().unwrap();
+    let users = world.test_broker.catalog.users().unwrap();
     let (found, decoy) = users.credentials(&user("nobody"), None);
     assert!(found.is_none());
     assert_eq!(users.credentials(&user("nobody"), None).1, decoy);
@@ -208,11 +208,11 @@ async fn an_unknown_user_has_the_same_salt_each_time() {
 // error is retryable so that clients do not give up.
 #[tokio::test]
 async fn logins_fail_with_a_retryable_error_until_the_users_are_loaded() {
-    let around = TestBroker::without_watcher().await;
+    let test_broker = TestBroker::without_watcher().await;
     let service = Service::new(
-        around.catalog.clone(),
-        Arc::clone(&around.shard) as Arc<dyn ShardPort>,
-        Arc::clone(&around.peers) as Arc<dyn PeerPort>,
+        test_broker.catalog.clone(),
+        Arc::clone(&test_broker.shard) as Arc<dyn ShardPort>,
+        Arc::clone(&test_broker.peers) as Arc<dyn PeerPort>,
         Arc::default(),
         Limits::default(),
         &timing(),
@@ -368,7 +368,7 @@ async fn revoked_permission_stops_publishes_and_deliveries_on_an_open_connection
         other => panic!("expected ConsumerClosed, got {other:?}"),
     }
     let detached = |input| matches!(input, ShardInput::Detach { .. }).then_some(());
-    world.around.shard.next(detached).await;
+    world.test_broker.shard.next(detached).await;
     consumer.sink.deliver(Epoch(1), lease(), vec![run(2, block(1))]);
     let error = world.publish_is_refused(2, "orders").await;
     assert_eq!((error.code, error.outcome), (ErrorCode::AccessRefused, Outcome::NotDone));
@@ -403,9 +403,9 @@ async fn unreadable_user_document_closes_the_connection() {
     use bellwether_coordinator::paths;
     let mut world = World::logged_in().await;
     let path = paths::user(&user("alice"));
-    let version = world.around.session.read(&path).await.unwrap().unwrap().version;
+    let version = world.test_broker.session.read(&path).await.unwrap().unwrap().version;
     let write = Write::Set { path, bytes: Bytes::from_static(b"{}"), version };
-    world.around.session.write(vec![write]).await.unwrap();
+    world.test_broker.session.write(vec![write]).await.unwrap();
     assert_eq!(world.goodbye().await.code, ErrorCode::LoginRefused);
 }
 
@@ -618,14 +618,14 @@ async fn key_derivation_holds_its_permit_after_the_client_is_gone() {
 #[tokio::test]
 async fn a_keyed_publish_needs_the_permission_for_its_exchange_or_for_each_queue() {
     let mut world = World::locked(near()).await;
-    let catalog = world.around.catalog.clone();
+    let catalog = world.test_broker.catalog.clone();
     let events = ExchangeName::new("events").unwrap();
     let fanout = bellwether_protocol::client::ExchangeKind::Fanout;
     catalog.declare_exchange(&host(), &events, fanout).await.unwrap();
     let key = RoutingKey::new("").unwrap();
     let binding = bellwether_protocol::client::Binding::of_queue(events, queue("orders"), key);
     catalog.bind(&host(), &binding).await.unwrap();
-    world.around.declare("secret").await;
+    world.test_broker.declare("secret").await;
     world.allow_keyed_records().await;
     world.permit("alice", Some(permissions("", "orders", ""))).await;
     world.scram("alice", "pencil").await.unwrap();

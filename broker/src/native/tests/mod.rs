@@ -51,7 +51,7 @@ const CONSUMER: ConsumerHandle = ConsumerHandle(1);
 
 /// A broker with one connection to it.
 struct World {
-    around: TestBroker,
+    test_broker: TestBroker,
     orders: QueueId,
     metrics: Arc<Metrics>,
     service: Arc<Service>,
@@ -93,10 +93,10 @@ impl World {
     }
 
     async fn before_hello(timing: Timing, limits: Limits) -> World {
-        World::at_the_door(timing, limits, false, Origin::default()).await
+        World::accepted(timing, limits, false, Origin::default()).await
     }
 
-    async fn at_the_door(
+    async fn accepted(
         timing: Timing,
         limits: Limits,
         login_required: bool,
@@ -113,13 +113,13 @@ impl World {
         origin: Origin,
         socket: impl FnOnce(DuplexStream) -> S,
     ) -> World {
-        let around = TestBroker::new().await;
-        let orders = around.declare("orders").await;
-        World::among(around, orders, timing, limits, login_required, origin, socket)
+        let test_broker = TestBroker::new().await;
+        let orders = test_broker.declare("orders").await;
+        World::among(test_broker, orders, timing, limits, login_required, origin, socket)
     }
 
     fn among<S: AsyncRead + AsyncWrite + Unpin + Send + Sync + 'static>(
-        around: TestBroker,
+        test_broker: TestBroker,
         orders: QueueId,
         timing: Timing,
         limits: Limits,
@@ -129,9 +129,9 @@ impl World {
     ) -> World {
         let metrics: Arc<Metrics> = Arc::default();
         let service = Service::new(
-            around.catalog.clone(),
-            Arc::clone(&around.shard) as Arc<dyn ShardPort>,
-            Arc::clone(&around.peers) as Arc<dyn PeerPort>,
+            test_broker.catalog.clone(),
+            Arc::clone(&test_broker.shard) as Arc<dyn ShardPort>,
+            Arc::clone(&test_broker.peers) as Arc<dyn PeerPort>,
             Arc::clone(&metrics),
             limits,
             &timing,
@@ -146,7 +146,7 @@ impl World {
             shutdown.clone(),
         ));
         let client = Framed::new(ours, FrameCodec::new(FrameLimits::CLIENT));
-        World { around, orders, metrics, service, client, requests: 0, shutdown }
+        World { test_broker, orders, metrics, service, client, requests: 0, shutdown }
     }
 
     /// One more connection to the same broker, past the handshake.
@@ -235,7 +235,7 @@ impl World {
     }
 
     async fn shard_takes_publishes(&self) -> Vec<QueuePublish> {
-        let publishes = self.around.shard.next(|input| match input {
+        let publishes = self.test_broker.shard.next(|input| match input {
             ShardInput::Publish(publishes) => Some(publishes),
             _ => None,
         });
@@ -243,16 +243,16 @@ impl World {
     }
 
     async fn shard_takes_attach(&self) -> AttachConsumer {
-        let attach = self.around.shard.next(|input| match input {
+        let attach = self.test_broker.shard.next(|input| match input {
             ShardInput::Attach(attach) => Some(attach),
             _ => None,
         });
         attach.await
     }
 
-    async fn shard_hears_that_it_may_go_on(&self) {
+    async fn expect_drained(&self) {
         let drained = |input| matches!(input, ShardInput::Drained { .. }).then_some(());
-        self.around.shard.next(drained).await;
+        self.test_broker.shard.next(drained).await;
     }
 
     /// A consumer, attached in epoch 1.
@@ -351,9 +351,9 @@ fn lease() -> Lease {
 }
 
 fn grant(lease: &Lease) {
-    let promises = LeaseGrants::none();
-    promises.extend(Instant::now() + Duration::from_secs(600));
-    Leases::default().grant(QueueId(uuid::Uuid::from_u128(1)), lease, vec![Arc::new(promises)]);
+    let grants = LeaseGrants::none();
+    grants.extend(Instant::now() + Duration::from_secs(600));
+    Leases::default().grant(QueueId(uuid::Uuid::from_u128(1)), lease, vec![Arc::new(grants)]);
 }
 
 /// Makes broker `to` the leader of `orders`, and waits until the catalog has the change.
@@ -361,14 +361,14 @@ async fn move_leader(world: &World, to: u32) {
     use bellwether_coordinator::coordinator::Write;
     use bellwether_coordinator::{paths, records::QueueState};
     let path = paths::queue_state(world.orders);
-    let document = world.around.session.read(&path).await.unwrap().unwrap();
+    let document = world.test_broker.session.read(&path).await.unwrap().unwrap();
     let mut state = QueueState::parse(&document.bytes).unwrap();
     (state.leader, state.epoch) = (Some(life(to)), state.epoch.next());
     let write = Write::Set { path, bytes: state.to_bytes(), version: document.version };
-    world.around.session.write(vec![write]).await.unwrap();
+    world.test_broker.session.write(vec![write]).await.unwrap();
     let orders = world.orders;
     let moved = |catalog: &crate::metadata::Catalog| {
         catalog.leader_address(orders).is_some_and(|leader| leader.broker.0 == to)
     };
-    world.around.until("the new leader is known", moved).await;
+    world.test_broker.until("the new leader is known", moved).await;
 }

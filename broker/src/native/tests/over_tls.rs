@@ -57,11 +57,11 @@ impl Port {
         let files = Files { crl: Some(crl), ..put(&dir, "broker", &broker) };
         let tls = certificates
             .map(|certificates| Tls::default().with_client(files, certificates).unwrap());
-        let around = TestBroker::new().await;
+        let test_broker = TestBroker::new().await;
         let service = Service::new(
-            around.catalog.clone(),
-            Arc::clone(&around.shard) as Arc<dyn ShardPort>,
-            Arc::clone(&around.peers) as Arc<dyn PeerPort>,
+            test_broker.catalog.clone(),
+            Arc::clone(&test_broker.shard) as Arc<dyn ShardPort>,
+            Arc::clone(&test_broker.peers) as Arc<dyn PeerPort>,
             Arc::default(),
             limits,
             &timing,
@@ -73,7 +73,7 @@ impl Port {
         let shutdown = CancellationToken::new();
         tokio::spawn(serve(listener, service.clone(), unchanging(), shutdown.clone()));
         let service = Arc::new(service);
-        Port { address, authority, directory: dir, service, tls, shutdown, _around: around }
+        Port { address, authority, directory: dir, service, tls, shutdown, _around: test_broker }
     }
 
     /// Adds a client certificate to the CRL, as `bellwether certs revoke` does, and reloads the TLS

@@ -25,8 +25,8 @@ impl AsyncRead for LateWakingSocket {
             buffer.put_slice(&this.arrived.split());
             return Poll::Ready(Ok(()));
         }
-        let mut room = [0; 1024];
-        let mut arriving = ReadBuf::new(&mut room);
+        let mut scratch = [0; 1024];
+        let mut arriving = ReadBuf::new(&mut scratch);
         let read = Pin::new(&mut this.pipe).poll_read(cx, &mut arriving);
         if !read.is_ready() || arriving.filled().is_empty() {
             return read;

@@ -36,8 +36,11 @@ async fn a_bind_is_answered_after_the_other_broker_has_loaded_it() {
     let (exchange, key) = (ExchangeName::new("events").unwrap(), RoutingKey::new("k").unwrap());
     let options = ExchangeKind::Direct.into();
     world.done(Request::DeclareExchange { exchange: exchange.clone(), options }).await;
-    let other = TestBroker::join(world.around.embedded.clone(), 2, Vec::new()).await;
-    world.around.until("both brokers are live", |catalog| catalog.live_broker_count() == 2).await;
+    let other = TestBroker::join(world.test_broker.embedded.clone(), 2, Vec::new()).await;
+    world
+        .test_broker
+        .until("both brokers are live", |catalog| catalog.live_broker_count() == 2)
+        .await;
 
     let service = Service::clone(&world.service);
     let far = Arc::new(Service { catalog: other.catalog.clone(), ..service.clone() });
@@ -50,7 +53,7 @@ async fn a_bind_is_answered_after_the_other_broker_has_loaded_it() {
     let binding = Binding::of_queue(exchange.clone(), queue("orders"), key.clone());
     let id = world.ask(Request::Bind(binding.clone())).await;
     world
-        .around
+        .test_broker
         .until("the bind is stored", |catalog| catalog.has_binding(&host(), &binding))
         .await;
     // This fails if the bind's response arrives first.

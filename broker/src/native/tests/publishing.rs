@@ -70,11 +70,13 @@ async fn a_publish_to_an_unknown_queue_is_refused_by_name() {
 #[tokio::test(start_paused = true)]
 async fn publishes_behind_a_catalog_lookup_are_bounded_and_counted() {
     const BYTES: usize = 64 * 1024;
-    let (around, _watcher) = TestBroker::with_paused_watcher().await;
+    let (test_broker, _watcher) = TestBroker::with_paused_watcher().await;
     let nowhere = QueueId(uuid::Uuid::from_u128(1));
     let origin = Origin::default();
     let mut world =
-        World::among(around, nowhere, timing(), Limits::default(), false, origin, |socket| socket);
+        World::among(test_broker, nowhere, timing(), Limits::default(), false, origin, |socket| {
+            socket
+        });
     world.send(ClientFrame::Hello(hello())).await;
     assert!(matches!(world.next().await, BrokerFrame::Welcome(_)));
     world.attach_producer().await;
@@ -127,10 +129,10 @@ async fn publishes_behind_a_catalog_lookup_are_bounded_and_counted() {
 async fn a_publish_to_a_queue_declared_elsewhere_a_moment_ago_finds_it() {
     let mut world = World::new().await;
     world.attach_producer().await;
-    world.around.faults().delay_changes();
-    let other = TestBroker::join(world.around.embedded.clone(), 2, Vec::new()).await;
+    world.test_broker.faults().delay_changes();
+    let other = TestBroker::join(world.test_broker.embedded.clone(), 2, Vec::new()).await;
     other.declare("fresh").await;
-    world.around.faults().resume_changes();
+    world.test_broker.faults().resume_changes();
     world.publish(1, "fresh").await;
     world.publish(2, "orders").await;
     let publishes = world.shard_takes_publishes().await;
@@ -141,10 +143,10 @@ async fn a_publish_to_a_queue_declared_elsewhere_a_moment_ago_finds_it() {
 async fn settles_and_requests_do_not_wait_behind_publishes_to_a_full_shard() {
     let mut world = World::new().await;
     world.attach_producer().await;
-    world.around.shard.set_full(true);
+    world.test_broker.shard.set_full(true);
     world.publish(1, "orders").await;
     assert!(matches!(world.done(Request::ListExchanges).await, Response::Exchanges(_)));
-    world.around.shard.set_full(false);
+    world.test_broker.shard.set_full(false);
     assert_eq!(world.shard_takes_publishes().await[0].first, Seq(1));
 }
 
@@ -155,11 +157,14 @@ async fn publishes_follow_the_leader_to_another_broker() {
     world.publish(1, "orders").await;
     world.publish(2, "orders").await;
     world.shard_takes_publishes().await;
-    let _two = TestBroker::join(world.around.embedded.clone(), 2, Vec::new()).await;
-    world.around.until("the other broker is known", |catalog| catalog.addresses().len() == 2).await;
-    world.around.peers.up.store(true, Ordering::Release);
+    let _two = TestBroker::join(world.test_broker.embedded.clone(), 2, Vec::new()).await;
+    world
+        .test_broker
+        .until("the other broker is known", |catalog| catalog.addresses().len() == 2)
+        .await;
+    world.test_broker.peers.up.store(true, Ordering::Release);
     move_leader(&world, 2).await;
-    let forwarded = world.around.peers.forwarded(2).await;
+    let forwarded = world.test_broker.peers.forwarded(2).await;
     let forwarded =
         forwarded.iter().map(|(to, publish)| (to.broker.0, publish.first.0, publish.resent));
     assert_eq!(forwarded.collect::<Vec<_>>(), [(2, 1, true), (2, 2, true)]);

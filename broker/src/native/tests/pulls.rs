@@ -28,7 +28,7 @@ async fn consumer_that_moves_messages_cannot_pull() {
         }
         let asked = world.ask(pull).await;
         let pulls = |input| matches!(input, ShardInput::Pull { .. }).then_some(());
-        world.around.shard.next(pulls).await;
+        world.test_broker.shard.next(pulls).await;
         consumer.sink.pulled(0);
         let response = Response::Pulled { total: 0 };
         assert_eq!(world.answer().await, BrokerFrame::Response { id: asked, response });

@@ -9,7 +9,7 @@ const FLOW: Flow = Flow { prefetch: u32::MAX, bytes_total: 1 << 20, cancelled: f
 impl World {
     /// A relay connection to a broker that requires its clients to log in.
     async fn relay(limits: Limits) -> World {
-        let mut world = World::at_the_door(timing(), limits, true, Origin::default()).await;
+        let mut world = World::accepted(timing(), limits, true, Origin::default()).await;
         let (ours, theirs) = tokio::io::duplex(256 * 1024);
         let (service, shutdown) = (Arc::clone(&world.service), world.shutdown.clone());
         tokio::spawn(serve_relay(Box::new(theirs), service, shutdown));
@@ -31,7 +31,7 @@ impl World {
             flow,
         };
         let id = self.ask(Request::Relay(RelayRequest::Attach(attach))).await;
-        let attach = self.around.shard.next(|input| match input {
+        let attach = self.test_broker.shard.next(|input| match input {
             ShardInput::AttachRelayed { attach, .. } => Some(attach),
             _ => None,
         });
@@ -55,7 +55,7 @@ impl World {
         let flow = Flow { cancelled: true, ..FLOW };
         let id =
             self.ask(Request::Relay(RelayRequest::Regulate { consumer: CONSUMER, flow })).await;
-        let reply = self.around.shard.next(|input| match input {
+        let reply = self.test_broker.shard.next(|input| match input {
             ShardInput::Regulate { reply, .. } => Some(reply),
             _ => None,
         });
@@ -65,7 +65,7 @@ impl World {
     }
 
     async fn shard_counts(&self, result: Result<RelayCounts, ErrorBody>) {
-        let reply = self.around.shard.next(|input| match input {
+        let reply = self.test_broker.shard.next(|input| match input {
             ShardInput::Counts { reply, .. } => Some(reply),
             _ => None,
         });
@@ -73,13 +73,13 @@ impl World {
     }
 
     async fn shard_prepares_delete(&self, refusal: Option<ErrorCode>) {
-        let reply = self.around.shard.next(|input| match input {
+        let reply = self.test_broker.shard.next(|input| match input {
             ShardInput::PrepareDelete { reply, .. } => Some(reply),
             _ => None,
         });
         let reply = reply.await;
         let path = bellwether_coordinator::paths::queue_state(self.orders);
-        let version = self.around.session.read(&path).await.unwrap().unwrap().version;
+        let version = self.test_broker.session.read(&path).await.unwrap().unwrap().version;
         let permit = crate::shard::input::DeletePermit { version, epoch: Epoch(1), declared: None };
         let result = refusal.map_or(Ok(permit), |code| Err(ErrorBody::not_done(code, "refused")));
         reply.send(result).unwrap();
@@ -145,7 +145,7 @@ async fn requests_reach_the_shard_in_order_with_settles_and_detaches() {
     }
     world.send(ClientFrame::Heartbeat).await;
     for expected in ["settle", "purge", "detach", "counts"] {
-        let kind = world.around.shard.next(|input| match input {
+        let kind = world.test_broker.shard.next(|input| match input {
             ShardInput::Settle(_) => Some("settle"),
             ShardInput::Purge { .. } => Some("purge"),
             ShardInput::Detach { .. } => Some("detach"),
@@ -213,8 +213,8 @@ async fn a_repeated_delete_spares_a_newer_queue_of_the_same_name() {
     world.shard_counts(THREE_READY).await;
     world.shard_prepares_delete(None).await;
     assert!(matches!(world.answer().await, BrokerFrame::Response { .. }));
-    let newer = world.around.declare("orders").await;
+    let newer = world.test_broker.declare("orders").await;
     world.ask_delete(false).await;
     assert!(matches!(world.answer().await, BrokerFrame::Failure { .. }));
-    assert_eq!(world.around.catalog.queue_named(&host(), &queue("orders")), Some(newer));
+    assert_eq!(world.test_broker.catalog.queue_named(&host(), &queue("orders")), Some(newer));
 }

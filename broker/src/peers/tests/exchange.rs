@@ -6,12 +6,12 @@ use super::*;
 async fn two_brokers_connect_and_exchange_frames() {
     let (follower, mut leader, _) = follower_and_leader().await;
     let subscribe = PeerFrame::Subscribe(vec![subscription(queue(1), Epoch(4))]);
-    assert!(follower.peers.to_leader(life(1, 1), subscribe.clone()));
-    let heard =
-        leader.hears_frame(|frame| matches!(frame, PeerFrame::Subscribe(_)).then_some(frame)).await;
-    assert_eq!(heard, subscribe);
+    assert!(follower.peers.to_leader(incarnation_of(1, 1), subscribe.clone()));
+    let received =
+        leader.next_frame(|frame| matches!(frame, PeerFrame::Subscribe(_)).then_some(frame)).await;
+    assert_eq!(received, subscribe);
     assert_eq!(
-        leader.peers.to_follower(life(2, 9), PeerFrame::Heartbeat),
+        leader.peers.to_follower(incarnation_of(2, 9), PeerFrame::Heartbeat),
         SendOutcome::Down,
         "there must be no link to another incarnation"
     );
@@ -23,13 +23,13 @@ async fn a_frame_about_many_queues_is_split_by_shard() {
     let mut leader = Broker::with(1, 2, CLUSTER, 1 << 20).await;
     let mut follower = Broker::start(2).await;
     follower.dials(1, leader.address);
-    follower.hears_up(Side::Dialed).await;
+    follower.next_up(Side::Dialed).await;
     let ends = (1..=4).map(|number| (queue(number), Epoch(1), Offset(9))).collect();
-    assert!(follower.peers.to_leader(life(1, 1), PeerFrame::Durable(ends)));
-    let mut heard = [0, 0];
-    while heard != [2, 2] {
+    assert!(follower.peers.to_leader(incarnation_of(1, 1), PeerFrame::Durable(ends)));
+    let mut received = [0, 0];
+    while received != [2, 2] {
         let (shard, ends) = leader
-            .hears(|shard, input| match input {
+            .next_input(|shard, input| match input {
                 ShardInput::Peer(PeerEvent::Frames { frames, .. }) => match &frames[..] {
                     [PeerFrame::Durable(ends)] => Some((shard, ends.clone())),
                     _ => None,
@@ -38,23 +38,23 @@ async fn a_frame_about_many_queues_is_split_by_shard() {
             })
             .await;
         assert!(ends.iter().all(|(queue, _, _)| queue.0.as_u128() % 2 == shard as u128));
-        heard[shard] += ends.len();
+        received[shard] += ends.len();
     }
 }
 
 #[tokio::test]
 async fn grant_extends_the_lease_and_a_lost_connection_ends_it() {
-    let (follower, mut leader, promises) = follower_and_leader().await;
-    eventually("a lease grant arrives", || promises.is_valid(Instant::now())).await;
-    let in_the_far_future = Instant::now() + PROMISE;
+    let (follower, mut leader, grants) = follower_and_leader().await;
+    eventually("a lease grant arrives", || grants.is_valid(Instant::now())).await;
+    let in_the_far_future = Instant::now() + LEASE_GRANT;
     assert!(
-        !promises.is_valid(in_the_far_future),
+        !grants.is_valid(in_the_far_future),
         "a lease must end at most two thirds of the grant duration after the request"
     );
-    eventually("the lease is extended", || promises.is_valid(in_the_far_future)).await;
+    eventually("the lease is extended", || grants.is_valid(in_the_far_future)).await;
     drop(follower);
-    leader.hears_down(Side::Accepted).await;
-    assert!(!promises.is_valid(Instant::now()));
+    leader.next_down(Side::Accepted).await;
+    assert!(!grants.is_valid(Instant::now()));
 }
 
 #[tokio::test]
@@ -63,9 +63,11 @@ async fn unsubscribe_ends_the_lease_of_its_queue_before_any_later_grant() {
     let lease = Lease::default();
     leader.leases.grant(queue(1), &lease, Vec::new());
     assert!(
-        follower.peers.to_leader(life(1, 1), PeerFrame::Unsubscribe(vec![(queue(1), Epoch(1))]))
+        follower
+            .peers
+            .to_leader(incarnation_of(1, 1), PeerFrame::Unsubscribe(vec![(queue(1), Epoch(1))]))
     );
-    leader.hears_frame(|frame| matches!(frame, PeerFrame::Unsubscribe(_)).then_some(())).await;
+    leader.next_frame(|frame| matches!(frame, PeerFrame::Unsubscribe(_)).then_some(())).await;
     assert!(!lease.is_valid(Instant::now()));
 }
 
@@ -104,13 +106,15 @@ async fn outcome_of_a_forwarded_publish_reaches_its_origin() {
     let origin = Arc::new(Origin::default());
     // A small publish, one larger than a chunk, and one that the leader never answers.
     for (token, bytes) in [(1, 100), (2, 2_000_000), (3, 100)] {
-        assert!(follower.peers.forward(life(1, 1), publish_of(&origin, token, bytes)).is_ok());
+        assert!(
+            follower.peers.forward(incarnation_of(1, 1), publish_of(&origin, token, bytes)).is_ok()
+        );
     }
     let mut arrived = Vec::new();
     while arrived.len() < 3 {
         arrived.extend(
             leader
-                .hears(|_, input| match input {
+                .next_input(|_, input| match input {
                     ShardInput::Publish(publishes) => Some(publishes),
                     _ => None,
                 })
@@ -135,7 +139,7 @@ async fn outcome_of_a_forwarded_publish_reaches_its_origin() {
     assert_eq!((lost.code, lost.outcome), (ErrorCode::Unconfirmed, Outcome::Unknown));
     drop(outcomes);
     assert!(
-        follower.peers.forward(life(1, 1), publish_of(&origin, 4, 1)).is_err(),
+        follower.peers.forward(incarnation_of(1, 1), publish_of(&origin, 4, 1)).is_err(),
         "forwarding must fail without a connection"
     );
 }
@@ -149,8 +153,8 @@ async fn forwarded_publish_keeps_its_unsure_flag() {
     let origin = Arc::new(Origin::default());
     for (token, unsure) in [(6, false), (5, true)] {
         let publish = QueuePublish { unsure, ..publish_of(&origin, token, 100) };
-        assert!(follower.peers.forward(life(1, 1), publish).is_ok());
-        let arrived = leader.hears(|_, input| match input {
+        assert!(follower.peers.forward(incarnation_of(1, 1), publish).is_ok());
+        let arrived = leader.next_input(|_, input| match input {
             ShardInput::Publish(publishes) => Some(publishes),
             _ => None,
         });
@@ -165,9 +169,9 @@ async fn snapshot_is_transferred_over_its_own_connection() {
     let batches =
         [batch_of(queue(1), 0, 600_000), batch_of(queue(1), 4, 10), batch_of(queue(1), 9, 10)];
     let state = Bytes::from(vec![3; 700_000]);
-    let _wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
+    let _wanted = follower.peers.fetch_snapshot(incarnation_of(1, 1), queue(1), Epoch(1), 1);
 
-    let reply = leader.hears(|_, input| match input {
+    let reply = leader.next_input(|_, input| match input {
         ShardInput::SnapshotRequested { queue: asked, epoch: Epoch(1), reply }
             if asked == queue(1) =>
         {
@@ -188,7 +192,7 @@ async fn snapshot_is_transferred_over_its_own_connection() {
     // Reply with one batch at a time, as for large batches.
     for batch in &batches {
         let (ranges, reply) = leader
-            .hears(|_, input| match input {
+            .next_input(|_, input| match input {
                 ShardInput::SnapshotMore { ranges, reply, .. } => Some((ranges, reply)),
                 _ => None,
             })
@@ -199,7 +203,7 @@ async fn snapshot_is_transferred_over_its_own_connection() {
 
     let mut arrived = Vec::new();
     loop {
-        let part = follower.hears(|_, input| match input {
+        let part = follower.next_input(|_, input| match input {
             ShardInput::Peer(PeerEvent::Snapshot { part, .. }) => Some(part),
             _ => None,
         });
@@ -217,7 +221,7 @@ async fn snapshot_is_transferred_over_its_own_connection() {
 
 /// Answers a request for a snapshot whose messages are at the offsets 0 to 9.
 async fn serve_head(leader: &mut Broker) {
-    let reply = leader.hears(|_, input| match input {
+    let reply = leader.next_input(|_, input| match input {
         ShardInput::SnapshotRequested { reply, .. } => Some(reply),
         _ => None,
     });
@@ -231,7 +235,7 @@ async fn serve_head(leader: &mut Broker) {
 /// Answers the next read of a snapshot, and returns the first offset that it asked for. `None`
 /// drops the request, which breaks the connection.
 async fn serve_batch(leader: &mut Broker, answer: Option<(Batch, u64)>) -> Offset {
-    let asked = leader.hears(|_, input| match input {
+    let asked = leader.next_input(|_, input| match input {
         ShardInput::SnapshotMore { ranges, reply, .. } => Some((ranges, reply)),
         _ => None,
     });
@@ -246,7 +250,7 @@ async fn serve_batch(leader: &mut Broker, answer: Option<(Batch, u64)>) -> Offse
 async fn received_batches(follower: &mut Broker) -> Vec<Batch> {
     let (mut heads, mut arrived) = (0, Vec::new());
     loop {
-        let part = follower.hears(|_, input| match input {
+        let part = follower.next_input(|_, input| match input {
             ShardInput::Peer(PeerEvent::Snapshot { part, .. }) => Some(part),
             _ => None,
         });
@@ -265,7 +269,7 @@ async fn received_batches(follower: &mut Broker) -> Vec<Batch> {
 async fn interrupted_snapshot_resumes_after_its_last_complete_batch() {
     let (mut follower, mut leader, _) = follower_and_leader().await;
     let batches = [batch_of(queue(1), 0, 10), batch_of(queue(1), 9, 10)];
-    let _wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
+    let _wanted = follower.peers.fetch_snapshot(incarnation_of(1, 1), queue(1), Epoch(1), 1);
     serve_head(&mut leader).await;
     serve_batch(&mut leader, Some((batches[0].clone(), 0))).await;
     serve_batch(&mut leader, None).await;
@@ -279,7 +283,7 @@ async fn snapshot_of_a_busy_queue_exceeds_the_rate_limit() {
     let (mut follower, mut leader, _) = follower_and_leader().await;
     leader.peers.pacer().set(1_000);
     let batches = [batch_of(queue(1), 0, 10), batch_of(queue(1), 9, 600_000)];
-    let _wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
+    let _wanted = follower.peers.fetch_snapshot(incarnation_of(1, 1), queue(1), Epoch(1), 1);
     serve_head(&mut leader).await;
     serve_batch(&mut leader, Some((batches[0].clone(), 7_000))).await;
     serve_batch(&mut leader, Some((batches[1].clone(), 407_000))).await;
@@ -289,14 +293,14 @@ async fn snapshot_of_a_busy_queue_exceeds_the_rate_limit() {
 #[tokio::test]
 async fn refused_snapshot_is_reported_with_its_reason() {
     let (mut follower, mut leader, _) = follower_and_leader().await;
-    let _wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
-    let reply = leader.hears(|_, input| match input {
+    let _wanted = follower.peers.fetch_snapshot(incarnation_of(1, 1), queue(1), Epoch(1), 1);
+    let reply = leader.next_input(|_, input| match input {
         ShardInput::SnapshotRequested { reply, .. } => Some(reply),
         _ => None,
     });
     let refusal = Err(ErrorBody::not_done(ErrorCode::NotLeader, "led elsewhere"));
     assert!(reply.await.send(refusal).is_ok());
-    let why = follower.hears(|_, input| match input {
+    let why = follower.next_input(|_, input| match input {
         ShardInput::Peer(PeerEvent::Snapshot { part: SnapshotPart::Failed(why), .. }) => Some(why),
         _ => None,
     });
@@ -308,8 +312,8 @@ async fn refused_snapshot_is_reported_with_its_reason() {
 #[tokio::test]
 async fn cancelled_snapshot_fetch_releases_its_permit() {
     let (follower, mut leader, _) = follower_and_leader().await;
-    let wanted = follower.peers.fetch_snapshot(life(1, 1), queue(1), Epoch(1), 1);
-    let asked = leader.hears(|_, input| match input {
+    let wanted = follower.peers.fetch_snapshot(incarnation_of(1, 1), queue(1), Epoch(1), 1);
+    let asked = leader.next_input(|_, input| match input {
         ShardInput::SnapshotRequested { reply, .. } => Some(reply),
         _ => None,
     });
@@ -329,13 +333,13 @@ async fn small_batches_that_arrive_one_by_one_share_a_buffer() {
     let mut kept = Vec::new();
     for base in 0..20 {
         let run = run_of(queue(1), &[batch_of(queue(1), base, 100)]);
-        let sent = leader.peers.to_follower(life(2, 1), PeerFrame::Append(vec![run]));
+        let sent = leader.peers.to_follower(incarnation_of(2, 1), PeerFrame::Append(vec![run]));
         assert_eq!(sent, SendOutcome::Sent);
         let batches = |frame| match frame {
             PeerFrame::Append(mut runs) => Some(runs.remove(0).batches),
             _ => None,
         };
-        kept.push(follower.hears_frame(batches).await);
+        kept.push(follower.next_frame(batches).await);
     }
     let is_apart =
         |pair: &&[Bytes]| pair[0].as_ptr().addr().abs_diff(pair[1].as_ptr().addr()) > 64 * 1024;
@@ -349,15 +353,15 @@ async fn small_batches_that_arrive_one_by_one_share_a_buffer() {
 /// lease grants and stop delivering (guarantee G10).
 #[tokio::test]
 async fn link_stays_registered_until_every_shard_is_told_it_is_down() {
-    let mut leader = Broker::with(1, 2 * HEARD_MAX, CLUSTER, 1024 * 1024).await;
+    let mut leader = Broker::with(1, 2 * INPUTS_MAX, CLUSTER, 1024 * 1024).await;
     let follower = Broker::start(2).await;
     follower.dials(1, leader.address);
-    leader.hears_up(Side::Accepted).await;
+    leader.next_up(Side::Accepted).await;
     let shared = leader.peers.shared.clone();
     let link = || shared.link_of(BrokerId(2), Side::Accepted);
     let old = link().expect("the link must be up");
     old.cancel.cancel();
-    leader.hears_down(Side::Accepted).await;
+    leader.next_down(Side::Accepted).await;
     assert_eq!(link().map(|link| link.connection), Some(old.connection));
 }
 
@@ -373,8 +377,8 @@ async fn forwarded_publish_keeps_its_predecessor_and_retry_flag() {
         let age_ms = resent.then_some(40);
         let publish =
             QueuePublish { previous, chained, resent, age_ms, ..publish_of(&origin, 6, 100) };
-        assert!(follower.peers.forward(life(1, 1), publish).is_ok());
-        let arrived = leader.hears(|_, input| match input {
+        assert!(follower.peers.forward(incarnation_of(1, 1), publish).is_ok());
+        let arrived = leader.next_input(|_, input| match input {
             ShardInput::Publish(mut publishes) => publishes.pop(),
             _ => None,
         });
@@ -405,7 +409,7 @@ async fn lease_grant_lasts_no_longer_than_the_peers_hello_states() {
     follower.framed.write(&PeerFrame::Promise { number }).await.unwrap();
     // Frames are handled in order, so once this one arrives the grant has been recorded.
     follower.framed.write(&PeerFrame::PositionAsk(vec![queue(1)])).await.unwrap();
-    let (_, promises) = leader.hears_up(Side::Accepted).await;
-    leader.hears_frame(|frame| matches!(frame, PeerFrame::PositionAsk(_)).then_some(())).await;
-    assert!(!promises.expect("an accepted link has lease grants").is_valid(kept_until));
+    let (_, grants) = leader.next_up(Side::Accepted).await;
+    leader.next_frame(|frame| matches!(frame, PeerFrame::PositionAsk(_)).then_some(())).await;
+    assert!(!grants.expect("an accepted link has lease grants").is_valid(kept_until));
 }

@@ -10,10 +10,10 @@ async fn a_reset_and_then_a_refused_connection_prove_a_broker_dead() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
     let played = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
-    broker.hears_up(Side::Dialed).await;
+    broker.next_up(Side::Dialed).await;
     drop(listener);
     drop(played);
-    assert_eq!(broker.hears_dead().await, life(1, 1));
+    assert_eq!(broker.next_dead().await, incarnation_of(1, 1));
 }
 
 #[tokio::test]
@@ -22,10 +22,10 @@ async fn new_incarnation_of_the_same_store_proves_the_old_one_dead() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
     drop(Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await);
-    broker.hears_up(Side::Dialed).await;
+    broker.next_up(Side::Dialed).await;
     let _again = Played::accepts(&listener, &hello_of(1, 2, CLUSTER)).await;
-    assert_eq!(broker.hears_dead().await, life(1, 1));
-    assert_eq!(broker.hears_up(Side::Dialed).await.0, life(1, 2));
+    assert_eq!(broker.next_dead().await, incarnation_of(1, 1));
+    assert_eq!(broker.next_up(Side::Dialed).await.0, incarnation_of(1, 2));
 }
 
 /// A frozen broker keeps its listener, so connections succeed but get no hello. It may still be the
@@ -36,12 +36,12 @@ async fn a_broker_that_does_not_answer_is_not_dead() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
     drop(Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await);
-    broker.hears_down(Side::Dialed).await;
+    broker.next_down(Side::Dialed).await;
     // The next connection gets no hello, so the dialer times out and dials again.
     let (silent, _) = listener.accept().await.unwrap();
     let (_other, _) = listener.accept().await.unwrap();
     drop(silent);
-    while let Ok((_, input)) = broker.heard.try_recv() {
+    while let Ok((_, input)) = broker.inputs.try_recv() {
         assert!(
             !matches!(input, ShardInput::Peer(PeerEvent::Dead { .. })),
             "a silent peer must not be reported dead"
@@ -77,13 +77,13 @@ async fn idle_timeout_counts_towards_a_partition_behind_a_proxy_that_forwards_no
     broker.dials(1, listener.local_addr().unwrap());
     let mut silent = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
     while !matches!(silent.framed.read().await.unwrap(), None | Some(PeerFrame::Goodbye(_))) {}
-    broker.hears_down(Side::Dialed).await;
-    let unreachable = broker.hears(|_, input| {
+    broker.next_down(Side::Dialed).await;
+    let unreachable = broker.next_input(|_, input| {
         matches!(input, ShardInput::Peer(PeerEvent::Unreachable { .. })).then_some(())
     });
     unreachable.await;
     // The idle timeout of 5 s outlasts a session of 3 s.
-    assert_eq!(broker.peers.partitioned(Duration::from_secs(3)), [life(1, 1)]);
+    assert_eq!(broker.peers.partitioned(Duration::from_secs(3)), [incarnation_of(1, 1)]);
 }
 
 /// A proxy accepts connections for a dead broker, and then closes them.
@@ -93,14 +93,14 @@ async fn broker_behind_a_proxy_that_closes_connections_is_unreachable_but_not_de
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
     drop(Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await);
-    broker.hears_down(Side::Dialed).await;
+    broker.next_down(Side::Dialed).await;
     let proxy = tokio::spawn(async move { while listener.accept().await.is_ok() {} });
-    let unreachable = broker.hears(|_, input| match input {
+    let unreachable = broker.next_input(|_, input| match input {
         ShardInput::Peer(PeerEvent::Unreachable { peer }) => Some(peer),
         ShardInput::Peer(PeerEvent::Dead { .. }) => panic!("a closed connection proves nothing"),
         _ => None,
     });
-    assert_eq!(unreachable.await, life(1, 1));
+    assert_eq!(unreachable.await, incarnation_of(1, 1));
     proxy.abort();
 }
 
@@ -116,7 +116,7 @@ async fn a_refused_connection_alone_proves_nothing() {
     let listener = TcpListener::bind(address).await.unwrap();
     let _played = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
     broker
-        .hears(|_, input| match input {
+        .next_input(|_, input| match input {
             ShardInput::Peer(PeerEvent::Dead { .. }) => {
                 panic!("a peer that was never connected must not be reported dead")
             }
@@ -133,7 +133,7 @@ async fn unready_broker_completes_the_handshake_but_is_not_reported_up() {
     broker.dials(1, listener.local_addr().unwrap());
     let unready = PeerHello { ready: false, ..hello_of(1, 1, CLUSTER) };
     let _played = Played::accepts(&listener, &unready).await;
-    let not_ready = broker.hears(|_, input| match input {
+    let not_ready = broker.next_input(|_, input| match input {
         ShardInput::Peer(PeerEvent::NotReady { broker }) => Some(broker),
         ShardInput::Peer(PeerEvent::Up { .. }) => panic!("an unready peer was reported up"),
         _ => None,
@@ -173,10 +173,10 @@ async fn wrong_cluster_version_or_broker_id_is_refused_with_a_reason() {
 async fn new_incarnation_closes_the_connections_of_the_old_one() {
     let (mut follower, mut leader, _) = follower_and_leader().await;
     follower.me.send_replace(None);
-    assert_eq!(leader.hears_down(Side::Accepted).await, life(2, 1));
-    assert_eq!(follower.hears_down(Side::Dialed).await, life(1, 1));
-    follower.me.send_replace(Some(LocalBroker { incarnation: life(2, 2), ready: true }));
-    assert_eq!(leader.hears_up(Side::Accepted).await.0, life(2, 2));
+    assert_eq!(leader.next_down(Side::Accepted).await, incarnation_of(2, 1));
+    assert_eq!(follower.next_down(Side::Dialed).await, incarnation_of(1, 1));
+    follower.me.send_replace(Some(LocalBroker { incarnation: incarnation_of(2, 2), ready: true }));
+    assert_eq!(leader.next_up(Side::Accepted).await.0, incarnation_of(2, 2));
 }
 
 /// If idle sockets could fill all handshake slots, two disconnected brokers could never reconnect.
@@ -189,10 +189,10 @@ async fn idle_sockets_do_not_block_a_peer_handshake() {
     }
     let mut framed = Framed::new(TcpStream::connect(broker.address).await.unwrap());
     handshake::initiate_handshake(&mut framed, &hello_of(1, 1, CLUSTER), None).await.unwrap();
-    assert_eq!(broker.hears_up(Side::Accepted).await.0, life(1, 1));
+    assert_eq!(broker.next_up(Side::Accepted).await.0, incarnation_of(1, 1));
     // The oldest idle socket was evicted.
     let mut byte = [0];
     let ended =
-        tokio::time::timeout(PATIENCE, silent[0].read(&mut byte)).await.expect("not evicted");
+        tokio::time::timeout(TIMEOUT, silent[0].read(&mut byte)).await.expect("not evicted");
     assert!(!matches!(ended, Ok(1..)));
 }

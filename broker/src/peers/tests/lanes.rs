@@ -73,10 +73,10 @@ async fn durable_report_is_not_sent_after_a_later_subscription() {
         (queue(1), Epoch(2), Offset(5)),
         (queue(2), Epoch(2), Offset(6)),
     ]));
-    let anew = PeerFrame::Subscribe(vec![subscription(queue(1), Epoch(2))]);
-    outbox.push(anew.clone());
+    let resubscribe = PeerFrame::Subscribe(vec![subscription(queue(1), Epoch(2))]);
+    outbox.push(resubscribe.clone());
     let next = outbox.next().await.unwrap().frames;
-    assert_eq!(next, [anew, PeerFrame::Durable(vec![(queue(2), Epoch(2), Offset(6))])]);
+    assert_eq!(next, [resubscribe, PeerFrame::Durable(vec![(queue(2), Epoch(2), Offset(6))])]);
 }
 
 #[tokio::test]
@@ -108,12 +108,12 @@ async fn batch_larger_than_a_frame_arrives_intact() {
     let run = run_of(queue(1), &batches);
     assert!(run.batches.len() > bellwether_protocol::frame::PEER_FRAME_BYTES_MAX);
     assert_eq!(
-        leader.peers.to_follower(life(2, 1), PeerFrame::Append(vec![run])),
+        leader.peers.to_follower(incarnation_of(2, 1), PeerFrame::Append(vec![run])),
         SendOutcome::Sent
     );
     let mut arrived = Vec::new();
     while arrived.len() < batches.len() {
-        let runs = follower.hears_frame(|frame| match frame {
+        let runs = follower.next_frame(|frame| match frame {
             PeerFrame::Append(runs) => Some(runs),
             _ => None,
         });

@@ -30,17 +30,17 @@ use crate::shard::input::{Lease, LeaseGrants, PublishOrigin};
 use crate::shard::ports::{SnapshotBatches, SnapshotHead, SnapshotPart};
 
 /// The lease grant duration in these tests; long enough for a busy machine.
-const PROMISE: Duration = Duration::from_millis(300);
+const LEASE_GRANT: Duration = Duration::from_millis(300);
 /// The timeout for every wait. Only a failing test reaches it.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How many shard inputs are buffered before the test must receive them.
-const HEARD_MAX: usize = 10_000;
+const INPUTS_MAX: usize = 10_000;
 
 fn queue(number: u128) -> QueueId {
     QueueId(Uuid::from_u128(number))
 }
 
-fn life(broker: u32, incarnation: u64) -> BrokerLife {
+fn incarnation_of(broker: u32, incarnation: u64) -> BrokerLife {
     BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(incarnation) }
 }
 
@@ -52,7 +52,7 @@ const CLUSTER: ClusterId = ClusterId(Uuid::from_u128(7));
 
 /// Fake shards that pass their inputs to the test.
 struct FakeShards {
-    heard: mpsc::Sender<(usize, ShardInput)>,
+    inputs: mpsc::Sender<(usize, ShardInput)>,
     shards: usize,
 }
 
@@ -67,11 +67,11 @@ impl ShardPort for FakeShards {
     }
 
     async fn send(&self, shard: usize, input: ShardInput) {
-        self.heard.send((shard, input)).await.expect("the test dropped its receiver");
+        self.inputs.send((shard, input)).await.expect("the test dropped its receiver");
     }
 
     fn try_send(&self, shard: usize, input: ShardInput) -> Result<(), Box<ShardInput>> {
-        self.heard.try_send((shard, input)).map_err(|error| Box::new(error.into_inner().1))
+        self.inputs.try_send((shard, input)).map_err(|error| Box::new(error.into_inner().1))
     }
 
     async fn wait_for_capacity(&self, _shard: usize) {}
@@ -82,7 +82,7 @@ struct Broker {
     peers: Arc<Peers>,
     address: SocketAddr,
     me: watch::Sender<Option<LocalBroker>>,
-    heard: mpsc::Receiver<(usize, ShardInput)>,
+    inputs: mpsc::Receiver<(usize, ShardInput)>,
     /// Received frames that the test has not consumed yet.
     frames: VecDeque<PeerFrame>,
     leases: Arc<Leases>,
@@ -123,15 +123,17 @@ impl Broker {
     ) -> Broker {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (me, mine) =
-            watch::channel(Some(LocalBroker { incarnation: life(broker, 1), ready: true }));
-        let (sender, heard) = mpsc::channel(HEARD_MAX);
+        let (me, mine) = watch::channel(Some(LocalBroker {
+            incarnation: incarnation_of(broker, 1),
+            ready: true,
+        }));
+        let (sender, inputs) = mpsc::channel(INPUTS_MAX);
         let leases = Arc::new(Leases::default());
         let shutdown = CancellationToken::new();
         let config = PeersConfig {
             cluster,
             store: store(broker),
-            lease_grant: PROMISE,
+            lease_grant: LEASE_GRANT,
             tls,
             allow_plaintext,
             outbox_bytes_max,
@@ -140,14 +142,14 @@ impl Broker {
         };
         let dependencies = Dependencies {
             me: mine,
-            shards: Arc::new(FakeShards { heard: sender, shards }),
+            shards: Arc::new(FakeShards { inputs: sender, shards }),
             leases: leases.clone(),
             metrics: Arc::default(),
             tracker: TaskTracker::new(),
             shutdown: shutdown.clone(),
         };
         let peers = Peers::start_with(config, listener, dependencies);
-        Broker { peers, address, me, heard, frames: VecDeque::new(), leases, shutdown }
+        Broker { peers, address, me, inputs, frames: VecDeque::new(), leases, shutdown }
     }
 
     fn dials(&self, broker: u32, address: SocketAddr) {
@@ -169,52 +171,54 @@ impl Broker {
     }
 
     /// Returns the next shard input that `wanted` maps to `Some`, and discards earlier ones.
-    async fn hears<T>(&mut self, mut wanted: impl FnMut(usize, ShardInput) -> Option<T>) -> T {
+    async fn next_input<T>(&mut self, mut wanted: impl FnMut(usize, ShardInput) -> Option<T>) -> T {
         let waiting = async {
             loop {
-                let (shard, input) = self.heard.recv().await.expect("the peer tasks have stopped");
+                let (shard, input) = self.inputs.recv().await.expect("the peer tasks have stopped");
                 if let Some(found) = wanted(shard, input) {
                     return found;
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, waiting).await.expect("timed out waiting for a shard input")
+        tokio::time::timeout(TIMEOUT, waiting).await.expect("timed out waiting for a shard input")
     }
 
-    async fn hears_up(&mut self, side: Side) -> (BrokerLife, Option<Arc<LeaseGrants>>) {
-        self.hears(|_, input| match input {
-            ShardInput::Peer(PeerEvent::Up { peer, side: on, promises, .. }) if on == side => {
-                Some((peer, promises))
+    async fn next_up(&mut self, side: Side) -> (BrokerLife, Option<Arc<LeaseGrants>>) {
+        self.next_input(|_, input| match input {
+            ShardInput::Peer(PeerEvent::Up { peer, side: on, promises: grants, .. })
+                if on == side =>
+            {
+                Some((peer, grants))
             }
             _ => None,
         })
         .await
     }
 
-    async fn hears_down(&mut self, side: Side) -> BrokerLife {
-        self.hears(|_, input| match input {
+    async fn next_down(&mut self, side: Side) -> BrokerLife {
+        self.next_input(|_, input| match input {
             ShardInput::Peer(PeerEvent::Down { peer, side: on, .. }) if on == side => Some(peer),
             _ => None,
         })
         .await
     }
 
-    async fn hears_dead(&mut self) -> BrokerLife {
-        self.hears(|_, input| match input {
+    async fn next_dead(&mut self) -> BrokerLife {
+        self.next_input(|_, input| match input {
             ShardInput::Peer(PeerEvent::Dead { peer }) => Some(peer),
             _ => None,
         })
         .await
     }
 
-    async fn hears_frame<T>(&mut self, mut wanted: impl FnMut(PeerFrame) -> Option<T>) -> T {
+    async fn next_frame<T>(&mut self, mut wanted: impl FnMut(PeerFrame) -> Option<T>) -> T {
         loop {
             if let Some(found) =
                 std::iter::from_fn(|| self.frames.pop_front()).find_map(&mut wanted)
             {
                 return found;
             }
-            let frames = self.hears(|_, input| match input {
+            let frames = self.next_input(|_, input| match input {
                 ShardInput::Peer(PeerEvent::Frames { frames, .. }) => Some(frames),
                 _ => None,
             });
@@ -232,7 +236,7 @@ impl Drop for Broker {
 
 fn record(broker: u32, address: SocketAddr) -> BrokerRecord {
     BrokerRecord {
-        incarnation: life(broker, 1),
+        incarnation: incarnation_of(broker, 1),
         store: store(broker),
         client_address: String::new(),
         peer_address: address.to_string(),
@@ -252,9 +256,9 @@ async fn follower_and_leader() -> (Broker, Broker, Arc<LeaseGrants>) {
     let mut leader = Broker::start(1).await;
     let mut follower = Broker::start(2).await;
     follower.dials(1, leader.address);
-    follower.hears_up(Side::Dialed).await;
-    let (_, promises) = leader.hears_up(Side::Accepted).await;
-    (follower, leader, promises.expect("an accepted connection has a lease clock"))
+    follower.next_up(Side::Dialed).await;
+    let (_, grants) = leader.next_up(Side::Accepted).await;
+    (follower, leader, grants.expect("an accepted connection has a lease clock"))
 }
 
 /// A scripted peer: the test reads and writes its frames.
@@ -267,11 +271,11 @@ fn hello_of(broker: u32, incarnation: u64, cluster: ClusterId) -> PeerHello {
         version_min: 1,
         version_max: 1,
         cluster,
-        life: life(broker, incarnation),
+        life: incarnation_of(broker, incarnation),
         store: store(broker),
         purpose: Purpose::Stream,
         ready: true,
-        promise_ms: PROMISE.as_millis() as u32,
+        promise_ms: LEASE_GRANT.as_millis() as u32,
     }
 }
 
@@ -284,13 +288,13 @@ impl Played {
     }
 
     async fn next(&mut self) -> PeerFrame {
-        let read = tokio::time::timeout(PATIENCE, self.framed.read());
+        let read = tokio::time::timeout(TIMEOUT, self.framed.read());
         read.await.expect("no frame from the peer").unwrap().expect("the connection ended")
     }
 }
 
 async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let give_up = Instant::now() + PATIENCE;
+    let give_up = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < give_up, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -12,17 +12,17 @@ use crate::config::tls::Tls;
 const VALIDITY: Duration = Duration::from_secs(3600);
 
 /// A CA, and a directory for the certificates it issues.
-pub(super) struct Ministry {
+pub(super) struct TestCa {
     authority: Authority,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-impl Ministry {
-    pub(super) fn new() -> Ministry {
+impl TestCa {
+    pub(super) fn new() -> TestCa {
         let authority = Authority::new("test authority", VALIDITY).unwrap();
         let dir = TempDir::new().unwrap();
         std::fs::write(dir.path().join("ca.crt"), &authority.pair().certificate).unwrap();
-        Ministry { authority, folder: dir }
+        TestCa { authority, dir }
     }
 
     fn broker(&self, broker: u32, cluster: ClusterId) -> Pair {
@@ -31,8 +31,8 @@ impl Ministry {
     }
 
     fn put(&self, pair: &Pair) -> Files {
-        let path = |name: &str| self.folder.path().join(name);
-        let number = std::fs::read_dir(self.folder.path()).unwrap().count();
+        let path = |name: &str| self.dir.path().join(name);
+        let number = std::fs::read_dir(self.dir.path()).unwrap().count();
         let (certificate, key) = (path(&format!("{number}.crt")), path(&format!("{number}.key")));
         std::fs::write(&certificate, &pair.certificate).unwrap();
         std::fs::write(&key, &pair.key).unwrap();
@@ -65,7 +65,7 @@ pub(super) async fn answer_to(
     let stream = connector.connect("x.invalid".try_into().unwrap(), socket).await;
     let mut framed = Framed::new(stream.map_err(|error| error.to_string())?);
     framed.write(&PeerFrame::Hello(hello.clone())).await.map_err(|error| error.to_string())?;
-    let read = tokio::time::timeout(PATIENCE, framed.read()).await.expect("no reply and no close");
+    let read = tokio::time::timeout(TIMEOUT, framed.read()).await.expect("no reply and no close");
     read.map_err(|error| error.to_string())?.ok_or_else(|| "closed".to_owned())
 }
 
@@ -78,19 +78,19 @@ async fn goodbye_to(broker: &Broker, tls: &Arc<PeerTls>, hello: &PeerHello) -> E
 
 #[tokio::test]
 async fn two_brokers_with_certificates_of_one_cluster_connect_and_exchange_batches_of_every_size() {
-    let ministry = Ministry::new();
-    let (mut leader, mut follower) = (ministry.start(1).await, ministry.start(2).await);
+    let ca = TestCa::new();
+    let (mut leader, mut follower) = (ca.start(1).await, ca.start(2).await);
     follower.dials(1, leader.address);
-    let (up, _) = follower.hears_up(Side::Dialed).await;
-    assert_eq!(up, life(1, 1));
-    assert_eq!(leader.hears_up(Side::Accepted).await.0, life(2, 1));
+    let (up, _) = follower.next_up(Side::Dialed).await;
+    assert_eq!(up, incarnation_of(1, 1));
+    assert_eq!(leader.next_up(Side::Accepted).await.0, incarnation_of(2, 1));
     // A frame larger than a TLS record spans several records, and its last bytes need a flush.
     for bytes in [1, 16 * 1024, 300_000] {
         let batch = batch_of(queue(1), 0, bytes);
         let run = run_of(queue(1), std::slice::from_ref(&batch));
-        let sent = leader.peers.to_follower(life(2, 1), PeerFrame::Append(vec![run]));
+        let sent = leader.peers.to_follower(incarnation_of(2, 1), PeerFrame::Append(vec![run]));
         assert_eq!(sent, SendOutcome::Sent);
-        let arrived = follower.hears_frame(|frame| match frame {
+        let arrived = follower.next_frame(|frame| match frame {
             PeerFrame::Append(runs) => Some(runs[0].batches.clone()),
             _ => None,
         });
@@ -101,15 +101,15 @@ async fn two_brokers_with_certificates_of_one_cluster_connect_and_exchange_batch
 /// A reset followed by a refused connection proves a broker dead, with TLS as without.
 #[tokio::test]
 async fn a_secure_connection_that_is_reset_and_then_refused_proves_a_broker_dead() {
-    let ministry = Ministry::new();
-    let mut broker = ministry.start(2).await;
-    let tls = ministry.tls(1, CLUSTER);
+    let ca = TestCa::new();
+    let mut broker = ca.start(2).await;
+    let tls = ca.tls(1, CLUSTER);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
     let played = accept_with_tls(&listener, &tls, &hello_of(1, 1, CLUSTER)).await;
-    broker.hears_up(Side::Dialed).await;
+    broker.next_up(Side::Dialed).await;
     drop((listener, played));
-    assert_eq!(broker.hears_dead().await, life(1, 1));
+    assert_eq!(broker.next_dead().await, incarnation_of(1, 1));
 }
 
 async fn accept_with_tls(
@@ -129,18 +129,18 @@ async fn accept_with_tls(
 /// the holder of the broker's certificate can supply that proof.
 #[tokio::test]
 async fn an_answer_without_the_brokers_certificate_is_no_evidence_of_its_death() {
-    let ministry = Ministry::new();
-    let other_ca = Ministry::new();
-    let mut broker = ministry.start(2).await;
+    let ca = TestCa::new();
+    let other_ca = TestCa::new();
+    let mut broker = ca.start(2).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
-    let good = ministry.tls(1, CLUSTER);
+    let good = ca.tls(1, CLUSTER);
     drop(accept_with_tls(&listener, &good, &hello_of(1, 1, CLUSTER)).await);
-    broker.hears_up(Side::Dialed).await;
-    broker.hears_down(Side::Dialed).await;
+    broker.next_up(Side::Dialed).await;
+    broker.next_down(Side::Dialed).await;
 
     // Try another broker of the cluster, the right broker id from another CA, and then plaintext.
-    for tls in [ministry.tls(3, CLUSTER), other_ca.tls(1, CLUSTER)] {
+    for tls in [ca.tls(3, CLUSTER), other_ca.tls(1, CLUSTER)] {
         let (socket, _) = listener.accept().await.unwrap();
         let acceptor = bellwether_tls::tokio_rustls::TlsAcceptor::from(tls.current().server);
         if let Ok(stream) = acceptor.accept(socket).await {
@@ -159,7 +159,7 @@ async fn an_answer_without_the_brokers_certificate_is_no_evidence_of_its_death()
     // `Dead` would arrive before `Up`.
     let _played = accept_with_tls(&listener, &good, &hello_of(1, 1, CLUSTER)).await;
     broker
-        .hears(|_, input| match input {
+        .next_input(|_, input| match input {
             ShardInput::Peer(PeerEvent::Dead { .. }) => panic!("an impostor proved the peer dead"),
             ShardInput::Peer(PeerEvent::Up { .. }) => Some(()),
             _ => None,
@@ -169,15 +169,15 @@ async fn an_answer_without_the_brokers_certificate_is_no_evidence_of_its_death()
 
 #[tokio::test]
 async fn hello_must_match_the_broker_id_and_cluster_in_the_certificate() {
-    let ministry = Ministry::new();
-    let broker = ministry.start(2).await;
-    let third = ministry.tls(3, CLUSTER);
+    let ca = TestCa::new();
+    let broker = ca.start(2).await;
+    let third = ca.tls(3, CLUSTER);
     let error = goodbye_to(&broker, &third, &hello_of(1, 1, CLUSTER)).await;
     assert_eq!(error.code, ErrorCode::WrongCertificate);
     assert!(error.message.contains("broker 1") && error.message.contains("broker/3"), "{error:?}");
 
     let elsewhere = ClusterId(Uuid::from_u128(8));
-    let foreign = ministry.tls(3, elsewhere);
+    let foreign = ca.tls(3, elsewhere);
     let error = goodbye_to(&broker, &foreign, &hello_of(3, 1, CLUSTER)).await;
     assert_eq!(error.code, ErrorCode::WrongCertificate);
     assert!(error.message.contains(&elsewhere.to_string()), "{error:?}");
@@ -188,9 +188,9 @@ async fn hello_must_match_the_broker_id_and_cluster_in_the_certificate() {
 
 #[tokio::test]
 async fn peer_port_refuses_a_client_certificate_from_the_same_ca() {
-    let ministry = Ministry::new();
-    let broker = ministry.start(2).await;
-    let files = ministry.put(&ministry.authority.client("billing", VALIDITY).unwrap());
+    let ca = TestCa::new();
+    let broker = ca.start(2).await;
+    let files = ca.put(&ca.authority.client("billing", VALIDITY).unwrap());
     let as_peer = Tls::default().with_peer(files.clone(), BrokerId(1)).unwrap_err().to_string();
     assert!(as_peer.contains("names no broker"), "{as_peer}");
 
@@ -208,8 +208,8 @@ async fn peer_port_refuses_a_client_certificate_from_the_same_ca() {
 
 #[tokio::test]
 async fn certificate_from_another_ca_is_refused_by_both_ends() {
-    let (ministry, other_ca) = (Ministry::new(), Ministry::new());
-    let broker = ministry.start(2).await;
+    let (ca, other_ca) = (TestCa::new(), TestCa::new());
+    let broker = ca.start(2).await;
     let error =
         answer_to(&broker, &other_ca.tls(1, CLUSTER), &hello_of(1, 1, CLUSTER)).await.unwrap_err();
     // Both CAs have the same name, so verification fails on the signature.
@@ -217,7 +217,7 @@ async fn certificate_from_another_ca_is_refused_by_both_ends() {
 
     // The dialer trusts the broker here, and the broker does not trust the dialer.
     let files = other_ca.put(&other_ca.broker(1, CLUSTER));
-    let trusting = Files { ca: Some(ministry.folder.path().join("ca.crt")), ..files };
+    let trusting = Files { ca: Some(ca.dir.path().join("ca.crt")), ..files };
     let trusting = Tls::default().with_peer(trusting, BrokerId(1)).unwrap().peer().unwrap();
     let error = answer_to(&broker, &trusting, &hello_of(1, 1, CLUSTER)).await.unwrap_err();
     assert!(error.contains("UnknownCA") || error.contains("DecryptError"), "{error}");
@@ -225,8 +225,8 @@ async fn certificate_from_another_ca_is_refused_by_both_ends() {
 
 #[tokio::test]
 async fn peer_tls_mismatch_is_reported_in_both_directions() {
-    let ministry = Ministry::new();
-    let secured = ministry.start(2).await;
+    let ca = TestCa::new();
+    let secured = ca.start(2).await;
     let mut framed = Framed::new(TcpStream::connect(secured.address).await.unwrap());
     framed.write(&PeerFrame::Hello(hello_of(1, 1, CLUSTER))).await.unwrap();
     match (Played { framed }).next().await {
@@ -239,9 +239,10 @@ async fn peer_tls_mismatch_is_reported_in_both_directions() {
 
     let plain = Broker::start(1).await;
     let config =
-        PeersConfig { tls: Some(ministry.tls(2, CLUSTER)), ..secured.peers.shared.config.clone() };
+        PeersConfig { tls: Some(ca.tls(2, CLUSTER)), ..secured.peers.shared.config.clone() };
     let socket = TcpStream::connect(plain.address).await.unwrap();
-    let target = dial::Target { incarnation: life(1, 1), address: String::new(), tls: true };
+    let target =
+        dial::Target { incarnation: incarnation_of(1, 1), address: String::new(), tls: true };
     let Err(error) = transport::secure_outbound(&config, &target, socket).await else {
         panic!("a TLS handshake with a plaintext broker must fail")
     };
@@ -250,14 +251,14 @@ async fn peer_tls_mismatch_is_reported_in_both_directions() {
 
 #[tokio::test]
 async fn a_certificate_for_another_broker_or_an_expired_one_is_refused_when_it_is_read() {
-    let ministry = Ministry::new();
-    let files = ministry.put(&ministry.broker(3, CLUSTER));
+    let ca = TestCa::new();
+    let files = ca.put(&ca.broker(3, CLUSTER));
     let error = Tls::default().with_peer(files, BrokerId(1)).unwrap_err().to_string();
     assert!(error.contains("for broker 3, and this is broker 1"), "{error}");
 
     let name = BrokerName { cluster: CLUSTER.0, broker: 1 };
-    let expired = ministry.authority.broker(name, &[], Duration::ZERO).unwrap();
-    let files = ministry.put(&expired);
+    let expired = ca.authority.broker(name, &[], Duration::ZERO).unwrap();
+    let files = ca.put(&expired);
     // Certificate validity has a resolution of one second.
     eventually("the certificate expires", || {
         let opened = Tls::default().with_peer(files.clone(), BrokerId(1));

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use bellwether_protocol::Frame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::over_tls::Ministry;
+use super::over_tls::TestCa;
 use super::*;
 
 /// Makes the broker echo whatever arrives on its relay connections.
@@ -18,7 +18,7 @@ fn echo(broker: &Broker) {
 
 #[tokio::test]
 async fn a_relay_carries_bytes_both_ways_with_and_without_tls() {
-    let authority = Ministry::new();
+    let authority = TestCa::new();
     for secure in [false, true] {
         let start = |broker| {
             let tls = secure.then(|| authority.tls(broker, CLUSTER));
@@ -27,7 +27,7 @@ async fn a_relay_carries_bytes_both_ways_with_and_without_tls() {
         let (leader, near) = (start(1).await, start(2).await);
         echo(&leader);
         near.dials(1, leader.address);
-        let mut stream = near.peers.dial_relay(life(1, 1)).await.unwrap();
+        let mut stream = near.peers.dial_relay(incarnation_of(1, 1)).await.unwrap();
         stream.write_u64(42).await.unwrap();
         stream.flush().await.unwrap();
         assert_eq!(stream.read_u64().await.unwrap(), 42);
@@ -45,7 +45,7 @@ async fn bytes_sent_together_with_the_hello_are_kept() {
     let mut framed = Framed::new(TcpStream::connect(leader.address).await.unwrap());
     framed.stream.write_all(&sent).await.unwrap();
     assert!(matches!(framed.read().await, Ok(Some(PeerFrame::Hello(_)))));
-    let echoed = tokio::time::timeout(PATIENCE, framed.read()).await.unwrap();
+    let echoed = tokio::time::timeout(TIMEOUT, framed.read()).await.unwrap();
     assert!(matches!(echoed, Ok(Some(PeerFrame::Heartbeat))));
 }
 
@@ -53,7 +53,7 @@ async fn bytes_sent_together_with_the_hello_are_kept() {
 async fn dialing_a_past_incarnation_is_refused() {
     let (near, leader, _) = follower_and_leader().await;
     echo(&leader);
-    let refused = near.peers.dial_relay(life(1, 0)).await.err().unwrap();
+    let refused = near.peers.dial_relay(incarnation_of(1, 0)).await.err().unwrap();
     assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
 }
 

@@ -82,10 +82,10 @@ pub fn run(seed: u64) {
         // Group consecutive messages with the same targets into frames of random length.
         let mut arrived = on_the_wire.drain(..read).peekable();
         while let Some((first, targets)) = arrived.next() {
-            let (most, mut count) = (random.random_range(1..5), 1);
+            let (max, mut count) = (random.random_range(1..5), 1);
             let goes_on =
                 |next: &(u64, Vec<QueueId>), count| *next == (first + count, targets.clone());
-            while count < most && arrived.next_if(|next| goes_on(next, count)).is_some() {
+            while count < max && arrived.next_if(|next| goes_on(next, count)).is_some() {
                 count += 1;
             }
             world.publish(first, count as usize, &targets);

@@ -88,9 +88,9 @@ mod tests {
     use super::*;
 
     /// Waits until broker 1's disk status is announced as `disk_status`.
-    async fn told(world: &TestBroker, disk_status: DiskStatus) {
+    async fn wait_announced(world: &TestBroker, disk_status: DiskStatus) {
         use crate::shard::input::ShardInput;
-        let says = |input: ShardInput| match input {
+        let is_announced = |input: ShardInput| match input {
             ShardInput::Brokers(live) => {
                 let one = live.brokers.iter().find(|record| record.incarnation == life(1))?;
                 let announced = DiskStatus { stalls: one.disk_stalls, full: one.disk_full };
@@ -98,27 +98,27 @@ mod tests {
             }
             _ => None,
         };
-        world.shard.next(says).await;
+        world.shard.next(is_announced).await;
     }
 
     #[tokio::test]
     async fn stalled_full_and_recovered_disk_is_announced_to_other_brokers() {
         let world = TestBroker::new().await;
-        let (told_of, watched) = watch::channel(DiskStatus::default());
+        let (status, watched) = watch::channel(DiskStatus::default());
         let stop = CancellationToken::new();
         let announcing =
             tokio::spawn(announce(watched, world.incarnations.subscribe(), stop.clone()));
         let (stalling, full) =
             (DiskStatus { stalls: true, full: false }, DiskStatus { stalls: false, full: true });
-        told_of.send_replace(stalling);
-        told(&world, stalling).await;
-        told_of.send_replace(full);
-        told(&world, full).await;
+        status.send_replace(stalling);
+        wait_announced(&world, stalling).await;
+        status.send_replace(full);
+        wait_announced(&world, full).await;
         // A change made while disconnected is announced after the reconnect.
         world.set_connected(false);
-        told_of.send_replace(DiskStatus::default());
+        status.send_replace(DiskStatus::default());
         world.set_connected(true);
-        told(&world, DiskStatus::default()).await;
+        wait_announced(&world, DiskStatus::default()).await;
         stop.cancel();
         announcing.await.unwrap();
     }

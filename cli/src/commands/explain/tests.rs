@@ -6,8 +6,8 @@ use super::diagnosis::{Explanation, Verdict, explain};
 use super::facts::{Disk, ReplicaReport};
 use super::fixture::{Fixture, incarnation};
 
-fn explained(given: &Fixture) -> Explanation {
-    explain(&given.0)
+fn explained(fixture: &Fixture) -> Explanation {
+    explain(&fixture.0)
 }
 
 /// Asserts that one of `lines` contains `text`.
@@ -28,9 +28,9 @@ fn a_healthy_queue_has_no_findings_and_no_advice() {
 
 #[test]
 fn below_min_isr_names_the_missing_brokers_and_the_remedy() {
-    let mut given = Fixture::healthy().in_sync(&[1, 2]).down(2).down(3);
-    given.replica(1).starved = true;
-    let explanation = explained(&given);
+    let mut fixture = Fixture::healthy().in_sync(&[1, 2]).down(2).down(3);
+    fixture.replica(1).starved = true;
+    let explanation = explained(&fixture);
     assert_eq!(explanation.verdict, Verdict::BelowMinIsr);
     assert!(explanation.sentence.contains("1 replica is in sync and available, and min-isr is 2"));
     assert_mentions(&explanation.missing, "Broker 2 (in sync) is not live");
@@ -57,9 +57,9 @@ fn one_lagging_replica_is_reported_as_no_risk() {
 
 #[test]
 fn several_lagging_replicas_are_all_named() {
-    let mut given = Fixture::healthy().in_sync(&[1]).holds(2, 900).holds(3, 900);
-    given.0.condition.queue.min_isr = 1;
-    let explanation = explained(&given);
+    let mut fixture = Fixture::healthy().in_sync(&[1]).holds(2, 900).holds(3, 900);
+    fixture.0.condition.queue.min_isr = 1;
+    let explanation = explained(&fixture);
     assert!(
         explanation
             .sentence
@@ -71,9 +71,9 @@ fn several_lagging_replicas_are_all_named() {
 
 #[test]
 fn a_name_is_quoted_where_a_command_is_suggested() {
-    let mut given = Fixture::healthy().in_sync(&[1]).down(1).holds(2, 900);
-    given.0.condition.queue.name = bellwether_client::QueueName::new("two words").unwrap();
-    assert_mentions(&explained(&given).advice, "`bellwether recover 'two words'`");
+    let mut fixture = Fixture::healthy().in_sync(&[1]).down(1).holds(2, 900);
+    fixture.0.condition.queue.name = bellwether_client::QueueName::new("two words").unwrap();
+    assert_mentions(&explained(&fixture).advice, "`bellwether recover 'two words'`");
 }
 
 #[test]
@@ -102,14 +102,14 @@ fn a_stopped_in_sync_replica_is_reported_with_its_reason() {
 #[test]
 fn a_stalled_disk_is_reported_whether_or_not_the_replica_is_in_sync() {
     let why = "its disk stalls: no write or sync returns";
-    let mut given = Fixture::healthy();
-    given.replica(2).why = Some(why.to_owned());
-    let in_sync = explained(&given);
+    let mut fixture = Fixture::healthy();
+    fixture.replica(2).why = Some(why.to_owned());
+    let in_sync = explained(&fixture);
     assert_mentions(
         &in_sync.missing,
         &format!("The replica on broker 2 (in sync) is unhealthy: {why}."),
     );
-    let mut left = given.in_sync(&[1, 3]);
+    let mut left = fixture.in_sync(&[1, 3]);
     left.replica(2).log_end.0 = 1;
     let left = explained(&left);
     assert_mentions(
@@ -131,11 +131,11 @@ fn a_broker_with_a_replaced_disk_does_not_count_as_the_isr_member() {
 
 #[test]
 fn a_pending_election_names_the_candidate_and_the_resignation() {
-    let mut given = Fixture::healthy().in_sync(&[1, 2]).down(1).role(2, CopyRole::Waits);
-    given.0.condition.leader = None;
+    let mut fixture = Fixture::healthy().in_sync(&[1, 2]).down(1).role(2, CopyRole::Waits);
+    fixture.0.condition.leader = None;
     let why = "its disk failed".to_owned();
-    given.0.condition.resigned = Some(Resigned { by: incarnation(1), why });
-    let explanation = explained(&given);
+    fixture.0.condition.resigned = Some(Resigned { by: incarnation(1), why });
+    let explanation = explained(&fixture);
     assert_eq!(explanation.verdict, Verdict::Electing);
     assert!(explanation.sentence.contains("broker 2 has an in-sync replica and can take over"));
     assert_mentions(&explanation.missing, "Broker 1 resigned as leader: its disk failed");
@@ -143,21 +143,21 @@ fn a_pending_election_names_the_candidate_and_the_resignation() {
 
 #[test]
 fn without_the_coordinator_the_report_says_which_broker_still_serves() {
-    let mut given = Fixture::healthy();
-    given.0.condition.fresh = false;
-    let serves = explained(&given);
+    let mut fixture = Fixture::healthy();
+    fixture.0.condition.fresh = false;
+    let serves = explained(&fixture);
     assert_eq!(serves.verdict, Verdict::CoordinatorUnreachable);
     assert!(serves.sentence.contains("broker 1 leads queue orders and keeps serving it"));
-    let nobody = explained(&Fixture(given.down(1).0));
+    let nobody = explained(&Fixture(fixture.down(1).0));
     assert!(nobody.sentence.contains("no broker serves queue orders"), "{}", nobody.sentence);
     assert_mentions(&nobody.advice, "Restore the ZooKeeper ensemble");
 }
 
 #[test]
 fn a_queue_on_a_draining_broker_is_reported_as_moving() {
-    let mut given = Fixture::healthy();
-    given.0.condition.drained = vec![(BrokerId(3), Drain::Copies)];
-    let explanation = explained(&given);
+    let mut fixture = Fixture::healthy();
+    fixture.0.condition.drained = vec![(BrokerId(3), Drain::Copies)];
+    let explanation = explained(&fixture);
     assert_eq!(explanation.verdict, Verdict::Moving);
     assert_mentions(
         &explanation.advice,
@@ -187,8 +187,8 @@ fn an_unresponsive_leader_is_not_reported_as_confirming() {
 
 #[test]
 fn an_unclean_election_is_reported_until_it_is_cleared() {
-    let mut given = Fixture::healthy();
-    given.0.condition.taint = Some(TaintNote {
+    let mut fixture = Fixture::healthy();
+    fixture.0.condition.taint = Some(TaintNote {
         epoch: bellwether_client::Epoch(3),
         by: incarnation(1),
         at_ms: 1_700_000_000_000,
@@ -197,23 +197,23 @@ fn an_unclean_election_is_reported_until_it_is_cleared() {
         more: true,
         cleared: None,
     });
-    let tainted = explained(&given);
+    let tainted = explained(&fixture);
     assert_eq!(tainted.verdict, Verdict::Healthy);
     assert_mentions(&tainted.missing, "500 confirmed messages are known to be lost, possibly more");
     assert_mentions(&tainted.advice, "bellwether recover --clear-taint orders");
 
     // Once an operator has cleared the taint, the report omits it.
     let by = "user ops".to_owned();
-    let taint = given.0.condition.taint.as_mut().unwrap();
+    let taint = fixture.0.condition.taint.as_mut().unwrap();
     taint.cleared = Some(TaintCleared { at_ms: 1_700_000_360_000, by });
-    assert_eq!(explained(&given), explained(&Fixture::healthy()));
+    assert_eq!(explained(&fixture), explained(&Fixture::healthy()));
 }
 
 /// Reporting "about to join" for a replica that cannot join would hide a fault from the operator.
 #[test]
 fn a_replica_is_about_to_join_only_if_the_leader_knows_that_its_log_is_durable() {
     let about_to_join = "it has caught up and is about to join";
-    let missing_text = |given: Fixture| explained(&given).missing.join(" ");
+    let missing_text = |fixture: Fixture| explained(&fixture).missing.join(" ");
     assert!(missing_text(Fixture::healthy().in_sync(&[1, 2])).contains(about_to_join));
 
     let mut unheard = Fixture::healthy().in_sync(&[1, 2]);
@@ -232,9 +232,9 @@ fn a_replica_is_about_to_join_only_if_the_leader_knows_that_its_log_is_durable()
 
 #[test]
 fn a_single_in_sync_replica_is_reported_as_a_risk() {
-    let mut given = Fixture::healthy().in_sync(&[1]).holds(2, 900).holds(3, 900);
-    given.0.condition.queue.min_isr = 1;
-    let explanation = explained(&given);
+    let mut fixture = Fixture::healthy().in_sync(&[1]).holds(2, 900).holds(3, 900);
+    fixture.0.condition.queue.min_isr = 1;
+    let explanation = explained(&fixture);
     assert_eq!(explanation.verdict, Verdict::ReplicaMissing);
     assert_mentions(&explanation.advice, "stored on one disk only");
     assert!(
@@ -245,18 +245,18 @@ fn a_single_in_sync_replica_is_reported_as_a_risk() {
 
 #[test]
 fn a_queue_whose_leader_has_a_full_disk_is_not_healthy() {
-    let mut given = Fixture::healthy();
-    given.0.disk = Disk::Full;
-    let full = explained(&given);
+    let mut fixture = Fixture::healthy();
+    fixture.0.disk = Disk::Full;
+    let full = explained(&fixture);
     assert_eq!(full.verdict, Verdict::DiskFull);
     assert!(full.sentence.contains("refuses publishes to it (code 304)"), "{full:?}");
     assert_mentions(&full.advice, "Free disk space on broker 1");
-    given.0.disk = Disk::Low;
+    fixture.0.disk = Disk::Low;
     assert_eq!(
-        explained(&given).verdict,
+        explained(&fixture).verdict,
         Verdict::Healthy,
         "a standard queue still accepts publishes"
     );
-    given.0.condition.queue.class = QueueClass::Bulk;
-    assert_eq!(explained(&given).verdict, Verdict::DiskFull);
+    fixture.0.condition.queue.class = QueueClass::Bulk;
+    assert_eq!(explained(&fixture).verdict, Verdict::DiskFull);
 }

@@ -16,29 +16,30 @@ fn survivor(messages: u64) -> Fixture {
 
 #[test]
 fn the_leaders_commit_note_gives_an_exact_count_of_known_losses() {
-    let given = survivor(900).with_commit_note(1_400);
-    let preview = preview(&given.0);
+    let fixture = survivor(900).with_commit_note(1_400);
+    let preview = preview(&fixture.0);
     let best = &preview.candidates[0];
     assert_eq!((best.broker, best.lost, best.more), (BrokerId(3), 500, true));
     assert_eq!(preview.obstacle, None);
-    let text = best.description(&given.0);
+    let text = best.description(&fixture.0);
     assert!(text.contains("at least 500 confirmed messages are lost"), "{text}");
     assert!(text.contains("its replica ends at offset 901 with 900 messages"), "{text}");
     assert!(text.contains("confirmed messages after offset 1401 may exist"), "{text}");
-    assert_eq!(given_up(&given.0, member(3)), [member(1), member(2)]);
-    let warned = warning(&given.0, member(3)).expect("the abandoned brokers may still be running");
+    assert_eq!(given_up(&fixture.0, member(3)), [member(1), member(2)]);
+    let warned =
+        warning(&fixture.0, member(3)).expect("the abandoned brokers may still be running");
     assert!(warned.contains("brokers 1 and 2"), "{warned}");
 }
 
 /// An isolated old leader may keep confirming, so the warning must also appear without a prompt.
 #[test]
 fn abandoning_replicas_prints_a_warning_with_or_without_a_prompt() {
-    let given = survivor(900);
-    let candidates = preview(&given.0).candidates;
+    let fixture = survivor(900);
+    let candidates = preview(&fixture.0).candidates;
     let agreed = |yes, answer: Option<&str>| {
         let mut output = Vec::new();
         let terminal = answer.map(str::as_bytes);
-        let agreed = confirm_with_operator(&given.0, &candidates[0], yes, terminal, &mut output);
+        let agreed = confirm_with_operator(&fixture.0, &candidates[0], yes, terminal, &mut output);
         (agreed, String::from_utf8(output).unwrap())
     };
     let warned = "an old leader that is still running, isolated together with its whole ISR";
@@ -53,59 +54,59 @@ fn abandoning_replicas_prints_a_warning_with_or_without_a_prompt() {
 
 #[test]
 fn without_a_commit_note_the_preview_says_what_is_unknown() {
-    let given = survivor(900);
-    let text = preview(&given.0).candidates[0].description(&given.0);
+    let fixture = survivor(900);
+    let text = preview(&fixture.0).candidates[0].description(&fixture.0);
     assert!(text.contains("no confirmed message is known to be lost"), "{text}");
     assert!(text.contains("after offset 901 may exist; none of the surviving replicas"), "{text}");
 }
 
 #[test]
 fn the_commit_offset_that_the_survivor_received_counts_as_known() {
-    let mut given = survivor(900);
-    given.replica(3).heard_committed = bellwether_client::Offset(950);
-    let text = preview(&given.0).candidates[0].description(&given.0);
+    let mut fixture = survivor(900);
+    fixture.replica(3).heard_committed = bellwether_client::Offset(950);
+    let text = preview(&fixture.0).candidates[0].description(&fixture.0);
     assert!(text.contains("after offset 950 may exist"), "{text}");
 }
 
 #[test]
 fn candidates_are_ordered_by_loss_relative_to_the_longest_replica() {
-    let mut given = Fixture::healthy().in_sync(&[1]).down(1).holds(2, 800).holds(3, 900);
-    given.0.condition.queue.min_isr = 1;
-    let candidates = preview(&given.0).candidates;
+    let mut fixture = Fixture::healthy().in_sync(&[1]).down(1).holds(2, 800).holds(3, 900);
+    fixture.0.condition.queue.min_isr = 1;
+    let candidates = preview(&fixture.0).candidates;
     let losses: Vec<_> = candidates.iter().map(|p| (p.broker.0, p.lost)).collect();
     assert_eq!(losses, [(3, 0), (2, 100)]);
-    let text = candidates[1].description(&given.0);
+    let text = candidates[1].description(&fixture.0);
     assert!(text.contains("at least 100 confirmed messages are lost: another replica has them"));
 }
 
 /// The other two disks are lost, but the leader has every message.
 #[test]
 fn a_survivor_that_is_in_sync_loses_exactly_nothing() {
-    let mut given = Fixture::healthy().in_sync(&[1, 2]).down(2).down(3);
-    given.replica(1).starved = true;
-    given.replica(1).role = CopyRole::Leads;
-    let preview = preview(&given.0);
+    let mut fixture = Fixture::healthy().in_sync(&[1, 2]).down(2).down(3);
+    fixture.replica(1).starved = true;
+    fixture.replica(1).role = CopyRole::Leads;
+    let preview = preview(&fixture.0);
     assert_eq!(preview.obstacle, None);
     let best = &preview.candidates[0];
     assert_eq!((best.broker, best.lost, best.more), (BrokerId(1), 0, false));
-    assert!(best.description(&given.0).contains("exactly 0 confirmed messages are lost"));
-    assert_eq!(given_up(&given.0, member(1)), [member(2)]);
+    assert!(best.description(&fixture.0).contains("exactly 0 confirmed messages are lost"));
+    assert_eq!(given_up(&fixture.0, member(1)), [member(2)]);
 }
 
 /// Just after the followers fail, the leader still counts them as in sync. The preview must not
 /// conclude that it has enough replicas.
 #[test]
 fn a_leader_that_has_not_noticed_its_lost_followers_is_not_reported_as_healthy() {
-    let mut given = Fixture::healthy().in_sync(&[1, 2]).down(2).down(3);
-    for other in &mut given.replica(1).others {
+    let mut fixture = Fixture::healthy().in_sync(&[1, 2]).down(2).down(3);
+    for other in &mut fixture.replica(1).others {
         other.gone = false;
     }
-    let obstacle = preview(&given.0).obstacle.unwrap();
+    let obstacle = preview(&fixture.0).obstacle.unwrap();
     assert!(obstacle.contains("try again in a few seconds"), "{obstacle}");
 }
 
-fn obstacle(given: Fixture) -> String {
-    preview(&given.0).obstacle.expect("the recovery must be refused")
+fn obstacle(fixture: Fixture) -> String {
+    preview(&fixture.0).obstacle.expect("the recovery must be refused")
 }
 
 #[test]
@@ -140,25 +141,25 @@ fn a_corrupt_or_replaced_in_sync_replica_does_not_block_recovery() {
 /// offset 80 and confirmed up to 95. Then brokers 1 and 2 lost their disks. Broker 3's records from
 /// offset 80 on have diverged, so counting them would hide the loss.
 fn with_a_stale_tail() -> Fixture {
-    let mut given = survivor(100).with_commit_note(95);
-    let replica = given.replica(3);
+    let mut fixture = survivor(100).with_commit_note(95);
+    let replica = fixture.replica(3);
     (replica.last_epoch, replica.epoch_start) = (Some(Epoch(3)), Some(Offset(40)));
     (replica.high_watermark, replica.heard_committed) = (Offset(70), Offset(70));
     replica.enqueued_below = Some(79);
-    given.0.condition.committed.as_mut().unwrap().term = Some((Epoch(4), Offset(80)));
-    given
+    fixture.0.condition.committed.as_mut().unwrap().term = Some((Epoch(4), Offset(80)));
+    fixture
 }
 
 #[test]
 fn a_diverged_tail_does_not_reduce_the_reported_loss() {
-    let given = with_a_stale_tail();
+    let fixture = with_a_stale_tail();
     assert_eq!(
-        tail(&given.0, given.0.hosts[2].replica().unwrap()),
+        tail(&fixture.0, fixture.0.hosts[2].replica().unwrap()),
         Tail::From { at: Offset(80), exact: true }
     );
-    let best = &preview(&given.0).candidates[0];
+    let best = &preview(&fixture.0).candidates[0];
     assert_eq!((best.broker, best.lost, best.more, best.exact), (BrokerId(3), 16, true, true));
-    let text = best.description(&given.0);
+    let text = best.description(&fixture.0);
     assert!(
         text.contains("at least 16 confirmed messages are lost (the leader recorded 95"),
         "{text}"
@@ -169,66 +170,66 @@ fn a_diverged_tail_does_not_reduce_the_reported_loss() {
 /// An older leader wrote the note, or has rewritten the queue state since.
 #[test]
 fn a_commit_note_without_an_epoch_gives_no_exact_loss() {
-    let mut given = with_a_stale_tail();
-    given.0.condition.committed.as_mut().unwrap().term = None;
-    given.replica(3).enqueued_below = None;
-    let best = &preview(&given.0).candidates[0];
+    let mut fixture = with_a_stale_tail();
+    fixture.0.condition.committed.as_mut().unwrap().term = None;
+    fixture.replica(3).enqueued_below = None;
+    let best = &preview(&fixture.0).candidates[0];
     assert_eq!((best.lost, best.exact), (0, false));
-    let text = best.description(&given.0);
+    let text = best.description(&fixture.0);
     assert!(text.contains("whether confirmed messages are lost cannot be determined"), "{text}");
-    let mut given = given.with_commit_note(130);
-    given.0.condition.committed.as_mut().unwrap().term = None;
-    let text = preview(&given.0).candidates[0].description(&given.0);
+    let mut fixture = fixture.with_commit_note(130);
+    fixture.0.condition.committed.as_mut().unwrap().term = None;
+    let text = preview(&fixture.0).candidates[0].description(&fixture.0);
     assert!(text.contains("at least 30 confirmed messages are lost"), "{text}");
     assert!(text.contains("how many more cannot be determined"), "{text}");
 }
 
 #[test]
 fn an_older_broker_that_cannot_count_its_tail_gives_no_exact_loss() {
-    let mut given = with_a_stale_tail();
-    given.replica(3).enqueued_below = None;
-    let best = &preview(&given.0).candidates[0];
+    let mut fixture = with_a_stale_tail();
+    fixture.replica(3).enqueued_below = None;
+    let best = &preview(&fixture.0).candidates[0];
     assert_eq!((best.lost, best.exact), (0, false));
-    assert!(best.description(&given.0).contains("cannot be determined"));
+    assert!(best.description(&fixture.0).contains("cannot be determined"));
 }
 
 /// Epoch 4 may have begun before 80.
 #[test]
 fn with_an_epoch_in_between_the_loss_is_a_lower_bound() {
-    let mut given = with_a_stale_tail();
-    given.0.condition.committed.as_mut().unwrap().term = Some((Epoch(5), Offset(80)));
-    let best = &preview(&given.0).candidates[0];
+    let mut fixture = with_a_stale_tail();
+    fixture.0.condition.committed.as_mut().unwrap().term = Some((Epoch(5), Offset(80)));
+    let best = &preview(&fixture.0).candidates[0];
     assert_eq!((best.lost, best.exact), (16, false));
 }
 
 #[test]
 fn a_later_epoch_on_another_replica_also_reveals_a_diverged_tail() {
-    let mut given = with_a_stale_tail();
-    given.0.condition.committed = None;
-    given = given.in_sync(&[1]);
-    let same = ReplicaReport::Replica(given.0.hosts[2].replica().unwrap().clone());
-    given = given.reports(2, same);
-    let other = given.replica(2);
+    let mut fixture = with_a_stale_tail();
+    fixture.0.condition.committed = None;
+    fixture = fixture.in_sync(&[1]);
+    let same = ReplicaReport::Replica(fixture.0.hosts[2].replica().unwrap().clone());
+    fixture = fixture.reports(2, same);
+    let other = fixture.replica(2);
     other.member = member(2);
     (other.last_epoch, other.epoch_start) = (Some(Epoch(4)), Some(Offset(80)));
     (other.log_end, other.high_watermark, other.enqueued) = (Offset(91), Offset(91), 90);
-    let candidates = preview(&given.0).candidates;
+    let candidates = preview(&fixture.0).candidates;
     let losses: Vec<_> = candidates.iter().map(|p| (p.broker.0, p.lost, p.exact)).collect();
     assert_eq!(
         losses,
         [(2, 0, true), (3, 11, true)],
         "the later epoch ranks first despite its shorter log"
     );
-    given.replica(2).epoch_start = None;
-    assert!(!preview(&given.0).candidates[1].exact);
+    fixture.replica(2).epoch_start = None;
+    assert!(!preview(&fixture.0).candidates[1].exact);
 }
 
 /// A restarted replica does not know its high watermark yet. It followed the leader that wrote the
 /// note, so its log has not diverged.
 #[test]
 fn the_whole_log_of_a_replica_in_the_notes_epoch_counts() {
-    let mut given = survivor(900).with_commit_note(1_400);
-    given.replica(3).high_watermark = Offset(10);
-    let best = &preview(&given.0).candidates[0];
+    let mut fixture = survivor(900).with_commit_note(1_400);
+    fixture.replica(3).high_watermark = Offset(10);
+    let best = &preview(&fixture.0).candidates[0];
     assert_eq!((best.lost, best.exact), (500, true));
 }

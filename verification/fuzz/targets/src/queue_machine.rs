@@ -62,7 +62,7 @@ fn step(choices: &mut Choices<'_>) -> Step {
         12 if some(4) == 0 => Step::Recall { consumer, first: some(120) as u64, length: 9 },
         12 => Step::PassTime { ms: some(12) as u64 },
         13 => Step::DropOldest,
-        14 => Step::Post,
+        14 => Step::Transfer,
         _ => {
             let kept = some(9);
             Step::FailOver { kept, single: kept % 2 == 1 }

@@ -1,8 +1,8 @@
-//! Puts many mutants into one tree, so that one build serves them all: each function that some of them change gets all of its bodies, and asks
-//! when it is called which one is wanted. `run.sh` calls this in a copy of the tree.
+//! Merges many mutants into one tree, so that one build serves them all. A mutated function gets
+//! all its bodies and selects one at run time. `run.sh` calls this in a copy of the tree.
 //!
-//! It is given a folder with what each mutant changes, every file whole, and on stdin their names there: `MUTANT/PATH`. On stdout it says which
-//! mutants are not in the tree, and why: those that change more than what functions do.
+//! The argument is a directory with the mutated files, and stdin lists them as `MUTANT/PATH`.
+//! Stdout lists the mutants that were left out because they change more than function bodies.
 
 mod bodies;
 
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-/// Asks which mutant was chosen when the program was started. At the end of each file that was woven: there every function of the file sees it.
+/// Tests whether a mutant is selected. It is appended to each woven file.
 const CHOICE: &str = r#"
 fn mutant_is_on(name: &str) -> bool {
     static CHOSEN: std::sync::OnceLock<String> = std::sync::OnceLock::new();
@@ -21,19 +21,20 @@ fn mutant_is_on(name: &str) -> bool {
 }
 "#;
 
-/// A file as it is with a mutant.
+/// A file with one mutant applied.
 struct Mutated {
     mutant: String,
     text: String,
 }
 
 fn main() -> anyhow::Result<()> {
-    let dir = PathBuf::from(std::env::args_os().nth(1).context("which folder holds the mutants?")?);
+    let dir =
+        PathBuf::from(std::env::args_os().nth(1).context("expected the directory of the mutants")?);
     let mut refused = BTreeMap::new();
     let mut files: BTreeMap<PathBuf, Vec<Mutated>> = BTreeMap::new();
     for line in std::io::stdin().lines() {
         let line = line?;
-        let (mutant, path) = line.split_once('/').context("a file of no mutant")?;
+        let (mutant, path) = line.split_once('/').context("expected MUTANT/PATH")?;
         let text = fs::read_to_string(dir.join(&line))?;
         if let Err(why) = can_be_woven(Path::new(path), &text) {
             refused.insert(mutant.to_owned(), why);
@@ -60,8 +61,8 @@ fn can_be_woven(path: &Path, text: &str) -> anyhow::Result<()> {
     bodies::changes(&original, text).map(drop)
 }
 
-/// The file with every body that a function has in one of the mutants. Which lines are whose can be told by the line that asks for the mutant:
-/// where the compiler refuses one, that mutant is left out.
+/// The file with all mutated bodies of each function. A body follows the line that names its
+/// mutant, so a compile error identifies the mutant to leave out.
 fn weave(original: &str, mutants: &[Mutated]) -> anyhow::Result<String> {
     let mut others: BTreeMap<usize, Vec<(&str, &str)>> = BTreeMap::new();
     for mutated in mutants {
@@ -84,7 +85,7 @@ fn weave(original: &str, mutants: &[Mutated]) -> anyhow::Result<String> {
     Ok(woven + &original[written..] + CHOICE)
 }
 
-/// Each body gives an iterator of a type of its own where the signature leaves that open, and a function has one.
+/// Boxes an `impl Iterator` result, because all bodies of a function must return the same type.
 fn of_one_type(signature: &str, body: &str) -> String {
     match signature.contains("-> impl Iterator") {
         true => format!("{{ Box::new({body}) as Box<dyn Iterator<Item = _> + '_> }}"),

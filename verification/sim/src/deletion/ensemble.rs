@@ -53,11 +53,11 @@ pub enum Sent {
 
 /// Formats the listed stores as `broker/disk`. `broker/any` matches any disk of that broker.
 fn listed(record: &TombstoneRecord) -> String {
-    let told = record.stores.iter().flatten().map(|listed| match listed.store {
+    let stores = record.stores.iter().flatten().map(|listed| match listed.store {
         Some(store) => format!("{}/{}", listed.broker, store.0.as_u128()),
         None => format!("{}/any", listed.broker),
     });
-    told.collect::<Vec<_>>().join(" ")
+    stores.collect::<Vec<_>>().join(" ")
 }
 
 impl fmt::Display for Sent {

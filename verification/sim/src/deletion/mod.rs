@@ -60,7 +60,7 @@ struct Metadata {
 #[derive(Default)]
 struct Process {
     metadata: VecDeque<Metadata>,
-    told: BTreeSet<QueueId>,
+    known_deleted: BTreeSet<QueueId>,
 }
 
 struct World {

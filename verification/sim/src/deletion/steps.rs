@@ -118,13 +118,13 @@ impl World {
     }
 
     pub fn arrives(&mut self, sent: Sent) {
-        let told = format!("arrives: {sent}");
+        let step = format!("arrives: {sent}");
         let deleted = match &sent {
             Sent::Delete { queue, .. } => Some(*queue),
             Sent::Tombstone { .. } | Sent::Store { .. } | Sent::Forget { .. } => None,
         };
         if self.ensemble.apply(sent) {
-            self.log_step(told);
+            self.log_step(step);
             if let Some(queue) = deleted {
                 self.outcome.deleted += 1;
                 self.checker.deleted(queue);
@@ -159,12 +159,12 @@ impl World {
             return;
         };
         let Some(metadata) = process.metadata.pop_front() else { return };
-        process.told.extend(&metadata.deleted);
-        let told = process.told.clone();
+        process.known_deleted.extend(&metadata.deleted);
+        let known_deleted = process.known_deleted.clone();
         let disk = self.brokers[at].mounted();
-        disk.written.extend(metadata.mine.difference(&told));
+        disk.written.extend(metadata.mine.difference(&known_deleted));
         for queue in disk.replica_ids() {
-            if told.contains(&queue) {
+            if known_deleted.contains(&queue) {
                 self.checker.dropped(queue);
                 disk.written.remove(&queue);
             } else if metadata.existing.contains(&queue) && !metadata.mine.contains(&queue) {
@@ -187,7 +187,7 @@ impl World {
         };
         let disk = &self.brokers[at].disks[0];
         let mut tombstone_acks = Vec::new();
-        for queue in process.told.iter().filter(|queue| disk.is_durably_without(**queue)) {
+        for queue in process.known_deleted.iter().filter(|queue| disk.is_durably_without(**queue)) {
             let Some((record, version)) = self.ensemble.tombstones.get(queue) else { continue };
             let stores = record.stores.iter().flatten();
             if stores

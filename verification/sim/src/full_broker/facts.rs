@@ -41,9 +41,9 @@ impl DiskMonitor {
 impl FullBroker {
     /// The unapplied batches of a corrupt log. The next turn may apply them and then discard the
     /// log, after which they are unreadable.
-    pub(super) fn unapplied_of_damaged(&self, disk: &Disk) -> Vec<Batch> {
+    pub(super) fn unapplied_of_corrupt(&self, disk: &Disk) -> Vec<Batch> {
         let logs = self.shard.logs();
-        if !disk.is_damaged() || logs.condition(QUEUE) != Some(&LogCondition::Ok) {
+        if !disk.is_known_corrupt() || logs.condition(QUEUE) != Some(&LogCondition::Ok) {
             return Vec::new();
         }
         read(logs, self.reported.applied.max(logs.start(QUEUE)), logs.end(QUEUE))

@@ -119,7 +119,7 @@ impl FullBroker {
         }
         let has_log = shard.logs().contains(QUEUE);
         let store_was = disk.coming_store().filter(|_| disk.has_log());
-        let damaged = (has_log && disk.is_damaged()).then(|| shard.logs().store(QUEUE));
+        let known_corrupt = (has_log && disk.is_known_corrupt()).then(|| shard.logs().store(QUEUE));
         let mut full_broker = FullBroker {
             incarnation: None,
             shard,
@@ -145,7 +145,7 @@ impl FullBroker {
             unready: BTreeSet::new(),
             reported: Reported::default(),
             disk_monitor: DiskMonitor::begin(now),
-            shadowed: damaged.or(store_was),
+            shadowed: known_corrupt.or(store_was),
             installing: installed,
             now,
         };
@@ -351,7 +351,7 @@ impl FullBroker {
             WakeReason::Tick => VecDeque::new(),
             WakeReason::Event => std::mem::take(&mut self.mailbox),
         };
-        let at_risk = self.unapplied_of_damaged(disk);
+        let at_risk = self.unapplied_of_corrupt(disk);
         let holdings = self.holdings();
         self.shard.turn(self.now, woken, answers, inputs);
         self.note_durable(disk);

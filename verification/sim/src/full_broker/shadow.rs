@@ -56,7 +56,7 @@ impl FullBroker {
         let is_used = logs.condition(QUEUE) == Some(&LogCondition::Ok);
         // The corruption was only reported to the shard, so the data is intact while the log is in
         // use.
-        disk.keep_damaged(is_used);
+        disk.keep_corrupt(is_used);
         if !is_used {
             return;
         }

@@ -19,8 +19,8 @@ pub const PRODUCERS: [&str; 3] = ["p0", "p1", "p2"];
 const LIMIT: u32 = 2;
 
 /// Length limits, which apply in two of three epochs. One of the two rejects publishes.
-const MOST_MESSAGES: u64 = 6;
-const MOST_BYTES: u64 = 12;
+const MESSAGES_MAX: u64 = 6;
+const BYTES_MAX: u64 = 12;
 
 /// Retry delays of requeued messages, which apply in every other pair of epochs.
 const DELAYS: RetryDelays =
@@ -43,7 +43,7 @@ pub enum Step {
     /// Drops the oldest messages over the length limit.
     DropOldest,
     /// Starts a dead-letter transfer, or completes the current one. Every other run is routable.
-    Post,
+    Transfer,
     /// Advances the time by `ms` and removes expired messages.
     PassTime {
         ms: u64,
@@ -145,8 +145,8 @@ pub struct World {
     /// Dead letters, and whether each is in the current transfer.
     dead: BTreeMap<u64, (RemovalReason, bool)>,
     /// Unroutable dead letters.
-    aside: BTreeSet<u64>,
-    buried: u64,
+    unroutable: BTreeSet<u64>,
+    dead_lettered: u64,
     /// Transferred dead letters, with the record that completed the transfer. A replica that
     /// restores a checkpoint does not know those from before it.
     was_dead: BTreeMap<u64, u64>,
@@ -168,7 +168,7 @@ pub struct World {
     dropped: u64,
     now: u64,
     /// The latest time passed to this leader.
-    told: u64,
+    leader_now: u64,
     first_delivered: Vec<u64>,
 }
 
@@ -185,8 +185,8 @@ impl World {
             led_from: 0,
             messages: BTreeMap::new(),
             dead: BTreeMap::new(),
-            aside: BTreeSet::new(),
-            buried: 0,
+            unroutable: BTreeSet::new(),
+            dead_lettered: 0,
             was_dead: BTreeMap::new(),
             followed_from: 0,
             last: BTreeMap::new(),
@@ -202,7 +202,7 @@ impl World {
             undeliverable: 0,
             dropped: 0,
             now: 0,
-            told: 0,
+            leader_now: 0,
             first_delivered: Vec::new(),
         };
         world.begin_epoch(false);
@@ -215,10 +215,10 @@ impl World {
         self.commit(usize::MAX);
         self.led_from = self.end;
         let delivery_limit = if self.epoch.is_multiple_of(2) { LIMIT } else { 0 };
-        let length_limit = self.most();
+        let length_limit = self.length_limit();
         let dead_letters = self.dead_letters();
         let retries = self.delays();
-        let manner = LeaderOptions {
+        let options = LeaderOptions {
             single_active_consumer: single,
             delivery_limit,
             length_limit,
@@ -226,14 +226,14 @@ impl World {
             retries,
             ..LeaderOptions::DEFAULT
         };
-        self.aside.clear();
-        self.leader.start_leading(Epoch(self.epoch), manner);
+        self.unroutable.clear();
+        self.leader.start_leading(Epoch(self.epoch), options);
         self.consumers.clear();
         self.single = single;
         self.active = None;
         self.handing_over.clear();
         self.first_delivered.clear();
-        self.told = 0;
+        self.leader_now = 0;
         for message in self.messages.values_mut() {
             message.place = message.until.map_or(Place::Ready, |_| Place::Delayed);
         }
@@ -247,12 +247,12 @@ impl World {
         self.epoch % 5 < 3
     }
 
-    fn most(&self) -> LengthLimit {
+    fn length_limit(&self) -> LengthLimit {
         match self.epoch % 3 {
             0 => LengthLimit::UNLIMITED,
             left => LengthLimit {
-                messages: Some(MOST_MESSAGES),
-                bytes: Some(MOST_BYTES),
+                messages: Some(MESSAGES_MAX),
+                bytes: Some(BYTES_MAX),
                 reject_publish: left == 2,
             },
         }
@@ -306,7 +306,7 @@ impl World {
                 let marks = enqueue.attributes.iter();
                 let each = marks.flat_map(|mark| vec![mark; mark.count as usize]);
                 for ((offset, expires), mark) in (base..).zip(expires).zip(each) {
-                    let place = if expires <= self.told { Place::Due } else { Place::Ready };
+                    let place = if expires <= self.leader_now { Place::Due } else { Place::Ready };
                     let (bytes, priority) = (mark.bytes.into(), mark.priority);
                     let message =
                         Message { place, returns: 0, expires, bytes, priority, until: None };
@@ -321,7 +321,7 @@ impl World {
                 for (_, message) in self.messages.iter_mut().filter(|(at, _)| covers(ranges, **at))
                 {
                     message.place =
-                        if message.expires <= self.told { Place::Due } else { Place::Ready };
+                        if message.expires <= self.leader_now { Place::Due } else { Place::Ready };
                     message.returns += 1;
                     message.until = None;
                 }
@@ -330,8 +330,11 @@ impl World {
             Record::DelayedRequeue { runs } => {
                 for DelayedRun { run, until_ms } in runs {
                     for (_, message) in self.messages.range_mut(run.first.0..run.end.0) {
-                        message.place =
-                            if message.expires <= self.told { Place::Due } else { Place::Delayed };
+                        message.place = if message.expires <= self.leader_now {
+                            Place::Due
+                        } else {
+                            Place::Delayed
+                        };
                         message.returns += 1;
                         message.until = Some(*until_ms);
                     }
@@ -361,25 +364,25 @@ impl World {
                 self.handing_over.retain(|offset| !died.contains(offset));
                 self.dead.extend(died.into_iter().map(|offset| (offset, (*why, false))));
             }
-            Record::Transfer(post) => {
-                for letter in &post.runs {
-                    for offset in letter.run.first.0..letter.run.end.0 {
-                        let before = self.dead.insert(offset, (letter.why, true));
-                        assert_eq!(before, Some((letter.why, false)));
+            Record::Transfer(transfer) => {
+                for dead in &transfer.runs {
+                    for offset in dead.run.first.0..dead.run.end.0 {
+                        let before = self.dead.insert(offset, (dead.why, true));
+                        assert_eq!(before, Some((dead.why, false)));
                     }
                 }
             }
             Record::Consumers(_) => {}
             Record::CompleteTransfer { reroute } => {
-                for (offset, (_, posted)) in &mut self.dead {
+                for (offset, (_, transferring)) in &mut self.dead {
                     match covers(reroute, *offset) {
-                        true => *posted = false,
-                        false if *posted => gone.push(*offset),
+                        true => *transferring = false,
+                        false if *transferring => gone.push(*offset),
                         false => {}
                     }
                 }
                 self.dead.retain(|offset, _| !gone.contains(offset));
-                self.buried += gone.len() as u64;
+                self.dead_lettered += gone.len() as u64;
                 self.was_dead.extend(gone.iter().map(|offset| (*offset, base)));
             }
         }
@@ -395,7 +398,7 @@ impl World {
                 self.publish(producer.map(|p| PRODUCERS[p]), back, gap, count, ttl);
             }
             Step::DropOldest => self.drop_oldest(),
-            Step::Post => self.post(),
+            Step::Transfer => self.transfer(),
             Step::PassTime { ms } => self.pass_time(ms),
             Step::Recall { consumer, first, length } => {
                 let Some(key) = self.key(consumer) else { return };
@@ -405,7 +408,8 @@ impl World {
                     recalled.iter().flat_map(|run| run.first.0..run.end.0).collect();
                 let mut expected = self.held(key);
                 expected.retain(|at| {
-                    (first..first + length).contains(at) && self.messages[at].expires <= self.told
+                    (first..first + length).contains(at)
+                        && self.messages[at].expires <= self.leader_now
                 });
                 assert_eq!(recalled, expected);
                 self.place(&recalled, Place::Due);
@@ -484,7 +488,7 @@ impl World {
 
     fn pass_time(&mut self, ms: u64) {
         self.now += ms;
-        self.told = self.now;
+        self.leader_now = self.now;
         self.leader.advance_time(self.now);
         for message in self.messages.values_mut() {
             let waits = matches!(message.place, Place::Ready | Place::Delayed);
@@ -549,49 +553,53 @@ impl World {
         }
     }
 
-    fn post(&mut self) {
-        let is_posting = |(_, record): &(u64, Record)| {
+    fn transfer(&mut self) {
+        let is_transfer_record = |(_, record): &(u64, Record)| {
             matches!(record, Record::Transfer(_) | Record::CompleteTransfer { .. })
         };
-        let posting = self.log[self.committed..].iter().any(is_posting);
-        let posted: Vec<u64> =
-            self.dead.iter().filter_map(|(at, (_, posted))| posted.then_some(*at)).collect();
-        let in_post = self.leader.current_transfer().map(|post| {
-            let runs = post.runs.iter().flat_map(|letter| letter.run.first.0..letter.run.end.0);
-            (runs.collect::<Vec<_>>(), post.clone())
+        let uncommitted = self.log[self.committed..].iter().any(is_transfer_record);
+        let transferring: Vec<u64> = self
+            .dead
+            .iter()
+            .filter_map(|(at, (_, transferring))| transferring.then_some(*at))
+            .collect();
+        let current = self.leader.current_transfer().map(|transfer| {
+            let runs = transfer.runs.iter().flat_map(|dead| dead.run.first.0..dead.run.end.0);
+            (runs.collect::<Vec<_>>(), transfer.clone())
         });
-        let letters = self.leader.next_dead_letters();
+        let dead_letters = self.leader.next_dead_letters();
         let offsets: Vec<u64> =
-            letters.iter().flat_map(|letter| letter.run.first.0..letter.run.end.0).collect();
-        let is_next = |at: &u64| !posting && posted.is_empty() && !self.aside.contains(at);
+            dead_letters.iter().flat_map(|dead| dead.run.first.0..dead.run.end.0).collect();
+        let is_next =
+            |at: &u64| !uncommitted && transferring.is_empty() && !self.unroutable.contains(at);
         let next: Vec<u64> = self.dead.keys().copied().filter(is_next).collect();
         assert_eq!(next, offsets, "wrong dead letters for the next transfer");
-        if posting {
-            return assert_eq!(in_post, None);
+        if uncommitted {
+            return assert_eq!(current, None);
         }
-        if let Some((runs, post)) = in_post {
-            assert_eq!(runs, posted);
-            let reroute = post.runs.iter().skip(1).step_by(3).map(|letter| letter.run).collect();
+        if let Some((runs, transfer)) = current {
+            assert_eq!(runs, transferring);
+            let reroute = transfer.runs.iter().skip(1).step_by(3).map(|dead| dead.run).collect();
             return self.append(Record::CompleteTransfer { reroute });
         }
-        let (mut with_way, mut odd) = (Vec::new(), false);
-        for letter in letters {
+        let (mut routable, mut odd) = (Vec::new(), false);
+        for dead in dead_letters {
             odd = !odd;
             if odd {
-                with_way.push(TransferRun { route: 0, ..letter });
+                routable.push(TransferRun { route: 0, ..dead });
             } else {
-                self.leader.mark_unroutable(letter.run);
-                self.aside.extend(letter.run.first.0..letter.run.end.0);
+                self.leader.mark_unroutable(dead.run);
+                self.unroutable.extend(dead.run.first.0..dead.run.end.0);
             }
         }
-        match with_way.is_empty() {
+        match routable.is_empty() {
             true => {
                 self.leader.retry_unroutable();
-                self.aside.clear();
+                self.unroutable.clear();
             }
             false => {
-                let ways = vec![vec![QueueId(uuid::Uuid::from_u128(7))]];
-                let record = self.leader.transfer_record(self.now, ways, with_way);
+                let routes = vec![vec![QueueId(uuid::Uuid::from_u128(7))]];
+                let record = self.leader.transfer_record(self.now, routes, routable);
                 self.append(record);
             }
         }
@@ -600,12 +608,12 @@ impl World {
     fn drop_oldest(&mut self) {
         let (ready, ..) = self.waiting();
         let bytes = |ready: &[u64]| ready.iter().map(|at| self.messages[at].bytes).sum::<u64>();
-        let most = self.most();
+        let length_limit = self.length_limit();
         let fits = |from: &usize| {
             let left = &ready[*from..];
-            left.len() as u64 <= MOST_MESSAGES && bytes(left) <= MOST_BYTES
+            left.len() as u64 <= MESSAGES_MAX && bytes(left) <= BYTES_MAX
         };
-        let from = match most == LengthLimit::UNLIMITED || most.reject_publish {
+        let from = match length_limit == LengthLimit::UNLIMITED || length_limit.reject_publish {
             true => 0,
             false => (0..=ready.len()).find(fits).unwrap(),
         };
@@ -636,10 +644,10 @@ impl World {
     ) {
         let time_ms = self.leader.time_ms().max(self.now);
         let (_, messages, bytes) = self.waiting();
-        for (for_letters, dead) in [(false, self.dead.len()), (true, self.aside.len())] {
-            let too_many = messages + dead as u64 >= MOST_MESSAGES;
-            let is_full = self.most().reject_publish && (too_many || bytes >= MOST_BYTES);
-            assert_eq!(self.leader.is_full(for_letters).is_some(), is_full);
+        for (for_dead_letters, dead) in [(false, self.dead.len()), (true, self.unroutable.len())] {
+            let too_many = messages + dead as u64 >= MESSAGES_MAX;
+            let is_full = self.length_limit().reject_publish && (too_many || bytes >= BYTES_MAX);
+            assert_eq!(self.leader.is_full(for_dead_letters).is_some(), is_full);
         }
         let enqueue = |mark, count: u32| {
             let some = count.div_ceil(2);
@@ -826,7 +834,7 @@ impl World {
         self.end = self.log.last().map_or(0, |(base, record)| base + u64::from(record.count()));
         let mut restored = Queue::restore(&self.checkpoint).unwrap();
         let known_from = std::mem::replace(&mut self.followed_from, restored.applied().0);
-        self.was_dead.retain(|_, buried_by| *buried_by >= known_from);
+        self.was_dead.retain(|_, completed_by| *completed_by >= known_from);
         for (base, record) in &self.log[..self.committed] {
             if Offset(*base) >= restored.applied() {
                 restored.apply(Offset(*base), record, &mut Vec::new()).unwrap();
@@ -894,7 +902,7 @@ impl World {
                 + counts.dead_lettered
                 + counts.dead_letters_waiting
         );
-        assert_eq!(counts.dead_lettered, self.buried);
+        assert_eq!(counts.dead_lettered, self.dead_lettered);
         assert_eq!(counts.dead_letters_waiting, self.dead.len() as u64);
         assert_eq!(counts.dropped, self.dropped);
         assert_eq!(counts.bytes, self.messages.values().map(|message| message.bytes).sum::<u64>());

@@ -33,10 +33,10 @@ async fn the_first_plain_login_adds_scram_keys_and_closes_nothing() {
     let keys = |catalog: &crate::metadata::Catalog| {
         catalog.users().unwrap().credentials(&user("bob"), None)
     };
-    assert!(keys(&world.around.catalog).0.is_none(), "SCRAM treats the user as unknown");
+    assert!(keys(&world.test_broker.catalog).0.is_none(), "SCRAM treats the user as unknown");
     assert!(plain(&mut world, "bob", "\u{fb01}ne").await);
-    world.around.until("the keys are stored", |catalog| keys(catalog).0.is_some()).await;
-    assert!(keys(&world.around.catalog).1.verify_password(&Password::new("fine").unwrap()));
+    world.test_broker.until("the keys are stored", |catalog| keys(catalog).0.is_some()).await;
+    assert!(keys(&world.test_broker.catalog).1.verify_password(&Password::new("fine").unwrap()));
     world.done(Request::ListExchanges).await;
     world.change("bob", put("bob", hash("other"), false)).await;
     assert_eq!(world.goodbye().await.code, ErrorCode::LoginRefused);

@@ -97,7 +97,7 @@ fn records() -> Vec<(&'static str, Record)> {
         ("epoch-start", Record::EpochStart { leader, time_ms: 5 }),
         ("enqueue", enqueue(mark, 5)),
         ("enqueue-unnamed", enqueue(None, 3)),
-        ("return", Record::Requeue { ranges: vec![range(2, 4)] }),
+        ("requeue", Record::Requeue { ranges: vec![range(2, 4)] }),
         (
             "settle",
             Record::Settle { kind: SettleKind::Ack, ranges: vec![range(1, 2), range(4, 5)] },
@@ -254,10 +254,10 @@ fn backups(corpus: &Corpus) -> std::io::Result<()> {
         let frames: Vec<u8> = parts.iter().flat_map(frame).collect();
         [b"BELLDATA" as &[u8], &1_u32.to_be_bytes(), &frames].concat()
     };
-    corpus.put("backups", "not-whole", &[&[0], &file(&parts)])?;
+    corpus.put("backups", "incomplete", &[&[0], &file(&parts)])?;
     let nothing = file(&[parts[0], parts[4]]);
     corpus.put("backups", "of-nothing", &[&[0], &nothing])?;
-    corpus.put("backups", "damaged", &[&[3, 40, 0, 1], &nothing])?;
+    corpus.put("backups", "corrupt", &[&[3, 40, 0, 1], &nothing])?;
     let chosen = |(kind, payload): &(u8, &[u8])| {
         let length = (payload.len() as u16).to_be_bytes();
         [&[*kind], &length[..], payload].concat()
@@ -294,7 +294,7 @@ fn scenarios(corpus: &Corpus) -> std::io::Result<()> {
         for number in 0..24 {
             let length = 10 + longest * number / 24;
             let bytes: Vec<u8> = (0..length).map(|_| roll() as u8).collect();
-            corpus.put(target, &format!("story-{number:02}"), &[&bytes])?;
+            corpus.put(target, &format!("scenario-{number:02}"), &[&bytes])?;
         }
     }
     Ok(())
