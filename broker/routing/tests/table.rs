@@ -225,7 +225,9 @@ fn a_headers_exchange_routes_each_message_by_its_headers() {
     let route = |to: &str, by: &str, values: &[(&str, &str)]| -> BTreeSet<QueueId> {
         let (to, by) = (exchange(to), key(by));
         let found = table.0.route_by_headers(&host(), &to, &by, &headers(values)).unwrap();
-        found.queues.into_iter().collect()
+        let queues: BTreeSet<QueueId> = found.queues.iter().copied().collect();
+        assert_eq!(queues.len(), found.queues.len(), "each queue must appear only once");
+        queues
     };
     assert_eq!(table.0.route(&host(), &exchange("docs"), &key("")), Ok(Route::ByHeaders));
     assert_eq!(table.0.route(&host(), &exchange("in"), &key("doc.new")), Ok(Route::ByHeaders));

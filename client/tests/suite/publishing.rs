@@ -417,9 +417,8 @@ async fn at_the_deadline_a_sent_message_is_unknown_and_an_unsent_one_is_not_done
     let sent = fixture.producer.send("sent").await.unwrap();
     fixture.session.publishes(1).await;
     drop((fixture.session, broker));
-    let unsent = {
-        // Wait until the client has noticed the lost connection. Only then is a message certain to
-        // be unsent.
+    let unsent = soon("the client to notice the lost connection", async {
+        // Only then is a message certain to be unsent.
         loop {
             let receipt = fixture.producer.send("unsent").await.unwrap();
             match soon("an outcome", receipt).await {
@@ -427,7 +426,8 @@ async fn at_the_deadline_a_sent_message_is_unknown_and_an_unsent_one_is_not_done
                 other => assert!(other.is_err(), "there is no broker to confirm it"),
             }
         }
-    };
+    })
+    .await;
     assert!(matches!(unsent, PublishError::Unavailable { .. }), "{unsent:?}");
     let error = soon("an outcome", sent).await.unwrap_err();
     assert!(matches!(error, PublishError::Unconfirmed { .. }), "{error:?}");

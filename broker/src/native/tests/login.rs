@@ -564,6 +564,7 @@ async fn repeated_login_failures_from_one_address_are_throttled() {
                 break;
             }
         }
+        assert!(checked < 100, "the address is never throttled");
     }
     assert!(checked >= 3, "a few mistyped passwords must not be throttled");
     assert_eq!(world.service.metrics.logins_failed.get(), checked + 1);
