@@ -225,7 +225,9 @@ fn a_headers_exchange_routes_each_message_by_its_headers() {
     let route = |to: &str, by: &str, values: &[(&str, &str)]| -> BTreeSet<QueueId> {
         let (to, by) = (exchange(to), key(by));
         let found = table.0.route_by_headers(&host(), &to, &by, &headers(values)).unwrap();
-        found.queues.into_iter().collect()
+        let queues: BTreeSet<QueueId> = found.queues.iter().copied().collect();
+        assert_eq!(queues.len(), found.queues.len(), "each queue must appear only once");
+        queues
     };
     assert_eq!(table.0.route(&host(), &exchange("docs"), &key("")), Ok(Route::ByHeaders));
     assert_eq!(table.0.route(&host(), &exchange("in"), &key("doc.new")), Ok(Route::ByHeaders));
@@ -276,7 +278,7 @@ fn a_stamp_changes_only_with_the_set_of_target_queues() {
     let mut table = table.unbound(&to_queue("copies", "audit", ""));
     assert_eq!(stamp(&table), first);
     table.0.unbind(&host(), &to_queue("in", "orders", "a"));
-    table.0.bind(&host(), to_queue("copies", "orders", ""), Target::Queue(id("declared anew")));
+    table.0.bind(&host(), to_queue("copies", "orders", ""), Target::Queue(id("redeclared")));
     assert_ne!(stamp(&table), first, "another queue of the same name");
     table.0.unbind(&host(), &to_queue("copies", "orders", ""));
     assert_ne!(stamp(&table), 0, "an empty route has a stamp too");
