@@ -1,9 +1,10 @@
 //! Benchmarks: the same workloads on every system, their results and their goals.
 //!
-//! Each system implements [`system::Cluster`]. The drivers are in the `bellwether-compare` binary,
-//! which is built only with the `peers` feature.
+//! Each system implements [`system::Cluster`]. The drivers of other brokers are in the
+//! `bellwether-compare` binary, which is built only with the `peers` feature.
 
 pub mod amqp;
+pub mod bellwether;
 pub mod churn;
 pub mod files;
 pub mod goals;

@@ -59,6 +59,9 @@ pub struct Figures {
     /// From the first send to the last acknowledgement.
     pub seconds: f64,
     pub messages_per_second: f64,
+    /// With concurrent consumers: the rate up to the last confirm. It is not recorded.
+    #[serde(skip)]
+    pub confirmed_per_second: f64,
     /// The producers' target rate.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub asked_per_second: Option<f64>,

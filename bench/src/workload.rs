@@ -41,7 +41,8 @@ pub struct Workload {
 pub enum Routing {
     /// Through the default exchange, to each queue in rotation.
     RoundRobin,
-    /// Through the default exchange, from each producer to a queue of its own.
+    /// Through the default exchange, from each producer to one queue. Producers share a queue only
+    /// if there are more producers than queues.
     OwnQueue,
     /// Through a topic exchange to one queue, with this many routing keys in rotation.
     Topic { keys: usize },
@@ -141,7 +142,8 @@ impl Workload {
 
     /// The queues to which a producer sends.
     pub fn targets<'a>(&self, producer: usize, queues: &'a [Queue]) -> &'a [Queue] {
-        if self.routing == Routing::OwnQueue { &queues[producer..=producer] } else { queues }
+        let own = producer % self.queues;
+        if self.routing == Routing::OwnQueue { &queues[own..=own] } else { queues }
     }
 
     /// The routing keys that a producer can prepare, by index. A higher index is a [`topic_key`].
@@ -171,7 +173,7 @@ impl Workload {
 
     /// How many of a producer's first `sent` messages go to `queue`.
     pub fn share(&self, producer: usize, sent: u64, queue: usize) -> u64 {
-        if self.routing == Routing::OwnQueue && producer != queue {
+        if self.routing == Routing::OwnQueue && producer % self.queues != queue {
             return 0;
         }
         if self.routing != Routing::RoundRobin {

@@ -85,13 +85,14 @@ impl<'a, C: Cluster> Queues<'a, C> {
             produced = producing.all() => produced?,
             early = consuming.ends_early() => return Err(early),
         };
+        let confirmed_per_second = total(&produced) as f64 / begun.elapsed().as_secs_f64();
         let deliveries = self.workload.deliveries(total(&produced));
         let consumed = all_arrived(consuming, &arrivals, deliveries).await?;
         let took = begun.elapsed();
         let spent = CpuTime::read(processes)?.since(before);
         let figures = self.figures(&produced, &consumed, took, spent)?;
         self.delete().await?;
-        Ok(figures)
+        Ok(Figures { confirmed_per_second, ..figures })
     }
 
     /// Runs the producers, and starts the consumers once every message is confirmed.

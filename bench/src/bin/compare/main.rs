@@ -1,7 +1,6 @@
 //! Compares Bellwether with its peers: the same workloads on three local servers of each system.
 //! `bench/compare.sh` builds and starts this program.
 
-mod bellwether;
 mod bellwether_amqp;
 mod charts;
 mod nats;

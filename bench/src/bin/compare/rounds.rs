@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use bellwether_bench::bellwether::Bellwether;
 use bellwether_bench::load::{self, Amount};
 use bellwether_bench::result::{Figures, Outcome, Run};
 use bellwether_bench::system::{Cluster, Launch, System};
@@ -12,7 +13,6 @@ use bellwether_bench::workload::{Course, Workload};
 use bellwether_bench::{churn, files};
 use serde_json::Value;
 
-use super::bellwether::Bellwether;
 use super::bellwether_amqp::BellwetherAmqp;
 use super::nats::Nats;
 use super::rabbitmq::RabbitMq;

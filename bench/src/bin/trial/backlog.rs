@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::driver::{Driver, Pending};
 use bytes::Bytes;
@@ -78,21 +78,9 @@ async fn other_queue_rate(cluster: &Cluster, name: &str, seconds: u64) -> Result
     if seconds == 0 {
         return Ok(None);
     }
-    let load = throughput::Options {
-        seconds,
-        size: 1_024,
-        window: 1_000,
-        queues: 1,
-        producers: 1,
-        prefetch: 2_000,
-    };
-    let measured = throughput::measure(cluster, name, &load).await?;
-    ensure!(measured.failed == 0, "{} messages of the other queue failed", measured.failed);
-    println!(
-        "{name} the backlog, another queue handles {:.0} messages/s",
-        measured.settled_per_second
-    );
-    Ok(Some(measured.settled_per_second))
+    let rate = throughput::measure(cluster, throughput::PROBE, seconds).await?.messages_per_second;
+    println!("{name} the backlog, another queue handles {rate:.0} messages/s");
+    Ok(Some(rate))
 }
 
 /// Kills and restarts each broker in turn. Returns the milliseconds until each was ready again.

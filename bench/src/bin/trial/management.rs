@@ -116,24 +116,13 @@ async fn cpu_percent(cluster: &mut Cluster) -> Result<f64> {
 
 /// Throughput with the UI relative to without. The order alternates, so that a drift cancels out.
 async fn throughput_ratios(cluster: &Cluster, api: &str, rounds: u32) -> Result<Vec<f64>> {
-    let load = throughput::Options {
-        seconds: 5,
-        size: 1_024,
-        window: 1_000,
-        queues: 1,
-        producers: 1,
-        prefetch: 2_000,
-    };
-    let rate = async |name: String| {
-        let measured = throughput::measure(cluster, &name, &load).await?;
-        ensure!(measured.failed == 0, "{} publishes failed", measured.failed);
-        cluster.driver().await?.client().delete(format!("{name}-0")).await?;
-        Ok(measured.confirmed_per_second)
-    };
-    rate("warm-up".to_owned()).await?;
+    let rate =
+        async || Ok(throughput::measure(cluster, throughput::PROBE, 5).await?.confirmed_per_second);
+    // Warm up.
+    rate().await?;
     let mut ratios = Vec::new();
     for round in 0..rounds {
-        let (closed, open) = (rate(format!("closed-{round}")), rate(format!("open-{round}")));
+        let (closed, open) = (rate(), rate());
         let (closed, open) = match round % 2 {
             0 => (closed.await?, with_ui(api, open).await?),
             _ => {

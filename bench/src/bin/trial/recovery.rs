@@ -4,6 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use bellwether_bench::workload::Workload;
 use bellwether_client::{BrokerId, Drain};
 use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::driver::Driver;
@@ -101,15 +102,8 @@ pub async fn catch_up(mut cluster: Cluster, options: &CatchUpOptions) -> Result<
 }
 
 async fn top_rate(cluster: &Cluster) -> Result<f64> {
-    let load = throughput::Options {
-        seconds: 5,
-        size: MESSAGE_BYTES,
-        window: 1_000,
-        queues: 1,
-        producers: 1,
-        prefetch: 2_000,
-    };
-    Ok(throughput::measure(cluster, "top", &load).await?.settled_per_second)
+    let workload = Workload { payload: MESSAGE_BYTES, ..throughput::PROBE };
+    Ok(throughput::measure(cluster, workload, 5).await?.messages_per_second)
 }
 
 /// Publishes `rate` messages per second to the busy queue until the task is aborted.

@@ -1,8 +1,6 @@
 //! Bellwether: three brokers on a ZooKeeper ensemble of three, and the bundled client.
 
 use anyhow::{Context, Result, ensure};
-use bellwether_bench::system::{self, Launch, Queue};
-use bellwether_bench::workload::{Exchange, Workload, topic_key};
 use bellwether_client::{
     Client, Consumer, Delivery, ExchangeKind, Message, Producer, Receipt, Settled, Verdict,
 };
@@ -11,15 +9,33 @@ use bytes::Bytes;
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 
+use crate::system::{self, Launch, Queue};
+use crate::workload::{Exchange, Workload, topic_key};
+
 /// The concurrency of a worker, as in the README.
 const HANDLERS: usize = 16;
 
 /// The running brokers and their ensemble.
 pub struct Bellwether {
-    cluster: Cluster,
+    /// `None` if the caller owns the cluster.
+    _cluster: Option<Cluster>,
+    addresses: Vec<String>,
     processes: Vec<u32>,
     /// The client that declares and deletes queues.
     client: Client,
+}
+
+impl Bellwether {
+    /// Connects to a running cluster. The CPU time of its processes is not measured.
+    pub async fn connect(cluster: &Cluster) -> Result<Bellwether> {
+        let client = Client::connect(cluster.addresses()).await?;
+        Ok(Bellwether {
+            _cluster: None,
+            addresses: cluster.addresses(),
+            processes: Vec::new(),
+            client,
+        })
+    }
 }
 
 impl system::Cluster for Bellwether {
@@ -35,8 +51,8 @@ impl system::Cluster for Bellwether {
         for broker in cluster.brokers() {
             processes.push(broker.process_id()?);
         }
-        let client = Client::connect(cluster.addresses()).await?;
-        Ok(Bellwether { cluster, processes, client })
+        let connected = Bellwether::connect(&cluster).await?;
+        Ok(Bellwether { _cluster: Some(cluster), processes, ..connected })
     }
 
     fn version(&self) -> String {
@@ -75,7 +91,7 @@ impl system::Cluster for Bellwether {
         queues: &[Queue],
         workload: &Workload,
     ) -> Result<BenchProducer> {
-        let client = Client::connect(self.cluster.addresses()).await?;
+        let client = Client::connect(self.addresses.clone()).await?;
         let keys = workload.routing_keys(queues);
         let first = keys.first().context("a producer needs a routing key")?;
         let producer = match workload.exchange() {
@@ -90,7 +106,7 @@ impl system::Cluster for Bellwether {
     }
 
     async fn consumer(&self, queue: &Queue, prefetch: Option<u32>) -> Result<BenchConsumer> {
-        let client = Client::connect(self.cluster.addresses()).await?;
+        let client = Client::connect(self.addresses.clone()).await?;
         let consumer = match prefetch {
             Some(prefetch) => client.consumer(&queue.name).prefetch(prefetch).start().await?,
             None => client.consumer(&queue.name).start().await?,
