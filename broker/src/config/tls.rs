@@ -341,9 +341,9 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
+    use crate::metadata::test_support::TEST_TIMEOUT;
 
     const LASTS: Duration = Duration::from_secs(30 * 24 * 3600);
-    const PATIENCE: Duration = Duration::from_secs(20);
 
     async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
         let waiting = async {
@@ -351,7 +351,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, waiting)
+        tokio::time::timeout(TEST_TIMEOUT, waiting)
             .await
             .unwrap_or_else(|_| panic!("timed out waiting for {what}"));
     }

@@ -14,7 +14,7 @@ const NO_ACK_PREFETCH: u32 = 4_096;
 
 /// How long a full channel keeps its surplus, and how long it reserves room for a consumer that
 /// returned one. A busy client settles sooner, so the leaders' limits then stay as they are.
-const PATIENCE: Duration = Duration::from_millis(10);
+const REBALANCE_DELAY: Duration = Duration::from_millis(10);
 
 #[derive(Default)]
 pub(super) struct SharedPrefetch {
@@ -96,7 +96,7 @@ impl Consumers {
             return;
         }
         let is_full = shared.room() == 0;
-        let release_at = is_full.then(|| *shared.full_since.get_or_insert(now) + PATIENCE);
+        let release_at = is_full.then(|| *shared.full_since.get_or_insert(now) + REBALANCE_DELAY);
         let releases = release_at.is_some_and(|at| at <= now);
         let mut may_have_surplus = false;
         for (slot, one) in self.by_slot.iter_mut().filter(|(_, one)| one.shares_prefetch()) {
@@ -111,7 +111,7 @@ impl Consumers {
             may_have_surplus |= one.credit > credit || one.subscription.has_messages();
         }
         shared.reserved_until = (!is_full && !shared.passed_over.is_empty())
-            .then(|| shared.reserved_until.unwrap_or(now + PATIENCE));
+            .then(|| shared.reserved_until.unwrap_or(now + REBALANCE_DELAY));
         shared.wake_at =
             release_at.filter(|_| may_have_surplus && !releases).or(shared.reserved_until);
     }

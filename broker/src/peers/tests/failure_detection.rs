@@ -193,6 +193,6 @@ async fn idle_sockets_do_not_block_a_peer_handshake() {
     // The oldest idle socket was evicted.
     let mut byte = [0];
     let ended =
-        tokio::time::timeout(PATIENCE, silent[0].read(&mut byte)).await.expect("not evicted");
+        tokio::time::timeout(TEST_TIMEOUT, silent[0].read(&mut byte)).await.expect("not evicted");
     assert!(!matches!(ended, Ok(1..)));
 }

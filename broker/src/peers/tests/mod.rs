@@ -26,13 +26,12 @@ use tokio::sync::mpsc;
 use uuid::Uuid;
 
 use super::*;
+use crate::metadata::test_support::TEST_TIMEOUT;
 use crate::shard::input::{Lease, LeaseGrants, PublishOrigin};
 use crate::shard::ports::{SnapshotBatches, SnapshotHead, SnapshotPart};
 
 /// The lease grant duration in these tests; long enough for a busy machine.
 const PROMISE: Duration = Duration::from_millis(300);
-/// The timeout for every wait. Only a failing test reaches it.
-const PATIENCE: Duration = Duration::from_secs(20);
 /// How many shard inputs are buffered before the test must receive them.
 const HEARD_MAX: usize = 10_000;
 
@@ -178,7 +177,9 @@ impl Broker {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, waiting).await.expect("timed out waiting for a shard input")
+        tokio::time::timeout(TEST_TIMEOUT, waiting)
+            .await
+            .expect("timed out waiting for a shard input")
     }
 
     async fn hears_up(&mut self, side: Side) -> (BrokerLife, Option<Arc<LeaseGrants>>) {
@@ -284,13 +285,13 @@ impl Played {
     }
 
     async fn next(&mut self) -> PeerFrame {
-        let read = tokio::time::timeout(PATIENCE, self.framed.read());
+        let read = tokio::time::timeout(TEST_TIMEOUT, self.framed.read());
         read.await.expect("no frame from the peer").unwrap().expect("the connection ended")
     }
 }
 
 async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let give_up = Instant::now() + PATIENCE;
+    let give_up = Instant::now() + TEST_TIMEOUT;
     while !holds() {
         assert!(Instant::now() < give_up, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;

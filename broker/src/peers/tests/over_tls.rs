@@ -65,7 +65,8 @@ pub(super) async fn answer_to(
     let stream = connector.connect("x.invalid".try_into().unwrap(), socket).await;
     let mut framed = Framed::new(stream.map_err(|error| error.to_string())?);
     framed.write(&PeerFrame::Hello(hello.clone())).await.map_err(|error| error.to_string())?;
-    let read = tokio::time::timeout(PATIENCE, framed.read()).await.expect("no reply and no close");
+    let read =
+        tokio::time::timeout(TEST_TIMEOUT, framed.read()).await.expect("no reply and no close");
     read.map_err(|error| error.to_string())?.ok_or_else(|| "closed".to_owned())
 }
 

@@ -45,7 +45,7 @@ async fn bytes_sent_together_with_the_hello_are_kept() {
     let mut framed = Framed::new(TcpStream::connect(leader.address).await.unwrap());
     framed.stream.write_all(&sent).await.unwrap();
     assert!(matches!(framed.read().await, Ok(Some(PeerFrame::Hello(_)))));
-    let echoed = tokio::time::timeout(PATIENCE, framed.read()).await.unwrap();
+    let echoed = tokio::time::timeout(TEST_TIMEOUT, framed.read()).await.unwrap();
     assert!(matches!(echoed, Ok(Some(PeerFrame::Heartbeat))));
 }
 

@@ -65,7 +65,7 @@ async fn broker_that_advertises_tls_is_never_dialed_in_plaintext() {
     let dialer = Stage::Accepting.start(&ministry, 2).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     dials(&dialer, 1, listener.local_addr().unwrap(), Stage::Accepting);
-    let accepted = tokio::time::timeout(PATIENCE, listener.accept()).await.unwrap().unwrap();
+    let accepted = tokio::time::timeout(TEST_TIMEOUT, listener.accept()).await.unwrap().unwrap();
     let (mut socket, mut first) = (accepted.0, [0]);
     tokio::io::AsyncReadExt::read_exact(&mut socket, &mut first).await.unwrap();
     assert_eq!(first[0], bellwether_tls::TLS_FIRST_BYTE);
