@@ -16,5 +16,5 @@ if ! command -v valgrind >/dev/null; then
     # The package lists may be missing or old.
     "${install[@]}" >/dev/null || { "${as_root[@]}" apt-get update -qq && "${install[@]}" >/dev/null; }
 fi
-cargo build --quiet --release --locked --manifest-path "$here/../Cargo.toml" -p bellwether-instructions
+cargo build --quiet --release --locked --manifest-path "$here/../Cargo.toml" -p bellwether-cli -p bellwether-instructions --bin bellwether-instructions
 exec "${CARGO_TARGET_DIR:-$here/../target}/release/bellwether-instructions" "$@"

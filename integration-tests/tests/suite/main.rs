@@ -2,6 +2,7 @@
 
 mod amqp;
 mod coordinator_contract;
+mod features;
 mod guarantees;
 mod preload;
 mod python_client;
