@@ -3,6 +3,7 @@
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -30,6 +31,8 @@ pub struct Setup {
     pub brokers: u32,
     /// The number of ZooKeeper servers.
     pub servers: usize,
+    /// Whether to use a chroot on [`Ensemble::shared`], which rules out [`Cluster::ensemble`].
+    pub shared_zookeeper: bool,
     pub options: BrokerOptions,
     /// The directory for all files. With `None`, a temporary one is removed with the cluster.
     pub folder: Option<PathBuf>,
@@ -48,6 +51,7 @@ impl Default for Setup {
         Setup {
             brokers: 3,
             servers: 3,
+            shared_zookeeper: false,
             options: BrokerOptions::default(),
             folder: None,
             disks: None,
@@ -59,6 +63,12 @@ impl Default for Setup {
 }
 
 impl Setup {
+    /// Three brokers on the shared ensemble of `servers` servers.
+    #[must_use]
+    pub fn shared(servers: usize) -> Setup {
+        Setup { servers, shared_zookeeper: true, ..Setup::default() }
+    }
+
     /// Gives every broker an AMQP port, and the cluster the user [`amqp::USER`].
     #[must_use]
     pub fn with_amqp(mut self) -> Setup {
@@ -71,7 +81,8 @@ impl Setup {
 pub struct Cluster {
     // Field order is drop order: brokers, ensemble, directory.
     brokers: Vec<Broker>,
-    ensemble: Ensemble,
+    own_ensemble: Option<Ensemble>,
+    zookeeper: String,
     options: BrokerOptions,
     folder: PathBuf,
     disks: Option<PathBuf>,
@@ -84,11 +95,6 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Three brokers on an ensemble of three.
-    pub async fn start() -> Result<Cluster> {
-        Cluster::start_with(Setup::default()).await
-    }
-
     /// Starts a cluster as `setup` describes, and waits until all brokers are ready.
     pub async fn start_with(setup: Setup) -> Result<Cluster> {
         let (temporary, dir) = match setup.folder {
@@ -102,12 +108,28 @@ impl Cluster {
                 (Some(temporary), dir)
             }
         };
-        let ensemble = Ensemble::start_with(setup.servers, setup.zookeeper_tls).await?;
+        let mut own_ensemble = None;
+        let (ensemble, chroot) = if setup.shared_zookeeper {
+            static CLUSTERS: AtomicU32 = AtomicU32::new(0);
+            ensure!(setup.zookeeper_tls.is_none(), "a shared ensemble has no TLS");
+            let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
+            (Ensemble::shared(setup.servers).await?, format!("/bellwether-{number}"))
+        } else {
+            let started = Ensemble::start_with(setup.servers, setup.zookeeper_tls).await?;
+            (&*own_ensemble.insert(started), "/bellwether".to_owned())
+        };
+        let mut network = setup.network.then(|| Network::new(&dir));
+        if let Some(network) = &mut network {
+            for server in 0..setup.servers {
+                network.join(Station::Server(server), port_of(&ensemble.address(server))?)?;
+            }
+        }
         let mut cluster = Cluster {
-            network: setup.network.then(|| Network::new(&dir)),
+            network,
             last_id: setup.brokers,
             brokers: Vec::new(),
-            ensemble,
+            zookeeper: ensemble.connect_string() + &chroot,
+            own_ensemble,
             options: BrokerOptions { detours: setup.network, ..setup.options },
             folder: dir,
             disks: setup.disks,
@@ -115,12 +137,6 @@ impl Cluster {
             amqp_endpoints: watch::Sender::default(),
             _temporary: temporary,
         };
-        if let Some(network) = &mut cluster.network {
-            for server in 0..setup.servers {
-                network
-                    .join(Station::Server(server), port_of(&cluster.ensemble.address(server))?)?;
-            }
-        }
         for id in 1..=setup.brokers {
             cluster.new_broker(id)?;
         }
@@ -258,15 +274,18 @@ impl Cluster {
         self.brokers.iter_mut().find(|broker| broker.id() == id).expect("no broker has this id")
     }
 
-    /// The ensemble.
+    /// The cluster's own ensemble.
+    ///
+    /// # Panics
+    /// If the ensemble is shared, because a fault there would reach other tests.
     pub fn ensemble(&mut self) -> &mut Ensemble {
-        &mut self.ensemble
+        self.own_ensemble.as_mut().expect("the ensemble is shared: unset Setup::shared_zookeeper")
     }
 
     /// What the brokers are started with as `--zookeeper`.
     #[must_use]
     pub fn zookeeper(&self) -> String {
-        format!("{}/bellwether", self.ensemble.connect_string())
+        self.zookeeper.clone()
     }
 
     /// The cluster's directory.

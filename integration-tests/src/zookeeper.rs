@@ -12,6 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
 
 use crate::eventually::eventually;
 use crate::ports::Port;
@@ -85,6 +86,19 @@ impl Ensemble {
     /// with the end of its log.
     pub async fn start(servers: usize) -> Result<Ensemble> {
         Ensemble::start_with(servers, None).await
+    }
+
+    /// This process's ensemble of one or three servers, which saves each test the start of a JVM.
+    /// A test must keep to its own chroot and must not disrupt the servers.
+    pub async fn shared(servers: usize) -> Result<&'static Ensemble> {
+        static STANDALONE: OnceCell<Ensemble> = OnceCell::const_new();
+        static REPLICATED: OnceCell<Ensemble> = OnceCell::const_new();
+        let shared = match servers {
+            1 => &STANDALONE,
+            3 => &REPLICATED,
+            _ => bail!("a shared ensemble has 1 or 3 servers, not {servers}"),
+        };
+        shared.get_or_try_init(|| Ensemble::start(servers)).await
     }
 
     /// Like [`Ensemble::start`], optionally with mutual TLS. `tls` holds the file with the servers'

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use bellwether_integration_tests::cluster::Cluster;
+use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::users::user;
 use tokio::process::Command;
 
@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_broker_passes_the_python_conformance_checks() -> Result<()> {
-    let cluster = Cluster::start().await?;
+    let cluster = Cluster::start_with(Setup::shared(3)).await?;
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("python/conformance.py");
     let ensemble = ["--zookeeper", &cluster.zookeeper()];
     user(&[&["add", "python"][..], &ensemble[..]].concat(), Some("3.14 and more")).await?;

@@ -113,7 +113,7 @@ async fn declare_topology(connection: &mut Connection) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn application_connects_redeclares_and_works_while_zookeeper_is_down() -> Result<()> {
-    let mut cluster = start().await?;
+    let mut cluster = Cluster::start_with(Setup { shared_zookeeper: false, ..setup() }).await?;
     declare(&mut cluster, "orders").await?;
     declare_topology(&mut connect(&mut cluster, 1).await?).await?;
     cluster.ensemble().kill_all()?;

@@ -57,7 +57,7 @@ async fn exclusive_queue_is_routable_everywhere_and_ends_with_its_connection_or_
 /// One broker is down, so a tombstone would stay until it returns.
 #[tokio::test(flavor = "multi_thread")]
 async fn exclusive_queues_leave_no_znodes() -> Result<()> {
-    let mut cluster = start().await?;
+    let mut cluster = Cluster::start_with(Setup { shared_zookeeper: false, ..setup() }).await?;
     let mut connection = connect(&mut cluster, 1).await?;
     // This creates the exchange and the virtual host's directories.
     let first = connection.declare_exclusive("").await?.name;

@@ -15,7 +15,7 @@ use bellwether_coordinator::zookeeper::{ZooKeeperConfig, ZooKeeperConnector};
 use bellwether_integration_tests::zookeeper::Ensemble;
 use bytes::Bytes;
 use tokio::net::TcpListener;
-use tokio::sync::{OnceCell, mpsc};
+use tokio::sync::mpsc;
 
 use crate::coordinator_contract::proxy::Proxy;
 
@@ -50,8 +50,7 @@ impl Fixture {
 
     /// Uses the three-server ensemble shared by all scenarios that do not disrupt it.
     pub async fn zookeeper(scenario: &str) -> Fixture {
-        static SHARED: OnceCell<Ensemble> = OnceCell::const_new();
-        let shared = SHARED.get_or_init(async || Ensemble::start(3).await.unwrap()).await;
+        let shared = Ensemble::shared(3).await.unwrap();
         Fixture { kind: Kind::Shared(shared), chroot: format!("/contract/{scenario}") }
     }
 

@@ -7,7 +7,7 @@ use super::scenario::{Scenario, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_ensemble_restored_empty_stops_the_queues_and_deletes_nothing() {
-    let mut scenario = Scenario::on_ensemble().await;
+    let mut scenario = Scenario::on_own_ensemble(3).await;
     scenario.queue("orders").await;
     scenario.publish("orders", 100).await;
     scenario.cluster.kill_all().unwrap();
@@ -67,7 +67,7 @@ async fn all_ready(scenario: &mut Scenario) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn running_brokers_wait_at_an_emptied_ensemble_until_it_is_restored_or_accepted() {
-    let mut scenario = Scenario::start().await;
+    let mut scenario = Scenario::on_own_ensemble(1).await;
     scenario.queue("orders").await;
     let confirmed = scenario.publish("orders", 100).await;
     empty_the_ensemble(&mut scenario).await;
@@ -100,7 +100,7 @@ async fn running_brokers_wait_at_an_emptied_ensemble_until_it_is_restored_or_acc
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ensemble_restored_to_an_older_state_stops_the_queues_until_it_is_repaired() {
-    let mut scenario = Scenario::on_ensemble().await;
+    let mut scenario = Scenario::on_own_ensemble(3).await;
     scenario.queue("orders").await;
     let confirmed = scenario.publish("orders", 100).await;
     scenario.cluster.kill_all().unwrap();

@@ -14,7 +14,7 @@ const QUEUE: &str = "orders";
 impl Scenario {
     /// Starts a cluster whose network can be partitioned.
     async fn with_network() -> Scenario {
-        Scenario::set_up(Setup { network: true, ..Setup::default() }).await
+        Scenario::set_up(Setup { network: true, ..Setup::shared(3) }).await
     }
 
     /// Blocks traffic in both directions between `broker` and `others` until [`Scenario::heal`].
@@ -137,8 +137,7 @@ async fn broker_isolated_from_the_ensemble_does_not_answer_a_declare_with_a_dele
 /// The leader keeps its session, so only the followers can tell that it must be replaced.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_reaches_only_the_ensemble_is_replaced_and_its_clients_continue() {
-    let mut scenario =
-        Scenario::set_up(Setup { network: true, servers: 1, ..Setup::default() }).await;
+    let mut scenario = Scenario::set_up(Setup { network: true, ..Setup::shared(1) }).await;
     let load = scenario.start_load(QUEUE, 300).await;
     for directions in [&[Direction::Out, Direction::In][..], &[Direction::Out], &[Direction::In]] {
         let leader = scenario.cluster.leader_of(QUEUE).await.unwrap();

@@ -17,8 +17,8 @@ use bytes::Bytes;
 /// The timeout of every wait in a scenario.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster of three brokers and a client. It uses one ZooKeeper server unless a test asks for
-/// more, because one starts much faster.
+/// A cluster of three brokers and a client. It uses the shared standalone ZooKeeper server unless
+/// a test asks for another ensemble.
 pub struct Scenario {
     pub cluster: Cluster,
     pub driver: Driver,
@@ -29,9 +29,14 @@ impl Scenario {
         Scenario::with(BrokerOptions::default()).await
     }
 
-    /// Starts with three ZooKeeper servers, for tests of failover and of the ensemble itself.
+    /// Starts with three ZooKeeper servers, for tests of failover.
     pub async fn on_ensemble() -> Scenario {
-        Scenario::set_up(Setup::default()).await
+        Scenario::set_up(Setup::shared(3)).await
+    }
+
+    /// Starts with ZooKeeper servers that the test may disrupt.
+    pub async fn on_own_ensemble(servers: usize) -> Scenario {
+        Scenario::set_up(Setup { servers, ..Setup::default() }).await
     }
 
     /// Starts brokers that lose unsynced writes when they are killed.
@@ -54,11 +59,11 @@ impl Scenario {
     pub async fn with_brokers(brokers: u32, flags: &[&str]) -> Scenario {
         let arguments = flags.iter().map(|flag| (*flag).to_owned()).collect();
         let options = BrokerOptions { arguments, ..BrokerOptions::default() };
-        Scenario::set_up(Setup { brokers, options, servers: 1, ..Setup::default() }).await
+        Scenario::set_up(Setup { brokers, options, ..Setup::shared(1) }).await
     }
 
     pub async fn with(options: BrokerOptions) -> Scenario {
-        Scenario::set_up(Setup { options, servers: 1, ..Setup::default() }).await
+        Scenario::set_up(Setup { options, ..Setup::shared(1) }).await
     }
 
     /// Starts the cluster that `setup` describes.

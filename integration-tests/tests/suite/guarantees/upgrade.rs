@@ -89,7 +89,7 @@ async fn amqp_clients_lose_nothing_in_a_rollback_an_upgrade_and_the_failover_aft
     {
         return eprintln!("skipped, because the earlier version has no AMQP port");
     }
-    let mut setup = Setup { servers: 1, ..Setup::default() }.with_amqp();
+    let mut setup = Setup::shared(1).with_amqp();
     setup.options.binary = old.clone();
     let mut scenario = Scenario::set_up(setup).await;
     let load = scenario.start_load(QUEUE, 100).await.and_amqp(&scenario.cluster, "relayed").await;

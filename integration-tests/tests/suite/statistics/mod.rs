@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Three brokers with AMQP ports, on one ZooKeeper server. Leaderships stay where they are.
 async fn start(session_timeout: Duration) -> Result<Cluster> {
-    let mut setup = Setup { servers: 1, ..Setup::default() }.with_amqp();
+    let mut setup = Setup::shared(1).with_amqp();
     setup.options.arguments = ["--leader-settle", "10m"].map(str::to_owned).to_vec();
     setup.options.session_timeout = session_timeout;
     Cluster::start_with(setup).await
