@@ -26,13 +26,12 @@ use tokio::sync::mpsc;
 use uuid::Uuid;
 
 use super::*;
+use crate::metadata::test_support::TEST_TIMEOUT;
 use crate::shard::input::{Lease, LeaseGrants, PublishOrigin};
 use crate::shard::ports::{SnapshotBatches, SnapshotHead, SnapshotPart};
 
 /// The lease grant duration in these tests; long enough for a busy machine.
 const LEASE_GRANT: Duration = Duration::from_millis(300);
-/// The timeout for every wait. Only a failing test reaches it.
-const TIMEOUT: Duration = Duration::from_secs(20);
 /// How many shard inputs are buffered before the test must receive them.
 const INPUTS_MAX: usize = 10_000;
 
@@ -180,7 +179,9 @@ impl Broker {
                 }
             }
         };
-        tokio::time::timeout(TIMEOUT, waiting).await.expect("timed out waiting for a shard input")
+        tokio::time::timeout(TEST_TIMEOUT, waiting)
+            .await
+            .expect("timed out waiting for a shard input")
     }
 
     async fn next_up(&mut self, side: Side) -> (BrokerLife, Option<Arc<LeaseGrants>>) {
@@ -288,13 +289,13 @@ impl Played {
     }
 
     async fn next(&mut self) -> PeerFrame {
-        let read = tokio::time::timeout(TIMEOUT, self.framed.read());
+        let read = tokio::time::timeout(TEST_TIMEOUT, self.framed.read());
         read.await.expect("no frame from the peer").unwrap().expect("the connection ended")
     }
 }
 
 async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    let give_up = Instant::now() + TIMEOUT;
+    let give_up = Instant::now() + TEST_TIMEOUT;
     while !holds() {
         assert!(Instant::now() < give_up, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
