@@ -40,28 +40,41 @@ impl PasswordLogin {
         &self.user
     }
 
-    /// Returns the salted password from the cache, or derives it. The lock is held while deriving,
-    /// so concurrent connections share one derivation.
+    /// Returns the salted password from the cache, or derives it. The derivation holds the lock and
+    /// fills the cache even if the caller times out. Otherwise each retry on a busy machine would
+    /// start another derivation beside the abandoned ones, and none would finish in time.
     pub(crate) async fn salted(
         &self,
         salt: &[u8],
         iterations: u32,
     ) -> Result<SaltedPassword, String> {
-        let mut derived = self.derived.lock().await;
+        let mut derived = Arc::clone(&self.derived).lock_owned().await;
         if let Some(known) = derived.as_ref()
             && (known.salt.as_slice(), known.iterations) == (salt, iterations)
         {
             return Ok(known.salted.clone());
         }
-        let (password, owned) = (self.password.clone(), salt.to_vec());
-        let made = tokio::task::spawn_blocking(move || {
-            password.salted(&owned, iterations).map(|salted| (owned, salted))
+        let (password, salt) = (self.password.clone(), salt.to_vec());
+        let deriving = tokio::task::spawn_blocking(move || {
+            let salted = password.salted(&salt, iterations).map_err(|error| error.to_string())?;
+            *derived = Some(Derived { salt, iterations, salted: salted.clone() });
+            Ok(salted)
         });
-        let (salt, salted) = made
-            .await
-            .map_err(|error| format!("the key could not be derived: {error}"))?
-            .map_err(|error| error.to_string())?;
-        *derived = Some(Derived { salt, iterations, salted: salted.clone() });
-        Ok(salted)
+        deriving.await.map_err(|error| format!("the key could not be derived: {error}"))?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn cancelled_login_leaves_its_key_for_the_retry() {
+        let password = Password::new("correct horse").unwrap();
+        let login = PasswordLogin::new(UserName::new("alice").unwrap(), password);
+        drop(login.salted(b"sixteen byte salt", 4096).now_or_never());
+        assert!(login.derived.lock().await.is_some(), "the abandoned derivation was not cached");
     }
 }
