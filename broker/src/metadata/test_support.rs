@@ -207,7 +207,7 @@ impl Drop for TestBroker {
     }
 }
 
-pub fn life(broker: u32) -> BrokerLife {
+pub fn incarnation_of(broker: u32) -> BrokerLife {
     BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(u64::from(broker) << 8) }
 }
 
@@ -284,7 +284,7 @@ impl TestBroker {
         }
         let cluster = ClusterId(Uuid::from_u128(9));
         create_cluster(&*session, cluster).await;
-        let me = life(broker);
+        let me = incarnation_of(broker);
         register(&*session, me).await;
         let (incarnations, lived) = watch::channel(Some(IncarnationSession {
             id: me,

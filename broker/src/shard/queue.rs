@@ -69,9 +69,9 @@ impl LocalQueue {
     }
 
     #[cfg(test)]
-    pub fn service_as_mut<T: Service>(&mut self) -> &mut T {
+    pub fn service_as_mut<T: Service>(&mut self) -> (&mut T, &mut ReplicatedLog) {
         let service: &mut dyn std::any::Any = self.service.as_deref_mut().unwrap();
-        service.downcast_mut().unwrap()
+        (service.downcast_mut().unwrap(), &mut self.log)
     }
 
     pub fn consumer_count(&self) -> u32 {

@@ -281,7 +281,7 @@ mod tests {
         let connector = Arc::new(embedded.connector(SESSION));
         let first = connector.connect().await.unwrap();
         let cluster = join_cluster(&first, None, None).await.unwrap();
-        let incarnation = crate::metadata::test_support::life(1);
+        let incarnation = crate::metadata::test_support::incarnation_of(1);
         let registration =
             Registration { record: crate::metadata::test_support::record(incarnation), cluster };
         let (sender, mut incarnations) = watch::channel(None);

@@ -361,7 +361,7 @@ mod tests {
         set_format(&coordinator, FORMAT - 1).await;
         join_cluster(&coordinator, None, None).await.unwrap();
         join_cluster(&coordinator, Some(cluster), None).await.unwrap();
-        let incarnation = crate::metadata::test_support::life(1);
+        let incarnation = crate::metadata::test_support::incarnation_of(1);
         let record = crate::metadata::test_support::record(incarnation);
         register(&coordinator, &Registration { record, cluster }, incarnation).await.unwrap();
         assert_eq!(format(&coordinator).await, FORMAT - 1);
@@ -385,7 +385,7 @@ mod tests {
         let cluster = join_cluster(&coordinator, None, Some(WANTED)).await.unwrap();
         join_cluster(&coordinator, None, None).await.unwrap();
         set_format(&coordinator, FORMAT + 1).await;
-        let incarnation = crate::metadata::test_support::life(1);
+        let incarnation = crate::metadata::test_support::incarnation_of(1);
         let registration =
             Registration { record: crate::metadata::test_support::record(incarnation), cluster };
         for refused in [
@@ -415,7 +415,7 @@ mod tests {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let coordinator = embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
         let registers = async |broker, cluster| {
-            let incarnation = crate::metadata::test_support::life(broker);
+            let incarnation = crate::metadata::test_support::incarnation_of(broker);
             let registration = Registration {
                 record: crate::metadata::test_support::record(incarnation),
                 cluster,
@@ -440,7 +440,7 @@ mod tests {
         let version = Some(coordinator.read(&path).await.unwrap().unwrap().version);
         coordinator.write(vec![Write::Delete { path, version }]).await.unwrap();
 
-        let incarnation = crate::metadata::test_support::life(1);
+        let incarnation = crate::metadata::test_support::incarnation_of(1);
         let record = crate::metadata::test_support::record(incarnation);
         let store = record.store;
         let registration = Registration { record, cluster };
@@ -458,7 +458,7 @@ mod tests {
         let (former, next) =
             (connector.connect().await.unwrap(), connector.connect().await.unwrap());
         let cluster = join_cluster(&former, None, Some(WANTED)).await.unwrap();
-        let before = crate::metadata::test_support::life(1);
+        let before = crate::metadata::test_support::incarnation_of(1);
         let now = BrokerLife { incarnation: Incarnation(before.incarnation.0 + 1), ..before };
         let record = crate::metadata::test_support::record(before);
         let registration = Registration { record, cluster };

@@ -520,7 +520,7 @@ mod tests {
     use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_MOVES, FORMAT};
 
     use super::*;
-    use crate::metadata::test_support::{TestBroker, life, record, register_with};
+    use crate::metadata::test_support::{TestBroker, incarnation_of, record, register_with};
 
     /// A document that was read early may have changed again. A follower that missed a resignation
     /// this way would never campaign (guarantee G10).
@@ -566,7 +566,8 @@ mod tests {
         let ((_asks, commands), (tells, mut events)) = (mpsc::channel(1), mpsc::channel(1));
         let mut watcher = Watcher::new(Arc::clone(&world.catalog.shared), commands);
         watcher.catch_up(&world.session, &mut events).await.unwrap();
-        let older = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(life(2)) };
+        let older =
+            BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(incarnation_of(2)) };
         register_with(&*world.session, older).await;
         world.set_format(FORMAT).await;
         tells.try_send(SessionEvent::Changed(paths::cluster())).unwrap();

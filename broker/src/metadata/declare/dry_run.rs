@@ -103,7 +103,8 @@ mod tests {
         };
         assert_eq!(results(&broker.declarations), [Ok(()); 2]);
         assert!(broker.catalog.find_queue(&host(), &queue("q")).is_none());
-        let older = BrokerRecord { feature_level: FEATURE_LEVEL_POLICIES, ..record(life(2)) };
+        let older =
+            BrokerRecord { feature_level: FEATURE_LEVEL_POLICIES, ..record(incarnation_of(2)) };
         register_with(&*broker.session, older).await;
         let refused = |_: &crate::metadata::Catalog| {
             results(&broker.declarations) == [Err(ErrorCode::NotAllowed); 2]

@@ -116,7 +116,7 @@ async fn amqp_raises_the_format_once_the_coordinator_is_reachable() {
 #[tokio::test]
 async fn amqp_is_refused_while_an_older_broker_is_live() {
     let world = TestBroker::new().await;
-    let old = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(life(2)) };
+    let old = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(incarnation_of(2)) };
     register_with(&*world.session, old).await;
     world.until("both are known", |catalog| catalog.live_brokers().len() == 2).await;
     assert_eq!(world.declarations.allow_amqp().await.unwrap_err().code, ErrorCode::NotAllowed);

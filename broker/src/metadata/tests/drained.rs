@@ -84,7 +84,7 @@ async fn too_few_brokers_error_names_the_drained_ones_and_how_to_undo_the_drain(
 async fn replicas_are_spread_evenly_over_the_live_brokers() {
     let world = TestBroker::new().await;
     for broker in [2, 3] {
-        register(&*world.session, life(broker)).await;
+        register(&*world.session, incarnation_of(broker)).await;
     }
     world.until("three brokers are live", |catalog| catalog.addresses().len() == 3).await;
     let mut leads = [0; 4];

@@ -336,7 +336,7 @@ async fn first_use_of_a_new_feature_locks_out_earlier_versions() {
 #[tokio::test]
 async fn features_that_a_live_broker_does_not_support_are_refused() {
     let world = TestBroker::new().await;
-    let mut old = record(life(7));
+    let mut old = record(incarnation_of(7));
     old.feature_level = 0;
     old.version = "0.0.9".to_owned();
     let path = paths::live_broker(old.incarnation);

@@ -49,7 +49,12 @@ impl TestBroker {
 /// A state whose leader is gone. Another broker is in the ISR, and the local replica is not.
 fn lost(state: QueueState) -> QueueState {
     let isr = vec![member(7), member(8)];
-    QueueState { leader: Some(life(7)), isr, replicas: [7, 8, 1].map(BrokerId).to_vec(), ..state }
+    QueueState {
+        leader: Some(incarnation_of(7)),
+        isr,
+        replicas: [7, 8, 1].map(BrokerId).to_vec(),
+        ..state
+    }
 }
 
 fn order(name: &str, version: Version) -> Recover {
@@ -161,15 +166,15 @@ async fn recover_request_passes_the_state_to_the_replica_and_reports_the_stored_
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     world.holds(id, lost).await;
-    register(&*world.session, life(8)).await;
+    register(&*world.session, incarnation_of(8)).await;
     let (state, version) = world.held(id).await;
     let (declarations, host) = (world.declarations.clone(), host());
     let copy = async {
         let asked = next_order(&world).await;
-        assert_eq!((asked.version, asked.gone), (version, Some(life(7))));
+        assert_eq!((asked.version, asked.gone), (version, Some(incarnation_of(7))));
         assert_eq!(
             asked.order.must_reply,
-            [life(8)],
+            [incarnation_of(8)],
             "broker 7 is not live and must not be waited for"
         );
         let proposal = forced(&world, &asked.state);
@@ -195,7 +200,7 @@ async fn recover_request_preempted_by_another_election_is_reported_as_not_done()
     let copy = async {
         let asked = next_order(&world).await;
         let proposal = forced(&world, &asked.state);
-        let (epoch, leader) = (Epoch(2), Some(life(8)));
+        let (epoch, leader) = (Epoch(2), Some(incarnation_of(8)));
         let elected = QueueState { epoch, leader, ..asked.state };
         let write = Write::Set { path: paths::queue_state(id), bytes: elected.to_bytes(), version };
         world.session.write(vec![write]).await.unwrap();

@@ -151,7 +151,7 @@ async fn fewer_brokers_than_replicas_is_reported_or_refused_in_strict_mode() {
 async fn queue_with_fewer_replicas_than_requested_still_tolerates_losing_one() {
     let world = TestBroker::new().await;
     for broker in [2, 3] {
-        register(&*world.session, life(broker)).await;
+        register(&*world.session, incarnation_of(broker)).await;
     }
     world.until("three brokers are live", |catalog| catalog.addresses().len() == 3).await;
     for again in [false, true] {
@@ -168,7 +168,7 @@ async fn queue_with_fewer_replicas_than_requested_still_tolerates_losing_one() {
 async fn three_brokers() -> TestBroker {
     let world = TestBroker::new().await;
     for broker in [2, 3] {
-        register(&*world.session, life(broker)).await;
+        register(&*world.session, incarnation_of(broker)).await;
     }
     world.until("three brokers are live", |catalog| catalog.addresses().len() == 3).await;
     world
@@ -420,7 +420,7 @@ async fn new_incarnation_rereads_everything_on_its_own_session() {
     other.declare("orders").await;
     assert!(world.catalog.queue_named(&host(), &queue("orders")).is_none());
     let session = world.embedded.connector(Duration::from_secs(10)).connect().await.unwrap();
-    let next = life(9);
+    let next = incarnation_of(9);
     world.incarnations.send_replace(Some(IncarnationSession {
         id: next,
         coordinator: session,

@@ -9,8 +9,12 @@ async fn a_replica_is_behind_only_while_its_queue_has_a_live_leader() {
     let Ok(Response::Declared { queue, .. }) = declared else { panic!("{declared:?}") };
     let path = paths::queue_state(queue.id);
     // Broker 9 is not live.
-    for (leader, behind) in [(Some(life(2)), 1), (None, 0), (Some(life(2)), 1), (Some(life(9)), 0)]
-    {
+    for (leader, behind) in [
+        (Some(incarnation_of(2)), 1),
+        (None, 0),
+        (Some(incarnation_of(2)), 1),
+        (Some(incarnation_of(9)), 0),
+    ] {
         let document = world.session.read(&path).await.unwrap().unwrap();
         let mut state = QueueState::parse(&document.bytes).unwrap();
         state.isr.retain(|member| member.broker != BrokerId(1));

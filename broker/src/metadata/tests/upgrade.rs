@@ -12,7 +12,7 @@ async fn format(world: &TestBroker) -> u32 {
 }
 
 async fn register_older_broker(world: &TestBroker) {
-    let older = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(life(2)) };
+    let older = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(incarnation_of(2)) };
     register_with(&*world.session, older).await;
 }
 
@@ -61,7 +61,7 @@ async fn older_broker_in_a_raised_format_blocks_keyed_records_until_it_leaves() 
     world.catalog.catch_up(tokio::time::Instant::now() + TEST_TIMEOUT).await.unwrap();
     assert!(!world.catalog.allows_keyed_records());
 
-    let leave = Write::Delete { path: paths::live_broker(life(2)), version: None };
+    let leave = Write::Delete { path: paths::live_broker(incarnation_of(2)), version: None };
     world.session.write(vec![leave]).await.unwrap();
     expect_keyed_records(&world, true).await;
 }

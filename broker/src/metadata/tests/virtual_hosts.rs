@@ -123,7 +123,7 @@ async fn default_host_cannot_be_deleted_and_an_old_broker_blocks_new_host_record
     let declarations = &world.declarations;
     let refused = declarations.begin_virtual_host_deletion(&host()).await.unwrap_err();
     assert_eq!(refused.code, ErrorCode::NotAllowed);
-    let older = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(life(2)) };
+    let older = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(incarnation_of(2)) };
     register_with(&*world.session, older).await;
     world.until("the old broker is known", |catalog| catalog.addresses().len() == 2).await;
     for refused in [

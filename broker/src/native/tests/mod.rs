@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::auth::Origin;
 use crate::config::{Limits, Timing};
-use crate::metadata::test_support::{TEST_TIMEOUT, TestBroker, host, life, queue};
+use crate::metadata::test_support::{TEST_TIMEOUT, TestBroker, host, incarnation_of, queue};
 use crate::shard::input::{
     AttachConsumer, ConsumerSink, Lease, LeaseGrants, Leases, QueuePublish, ShardInput,
 };
@@ -363,7 +363,7 @@ async fn move_leader(world: &World, to: u32) {
     let path = paths::queue_state(world.orders);
     let document = world.test_broker.session.read(&path).await.unwrap().unwrap();
     let mut state = QueueState::parse(&document.bytes).unwrap();
-    (state.leader, state.epoch) = (Some(life(to)), state.epoch.next());
+    (state.leader, state.epoch) = (Some(incarnation_of(to)), state.epoch.next());
     let write = Write::Set { path, bytes: state.to_bytes(), version: document.version };
     world.test_broker.session.write(vec![write]).await.unwrap();
     let orders = world.orders;

@@ -25,7 +25,7 @@ use tokio_util::codec::Framed;
 
 use super::state::tests::{PUSH, QUEUE, contents, ranges, run, sized_run};
 use super::*;
-use crate::metadata::test_support::{host, life};
+use crate::metadata::test_support::{host, incarnation_of};
 use crate::publish::{LeaderTerm, Leadership};
 
 /// Longer than any of the relay's timeouts.
@@ -50,7 +50,7 @@ impl ClusterView for FakeCluster {
     }
 
     fn other_brokers(&self) -> Vec<BrokerLife> {
-        vec![life(2), life(3)]
+        vec![incarnation_of(2), incarnation_of(3)]
     }
 
     /// These tests play a leader of the previous release.
@@ -108,12 +108,12 @@ impl Fixture {
     }
 
     fn elect(&self, broker: u32, epoch: u64) {
-        let term = LeaderTerm { incarnation: life(broker), epoch: Epoch(epoch) };
+        let term = LeaderTerm { incarnation: incarnation_of(broker), epoch: Epoch(epoch) };
         self.set_leadership(Leadership::Led(term));
     }
 
     fn fail_dials(&self, broker: u32, kind: io::ErrorKind) {
-        self.cluster.dial_errors.lock().unwrap().insert(life(broker), kind);
+        self.cluster.dial_errors.lock().unwrap().insert(incarnation_of(broker), kind);
     }
 
     fn dials(&self) -> u32 {
@@ -123,7 +123,7 @@ impl Fixture {
     /// Accepts the next connection, which must be to `broker`.
     async fn accept(&mut self, broker: u32) -> Far {
         let (to, stream) = timeout(TEST_TIMEOUT, self.dialled.recv()).await.unwrap().unwrap();
-        assert_eq!(to, life(broker));
+        assert_eq!(to, incarnation_of(broker));
         let mut far = Far(Framed::new(stream, FrameCodec::new(Limits::CLIENT)));
         assert!(matches!(far.next().await, Some(ClientFrame::Hello(_))));
         let welcome = Welcome {

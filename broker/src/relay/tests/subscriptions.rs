@@ -234,7 +234,8 @@ async fn new_leader_is_told_when_the_subscriptions_have_returned() {
     let mut fixture = Fixture::new();
     let (_subscription, _frozen, _) = fixture.attached(PUSH).await;
     let relay = fixture.relay.clone();
-    let answer = tokio::spawn(async move { relay.reattached(QUEUE, life(3), Epoch(2)).await });
+    let answer =
+        tokio::spawn(async move { relay.reattached(QUEUE, incarnation_of(3), Epoch(2)).await });
     tokio::time::sleep(Duration::from_secs(1)).await;
     fixture.elect(3, 2);
     let mut far = fixture.accept(3).await;

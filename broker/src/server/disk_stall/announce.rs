@@ -83,7 +83,7 @@ async fn write(incarnation: &IncarnationSession, disk_status: DiskStatus) -> Res
 
 #[cfg(test)]
 mod tests {
-    use crate::metadata::test_support::{TestBroker, life};
+    use crate::metadata::test_support::{TestBroker, incarnation_of};
 
     use super::*;
 
@@ -92,7 +92,8 @@ mod tests {
         use crate::shard::input::ShardInput;
         let is_announced = |input: ShardInput| match input {
             ShardInput::Brokers(live) => {
-                let one = live.brokers.iter().find(|record| record.incarnation == life(1))?;
+                let one =
+                    live.brokers.iter().find(|record| record.incarnation == incarnation_of(1))?;
                 let announced = DiskStatus { stalls: one.disk_stalls, full: one.disk_full };
                 (announced == disk_status).then_some(())
             }

@@ -108,7 +108,7 @@ async fn auto_delete_waits_for_redirected_consumers_although_another_detaches() 
     world.serves().await;
     let _consumer = world.attaches_holding(1, None);
     let now = Instant::now();
-    world.work_queue(QUEUE).expect_consumers(now);
+    world.with_work_queue(|queue, _, _| queue.expect_consumers(now));
     world.detaches();
     world.shard.turn(now + Duration::from_secs(59), WakeReason::Tick, [], []);
     assert_eq!(world.auto_deletes_requested(), 0);

@@ -117,7 +117,7 @@ async fn replica_with_a_full_disk_leaves_the_election_to_others() {
     world.shard.disk_exhausted = true;
     world.reads(state(None, &[1, 2]), 0);
     let sent = world.sent.0.lock().unwrap();
-    assert!(told.is_empty(), "the replica should not ask for log positions: {told:?}");
+    assert!(sent.is_empty(), "the replica should not ask for log positions: {sent:?}");
 }
 
 /// A consumer that never reads: its outbox is full after every delivery.

@@ -44,6 +44,7 @@ async fn last_replica_keeps_serving_although_it_is_corrupt() {
         queue.log().replica().serving_epoch().is_some() && !queue.log().replica().awaits_snapshot()
     );
     let why = queue
+        .log()
         .replica_status(&world.shard.context)
         .why
         .expect("the status should explain the corruption");
@@ -69,7 +70,7 @@ async fn corrupt_replica_sends_no_durable_report_after_resubscribing() {
     world.shard.context.report_durable(incarnation(2), QUEUE, invalid_peer::EPOCH, world.end());
     world.report_corruption();
     let sent = world.sent.0.lock().unwrap();
-    assert!(matches!(told[..], [PeerFrame::Durable(_), PeerFrame::Subscribe(_)]), "{told:?}");
+    assert!(matches!(sent[..], [PeerFrame::Durable(_), PeerFrame::Subscribe(_)]), "{sent:?}");
 }
 
 /// The leader's machine may be permanently lost without anyone knowing yet. There would then be no

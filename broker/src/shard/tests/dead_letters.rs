@@ -142,7 +142,9 @@ async fn transfer_is_submitted_in_full_or_not_at_all() {
     world.mail.refuses.store(1, Ordering::Relaxed);
     world.mail.bound.store(1, Ordering::Relaxed);
     world.in_time(|world| world.mail.refuses.load(Ordering::Relaxed) == 0).await;
-    world.shard.with_queue(QUEUE, |queue, ctx| queue.on_transfer_read(ctx, &[]));
+    world.with_work_queue(|queue, log, ctx| {
+        queue.on_read(log, ctx, &ReadPurpose::Transfer { ticket: 0 }, Some(&[])).unwrap();
+    });
     assert_eq!(world.posted(), 0);
     world.in_time(|world| world.posted() == 1).await;
     let letters = world.mail.letters.lock().unwrap();

@@ -302,8 +302,8 @@ async fn inconsistent_snapshot_is_not_installed() {
         },
     ];
     for invalid in heads {
-        let told = format!("{invalid:?}");
-        assert!(!World::fetched(vec![invalid, all(), SnapshotPart::End]), "{told:.200}");
+        let sent = format!("{invalid:?}");
+        assert!(!World::fetched(vec![invalid, all(), SnapshotPart::End]), "{sent:.200}");
     }
     let batches = [
         vec![],

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::super::input::{LeaseGrants, PublishOrigin, QueuePublish};
 use super::*;
+use crate::shard::work_queue::requeue::finalize_requeue;
 
 /// A producer that records publish outcomes.
 #[derive(Default)]
@@ -260,7 +261,11 @@ async fn isolated_leader_requeues_messages_that_reach_the_delivery_limit() {
     let given_up = |world: &mut World| {
         let Shard { queues, context, .. } = &mut world.shard;
         let why = RemovalReason::Undeliverable;
-        queues[&QUEUE].finalize_requeue(context, Record::Remove { why, ranges: ranges.clone() })
+        finalize_requeue(
+            queues[&QUEUE].log(),
+            context,
+            Record::Remove { why, ranges: ranges.clone() },
+        )
     };
     assert!(matches!(given_up(&mut world), Record::Remove { .. }));
     world.goes_down(connection);
@@ -284,7 +289,7 @@ async fn isolated_leader_without_clients_does_not_allocate() {
     assert_eq!(producer.sent().len(), 1);
     let Shard { queues, context, .. } = &mut world.shard;
     let queue = queues.get_mut(&QUEUE).unwrap();
-    assert!(queue.is_isolated(context));
+    assert!(queue.log().is_isolated(context));
     let allocated = allocation_counter::measure(|| queue.redirect_clients_if_isolated(context));
     assert_eq!(allocated.count_total, 0);
 }
@@ -299,7 +304,7 @@ async fn detach_held_during_a_handover_survives_isolation() {
     let (producer, consumer) =
         (Arc::new(OutcomeRecorder::default()), Arc::new(CloseRecorder::default()));
     assert!(world.attaches(&consumer).try_recv().unwrap().is_ok());
-    world.work_queue(QUEUE).hold_detach(ConsumerKey(1));
+    world.with_work_queue(|queue, _, _| queue.hold_detach(ConsumerKey(1)));
     world.publishes_for(&producer, 1);
     world.goes_down(connection);
     world.set_coordinator_reachable(false);

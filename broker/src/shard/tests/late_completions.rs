@@ -92,7 +92,7 @@ async fn read_started_before_a_truncation_is_not_applied() {
 async fn read_started_in_an_earlier_epoch_is_not_streamed() {
     let mut world = World::with(|config| config.cache_bytes = 0);
     world.reads(state(Some(1), &[1, 2]), 0);
-    world.shard.with_queue(QUEUE, |queue, ctx| _ = queue.append(ctx, &messages(2)));
+    world.shard.with_queue(QUEUE, |queue, ctx| _ = queue.log_mut().append(ctx, &messages(2)));
     world.shard.end_turn();
     world.has_synced().await;
     world.is_followed_from_the_start(Epoch(1));

@@ -175,7 +175,11 @@ async fn new_leader_delivers_nothing_until_consumers_could_claim_their_messages(
     // By this time every earlier leader's lease has expired.
     let serves = Instant::now() + Duration::from_secs(1);
     world.shard.context.begin(serves);
-    world.shard.with_queue(QUEUE, |queue, ctx| queue.begin_serving(ctx, epoch, serves));
+    world.with_work_queue(|queue, log, ctx| {
+        log.serve_when_applied(serves);
+        assert!(log.begin_serving(ctx));
+        queue.start_serving(log, ctx);
+    });
     let consumer = world.attaches_at(serves, 10, None);
     let held = || consumer.0.lock().unwrap().clone();
     assert_eq!(held(), []);

@@ -54,6 +54,7 @@ use bellwether_replication::{CasOutcome, Timing};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
+use super::context::ShardContext;
 use super::dead_letter_port::DeadLetterPort;
 use super::input::{
     AttachConsumer, ConnectionId, ConsumerKey, ConsumerSink, Lease, Leases, LiveBrokers, PeerEvent,
@@ -63,6 +64,7 @@ use super::log::ReplicatedLog;
 use super::ports::{
     ClockAndIds, FetchGuard, PeerLinks, QueueStateStore, RelayPort, SendOutcome, SystemClockAndIds,
 };
+use super::service::Service;
 use super::work_queue::service::WorkQueue;
 use super::*;
 use crate::shard::pacer::Pacer;
@@ -204,8 +206,15 @@ impl World {
         self.shard.queues.get_mut(&QUEUE).unwrap().log_mut()
     }
 
-    fn work_queue(&mut self, queue: QueueId) -> &mut WorkQueue {
-        self.shard.queues.get_mut(&queue).unwrap().service_as_mut()
+    /// Calls the service of the queue, which must be led here.
+    fn with_work_queue(
+        &mut self,
+        act: impl FnOnce(&mut WorkQueue, &mut ReplicatedLog, &mut ShardContext),
+    ) {
+        self.shard.with_queue(QUEUE, |queue, ctx| {
+            let (service, log) = queue.service_as_mut();
+            act(service, log, ctx);
+        });
     }
 
     fn has_argument(&self, name: &str) -> bool {
@@ -358,7 +367,7 @@ impl World {
             frames,
         }));
         let sent = self.sent.0.lock().unwrap().pop();
-        told.expect("the shard should answer the position request")
+        sent.expect("the shard should answer the position request")
     }
 }
 
@@ -366,7 +375,7 @@ impl World {
 fn state(leader: Option<u32>, isr: &[u32]) -> QueueState {
     QueueState {
         epoch: Epoch(1),
-        leader: leader.map(life),
+        leader: leader.map(incarnation),
         isr: isr.iter().map(|broker| member(*broker)).collect(),
         min_isr: 1,
         replicas: [1, 2].map(BrokerId).to_vec(),

@@ -97,7 +97,7 @@ impl Leading {
     /// The tokens that were confirmed since the last call.
     fn confirmed(&self) -> Vec<u64> {
         let sent = self.producer.sent();
-        assert!(told.iter().all(|(_, error)| error.is_none()), "{told:?}");
+        assert!(sent.iter().all(|(_, error)| error.is_none()), "{sent:?}");
         sent.into_iter().map(|(token, _)| token).collect()
     }
 }

@@ -15,7 +15,7 @@ mod length_limit;
 pub(super) mod message_move;
 mod options;
 mod priority;
-mod requeue;
+pub(super) mod requeue;
 pub(super) mod service;
 mod settle;
 pub(super) mod takeover;

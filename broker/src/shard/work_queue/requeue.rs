@@ -32,7 +32,7 @@ pub(super) fn append_outcomes(
 /// Returns the record to append in place of a requeue record from the state machine. It falls
 /// back to a plain requeue if a live broker could not read the record. It also does so on an
 /// isolated leader, whose consumers are detached through no fault of the messages.
-fn finalize_requeue(log: &ReplicatedLog, ctx: &ShardContext, record: Record) -> Record {
+pub(crate) fn finalize_requeue(log: &ReplicatedLog, ctx: &ShardContext, record: Record) -> Record {
     let why = RemovalReason::Undeliverable;
     let ranges = match record {
         Record::DelayedRequeue { runs }

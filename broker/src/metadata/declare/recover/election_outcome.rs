@@ -79,7 +79,7 @@ mod tests {
 
     use super::*;
 
-    fn life(broker: u32) -> BrokerLife {
+    fn incarnation_of(broker: u32) -> BrokerLife {
         BrokerLife { broker: BrokerId(broker), incarnation: Incarnation(1) }
     }
 
@@ -90,7 +90,7 @@ mod tests {
         };
         QueueState {
             epoch: Epoch(epoch),
-            leader: Some(life(leader)),
+            leader: Some(incarnation_of(leader)),
             isr: isr.iter().map(member).collect(),
             min_isr: if isr.len() == 1 { 1 } else { 2 },
             replicas: [1, 2, 3].map(BrokerId).to_vec(),
@@ -101,7 +101,7 @@ mod tests {
     }
 
     fn tainted(state: QueueState, epoch: u64, by: u32) -> QueueState {
-        let (epoch, by) = (Epoch(epoch), life(by));
+        let (epoch, by) = (Epoch(epoch), incarnation_of(by));
         let taint = UncleanElection {
             epoch,
             by,
@@ -122,7 +122,7 @@ mod tests {
             epoch: Epoch(epoch),
             at_ms: 1,
             from: None,
-            to: life(to),
+            to: incarnation_of(to),
             trigger: Trigger::Forced,
             why: None,
             took_ms: 1,

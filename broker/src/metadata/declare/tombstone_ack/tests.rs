@@ -73,7 +73,7 @@ async fn told(world: &TestBroker, queue: QueueId) -> &'static str {
 }
 
 fn store(broker: u32) -> Option<StoreId> {
-    Some(record(life(broker)).store)
+    Some(record(incarnation_of(broker)).store)
 }
 
 async fn waits_for(session: &Arc<dyn Coordinator>, queue: QueueId) -> Option<Vec<HoldingStore>> {
@@ -106,7 +106,7 @@ async fn delete(world: &TestBroker, name: &str) {
 /// Registers a broker and takes it offline.
 async fn register_then_disconnect(world: &TestBroker, broker: u32) {
     let session = world.other_session().await;
-    register(&*session, life(broker)).await;
+    register(&*session, incarnation_of(broker)).await;
     session.close().await.unwrap();
 }
 
@@ -370,7 +370,7 @@ const NEW_DISK: StoreId = StoreId(Uuid::from_u128(0x2222));
 /// Registers broker 2 with a different disk.
 async fn comes_with_a_new_disk(world: &TestBroker) -> Arc<dyn Coordinator> {
     let session = world.other_session().await;
-    register_with(&*session, BrokerRecord { store: NEW_DISK, ..record(life(2)) }).await;
+    register_with(&*session, BrokerRecord { store: NEW_DISK, ..record(incarnation_of(2)) }).await;
     session
 }
 
