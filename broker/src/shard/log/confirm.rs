@@ -71,9 +71,7 @@ impl CommitWaits {
     ) -> Vec<UnknownSettle> {
         let mut settles = Vec::new();
         for (end, waiter) in std::mem::take(&mut self.waiting) {
-            if !waiter.is_abandoned() {
-                ctx.guards.held(Guard::UnknownAfterLeadership);
-            }
+            ctx.guards.held(Guard::UnknownAfterLeadership);
             match waiter {
                 Waiter::Publish { origin, token } => {
                     let text = format!(
