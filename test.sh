@@ -2,7 +2,7 @@
 # Runs the checks that a change must pass. Seeds are fixed, so a failure repeats; ./soak.sh tries
 # new seeds. It needs Rust; integration-tests/install.sh installs the rest with apt-get.
 #
-#   ./test.sh --quick      formatting, clippy and the tests that need no ZooKeeper
+#   ./test.sh --quick      formatting, clippy and the changed tests that need no ZooKeeper
 #   ./test.sh              adds script lints, tests on real brokers and ZooKeeper, chaos and the demo
 #   ./test.sh --full       adds rustdoc, doc tests, packages, instruction counts and the mutant check
 #   ./test.sh PATTERN      only the tests whose names contain PATTERN
@@ -43,6 +43,22 @@ zookeeper_is_there() {
     ls -l /usr/share/java/zookeeper.jar
 }
 
+# Each build has long stretches with one busy core, so the release build runs beside the others.
+start_release_build() {
+    mkdir -p "$target"
+    cargo build --release --locked -p bellwether-cli >"$target/release-build.log" 2>&1 &
+    release_build=$!
+    trap 'kill "$release_build" 2>/dev/null || true' EXIT
+}
+
+finish_release_build() {
+    local status=0
+    wait "$release_build" || status=$?
+    trap - EXIT
+    cat "$target/release-build.log"
+    return "$status"
+}
+
 tier=default
 case "${1:-}" in
     --quick | --full) tier="${1#--}"; shift ;;
@@ -63,17 +79,19 @@ done
 tests=(cargo test --workspace --locked --no-fail-fast --lib --bins --tests)
 if [ "$tier" = quick ]; then
     tests+=(--exclude bellwether-integration-tests --exclude bellwether-bench)
+    [ $# -gt 0 ] || tests+=(--config "target.'cfg(all())'.runner=['$PWD/verification/skip-passed.sh']")
 else
     step "Install what the tests need" integration-tests/install.sh
     step "ZooKeeper is installed" zookeeper_is_there
+    start_release_build
 fi
 if [ $# -eq 0 ]; then
     step "Formatting" cargo fmt --all --check
     [ "$tier" = quick ] || step "Script lints" verification/lint-scripts.sh
     step "Clippy" cargo clippy --workspace --all-targets --locked -- -D warnings
 fi
-[ "$tier" = quick ] || step "Release build" cargo build --release --locked -p bellwether-cli
 step "Test build" "${tests[@]}" --no-run --quiet
+[ "$tier" = quick ] || step "Rest of the release build" finish_release_build
 step "Tests" "${tests[@]}" -- "$@"
 if [ $# -eq 0 ] && [ "$tier" != quick ]; then
     step "HTTP API and web UI" integration-tests/management/run.sh

@@ -45,6 +45,7 @@ pub struct Rules {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
+#[expect(clippy::large_enum_variant, reason = "nearly every run has figures, and runs are few")]
 pub enum Outcome {
     Figures(Figures),
     Failed(String),

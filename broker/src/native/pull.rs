@@ -91,7 +91,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             service.shards.send(service.shards.shard_of(queue), input).await;
             let done = match tokio::time::timeout(SHARD_REPLY_TIMEOUT, answered).await {
                 Ok(Ok(answered)) => answered.map(done),
-                // The replica is no longer on this broker, or the broker is stopping.
                 Ok(Err(_gone)) => Err(super::shutting_down()),
                 Err(_elapsed) => Err(shard_timeout(&outlet.queue_name, Outcome::Unknown)),
             };

@@ -228,18 +228,18 @@ impl ShardContext {
             .map(|record| record.address())
     }
 
-    /// Starts a disk read, which completes with [`super::Answer::Read`].
+    /// Starts a disk read, which completes with [`super::IoCompletion::Read`].
     pub fn read_on_disk(&self, queue: QueueId, purpose: ReadPurpose, request: ReadRequest) {
         self.background_io.read(queue, purpose, request);
     }
 
-    /// Schedules [`super::Answer::RetryRead`] for a read that hit corruption. By then the data may
+    /// Schedules [`super::IoCompletion::RetryRead`] for a read that hit corruption. By then the data may
     /// be settled or repaired.
     pub fn schedule_read_retry(&self, queue: QueueId, purpose: ReadPurpose) {
         self.background_io.schedule_read_retry(queue, purpose);
     }
 
-    /// Starts a compare-and-set, which completes with [`super::Answer::Cas`].
+    /// Starts a compare-and-set, which completes with [`super::IoCompletion::Cas`].
     pub fn cas(&self, queue: QueueId, version: Version, state: QueueState) {
         self.background_io.cas(self.incarnation, queue, version, state);
     }
