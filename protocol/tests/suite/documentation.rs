@@ -1,14 +1,11 @@
-//! docs/protocol.md and docs/protocol-extensions.md match the code: their examples are the golden
-//! frames, their numbers are those on the wire, and the table of errors is complete.
+//! docs/protocol.md matches the code: its examples are the golden frames, its numbers are those on
+//! the wire, and the table of errors is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_protocol::error::ErrorCode;
 
-const DOCUMENT: &str = concat!(
-    include_str!("../../../docs/protocol.md"),
-    include_str!("../../../docs/protocol-extensions.md")
-);
+const DOCUMENT: &str = include_str!("../../../docs/protocol.md");
 const GOLDEN: &str = include_str!("../golden.txt");
 
 fn vectors(text: &str) -> BTreeMap<&str, &str> {
