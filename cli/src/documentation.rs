@@ -10,11 +10,12 @@ use crate::args::{self, CommandLine};
 const MESSAGING: &str = include_str!("../../docs/messaging.md");
 
 /// The pages that contain example commands.
-const PAGES: [(&str, &str); 12] = [
+const PAGES: [(&str, &str); 13] = [
     ("docs/cli.md", include_str!("../../docs/cli.md")),
     ("docs/migrating.md", include_str!("../../docs/migrating.md")),
     ("docs/amqp.md", include_str!("../../docs/amqp.md")),
     ("README.md", include_str!("../../README.md")),
+    ("docs/local-cluster.md", include_str!("../../docs/local-cluster.md")),
     ("docs/messaging.md", MESSAGING),
     ("docs/backups.md", include_str!("../../docs/backups.md")),
     ("docs/deployment.md", include_str!("../../docs/deployment.md")),
