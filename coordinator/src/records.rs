@@ -111,8 +111,11 @@ pub const FEATURE_LEVEL_AMQP: u32 = 7;
 /// to itself, and the takeover: `Consumers` records and `AwaitConsumers` requests.
 pub const FEATURE_LEVEL_REQUEUE_CAUSES: u32 = 8;
 
+/// Adds consistent-hash, modulus-hash and random exchanges.
+pub const FEATURE_LEVEL_HASH_EXCHANGES: u32 = 9;
+
 /// The feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_REQUEUE_CAUSES;
+pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
 
 impl BrokerRecord {
     /// The address advertised to clients.

@@ -7,6 +7,7 @@ pub mod client;
 pub mod codec;
 pub mod error;
 pub mod frame;
+pub mod hash_exchange;
 pub mod headers;
 pub mod ids;
 pub mod message;

@@ -3,13 +3,14 @@
 use std::collections::{HashMap, HashSet};
 
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
-use bellwether_protocol::headers::Headers;
+use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
+use crate::hashing::HashIndex;
 use crate::headers::HeadersIndex;
 use crate::target_counts::TargetCounts;
 use crate::topic::TopicTrie;
-use crate::{Target, stamp};
+use crate::{Message, Target, stamp};
 
 /// *Invariants:* `index` matches the kind in `options` and holds exactly `bindings`. `stamp` covers
 /// the options and all bindings.
@@ -31,6 +32,7 @@ enum Index {
     Fanout(HashMap<Target, usize>),
     Topic(TopicTrie),
     Headers(HeadersIndex),
+    Hash(HashIndex),
 }
 
 impl Exchange {
@@ -51,13 +53,25 @@ impl Exchange {
         self.options.is_none() && self.bindings.is_empty()
     }
 
-    pub fn set_options(&mut self, name: &ExchangeName, options: Option<ExchangeOptions>) {
-        for known in [&self.options, &options].into_iter().flatten() {
-            self.stamp ^= stamp::of_exchange(name, known);
+    fn hash(&self) -> Option<&HashExchange> {
+        match &self.index {
+            Index::Hash(index) => Some(index.kind()),
+            _ => None,
         }
+    }
+
+    pub fn set_options(
+        &mut self,
+        name: &ExchangeName,
+        options: Option<ExchangeOptions>,
+        hash: Option<HashExchange>,
+    ) {
+        let before = self.options.as_ref().map(|was| stamp::of_exchange(name, was, self.hash()));
+        let after = options.as_ref().map(|is| stamp::of_exchange(name, is, hash.as_ref()));
+        self.stamp ^= before.unwrap_or(0) ^ after.unwrap_or(0);
         let kind = options.as_ref().map(|options| options.kind);
-        if self.options.as_ref().map(|options| options.kind) != kind {
-            self.index = Index::of(kind);
+        if (self.options.as_ref().map(|was| was.kind), self.hash()) != (kind, hash.as_ref()) {
+            self.index = hash.map_or(Index::of(kind), |hash| Index::Hash(HashIndex::new(hash)));
             for (binding, target) in &self.bindings {
                 self.index.bind(binding, target.clone());
             }
@@ -79,28 +93,33 @@ impl Exchange {
         }
     }
 
-    /// Whether routing depends on message headers.
-    pub fn routes_by_headers(&self) -> bool {
-        matches!(self.index, Index::Headers(_))
+    /// Whether routing depends on more than the routing key.
+    pub fn needs_message(&self) -> bool {
+        match &self.index {
+            Index::Headers(_) => true,
+            Index::Hash(index) => index.needs_message(),
+            Index::None | Index::Direct(_) | Index::Fanout(_) | Index::Topic(_) => false,
+        }
     }
 
-    /// Calls `found` for every target that matches one of `keys`, possibly more than once. A
-    /// headers exchange treats `None` as empty headers.
+    /// Calls `found` for every target that matches one of `keys`, possibly more than once. A hash
+    /// exchange looks only at the first key.
     pub fn matches_any<'a>(
         &'a self,
         keys: &[RoutingKey],
-        headers: Option<&Headers>,
+        message: Message<'_>,
         mut found: impl FnMut(&'a Target),
     ) {
         match (keys, &self.index) {
-            ([key], _) | ([key, ..], Index::None | Index::Fanout(_) | Index::Headers(_)) => {
-                self.matches(key, headers, found);
+            ([key], _)
+            | ([key, ..], Index::None | Index::Fanout(_) | Index::Headers(_) | Index::Hash(_)) => {
+                self.matches(key, message, found);
             }
             _ => {
                 // Without this set, the result could hold every target once for each key.
                 let mut seen = HashSet::new();
                 for key in keys {
-                    self.matches(key, headers, |target| {
+                    self.matches(key, message, |target| {
                         if seen.insert(target) {
                             found(target);
                         }
@@ -113,7 +132,7 @@ impl Exchange {
     fn matches<'a>(
         &'a self,
         key: &RoutingKey,
-        headers: Option<&Headers>,
+        message: Message<'_>,
         found: impl FnMut(&'a Target),
     ) {
         match &self.index {
@@ -123,9 +142,8 @@ impl Exchange {
             }
             Index::Fanout(targets) => targets.keys().for_each(found),
             Index::Topic(topics) => topics.matches(key, found),
-            Index::Headers(index) => {
-                index.matches(headers.unwrap_or(&Headers::default()), found);
-            }
+            Index::Headers(index) => _ = index.matches(message.headers, found),
+            Index::Hash(index) => index.choose(key, message).into_iter().for_each(found),
         }
     }
 }
@@ -150,6 +168,7 @@ impl Index {
             Index::Fanout(targets) => *targets.entry(target).or_default() += 1,
             Index::Topic(topics) => topics.bind(&binding.routing_key, target),
             Index::Headers(index) => index.bind(&binding.arguments, target),
+            Index::Hash(index) => index.bind(binding, target),
         }
     }
 
@@ -172,6 +191,7 @@ impl Index {
             }
             Index::Topic(topics) => topics.unbind(&binding.routing_key, target),
             Index::Headers(index) => index.unbind(&binding.arguments, target),
+            Index::Hash(index) => index.unbind(binding, target),
         }
     }
 }

@@ -2,11 +2,13 @@
 //! This crate does no I/O.
 //!
 //! The cost of a lookup depends on the bindings that match, not on how many exist. Direct exchanges
-//! use a hash map, topic exchanges a trie, and headers exchanges an inverted index.
+//! use a hash map, topic exchanges a trie, and headers exchanges an inverted index. Only a
+//! consistent-hash exchange visits all its destinations.
 //!
 //! Topology changes may be applied in any order: a binding may arrive before its exchange.
 
 mod exchange;
+mod hashing;
 mod headers;
 mod stamp;
 mod table;
@@ -17,7 +19,8 @@ mod walk;
 pub use table::RoutingTable;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::headers::Headers;
+use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
 /// The destination of a binding.
@@ -27,12 +30,33 @@ pub enum Target {
     Exchange(ExchangeName),
 }
 
+/// What routing may need of one message beyond its routing keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Message<'a> {
+    pub headers: &'a Headers,
+    /// Decides at random exchanges. If the message may be routed again, it must come from [`seed`].
+    pub seed: u64,
+}
+
+impl<'a> From<&'a Headers> for Message<'a> {
+    fn from(headers: &'a Headers) -> Message<'a> {
+        Message { headers, seed: 0 }
+    }
+}
+
+/// The seed of a producer's message. A retry gets the same one on every broker, so it reaches the
+/// queue that can deduplicate it (guarantee G7).
+#[must_use]
+pub fn seed(producer: &str, number: Seq) -> u64 {
+    stamp::Hash::new().text(producer.as_bytes()).text(&number.0.to_be_bytes()).finalize()
+}
+
 /// The result of routing an exchange and a routing key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Route {
     /// Every message with this exchange and routing key goes to these queues.
     To(Targets),
-    /// The route passes a headers exchange, so each message needs
+    /// The route passes an exchange that looks at more than the key, so each message needs
     /// [`RoutingTable::route_by_headers`].
     ByHeaders,
 }
@@ -42,7 +66,7 @@ pub enum Route {
 pub struct Targets {
     /// Without duplicates. Empty if no binding matches.
     pub queues: Vec<QueueId>,
-    /// A hash of `queues`. If the route passes a headers exchange, it instead covers every exchange
+    /// A hash of `queues`. If the route is [`Route::ByHeaders`], it instead covers every exchange
     /// on the route, with its options and bindings. Brokers with the same view of those compute the
     /// same stamp.
     pub stamp: u64,

@@ -7,6 +7,7 @@
 //! or removing one of thousands takes one step.
 
 use bellwether_protocol::client::{Binding, Destination, ExchangeOptions};
+use bellwether_protocol::hash_exchange::{HashExchange, HashInput};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::ExchangeName;
 
@@ -14,29 +15,33 @@ use crate::Target;
 
 /// 64-bit FNV-1a with a final mix, so that hashes of similar names do not cancel under XOR. Stamps
 /// cross the wire: never change this.
-struct Hash(u64);
+pub(crate) struct Hash(u64);
 
 impl Hash {
-    fn new() -> Hash {
+    pub fn new() -> Hash {
         Hash(0xcbf2_9ce4_8422_2325)
     }
 
     /// Hashes `bytes` and a terminator that UTF-8 never contains.
-    fn text(mut self, bytes: &[u8]) -> Hash {
+    pub fn text(mut self, bytes: &[u8]) -> Hash {
         for byte in bytes.iter().chain(&[0xff]) {
             self.0 = (self.0 ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
         }
         self
     }
 
-    fn finalize(self) -> u64 {
-        let mut hash = self.0;
-        hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    pub fn finalize(self) -> u64 {
         // Stay below 2^63, as does any XOR of stamps: on the wire, the highest value means several
         // different stamps.
-        (hash ^ (hash >> 31)) >> 1
+        mix(self.0) >> 1
     }
+}
+
+/// The finalizer of SplitMix64: every input bit affects every output bit.
+pub(crate) fn mix(mut hash: u64) -> u64 {
+    hash = (hash ^ (hash >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    hash = (hash ^ (hash >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    hash ^ (hash >> 31)
 }
 
 /// The stamp of a sorted, deduplicated list of target queues.
@@ -46,14 +51,29 @@ pub(crate) fn of_queues(queues: &[QueueId]) -> u64 {
 }
 
 /// The stamp of an exchange and its options.
-pub(crate) fn of_exchange(name: &ExchangeName, options: &ExchangeOptions) -> u64 {
+pub(crate) fn of_exchange(
+    name: &ExchangeName,
+    options: &ExchangeOptions,
+    hash: Option<&HashExchange>,
+) -> u64 {
     let alternate = options.alternate.as_ref().map_or("", ExchangeName::as_str);
-    Hash::new()
+    let kind = hash.map_or(options.kind.name(), HashExchange::name);
+    let stamp = Hash::new()
         .text(b"exchange")
         .text(name.as_str().as_bytes())
-        .text(options.kind.name().as_bytes())
-        .text(alternate.as_bytes())
-        .finalize()
+        .text(kind.as_bytes())
+        .text(alternate.as_bytes());
+    let stamp = match hash {
+        Some(HashExchange::Consistent(input)) => match input {
+            HashInput::RoutingKey => stamp,
+            HashInput::Header(header) => stamp.text(b"header").text(header.as_bytes()),
+            HashInput::MessageId => stamp.text(b"message_id"),
+            HashInput::CorrelationId => stamp.text(b"correlation_id"),
+            HashInput::Timestamp => stamp.text(b"timestamp"),
+        },
+        Some(HashExchange::Modulus | HashExchange::Random) | None => stamp,
+    };
+    stamp.finalize()
 }
 
 /// The stamp of a binding. It hashes a target queue's id, so a queue redeclared under the same name

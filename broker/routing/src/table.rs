@@ -5,13 +5,13 @@ use std::collections::HashMap;
 use std::slice;
 
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
-use bellwether_protocol::headers::Headers;
+use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
 use crate::exchange::Exchange;
 use crate::walk::{sort_and_dedup, walk};
-use crate::{Route, RouteError, Target, Targets, queue_named};
+use crate::{Message, Route, RouteError, Target, Targets, queue_named};
 
 /// Exchanges, queues and bindings of every virtual host.
 #[derive(Clone, Debug, Default)]
@@ -49,18 +49,19 @@ impl RoutingTable {
     ///
     /// # Errors
     /// As for [`RoutingTable::route`].
-    pub fn route_by_headers(
+    pub fn route_by_headers<'a>(
         &self,
         host: &VirtualHost,
         exchange: &ExchangeName,
         key: &RoutingKey,
-        headers: &Headers,
+        message: impl Into<Message<'a>>,
     ) -> Result<Targets, RouteError> {
         if exchange.is_default() {
             return self.to_queue_named(host, key);
         }
         let (host, start) = self.start(host, exchange)?;
-        let targets = walk(&host.exchanges, (exchange, start), slice::from_ref(key), Some(headers));
+        let targets =
+            walk(&host.exchanges, (exchange, start), slice::from_ref(key), Some(message.into()));
         Ok(targets.unwrap_or_default())
     }
 
@@ -69,12 +70,12 @@ impl RoutingTable {
     ///
     /// # Errors
     /// [`RouteError`] if the exchange is unknown or internal.
-    pub fn route_keys(
+    pub fn route_keys<'a>(
         &self,
         host: &VirtualHost,
         exchange: &ExchangeName,
         keys: &[RoutingKey],
-        headers: &Headers,
+        message: impl Into<Message<'a>>,
     ) -> Result<Targets, RouteError> {
         if exchange.is_default() {
             let named = keys.iter().filter_map(|key| self.queue(host, &queue_named(key)?));
@@ -83,19 +84,19 @@ impl RoutingTable {
             return Ok(Targets { queues, stamp: 0 });
         }
         let (host, start) = self.start(host, exchange)?;
-        Ok(walk(&host.exchanges, (exchange, start), keys, Some(headers)).unwrap_or_default())
+        Ok(walk(&host.exchanges, (exchange, start), keys, Some(message.into())).unwrap_or_default())
     }
 
     /// Routes one dead letter. Internal exchanges accept it, because it is not a client's publish.
     ///
     /// # Errors
     /// [`RouteError`] if the exchange is unknown.
-    pub fn route_dead_letter(
+    pub fn route_dead_letter<'a>(
         &self,
         host: &VirtualHost,
         exchange: &ExchangeName,
         keys: &[RoutingKey],
-        headers: &Headers,
+        message: impl Into<Message<'a>>,
     ) -> Result<Targets, RouteError> {
         let known = self.hosts.get(host).and_then(|host| {
             let start = host.exchanges.get(exchange)?;
@@ -103,10 +104,10 @@ impl RoutingTable {
         });
         match known {
             Some((host, start)) => {
-                let targets = walk(&host.exchanges, (exchange, start), keys, Some(headers));
+                let targets = walk(&host.exchanges, (exchange, start), keys, Some(message.into()));
                 Ok(targets.unwrap_or_default())
             }
-            None => self.route_keys(host, exchange, keys, headers),
+            None => self.route_keys(host, exchange, keys, message),
         }
     }
 
@@ -211,16 +212,24 @@ impl RoutingTable {
         name: ExchangeName,
         options: ExchangeOptions,
     ) {
-        self.host(host)
-            .exchanges
-            .entry(name.clone())
-            .or_default()
-            .set_options(&name, Some(options));
+        self.set_exchange(host, name, options, None);
+    }
+
+    /// Like [`RoutingTable::add_exchange`]. With `hash`, that routes instead of the options' kind.
+    pub fn set_exchange(
+        &mut self,
+        host: &VirtualHost,
+        name: ExchangeName,
+        options: ExchangeOptions,
+        hash: Option<HashExchange>,
+    ) {
+        let exchange = self.host(host).exchanges.entry(name.clone()).or_default();
+        exchange.set_options(&name, Some(options), hash);
     }
 
     /// Removes an exchange. Its bindings are removed separately, by [`RoutingTable::unbind`].
     pub fn remove_exchange(&mut self, host: &VirtualHost, name: &ExchangeName) {
-        self.change_exchange(host, name, |exchange| exchange.set_options(name, None));
+        self.change_exchange(host, name, |exchange| exchange.set_options(name, None, None));
     }
 
     /// Adds a binding to `target`.

@@ -8,10 +8,10 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use crate::exchange::Exchange;
-use crate::{Target, Targets, stamp};
+use crate::{Message, Target, Targets, stamp};
 
-/// The queues for a message published to `start`. `None` if the route passes a headers exchange and
-/// `headers` is `None`.
+/// The queues for a message published to `start`. `None` if the route needs the message, and
+/// `message` is `None`.
 ///
 /// Every exchange on the route matches all of `keys`. If no binding of an exchange matches any of
 /// them, the message continues to that exchange's alternate exchange.
@@ -19,22 +19,22 @@ pub(crate) fn walk<'a>(
     exchanges: &'a HashMap<ExchangeName, Exchange>,
     start: (&ExchangeName, &'a Exchange),
     keys: &[RoutingKey],
-    headers: Option<&Headers>,
+    message: Option<Message<'_>>,
 ) -> Option<Targets> {
     let mut found = Targets::default();
     // These allocate only if there is a second exchange, which is rare.
     let mut visited: HashSet<&'a ExchangeName> = HashSet::new();
     let mut to_visit: Vec<&'a ExchangeName> = Vec::new();
     let (mut by_headers, mut route_stamp) = (false, 0);
-    let mut at = start.1;
+    let (mut at, no_headers) = (start.1, Headers::default());
     loop {
-        if at.routes_by_headers() && headers.is_none() {
+        if at.needs_message() && message.is_none() {
             return None;
         }
-        by_headers |= at.routes_by_headers();
+        by_headers |= at.needs_message();
         route_stamp ^= at.stamp();
         let mut matched = false;
-        at.matches_any(keys, headers, |target| {
+        at.matches_any(keys, message.unwrap_or((&no_headers).into()), |target| {
             matched = true;
             match target {
                 Target::Queue(queue) => found.queues.push(*queue),

@@ -22,6 +22,7 @@ pub(crate) mod test_support;
 mod tests;
 
 pub(crate) use cache::effective::declared_options;
+pub(crate) use cache::hash_exchanges::declared_hash;
 pub use cache::{Catalog, CatalogConfig};
 pub use declare::Declarations;
 pub use declare::bindings::check_arguments as check_binding_arguments;

@@ -24,7 +24,8 @@ pub(super) async fn execute(
             declarations.dry_run_queue(host, &queue, options, is_amqp(amqp)?)?;
         }
         DryRun::DeclareExchange { exchange, options, amqp } => {
-            declarations.dry_run_exchange(&exchange, &options, is_amqp(amqp)?)?;
+            let amqp = amqp.as_ref().map(to_record).transpose()?;
+            declarations.dry_run_exchange(&exchange, &options, amqp.as_ref())?;
         }
         DryRun::Bind(binding) => quotas.push(declarations.dry_run_binding(&binding)?),
         DryRun::SetPolicy(policy) => declarations.dry_run_policy(policy)?,

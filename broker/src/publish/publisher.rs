@@ -171,6 +171,12 @@ impl Publisher {
         }
     }
 
+    /// The name under which a producer's messages are deduplicated.
+    #[must_use]
+    pub fn name_of(&self, handle: ProducerHandle) -> Option<&ProducerName> {
+        self.producers.get(&handle)?.name.as_ref()
+    }
+
     /// Detaches a producer. Its frames in flight are still answered.
     ///
     /// # Errors

@@ -1,11 +1,15 @@
 //! `bellwether exchange`: declares, deletes, lists, describes and binds exchanges.
 
+use std::collections::BTreeMap;
+
 use bellwether_client::{
-    Binding, Client, Destination, ExchangeKind, ExchangeName, ExchangeOptions, ExchangeSummary,
-    RoutingKey,
+    Binding, Client, Destination, ErrorCode, ExchangeKind, ExchangeName, ExchangeOptions,
+    QueryError, RoutingKey,
 };
+use bellwether_definitions::Exchange;
+use bellwether_protocol::hash_exchange::{HashExchange, HashInput};
 use clap::{Args, Subcommand, ValueEnum};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::ClientArgs;
 use super::binding_args::{MatchArgs, arguments_json};
@@ -64,6 +68,12 @@ struct DeclareArgs {
     /// Alternate exchange, which receives the messages that match no binding
     #[arg(long, value_name = "NAME")]
     alternate: Option<ExchangeName>,
+    /// With x-consistent-hash, hash this header instead of the routing key
+    #[arg(long, value_name = "NAME", conflicts_with = "hash_property")]
+    hash_header: Option<String>,
+    /// With x-consistent-hash, hash this property instead of the routing key
+    #[arg(long, value_name = "NAME", value_parser = ["message_id", "correlation_id", "timestamp"])]
+    hash_property: Option<String>,
 }
 
 #[derive(Args, Debug)]
@@ -72,7 +82,8 @@ struct BindArgs {
     destination: ExchangeName,
     /// Exchange that the messages come from
     source: ExchangeName,
-    /// Routing key, or a pattern for a topic exchange; ignored by fanout and headers exchanges
+    /// Routing key, a pattern for a topic exchange, or a weight for a consistent-hash exchange;
+    /// ignored by the other types
     #[arg(long, visible_alias = "routing-key", value_name = "KEY", default_value = "")]
     key: RoutingKey,
     #[command(flatten)]
@@ -90,17 +101,37 @@ enum Kind {
     Topic,
     /// Route by message headers
     Headers,
+    /// Route each routing key to one destination; binding keys are weights
+    #[value(name = "x-consistent-hash")]
+    ConsistentHash,
+    /// Route each routing key to one destination, in equal shares
+    #[value(name = "x-modulus-hash")]
+    ModulusHash,
+    /// Route each message to one destination at random
+    #[value(name = "x-random")]
+    Random,
 }
 
-impl From<Kind> for ExchangeKind {
-    fn from(kind: Kind) -> ExchangeKind {
-        match kind {
-            Kind::Direct => ExchangeKind::Direct,
-            Kind::Fanout => ExchangeKind::Fanout,
-            Kind::Topic => ExchangeKind::Topic,
-            Kind::Headers => ExchangeKind::Headers,
+impl Kind {
+    /// The type's name in AMQP.
+    fn name(self) -> &'static str {
+        match self {
+            Kind::Direct => ExchangeKind::Direct.name(),
+            Kind::Fanout => ExchangeKind::Fanout.name(),
+            Kind::Topic => ExchangeKind::Topic.name(),
+            Kind::Headers => ExchangeKind::Headers.name(),
+            Kind::ConsistentHash => HashExchange::Consistent(HashInput::RoutingKey).name(),
+            Kind::ModulusHash => HashExchange::Modulus.name(),
+            Kind::Random => HashExchange::Random.name(),
         }
     }
+}
+
+/// An exchange of the cluster, with the options in effect.
+struct Listed {
+    exchange: Exchange,
+    bindings: u64,
+    policy: Option<String>,
 }
 
 /// Runs an `exchange` subcommand.
@@ -116,7 +147,7 @@ pub async fn run(args: ExchangeArgs) -> Result<(), Failure> {
                 false => print_line(&format!("exchange {name} is deleted")),
             }
         }
-        ExchangeCommand::List => list(&client.exchanges().await?, json),
+        ExchangeCommand::List => list(&load(&client).await?, json),
         ExchangeCommand::Describe { name } => describe(&client, &name, json).await,
         ExchangeCommand::Bind(bind) => {
             let binding = bind.binding()?;
@@ -139,27 +170,83 @@ impl BindArgs {
 }
 
 async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), Failure> {
-    let DeclareArgs { name, kind, internal, auto_delete, alternate } = args;
-    let options = ExchangeOptions { kind: kind.into(), internal, auto_delete, alternate };
-    client.declare_exchange(&name, options.clone()).await?;
+    let DeclareArgs { name, kind, internal, auto_delete, alternate, hash_header, hash_property } =
+        args;
+    if !matches!(kind, Kind::ConsistentHash) && (hash_header.is_some() || hash_property.is_some()) {
+        let text = "--hash-header and --hash-property need --kind x-consistent-hash";
+        return Err(Failure::Usage(text.to_owned()));
+    }
+    let exchange = match ExchangeKind::named(kind.name()) {
+        Some(kind) => {
+            let options = ExchangeOptions { kind, internal, auto_delete, alternate };
+            client.declare_exchange(&name, options.clone()).await?;
+            Exchange::existing(name, options, None)
+        }
+        None => {
+            let arguments = [
+                ("alternate-exchange", alternate.map(|name| name.to_string())),
+                ("hash-header", hash_header),
+                ("hash-property", hash_property),
+            ];
+            let set = |(key, value): (&str, Option<String>)| Some((key.to_owned(), value?.into()));
+            let arguments: Map<String, Value> = arguments.into_iter().filter_map(set).collect();
+            let body = json!({
+                "type": kind.name(), "internal": internal, "auto_delete": auto_delete,
+                "arguments": arguments,
+            });
+            let exchange = Exchange::parse(name.as_str(), &body).map_err(Failure::usage)?;
+            exchange.declare(client).await?;
+            exchange
+        }
+    };
+    let (name, options) = (&exchange.name, options_text(&exchange));
     match json {
-        true => print_json(&options_json(&name, &options)),
-        false => print_line(&format!("exchange {name} ({}) is declared", options_text(&options))),
+        true => print_json(&options_json(&exchange)),
+        false => print_line(&format!("exchange {name} ({options}) is declared")),
     }
 }
 
-fn options_json(name: &ExchangeName, options: &ExchangeOptions) -> Value {
-    json!({
-        "exchange": name.as_str(),
-        "kind": options.kind.name(),
+async fn load(client: &Client) -> Result<Vec<Listed>, Failure> {
+    let declarations = match client.amqp_exchange_declarations().await {
+        // Only a user with a management tag can tell a hash exchange from a fanout exchange.
+        Err(QueryError::Refused { code: ErrorCode::AccessRefused, .. }) => BTreeMap::new(),
+        listed => listed?,
+    };
+    let listed = client.exchanges().await?.into_iter().map(|one| Listed {
+        exchange: Exchange::existing(one.name.clone(), one.in_force(), declarations.get(&one.name)),
+        bindings: one.bindings,
+        policy: one.policy.map(|name| name.to_string()),
+    });
+    Ok(listed.collect())
+}
+
+fn options_json(exchange: &Exchange) -> Value {
+    let options = &exchange.options;
+    let mut value = json!({
+        "exchange": exchange.name.as_str(),
+        "kind": exchange.type_name(),
         "internal": options.internal,
         "auto_delete": options.auto_delete,
         "alternate": options.alternate.as_ref().map(ExchangeName::as_str),
-    })
+    });
+    if let Some((key, hashed)) = hashed_by(exchange) {
+        value[key.replace('-', "_")] = hashed.into();
+    }
+    value
 }
 
-fn options_text(options: &ExchangeOptions) -> String {
-    let mut text = options.kind.to_string();
+/// The argument that replaces the routing key as the input of a consistent hash, and its value.
+fn hashed_by(exchange: &Exchange) -> Option<(&'static str, &str)> {
+    let HashExchange::Consistent(_) = exchange.hash()? else { return None };
+    let set = |key| Some((key, exchange.arguments.get(key)?.as_str()?));
+    set("hash-header").or(set("hash-property"))
+}
+
+fn options_text(exchange: &Exchange) -> String {
+    let (options, mut text) = (&exchange.options, exchange.type_name().to_owned());
+    if let Some((key, hashed)) = hashed_by(exchange) {
+        text.push_str(&format!(", {key} {hashed}"));
+    }
     if options.internal {
         text.push_str(", internal");
     }
@@ -176,28 +263,27 @@ fn display_name(name: &ExchangeName) -> &str {
     if name.is_default() { "(default)" } else { name.as_str() }
 }
 
-fn list(exchanges: &[ExchangeSummary], json: bool) -> Result<(), Failure> {
+fn list(exchanges: &[Listed], json: bool) -> Result<(), Failure> {
     if json {
-        let row = |one: &ExchangeSummary| {
-            let mut row = options_json(&one.name, &one.in_force());
+        let row = |one: &Listed| {
+            let mut row = options_json(&one.exchange);
             row["bindings"] = one.bindings.into();
-            row["policy"] = one.policy.as_ref().map(|name| name.as_str()).into();
+            row["policy"] = one.policy.as_deref().into();
             row
         };
         return print_json(&exchanges.iter().map(row).collect());
     }
     let mut rows = table(&["exchange", "kind", "bindings", "options"]);
-    for one in exchanges {
-        let (options, name, bindings) = (one.in_force(), &one.name, one.bindings);
-        let said = options_text(&options);
-        let special = said.split_once(", ").map_or("", |(_, special)| special);
-        rows.add_row([display_name(name), options.kind.name(), &grouped(bindings), special]);
+    for Listed { exchange, bindings, .. } in exchanges {
+        let (name, options) = (display_name(&exchange.name), options_text(exchange));
+        let special = options.split_once(", ").map_or("", |(_, special)| special);
+        rows.add_row([name, exchange.type_name(), &grouped(*bindings), special]);
     }
     print_table(&rows)
 }
 
 async fn describe(client: &Client, name: &ExchangeName, json: bool) -> Result<(), Failure> {
-    let found = client.exchanges().await?.into_iter().find(|one| one.name == *name);
+    let found = load(client).await?.into_iter().find(|one| one.exchange.name == *name);
     let Some(found) = found else {
         return Err(Failure::NotDone(format!(
             "there is no exchange {name}; see `bellwether exchange list`"
@@ -208,14 +294,14 @@ async fn describe(client: &Client, name: &ExchangeName, json: bool) -> Result<()
     let itself = Destination::Exchange(name.clone());
     let to: Vec<&Binding> = bindings.iter().filter(|one| one.destination == itself).collect();
     if json {
-        let mut value = options_json(name, &found.in_force());
+        let mut value = options_json(&found.exchange);
         value["bindings"] = from.iter().map(|one| binding_json(one)).collect();
         value["bound_to"] = to.iter().map(|one| binding_json(one)).collect();
         return print_json(&value);
     }
     let mut rows = Table::plain();
     rows.add_row(["exchange", display_name(name)]);
-    rows.add_row(["options", &options_text(&found.in_force())]);
+    rows.add_row(["options", &options_text(&found.exchange)]);
     if let Some(policy) = &found.policy {
         rows.add_row(["policy", policy.as_str()]);
     }

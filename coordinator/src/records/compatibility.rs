@@ -88,6 +88,19 @@ fn format_9_documents_round_trip() {
     }
 }
 
+/// A consistent-hash exchange.
+const FORMAT_10: &str = include_str!("../../fixtures/tree-format-10.json");
+
+#[test]
+fn format_10_documents_round_trip() {
+    let documents = documents(FORMAT_10);
+    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_HASH_EXCHANGES)), (2, 10));
+    for (place, document) in documents {
+        let again = round_trip(&place, document.to_string().as_bytes());
+        assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{place:?}");
+    }
+}
+
 /// Imported users and policies, and added virtual hosts.
 const FORMAT_8_ACCOUNTS: &str = include_str!("../../fixtures/tree-format-8-accounts.json");
 

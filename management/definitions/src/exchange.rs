@@ -1,9 +1,10 @@
 //! Exchanges in RabbitMQ's JSON form.
 
-use bellwether_amqp::{STANDARD_EXCHANGES, arguments_json, exchange_options};
+use bellwether_amqp::{STANDARD_EXCHANGES, exchange_arguments, exchange_options, hash_exchange};
 use bellwether_client::{
     AmqpDeclaration, Client, DeclareError, DryRun, ExchangeName, ExchangeOptions, VirtualHost,
 };
+use bellwether_protocol::hash_exchange::{HashExchange, TYPE_ARGUMENT};
 use serde_json::{Map, Value, json};
 
 use crate::json::{Difference, Fields, Invalid, first_difference, present, table};
@@ -13,7 +14,7 @@ use crate::json::{Difference, Fields, Invalid, first_difference, present, table}
 pub struct Exchange {
     pub name: ExchangeName,
     pub durable: bool,
-    /// As declared over AMQP, or the equivalent of a native exchange's options.
+    /// As stored for an AMQP declaration, or the equivalent of a native exchange's options.
     pub arguments: Map<String, Value>,
     /// The declared options, without the effect of a policy.
     pub options: ExchangeOptions,
@@ -27,8 +28,9 @@ impl Exchange {
     pub fn parse(name: &str, body: &Value) -> Result<Exchange, Invalid> {
         let fields = Fields::of(body)?;
         let arguments = table(&fields.object("arguments")?);
+        let kind = fields.text("type")?.unwrap_or("direct");
         let options = exchange_options(
-            fields.text("type")?.unwrap_or("direct"),
+            kind,
             fields.flag("internal")?.unwrap_or(false),
             fields.flag("auto_delete")?.unwrap_or(false),
             &arguments,
@@ -36,7 +38,7 @@ impl Exchange {
         Ok(Exchange {
             name: ExchangeName::new(name)?,
             durable: fields.flag("durable")?.unwrap_or(true),
-            arguments: arguments_json(&arguments)?,
+            arguments: exchange_arguments(kind, &arguments)?,
             options,
         })
     }
@@ -69,6 +71,18 @@ impl Exchange {
         Exchange::all_standard().find(|exchange| exchange.name.as_str() == name)
     }
 
+    /// How it routes, if it is a hash exchange. An invalid type has no effect, as in the broker.
+    #[must_use]
+    pub fn hash(&self) -> Option<HashExchange> {
+        hash_exchange(self.options.kind, &self.arguments).ok()?
+    }
+
+    /// The type's name in AMQP.
+    #[must_use]
+    pub fn type_name(&self) -> &'static str {
+        self.hash().map_or(self.options.kind.name(), |hash| hash.name())
+    }
+
     /// What would make an AMQP declare of this exchange fail if `current` exists.
     #[must_use]
     pub fn difference(&self, current: &Exchange) -> Option<Difference> {
@@ -78,7 +92,7 @@ impl Exchange {
     fn compared(&self) -> Map<String, Value> {
         let mut values = equivalent_arguments(&self.options);
         values.extend(present([
-            ("type", self.options.kind.name().into()),
+            ("type", self.type_name().into()),
             ("durable", self.durable.into()),
             ("auto_delete", self.options.auto_delete.into()),
             ("internal", self.options.internal.into()),
@@ -109,14 +123,16 @@ impl Exchange {
     /// The exchange as in a definitions file.
     #[must_use]
     pub fn to_json(&self, host: &VirtualHost) -> Value {
+        let mut arguments = self.arguments.clone();
+        arguments.remove(TYPE_ARGUMENT);
         json!({
             "name": self.name.as_str(),
             "vhost": host.as_str(),
-            "type": self.options.kind.name(),
+            "type": self.type_name(),
             "durable": self.durable,
             "auto_delete": self.options.auto_delete,
             "internal": self.options.internal,
-            "arguments": self.arguments,
+            "arguments": arguments,
         })
     }
 }

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use bellwether_client::stats::{Overview, Totals};
 use bellwether_client::{BrokerId, ClusterId, ExchangeKind};
+use bellwether_protocol::hash_exchange::HashExchange;
 use serde_json::{Value, json};
 
 use super::figures::History;
@@ -66,10 +67,12 @@ fn name_of(cluster: ClusterId) -> String {
 }
 
 fn to_json(overview: &Overview, history: History<'_>) -> Value {
-    let exchange_type = |kind: ExchangeKind| {
+    let exchange_type = |kind: &str| {
         let description = format!("AMQP {kind} exchange");
-        json!({ "name": kind.name(), "description": description, "enabled": true })
+        json!({ "name": kind, "description": description, "enabled": true })
     };
+    let hashes = HashExchange::TYPES.map(|hash| hash.name());
+    let types = ExchangeKind::EVERY.map(ExchangeKind::name).into_iter().chain(hashes);
     json!({
         "product_name": "Bellwether",
         "product_version": overview.version,
@@ -86,7 +89,7 @@ fn to_json(overview: &Overview, history: History<'_>) -> Value {
         "rates_mode": "basic",
         "disable_stats": false,
         "default_queue_type": "classic",
-        "exchange_types": ExchangeKind::EVERY.map(exchange_type),
+        "exchange_types": types.map(exchange_type).collect::<Value>(),
         "queue_totals": history.totals(&overview.totals),
         "message_stats": history.message_stats(overview.totals.traffic, overview.totals.rates),
         "object_totals": object_totals(&overview.totals),

@@ -1,11 +1,12 @@
 //! Requests that read and recreate what AMQP clients have declared and published, for backups and
-//! migrations. They use the request kinds 96 to 99.
+//! migrations. They use the request kinds 96 to 99, and 126.
 
 use bytes::BytesMut;
 
 use super::wire::unknown;
 use super::{Destination, ExchangeOptions, QueueOptions};
 use crate::frame::FrameError;
+use crate::hash_exchange::TYPE_ARGUMENT;
 use crate::ids::ProducerHandle;
 use crate::names::{ExchangeName, ProducerName, QueueName};
 use crate::wire::{Items, put_variant, wire_struct};
@@ -14,6 +15,7 @@ const LIST_DECLARATIONS: u8 = 96;
 const DECLARE_QUEUE: u8 = 97;
 const DECLARE_EXCHANGE: u8 = 98;
 const ATTACH_IMPORTER: u8 = 99;
+const DECLARE_HASH_EXCHANGE: u8 = 126;
 
 /// What an AMQP client stated when it declared a queue or an exchange, beyond its options. Later
 /// AMQP declarations of the same name are compared with it.
@@ -75,7 +77,10 @@ pub(super) fn put_amqp_request(out: &mut BytesMut, request: &AmqpRequest) {
             put_variant(out, DECLARE_QUEUE, &[queue, options, declaration]);
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
-            put_variant(out, DECLARE_EXCHANGE, &[exchange, options, declaration]);
+            // An older broker would store a hash exchange and route by it as a fanout exchange.
+            let is_hash = declaration.arguments.contains(TYPE_ARGUMENT);
+            let kind = if is_hash { DECLARE_HASH_EXCHANGE } else { DECLARE_EXCHANGE };
+            put_variant(out, kind, &[exchange, options, declaration]);
         }
         AmqpRequest::AttachImporter { producer, name, queue } => {
             put_variant(out, ATTACH_IMPORTER, &[producer, name, queue]);
@@ -96,7 +101,7 @@ pub(super) fn take_amqp_request(
             options: items.next("DeclareAmqpQueue.options")?,
             declaration: items.next("DeclareAmqpQueue.declaration")?,
         },
-        DECLARE_EXCHANGE => AmqpRequest::DeclareExchange {
+        DECLARE_EXCHANGE | DECLARE_HASH_EXCHANGE => AmqpRequest::DeclareExchange {
             exchange: items.next("DeclareAmqpExchange.exchange")?,
             options: items.next("DeclareAmqpExchange.options")?,
             declaration: items.next("DeclareAmqpExchange.declaration")?,

@@ -231,7 +231,7 @@ impl Wire for Request {
             kind @ (90..=95 | 107 | 109 | 111 | 122..=124) => {
                 Request::Relay(take_relay_request(&mut items, kind)?)
             }
-            kind @ 96..=99 => Request::Amqp(take_amqp_request(&mut items, kind)?),
+            kind @ (96..=99 | 126) => Request::Amqp(take_amqp_request(&mut items, kind)?),
             kind @ 100..=106 => Request::Accounts(take_account_request(&mut items, kind)?),
             DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),
             kind => take_other_request(&mut items, kind)?,

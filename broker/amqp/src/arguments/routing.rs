@@ -2,6 +2,7 @@
 
 use bellwether_protocol::arguments::{Arguments, InvalidArguments, X_MATCH};
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
+use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::names::ExchangeName;
 
@@ -19,17 +20,19 @@ pub const STANDARD_EXCHANGES: [(&str, ExchangeKind, bool); 6] = [
     ("amq.rabbitmq.trace", ExchangeKind::Topic, true),
 ];
 
-/// The options of an `exchange.declare`.
+/// The options of an `exchange.declare`. A hash exchange has those of a fanout exchange; see
+/// [`exchange_arguments`](crate::exchange_arguments).
 pub fn exchange_options(
     kind: &str,
     internal: bool,
     auto_delete: bool,
     arguments: &Table,
 ) -> Result<ExchangeOptions, Exception> {
-    let Some(kind) = ExchangeKind::named(kind) else {
+    let as_fanout = HashExchange::named(kind).map(|_| ExchangeKind::Fanout);
+    let Some(kind) = ExchangeKind::named(kind).or(as_fanout) else {
         let problem = if kind.starts_with("x-") { "unsupported plug-in" } else { "unknown" };
         return Err(precondition_failed(format!(
-            "{problem} exchange type '{kind}'; use direct, fanout, topic or headers"
+            "{problem} exchange type '{kind}'; use direct, fanout, topic, headers, x-consistent-hash, x-modulus-hash or x-random"
         )));
     };
     let arguments = Lookup { table: arguments, subject: &"exchange" };

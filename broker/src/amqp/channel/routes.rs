@@ -24,7 +24,7 @@ const ADDRESSES_MAX: usize = 4_096;
 pub(super) struct Address {
     pub mandatory: bool,
     pub route: Arc<Route>,
-    /// The route passes a headers exchange, so `route` has no queues.
+    /// Each message must be routed by itself, so `route` has no queues.
     by_headers: bool,
     /// The queue is not in the catalog, and the coordinator or the queue's owner cannot be asked
     /// whether it exists.

@@ -9,6 +9,7 @@ use bellwether_protocol::client::{DeadLetters, ExchangeOptions, QueueLimits, Que
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
 
 use crate::amqp::errors::precondition;
+use crate::metadata::declared_hash;
 
 /// The flags of `queue.declare`.
 #[derive(Clone, Copy, Debug)]
@@ -57,19 +58,21 @@ fn limit_values(limits: QueueLimits, dead_letters: &DeadLetters) -> Values {
 pub(super) fn check_exchange(
     (host, name): (&VirtualHost, &ExchangeName),
     (is, declared): (&ExchangeOptions, Option<&AmqpDeclaration>),
-    (asked, durable): (&ExchangeOptions, bool),
+    (asked, declaration): (&ExchangeOptions, &AmqpDeclaration),
 ) -> Result<(), Exception> {
-    let values = |options: &ExchangeOptions, durable: bool| {
+    let values = |options: &ExchangeOptions, amqp: Option<&AmqpDeclaration>| {
+        let kind = declared_hash(options, amqp).map_or(options.kind.name(), |hash| hash.name());
+        let durable = amqp.unwrap_or(declaration).durable;
         vec![
-            ("type", Some(options.kind.to_string())),
+            ("type", Some(kind.to_owned())),
             ("durable", Some(durable.to_string())),
             ("auto_delete", Some(options.auto_delete.to_string())),
             ("internal", Some(options.internal.to_string())),
             ("alternate-exchange", text(options.alternate.as_ref())),
         ]
     };
-    let current = values(is, declared.map_or(durable, |declared| declared.durable));
-    compare(&format!("exchange '{name}'"), host, values(asked, durable), current)
+    let current = values(is, declared);
+    compare(&format!("exchange '{name}'"), host, values(asked, Some(declaration)), current)
 }
 
 fn compare(

@@ -1,6 +1,6 @@
 //! `exchange.declare` and `exchange.delete`, and the standard `amq.*` exchanges.
 
-use bellwether_amqp::{Exception, ReplyCode, STANDARD_EXCHANGES, Table, arguments_json};
+use bellwether_amqp::{Exception, ReplyCode, STANDARD_EXCHANGES};
 use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::client::{ExchangeOptions, Request};
 use bellwether_protocol::error::ErrorCode;
@@ -65,8 +65,7 @@ impl Client {
         &self,
         name: &str,
         options: ExchangeOptions,
-        durable: bool,
-        arguments: &Table,
+        declaration: AmqpDeclaration,
     ) -> Result<(), Exception> {
         let name = named_exchange(name)?;
         let request = Request::DeclareExchange { exchange: name.clone(), options: options.clone() };
@@ -76,7 +75,7 @@ impl Client {
             equivalence::check_exchange(
                 (&self.host, &name),
                 (is, declared.as_ref()),
-                (&options, durable),
+                (&options, &declaration),
             )
         };
         if name.as_str().starts_with(RESERVED_PREFIX) {
@@ -101,11 +100,6 @@ impl Client {
             return Ok(());
         }
         self.permit(may_create)?;
-        let declaration = AmqpDeclaration {
-            durable,
-            arguments: arguments_json(arguments)?,
-            ..Default::default()
-        };
         check(&self.create_exchange(&name, &options, &declaration).await?)
     }
 

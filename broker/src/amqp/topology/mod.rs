@@ -94,7 +94,13 @@ impl Client {
             } => {
                 let options =
                     bellwether_amqp::exchange_options(&kind, internal, auto_delete, &arguments)?;
-                self.declare_exchange(&exchange, options, durable, &arguments).await?;
+                let arguments = bellwether_amqp::exchange_arguments(&kind, &arguments)?;
+                let declaration = bellwether_coordinator::records::AmqpDeclaration {
+                    durable,
+                    arguments,
+                    ..Default::default()
+                };
+                self.declare_exchange(&exchange, options, declaration).await?;
                 Ok(Method::ExchangeDeclareOk)
             }
             Method::ExchangeDelete { exchange, if_unused, .. } => {

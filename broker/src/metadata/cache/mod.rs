@@ -8,6 +8,7 @@ pub(super) mod effective;
 mod features;
 mod feed;
 mod format;
+pub(super) mod hash_exchanges;
 mod leaders;
 pub(super) mod lookups;
 pub(super) mod own_deletes;

@@ -3,10 +3,10 @@
 use bellwether_protocol::client::Overflow;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::headers::Headers;
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::{Message, MessageBlock};
-use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
-use bellwether_routing::{Route, RouteError, RoutingTable, Targets};
+use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey, VirtualHost};
+use bellwether_routing::{self as routing, Route, RouteError, RoutingTable, Targets};
 use bytes::Bytes;
 
 use super::Catalog;
@@ -73,7 +73,8 @@ impl Catalog {
         let tree = self.shared.tree();
         let route = |(keys, headers): &(Vec<RoutingKey>, Headers)| {
             let (host, exchange) = (&sender.virtual_host, &sender.exchange);
-            let targets = tree.routing.route_dead_letter(host, exchange, keys, headers);
+            let targets =
+                tree.routing.route_dead_letter(host, exchange, keys, routed_once(headers));
             let Some(targets) = targets.ok().filter(|targets| !targets.queues.is_empty()) else {
                 return without_target.clone();
             };
@@ -133,8 +134,9 @@ impl Catalog {
     ) -> Result<Targets, ErrorBody> {
         if !exchange.is_default() {
             let headers = decode_headers(headers)?;
-            return self
-                .look_up(exchange, |table| table.route_keys(host, exchange, keys, &headers));
+            return self.look_up(exchange, |table| {
+                table.route_keys(host, exchange, keys, routed_once(&headers))
+            });
         }
         let mut queues = Vec::new();
         for key in keys {
@@ -150,9 +152,10 @@ impl Catalog {
         Ok(Targets { queues, stamp: 0 })
     }
 
-    /// Routes each message through a headers exchange. Returns runs of consecutive messages with
-    /// the same targets, each with its length. Each message is routed by one version of the
-    /// bindings, but later messages may see a later version.
+    /// Routes each message by itself. Returns runs of consecutive messages with the same targets,
+    /// each with its length. Each message is routed by one version of the bindings, but later
+    /// messages may see a later version. `producer` has the name and the first sequence number, if
+    /// the messages are deduplicated.
     ///
     /// # Errors
     /// As for [`Catalog::route`].
@@ -162,7 +165,13 @@ impl Catalog {
         exchange: &ExchangeName,
         key: &RoutingKey,
         messages: &MessageBlock,
+        producer: Option<(&ProducerName, Seq)>,
     ) -> Result<Vec<(u32, Targets)>, ErrorBody> {
+        let (name, first) = match producer {
+            Some((name, first)) => (name.as_str(), first.0),
+            None => ("", rand::random()),
+        };
+        let mut seeds = (0..).map(|index| routing::seed(name, Seq(first.wrapping_add(index))));
         let mut runs: Vec<(u32, Targets)> = Vec::new();
         let mut messages = messages.iter();
         loop {
@@ -172,8 +181,9 @@ impl Catalog {
                 return Ok(runs);
             }
             self.look_up(exchange, |table| {
-                for headers in &headers {
-                    let targets = table.route_by_headers(host, exchange, key, headers)?;
+                for (headers, seed) in headers.iter().zip(&mut seeds) {
+                    let message = routing::Message { headers, seed };
+                    let targets = table.route_by_headers(host, exchange, key, message)?;
                     match runs.last_mut() {
                         Some((count, same)) if *same == targets => *count += 1,
                         _ => runs.push((1, targets)),
@@ -205,6 +215,11 @@ impl Catalog {
             }
         })
     }
+}
+
+/// A message whose retries keep its first route, as AMQP publishes and dead letters do.
+fn routed_once(headers: &Headers) -> routing::Message<'_> {
+    routing::Message { headers, seed: rand::random() }
 }
 
 /// Decodes the headers of the next batch of messages. Empty when no messages are left.

@@ -21,6 +21,7 @@ use tracing::{error, warn};
 use self::bindings::with_destination;
 use self::load::Load;
 use super::format::ClusterFormat;
+use super::hash_exchanges::hash_of;
 use super::policies::Policies;
 use super::recent_updates::RecentUpdates;
 use super::users::UserEntries;
@@ -410,10 +411,12 @@ impl Tree {
         let before = self.exchanges.remove(&key).map(|(record, _)| record);
         let now = record.as_ref().map(|(record, _)| record);
         let (host, name) = &key;
-        let options = now.map(|record| &record.options);
-        if options != before.as_ref().map(|record| &record.options) {
+        let (options, hash) = (now.map(|record| &record.options), now.and_then(hash_of));
+        if options != before.as_ref().map(|record| &record.options)
+            || hash != before.as_ref().and_then(hash_of)
+        {
             match options.map(|options| self.policies.exchange(host, name, options).0) {
-                Some(options) => self.routing.add_exchange(host, name.clone(), options),
+                Some(options) => self.routing.set_exchange(host, name.clone(), options, hash),
                 None => self.routing.remove_exchange(host, name),
             }
             self.bump_routing_version(changes);

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::Declarations;
 use super::binding_pages::{choose_page, deciding_pages};
-use super::bindings::{BindingChange, check_arguments};
+use super::bindings::{BindingChange, check_source};
 use super::ephemeral::held_exclusively;
 use super::exchanges::{RACES_MAX, no_such_exchange, unreadable};
 use super::queues::raced;
@@ -134,7 +134,7 @@ impl Declarations {
         }
         let (source, source_version) =
             tree.exchanges.get(&(host.clone(), binding.exchange.clone()))?.clone();
-        check_arguments(binding, source.options.kind).ok()?;
+        check_source(binding, &source).ok()?;
         Some(Ends { source, source_version, destination, is_cached: true })
     }
 

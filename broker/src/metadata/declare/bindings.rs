@@ -20,6 +20,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_protocol::client::{Binding, Destination, ExchangeKind};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -30,6 +31,7 @@ use super::exchanges::{RACES_MAX, no_such_exchange, reject_default, unreadable};
 use super::queues::raced;
 use super::quotas::QuotaReservation;
 use super::writes::Decision;
+use crate::metadata::cache::hash_exchanges::hash_of;
 use crate::metadata::cache::own_write::OwnWrite;
 use crate::metadata::cache::quota_usage::ObjectKind;
 use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
@@ -136,7 +138,7 @@ impl Declarations {
         let Ends { source, source_version, destination: mut end, is_cached } = ends;
         let (source_path, deadline) = (change.source_path(), change.deadline);
         if change.wanted {
-            check_arguments(change.binding, source.options.kind)?;
+            check_source(change.binding, &source)?;
         }
         if end.is_bound == change.wanted {
             self.catalog.refresh_paths(vec![end.path, source_path], deadline).await;
@@ -332,16 +334,36 @@ pub(super) fn check_ends(binding: &Binding) -> Result<(), ErrorBody> {
     Ok(())
 }
 
-/// Checks the arguments of a binding whose source is of this `kind`.
+/// Checks a binding's key and arguments against its source exchange.
+pub(super) fn check_source(binding: &Binding, source: &ExchangeRecord) -> Result<(), ErrorBody> {
+    check_arguments(binding, source.options.kind, hash_of(source).as_ref())
+}
+
+/// Checks the key and arguments of a binding whose source is of this `kind`, or this hash exchange.
 ///
 /// # Errors
-/// The binding has arguments, and the source is not a headers exchange.
-pub fn check_arguments(binding: &Binding, kind: ExchangeKind) -> Result<(), ErrorBody> {
-    let Binding { exchange, arguments, .. } = binding;
+/// The binding has arguments and the source is not a headers exchange, or its key is no valid
+/// weight.
+pub fn check_arguments(
+    binding: &Binding,
+    kind: ExchangeKind,
+    hash: Option<&HashExchange>,
+) -> Result<(), ErrorBody> {
+    let Binding { exchange, routing_key, arguments, .. } = binding;
+    if hash.is_some_and(|hash| hash.weight(routing_key.as_str()).is_none()) {
+        let text = format!(
+            "the binding key is {:?}, but exchange {exchange} is x-consistent-hash, where it is a \
+             weight: use an integer from 1 to {}",
+            routing_key.as_str(),
+            u32::MAX
+        );
+        return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+    }
     match kind {
         ExchangeKind::Headers => Ok(()),
         _ if arguments.is_empty() => Ok(()),
         kind => {
+            let kind = hash.map_or(kind.name(), HashExchange::name);
             let text = format!(
                 "arguments are {arguments}, but exchange {exchange} is {kind}: only headers exchanges \
                  accept binding arguments; omit them"

@@ -20,7 +20,7 @@ use tracing::debug;
 use uuid::Uuid;
 
 use super::Declarations;
-use super::exchanges::reject_default;
+use super::exchanges::{hash_feature_level, reject_default};
 use super::placement::definition;
 use super::queues::{
     RACES_MAX, REPLICAS_MAX, check_options, checked_native, create, raced, reject_reserved,
@@ -112,10 +112,14 @@ impl Declarations {
         reject_default(name, "it always exists and cannot be declared")?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (path, at_start) = (&paths::exchange(host, name), self.host_at_start(host));
+        let needs = hash_feature_level(&options, &amqp)?;
         let record = ExchangeRecord { amqp: Some(amqp), ..ExchangeRecord::from(options) };
         for _ in 0..RACES_MAX {
             if let Some((options, amqp)) = self.catalog.find_exchange(host, name) {
                 return Ok((options, amqp, false));
+            }
+            if let Some((level, what)) = needs {
+                self.require_feature_level(level, what, deadline).await?;
             }
             self.require_amqp(deadline).await?;
             let _reservation = match self.reserve_quota(ObjectKind::Exchange, deadline).await {

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, error};
 
 use super::Declarations;
-use super::bindings::check_arguments;
+use super::bindings::check_source;
 use super::quotas::QuotaReservation;
 use crate::metadata::cache::quota_usage::ObjectKind;
 use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, RETRY_DELAY};
@@ -185,14 +185,15 @@ impl Declarations {
     ) -> Option<FirstBinding> {
         let host = &queue.virtual_host;
         let key = (host.clone(), binding.exchange.clone());
-        let (options, version) = {
+        let version = {
             let tree = self.catalog.tree();
-            tree.exchanges.get(&key).map(|(source, version)| (source.options.clone(), *version))?
+            let (source, version) = tree.exchanges.get(&key)?;
+            // A bind must mark an auto-delete exchange as used.
+            if source.options.auto_delete || check_source(&binding, source).is_err() {
+                return None;
+            }
+            *version
         };
-        // A bind must mark an auto-delete exchange as used.
-        if options.auto_delete || check_arguments(&binding, options.kind).is_err() {
-            return None;
-        }
         let _quota = self.reserve_quota(ObjectKind::Binding, deadline).await.ok()?;
         let source_check = Write::Check { path: paths::exchange(host, &binding.exchange), version };
         Some(FirstBinding { record: only_binding(&binding), source_check, _quota })

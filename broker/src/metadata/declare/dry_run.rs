@@ -1,7 +1,7 @@
 //! Dry runs of declarations: the checks of the real ones, against the cache and without a write.
 
 use bellwether_coordinator::records::{
-    FEATURE_LEVEL_AMQP, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_POLICIES,
+    AmqpDeclaration, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_POLICIES,
 };
 use bellwether_protocol::client::{
     Binding, ExchangeOptions, Lifetime, Number, NumberOf, Policy, QueueOptions,
@@ -49,11 +49,13 @@ impl Declarations {
         &self,
         name: &ExchangeName,
         options: &ExchangeOptions,
-        is_amqp: bool,
+        amqp: Option<&AmqpDeclaration>,
     ) -> Result<(), ErrorBody> {
         exchanges::reject_default(name, "it always exists and cannot be declared")?;
-        if is_amqp {
-            return self.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, "AMQP");
+        if let Some(amqp) = amqp {
+            let needs = exchanges::hash_feature_level(options, amqp)?;
+            let (level, what) = needs.unwrap_or((FEATURE_LEVEL_AMQP, "AMQP"));
+            return self.catalog.check_live_feature_level(level, what);
         }
         exchanges::check_options(name, options)?;
         if exchanges::needs_no_feature_level(options) {
@@ -97,7 +99,11 @@ mod tests {
         let results = |declarations: &Declarations| {
             [
                 declarations.dry_run_queue(&host(), &queue("q"), options(1), true),
-                declarations.dry_run_exchange(&exchange, &ExchangeKind::Direct.into(), true),
+                declarations.dry_run_exchange(
+                    &exchange,
+                    &ExchangeKind::Direct.into(),
+                    Some(&AmqpDeclaration::default()),
+                ),
             ]
             .map(|result| result.map_err(|error| error.code))
         };

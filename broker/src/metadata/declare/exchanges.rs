@@ -11,7 +11,8 @@ use bellwether_coordinator::coordinator::{
 };
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    ClusterRecord, ExchangeRecord, FEATURE_LEVEL_EXCHANGES, format_of,
+    AmqpDeclaration, ClusterRecord, ExchangeRecord, FEATURE_LEVEL_EXCHANGES,
+    FEATURE_LEVEL_HASH_EXCHANGES, format_of,
 };
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -23,6 +24,7 @@ use super::Declarations;
 use super::binding_ends::BindingsDocument;
 use super::queues::{create, raced};
 use super::writes::Decision;
+use crate::metadata::cache::hash_exchanges::{declared_hash, hash_of};
 use crate::metadata::cache::quota_usage::ObjectKind;
 use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, unavailable};
 use crate::names::shell_quote::vhost_flag;
@@ -58,8 +60,11 @@ impl Declarations {
         options: impl Into<ExchangeOptions>,
     ) -> Result<(), ErrorBody> {
         let options = options.into();
-        let is_cached =
-            || self.catalog.find_exchange(host, name).is_some_and(|(is, _)| is == options);
+        let is_cached = || {
+            self.catalog.find_exchange(host, name).is_some_and(|(is, amqp)| {
+                is == options && declared_hash(&is, amqp.as_ref()).is_none()
+            })
+        };
         match self.create_or_compare_exchange(host, name, &options).await {
             Err(error) if self.may_answer_from_cache(&error) && is_cached() => Ok(()),
             answer => answer,
@@ -88,7 +93,7 @@ impl Declarations {
             }
             if let Some((record, _)) = found {
                 self.catalog.refresh_paths(vec![path], deadline).await;
-                return check_same_options(name, &record.options, options);
+                return check_same_options(name, &record, options);
             }
             if !needs_no_feature_level(options) {
                 let what = "exchanges of this kind or with these options";
@@ -423,6 +428,19 @@ impl Declarations {
     }
 }
 
+/// The feature level that an AMQP declaration needs beyond AMQP itself, with the feature's name.
+///
+/// # Errors
+/// It describes an invalid hash exchange.
+pub(super) fn hash_feature_level(
+    options: &ExchangeOptions,
+    amqp: &AmqpDeclaration,
+) -> Result<Option<(u32, &'static str)>, ErrorBody> {
+    let hash = bellwether_amqp::hash_exchange(options.kind, &amqp.arguments)
+        .map_err(|error| ErrorBody::not_done(ErrorCode::InvalidOption, error.to_string()))?;
+    Ok(hash.map(|_| (FEATURE_LEVEL_HASH_EXCHANGES, "hash exchanges")))
+}
+
 /// Whether every broker version supports these options.
 pub(super) fn needs_no_feature_level(options: &ExchangeOptions) -> bool {
     options.is_plain() && matches!(options.kind, ExchangeKind::Direct | ExchangeKind::Fanout)
@@ -456,12 +474,13 @@ pub(crate) fn reject_default(name: &ExchangeName, why: &str) -> Result<(), Error
 
 fn check_same_options(
     name: &ExchangeName,
-    is: &ExchangeOptions,
+    record: &ExchangeRecord,
     asked: &ExchangeOptions,
 ) -> Result<(), ErrorBody> {
-    let mut differences = Vec::new();
-    if is.kind != asked.kind {
-        differences.push(format!("it is {}, not {}", is.kind, asked.kind));
+    let (is, mut differences) = (&record.options, Vec::new());
+    let kind = hash_of(record).map_or(is.kind.name(), |hash| hash.name());
+    if kind != asked.kind.name() {
+        differences.push(format!("it is {kind}, not {}", asked.kind));
     }
     for (what, is, asked) in [
         ("internal", is.internal, asked.internal),

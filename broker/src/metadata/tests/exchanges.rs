@@ -75,7 +75,8 @@ async fn each_message_of_a_frame_is_routed_by_its_own_headers() {
             .map(|headers| (headers, Bytes::from_static(b"x"))),
     );
     assert_eq!(world.catalog.route(&host(), &exchange("docs"), &key("")), Ok(Route::ByHeaders));
-    let runs = world.catalog.route_each(&host(), &exchange("docs"), &key(""), &messages).unwrap();
+    let runs =
+        world.catalog.route_each(&host(), &exchange("docs"), &key(""), &messages, None).unwrap();
     let mut both = vec![pdf, all];
     both.sort_unstable();
     let runs: Vec<_> = runs.into_iter().map(|(count, targets)| (count, targets.queues)).collect();
@@ -98,7 +99,8 @@ async fn headers_are_decoded_in_batches_and_runs_span_the_batches() {
     };
     let many = LOOKUP_BATCH_MAX * 3 + 1;
     let messages = MessageBlock::from_messages(of(many, "pdf", 0).chain(of(50, "txt", 10_000)));
-    let runs = world.catalog.route_each(&host(), &exchange("docs"), &key(""), &messages).unwrap();
+    let runs =
+        world.catalog.route_each(&host(), &exchange("docs"), &key(""), &messages, None).unwrap();
     let runs: Vec<_> = runs.into_iter().map(|(count, targets)| (count, targets.queues)).collect();
     assert_eq!(runs, [(many as u32, vec![pdf]), (50, vec![all])]);
 

@@ -141,9 +141,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }
             Ok(CachedRoute::ByHeaders) => {
                 let (catalog, host) = (&self.service.catalog, &self.host);
+                let name = self.publisher.name_of(publish.producer).cloned();
                 let route = |publish: &Publish| {
-                    let Publish { exchange, routing_key, messages, .. } = publish;
-                    let runs = catalog.route_each(host, exchange, routing_key, messages)?;
+                    let Publish { exchange, routing_key, messages, first, .. } = publish;
+                    let producer = name.as_ref().map(|name| (name, *first));
+                    let runs =
+                        catalog.route_each(host, exchange, routing_key, messages, producer)?;
                     let cut = |(count, targets)| match catalog.run_limit(&targets) {
                         Some(most) => most.split(publish, count, &targets),
                         None => vec![(count, targets)],

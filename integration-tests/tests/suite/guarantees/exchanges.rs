@@ -1,9 +1,9 @@
-//! Topic and headers exchanges, exchange-to-exchange bindings, alternate exchanges and mandatory
-//! publishes, across failovers and restarts.
+//! Topic, headers and hash exchanges, exchange-to-exchange bindings, alternate exchanges and
+//! mandatory publishes, across failovers and restarts.
 
 use bellwether_client::{
-    Arguments, Binding, ErrorCode, ExchangeKind, ExchangeName, ExchangeOptions, HeaderValue,
-    Headers, Message, Outcome, PublishError, QueueName, RoutingKey,
+    AmqpDeclaration, Arguments, Binding, ErrorCode, ExchangeKind, ExchangeName, ExchangeOptions,
+    HeaderValue, Headers, Message, Outcome, PublishError, QueueName, RoutingKey,
 };
 
 use super::scenario::{Scenario, body};
@@ -80,6 +80,50 @@ async fn every_queue_gets_its_matching_messages_once_across_failovers() {
     assert_eq!(scenario.drain("eu").await, every(|number| number % 3 == 0));
     assert_eq!(scenario.drain("pdf").await, every(|number| number % 3 == 0));
     assert_eq!(scenario.drain("rest").await, every(|number| number % 3 == 2));
+}
+
+/// Every broker is killed in turn, so the producer resends through others. A resend that went to
+/// another queue than the first send would be stored twice (G7).
+#[tokio::test(flavor = "multi_thread")]
+async fn random_exchange_stores_each_message_in_one_queue_across_failovers() {
+    let mut scenario = Scenario::start().await;
+    let client = scenario.driver.client().clone();
+    let arguments = r#"{"x-bellwether-type":"x-random"}"#.to_owned();
+    let declaration = AmqpDeclaration { durable: true, arguments };
+    client.declare_amqp_exchange("dice", ExchangeKind::Fanout.into(), declaration).await.unwrap();
+    let as_fanout = client.declare_exchange("dice", ExchangeKind::Fanout).await.unwrap_err();
+    assert!(as_fanout.to_string().contains("it is x-random"), "{as_fanout}");
+    for queue in QUEUES {
+        scenario.queue(queue).await;
+        client.bind("dice", queue, "").await.unwrap();
+    }
+    // A native bind does not wait for the other brokers. After a restart, all route alike.
+    scenario.cluster.kill_all().unwrap();
+    scenario.cluster.start_brokers().await.unwrap();
+    scenario.cluster.whole(&QUEUES).await.unwrap();
+    let producer = client.producer().exchange("dice").named("dice", 1).start().await.unwrap();
+    // The first confirm tells the producer the route.
+    producer.send_and_confirm(body(0)).await.unwrap();
+    let mut receipts = Vec::new();
+    for broker in 1..=3 {
+        for number in 1..=500 {
+            receipts.push(producer.send(body(u64::from(broker - 1) * 500 + number)).await.unwrap());
+        }
+        scenario.cluster.broker(broker).kill().unwrap();
+        for receipt in receipts.drain(..) {
+            receipt.await.unwrap();
+        }
+        scenario.cluster.start_brokers().await.unwrap();
+        scenario.cluster.whole(&QUEUES).await.unwrap();
+    }
+    let mut all = Vec::new();
+    for queue in QUEUES {
+        let stored = scenario.drain(queue).await;
+        assert!(stored.len() > 250, "{queue} got only {} of 1,501 messages", stored.len());
+        all.extend(stored);
+    }
+    all.sort_unstable();
+    assert_eq!(all, (0..=1500).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -216,7 +216,7 @@ async fn upgrade_is_finalized_under_load_once_no_older_broker_is_live() {
 
     let operator = scenario.operator_at(1);
     let result = operator.run_cli(&FINALIZE).await.json();
-    assert_eq!((&result["format"], &result["changed"]), (&json!(9), &json!(old.is_some())));
+    assert_eq!((&result["format"], &result["changed"]), (&json!(10), &json!(old.is_some())));
     let output = operator.run_cli(&FINALIZE[..2]).await.expect_success();
     assert!(
         output.contains("nothing changed") && output.contains("no longer possible"),

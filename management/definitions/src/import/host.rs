@@ -188,7 +188,15 @@ impl Planner {
             return None;
         }
         let kind = kind_of(&row.source)?;
+        let source = host.exchanges.get(&row.source).or(found.exchanges.get(&row.source));
+        let lacks_weight = |binding: &Binding| {
+            let hash = source.and_then(Exchange::hash);
+            hash.is_some_and(|hash| hash.weight(binding.routing_key.as_str()).is_none())
+        };
         match binding::parse(row.source.clone(), kind, row.destination.clone(), &row.body) {
+            Ok(Some(binding)) if lacks_weight(&binding) => self.problems.push(format!(
+                "{object}: the routing key is a weight here, so it must be a positive integer"
+            )),
             Ok(Some(binding)) => return Some(binding),
             Ok(None) => self.report.notes.push(object.skipped("it can route no message")),
             Err(error) => self.problems.push(error.at(object).0),

@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 
 use axum::Json;
 use bellwether_client::{
-    Binding, Client, Destination, ExchangeName, ExchangeOptions, HeaderValue, Headers, QueryError,
-    QueueId, RoutingKey, VirtualHost,
+    Binding, Client, Destination, ExchangeName, HeaderValue, Headers, QueryError, QueueId,
+    RoutingKey, VirtualHost,
 };
 use bellwether_definitions::Exchange;
 use bellwether_routing::{RoutingTable, Target};
@@ -56,10 +56,17 @@ async fn show(caller: Caller, path: Segments, body: Fields) -> Answer {
     let steps = if start.is_default() {
         vec![by_queue_name(&client, &key).await?]
     } else {
-        let (exchanges, bindings) = tokio::try_join!(client.exchanges(), client.bindings(None))?;
+        let (exchanges, declarations, bindings) = tokio::try_join!(
+            client.exchanges(),
+            client.amqp_exchange_declarations(),
+            client.bindings(None)
+        )?;
         // Standard exchanges are stored only from their first use.
-        let standard = Exchange::all_standard().map(|one| (one.name, one.options));
-        let stored = exchanges.iter().map(|one| (one.name.clone(), one.in_force()));
+        let standard = Exchange::all_standard().map(|one| (one.name.clone(), one));
+        let stored = exchanges.iter().map(|one| {
+            let declaration = declarations.get(&one.name);
+            (one.name.clone(), Exchange::existing(one.name.clone(), one.in_force(), declaration))
+        });
         let options = standard.chain(stored).collect();
         let headers = Headers(probe.headers.into_iter().map(header).collect());
         trace(&options, bindings, start, &key, &headers)?
@@ -80,7 +87,7 @@ async fn by_queue_name(client: &Client, key: &RoutingKey) -> Result<Step, ApiErr
 
 /// Follows the message from `start`, and visits each exchange once.
 fn trace(
-    exchanges: &HashMap<ExchangeName, ExchangeOptions>,
+    exchanges: &HashMap<ExchangeName, Exchange>,
     bindings: Vec<Binding>,
     start: ExchangeName,
     key: &RoutingKey,
@@ -96,13 +103,13 @@ fn trace(
     let (mut steps, mut visited, mut pending) =
         (Vec::new(), HashSet::new(), VecDeque::from([start]));
     while let Some(exchange) = pending.pop_front() {
-        let Some(options) = exchanges.get(&exchange) else { continue };
+        let Some(known) = exchanges.get(&exchange) else { continue };
         if !visited.insert(exchange.clone()) {
             continue;
         }
         let own = by_source.remove(&exchange).unwrap_or_default();
-        let matched = matching(&exchange, options, &own, key, headers)?;
-        let alternate = options.alternate.clone().filter(|_| matched.is_empty());
+        let matched = matching(known, &own, key, headers)?;
+        let alternate = known.options.alternate.clone().filter(|_| matched.is_empty());
         pending.extend(alternate.clone());
         pending.extend(matched.iter().filter_map(|destination| match destination {
             Destination::Exchange(next) => Some(next.clone()),
@@ -116,19 +123,18 @@ fn trace(
 /// The destinations of one exchange's matching bindings. In the table, each binding leads to a
 /// queue id that is the binding's index.
 fn matching(
-    exchange: &ExchangeName,
-    options: &ExchangeOptions,
+    exchange: &Exchange,
     bindings: &[Binding],
     key: &RoutingKey,
     headers: &Headers,
 ) -> Result<BTreeSet<Destination>, ApiError> {
     let (mut table, host) = (RoutingTable::default(), VirtualHost::default());
-    table.add_exchange(&host, exchange.clone(), options.kind.into());
+    table.set_exchange(&host, exchange.name.clone(), exchange.options.kind.into(), exchange.hash());
     for (index, binding) in (0..).zip(bindings) {
         table.bind(&host, binding.clone(), Target::Queue(QueueId(Uuid::from_u128(index))));
     }
     let targets = table
-        .route_by_headers(&host, exchange, key, headers)
+        .route_by_headers(&host, &exchange.name, key, headers)
         .map_err(|error| ApiError::bad_request(error.to_string()))?;
     let matched = targets.queues.iter().filter_map(|id| bindings.get(id.0.as_u128() as usize));
     Ok(matched.map(|binding| binding.destination.clone()).collect())
@@ -166,7 +172,7 @@ fn as_json(step: &Step) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_client::{ExchangeKind, QueueName};
+    use bellwether_client::{ExchangeKind, ExchangeOptions, QueueName};
 
     use super::*;
 
@@ -185,11 +191,15 @@ mod tests {
     /// Each step as `exchange: destinations`.
     fn path(key: &str) -> Vec<String> {
         let alternate = Some(exchange("rest"));
-        let exchanges = HashMap::from([
+        let exchanges = [
             (exchange("events"), ExchangeOptions { alternate, ..ExchangeKind::Topic.into() }),
             (exchange("eu"), ExchangeOptions { internal: true, ..ExchangeKind::Fanout.into() }),
             (exchange("rest"), ExchangeKind::Fanout.into()),
-        ]);
+        ];
+        let known = |(name, options): (ExchangeName, _)| {
+            (name.clone(), Exchange::existing(name, options, None))
+        };
+        let exchanges = exchanges.into_iter().map(known).collect();
         let bindings = vec![
             to_queue("events", "order.*", "orders"),
             to_exchange("events", "#.eu", "eu"),

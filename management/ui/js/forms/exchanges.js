@@ -17,6 +17,9 @@ const TYPES = {
   topic: "Routes by pattern: * matches one word of the routing key, and # any number.",
   fanout: "Routes every message to every binding.",
   headers: "Routes to the bindings whose arguments match the message's headers.",
+  "x-consistent-hash": "Routes each routing key to one binding. Binding keys are weights.",
+  "x-modulus-hash": "Routes each routing key to one binding, in equal shares.",
+  "x-random": "Routes each message to one binding, at random.",
 };
 
 export function openNewExchange() {

@@ -501,12 +501,19 @@ fn amqp_requests() -> Vec<(&'static str, AmqpRequest)> {
         options: ExchangeKind::Direct.into(),
         declaration: declaration(),
     };
+    let arguments = r#"{"x-bellwether-type":"x-random"}"#.to_owned();
+    let hash_exchange = AmqpRequest::DeclareExchange {
+        exchange: name("e"),
+        options: ExchangeKind::Fanout.into(),
+        declaration: AmqpDeclaration { arguments, ..declaration() },
+    };
     let producer = ProducerHandle(1);
     let importer = AmqpRequest::AttachImporter { producer, name: name("p"), queue: name("q") };
     vec![
         ("ListAmqpDeclarations", AmqpRequest::ListDeclarations { after }),
         ("DeclareAmqpQueue", queue),
         ("DeclareAmqpExchange", exchange),
+        ("DeclareHashExchange", hash_exchange),
         ("AttachImporter", importer),
     ]
 }

@@ -8,6 +8,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{PolicyName, VirtualHost};
 
 use super::{Changes, Tree};
+use crate::metadata::cache::hash_exchanges::hash_of;
 
 impl Tree {
     /// Reapplies a virtual host's policies to its queues and exchanges. This is the only update
@@ -32,7 +33,7 @@ impl Tree {
         for ((_, name), (record, _)) in known {
             let (options, _) = self.policies.exchange(host, name, &record.options);
             if self.routing.options(host, name) != Some(&options) {
-                self.routing.add_exchange(host, name.clone(), options);
+                self.routing.set_exchange(host, name.clone(), options, hash_of(record));
                 rerouted = true;
             }
         }

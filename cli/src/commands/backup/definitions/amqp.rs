@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{AmqpDeclaration, Client, Destination};
+use bellwether_amqp::hash_exchange;
+use bellwether_client::{AmqpDeclaration, Client, Destination, ExchangeKind};
+use bellwether_protocol::hash_exchange::HashExchange;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -36,6 +38,11 @@ impl AmqpJson {
             declarations.insert(object.name().to_owned(), DeclarationJson { durable, arguments });
         }
         Ok(found)
+    }
+
+    /// How the exchange routes, if it is a hash exchange.
+    pub fn hash_of(&self, exchange: &str) -> Option<HashExchange> {
+        hash_exchange(ExchangeKind::Fanout, &self.exchanges.get(exchange)?.arguments).ok()?
     }
 
     pub fn is_empty(&self) -> bool {

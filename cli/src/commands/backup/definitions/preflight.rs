@@ -144,7 +144,9 @@ fn check_bindings(
         };
         match exchanges.get(binding.exchange.as_str()) {
             Some(source) if exists => {
-                let refused = check_binding_arguments(&binding, source.options()?.kind).err();
+                let hash = [wanted, found].iter().find_map(|of| of.amqp.hash_of(&bound.exchange));
+                let refused =
+                    check_binding_arguments(&binding, source.options()?.kind, hash.as_ref()).err();
                 problems.extend(refused.map(|error| format!("{bound}: {}", error.message)));
             }
             _ => problems

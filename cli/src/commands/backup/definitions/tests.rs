@@ -117,8 +117,8 @@ fn a_conflict_names_both_values() {
 fn a_backup_round_trips_and_a_newer_format_is_refused() {
     let text = serde_json::to_vec(&definitions()).unwrap();
     assert_eq!(parse(&text), Ok(definitions()));
-    let error = parse(br#"{"format": 10, "something": "else"}"#).unwrap_err();
-    assert!(error.contains("format 10") && error.contains("up to 9"), "{error}");
+    let error = parse(br#"{"format": 11, "something": "else"}"#).unwrap_err();
+    assert!(error.contains("format 11") && error.contains("up to 10"), "{error}");
     assert!(parse(b"[]").unwrap_err().contains("not a definitions backup"));
 }
 
@@ -281,6 +281,17 @@ fn a_huge_file_is_refused_without_being_read() {
         let read = read_file(&path).map_err(|error| error.to_string());
         assert!(read.and_then(|bytes| parse(&bytes)).unwrap_err().contains(reason), "{reason}");
     }
+}
+
+#[test]
+fn hash_exchange_differs_from_a_fanout_exchange_of_its_name() {
+    let wanted = parse(include_bytes!("../../../../fixtures/definitions-format-10.json")).unwrap();
+    assert_eq!(plan(&wanted, &wanted), Plan::default());
+    let native = Definitions { amqp: Default::default(), ..wanted.clone() };
+    assert_eq!(
+        plan(&wanted, &native).differences,
+        ["exchange shards is fanout here and x-consistent-hash in the backup"]
+    );
 }
 
 #[test]

@@ -1,0 +1,100 @@
+//! The arguments of hash exchanges, and the type that is stored among them.
+
+use bellwether_protocol::client::ExchangeKind;
+use bellwether_protocol::hash_exchange::{HashExchange, HashInput, TYPE_ARGUMENT};
+use serde_json::{Map, Value};
+
+use super::{arguments_json, precondition_failed};
+use crate::{Exception, Field, Table};
+
+const HASH_HEADER: &str = "hash-header";
+const HASH_PROPERTY: &str = "hash-property";
+
+/// The arguments to store for an `exchange.declare` of type `kind`. Those of a hash exchange
+/// include its type.
+pub fn exchange_arguments(kind: &str, arguments: &Table) -> Result<Map<String, Value>, Exception> {
+    if arguments.0.iter().any(|(name, _)| name == TYPE_ARGUMENT) {
+        return Err(precondition_failed(format!(
+            "argument '{TYPE_ARGUMENT}' is reserved; give the type as the exchange's type"
+        )));
+    }
+    if HashExchange::named(kind).is_none() {
+        return arguments_json(arguments);
+    }
+    let mut typed = arguments.clone();
+    typed.0.push((TYPE_ARGUMENT.to_owned(), Field::LongString(kind.to_owned().into())));
+    let stored = arguments_json(&typed)?;
+    hash_exchange(ExchangeKind::Fanout, &stored)?;
+    Ok(stored)
+}
+
+/// The hash exchange that a stored kind and arguments describe, or `None` for another exchange.
+pub fn hash_exchange(
+    kind: ExchangeKind,
+    stored: &Map<String, Value>,
+) -> Result<Option<HashExchange>, Exception> {
+    let Some(name) = stored.get(TYPE_ARGUMENT) else { return Ok(None) };
+    match name.as_str().and_then(HashExchange::named).filter(|_| kind == ExchangeKind::Fanout) {
+        Some(HashExchange::Consistent(_)) => Ok(Some(HashExchange::Consistent(input(stored)?))),
+        Some(other) => Ok(Some(other)),
+        None => Err(precondition_failed(format!(
+            "argument '{TYPE_ARGUMENT}' is {name} on a {kind} exchange; it must name a hash exchange type, on a fanout exchange"
+        ))),
+    }
+}
+
+fn input(stored: &Map<String, Value>) -> Result<HashInput, Exception> {
+    let problem = match (stored.get(HASH_HEADER), stored.get(HASH_PROPERTY)) {
+        (None, None) => return Ok(HashInput::RoutingKey),
+        (Some(Value::String(header)), None) => return Ok(HashInput::Header(header.clone())),
+        (None, Some(property)) => match property.as_str() {
+            Some("message_id") => return Ok(HashInput::MessageId),
+            Some("correlation_id") => return Ok(HashInput::CorrelationId),
+            Some("timestamp") => return Ok(HashInput::Timestamp),
+            _ => format!(
+                "{HASH_PROPERTY} is {property}; use message_id, correlation_id or timestamp"
+            ),
+        },
+        (Some(header), None) => format!("{HASH_HEADER} is {header}; use the name of a header"),
+        (Some(_), Some(_)) => format!("{HASH_HEADER} and {HASH_PROPERTY} are both set; use one"),
+    };
+    Err(precondition_failed(problem))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn declared(kind: &str, arguments: &[(&str, &str)]) -> Result<Option<HashExchange>, String> {
+        let text = |value: &str| Field::LongString(value.to_owned().into());
+        let table = arguments.iter().map(|(name, value)| ((*name).to_owned(), text(value)));
+        let stored = exchange_arguments(kind, &Table(table.collect()));
+        let read = stored.and_then(|stored| hash_exchange(ExchangeKind::Fanout, &stored));
+        read.map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn stored_arguments_give_the_declared_type() {
+        let consistent = |input| Ok(Some(HashExchange::Consistent(input)));
+        assert_eq!(declared("fanout", &[(HASH_HEADER, "tenant")]), Ok(None));
+        assert_eq!(declared("x-random", &[]), Ok(Some(HashExchange::Random)));
+        assert_eq!(declared("x-consistent-hash", &[]), consistent(HashInput::RoutingKey));
+        assert_eq!(
+            declared("x-consistent-hash", &[(HASH_HEADER, "tenant")]),
+            consistent(HashInput::Header("tenant".to_owned()))
+        );
+        assert_eq!(
+            declared("x-consistent-hash", &[(HASH_PROPERTY, "timestamp")]),
+            consistent(HashInput::Timestamp)
+        );
+    }
+
+    #[test]
+    fn invalid_arguments_are_refused_with_the_alternatives() {
+        let refusal = |kind, arguments| declared(kind, arguments).unwrap_err();
+        let both = [(HASH_HEADER, "tenant"), (HASH_PROPERTY, "timestamp")];
+        assert!(refusal("x-consistent-hash", &both).contains("use one"));
+        assert!(refusal("x-consistent-hash", &[(HASH_PROPERTY, "app_id")]).contains("message_id"));
+        assert!(refusal("fanout", &[(TYPE_ARGUMENT, "x-random")]).contains("reserved"));
+    }
+}
