@@ -60,6 +60,17 @@ fn what_has_no_equivalent_is_named_without_its_passwords() {
 }
 
 #[test]
+fn hash_exchange_is_imported_and_exported_as_it_was_written() {
+    let exchange = json!({
+        "name": "shards", "vhost": "/", "type": "x-consistent-hash", "durable": true,
+        "auto_delete": false, "internal": false, "arguments": {"hash-property": "message_id"},
+    });
+    let document = parse(&json!({ "exchanges": [exchange] }), None).unwrap();
+    let read = document.hosts[&host("/")].exchanges.values().map(|one| one.to_json(&host("/")));
+    assert_eq!(read.collect::<Vec<_>>(), [exchange]);
+}
+
+#[test]
 fn a_backup_is_not_taken_for_rabbitmqs_format() {
     for other in [r#"{"format": 1, "queues": {}}"#, r#"{"name": "x"}"#, "[]", "{", ""] {
         assert!(!Document::is_rabbitmq(other.as_bytes()), "{other}");

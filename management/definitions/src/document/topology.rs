@@ -1,6 +1,7 @@
 //! The sections with virtual hosts, policies, exchanges, queues and bindings.
 
 use bellwether_client::{Destination, ExchangeName, QueueName};
+use bellwether_protocol::hash_exchange::HashExchange;
 
 use super::{BindingRow, RESERVED_PREFIX, Reader, Row, insert_once};
 use crate::json::Invalid;
@@ -41,7 +42,9 @@ impl Reader {
         }
         let why = match row.fields.text("type")? {
             _ if name.as_str().starts_with(RESERVED_PREFIX) => RESERVED.to_owned(),
-            Some(kind) if kind.starts_with("x-") => format!("the type {kind:?} is not supported"),
+            Some(kind) if kind.starts_with("x-") && HashExchange::named(kind).is_none() => {
+                format!("the type {kind:?} is not supported")
+            }
             _ => {
                 let exchange = Exchange::parse(name.as_str(), row.value)?;
                 return insert_once(&mut self.host(&row.host).exchanges, name, exchange);
