@@ -2,7 +2,7 @@
 //!
 //! [`ExchangeKind`](crate::client::ExchangeKind) cannot gain variants, so a hash exchange is
 //! declared and listed as a fanout exchange whose AMQP arguments hold its type under
-//! [`TYPE_ARGUMENT`]. Tools that predate these types therefore back them up intact.
+//! [`TYPE_ARGUMENT`]. A tool that backs up those arguments keeps the type without knowing it.
 
 /// The reserved argument that holds the type's name.
 pub const TYPE_ARGUMENT: &str = "x-bellwether-type";
@@ -65,6 +65,20 @@ impl HashExchange {
         match self {
             HashExchange::Consistent(_) => binding_key.parse().ok().filter(|weight| *weight > 0),
             HashExchange::Modulus | HashExchange::Random => Some(1),
+        }
+    }
+}
+
+impl std::fmt::Display for HashExchange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name())?;
+        let HashExchange::Consistent(input) = self else { return Ok(()) };
+        match input {
+            HashInput::RoutingKey => Ok(()),
+            HashInput::Header(name) => write!(f, " by header {name:?}"),
+            HashInput::MessageId => f.write_str(" by message_id"),
+            HashInput::CorrelationId => f.write_str(" by correlation_id"),
+            HashInput::Timestamp => f.write_str(" by timestamp"),
         }
     }
 }

@@ -71,7 +71,8 @@ impl Exchange {
         self.stamp ^= before.unwrap_or(0) ^ after.unwrap_or(0);
         let kind = options.as_ref().map(|options| options.kind);
         if (self.options.as_ref().map(|was| was.kind), self.hash()) != (kind, hash.as_ref()) {
-            self.index = hash.map_or(Index::of(kind), |hash| Index::Hash(HashIndex::new(hash)));
+            self.index =
+                hash.map_or(Index::of(kind), |hash| Index::Hash(HashIndex::new(name, hash)));
             for (binding, target) in &self.bindings {
                 self.index.bind(binding, target.clone());
             }

@@ -13,7 +13,7 @@ use bellwether_protocol::amqp_properties::{CORRELATION_ID, Envelope, Property, P
 use bellwether_protocol::client::{Binding, Destination};
 use bellwether_protocol::hash_exchange::{HashExchange, HashInput};
 use bellwether_protocol::headers::{HeaderValue, Headers};
-use bellwether_protocol::names::RoutingKey;
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use crate::stamp::{Hash, mix};
 use crate::{Message, Target};
@@ -25,6 +25,8 @@ const FRACTION_BITS: u32 = 32;
 #[derive(Clone, Debug)]
 pub(crate) struct HashIndex {
     kind: HashExchange,
+    /// A hash of the exchange's name, so that chained random exchanges draw independently.
+    salt: u64,
     /// Sorted by destination.
     members: Vec<Member>,
 }
@@ -39,8 +41,8 @@ struct Member {
 }
 
 impl HashIndex {
-    pub fn new(kind: HashExchange) -> HashIndex {
-        HashIndex { kind, members: Vec::new() }
+    pub fn new(name: &ExchangeName, kind: HashExchange) -> HashIndex {
+        HashIndex { kind, salt: hash_bytes(name.as_str().as_bytes()), members: Vec::new() }
     }
 
     pub fn kind(&self) -> &HashExchange {
@@ -89,7 +91,7 @@ impl HashIndex {
         let member = match &self.kind {
             HashExchange::Consistent(input) => self.best(hash_input(input, key, message.headers)),
             HashExchange::Modulus => by_modulus(hash_bytes(key.as_str().as_bytes())),
-            HashExchange::Random => by_modulus(mix(message.seed)),
+            HashExchange::Random => by_modulus(mix(message.seed ^ self.salt)),
         };
         member.map(|member| &member.bindings[0].1)
     }

@@ -207,12 +207,17 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
 }
 
 async fn load(client: &Client) -> Result<Vec<Listed>, Failure> {
-    let declarations = match client.amqp_exchange_declarations().await {
+    let exchanges = client.exchanges().await?;
+    let declarations = match exchanges.iter().any(|one| one.options.kind == ExchangeKind::Fanout) {
+        true => client.amqp_exchange_declarations().await,
+        false => Ok(BTreeMap::new()),
+    };
+    let declarations = match declarations {
         // Only a user with a management tag can tell a hash exchange from a fanout exchange.
         Err(QueryError::Refused { code: ErrorCode::AccessRefused, .. }) => BTreeMap::new(),
         listed => listed?,
     };
-    let listed = client.exchanges().await?.into_iter().map(|one| Listed {
+    let listed = exchanges.into_iter().map(|one| Listed {
         exchange: Exchange::existing(one.name.clone(), one.in_force(), declarations.get(&one.name)),
         bindings: one.bindings,
         policy: one.policy.map(|name| name.to_string()),

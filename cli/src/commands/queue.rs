@@ -141,7 +141,8 @@ struct BindArgs {
     queue: QueueName,
     /// Exchange name
     exchange: ExchangeName,
-    /// Routing key, or a pattern for a topic exchange; ignored by fanout and headers exchanges
+    /// Routing key, a pattern for a topic exchange, or a weight for a consistent-hash exchange;
+    /// ignored by the other types
     #[arg(long, visible_alias = "routing-key", value_name = "KEY", default_value = "")]
     key: RoutingKey,
     #[command(flatten)]

@@ -83,16 +83,21 @@ impl Exchange {
         self.hash().map_or(self.options.kind.name(), |hash| hash.name())
     }
 
-    /// What would make an AMQP declare of this exchange fail if `current` exists.
+    /// What would make an AMQP declare of this exchange fail if `current` exists, or make the two
+    /// hash different parts of a message.
     #[must_use]
     pub fn difference(&self, current: &Exchange) -> Option<Difference> {
         first_difference(&self.compared(), &current.compared())
     }
 
     fn compared(&self) -> Map<String, Value> {
+        let is_consistent = matches!(self.hash(), Some(HashExchange::Consistent(_)));
+        let hashed = |key| self.arguments.get(key).filter(|_| is_consistent).cloned().into();
         let mut values = equivalent_arguments(&self.options);
         values.extend(present([
             ("type", self.type_name().into()),
+            ("hash-header", hashed("hash-header")),
+            ("hash-property", hashed("hash-property")),
             ("durable", self.durable.into()),
             ("auto_delete", self.options.auto_delete.into()),
             ("internal", self.options.internal.into()),

@@ -2,7 +2,7 @@
 
 use bellwether_protocol::client::ExchangeKind;
 use bellwether_protocol::ids::{QueueId, Seq};
-use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_protocol::names::{QueueName, VirtualHost};
 use uuid::Uuid;
 
 use super::*;
@@ -119,6 +119,33 @@ fn random_exchange_spreads_a_producers_messages_and_repeats_its_choice_for_a_ret
     };
     assert_shares(&places("one"), &[0.333; 3]);
     assert!(places("one") == places("one") && places("one") != places("other"));
+}
+
+#[test]
+fn chained_random_exchanges_reach_every_queue() {
+    let (mut table, host) = (table(HashExchange::Random, &[]), VirtualHost::default());
+    for (name, queues) in [("a", [0, 1]), ("b", [2, 3])] {
+        let next = ExchangeName::new(name).unwrap();
+        table.set_exchange(
+            &host,
+            next.clone(),
+            ExchangeKind::Fanout.into(),
+            Some(HashExchange::Random),
+        );
+        let destination = Destination::Exchange(next.clone());
+        table.bind(
+            &host,
+            Binding { destination, ..binding(0, "") },
+            Target::Exchange(next.clone()),
+        );
+        for queue in queues {
+            let bound = Binding { exchange: next.clone(), ..binding(queue, "") };
+            table.bind(&host, bound, Target::Queue(QueueId(Uuid::from_u128(queue))));
+        }
+    }
+    let headers = Headers::default();
+    let place = |seed| queue_of(&table, "", Message { headers: &headers, seed });
+    assert_shares(&(0..KEYS as u64).map(place).collect::<Vec<_>>(), &[0.25; 4]);
 }
 
 #[test]

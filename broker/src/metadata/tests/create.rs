@@ -1,10 +1,11 @@
 //! Create-if-absent declarations, and redeclares that the cache answers.
 
 use bellwether_coordinator::records::{
-    AmqpDeclaration, BrokerRecord, ClusterRecord, FEATURE_LEVEL_MOVES, FORMAT_FIRST,
-    QueueDefinition,
+    AmqpDeclaration, BrokerRecord, ClusterRecord, FEATURE_LEVEL_HASH_EXCHANGES,
+    FEATURE_LEVEL_MOVES, FORMAT_FIRST, QueueDefinition,
 };
 use bellwether_protocol::client::{DeadLetters, Lifetime, Overflow, QueueLimits};
+use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;
 
 use super::*;
 
@@ -122,6 +123,28 @@ async fn amqp_is_refused_while_an_older_broker_is_live() {
     assert_eq!(world.declarations.allow_amqp().await.unwrap_err().code, ErrorCode::NotAllowed);
     assert_eq!(create(&world, "q", options(1)).await.unwrap_err().code, ErrorCode::NotAllowed);
     assert_eq!(format(&world).await, FORMAT_FIRST);
+}
+
+/// An older broker would route by the exchange as if it were a fanout exchange.
+#[tokio::test]
+async fn hash_exchange_raises_the_format_and_is_refused_while_an_older_broker_is_live() {
+    let mut random = durable();
+    random.arguments.insert(TYPE_ARGUMENT.to_owned(), "x-random".into());
+    let declare = async |world: &TestBroker| {
+        let (host, name, options) = (host(), exchange("dice"), ExchangeKind::Fanout.into());
+        world.declarations.create_exchange(&host, &name, options, random.clone()).await
+    };
+    let world = TestBroker::new().await;
+    declare(&world).await.unwrap();
+    assert_eq!(format(&world).await, 10);
+
+    let mixed = TestBroker::new().await;
+    let feature_level = FEATURE_LEVEL_HASH_EXCHANGES - 1;
+    register_with(&*mixed.session, BrokerRecord { feature_level, ..record(incarnation_of(2)) })
+        .await;
+    mixed.until("both are known", |catalog| catalog.live_brokers().len() == 2).await;
+    assert_eq!(declare(&mixed).await.unwrap_err().code, ErrorCode::NotAllowed);
+    assert_eq!(format(&mixed).await, FORMAT_FIRST);
 }
 
 #[tokio::test]

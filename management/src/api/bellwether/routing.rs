@@ -9,6 +9,7 @@ use bellwether_client::{
     RoutingKey, VirtualHost,
 };
 use bellwether_definitions::Exchange;
+use bellwether_protocol::hash_exchange::{HashExchange, HashInput};
 use bellwether_routing::{RoutingTable, Target};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -67,13 +68,36 @@ async fn show(caller: Caller, path: Segments, body: Fields) -> Answer {
             let declaration = declarations.get(&one.name);
             (one.name.clone(), Exchange::existing(one.name.clone(), one.in_force(), declaration))
         });
-        let options = standard.chain(stored).collect();
+        let options: HashMap<_, _> = standard.chain(stored).collect();
         let headers = Headers(probe.headers.into_iter().map(header).collect());
-        trace(&options, bindings, start, &key, &headers)?
+        let visible =
+            |name: &ExchangeName| bindings.iter().filter(|one| one.exchange == *name).count();
+        let steps = trace(&options, bindings.clone(), start, &key, &headers)?;
+        for one in exchanges.iter().filter(|one| steps.iter().any(|step| step.exchange == one.name))
+        {
+            check_predictable(&options[&one.name], visible(&one.name) as u64 >= one.bindings)?;
+        }
+        steps
     };
     let reached = steps.iter().flat_map(|step| &step.matched).filter_map(Destination::queue);
     let queues: BTreeSet<&str> = reached.map(|queue| queue.as_str()).collect();
     Ok(Json(json!({ "queues": queues, "steps": steps.iter().map(as_json).collect::<Value>() })))
+}
+
+/// Refuses to guess the choice of a hash exchange.
+fn check_predictable(exchange: &Exchange, sees_all_bindings: bool) -> Result<(), ApiError> {
+    let why = match exchange.hash() {
+        Some(HashExchange::Random) => "it chooses at random",
+        Some(HashExchange::Consistent(HashInput::MessageId | HashInput::Timestamp)) => {
+            "it hashes a property that this test cannot set"
+        }
+        Some(_) if !sees_all_bindings => "you may not see all its destinations",
+        Some(_) | None => return Ok(()),
+    };
+    let name = &exchange.name;
+    Err(ApiError::bad_request(format!(
+        "exchange '{name}' routes the message to one destination, which cannot be predicted: {why}"
+    )))
 }
 
 async fn by_queue_name(client: &Client, key: &RoutingKey) -> Result<Step, ApiError> {

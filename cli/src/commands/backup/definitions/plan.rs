@@ -91,14 +91,13 @@ fn alternates_first(plan: &mut Plan, amqp: &AmqpJson) {
 pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
     let mut plan = Plan::default();
     for (name, kind) in &wanted.exchanges {
-        let [here, in_backup] =
-            [found, wanted].map(|of| of.amqp.hash_of(name).map(|hash| hash.name()));
+        let [here, in_backup] = [found, wanted].map(|of| of.amqp.hash_of(name));
         match found.exchanges.get(name) {
             None => plan.exchanges.push((name.clone(), kind.clone())),
             Some(there) if here != in_backup => plan.differences.push(format!(
                 "exchange {name} is {} here and {} in the backup",
-                here.map_or(there.to_string(), str::to_owned),
-                in_backup.map_or(kind.to_string(), str::to_owned)
+                here.map_or(there.to_string(), |hash| hash.to_string()),
+                in_backup.map_or(kind.to_string(), |hash| hash.to_string())
             )),
             Some(there) if there == kind => {}
             Some(there) => plan

@@ -290,8 +290,13 @@ fn hash_exchange_differs_from_a_fanout_exchange_of_its_name() {
     let native = Definitions { amqp: Default::default(), ..wanted.clone() };
     assert_eq!(
         plan(&wanted, &native).differences,
-        ["exchange shards is fanout here and x-consistent-hash in the backup"]
+        [
+            r#"exchange shards is fanout here and x-consistent-hash by header "tenant" in the backup"#
+        ]
     );
+    let mut by_key = wanted.clone();
+    by_key.amqp.exchanges.get_mut("shards").unwrap().arguments.remove("hash-header");
+    assert_eq!(plan(&wanted, &by_key).differences.len(), 1);
 }
 
 #[test]
