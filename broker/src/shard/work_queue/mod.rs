@@ -1,7 +1,7 @@
 //! The work queue: the kind whose consumers compete for messages and remove them by settling.
 //!
 //! Each feature is a type with private fields in a module of its own, and its methods borrow only
-//! the log and the other features that they need. `service.rs` owns them and runs them in order.
+//! the log and the other features that they need. `service/` owns them and runs them in order.
 
 mod attach;
 mod auto_delete;

@@ -1,37 +1,35 @@
-//! The work queue's service: owns the features of one leader term, routes requests to them and runs
-//! them in a fixed order.
+//! The work queue's service: owns the features of one leader term, and runs them in a fixed
+//! order.
+
+mod requests;
 
 use std::time::Instant;
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::Batch;
-use bellwether_protocol::client::{Flow, Lifetime, RelayCounts};
+use bellwether_protocol::client::Lifetime;
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{Epoch, OffsetRange};
+use bellwether_protocol::ids::Epoch;
 use bellwether_protocol::names::QueueName;
 
 use super::attach::{AttachHandler, HeldAttaches};
 use super::auto_delete::{UsageTracker, Users};
 use super::barrier::Barriers;
 use super::consumer_log::ConsumerLog;
-use super::consumers::{Consumers, Departure};
+use super::consumers::Consumers;
 use super::dead_letter::DeadLetters;
 use super::expiry::ExpiryTimers;
 use super::held_settles::{HeldSettle, HeldSettles, handover_error};
 use super::length_limit::{drop_oldest, drops_head};
 use super::message_move::PendingMoves;
 use super::options::leader_options;
-use super::requeue::{append_outcomes, requeue_time_ms};
 use super::settle::Settles;
 use super::takeover::Takeover;
-use crate::names::QueueKind;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
-use crate::shard::guard::Guard;
-use crate::shard::input::{ConsumerKey, ConsumerSettle};
-use crate::shard::log::{DeleteRequest, Fault, ReplicatedLog, SettleId, UnknownSettle, Waiter};
-use crate::shard::request::{Reply, Request, send_reply};
+use crate::shard::log::{DeleteRequest, Fault, ReplicatedLog, SettleId, UnknownSettle};
+use crate::shard::request::Request;
 use crate::shard::service::{ConsumerSample, Service};
 
 /// A work queue's state on its leader.
@@ -123,40 +121,7 @@ impl Service for WorkQueue {
         ctx: &mut ShardContext,
         request: Request,
     ) -> Result<(), Fault> {
-        match request {
-            Request::Attach(mut attach, relayed) => {
-                // Ages are compared as of the start of the leader term, whenever they arrive.
-                if let Some(age_ms) = attach.history.as_mut().and_then(|one| one.age_ms.as_mut()) {
-                    *age_ms = age_ms.saturating_sub(log.led_for_ms(ctx.now));
-                }
-                self.attach_handler().attach(log, ctx, attach, relayed);
-            }
-            Request::Regulate { consumer, flow, reply } => {
-                self.regulate(log, ctx, consumer, flow, reply)?;
-            }
-            Request::Counts { touch, committed, reply } => {
-                self.request_counts(log, ctx, touch, committed, reply);
-            }
-            Request::Detach(consumer) => self.detach(log, ctx, consumer),
-            Request::Close { consumer, delivered } => self.close(log, ctx, consumer, &delivered),
-            Request::Settle(settle) => self.settle(log, ctx, settle),
-            Request::Pull { consumer, messages, waits } => {
-                self.pull(log, ctx, consumer, messages, waits);
-            }
-            Request::Extend(extend) => self.consumers.extend(log, ctx, extend),
-            Request::Take(take) => self.consumers.take_by_offset(log, ctx, take),
-            Request::Drained(consumer) => self.consumers.on_outbox_drained(log, ctx, consumer)?,
-            Request::ConsumersAwaited { epoch, broker, answered } => {
-                if epoch == log.term().epoch() {
-                    self.takeover.on_relay_answer(broker, answered);
-                }
-            }
-            Request::TransferFinished(result) => {
-                self.dead_letters.on_transfer_finished(log, ctx, result);
-            }
-            Request::Purge(reply) => purge(log, ctx, reply),
-        }
-        Ok(())
+        self.route(log, ctx, request)
     }
 
     fn confirm_settles(&mut self, settles: Vec<SettleId>) {
@@ -341,136 +306,10 @@ impl WorkQueue {
         }
     }
 
-    fn settle(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, settle: ConsumerSettle) {
-        let key = settle.consumer;
-        if !log.may_append() {
-            ctx.guards.held(Guard::SettleHeldDuringMove);
-            let WorkQueue { held_settles, consumers, usage, .. } = self;
-            return held_settles.hold(consumers, usage, ctx.now, settle, log.name());
-        }
-        if let Err(error) = self.consumers.check_not_revoked(&settle) {
-            return self.consumers.fail_settle((key, settle.number), error);
-        }
-        if !self.moves.must_defer(&settle) {
-            return self.settles.add(log, ctx, &mut self.consumers, &settle);
-        }
-        if self.moves.defer(log, settle) {
-            return ctx.touch(log.id());
-        }
-        if self.consumers.contains(key) {
-            self.consumers.close(key, handover_error(log.name()));
-            self.usage.consumers_redirected(ctx.now);
-        }
-        self.detach(log, ctx, key);
-    }
-
-    fn detach(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, key: ConsumerKey) {
-        self.held_attaches.remove(key);
-        self.moves.remove_consumer(key);
-        self.barriers.remove_pull(key);
-        if !log.may_append() {
-            return self.held_settles.hold_detach(&mut self.consumers, key);
-        }
-        let Some(departure) = self.consumers.remove(log, key) else { return };
-        self.takeover.on_detach(key);
-        self.note_departure(ctx.now, departure);
-        let now_ms = requeue_time_ms(log, ctx);
-        let records = log.machine_mut().detach(key.0, now_ms);
-        append_outcomes(log, ctx, records);
-        ctx.touch(log.id());
-    }
-
-    /// Detaches a relayed consumer whose client received only `delivered`. The other messages become
-    /// ready in the same step, so they cannot overtake the requeued ones (guarantee G5).
-    fn close(
-        &mut self,
-        log: &mut ReplicatedLog,
-        ctx: &mut ShardContext,
-        key: ConsumerKey,
-        delivered: &[OffsetRange],
-    ) {
-        // Otherwise the detach is held, behind settles that still need their messages.
-        if log.may_append() {
-            self.consumers.recall_unsent(log, key);
-            log.machine_mut().recall_except(key.0, delivered);
-        }
-        self.detach(log, ctx, key);
-    }
-
-    /// Changes a relayed consumer's flow control. This appends nothing, so it need not wait for a
-    /// leadership move or a delete to be decided.
-    fn regulate(
-        &mut self,
-        log: &mut ReplicatedLog,
-        ctx: &mut ShardContext,
-        key: ConsumerKey,
-        flow: Flow,
-        reply: Reply<()>,
-    ) -> Result<(), Fault> {
-        let Some(departure) = self.consumers.regulate(log, key, flow) else {
-            send_reply(reply, self.held_attaches.regulate(key, flow));
-            return Ok(());
-        };
-        self.note_departure(ctx.now, departure);
-        send_reply(reply, Ok(()));
-        self.consumers.send_pending(log, ctx, key)
-    }
-
-    /// A relayed pull that does not wait for new messages first passes a commit barrier.
-    fn pull(
-        &mut self,
-        log: &mut ReplicatedLog,
-        ctx: &mut ShardContext,
-        key: ConsumerKey,
-        messages: u32,
-        waits: bool,
-    ) {
-        if self.consumers.is_relayed_pull(key) {
-            self.usage.restart(ctx.now);
-            if self.barriers.remove_pull(key) {
-                self.consumers.skip_pull(key);
-            }
-            if !waits {
-                return self.barriers.push_pull(ctx.now, key, messages);
-            }
-        }
-        self.consumers.start_pull(log, ctx, key, messages, waits);
-    }
-
-    fn request_counts(
-        &mut self,
-        log: &ReplicatedLog,
-        ctx: &ShardContext,
-        touch: bool,
-        committed: bool,
-        reply: Reply<RelayCounts>,
-    ) {
-        if log.is_isolated(ctx) {
-            return send_reply(reply, Err(log.isolated_error(ctx)));
-        }
-        // A new ephemeral queue serves after one local sync, which is sooner than any retry.
-        let serves_soon = log.is_serving() || QueueKind::of(log.id()).is_ephemeral();
-        if !log.may_append() || !serves_soon {
-            return send_reply(reply, Err(log.not_leader(ctx)));
-        }
-        if touch {
-            self.usage.restart(ctx.now);
-        }
-        self.barriers.push_counts(log, ctx.now, committed, reply);
-    }
-
     fn refuse_held(&mut self, queue: &QueueName, error: &ErrorBody) {
         self.barriers.fail(error);
         self.held_attaches.refuse(error);
         self.held_settles.refuse(&self.consumers, queue);
-    }
-
-    fn note_departure(&mut self, now: Instant, departure: Departure) {
-        match departure {
-            Departure::Native => self.usage.consumer_detached(now),
-            Departure::Relayed => self.usage.relayed_consumer_left(now),
-            Departure::Uncounted => {}
-        }
     }
 
     fn users(&self) -> Users {
@@ -497,7 +336,7 @@ impl WorkQueue {
         self.usage.consumers_redirected(now);
     }
 
-    pub fn hold_detach(&mut self, key: ConsumerKey) {
+    pub fn hold_detach(&mut self, key: crate::shard::input::ConsumerKey) {
         self.held_settles.hold_detach(&mut self.consumers, key);
     }
 
@@ -508,21 +347,6 @@ impl WorkQueue {
     pub fn has_barriers(&self) -> bool {
         !self.barriers.is_empty()
     }
-}
-
-fn purge(log: &mut ReplicatedLog, ctx: &mut ShardContext, reply: Reply<u64>) {
-    if !log.is_serving() || !log.may_append() {
-        return send_reply(reply, Err(log.not_leader(ctx)));
-    }
-    if log.is_isolated(ctx) {
-        return send_reply(reply, Err(log.isolated_error(ctx)));
-    }
-    if let Err(error) = log.check_takeover_is_over() {
-        return send_reply(reply, Err(error));
-    }
-    let record = log.machine_mut().purge();
-    let end = log.append(ctx, &record);
-    log.wait_for_commit(ctx, end, Waiter::Purge { reply });
 }
 
 /// Appends and streams a record if the delivery window is too narrow for the consumers, which
