@@ -244,12 +244,12 @@ impl InvariantChecker {
                 }
                 // A lost disk counts neither for nor against the confirm.
                 None => {}
-                Some(image) => missing.push((member.broker.0, image.end)),
+                Some(image) => missing.push(format!("b{} has only {}", member.broker, image.end)),
             }
         }
         if !missing.is_empty() || replicas == 0 {
             let what = format!(
-                "confirmed up to {end} in epoch {epoch}, but the in-sync (broker, durable end) {missing:?} lack it"
+                "confirmed up to {end} in epoch {epoch}, but in-sync replicas lack it on disk: {missing:?}"
             );
             self.violated("G1", what);
         }

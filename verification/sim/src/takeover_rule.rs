@@ -18,6 +18,16 @@ pub enum ConsumerFact {
     Answered(&'static str),
 }
 
+impl std::fmt::Display for ConsumerFact {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            ConsumerFact::Attached => f.write_str("a consumer attaches"),
+            ConsumerFact::Left(consumer) => write!(f, "consumer {consumer} leaves"),
+            ConsumerFact::Answered(what) => write!(f, "the checker's probe is answered: {what}"),
+        }
+    }
+}
+
 /// The consumers of each epoch that was served.
 #[derive(Default)]
 pub struct TakeoverRule {

@@ -64,7 +64,7 @@ pub(crate) fn run_and_trace(mut world: World, mode: Mode, lines_max: usize) -> V
     trace.extend(shortened(world.trace.take().unwrap_or_default(), lines_max));
     trace.push(String::new());
     trace.extend(world.condition());
-    trace.push(format!("Every byte on the disks, in one number: {:08x}", world.disks()));
+    trace.push(format!("Checksum of all disks: {:08x}", world.disks()));
     trace.iter().map(|line| shorten_incarnations(line)).collect()
 }
 
@@ -211,7 +211,7 @@ impl World {
                 self.log_data(|| format!("b{me} delivers {first}..{end}{again}, in epoch {epoch}"));
             }
             Fact::Consumers { epoch, fact } => {
-                self.log_step(|| format!("b{me} in epoch {epoch}: {fact:?}"));
+                self.log_step(|| format!("b{me} in epoch {epoch}: {fact}"));
             }
             Fact::Applied { .. } | Fact::Guarded(_) => {}
         }
@@ -289,7 +289,7 @@ fn describe_node(me: usize, node: &Node) -> String {
         return format!("b{me}{incarnation} is down; its disk holds {}..{}", disk.start, disk.end);
     };
     let Some(replica) = process.replica().filter(|_| process.hosts()) else {
-        return format!("b{me}{incarnation} has no replica");
+        return format!("b{me}{incarnation} has not opened a replica");
     };
     let log = replica.log();
     let role = match (replica.stop_reason(), replica.leader_epoch(), replica.followed_leader()) {
@@ -402,9 +402,8 @@ fn describe_frame(frame: &PeerFrame) -> Option<(bool, String)> {
             step(format!("unsubscribe from epoch {epoch}"))
         }
         PeerFrame::EpochEnd { epoch, last_epoch, end, .. } => {
-            let last =
-                last_epoch.map_or("no such epoch".to_owned(), |epoch| format!("epoch {epoch}"));
-            step(format!("in epoch {epoch}: its log has {last}, which ends at {end}"))
+            let shared = last_epoch.map_or("none".to_owned(), |epoch| epoch.to_string());
+            step(format!("in epoch {epoch}: the last shared epoch is {shared}, up to offset {end}"))
         }
         PeerFrame::NotLeading { epoch, seen, .. } => {
             step(format!("it does not lead epoch {epoch}; it knows of epoch {seen}"))

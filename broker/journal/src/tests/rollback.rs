@@ -22,7 +22,8 @@ fn a_log_with_a_corrupt_snapshot_is_marked_corrupt() {
     let (name, at) = find(&disk, "whole");
     disk.flip_bit(&name, at * 8);
     let fixture = Fixture::on(disk, config());
-    assert!(matches!(condition(&fixture.recovered, 2), LogCondition::Corrupt(_)));
+    let found = condition(&fixture.recovered, 2);
+    assert!(matches!(found, LogCondition::Corrupt(_)), "the log of queue 2 is {found:?}");
     assert_eq!(condition(&fixture.recovered, 1), &LogCondition::Ok);
 }
 

@@ -42,7 +42,7 @@ pub(super) async fn leader(limits: QueueLimits) -> World {
 
 impl World {
     /// Submits `all` in one turn, waits for every outcome, and returns the rejected tokens.
-    pub(super) async fn refuses<const N: usize>(
+    pub(super) async fn publish_for_rejections<const N: usize>(
         &mut self,
         all: [QueuePublish; N],
     ) -> Vec<(u64, ErrorCode)> {
@@ -78,10 +78,12 @@ impl World {
 #[tokio::test]
 async fn sequence_numbers_with_gaps_share_a_record_and_retries_are_deduplicated() {
     let mut world = leader(QueueLimits::default()).await;
-    assert_eq!(world.refuses([10, 20, 30].map(message)).await, []);
+    assert_eq!(world.publish_for_rejections([10, 20, 30].map(message)).await, []);
     let other = QueuePublish { producer: None, ..message(2) };
     assert_eq!(
-        world.refuses([other, message(20), message(30), message(31), message(40)]).await,
+        world
+            .publish_for_rejections([other, message(20), message(30), message(31), message(40)])
+            .await,
         []
     );
     assert_eq!(world.numbers_by_record(), [vec![10, 20, 30], vec![2], vec![31, 40]]);
@@ -90,7 +92,7 @@ async fn sequence_numbers_with_gaps_share_a_record_and_retries_are_deduplicated(
 #[tokio::test]
 async fn a_retry_that_comes_right_behind_its_original_is_stored_once() {
     let mut world = leader(QueueLimits::default()).await;
-    assert_eq!(world.refuses([10, 20, 20, 10, 30].map(message)).await, []);
+    assert_eq!(world.publish_for_rejections([10, 20, 20, 10, 30].map(message)).await, []);
     assert_eq!(world.numbers_by_record(), [vec![10, 20], vec![30]]);
 }
 
@@ -100,7 +102,10 @@ async fn a_retry_that_comes_right_behind_its_original_is_stored_once() {
 async fn out_of_sequence_publish_is_not_coalesced_with_an_earlier_one() {
     let mut world = leader(QueueLimits::default()).await;
     let overtakes = QueuePublish { chained: true, previous: Seq(20), ..message(30) };
-    assert_eq!(world.refuses([message(10), overtakes]).await, [(30, ErrorCode::OutOfSequence)]);
+    assert_eq!(
+        world.publish_for_rejections([message(10), overtakes]).await,
+        [(30, ErrorCode::OutOfSequence)]
+    );
     assert_eq!(world.numbers_by_record(), [[10]]);
 }
 
@@ -117,7 +122,10 @@ async fn incompatible_publishes_get_separate_records() {
         QueuePublish { messages: long, ..message(20) },
     ] {
         let mut world = leader(QueueLimits::default()).await;
-        assert_eq!(world.refuses([message(1), message(10), other, message(30)]).await, []);
+        assert_eq!(
+            world.publish_for_rejections([message(1), message(10), other, message(30)]).await,
+            []
+        );
         assert_eq!(world.numbers_by_record(), [[1], [10], [20], [30]]);
     }
 }
@@ -127,11 +135,15 @@ async fn coalescing_does_not_bypass_publish_checks() {
     let mut world = leader(QueueLimits::default()).await;
     let elsewhere = QueuePublish { queue: QueueId(Uuid::from_u128(8)), ..message(20) };
     let endless = QueuePublish { first: Seq(u64::MAX), ..message(40) };
-    let refused = world.refuses([message(10), elsewhere, message(30), endless]).await;
+    let refused =
+        world.publish_for_rejections([message(10), elsewhere, message(30), endless]).await;
     assert_eq!(refused, [(20, ErrorCode::NotLeader), (40, ErrorCode::InvalidOption)]);
 
     let overflow = Overflow::RejectPublish;
     let mut world =
         leader(QueueLimits { max_length: Some(2), overflow, ..Default::default() }).await;
-    assert_eq!(world.refuses([10, 20, 30].map(message)).await, [(30, ErrorCode::QueueFull)]);
+    assert_eq!(
+        world.publish_for_rejections([10, 20, 30].map(message)).await,
+        [(30, ErrorCode::QueueFull)]
+    );
 }

@@ -98,7 +98,7 @@ fn three_publishes() -> [QueuePublish; 3] {
 #[tokio::test]
 async fn different_keys_share_a_record_and_their_retries_are_recognized() {
     let mut world = World::leading(true).await;
-    assert_eq!(world.refuses(three_publishes()).await, []);
+    assert_eq!(world.publish_for_rejections(three_publishes()).await, []);
     world.shard.handle_input(ShardInput::Publish(three_publishes().into()));
     world.shard.end_turn();
     assert_eq!(world.enqueue_kinds(), [RecordKind::EnqueueKeyed]);
@@ -108,7 +108,7 @@ async fn different_keys_share_a_record_and_their_retries_are_recognized() {
 #[tokio::test]
 async fn different_keys_get_separate_records_while_an_older_broker_may_join() {
     let mut world = World::leading(false).await;
-    assert_eq!(world.refuses(three_publishes()).await, []);
+    assert_eq!(world.publish_for_rejections(three_publishes()).await, []);
     assert_eq!(world.enqueue_kinds(), [RecordKind::Enqueue; 3]);
     assert_eq!(world.first_deliveries(9), ["@1 a 10", "@2 b 20 21", "@4 a 30"]);
 }
@@ -116,15 +116,15 @@ async fn different_keys_get_separate_records_while_an_older_broker_may_join() {
 #[tokio::test]
 async fn one_key_needs_no_keyed_record() {
     let mut world = World::leading(true).await;
-    assert_eq!(world.refuses([10, 20].map(message)).await, []);
+    assert_eq!(world.publish_for_rejections([10, 20].map(message)).await, []);
     assert_eq!(world.enqueue_kinds(), [RecordKind::Enqueue]);
 }
 
 #[tokio::test]
 async fn the_new_part_of_a_retry_keeps_its_keys() {
     let mut world = World::leading(true).await;
-    assert_eq!(world.refuses([with_keys(1, &["a", "b"])]).await, []);
-    assert_eq!(world.refuses([with_keys(2, &["b", "c", "d", "e"])]).await, []);
+    assert_eq!(world.publish_for_rejections([with_keys(1, &["a", "b"])]).await, []);
+    assert_eq!(world.publish_for_rejections([with_keys(2, &["b", "c", "d", "e"])]).await, []);
     assert_eq!(world.first_deliveries(4), ["@1 a 1", "@2 b 2", "@3 c 3", "@4 d 4"]);
 }
 
@@ -140,7 +140,7 @@ async fn coalescing_stops_at_the_limits_of_a_keyed_record() {
             messages: MessageBlock::from_messages(vec![(None, vec![number].into()); each]),
             ..message(number)
         });
-        assert_eq!(world.refuses(publishes).await, []);
+        assert_eq!(world.publish_for_rejections(publishes).await, []);
         let batches = world.enqueues();
         let counts: Vec<_> = batches.iter().map(|batch| batch.count() as usize).collect();
         assert_eq!(counts, [2 * each, each]);
@@ -151,7 +151,10 @@ async fn coalescing_stops_at_the_limits_of_a_keyed_record() {
 #[tokio::test]
 async fn dead_letters_from_a_keyed_record_keep_their_keys_and_offsets() {
     let mut world = World::leading(true).await;
-    assert_eq!(world.refuses([with_keys(1, &["a", "b", "c", "c", "d", "e"])]).await, []);
+    assert_eq!(
+        world.publish_for_rejections([with_keys(1, &["a", "b", "c", "c", "d", "e"])]).await,
+        []
+    );
     let letters = [(2, 5), (6, 7)].map(|(first, end)| TransferRun {
         run: OffsetRange::new(Offset(first), Offset(end)),
         why: RemovalReason::Rejected,

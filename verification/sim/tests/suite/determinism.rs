@@ -16,7 +16,7 @@ fn trace(kind: &[&str], seed: &str) -> String {
 fn same_seed_gives_the_same_trace_and_disk_contents_in_every_process() {
     for (kind, seed) in [(&[][..], "8"), (&[], "9"), (&["--whole"], "8"), (&["--whole"], "9")] {
         let (one, other) = (trace(kind, seed), trace(kind, seed));
-        assert!(one.lines().count() > 500 && one.contains("Every byte on the disks"), "{one:.500}");
+        assert!(one.lines().count() > 500 && one.contains("Checksum of all disks"), "{one:.500}");
         let parts = one.lines().zip(other.lines()).find(|(one, other)| one != other);
         assert_eq!(parts, None, "seed {seed}, {kind:?}");
         assert_eq!(one.len(), other.len());
