@@ -29,6 +29,10 @@ pub enum Trial {
     Management,
     /// The publish rate with each queue feature
     Prices,
+    /// Ten million scheduled messages: memory, rates and lateness
+    Scheduled,
+    /// 1,000 active groups, and ten million messages in a million groups
+    Groups,
 }
 
 impl Trial {
@@ -51,6 +55,8 @@ impl Trial {
             Trial::EnsembleDown => "ensemble-down --seconds 30 --before 15",
             Trial::Management => "management --rounds 4",
             Trial::Prices => "prices --rounds 3",
+            Trial::Scheduled => "scheduled --messages 10000000",
+            Trial::Groups => "groups --messages 10000000 --groups 1000000",
         };
         command.split(' ').collect()
     }

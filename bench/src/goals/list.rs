@@ -11,6 +11,7 @@ pub(super) const SECTIONS: &[Section] = &[
     Section { title: "Application workloads", systems: &System::WITH_GOALS, goals: APPLICATIONS },
     Section { title: "Throughput, latency and CPU", systems: &[Bellwether], goals: THROUGHPUT },
     Section { title: "Scale and failover", systems: &[Bellwether], goals: TRIALS },
+    Section { title: "Scheduled messages and groups", systems: &[Bellwether], goals: FEATURES },
     Section { title: "AMQP", systems: &[BellwetherAmqp, RabbitMq], goals: AMQP },
 ];
 
@@ -96,6 +97,30 @@ const TRIALS: &[Goal] = &[
     }),
     at_most(100.0, "Leader killed 20 times: median confirm pause, ms", |m, _| {
         worst(m.reports, Trial::KilledLeader, &["confirm_gap_median_ms"])
+    }),
+];
+
+const FEATURES: &[Goal] = &[
+    at_most(300.0, "10 million scheduled: added MiB per broker", |m, _| {
+        worst(m.reports, Trial::Scheduled, &["growth_mib", "growth_mib_after_load"])
+    }),
+    at_least(0.9, "10 million scheduled: another queue's rate ÷ normal", |m, _| {
+        worst(m.reports, Trial::Scheduled, &["beside_share"])
+    }),
+    at_least(0.6, "Publishing with random delays ÷ plain", |m, _| {
+        worst(m.reports, Trial::Scheduled, &["publish_share"])
+    }),
+    at_most(20.0, "A tenth of the top rate: lateness p99 minus confirm p99, ms", |m, _| {
+        worst(m.reports, Trial::Scheduled, &["lateness_over_confirm_p99_ms"])
+    }),
+    at_least(0.5, "1,000 active groups ÷ plain queue", |m, _| {
+        worst(m.reports, Trial::Groups, &["rate_share"])
+    }),
+    at_most(500.0, "10 million in a million groups: added MiB per broker", |m, _| {
+        worst(m.reports, Trial::Groups, &["growth_mib", "growth_mib_after_failover"])
+    }),
+    at_most(1.0, "10 million in a million groups: seconds to fail over", |m, _| {
+        seconds(m, Trial::Groups, "failover_ms")
     }),
 ];
 

@@ -3,7 +3,7 @@
 
 mod body;
 mod consume;
-mod cpu;
+pub mod cpu;
 mod produce;
 mod queues;
 mod task_group;

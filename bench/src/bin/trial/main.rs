@@ -8,12 +8,15 @@ mod expiry;
 mod failover;
 mod feature_costs;
 mod goal;
+mod groups;
 mod management;
 mod many_queues;
 mod outage;
+mod phases;
 mod recovery;
 mod rolling;
 mod scale;
+mod scheduled;
 mod throughput;
 mod topology;
 
@@ -74,6 +77,10 @@ enum Trial {
     Backlog(backlog::Options),
     /// A million messages that expire one after the other for an hour
     Expiry(expiry::Options),
+    /// Scheduled messages: memory, another queue's throughput, the publish rate and lateness
+    Scheduled(scheduled::Options),
+    /// Message groups: throughput, and memory and failover time with a backlog in many groups
+    Groups(groups::Options),
     /// Disk use while one queue holds idle messages and another is busy
     Churn(backlog::ChurnOptions),
     /// Kills or freezes the leader under AMQP clients that are connected to a follower
@@ -143,6 +150,8 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::Throughput(options) => throughput::run(cluster, &options).await,
         Trial::Backlog(options) => backlog::run(cluster, &options).await,
         Trial::Expiry(options) => expiry::run(cluster, &options).await,
+        Trial::Scheduled(options) => scheduled::run(cluster, &options).await,
+        Trial::Groups(options) => groups::run(cluster, &options).await,
         Trial::Churn(options) => backlog::churn(cluster, &options).await,
         Trial::AmqpFailover(options) => amqp::failover(cluster, &options).await,
         Trial::AmqpLongChurn(options) => amqp::churn(cluster, &options).await,
