@@ -1,8 +1,8 @@
-//! Parsing and formatting of sizes and durations in flags and config files: `64MiB`, `300ms`.
+//! Parsing and formatting of sizes, durations and times in flags and files: `64MiB`, `300ms`.
 
 use std::fmt;
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 
@@ -127,6 +127,35 @@ pub fn body_size(text: &str) -> Result<ByteSize, String> {
     Ok(size)
 }
 
+/// Parses a time in RFC 3339. The offset is required, because a guessed zone would shift the time.
+pub fn timestamp(text: &str) -> Result<SystemTime, String> {
+    let parsed = || {
+        let text = text.to_ascii_uppercase().replacen(' ', "T", 1);
+        let (local, zone) = text.split_at(text.rfind(['Z', '+', '-'])?);
+        let as_utc = humantime::parse_rfc3339(&format!("{local}Z")).ok()?;
+        match zone.split_at(1) {
+            ("Z", "") => Some(as_utc),
+            ("+", offset) => as_utc.checked_sub(utc_offset(offset)?),
+            ("-", offset) => as_utc.checked_add(utc_offset(offset)?),
+            _ => None,
+        }
+    };
+    parsed().ok_or_else(|| {
+        format!(
+            "{text:?} is not a time in RFC 3339; write it like 2030-01-31T09:00:00Z or \
+             2030-01-31T09:00:00+01:00"
+        )
+    })
+}
+
+/// Parses `HH:MM`.
+fn utc_offset(text: &str) -> Option<Duration> {
+    let (hours, minutes) = text.split_once(':')?;
+    let part =
+        |digits: &str, end| digits.parse::<u64>().ok().filter(|n| digits.len() == 2 && *n < end);
+    Some(Duration::from_secs(part(hours, 24_u64)? * 3600 + part(minutes, 60)? * 60))
+}
+
 /// Returns a warning if a duration uses the unit `M`, which is easily taken for minutes.
 pub fn warn_if_months(text: &str) -> Option<String> {
     text.contains('M').then(|| {
@@ -176,6 +205,20 @@ mod tests {
         }
         for text in ["1.024", "1,5GiB", "1.2.3M", ".G", "1i", "16777216.0TiB"] {
             assert!(text.parse::<ByteSize>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn timestamp_needs_an_offset_and_applies_it() {
+        let noon = SystemTime::UNIX_EPOCH + Duration::from_secs(1_893_499_200);
+        for text in
+            ["2030-01-01T12:00:00Z", "2030-01-01t13:30:00+01:30", "2030-01-01 07:00:00-05:00"]
+        {
+            assert_eq!(timestamp(text), Ok(noon), "{text}");
+        }
+        for text in ["", "2030-01-01", "2030-01-01T12:00:00", "2030-01-01T12:00:00+24:00", "é-é"]
+        {
+            assert!(timestamp(text).unwrap_err().contains("write it like"), "{text}");
         }
     }
 

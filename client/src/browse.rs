@@ -8,7 +8,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
 use bellwether_protocol::headers::{Headers, InvalidHeaders};
 use bellwether_protocol::ids::{Offset, QueueId};
-use bellwether_protocol::message::{Message, Properties};
+use bellwether_protocol::message::{Message, Properties, Schedule};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 use bytes::Bytes;
 
@@ -28,6 +28,7 @@ pub struct BrowsedMessage {
     routing_key: RoutingKey,
     message: Message,
     ttl_and_priority: Properties,
+    schedule: Option<Schedule>,
 }
 
 impl std::fmt::Debug for BrowsedMessage {
@@ -70,7 +71,15 @@ impl BrowsedMessage {
         self.message.headers.as_ref()
     }
 
-    /// The message's own time to live, counted from [`Self::time_ms`].
+    /// The due time that the producer asked for, in milliseconds since the Unix epoch. It may have
+    /// passed, or an operator may have released the message.
+    #[must_use]
+    pub fn due_ms(&self) -> Option<u64> {
+        let delay_ms = self.schedule?.delay_ms(self.time_ms);
+        (delay_ms > 0).then(|| self.time_ms.saturating_add(delay_ms))
+    }
+
+    /// The message's own time to live, counted from [`Self::due_ms`] or else [`Self::time_ms`].
     #[must_use]
     pub fn ttl(&self) -> Option<Duration> {
         self.ttl_and_priority.ttl_ms.map(Duration::from_millis)
@@ -170,15 +179,41 @@ impl Client {
     /// Fails if the queue name is invalid. A missing queue is reported when the first page is
     /// fetched.
     pub fn browse(&self, queue: impl AsRef<str>) -> Result<Browser, QueryError> {
-        Ok(Browser {
+        Ok(self.browser(QueueName::new(queue)?))
+    }
+
+    pub(crate) fn browser(&self, queue: QueueName) -> Browser {
+        Browser {
             client: self.clone(),
-            queue: QueueName::new(queue)?,
+            queue,
             next: Offset(0),
             page_messages: BROWSE_MESSAGES_MAX,
             page_bytes: BROWSE_BYTES_MAX,
             bound: None,
             leader: None,
-        })
+        }
+    }
+
+    /// Reads the message at `offset` without consuming it. `None` if it is settled or removed.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`].
+    pub async fn peek(
+        &self,
+        queue: impl AsRef<str>,
+        offset: Offset,
+    ) -> Result<Option<BrowsedMessage>, QueryError> {
+        let request = Request::Browse(Browse {
+            queue: QueueName::new(queue)?,
+            from: offset,
+            until: Some(Offset(offset.0.saturating_add(1))),
+            messages_max: 1,
+            bytes_max: BROWSE_BYTES_MAX,
+        });
+        match self.call(request).await? {
+            Response::Browsed(page) => Ok(page.runs.into_iter().flat_map(messages_of).next()),
+            other => Err(unexpected(&other).into()),
+        }
     }
 }
 
@@ -223,6 +258,10 @@ impl Browser {
     /// Returns [`QueryError`], including when the queue was deleted and redeclared while browsing,
     /// or lost messages in an unclean leader election.
     pub async fn next_page(&mut self) -> Result<Option<Vec<BrowsedMessage>>, QueryError> {
+        Ok(self.read_page().await?)
+    }
+
+    pub(crate) async fn read_page(&mut self) -> Result<Option<Vec<BrowsedMessage>>, CallError> {
         while self.bound.is_none_or(|bound| self.next < bound.until) {
             let Browsed { queue, epoch: _, runs, next, high_watermark } = self.fetch_page().await?;
             let bound = *self.bound.get_or_insert(BrowseBound { queue, until: high_watermark });
@@ -286,8 +325,8 @@ impl Browser {
 fn messages_of(run: DeliveredRun) -> impl Iterator<Item = BrowsedMessage> {
     let DeliveredRun { first, redelivered, returns, time_ms, exchange, routing_key, messages } =
         run;
-    let all = messages.iter().zip(messages.properties()).zip(first.0..);
-    all.map(move |((message, ttl_and_priority), offset)| BrowsedMessage {
+    let all = messages.iter().zip(messages.properties()).zip(messages.schedules()).zip(first.0..);
+    all.map(move |(((message, ttl_and_priority), schedule), offset)| BrowsedMessage {
         offset,
         redelivered,
         returns,
@@ -296,5 +335,6 @@ fn messages_of(run: DeliveredRun) -> impl Iterator<Item = BrowsedMessage> {
         routing_key: routing_key.clone(),
         message,
         ttl_and_priority,
+        schedule,
     })
 }

@@ -50,6 +50,7 @@ mod consumer;
 pub mod dialer;
 mod dry_run;
 mod error;
+mod groups;
 mod link;
 mod lock;
 mod login;
@@ -59,6 +60,7 @@ mod policies;
 mod producer;
 mod properties;
 mod rpc;
+mod scheduled;
 pub mod stats;
 mod tls;
 mod topology;
@@ -83,7 +85,9 @@ pub use bellwether_protocol::client::{
     Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, Put, PutOutcome, VirtualHostOptions,
     VirtualHostSummary, tag,
 };
+pub use bellwether_protocol::client::{ScheduledMessage, ScheduledPage};
 pub use bellwether_protocol::error::BrokerAddress;
+pub use bellwether_protocol::groups::{GroupBy, InvalidGroupBy};
 pub use bellwether_protocol::headers::{HeaderValue, Headers};
 pub use bellwether_protocol::ids::{
     BrokerId, BrokerIncarnation, BrokerLife, ClusterId, Epoch, Incarnation, Member, Offset,
@@ -106,10 +110,12 @@ pub use error::{
     ProducerError, PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError,
     UpgradeError, UserError,
 };
+pub use groups::{Group, Groups};
 pub use message::{InvalidMessage, Message};
 pub use producer::{Producer, ProducerBuilder, Receipt};
 pub use properties::MessageProperties;
 pub use rpc::{CORRELATION_ID, REPLY_TO, Reply, ReplyError, RequestError};
+pub use scheduled::Selection;
 pub use tls::TlsOptions;
 pub use typed::{DecodeError, EncodeError, JSON, MSGPACK};
 pub use upgrade::FinalizedUpgrade;

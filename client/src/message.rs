@@ -1,9 +1,9 @@
 //! An outgoing message: body, headers, properties and destination.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bellwether_protocol::headers::{HeaderValue, Headers, InvalidHeaders};
-use bellwether_protocol::message::{PRIORITY_MAX, Properties, TTL_MS_MAX};
+use bellwether_protocol::message::{DELAY_MS_MAX, PRIORITY_MAX, Properties, Schedule, TTL_MS_MAX};
 use bellwether_protocol::names::{ExchangeName, InvalidName, RoutingKey};
 use bytes::Bytes;
 
@@ -28,6 +28,7 @@ pub struct Message {
     pub(crate) headers: Option<Bytes>,
     /// TTL and priority.
     pub(crate) properties: Properties,
+    pub(crate) schedule: Option<Schedule>,
     pub(crate) exchange: Option<ExchangeName>,
     pub(crate) routing_key: Option<RoutingKey>,
 }
@@ -45,6 +46,9 @@ pub enum InvalidMessage {
     /// The TTL is out of range.
     #[error("a message's time to live is {0:?}; it must be above 0 and at most 3,650 days")]
     Ttl(Duration),
+    /// The delay, or the time until the due time, is too long.
+    #[error("a message's delay is {0:?}; at most ten years are allowed")]
+    Delay(Duration),
     /// The priority is out of range.
     #[error("a message's priority is {0}; 0 to {PRIORITY_MAX} are allowed")]
     Priority(u8),
@@ -95,6 +99,36 @@ impl Message {
             return Err(InvalidMessage::Ttl(ttl));
         }
         self.properties.ttl_ms = Some(ttl_ms);
+        Ok(self)
+    }
+
+    /// Schedules the message: it is stored and confirmed at once, and delivered no earlier than
+    /// `delay` after its queue has accepted it. Its TTL starts then. A delay of zero is no delay.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use bellwether_client::Message;
+    /// # fn example() -> Result<(), bellwether_client::InvalidMessage> {
+    /// let reminder = Message::new("pay invoice 17").with_delay(Duration::from_secs(86_400))?;
+    /// # let _ = reminder; Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if `delay` is longer than ten years.
+    pub fn with_delay(mut self, delay: Duration) -> Result<Message, InvalidMessage> {
+        self.schedule = Some(checked_delay_ms(delay)?).filter(|ms| *ms > 0).map(Schedule::After);
+        Ok(self)
+    }
+
+    /// Like [`Message::with_delay`], until `due` by the clock of the queue's leader. A time in the
+    /// past is no delay.
+    ///
+    /// # Errors
+    /// Fails if `due` is more than ten years ahead.
+    pub fn with_due_time(mut self, due: SystemTime) -> Result<Message, InvalidMessage> {
+        checked_delay_ms(due.duration_since(SystemTime::now()).unwrap_or_default())?;
+        let due_ms = millis_rounded_up(due.duration_since(UNIX_EPOCH).unwrap_or_default());
+        self.schedule = Some(Schedule::At(due_ms));
         Ok(self)
     }
 
@@ -227,6 +261,16 @@ impl Message {
     pub fn size(&self) -> usize {
         self.headers.as_ref().map_or(0, Bytes::len) + self.body.len()
     }
+}
+
+fn checked_delay_ms(delay: Duration) -> Result<u64, InvalidMessage> {
+    let delay_ms = Some(millis_rounded_up(delay)).filter(|ms| *ms <= DELAY_MS_MAX);
+    delay_ms.ok_or(InvalidMessage::Delay(delay))
+}
+
+/// Rounds up, so that no message is early.
+fn millis_rounded_up(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 impl<B: Into<Bytes>> From<B> for Message {

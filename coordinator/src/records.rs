@@ -22,6 +22,7 @@ use bellwether_protocol::client::{
     VirtualHostOptions,
 };
 use bellwether_protocol::error::BrokerAddress;
+use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, Member, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
@@ -114,6 +115,10 @@ pub const FEATURE_LEVEL_REQUEUE_CAUSES: u32 = 8;
 /// Adds consistent-hash, modulus-hash and random exchanges.
 pub const FEATURE_LEVEL_HASH_EXCHANGES: u32 = 9;
 
+/// Adds scheduled messages, delayed exchanges and message groups, which were released together with
+/// hash exchanges.
+pub const FEATURE_LEVEL_SCHEDULES: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
+
 /// The feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
 
@@ -197,8 +202,12 @@ pub struct QueueDefinition {
 }
 
 /// The effective options of a queue that [`QueueLimits`] cannot express.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct QueueBehavior {
+    /// What names a message's group, in a grouped queue.
+    pub group_by: Option<GroupBy>,
+    /// The queue holds the messages of a delayed exchange, which is its dead-letter exchange.
+    pub is_delay_queue: bool,
     /// Priorities need no `max_priority`, and a single active consumer yields to one of higher
     /// priority.
     pub is_quorum: bool,

@@ -8,9 +8,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bellwether_client::{
-    Client, ConsumeError, Consumer, Delivery, ExchangeKind, Message, Outcome as Answer, Producer,
-    ProducerBuilder, PublishError, Puller, QueueOptions, Receipt, SettleError, Settled, TlsOptions,
+    AmqpDeclaration, Client, ConsumeError, Consumer, Delivery, ExchangeKind, Message,
+    Outcome as Answer, Producer, ProducerBuilder, PublishError, Puller, QueueOptions, Receipt,
+    SettleError, Settled, TlsOptions,
 };
+use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
+use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;
 use bytes::Bytes;
 
 use crate::checker::{Counts, Outcome};
@@ -149,6 +152,15 @@ impl Driver {
     pub async fn declare_fanout(&self, exchange: &str) -> Result<()> {
         self.client.declare_exchange(exchange, ExchangeKind::Fanout).await?;
         Ok(())
+    }
+
+    /// Declares an `x-delayed-message` exchange that routes like a fanout exchange.
+    pub async fn declare_delayed_fanout(&self, exchange: &str) -> Result<()> {
+        let arguments =
+            serde_json::json!({ TYPE_ARGUMENT: DELAYED_TYPE, DELAYED_TYPE_ARGUMENT: "fanout" });
+        let declaration = AmqpDeclaration { durable: true, arguments: arguments.to_string() };
+        let options = ExchangeKind::Fanout.into();
+        Ok(self.client.declare_amqp_exchange(exchange, options, declaration).await?)
     }
 
     /// Binds a queue to an exchange.

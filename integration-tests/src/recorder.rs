@@ -3,9 +3,10 @@
 
 mod amqp;
 mod attachments;
+mod held;
 mod workloads;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::Path;
@@ -17,8 +18,8 @@ use anyhow::Result;
 pub use amqp::AmqpFlow;
 
 use crate::checker::{
-    Checker, Consumers, Counts, Delivered, MessageId, Outcome, ProducerIndex, QueueIndex,
-    Recipient, RemovalPolicy, Verdict, Violation,
+    Checker, ClockJumps, Consumers, Counts, Delivered, MessageId, Outcome, ProducerIndex,
+    QueueIndex, Recipient, RemovalPolicy, Verdict, Violation,
 };
 use crate::gaps::Flow;
 use crate::timeline::Timeline;
@@ -50,6 +51,9 @@ struct State {
     /// The number of bundled-client consumers so far.
     consumers: u32,
     settles: u64,
+    clock_jumps: ClockJumps,
+    /// See [`Verdict::checked`].
+    checked: BTreeMap<String, u64>,
     timeline: Timeline,
 }
 
@@ -95,6 +99,8 @@ impl Recorder {
                 partitioned_until: HashMap::new(),
                 consumers: 0,
                 settles: 0,
+                clock_jumps: ClockJumps::default(),
+                checked: BTreeMap::new(),
                 timeline: Timeline::default(),
             }),
         })
@@ -359,7 +365,7 @@ impl Recorder {
     pub fn finish(&self, counts: &[(QueueIndex, Counts)]) -> Result<Verdict> {
         let mut state = self.state();
         let checker = std::mem::replace(&mut state.checker, Checker::new(STALE_FOR));
-        let verdict = checker.finish(counts);
+        let verdict = Verdict { checked: state.checked.clone(), ..checker.finish(counts) };
         state.write_verdict(self.begun, &verdict)?;
         Ok(verdict)
     }

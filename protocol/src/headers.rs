@@ -74,6 +74,23 @@ impl Headers {
     }
 }
 
+/// The value of one header among the validated headers of a message. Decodes no other value.
+#[must_use]
+pub fn find_header(encoded: &Bytes, name: &str) -> Option<HeaderValue> {
+    let mut reader = Reader::new(encoded.clone());
+    let Head::Map(count) = reader.head().ok()? else { return None };
+    let mut found = None;
+    for _ in 0..count {
+        let (is_wanted, start) = (reader.str().ok()? == name, reader.at());
+        walk(&mut reader, Rules::UNKNOWN_FIELD).ok()?;
+        // As in `Headers::decode`, the last of several equal names counts.
+        if is_wanted {
+            found = Some(reader.since(start));
+        }
+    }
+    take_value(&mut Reader::new(found?)).ok()
+}
+
 /// Checks size and depth, so that decoding can safely recurse.
 fn check(encoded: &Bytes) -> Result<(), FrameError> {
     if encoded.len() > HEADERS_BYTES_MAX {

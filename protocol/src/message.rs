@@ -1,6 +1,7 @@
 //! Message blocks: messages are encoded once by the producing client and passed on in that form.
 
 mod keys;
+mod schedule;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,6 +10,7 @@ use crate::frame::{FrameError, Problem};
 use crate::wire::{Head, Reader, Rules, Wire, put_array, put_bin_header, put_nil, put_uint, walk};
 
 pub use keys::{KEYED_BYTES_MAX, KEYED_MESSAGES_MAX, KEYS_BYTES_MAX};
+pub use schedule::{DELAY_MS_MAX, Schedule};
 
 /// Largest message, encoded headers and body together, in bytes: 16 MiB.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -50,8 +52,8 @@ pub const PRIORITY_MAX: u8 = 9;
 pub const ASKING_MESSAGES_MAX: u32 = 65_536;
 
 /// Consecutive messages, each encoded as the MessagePack array `[headers: map | nil, body: bin]`,
-/// optionally with [`Properties`] after the body. The socket, journal and peers share the bytes
-/// that the producing client wrote.
+/// optionally with [`Properties`] and a [`Schedule`] after the body. The socket, journal and peers
+/// share the bytes that the producing client wrote.
 ///
 /// A *keyed* block also holds a routing key for each message, which overrides the routing key of
 /// its frame or record. Slices keep their keys.
@@ -253,10 +255,10 @@ impl MessageBlock {
             }
             asks |= !asked.is_plain();
         }
-        if asks && self.count > ASKING_MESSAGES_MAX {
+        if self.count > ASKING_MESSAGES_MAX && (asks || self.has_schedules()) {
             return invalid(format!(
-                "{} messages with TTLs or priorities arrived in one frame; {ASKING_MESSAGES_MAX} are \
-                 allowed, so split them over several frames",
+                "{} messages with TTLs, priorities or delays arrived in one frame; \
+                 {ASKING_MESSAGES_MAX} are allowed, so split them over several frames",
                 self.count
             ));
         }
@@ -410,24 +412,39 @@ const PRIORITY_AT: u32 = 2;
 const TTL_AT: u32 = 3;
 
 fn take_properties(reader: &mut Reader) -> Properties {
-    let fields = reader.array().expect(CHECKED);
-    if !reader.nil() {
-        walk(reader, Rules::UNKNOWN_FIELD).expect(CHECKED);
-    }
-    reader.skip_bin().expect(CHECKED);
     let mut properties = Properties::default();
-    for at in 2..fields {
-        if let Ok(Head::UInt(value)) = reader.clone().head() {
-            match at {
-                // Saturate, so that an out-of-range priority is rejected instead of truncated.
-                PRIORITY_AT => properties.priority = u8::try_from(value).unwrap_or(u8::MAX),
-                TTL_AT => properties.ttl_ms = Some(value),
-                _ => {}
+    take_fields(reader, |at, value| match at {
+        // Saturate, so that an out-of-range priority is rejected instead of truncated.
+        PRIORITY_AT => properties.priority = u8::try_from(value).unwrap_or(u8::MAX),
+        TTL_AT => properties.ttl_ms = Some(value),
+        _ => {}
+    })
+    .expect(CHECKED);
+    properties
+}
+
+/// Skips one message, and calls `found` with the index and value of each unsigned integer that
+/// follows its body.
+fn take_fields(reader: &mut Reader, mut found: impl FnMut(u32, u64)) -> Result<(), FrameError> {
+    let fields = reader.array()?;
+    if !reader.nil() {
+        walk(reader, Rules::UNKNOWN_FIELD)?;
+    }
+    reader.skip_bin()?;
+    for at in PLAIN_FIELDS..fields {
+        if reader.nil() {
+            continue;
+        }
+        let start = reader.at();
+        match reader.head()? {
+            Head::UInt(value) => found(at, value),
+            _ => {
+                reader.rewind(start);
+                walk(reader, Rules::UNKNOWN_FIELD)?;
             }
         }
-        walk(reader, Rules::UNKNOWN_FIELD).expect(CHECKED);
     }
-    properties
+    Ok(())
 }
 
 fn skip_messages(reader: &mut Reader, count: u32) {

@@ -1,14 +1,12 @@
 //! The batch format: a checksummed header followed by one encoded log record.
 
-use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId, Seq};
+use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId};
 use bytes::{BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 
 use crate::delivery_window::DeliveryWindow;
 use crate::payload;
-use crate::record::{
-    Enqueue, MessageAttributes, ProducerSequence, Record, RecordError, RecordKind,
-};
+use crate::record::{Record, RecordError, RecordKind};
 
 /// Length of the header in bytes.
 ///
@@ -158,6 +156,7 @@ impl Batch {
             RecordKind::Enqueue
             | RecordKind::EnqueueWithAttributes
             | RecordKind::EnqueueWithSizes
+            | RecordKind::EnqueueExtended
             | RecordKind::EnqueueKeyed => {
                 if count == 0 {
                     return Err(BatchError::Count { kind: number, allowed: "one or more", count });
@@ -173,6 +172,7 @@ impl Batch {
             | RecordKind::CompleteTransfer
             | RecordKind::DelayedRequeue
             | RecordKind::Consumers
+            | RecordKind::Release
             | RecordKind::Move => {
                 if count != 1 {
                     return Err(BatchError::Count { kind: number, allowed: "one", count });
@@ -268,10 +268,10 @@ impl Batch {
             return Ok(self.clone());
         }
         match self.record()? {
-            Record::Enqueue(whole) => {
+            Record::Enqueue(mut whole) => {
                 // Both casts fit: the range is inside the batch, whose count is a u32.
-                let skip = (range.first.0 - self.base.0) as u32;
-                let record = Record::Enqueue(slice_enqueue(&whole, skip, range.count() as u32));
+                drop(whole.split_to((range.first.0 - self.base.0) as u32));
+                let record = Record::Enqueue(whole.split_to(range.count() as u32));
                 Ok(Batch::encode(self.queue, self.epoch, range.first, &record))
             }
             Record::EpochStart { .. }
@@ -283,6 +283,7 @@ impl Batch {
             | Record::Transfer(_)
             | Record::CompleteTransfer { .. }
             | Record::Consumers(_)
+            | Record::Release { .. }
             | Record::DelayedRequeue { .. } => Err(self.error("only an enqueue can be sliced")),
         }
     }
@@ -290,34 +291,6 @@ impl Batch {
     pub(crate) fn error(&self, what: &'static str) -> RecordError {
         RecordError { kind: self.kind as u8, what }
     }
-}
-
-fn slice_enqueue(whole: &Enqueue, skip: u32, count: u32) -> Enqueue {
-    let producer = whole.producer.as_ref().map(|mark| ProducerSequence {
-        name: mark.name.clone(),
-        first: Seq(mark.first.0 + u64::from(skip)),
-    });
-    let (messages, attributes) =
-        (whole.messages.slice(skip, count), slice_attributes(&whole.attributes, skip, count));
-    Enqueue { producer, messages, attributes, ..whole.clone() }
-}
-
-/// The attributes of `count` messages, after skipping the first `skip`.
-fn slice_attributes(
-    marks: &[MessageAttributes],
-    mut skip: u32,
-    mut count: u32,
-) -> Vec<MessageAttributes> {
-    let mut part = Vec::new();
-    for mark in marks {
-        let passed = skip.min(mark.count);
-        let taken = count.min(mark.count - passed);
-        (skip, count) = (skip - passed, count - taken);
-        if taken > 0 {
-            part.push(MessageAttributes { count: taken, ..*mark });
-        }
-    }
-    part
 }
 
 impl std::fmt::Debug for Batch {

@@ -1,5 +1,7 @@
 //! Binary encoding of each record kind: the payload of a batch. All integers are big-endian.
 
+mod extended;
+
 use std::str::FromStr;
 
 use bellwether_protocol::ids::{
@@ -84,7 +86,8 @@ const DELAYED_RUN_BYTES: usize = 24;
 /// ```
 const CONSUMERS_FIXED_BYTES: usize = 6;
 
-/// Ranges always come last in a payload. `Requeue` and `CompleteTransfer` hold nothing else.
+/// Ranges always come last in a payload. `Requeue`, `Release` and `CompleteTransfer` hold nothing
+/// else.
 /// ```text
 /// | number: u32 | number × (first: u64 | end: u64) |
 /// ```
@@ -106,11 +109,11 @@ pub(crate) fn length(record: &Record) -> usize {
                 + producer
                 + enqueue.exchange.as_str().len()
                 + enqueue.routing_key.as_str().len()
-                + attributes_length(&enqueue.attributes)
+                + attributes_length(enqueue)
                 + enqueue.messages.bytes().len()
         }
         Record::Settle { ranges, .. } => SETTLE_FIXED_BYTES + ranges_length(ranges),
-        Record::Requeue { ranges } => ranges_length(ranges),
+        Record::Requeue { ranges } | Record::Release { ranges } => ranges_length(ranges),
         Record::Purge { held, .. } => PURGE_FIXED_BYTES + ranges_length(held),
         Record::Remove { ranges, .. } | Record::DeadLetter { ranges, .. } => {
             REMOVE_FIXED_BYTES + ranges_length(ranges)
@@ -130,9 +133,13 @@ pub(crate) fn length(record: &Record) -> usize {
     }
 }
 
-fn attributes_length(marks: &[MessageAttributes]) -> usize {
+fn attributes_length(enqueue: &Enqueue) -> usize {
+    let marks = &enqueue.attributes;
     match marks.first() {
         None => 0,
+        Some(_) if enqueue.kind_without_keys() == RecordKind::EnqueueExtended => {
+            extended::length(marks)
+        }
         Some(first) => ATTRIBUTES_FIXED_BYTES + marks.len() * attribute_length(first.bytes > 0),
     }
 }
@@ -157,7 +164,7 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
             out.put_u8(*kind as u8);
             encode_ranges(ranges, out);
         }
-        Record::Requeue { ranges } => encode_ranges(ranges, out),
+        Record::Requeue { ranges } | Record::Release { ranges } => encode_ranges(ranges, out),
         Record::Purge { below, held } => {
             out.put_u64(below.0);
             encode_ranges(held, out);
@@ -227,7 +234,9 @@ fn encode_enqueue(enqueue: &Enqueue, out: &mut BytesMut) {
     out.put_slice(name.as_bytes());
     out.put_slice(exchange.as_str().as_bytes());
     out.put_slice(routing_key.as_str().as_bytes());
-    if let Some(first) = attributes.first() {
+    if enqueue.kind_without_keys() == RecordKind::EnqueueExtended {
+        extended::encode(attributes, out);
+    } else if let Some(first) = attributes.first() {
         out.put_u32(attributes.len() as u32);
         for mark in attributes {
             out.put_u32(mark.count);
@@ -260,9 +269,10 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
             let time_ms = payload.rest.get_u64();
             Record::EpochStart { leader: BrokerLife { broker, incarnation }, time_ms }
         }
-        RecordKind::Enqueue | RecordKind::EnqueueWithAttributes | RecordKind::EnqueueWithSizes => {
-            Record::Enqueue(payload.enqueue(kind, count)?)
-        }
+        RecordKind::Enqueue
+        | RecordKind::EnqueueWithAttributes
+        | RecordKind::EnqueueWithSizes
+        | RecordKind::EnqueueExtended => Record::Enqueue(payload.enqueue(kind, count)?),
         RecordKind::EnqueueKeyed => Record::Enqueue(payload.keyed_enqueue(count)?),
         RecordKind::Settle => {
             payload.require(SETTLE_FIXED_BYTES)?;
@@ -274,6 +284,7 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
             Record::Settle { kind, ranges: payload.ranges()? }
         }
         RecordKind::Requeue => Record::Requeue { ranges: payload.ranges()? },
+        RecordKind::Release => Record::Release { ranges: payload.ranges()? },
         RecordKind::Purge => {
             payload.require(PURGE_FIXED_BYTES)?;
             let below = Offset(payload.rest.get_u64());
@@ -341,6 +352,9 @@ impl PayloadReader {
         let attributes = match kind {
             RecordKind::EnqueueWithAttributes => self.attributes(count, false)?,
             RecordKind::EnqueueWithSizes => self.attributes(count, true)?,
+            RecordKind::EnqueueExtended => {
+                extended::decode(&mut self.rest, count).map_err(|what| self.error(what))?
+            }
             _ => Vec::new(),
         };
         // The messages were validated on arrival from a client or another broker
@@ -376,7 +390,14 @@ impl PayloadReader {
                 return Err(self.error("message size is zero"));
             }
             marked += u64::from(count);
-            marks.push(MessageAttributes { count, expires_ms, bytes, priority });
+            marks.push(MessageAttributes {
+                count,
+                expires_ms,
+                bytes,
+                priority,
+                due_ms: None,
+                group: None,
+            });
         }
         if marked != u64::from(count) {
             return Err(self.error("attributes do not match the message count"));

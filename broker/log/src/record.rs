@@ -29,11 +29,15 @@ pub enum RecordKind {
     EnqueueKeyed = 14,
     /// The leader's consumers. Written only at metadata format 9.
     Consumers = 15,
+    /// An enqueue whose attributes include due times or groups. Written only at metadata format 10.
+    EnqueueExtended = 16,
+    /// Scheduled messages have become due. Written only at metadata format 10.
+    Release = 17,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::Consumers as u8;
+    pub const NEWEST: u8 = RecordKind::Release as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -54,6 +58,8 @@ impl RecordKind {
             13 => Some(RecordKind::Move),
             14 => Some(RecordKind::EnqueueKeyed),
             15 => Some(RecordKind::Consumers),
+            16 => Some(RecordKind::EnqueueExtended),
+            17 => Some(RecordKind::Release),
             _ => None,
         }
     }
@@ -65,6 +71,7 @@ impl RecordKind {
             RecordKind::Enqueue
             | RecordKind::EnqueueWithAttributes
             | RecordKind::EnqueueWithSizes
+            | RecordKind::EnqueueExtended
             | RecordKind::EnqueueKeyed => true,
             RecordKind::EpochStart
             | RecordKind::Settle
@@ -76,6 +83,7 @@ impl RecordKind {
             | RecordKind::CompleteTransfer
             | RecordKind::DelayedRequeue
             | RecordKind::Consumers
+            | RecordKind::Release
             | RecordKind::Move => false,
         }
     }
@@ -120,6 +128,27 @@ pub struct MessageAttributes {
     /// Higher priorities are delivered first. Only queues declared over AMQP use those above
     /// [`bellwether_protocol::message::PRIORITY_MAX`], which release 0.1.0 cannot read.
     pub priority: u8,
+    /// The messages are scheduled until this time on the clock of [`Enqueue::time_ms`]. Never 0.
+    pub due_ms: Option<u64>,
+    /// In a grouped queue, the messages' group. An enqueue has one for all of its messages or for
+    /// none.
+    pub group: Option<GroupId>,
+}
+
+/// Identifies a message group by a hash of its key. Keys that collide merely share their order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct GroupId(pub u64);
+
+impl GroupId {
+    /// The messages of a grouped queue that belong to no group.
+    pub const NONE: GroupId = GroupId(0);
+
+    /// The group with this key, by 64-bit FNV-1a. Ids are stored, so this never changes.
+    #[must_use]
+    pub fn of(key: &[u8]) -> GroupId {
+        let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+        GroupId(key.iter().fold(0xcbf2_9ce4_8422_2325, step).max(1))
+    }
 }
 
 /// Requeued messages with consecutive offsets, and when they may be redelivered.
@@ -199,10 +228,60 @@ pub struct Enqueue {
 }
 
 impl Enqueue {
+    /// Whether any message is scheduled.
+    #[must_use]
+    pub fn has_due_times(&self) -> bool {
+        self.attributes.iter().any(|mark| mark.due_ms.is_some())
+    }
+
+    /// Each attribute entry with the offsets of its messages, if the record is at `base`.
+    pub fn attribute_runs(
+        &self,
+        base: Offset,
+    ) -> impl Iterator<Item = (OffsetRange, &MessageAttributes)> {
+        self.attributes.iter().scan(base, |next, mark| {
+            let first = std::mem::replace(next, next.plus(u64::from(mark.count)));
+            Some((OffsetRange::new(first, *next), mark))
+        })
+    }
+
+    /// Splits off the first `count` messages, with their attributes and sequence numbers.
+    ///
+    /// # Panics
+    /// If it has fewer than `count` messages.
+    #[must_use]
+    pub fn split_to(&mut self, count: u32) -> Enqueue {
+        let (mut attributes, mut left) = (Vec::new(), count);
+        for mark in &mut self.attributes {
+            if left == 0 {
+                break;
+            }
+            let count = left.min(mark.count);
+            attributes.push(MessageAttributes { count, ..*mark });
+            (left, mark.count) = (left - count, mark.count - count);
+        }
+        self.attributes.drain(..self.attributes.partition_point(|mark| mark.count == 0));
+        let front = Enqueue {
+            producer: self.producer.clone(),
+            time_ms: self.time_ms,
+            exchange: self.exchange.clone(),
+            routing_key: self.routing_key.clone(),
+            messages: self.messages.split_to(count),
+            attributes,
+        };
+        if let Some(rest) = &mut self.producer {
+            rest.first.0 += u64::from(count);
+        }
+        front
+    }
+
     /// The kind whose layout holds everything but the messages' own routing keys.
     pub(crate) fn kind_without_keys(&self) -> RecordKind {
         match self.attributes.first() {
             None => RecordKind::Enqueue,
+            Some(first) if first.group.is_some() || self.has_due_times() => {
+                RecordKind::EnqueueExtended
+            }
             Some(MessageAttributes { bytes: 0, .. }) => RecordKind::EnqueueWithAttributes,
             Some(_) => RecordKind::EnqueueWithSizes,
         }
@@ -276,6 +355,10 @@ pub enum Record {
         reroute: Vec<OffsetRange>,
     },
     Consumers(Consumers),
+    /// These scheduled messages are due, or an operator has released them.
+    Release {
+        ranges: Vec<OffsetRange>,
+    },
 }
 
 impl Record {
@@ -295,6 +378,7 @@ impl Record {
             Record::CompleteTransfer { .. } => RecordKind::CompleteTransfer,
             Record::DelayedRequeue { .. } => RecordKind::DelayedRequeue,
             Record::Consumers(_) => RecordKind::Consumers,
+            Record::Release { .. } => RecordKind::Release,
         }
     }
 
@@ -312,6 +396,7 @@ impl Record {
             | Record::Transfer(_)
             | Record::CompleteTransfer { .. }
             | Record::Consumers(_)
+            | Record::Release { .. }
             | Record::DelayedRequeue { .. } => 1,
         }
     }

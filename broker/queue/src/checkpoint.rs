@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::Queue;
 use crate::dead_letters::{DeadLetters, REASONS};
 use crate::expiry_index::{CHUNK_OFFSETS, ExpiryIndex};
+use crate::index::Index;
 use crate::offset_set::OffsetSet;
 use crate::priorities::Priorities;
 use crate::producers::{ProducerState, Producers};
@@ -23,7 +24,7 @@ use crate::sizes::Sizes;
 use crate::state::State;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 7;
+pub const CHECKPOINT_VERSION: u8 = 8;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -40,6 +41,9 @@ const VERSION_MOVES: u8 = 5;
 const VERSION_HIGH_PRIORITIES: u8 = 6;
 /// Adds the last `Consumers` record, in front of a checkpoint of an earlier version.
 const VERSION_CONSUMERS: u8 = 7;
+
+/// Adds scheduled messages and groups, in front of a checkpoint of an earlier version.
+const VERSION_SCHEDULES: u8 = 8;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]
@@ -149,6 +153,17 @@ impl ConsumersV7 {
     }
 }
 
+/// ```text
+/// | version: u8 = 8 | SchedulesV8 in postcard | a checkpoint of version 1 to 7 |
+/// ```
+/// Due times and groups are not here, but in the enqueue records of the unsettled messages.
+#[derive(Default, Serialize, Deserialize)]
+struct SchedulesV8 {
+    scheduled: OffsetsV1,
+    released: OffsetsV1,
+    is_grouped: bool,
+}
+
 #[derive(Default, Serialize, Deserialize)]
 struct DeadLettersV3 {
     dead_lettered: u64,
@@ -195,6 +210,10 @@ impl Queue {
             requeue_counts,
             delays,
             priorities,
+            scheduled,
+            released,
+            is_grouped,
+            index: _,
             deadlines,
             dead_letters,
             sizes,
@@ -267,6 +286,12 @@ impl Queue {
             let head = postcard::to_extend(&ConsumersV7::of(consumers), vec![VERSION_CONSUMERS]);
             bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
         }
+        if *is_grouped || !scheduled.is_empty() || !released.is_empty() {
+            let (scheduled, released) = (scheduled.to_parts(), released.to_parts());
+            let schedules = SchedulesV8 { scheduled, released, is_grouped: *is_grouped };
+            let head = postcard::to_extend(&schedules, vec![VERSION_SCHEDULES]);
+            bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
+        }
         bytes
     }
 
@@ -285,6 +310,14 @@ impl Queue {
     /// [`RestoreError`] if the bytes are not a valid checkpoint.
     pub fn restore(bytes: &[u8]) -> Result<Queue, RestoreError> {
         let malformed = |what: &str| RestoreError::Malformed(what.to_owned());
+        let (schedules, bytes) = match bytes {
+            [VERSION_SCHEDULES, rest @ ..] => {
+                let mut rest = rest;
+                (take(&mut rest)?, rest)
+            }
+            _ => (SchedulesV8::default(), bytes),
+        };
+        let offsets = |parts| OffsetSet::from_parts(parts).ok_or_else(|| malformed("offsets"));
         let (consumers, bytes) = match bytes {
             [VERSION_CONSUMERS, rest @ ..] => {
                 let mut rest = rest;
@@ -317,14 +350,17 @@ impl Queue {
         };
         let StateV3 { limits, dropped, sizes, dead } = lengths;
         let StateV2 { plain: read, expired, undeliverable, deadlines } = limits;
-        let unsettled =
-            OffsetSet::from_parts(read.unsettled).ok_or_else(|| malformed("offsets"))?;
+        let unsettled = offsets(read.unsettled)?;
         let returns: Vec<_> = read
             .returns
             .iter()
             .map(|(first, end, count)| (OffsetRange::new(Offset(*first), Offset(*end)), *count))
             .collect();
-        let state = State {
+        let mut state = State {
+            scheduled: offsets(schedules.scheduled)?,
+            released: offsets(schedules.released)?,
+            is_grouped: schedules.is_grouped,
+            index: Index::default(),
             applied: Offset(read.applied),
             dead_lettered: dead.dead_lettered,
             dead_letters: decode_dead_letters(dead).ok_or_else(|| malformed("dead letters"))?,
@@ -351,6 +387,7 @@ impl Queue {
             consumers,
         };
         validate(&state)?;
+        state.begin_rebuild();
         let restored = state.applied;
         Ok(Queue { state, restored, ..Queue::default() })
     }
@@ -534,6 +571,12 @@ fn validate(state: &State) -> Result<(), RestoreError> {
     }
     if state.deadlines.iter().any(|(range, _)| !state.unsettled.contains(range)) {
         return Err(RestoreError::Contradiction("expiry times for removed messages"));
+    }
+    let due = state.unsettled.without(&state.scheduled);
+    if !state.scheduled.without(&state.unsettled).is_empty()
+        || !state.released.without(&due).is_empty()
+    {
+        return Err(RestoreError::Contradiction("schedules for removed messages"));
     }
     if state.producers.iter().any(|(_, known)| known.last_offset >= state.applied) {
         return Err(RestoreError::Contradiction("producers beyond the applied offset"));

@@ -114,7 +114,7 @@ impl Queue {
         let mut ready = Vec::new();
         for range in ranges {
             let more = CLAIM_RUNS_MAX - ready.len();
-            let sets = serving.requeued.sets().chain([serving.delayed.messages()]);
+            let sets = serving.waiting_sets();
             // Take up to `more` from each set, because all of the first runs may be in one set.
             let runs = merged(sets.flat_map(|set| set.runs(*range).take(more)).collect());
             ready.extend(runs.into_iter().take(more));
@@ -170,22 +170,21 @@ impl LeaderState {
                 OffsetRange::new(range.first.min(state.applied), range.end.min(state.applied));
             let more = CLAIM_RUNS_MAX - kept.len();
             // Include messages that wait for a retry: the claimant is already processing them.
-            let delayed = self.delayed.messages().runs(range);
-            let came_back: Vec<_> = self.requeued.runs(range).chain(delayed).take(more).collect();
+            // Blocked ones may only seem so, until the index is rebuilt.
+            let came_back: Vec<_> = self.waiting_runs(range).take(more).collect();
             let never_out = self.possibly_delivered(range, state, more - came_back.len());
             if let Some(last) = never_out.last() {
                 self.advance_cursor(last.end, state);
             }
             for run in came_back.into_iter().chain(never_out) {
-                let room = IN_FLIGHT_MAX - self.in_flight();
+                let room = IN_FLIGHT_MAX.saturating_sub(self.in_flight());
                 let run = OffsetRange::new(run.first, run.end.min(run.first.plus(room)));
                 let Some(consumer) = self.consumers.get_mut(&key).filter(|_| run.count() > 0)
                 else {
                     continue;
                 };
-                self.requeued.remove(run);
-                self.delayed.remove(run);
                 self.held += consumer.held.insert(run);
+                self.remove_waiting(run);
                 self.length.mark_not_ready(run, state);
                 kept.push(run);
             }

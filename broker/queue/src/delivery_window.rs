@@ -11,6 +11,10 @@
 //! when the window shrinks. The leader keeps the window at twice its demand, so dispatch waits for
 //! a commit only if the demand more than doubles without a publish.
 //!
+//! Two kinds of message are delivered out of offset order, so the window does not cover them. A new
+//! leader marks every scheduled message that was released, and in a grouped queue every message that
+//! is not behind another of its group.
+//!
 //! Demand is the messages that consumers hold, plus those whose removal is not yet committed, plus
 //! unused prefetch up to 8,192. The window follows its peak during the last two to three seconds of
 //! writes, rounded up to a multiple of 32.
@@ -51,9 +55,12 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    pub fn new(state: &State) -> Window {
+    pub fn new(state: &State, is_grouped: bool) -> Window {
         let size = state.window.messages();
-        let (inherited, released) = split_by_seal(maybe_delivered(state), state);
+        let (inherited, released) = match is_grouped {
+            true => (maybe_delivered_in_groups(state), OffsetSet::default()),
+            false => split_by_seal(maybe_delivered(state), state),
+        };
         Window {
             appended: size,
             limit: size,
@@ -123,8 +130,12 @@ impl Queue {
     /// on a monotonic clock. A caller that never stamps gets an unbounded window.
     pub fn stamp_window(&mut self, base: Offset, record: &Record, now_ms: u64) -> DeliveryWindow {
         let Some(serving) = &mut self.serving else { return DeliveryWindow::UNCHANGED };
-        let arriving = if record.kind().holds_messages() { record.count() } else { 0 };
-        let (demand, out) = (serving.demand(&self.state, arriving.into()), serving.out());
+        let arriving = match record {
+            Record::Enqueue(enqueue) => enqueue.messages.count().into(),
+            Record::Release { ranges } => ranges.iter().map(|range| range.count()).sum(),
+            _ => 0,
+        };
+        let (demand, out) = (serving.demand(&self.state, arriving), serving.out());
         serving.window.next(base, demand, out, now_ms)
     }
 
@@ -201,17 +212,35 @@ fn split_by_seal(within: OffsetSet, state: &State) -> (OffsetSet, OffsetSet) {
 
 /// The messages within the committed window: the first fresh ones of each priority.
 fn maybe_delivered(state: &State) -> OffsetSet {
-    if state.window.messages() >= state.unsettled.len() {
+    // An unclean election may have lost a release, too.
+    if state.window == DeliveryWindow::UNBOUNDED {
         return state.unsettled.clone();
     }
-    let mut marked = OffsetSet::default();
-    let mut unprioritized = state.unsettled.clone();
+    let in_order =
+        |messages: &OffsetSet| messages.without(&state.scheduled).without(&state.released);
+    if state.window.messages() >= state.unsettled.len() {
+        return state.unsettled.without(&state.scheduled);
+    }
+    let mut marked = state.released.clone();
+    let mut unprioritized = in_order(&state.unsettled);
     for (_, messages) in state.priorities.iter() {
         unprioritized = unprioritized.without(messages);
-        mark_first_fresh(messages, state, &mut marked);
+        mark_first_fresh(&in_order(messages), state, &mut marked);
     }
     mark_first_fresh(&unprioritized, state, &mut marked);
     marked
+}
+
+/// The messages of a grouped queue that an earlier leader may have delivered.
+fn maybe_delivered_in_groups(state: &State) -> OffsetSet {
+    // Without a `Consumers` record, an unclean election may have lost acks and releases.
+    let Some(last) = &state.consumers else { return state.unsettled.clone() };
+    let deliverable =
+        state.unsettled.without(&state.scheduled).without(state.index.groups.behind());
+    match &last.delivered {
+        Some(delivered) => delivered.iter().flat_map(|range| deliverable.runs(*range)).collect(),
+        None => deliverable,
+    }
 }
 
 fn mark_first_fresh(messages: &OffsetSet, state: &State, marked: &mut OffsetSet) {

@@ -157,7 +157,7 @@ impl LeaderState {
             }
         }
         for run in self.delayed.take_due(now_ms) {
-            self.requeued.insert(run, &state.priorities);
+            self.make_ready(run, state);
             guards.held(Guard::TriedAgainLater);
         }
     }
@@ -185,14 +185,13 @@ impl LeaderState {
         }
     }
 
-    /// Queues for removal the expired messages in `range` that are ready or delayed.
+    /// Queues for removal the expired messages in `range` that are waiting.
     fn expire_waiting(&mut self, range: OffsetRange, state: &State) {
-        let waits = |run| self.requeued.runs(run).chain(self.delayed.messages().runs(run));
+        let waits = |run| self.waiting_runs(run);
         let expired: Vec<_> = self.expiry.expired_in_flight.runs(range).flat_map(waits).collect();
         for run in expired {
             self.expiry.expired_in_flight.remove(run);
-            self.requeued.remove(run);
-            self.delayed.remove(run);
+            self.remove_waiting(run);
             self.length.mark_not_ready(run, state);
             self.expiry.due.insert(run);
         }
@@ -213,10 +212,7 @@ impl LeaderState {
         state: &State,
         guards: &mut Guards,
     ) {
-        let mut first = base;
-        for mark in &enqueue.attributes {
-            let range = OffsetRange::new(first, first.plus(u64::from(mark.count)));
-            first = range.end;
+        for (range, mark) in enqueue.attribute_runs(base) {
             let Some(at) = mark.expires_ms else { continue };
             if at == enqueue.time_ms {
                 self.expiry.immediate.insert(range);
@@ -244,7 +240,10 @@ impl LeaderState {
 
     /// Handles the append of the record that removes these expired messages. Returns their number.
     pub fn on_expiry_appended(&mut self, ranges: &[OffsetRange]) -> u64 {
-        ranges.iter().map(|range| self.expiry.due.remove(*range)).sum()
+        // A delay queue passes its scheduled messages on as expired ones.
+        let remove =
+            |range: &OffsetRange| self.expiry.due.remove(*range) + self.schedule.remove(*range);
+        ranges.iter().map(remove).sum()
     }
 
     pub fn remove_expired(&self) -> Option<Record> {

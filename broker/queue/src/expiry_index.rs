@@ -114,6 +114,16 @@ impl ExpiryIndex {
 }
 
 impl Chunk {
+    /// The chunk of an offset, and the position within it.
+    pub fn of(offset: Offset) -> (Chunk, u16) {
+        (Chunk(offset.0 / CHUNK_OFFSETS), (offset.0 % CHUNK_OFFSETS) as u16)
+    }
+
+    /// The offset at a position in the chunk.
+    pub fn offset(self, position: u16) -> Offset {
+        Offset(self.base() + u64::from(position))
+    }
+
     fn base(self) -> u64 {
         self.0 * CHUNK_OFFSETS
     }
@@ -124,8 +134,7 @@ impl Chunk {
 
     /// The offsets between two positions in the chunk.
     pub fn between(self, first: u16, end: u16) -> OffsetRange {
-        let at = |place: u16| Offset(self.base() + u64::from(place));
-        OffsetRange::new(at(first), at(end))
+        OffsetRange::new(self.offset(first), self.offset(end))
     }
 
     /// All offsets of the chunk.
@@ -172,9 +181,13 @@ fn remove_from_runs(runs: &mut Vec<Run>, first: u16, end: u16) {
     let before = Run { end: first, ..runs[from] };
     let behind = Run { first: end, ..runs[to - 1] };
     runs.splice(from..to, [before, behind].into_iter().filter(|run| run.first < run.end));
-    // Release memory once most runs are gone.
-    if runs.capacity() > 16 && runs.capacity() / 4 > runs.len() {
-        runs.shrink_to(runs.len() * 2);
+    shrink(runs);
+}
+
+/// Releases a chunk's memory once most of its entries are gone.
+pub(crate) fn shrink<T>(entries: &mut Vec<T>) {
+    if entries.capacity() > 16 && entries.capacity() / 4 > entries.len() {
+        entries.shrink_to(entries.len() * 2);
     }
 }
 

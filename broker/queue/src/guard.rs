@@ -28,6 +28,11 @@ bellwether_log::guards! {
     PurgingNotDelivered: "messages that a purge will remove are no longer delivered",
     DeliveryLimit: "a message that has reached the delivery limit is not redelivered",
     TriedAgainLater: "a requeued message is not redelivered before its retry delay has passed",
+    // Scheduled messages and groups (guarantees G14 and G15).
+    ScheduledWaits: "a scheduled message is not released before it is due",
+    GroupWaitsForHead: "a message is not delivered while its group has an older one",
+    IndexRebuilt: "a restored queue reads its due times and groups from the log",
+
     // Length limits.
     FullRefuses: "a full queue refuses publishes, if configured to",
     OldestDropped: "a queue over its length limit drops its oldest messages, but none that consumers hold",

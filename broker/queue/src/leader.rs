@@ -13,12 +13,14 @@ use crate::ack_timeout::AckTimeouts;
 use crate::consumer_log::ConsumerLog;
 use crate::delivery_window::Window;
 use crate::expiry::Expiry;
+use crate::groups::Rounds;
 use crate::length_limit::LengthTracker;
 use crate::offset_set::OffsetSet;
 use crate::regulation::FirstDeliveries;
 use crate::requeued::Requeued;
 use crate::retry_delays::{Delayed, LinearDelays};
 use crate::round_robin::{RoundRobin, Ticket};
+use crate::schedule::Schedule;
 use crate::state::State;
 use crate::{Effect, Guard, Guards, LeaderOptions};
 
@@ -37,7 +39,9 @@ const DEAL_SINGLY_MAX: u64 = 100;
 /// The leader's state, layered over the replicated state.
 ///
 /// An unsettled message is in exactly one of these states:
-/// - *ready*: at or after `cursor`, or in `requeued`;
+/// - *ready*: at or after `cursor`, or in `requeued` or `rounds`;
+/// - *scheduled*: not due yet;
+/// - *blocked*: behind an older message of its group;
 /// - *delayed*: requeued, and waiting for its retry delay;
 /// - *held* by one consumer;
 /// - *pending*: its settle or requeue is appended but not committed;
@@ -46,7 +50,7 @@ const DEAL_SINGLY_MAX: u64 = 100;
 ///
 /// *Invariant:* `held` is the total that all consumers hold. `round_robin` lists every consumer
 /// with capacity exactly once, or with a single active consumer only that one. While any message
-/// has a priority, all committed messages lie below `cursor`.
+/// has a priority, a due time or a group, all committed messages lie below `cursor`.
 #[derive(Debug)]
 pub(crate) struct LeaderState {
     pub epoch: Epoch,
@@ -87,6 +91,9 @@ pub(crate) struct LeaderState {
     /// Ready messages below `cursor`: they were requeued, or must be delivered by priority.
     pub requeued: Requeued,
     pub delayed: Delayed,
+    pub schedule: Schedule,
+    /// Set in a grouped queue, where `requeued` holds the current round.
+    pub rounds: Option<Box<Rounds>>,
     pub expiry: Expiry,
     pub ack_timeouts: AckTimeouts,
     pub length: LengthTracker,
@@ -148,7 +155,7 @@ impl LeaderState {
     pub fn new(epoch: Epoch, options: LeaderOptions, state: &State) -> LeaderState {
         let mut serving = LeaderState {
             epoch,
-            window: Window::new(state),
+            window: Window::new(state, options.is_grouped),
             consumer_log: ConsumerLog::new(state),
             consumers: HashMap::new(),
             round_robin: RoundRobin::default(),
@@ -170,6 +177,8 @@ impl LeaderState {
             first_deliveries: FirstDeliveries::default(),
             requeued: Requeued::new(options.low_priorities),
             delayed: Delayed::new(&state.delays),
+            schedule: Schedule::new(state, options.is_delay_queue),
+            rounds: options.is_grouped.then(Box::default),
             expiry: Expiry::new(&state.deadlines),
             ack_timeouts: AckTimeouts::default(),
             length: LengthTracker::new(options),
@@ -180,8 +189,8 @@ impl LeaderState {
             time_ms: state.time_ms,
             log_end: state.applied,
         };
-        if !serving.delayed.messages().is_empty() || !state.priorities.is_empty() {
-            serving.advance_cursor(state.applied, state);
+        if !serving.delayed.messages().is_empty() || serving.delivers_out_of_order(state) {
+            serving.sort_inherited(state);
         }
         serving
     }
@@ -197,16 +206,6 @@ impl LeaderState {
     /// The number of messages that are held or pending.
     pub fn in_flight(&self) -> u64 {
         self.held + self.pending.len()
-    }
-
-    /// The number of messages that `dispatch` may deliver.
-    pub fn ready(&self, state: &State) -> u64 {
-        self.waiting(state) - self.delayed.messages().len()
-    }
-
-    /// The number of ready and delayed messages.
-    pub fn waiting(&self, state: &State) -> u64 {
-        state.unsettled.len() - self.in_flight() - self.purging - self.expiry.due()
     }
 
     pub fn wants_dispatch(&self, state: &State) -> bool {
@@ -231,7 +230,8 @@ impl LeaderState {
     /// A steady stream of requeues cannot stall the queue. A requeued message that has to wait is
     /// dispatched together with the one it waited for, so they return together the next time.
     fn would_overtake(&self) -> bool {
-        if self.returning.is_empty() {
+        // A requeue holds back its own group only.
+        if self.returning.is_empty() || self.rounds.is_some() {
             return false;
         }
         // Messages from the cursor on lie behind all that were dispatched.
@@ -259,22 +259,6 @@ impl LeaderState {
             consumer.excluded = true;
         }
         self.deactivate(key);
-    }
-
-    /// Advances `cursor` to `to`. The unsettled messages that it passes stay ready, unless they are
-    /// delayed.
-    pub fn advance_cursor(&mut self, to: Offset, state: &State) {
-        if to <= self.cursor {
-            return;
-        }
-        let passed = OffsetRange::new(self.cursor, to);
-        for run in state.unsettled.runs(passed) {
-            self.requeued.insert(run, &state.priorities);
-        }
-        for run in self.delayed.messages().runs(passed) {
-            self.requeued.remove(run);
-        }
-        self.cursor = to;
     }
 
     /// Removes a consumer, and marks its messages pending for the caller to requeue. Messages that
@@ -330,7 +314,7 @@ impl LeaderState {
         for run in state.delays.parts(taken) {
             match state.delays.at(run.first).0 {
                 Some(until_ms) => self.delayed.add(run, until_ms),
-                None => self.requeued.insert(run, &state.priorities),
+                None => self.make_ready(run, state),
             }
             self.length.mark_ready(run, state);
             self.expire_requeued(run, state);
@@ -408,6 +392,9 @@ impl LeaderState {
         if self.purging > 0 {
             guards.held(Guard::PurgingNotDelivered);
         }
+        if self.rounds.as_ref().is_some_and(|rounds| rounds.blocked() > 0) {
+            guards.held(Guard::GroupWaitsForHead);
+        }
         let mut budget = DISPATCH_MESSAGES_MAX.min(self.window_room());
         let mut shares = None;
         while budget > 0 && self.wants_dispatch(state) {
@@ -425,7 +412,7 @@ impl LeaderState {
             let max = (if alternates { 1 } else { share })
                 .min(self.consumers[&key].capacity())
                 .min(budget)
-                .min(IN_FLIGHT_MAX - self.in_flight());
+                .min(IN_FLIGHT_MAX.saturating_sub(self.in_flight()));
             let Some((run, redelivered, returns)) = self.take_next_run(state, max) else { return };
             let consumer = self
                 .consumers
@@ -458,6 +445,9 @@ impl LeaderState {
     /// Takes the next run of at most `max` ready messages with the same redelivered flag and
     /// requeue count.
     fn take_next_run(&mut self, state: &State, max: u64) -> Option<(OffsetRange, bool, u32)> {
+        if let Some(rounds) = self.rounds.as_mut().filter(|_| self.requeued.is_empty()) {
+            self.requeued.replace(rounds.begin_round());
+        }
         let behind = OffsetRange::new(self.cursor, state.applied);
         let (mut run, came_back) = match self.requeued.first(max) {
             Some(run) => (run, true),

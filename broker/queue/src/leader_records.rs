@@ -28,9 +28,13 @@ impl LeaderState {
             Record::Purge { below, .. } => {
                 let passed = OffsetRange::new(self.cursor, *below);
                 let all = OffsetRange::new(Offset(0), *below);
-                let came_back = self.requeued.runs(all).chain(self.delayed.messages().runs(all));
-                self.length.on_purge(came_back.chain(state.unsettled.runs(passed)), state);
-                self.purging += self.requeued.remove(all) + self.delayed.remove(all);
+                if !state.sizes.is_empty() {
+                    let purged = self.waiting_runs(all).chain(state.unsettled.runs(passed));
+                    for run in purged.collect::<Vec<_>>() {
+                        self.length.mark_not_ready(run, state);
+                    }
+                }
+                self.purging += self.remove_waiting(all) + self.schedule.remove(all);
                 self.purging += state.unsettled.count_in(passed);
                 self.purging += self.purge_expired(*below);
                 self.cursor = self.cursor.max(*below);
@@ -47,6 +51,7 @@ impl LeaderState {
             Record::Requeue { ranges } => {
                 ranges.iter().for_each(|range| self.returning.insert(*range, &state.priorities));
             }
+            Record::Release { ranges } => self.schedule.on_release_appended(ranges),
             Record::Consumers(consumers) => self.consumer_log.on_appended(consumers),
             // These became pending when the request arrived.
             Record::Settle { .. } | Record::DelayedRequeue { .. } => {}
@@ -75,6 +80,7 @@ impl LeaderState {
         self.window.on_removed(gone);
         match record {
             Record::EpochStart { .. } => {}
+            Record::Release { ranges } => self.commit_release(ranges, state),
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),
             Record::Enqueue(enqueue) => {
                 if let Some(mark) = &enqueue.producer
@@ -85,7 +91,7 @@ impl LeaderState {
                 }
                 self.length.on_committed(enqueue);
                 self.schedule_expiry(base, enqueue, state, guards);
-                if !state.priorities.is_empty() {
+                if self.delivers_out_of_order(state) {
                     self.advance_cursor(state.applied, state);
                 }
             }
@@ -158,7 +164,7 @@ impl LeaderState {
     fn requeue_failed_moves(&mut self, back: &[OffsetRange], state: &State) {
         for run in back.iter().flat_map(|range| state.unsettled.runs(*range)) {
             let below = OffsetRange::new(run.first, run.end.min(self.cursor.max(run.first)));
-            self.requeued.insert(below, &state.priorities);
+            self.make_ready(below, state);
         }
     }
 
@@ -175,7 +181,7 @@ impl LeaderState {
                 return Err(broken(base, "a requeue named messages that were not pending", run));
             }
             match until_ms {
-                None => self.requeued.insert(run, &state.priorities),
+                None => self.make_ready(run, state),
                 Some(until_ms) => self.delayed.add(run, until_ms),
             }
             self.length.mark_ready(run, state);

@@ -1,12 +1,13 @@
 //! Queue length limits (`max_length`, `max_bytes`) and overflow behaviour: the leader either
-//! refuses new publishes before appending them, or drops the oldest messages. Messages held by
-//! consumers do not count and are never dropped.
+//! refuses new publishes before appending them, or drops the oldest messages. Scheduled
+//! messages and those held by consumers do not count and are never dropped.
 
 use bellwether_log::{Enqueue, MessageAttributes, Record, RemovalReason};
 use bellwether_protocol::ids::OffsetRange;
 
 use crate::expiry::REMOVE_RANGES_MAX;
 use crate::leader::LeaderState;
+use crate::offset_set::ALL_OFFSETS;
 use crate::state::State;
 use crate::{LeaderOptions, merged};
 
@@ -71,13 +72,6 @@ impl LengthTracker {
     /// Records that these messages are ready again.
     pub fn mark_ready(&mut self, run: OffsetRange, state: &State) {
         self.not_ready_bytes = self.not_ready_bytes.saturating_sub(state.sizes.bytes_of(run));
-    }
-
-    /// Records that a purge will remove these ready or delayed messages.
-    pub fn on_purge(&mut self, runs: impl Iterator<Item = OffsetRange>, state: &State) {
-        if !state.sizes.is_empty() {
-            runs.for_each(|run| self.mark_not_ready(run, state));
-        }
     }
 
     /// Records the removal of `bytes` bytes of messages that were not ready.
@@ -166,7 +160,10 @@ impl LeaderState {
         if messages == 0 && bytes == 0 {
             return None;
         }
-        let mut waiting = self.in_drop_order(state);
+        let mut waiting: Box<dyn Iterator<Item = OffsetRange>> = match self.rounds {
+            Some(_) => Box::new(self.oldest_first()),
+            None => Box::new(self.in_drop_order(state)),
+        };
         let mut ranges = Vec::new();
         while (messages > 0 || bytes > 0) && ranges.len() < REMOVE_RANGES_MAX {
             let Some(run) = waiting.next() else { break };
@@ -193,13 +190,22 @@ impl LeaderState {
             .chain(self.requeued.above_default())
     }
 
+    /// The waiting messages of a grouped queue, in offset order.
+    fn oldest_first(&self) -> impl Iterator<Item = OffsetRange> + '_ {
+        let mut rest = ALL_OFFSETS;
+        std::iter::from_fn(move || {
+            let run = self.waiting_sets().filter_map(|set| set.next_run(rest, u64::MAX)).min()?;
+            rest.first = run.end;
+            Some(run)
+        })
+    }
+
     /// Stops delivering the messages of a drop record that was just appended.
     pub fn on_drop_appended(&mut self, ranges: &[OffsetRange], state: &State) {
         for range in ranges {
             self.purging += range.count();
             self.length.mark_not_ready(*range, state);
-            self.requeued.remove(*range);
-            self.delayed.remove(*range);
+            self.remove_waiting(*range);
             // Every unsettled message that the cursor skips is in this range or an earlier one.
             self.cursor = self.cursor.max(range.end);
         }

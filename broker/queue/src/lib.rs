@@ -20,7 +20,9 @@ mod deduplication;
 mod delivery_window;
 mod expiry;
 mod expiry_index;
+mod groups;
 mod guard;
+mod index;
 mod inspect;
 mod leader;
 mod leader_records;
@@ -34,10 +36,12 @@ mod requeue_counts;
 mod requeued;
 mod retry_delays;
 mod round_robin;
+mod schedule;
 mod single_active;
 mod sizes;
 mod state;
 mod timer_index;
+mod waiting;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -52,6 +56,7 @@ pub use claims::{CLAIM_RUNS_MAX, Claimed};
 pub use dead_letters::TRANSFER_MESSAGES_MAX;
 pub use deduplication::Admission;
 pub use expiry::EXPIRE_RUNS_MAX;
+pub use groups::{GROUPED_MESSAGES_MAX, GROUPS_MAX};
 pub use guard::{Guard, Guards};
 pub use inspect::ConsumerState;
 pub use leader::{DISPATCH_MESSAGES_MAX, IN_FLIGHT_MAX};
@@ -59,9 +64,10 @@ pub use length_limit::{DEAD_LETTERS_MAX, LengthLimit};
 pub use producers::{PRODUCER_RETENTION_MS, PRODUCERS_MAX};
 pub use requeued::LOW_PRIORITY_MIN;
 pub use retry_delays::{DELAYS_MAX, LinearDelays};
+pub use schedule::SCHEDULED_MAX;
 
 use leader::LeaderState;
-use offset_set::ALL_OFFSETS;
+use offset_set::{ALL_OFFSETS, OffsetSet};
 use retry_delays::Backoff;
 use state::State;
 
@@ -88,6 +94,10 @@ pub struct LeaderOptions {
     pub linear_delays: LinearDelays,
     /// The priorities from [`LOW_PRIORITY_MIN`] up rank below messages without a priority.
     pub low_priorities: bool,
+    /// Each group has at most one message in flight, in offset order.
+    pub is_grouped: bool,
+    /// Scheduled messages become dead letters when they are due, instead of ready.
+    pub is_delay_queue: bool,
 }
 
 impl LeaderOptions {
@@ -102,6 +112,8 @@ impl LeaderOptions {
         retries: None,
         linear_delays: LinearDelays::NONE,
         low_priorities: false,
+        is_grouped: false,
+        is_delay_queue: false,
     };
 
     fn requeues_max(&self) -> Option<u32> {
@@ -190,7 +202,12 @@ impl Queue {
             _ => BTreeSet::new(),
         };
         self.state.apply(base, record, &mut gone)?;
+        let heads = self.state.is_grouped.then(|| self.state.index.groups.take_new_heads());
         if let Some(serving) = &mut self.serving {
+            heads
+                .iter()
+                .flat_map(OffsetSet::iter)
+                .for_each(|run| serving.unblock(run, &self.state));
             serving.length.on_removed(bytes.saturating_sub(self.state.sizes.total()));
             serving.on_committed(base, record, &gone, &self.state, &mut self.guards)?;
         }
@@ -225,8 +242,7 @@ impl Queue {
         self.serving = Some(LeaderState::new(epoch, options, &self.state));
     }
 
-    /// Applies changed options. `single_active_consumer` and `low_priorities` keep their original
-    /// values.
+    /// Applies changed options. Those that only a declaration can set keep their original values.
     pub fn set_options(&mut self, options: LeaderOptions) {
         if let Some(serving) = &mut self.serving {
             serving.delivery_limit = options.requeues_max();
@@ -570,8 +586,9 @@ impl Queue {
         self.serving.as_ref().map_or(0, |serving| serving.ready(&self.state))
     }
 
-    /// The number of messages that wait for a consumer or a retry. Unlike [`Queue::counts`], it
-    /// leaves out expired, dropped and purged messages before their removal is committed.
+    /// The number of messages that wait for a consumer, a retry or their group. Unlike
+    /// [`Queue::counts`], it leaves out scheduled messages, and expired, dropped and purged ones
+    /// before their removal is committed.
     #[must_use]
     pub fn waiting(&self) -> u64 {
         self.serving.as_ref().map_or(0, |serving| serving.waiting(&self.state))
@@ -625,10 +642,12 @@ impl Queue {
         let State { enqueued, settled, purged, expired, undeliverable, dropped, applied, .. } =
             self.state;
         let delivered = self.serving.as_ref().map_or(0, LeaderState::in_flight);
+        let delayed =
+            |serving: &LeaderState| serving.delayed.messages().len() + serving.schedule.len();
         QueueCounts {
             enqueued,
             ready: self.state.unsettled.len() - delivered,
-            delayed: self.serving.as_ref().map_or(0, |serving| serving.delayed.messages().len()),
+            delayed: self.serving.as_ref().map_or(0, delayed),
             delivered,
             settled,
             purged,

@@ -64,6 +64,13 @@ impl OffsetSet {
         self.count_in(range) == range.count()
     }
 
+    /// Whether the set contains this offset.
+    #[must_use]
+    pub fn has(&self, offset: Offset) -> bool {
+        let bitmap = self.bitmaps.get(&((offset.0 >> 32) as u32));
+        bitmap.is_some_and(|bitmap| bitmap.contains(offset.0 as u32))
+    }
+
     /// Whether the set has no offsets outside `range`.
     #[must_use]
     pub fn lies_within(&self, range: OffsetRange) -> bool {
@@ -164,6 +171,38 @@ impl OffsetSet {
         }
         Some(set)
     }
+}
+
+impl Extend<OffsetRange> for OffsetSet {
+    fn extend<T: IntoIterator<Item = OffsetRange>>(&mut self, ranges: T) {
+        ranges.into_iter().for_each(|range| _ = self.insert(range));
+    }
+}
+
+impl FromIterator<OffsetRange> for OffsetSet {
+    fn from_iter<T: IntoIterator<Item = OffsetRange>>(ranges: T) -> OffsetSet {
+        let mut set = OffsetSet::default();
+        set.extend(ranges);
+        set
+    }
+}
+
+/// The runs of consecutive offsets among ascending ones.
+pub(crate) fn runs_of(offsets: &[Offset]) -> impl Iterator<Item = OffsetRange> + '_ {
+    let runs = offsets.chunk_by(|one, next| one.plus(1) == *next);
+    runs.map(|run| OffsetRange::new(run[0], run[0].plus(run.len() as u64)))
+}
+
+/// The first `max` offsets of `runs`.
+pub(crate) fn first_offsets(
+    runs: impl Iterator<Item = OffsetRange>,
+    max: u64,
+) -> impl Iterator<Item = OffsetRange> {
+    runs.scan(max, |left, run| {
+        let count = run.count().min(*left);
+        *left -= count;
+        (count > 0).then(|| OffsetRange::new(run.first, run.first.plus(count)))
+    })
 }
 
 /// Every offset that a log can hold. `u64::MAX` is excluded, because a log's end is an offset too.

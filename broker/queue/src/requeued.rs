@@ -1,5 +1,5 @@
-//! Ready messages below the leader's dispatch cursor: requeued messages, and all ready messages of
-//! a queue with priorities.
+//! Ready messages below the leader's dispatch cursor: requeued messages, all ready messages of a
+//! queue with priorities or scheduled messages, and the current round of a grouped queue.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -52,6 +52,11 @@ impl Requeued {
         }
     }
 
+    /// Replaces the messages that have no priority.
+    pub fn replace(&mut self, messages: OffsetSet) {
+        self.unprioritized = messages;
+    }
+
     /// Removes the messages in `range` and returns their number.
     pub fn remove(&mut self, range: OffsetRange) -> u64 {
         let mut removed = self.unprioritized.remove(range);
@@ -77,11 +82,6 @@ impl Requeued {
             }
             _ => (0, &self.unprioritized),
         }
-    }
-
-    /// The runs within `range`, set by set.
-    pub fn runs(&self, range: OffsetRange) -> impl Iterator<Item = OffsetRange> + '_ {
-        self.sets().flat_map(move |messages| messages.runs(range))
     }
 
     /// One set per priority.

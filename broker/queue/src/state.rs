@@ -9,6 +9,7 @@ use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
 
 use crate::dead_letters::DeadLetters;
 use crate::expiry_index::ExpiryIndex;
+use crate::index::Index;
 use crate::offset_set::OffsetSet;
 use crate::priorities::Priorities;
 use crate::producers::{ProducerState, Producers};
@@ -32,6 +33,14 @@ pub(crate) struct State {
     /// The retry times, past or future, of requeued unsettled messages.
     pub delays: RangeMap<u64>,
     pub priorities: Priorities,
+    /// Unsettled messages that were enqueued with a due time and are not released yet.
+    pub scheduled: OffsetSet,
+    /// Unsettled messages that were scheduled until their release.
+    pub released: OffsetSet,
+    /// Whether any message was enqueued with a group attribute.
+    pub is_grouped: bool,
+    /// Not part of a checkpoint.
+    pub index: Index,
     /// When unsettled messages expire.
     pub deadlines: ExpiryIndex,
     /// Dead letters: no longer unsettled, but kept until their transfer completes.
@@ -98,6 +107,13 @@ impl State {
                     }
                 }
             }
+            Record::Release { ranges } => {
+                expect_below(base, ranges)?;
+                for range in ranges {
+                    self.released.extend(self.scheduled.runs(*range));
+                    self.unschedule(*range);
+                }
+            }
             Record::Purge { below, held } => {
                 expect_below(base, held)?;
                 let below = (*below).min(base);
@@ -142,6 +158,10 @@ impl State {
                 }
             }
         }
+        // A moved message keeps its place in its group until the move has succeeded.
+        if self.is_grouped && !gone.is_empty() && !matches!(record, Record::Transfer(_)) {
+            self.index.groups.remove(gone);
+        }
         self.applied = base.plus(u64::from(record.count()));
         Ok(())
     }
@@ -169,9 +189,8 @@ impl State {
         self.advance_time(enqueue.time_ms);
         self.unsettled.insert(OffsetRange::new(base, base.plus(count)));
         self.enqueued += count;
-        let mut first = base;
-        for mark in &enqueue.attributes {
-            let range = OffsetRange::new(first, first.plus(u64::from(mark.count)));
+        let mut scheduled: Vec<OffsetRange> = Vec::new();
+        for (range, mark) in enqueue.attribute_runs(base) {
             if let Some(at) = mark.expires_ms {
                 self.deadlines.push(range, at);
             }
@@ -179,9 +198,23 @@ impl State {
             if mark.bytes > 0 {
                 self.sizes.push(range, mark.bytes);
             }
-            first = range.end;
+            match scheduled.last_mut() {
+                _ if mark.due_ms.is_none() => {}
+                Some(last) if last.end == range.first => last.end = range.end,
+                _ => scheduled.push(range),
+            }
+            self.is_grouped |= mark.group.is_some();
+        }
+        if self.is_grouped || !scheduled.is_empty() {
+            self.scheduled.extend(scheduled);
+            self.index.on_enqueued(base, enqueue);
         }
         Ok(())
+    }
+
+    fn unschedule(&mut self, range: OffsetRange) {
+        self.scheduled.runs(range).for_each(|run| self.index.due_times.remove(run));
+        self.scheduled.remove(range);
     }
 
     pub fn evict_producers(&mut self, max: usize) {
@@ -208,6 +241,10 @@ impl State {
             self.delays.remove(*range);
             self.priorities.remove(*range);
             self.deadlines.remove(*range);
+            if !self.scheduled.is_empty() || !self.released.is_empty() {
+                self.unschedule(*range);
+                self.released.remove(*range);
+            }
         }
         removed
     }

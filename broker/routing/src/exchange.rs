@@ -3,8 +3,9 @@
 use std::collections::{HashMap, HashSet};
 
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
+use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms};
 use bellwether_protocol::hash_exchange::HashExchange;
-use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 
 use crate::hashing::HashIndex;
 use crate::headers::HeadersIndex;
@@ -20,6 +21,8 @@ pub(crate) struct Exchange {
     options: Option<ExchangeOptions>,
     bindings: HashMap<Binding, Target>,
     index: Index,
+    /// Set for a delayed exchange.
+    delay_queue: Option<QueueName>,
     stamp: u64,
 }
 
@@ -80,6 +83,18 @@ impl Exchange {
         self.options = options;
     }
 
+    pub fn set_delay_queue(&mut self, queue: Option<QueueName>) {
+        let names = [&self.delay_queue, &queue].into_iter().flatten();
+        self.stamp ^= names.fold(0, |all, name| all ^ stamp::of_delay_queue(name));
+        self.delay_queue = queue;
+    }
+
+    /// The queue in which this message must wait before this exchange routes it.
+    pub fn delay_queue_for(&self, message: Message<'_>) -> Option<&QueueName> {
+        let queue = self.delay_queue.as_ref()?;
+        delay_ms(message.headers.0.get(DELAY_HEADER)?).map(|_| queue)
+    }
+
     pub fn bind(&mut self, binding: Binding, target: Target) {
         self.unbind(&binding);
         self.stamp ^= stamp::of_binding(&binding, &target);
@@ -97,6 +112,7 @@ impl Exchange {
     /// Whether routing depends on more than the routing key.
     pub fn needs_message(&self) -> bool {
         match &self.index {
+            _ if self.delay_queue.is_some() => true,
             Index::Headers(_) => true,
             Index::Hash(index) => index.needs_message(),
             Index::None | Index::Direct(_) | Index::Fanout(_) | Index::Topic(_) => false,

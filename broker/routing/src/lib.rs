@@ -18,6 +18,7 @@ mod walk;
 
 pub use table::RoutingTable;
 
+use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::{QueueId, Seq};
@@ -85,6 +86,9 @@ pub enum RouteError {
         "exchange {exchange:?} in virtual host {virtual_host:?} is internal: it accepts messages only from other exchanges; publish to an exchange that it is bound to"
     )]
     Internal { virtual_host: VirtualHost, exchange: ExchangeName },
+    /// The queue is created before its exchange, but the table may learn of them in any order.
+    #[error("this broker has not loaded the delay queue {queue:?} yet; try again")]
+    DelayQueueUnknown { queue: QueueName },
 }
 
 impl From<RouteError> for ErrorBody {
@@ -93,12 +97,14 @@ impl From<RouteError> for ErrorBody {
             RouteError::NoSuchExchange { .. } => ErrorCode::NoSuchExchange,
             RouteError::NoSuchQueue { .. } => ErrorCode::NoSuchQueue,
             RouteError::Internal { .. } => ErrorCode::NotAllowed,
+            RouteError::DelayQueueUnknown { .. } => ErrorCode::CoordinatorUnavailable,
         };
         ErrorBody::not_done(code, error.to_string())
     }
 }
 
-/// The queue name in a routing key for the default exchange.
+/// The queue name in a routing key for the default exchange. A delay queue has none: publishing to
+/// it would bypass the permissions of its exchange.
 fn queue_named(key: &RoutingKey) -> Option<QueueName> {
-    QueueName::new(key).ok()
+    QueueName::new(key).ok().filter(|name| !name.as_str().starts_with(DELAY_QUEUE_PREFIX))
 }

@@ -9,7 +9,7 @@
 use bellwether_protocol::client::{Binding, Destination, ExchangeOptions};
 use bellwether_protocol::hash_exchange::{HashExchange, HashInput};
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::names::ExchangeName;
+use bellwether_protocol::names::{ExchangeName, QueueName};
 
 use crate::Target;
 
@@ -74,6 +74,11 @@ pub(crate) fn of_exchange(
         Some(HashExchange::Modulus | HashExchange::Random) | None => stamp,
     };
     stamp.finalize()
+}
+
+/// The stamp that makes an exchange a delayed one.
+pub(crate) fn of_delay_queue(name: &QueueName) -> u64 {
+    Hash::new().text(b"delay queue").text(name.as_str().as_bytes()).finalize()
 }
 
 /// The stamp of a binding. It hashes a target queue's id, so a queue redeclared under the same name

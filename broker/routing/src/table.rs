@@ -20,9 +20,9 @@ pub struct RoutingTable {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Host {
-    queues: HashMap<QueueName, QueueId>,
-    exchanges: HashMap<ExchangeName, Exchange>,
+pub(crate) struct Host {
+    pub queues: HashMap<QueueName, QueueId>,
+    pub exchanges: HashMap<ExchangeName, Exchange>,
 }
 
 impl RoutingTable {
@@ -41,7 +41,7 @@ impl RoutingTable {
             return self.to_queue_named(host, key).map(Route::To);
         }
         let (host, start) = self.start(host, exchange)?;
-        let targets = walk(&host.exchanges, (exchange, start), slice::from_ref(key), None);
+        let targets = walk(host, (exchange, start), slice::from_ref(key), None)?;
         Ok(targets.map_or(Route::ByHeaders, Route::To))
     }
 
@@ -60,8 +60,7 @@ impl RoutingTable {
             return self.to_queue_named(host, key);
         }
         let (host, start) = self.start(host, exchange)?;
-        let targets =
-            walk(&host.exchanges, (exchange, start), slice::from_ref(key), Some(message.into()));
+        let targets = walk(host, (exchange, start), slice::from_ref(key), Some(message.into()))?;
         Ok(targets.unwrap_or_default())
     }
 
@@ -84,7 +83,7 @@ impl RoutingTable {
             return Ok(Targets { queues, stamp: 0 });
         }
         let (host, start) = self.start(host, exchange)?;
-        Ok(walk(&host.exchanges, (exchange, start), keys, Some(message.into())).unwrap_or_default())
+        Ok(walk(host, (exchange, start), keys, Some(message.into()))?.unwrap_or_default())
     }
 
     /// Routes one dead letter. Internal exchanges accept it, because it is not a client's publish.
@@ -104,7 +103,7 @@ impl RoutingTable {
         });
         match known {
             Some((host, start)) => {
-                let targets = walk(&host.exchanges, (exchange, start), keys, Some(message.into()));
+                let targets = walk(host, (exchange, start), keys, Some(message.into()))?;
                 Ok(targets.unwrap_or_default())
             }
             None => self.route_keys(host, exchange, keys, message),
@@ -229,7 +228,20 @@ impl RoutingTable {
 
     /// Removes an exchange. Its bindings are removed separately, by [`RoutingTable::unbind`].
     pub fn remove_exchange(&mut self, host: &VirtualHost, name: &ExchangeName) {
-        self.change_exchange(host, name, |exchange| exchange.set_options(name, None, None));
+        self.change_exchange(host, name, |exchange| {
+            exchange.set_options(name, None, None);
+            exchange.set_delay_queue(None);
+        });
+    }
+
+    /// Makes an existing exchange a delayed one whose messages wait in `queue`, or an ordinary one.
+    pub fn set_delay_queue(
+        &mut self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        queue: Option<QueueName>,
+    ) {
+        self.change_exchange(host, name, |exchange| exchange.set_delay_queue(queue));
     }
 
     /// Adds a binding to `target`.

@@ -1,26 +1,28 @@
 //! Traversal of exchange-to-exchange bindings and alternate exchanges. Each exchange is visited
 //! once, so cycles terminate, and each queue is returned once.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use crate::exchange::Exchange;
-use crate::{Message, Target, Targets, stamp};
+use crate::table::Host;
+use crate::{Message, RouteError, Target, Targets, stamp};
 
 /// The queues for a message published to `start`. `None` if the route needs the message, and
 /// `message` is `None`.
 ///
 /// Every exchange on the route matches all of `keys`. If no binding of an exchange matches any of
-/// them, the message continues to that exchange's alternate exchange.
+/// them, the message continues to that exchange's alternate exchange. At a delayed exchange, a
+/// message with a delay goes to the delay queue and no further.
 pub(crate) fn walk<'a>(
-    exchanges: &'a HashMap<ExchangeName, Exchange>,
+    Host { exchanges, queues }: &'a Host,
     start: (&ExchangeName, &'a Exchange),
     keys: &[RoutingKey],
     message: Option<Message<'_>>,
-) -> Option<Targets> {
+) -> Result<Option<Targets>, RouteError> {
     let mut found = Targets::default();
     // These allocate only if there is a second exchange, which is rare.
     let mut visited: HashSet<&'a ExchangeName> = HashSet::new();
@@ -29,18 +31,24 @@ pub(crate) fn walk<'a>(
     let (mut at, no_headers) = (start.1, Headers::default());
     loop {
         if at.needs_message() && message.is_none() {
-            return None;
+            return Ok(None);
         }
         by_headers |= at.needs_message();
         route_stamp ^= at.stamp();
-        let mut matched = false;
-        at.matches_any(keys, message.unwrap_or((&no_headers).into()), |target| {
+        let (message, mut matched) = (message.unwrap_or((&no_headers).into()), false);
+        if let Some(name) = at.delay_queue_for(message) {
+            let unknown = || RouteError::DelayQueueUnknown { queue: name.clone() };
+            found.queues.push(*queues.get(name).ok_or_else(unknown)?);
             matched = true;
-            match target {
-                Target::Queue(queue) => found.queues.push(*queue),
-                Target::Exchange(exchange) => to_visit.push(exchange),
-            }
-        });
+        } else {
+            at.matches_any(keys, message, |target| {
+                matched = true;
+                match target {
+                    Target::Queue(queue) => found.queues.push(*queue),
+                    Target::Exchange(exchange) => to_visit.push(exchange),
+                }
+            });
+        }
         if !matched {
             to_visit.extend(at.options().and_then(|options| options.alternate.as_ref()));
         }
@@ -49,7 +57,7 @@ pub(crate) fn walk<'a>(
                 sort_and_dedup(&mut found.queues);
                 found.stamp =
                     if by_headers { route_stamp } else { stamp::of_queues(&found.queues) };
-                return Some(found);
+                return Ok(Some(found));
             };
             if name == start.0 || !visited.insert(name) {
                 continue;

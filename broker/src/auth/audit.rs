@@ -7,7 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use bellwether_protocol::client::stats::StatsRequest;
-use bellwether_protocol::client::{AccountRequest, Drain, Put, Request, Response, UserTag};
+use bellwether_protocol::client::{
+    AccountRequest, BacklogRequest, Drain, Put, Request, Response, UserTag,
+};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::UserName;
 
@@ -75,6 +77,10 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         }
         Request::DeleteQueue { queue, .. } => event("delete queue", queue.to_string()),
         Request::PurgeQueue { queue } => event("purge queue", queue.to_string()),
+        Request::Backlog(BacklogRequest::ChangeScheduled { queue, cancel, .. }) => match cancel {
+            true => event("cancel scheduled messages of", queue.to_string()),
+            false => event("release scheduled messages of", queue.to_string()),
+        },
         Request::DeleteExchange { exchange, .. } => event("delete exchange", exchange.to_string()),
         Request::SetPolicy(policy) => event(
             "set policy",
@@ -110,6 +116,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::ListSettings
         | Request::CountObjects
         | Request::DryRun(_)
+        | Request::Backlog(_)
         | Request::QueueCondition { .. }
         | Request::ReplicaStatus { .. }
         | Request::Elections { .. }

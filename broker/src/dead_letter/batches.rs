@@ -8,6 +8,7 @@ use bellwether_protocol::message::{
 };
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 
+use super::delayed::with_ended_delays;
 use super::departure::Departure;
 use super::moved::restore_addresses;
 use crate::shard::dead_letter_port::{
@@ -51,6 +52,10 @@ pub fn build_batches(
             RemovalReason::Moved => {
                 let queue = transfer.route_of(letter).first().and_then(|queue| name_of(*queue));
                 restore_addresses(&dead, queue.as_ref())
+            }
+            _ if source.is_delay_queue => {
+                let messages = with_ended_delays(&dead.messages);
+                vec![(dead.exchange.clone(), dead.routing_key.clone(), messages)]
             }
             _ => {
                 let key = source.routing_key.as_ref().unwrap_or(&dead.routing_key);

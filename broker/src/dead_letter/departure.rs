@@ -6,6 +6,7 @@ use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::names::RoutingKey;
 use bytes::Bytes;
 
+use super::delayed::end_delay;
 use super::x_death::{Death, clear_history, summarize, with_death};
 use crate::shard::dead_letter_port::{DeadMessages, SourceQueue};
 
@@ -28,7 +29,12 @@ impl<'a> Departure<'a> {
     pub fn for_routing(&self, mut headers: Headers) -> (Vec<RoutingKey>, Headers) {
         let Departure { source, dead } = self;
         let own_keys = self.prepare(&mut headers);
-        summarize(&mut headers, source.name.as_str(), dead.reason, dead.exchange.as_str());
+        match source.is_delay_queue {
+            true => end_delay(&mut headers),
+            false => {
+                summarize(&mut headers, source.name.as_str(), dead.reason, dead.exchange.as_str())
+            }
+        }
         (source.routing_key.clone().map_or(own_keys, |key| vec![key]), headers)
     }
 
@@ -63,7 +69,10 @@ impl<'a> Departure<'a> {
     /// Removes the headers that no longer apply. Returns the keys with which the message reached
     /// the source queue.
     fn prepare(&self, headers: &mut Headers) -> Vec<RoutingKey> {
-        if self.source.restarts_history && !self.dead.from_dead_lettering {
+        if self.source.restarts_history
+            && !self.source.is_delay_queue
+            && !self.dead.from_dead_lettering
+        {
             clear_history(headers);
         }
         let mut keys = vec![self.dead.routing_key.clone()];
@@ -108,6 +117,7 @@ mod tests {
             routing_key: routing_key.map(|key| RoutingKey::new(key).unwrap()),
             drops_unroutable: true,
             restarts_history: true,
+            is_delay_queue: false,
         }
     }
 

@@ -8,6 +8,7 @@
 //! reach a queue that already has later sequence numbers, which would mistake it for a duplicate.
 
 mod batches;
+mod delayed;
 mod departure;
 mod forwarder;
 mod moved;

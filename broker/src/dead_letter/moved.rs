@@ -18,9 +18,9 @@ pub(super) fn restore_addresses(
 ) -> Vec<AddressedMessages> {
     let own = (dead.exchange.clone(), dead.routing_key.clone());
     let Some(queue) = queue.filter(|_| dead.from_dead_lettering) else {
-        return vec![(own.0, own.1, dead.messages.clone())];
+        return vec![(own.0, own.1, without_schedules(&dead.messages))];
     };
-    let (mut rest, mut counts) = (dead.messages.clone(), Vec::new());
+    let (mut rest, mut counts) = (without_schedules(&dead.messages), Vec::new());
     for message in dead.messages.iter() {
         let address =
             original_address(&headers(&message), queue.as_str()).unwrap_or_else(|| own.clone());
@@ -31,4 +31,16 @@ pub(super) fn restore_addresses(
     }
     let cut = |(count, (exchange, key))| (exchange, key, rest.split_to(count));
     counts.into_iter().map(cut).collect()
+}
+
+/// Only due messages can be moved, and their delay must not start again in the target queue.
+fn without_schedules(messages: &MessageBlock) -> MessageBlock {
+    if !messages.has_schedules() {
+        return messages.clone();
+    }
+    let mut block = MessageBlock::builder();
+    for (message, properties) in messages.iter().zip(messages.properties()) {
+        block.push_with_properties(message.headers.as_deref(), &message.body, properties);
+    }
+    block.finish()
 }

@@ -70,7 +70,8 @@ pub(super) fn route(
     let letters = dead.messages.iter().map(|message| departure.for_routing(headers(&message)));
     let letters: Vec<_> = letters.collect();
     let goes_round = |headers: &Headers, name: &str| {
-        is_cycle(headers, dead.from_dead_lettering, sender.name.as_str(), dead.reason, name)
+        !sender.is_delay_queue
+            && is_cycle(headers, dead.from_dead_lettering, sender.name.as_str(), dead.reason, name)
     };
     let ways = catalog.route_dead_letters(sender, &letters, goes_round);
     let mut runs: Vec<(u32, DeadLetterRoute)> = Vec::new();

@@ -112,6 +112,7 @@ fn transfer_request(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest 
             routing_key: None,
             drops_unroutable: false,
             restarts_history: false,
+            is_delay_queue: false,
         },
         epoch: Epoch(3),
         transfer: Transfer { first, time_ms: 7, routes, runs: vec![transfer_run] },

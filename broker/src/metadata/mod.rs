@@ -22,11 +22,13 @@ pub(crate) mod test_support;
 mod tests;
 
 pub(crate) use cache::effective::declared_options;
-pub(crate) use cache::hash_exchanges::declared_hash;
+pub(crate) use cache::exchange_types::{declared_type, routing_type};
 pub use cache::{Catalog, CatalogConfig};
 pub use declare::Declarations;
 pub use declare::bindings::check_arguments as check_binding_arguments;
 pub use declare::exchanges::Unless;
+pub(crate) use declare::groups::is_same_grouped_queue;
+pub use declare::message_options::MessageOption;
 pub use declare::move_progress::MoveRound;
 pub use declare::policies::POLICIES_MAX;
 pub(crate) use declare::queues::now_ms;

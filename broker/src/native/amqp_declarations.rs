@@ -8,7 +8,7 @@ use bellwether_protocol::names::VirtualHost;
 use serde_json::{Map, Value};
 
 use crate::auth::Rights;
-use crate::metadata::{Catalog, Declarations};
+use crate::metadata::{Catalog, Declarations, is_same_grouped_queue};
 
 /// Declarations per page: 1 MiB if all have the largest arguments.
 const PAGE_ENTRIES: usize = 64;
@@ -32,10 +32,18 @@ pub(super) async fn execute(
             return Ok(Response::AmqpDeclarations(page));
         }
         AmqpRequest::DeclareQueue { queue, options, declaration } => {
-            let wanted = Some(to_record(&declaration)?);
-            let (found, _) =
-                declarations.create_queue(host, &queue, options, wanted.clone(), false).await?;
-            (format!("queue {queue}"), found.amqp == wanted && found.owner.is_none())
+            let wanted = to_record(&declaration)?;
+            let create = declarations.create_queue(
+                host,
+                &queue,
+                options.clone(),
+                Some(wanted.clone()),
+                false,
+            );
+            let (found, created) = create.await?;
+            let is_same = is_same_grouped_queue(&found, &options, &wanted);
+            let is_same = created || is_same.unwrap_or(found.amqp == Some(wanted));
+            (format!("queue {queue}"), is_same && found.owner.is_none())
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
             let wanted = to_record(&declaration)?;

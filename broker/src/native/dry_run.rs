@@ -1,6 +1,6 @@
 //! Dry runs: whether this broker would refuse a declaration, or a backlog published to a queue.
 
-use bellwether_protocol::client::{AmqpDeclaration, Backlog, DryRun, QueueCounts, Response};
+use bellwether_protocol::client::{Backlog, DryRun, QueueCounts, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::VirtualHost;
 
@@ -15,13 +15,11 @@ pub(super) async fn execute(
     dry_run: DryRun,
 ) -> Result<Response, ErrorBody> {
     let declarations = &service.declarations;
-    let is_amqp = |amqp: Option<AmqpDeclaration>| {
-        amqp.as_ref().map(to_record).transpose().map(|record| record.is_some())
-    };
     let mut quotas = Vec::new();
     match dry_run {
         DryRun::DeclareQueue { queue, options, amqp } => {
-            declarations.dry_run_queue(host, &queue, options, is_amqp(amqp)?)?;
+            let amqp = amqp.as_ref().map(to_record).transpose()?;
+            declarations.dry_run_queue(host, &queue, options, amqp.as_ref())?;
         }
         DryRun::DeclareExchange { exchange, options, amqp } => {
             let amqp = amqp.as_ref().map(to_record).transpose()?;

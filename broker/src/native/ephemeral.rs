@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bellwether_protocol::client::{QueueOptions, Request, Response};
+use bellwether_protocol::client::{BacklogRequest, QueueOptions, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{QueueName, VirtualHost};
@@ -85,6 +85,7 @@ impl EphemeralQueues {
         let name = match request {
             Request::Bind(binding) | Request::Unbind(binding) => binding.destination.queue(),
             Request::PurgeQueue { queue } | Request::DeleteQueue { queue, .. } => Some(queue),
+            Request::Backlog(BacklogRequest::ChangeScheduled { queue, .. }) => Some(queue),
             _ => None,
         };
         let Some(name) = name else { return Ok(()) };

@@ -3,7 +3,8 @@
 
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
-    AmqpRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding, Request, Response,
+    AmqpRequest, BacklogRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding,
+    Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::{QueueName, VirtualHost};
@@ -64,6 +65,14 @@ pub(super) async fn execute(
             let purge = |queue, reply| ShardInput::Purge { queue, reply };
             let (_, messages) = ask_shard(service, host, &queue, Outcome::Unknown, purge).await?;
             Ok(Response::Purged { messages })
+        }
+        Request::Backlog(request) => {
+            let changes = matches!(request, BacklogRequest::ChangeScheduled { .. });
+            let late = if changes { Outcome::Unknown } else { Outcome::NotDone };
+            let name = request.queue().clone();
+            let ask =
+                |queue, reply| ShardInput::Backlog { queue, request: Box::new(request), reply };
+            Ok(Response::Backlog(ask_shard(service, host, &name, late, ask).await?.1))
         }
         Request::Browse(browse) => super::browse::browse(service, host, browse).await,
         Request::ListQueues { after, limit } => {

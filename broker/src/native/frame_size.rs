@@ -1,7 +1,8 @@
 //! Frame size estimation: the approximate memory of a frame that is queued for a client.
 
 use bellwether_protocol::client::{
-    Account, AccountResponse, BrokerFrame, Permissions, QueueSummary, Response, UserSummary,
+    Account, AccountResponse, BacklogResponse, BrokerFrame, Permissions, QueueSummary, Response,
+    UserSummary,
 };
 use bellwether_protocol::error::ErrorBody;
 
@@ -63,6 +64,13 @@ fn tags_size(tags: &[String]) -> usize {
 
 fn response_size(response: &Response) -> usize {
     match response {
+        Response::Backlog(BacklogResponse::Scheduled(page)) => {
+            size_of_val(page.messages.as_slice())
+        }
+        Response::Backlog(BacklogResponse::Changed { .. }) => 0,
+        Response::Backlog(BacklogResponse::Groups(report)) => {
+            size_of_val(report.longest.as_slice()) + size_of_val(report.retrying.as_slice())
+        }
         Response::Exchanges(list) => list.iter().map(|(name, _)| entry_size([name.as_str()])).sum(),
         Response::Queues(list) => list.iter().map(queue).sum(),
         Response::ExchangeSummaries(list) => list

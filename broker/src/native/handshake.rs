@@ -272,6 +272,7 @@ fn welcome(service: &Service, version: u16, proof: Option<LoginData>) -> Welcome
         brokers: service.catalog.addresses(),
         proof,
         keyed: true,
+        schedules: true,
     }
 }
 

@@ -26,6 +26,8 @@ use crate::telemetry::metrics::Metrics;
 pub enum ReadPurpose {
     /// To apply committed records.
     Apply { ticket: u64 },
+    /// To rebuild the index of due times and groups.
+    Index { ticket: u64 },
     /// To stream to a follower. `anew` marks a replica rebuild, which is throttled to leave disk
     /// and network bandwidth for clients.
     Stream { to: BrokerLife, ticket: u64, anew: bool },

@@ -23,6 +23,8 @@ pub struct SourceQueue {
     pub drops_unroutable: bool,
     /// An `x-death` header that a client published is replaced instead of continued.
     pub restarts_history: bool,
+    /// The messages have waited for a delayed exchange, and did not die.
+    pub is_delay_queue: bool,
 }
 
 impl SourceQueue {
@@ -37,6 +39,7 @@ impl SourceQueue {
             routing_key: definition.dead_letters.routing_key.clone(),
             drops_unroutable: definition.behavior.drops_unroutable,
             restarts_history: definition.amqp.is_some(),
+            is_delay_queue: definition.behavior.is_delay_queue,
         }
     }
 }

@@ -54,6 +54,9 @@ impl Shard {
                 self.request(queue, Request::TransferFinished(carried));
             }
             ShardInput::Purge { queue, reply } => self.request(queue, Request::Purge(reply)),
+            ShardInput::Backlog { queue, request, reply } => {
+                self.request(queue, Request::Backlog(request, reply));
+            }
             ShardInput::OpenReplyQueue { queue } => self.open_reply_queue(queue),
             ShardInput::EndReplyQueues { queues } => {
                 queues.into_iter().for_each(|queue| self.end_reply_queue(queue));

@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
-    Claim, ConsumerAttached, ConsumerHistory, ConsumerTerms, CopyStatus, DeliveredRun, Extend,
-    Flow, QueueCounts, RelayCounts, RequeueCause, Settlement, StoppedCopy,
+    BacklogRequest, BacklogResponse, Claim, ConsumerAttached, ConsumerHistory, ConsumerTerms,
+    CopyStatus, DeliveredRun, Extend, Flow, QueueCounts, RelayCounts, RequeueCause, Settlement,
+    StoppedCopy,
 };
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{
@@ -77,6 +78,13 @@ pub enum ShardInput {
     EndReplyQueues { queues: Vec<QueueId> },
     /// Removes ready messages and replies with their count once the purge is committed.
     Purge { queue: QueueId, reply: oneshot::Sender<Result<u64, ErrorBody>> },
+    /// Lists, releases or cancels scheduled messages, or describes groups. A change is answered
+    /// once it is committed.
+    Backlog {
+        queue: QueueId,
+        request: Box<BacklogRequest>,
+        reply: oneshot::Sender<Result<BacklogResponse, ErrorBody>>,
+    },
     /// Checks the conditions for deletion and stops the queue. After `Ok` the leader accepts
     /// nothing more for it. The caller then deletes the queue in the coordinator and reports the
     /// result with [`ShardInput::DeleteDecided`].

@@ -59,7 +59,8 @@ impl Shard {
         }
         if self.indexes_counted.is_none_or(|at| self.context.now >= at + INDEX_COUNT_INTERVAL) {
             self.indexes_counted = Some(self.context.now);
-            self.context.logs.report_index_bytes();
+            let messages = self.queues.values().map(|queue| queue.log().machine().index_bytes());
+            self.context.logs.report_index_bytes(messages.sum());
         }
         self.context.log_bursts.log_suppressed(self.context.now);
         self.context.removals.tick(self.context.now);

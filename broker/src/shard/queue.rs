@@ -128,6 +128,8 @@ impl LocalQueue {
             service.append_pending(&mut self.log, ctx);
         }
         self.apply_committed(ctx);
+        let indexed = self.log.continue_indexing(ctx);
+        self.stop_on_fault(ctx, indexed);
         self.serve(ctx, |service, log, ctx| {
             ctx.waves.committed(log.id(), log.machine().applied());
             service.process_waiting(log, ctx);
@@ -152,6 +154,10 @@ impl LocalQueue {
                 let applied = self.log.apply(ctx, batches);
                 self.stop_on_fault(ctx, applied);
                 self.serve_after_replay(ctx);
+            }
+            ReadPurpose::Index { .. } => {
+                let indexed = self.log.index(batches);
+                self.stop_on_fault(ctx, indexed);
             }
             ReadPurpose::Stream { to, .. } => _ = self.log.send_batches(ctx, to, batches),
             ReadPurpose::Deliver { .. } | ReadPurpose::Transfer { .. } => {

@@ -49,6 +49,7 @@ impl Removal {
             | Record::DelayedRequeue { .. }
             | Record::Transfer(_)
             | Record::Consumers(_)
+            | Record::Release { .. }
             | Record::CompleteTransfer { .. } => None,
         }
     }

@@ -110,6 +110,10 @@ impl ReplyQueue {
 
     fn publish(&mut self, ctx: &ShardContext, publish: &QueuePublish) -> Result<(), ErrorBody> {
         publish.messages.check_properties_up_to(u8::MAX)?;
+        if publish.messages.has_schedules() {
+            let text = "a reply queue cannot hold scheduled messages; omit the delay";
+            return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+        }
         let QueuePublish { producer, previous, chained, first, resent, .. } = publish;
         let count = publish.messages.count();
         let resent = *resent && self.machine.may_have_forgotten(publish.age_ms);
@@ -215,6 +219,7 @@ impl ReplyQueue {
             | Request::Take(_)
             | Request::ConsumersAwaited { .. }
             | Request::TransferFinished(_)
+            | Request::Backlog(..)
             | Request::Purge(_) => request.refuse(no_replica_error),
         }
         Ok(())

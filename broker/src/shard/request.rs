@@ -1,7 +1,7 @@
 //! The requests that a queue's kind answers: everything from consumers, and purges. Publishes and
 //! replication go to the log instead.
 
-use bellwether_protocol::client::{Flow, RelayCounts};
+use bellwether_protocol::client::{BacklogRequest, BacklogResponse, Flow, RelayCounts};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerLife, Epoch, OffsetRange};
 use tokio::sync::oneshot;
@@ -47,6 +47,7 @@ pub(crate) enum Request {
     },
     TransferFinished(TransferResult),
     Purge(Reply<u64>),
+    Backlog(Box<BacklogRequest>, Reply<BacklogResponse>),
 }
 
 impl Request {
@@ -60,6 +61,7 @@ impl Request {
             Request::Counts { reply, .. } => send_reply(reply, Err(error())),
             Request::Take(take) => send_reply(take.reply, Err(error())),
             Request::Purge(reply) => send_reply(reply, Err(error())),
+            Request::Backlog(_, reply) => send_reply(reply, Err(error())),
             Request::Detach(_)
             | Request::Close { .. }
             | Request::Settle(_)

@@ -112,6 +112,9 @@ fn as_json(queue: &QueueName, message: &BrowsedMessage) -> Value {
         "exchange": message.exchange(),
         "routing_key": message.routing_key(),
     });
+    if let Some(due_ms) = message.due_ms() {
+        value["due_ms"] = due_ms.into();
+    }
     if let Ok(headers) = message.headers()
         && !headers.0.is_empty()
     {
@@ -124,7 +127,7 @@ fn as_json(queue: &QueueName, message: &BrowsedMessage) -> Value {
 
 /// The start of a body on one line. Control characters are replaced to prevent terminal escape
 /// injection.
-fn body_preview(body: &[u8]) -> String {
+pub(super) fn body_preview(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(&body[..body.len().min(4 * SHOWN_CHARACTERS)]).into_owned();
     let plain = |letter: char| if letter.is_control() { '\u{fffd}' } else { letter };
     let mut line: String = text.chars().take(SHOWN_CHARACTERS).map(plain).collect();

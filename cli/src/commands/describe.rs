@@ -21,7 +21,8 @@ use crate::outcome::Failure;
 use crate::values::DurationArg;
 
 /// The options in effect that the native options lack, with the labels of their rows.
-const FURTHER_OPTIONS: [(&str, &str); 5] = [
+const FURTHER_OPTIONS: [(&str, &str); 6] = [
+    (key::GROUP_BY, "grouped by"),
     (key::DEAD_LETTER_STRATEGY, "dead-letter strategy"),
     (key::CONSUMER_TIMEOUT, "consumer timeout"),
     (key::RETRY_TYPE, "delayed retry"),
@@ -100,7 +101,11 @@ fn counted_rows(counts: &QueueCounts) -> [(&'static str, String); 14] {
     let ready = match counts.delayed {
         0 => grouped(counts.ready),
         later => {
-            format!("{}, of which {} delayed for retry", grouped(counts.ready), grouped(later))
+            format!(
+                "{}, of which {} scheduled or awaiting a retry",
+                grouped(counts.ready),
+                grouped(later)
+            )
         }
     };
     [

@@ -7,12 +7,14 @@ use bellwether_client::{
     QueryError, RoutingKey,
 };
 use bellwether_definitions::Exchange;
+use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
 use bellwether_protocol::hash_exchange::{HashExchange, HashInput};
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Map, Value, json};
 
 use super::ClientArgs;
 use super::binding_args::{MatchArgs, arguments_json};
+use super::scheduled::{self, Change, Holder, SelectionArgs};
 use super::table::{Table, grouped, print_json, print_line, print_table, table};
 use super::unbind;
 use crate::escape::escaped;
@@ -50,6 +52,27 @@ enum ExchangeCommand {
     Bind(BindArgs),
     /// Remove an exchange-to-exchange binding
     Unbind(BindArgs),
+    /// Count the messages that wait in a delayed exchange, and list them by due time
+    Scheduled {
+        /// Exchange name
+        name: ExchangeName,
+        #[command(flatten)]
+        list: scheduled::ListArgs,
+    },
+    /// Remove messages that wait in a delayed exchange
+    Cancel {
+        /// Exchange name
+        name: ExchangeName,
+        #[command(flatten)]
+        selection: SelectionArgs,
+    },
+    /// Route messages that wait in a delayed exchange now
+    Release {
+        /// Exchange name
+        name: ExchangeName,
+        #[command(flatten)]
+        selection: SelectionArgs,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -59,6 +82,9 @@ struct DeclareArgs {
     /// Exchange type, which determines how messages are routed
     #[arg(long, visible_alias = "type", value_name = "KIND", default_value = "direct", value_enum)]
     kind: Kind,
+    /// With x-delayed-message, the type to route by when a message is due
+    #[arg(long, value_name = "KIND", value_enum, hide_possible_values = true)]
+    delayed_type: Option<Kind>,
     /// Refuse direct publishes; accept messages only from other exchanges
     #[arg(long)]
     internal: bool,
@@ -110,6 +136,9 @@ enum Kind {
     /// Route each message to one destination at random
     #[value(name = "x-random")]
     Random,
+    /// Hold each message for the milliseconds in its x-delay header, then route by --delayed-type
+    #[value(name = "x-delayed-message")]
+    Delayed,
 }
 
 impl Kind {
@@ -123,6 +152,7 @@ impl Kind {
             Kind::ConsistentHash => HashExchange::Consistent(HashInput::RoutingKey).name(),
             Kind::ModulusHash => HashExchange::Modulus.name(),
             Kind::Random => HashExchange::Random.name(),
+            Kind::Delayed => DELAYED_TYPE,
         }
     }
 }
@@ -155,6 +185,17 @@ pub async fn run(args: ExchangeArgs) -> Result<(), Failure> {
             print_bound(&binding, json)
         }
         ExchangeCommand::Unbind(bind) => unbind::run(&client, bind.binding()?, json).await,
+        ExchangeCommand::Scheduled { name, list } => {
+            scheduled::list(&client, &Holder::Exchange(name), &list, json).await
+        }
+        ExchangeCommand::Cancel { name, selection } => {
+            let holder = Holder::Exchange(name);
+            scheduled::change(&client, &holder, Change::Cancel, selection, json).await
+        }
+        ExchangeCommand::Release { name, selection } => {
+            let holder = Holder::Exchange(name);
+            scheduled::change(&client, &holder, Change::Release, selection, json).await
+        }
     }
 }
 
@@ -169,13 +210,30 @@ impl BindArgs {
     }
 }
 
-async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), Failure> {
-    let DeclareArgs { name, kind, internal, auto_delete, alternate, hash_header, hash_property } =
-        args;
-    if !matches!(kind, Kind::ConsistentHash) && (hash_header.is_some() || hash_property.is_some()) {
-        let text = "--hash-header and --hash-property need --kind x-consistent-hash";
-        return Err(Failure::Usage(text.to_owned()));
+impl DeclareArgs {
+    /// Refuses flags that the exchange type does not have.
+    fn check(&self) -> Result<(), Failure> {
+        let hashes = self.hash_header.is_some() || self.hash_property.is_some();
+        let problem = match (self.kind, self.delayed_type) {
+            (Kind::Delayed, None | Some(Kind::Delayed)) => {
+                "--kind x-delayed-message needs --delayed-type with another type, such as direct"
+            }
+            (Kind::Delayed, Some(Kind::ConsistentHash)) | (Kind::ConsistentHash, None) => {
+                return Ok(());
+            }
+            (Kind::Delayed, Some(_)) | (_, None) if !hashes => return Ok(()),
+            (Kind::Delayed, Some(_)) | (_, None) => {
+                "--hash-header and --hash-property need --kind x-consistent-hash"
+            }
+            (_, Some(_)) => "--delayed-type needs --kind x-delayed-message",
+        };
+        Err(Failure::usage(problem))
     }
+}
+
+async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), Failure> {
+    args.check()?;
+    let DeclareArgs { name, kind, internal, auto_delete, alternate, .. } = args;
     let exchange = match ExchangeKind::named(kind.name()) {
         Some(kind) => {
             let options = ExchangeOptions { kind, internal, auto_delete, alternate };
@@ -185,8 +243,9 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
         None => {
             let arguments = [
                 ("alternate-exchange", alternate.map(|name| name.to_string())),
-                ("hash-header", hash_header),
-                ("hash-property", hash_property),
+                ("hash-header", args.hash_header),
+                ("hash-property", args.hash_property),
+                (DELAYED_TYPE_ARGUMENT, args.delayed_type.map(|kind| kind.name().to_owned())),
             ];
             let set = |(key, value): (&str, Option<String>)| Some((key.to_owned(), value?.into()));
             let arguments: Map<String, Value> = arguments.into_iter().filter_map(set).collect();
@@ -208,12 +267,8 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
 
 async fn load(client: &Client) -> Result<Vec<Listed>, Failure> {
     let exchanges = client.exchanges().await?;
-    let declarations = match exchanges.iter().any(|one| one.options.kind == ExchangeKind::Fanout) {
-        true => client.amqp_exchange_declarations().await,
-        false => Ok(BTreeMap::new()),
-    };
-    let declarations = match declarations {
-        // Only a user with a management tag can tell a hash exchange from a fanout exchange.
+    let declarations = match client.amqp_exchange_declarations().await {
+        // A user without a tag sees a hash or delayed exchange as the native kind that stores it.
         Err(QueryError::Refused { code: ErrorCode::AccessRefused, .. }) => BTreeMap::new(),
         listed => listed?,
     };
@@ -237,6 +292,9 @@ fn options_json(exchange: &Exchange) -> Value {
     if let Some((key, hashed)) = hashed_by(exchange) {
         value[key.replace('-', "_")] = hashed.into();
     }
+    if let Some(routes_by) = exchange.delayed_type() {
+        value["delayed_type"] = routes_by.into();
+    }
     value
 }
 
@@ -249,6 +307,9 @@ fn hashed_by(exchange: &Exchange) -> Option<(&'static str, &str)> {
 
 fn options_text(exchange: &Exchange) -> String {
     let (options, mut text) = (&exchange.options, exchange.type_name().to_owned());
+    if let Some(routes_by) = exchange.delayed_type() {
+        text.push_str(&format!(", delayed-type {routes_by}"));
+    }
     if let Some((key, hashed)) = hashed_by(exchange) {
         text.push_str(&format!(", {key} {hashed}"));
     }

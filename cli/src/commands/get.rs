@@ -107,8 +107,8 @@ async fn explain_empty_result(client: &Client, queue: &QueueName) -> Result<Stri
         Ok(0) => format!("no ready messages in queue {queue}"),
         Ok(ready) => format!(
             "nothing was delivered, though {} in queue {queue} (reserved for a single active \
-             consumer, waiting for a retry delay, or only just published). See `bellwether queue \
-             browse {}`",
+             consumer, scheduled, waiting for a retry delay or for its group, or only just \
+             published). See `bellwether queue browse {}`",
             counted(ready, "message is ready", "messages are ready"),
             quote_for_shell(queue.as_str())
         ),

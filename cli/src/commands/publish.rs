@@ -3,10 +3,11 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use bellwether_client::{
-    Client, ExchangeName, HeaderValue, Headers, Message, Producer, QueueName, Receipt, RoutingKey,
+    Client, ExchangeName, HeaderValue, Headers, Message, MessageProperties, Producer, QueueName,
+    Receipt, RoutingKey,
 };
 use bellwether_protocol::message::PRIORITY_MAX;
 use bytes::Bytes;
@@ -24,7 +25,7 @@ use super::waiting::{self, PublishCounters};
 use crate::outcome::Failure;
 use crate::progress;
 use crate::signals::Signals;
-use crate::values::{ByteSize, DurationArg, body_size};
+use crate::values::{ByteSize, DurationArg, body_size, timestamp};
 
 /// Flags of `publish`.
 #[derive(Args, Debug)]
@@ -86,6 +87,16 @@ pub struct PublishArgs {
     /// [default: unlimited]
     #[arg(long, value_name = "TIME")]
     ttl: Option<DurationArg>,
+    /// Schedule the messages: deliver each no earlier than this long after it is stored, such as
+    /// 15m. At most ten years
+    #[arg(long, value_name = "TIME", conflicts_with = "at")]
+    delay: Option<DurationArg>,
+    /// Schedule the messages for this time in RFC 3339, such as 2030-01-31T09:00:00+01:00
+    #[arg(long, value_name = "TIMESTAMP", value_parser = timestamp)]
+    at: Option<SystemTime>,
+    /// Message id of each message, by which a scheduled one can be cancelled or released
+    #[arg(long, value_name = "ID")]
+    message_id: Option<String>,
     /// Message priority, 0 to 9, for queues declared with --max-priority
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=i64::from(PRIORITY_MAX)))]
     priority: u8,
@@ -176,8 +187,20 @@ fn template(args: &PublishArgs) -> Result<Message, Failure> {
         add("traceparent".to_owned(), format!("00-{trace:032x}-{span:016x}-01"));
     }
     let mut message = Message::default();
+    if let Some(id) = &args.message_id {
+        // Before the headers, because properties replace `reply-to` and `correlation-id`.
+        let mut properties = MessageProperties::default();
+        properties.message_id = Some(id.clone());
+        message = message.with_properties(&properties).map_err(Failure::usage)?;
+    }
     if !headers.0.is_empty() {
         message = message.with_headers(headers).map_err(Failure::usage)?;
+    }
+    if let Some(DurationArg(delay)) = args.delay {
+        message = message.with_delay(delay).map_err(Failure::usage)?;
+    }
+    if let Some(due) = args.at {
+        message = message.with_due_time(due).map_err(Failure::usage)?;
     }
     let message = message.with_priority(args.priority).map_err(Failure::usage)?;
     match args.ttl {

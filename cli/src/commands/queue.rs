@@ -2,8 +2,8 @@
 //! the other queue subcommands.
 
 use bellwether_client::{
-    Binding, Client, ExchangeName, Lifetime, QueueClass, QueueName, QueueOptions, QueueSummary,
-    RoutingKey,
+    Binding, Client, Declared, ExchangeName, GroupBy, Lifetime, QueryError, QueueClass, QueueName,
+    QueueOptions, QueueSummary, RoutingKey,
 };
 use clap::{Args, Subcommand, ValueEnum};
 use serde::{Deserialize, Serialize};
@@ -14,8 +14,10 @@ use super::binding_args::MatchArgs;
 use super::browse::{self, BrowseArgs};
 use super::exchange;
 use super::explain;
+use super::groups::{self, GroupsArgs};
 use super::limits::{LimitArgs, retries_json};
 use super::moving::{self, MoveArgs, RedriveArgs};
+use super::scheduled::{self, Change, Holder, SelectionArgs};
 use super::stats::queues;
 use super::table::{grouped, listed, print_json, print_line, print_warning};
 use super::{describe, outage, unbind};
@@ -45,13 +47,36 @@ enum QueueCommand {
         #[arg(long)]
         if_empty: bool,
     },
-    /// Remove all ready messages from a queue; unacknowledged messages stay
+    /// Remove all ready and scheduled messages from a queue; unacknowledged messages stay
     Purge {
         /// Queue name
         name: QueueName,
     },
     /// Show a queue's messages without consuming them
     Browse(BrowseArgs),
+    /// Count a queue's scheduled messages, and list them by due time
+    Scheduled {
+        /// Queue name
+        name: QueueName,
+        #[command(flatten)]
+        list: scheduled::ListArgs,
+    },
+    /// Remove scheduled messages before they are due
+    Cancel {
+        /// Queue name
+        name: QueueName,
+        #[command(flatten)]
+        selection: SelectionArgs,
+    },
+    /// Make scheduled messages due now
+    Release {
+        /// Queue name
+        name: QueueName,
+        #[command(flatten)]
+        selection: SelectionArgs,
+    },
+    /// Count a queue's message groups, and list the longest and those blocked by a retry
+    Groups(GroupsArgs),
     /// Move messages from one queue to another
     Move(MoveArgs),
     /// Move dead letters back to their original queues
@@ -95,6 +120,10 @@ struct DeclareArgs {
     /// messages in order
     #[arg(long)]
     single_active_consumer: bool,
+    /// Group messages by routing-key or header:NAME, and deliver each group's messages one at a
+    /// time, in order
+    #[arg(long, value_name = "SOURCE")]
+    group_by: Option<GroupBy>,
     #[command(flatten)]
     limits: LimitArgs,
     /// Delete the queue and its messages when its last consumer leaves
@@ -179,6 +208,16 @@ pub async fn run(args: QueueArgs) -> Result<(), Failure> {
             print_result(json, &json!({ "queue": name.as_str(), "purged": purged }), &text)
         }
         QueueCommand::Browse(args) => browse::run(&client, &args, json).await,
+        QueueCommand::Scheduled { name, list } => {
+            scheduled::list(&client, &Holder::Queue(name), &list, json).await
+        }
+        QueueCommand::Cancel { name, selection } => {
+            scheduled::change(&client, &Holder::Queue(name), Change::Cancel, selection, json).await
+        }
+        QueueCommand::Release { name, selection } => {
+            scheduled::change(&client, &Holder::Queue(name), Change::Release, selection, json).await
+        }
+        QueueCommand::Groups(args) => groups::run(&client, &args, json).await,
         QueueCommand::Move(args) => moving::run_move(&client, &args, json).await,
         QueueCommand::Redrive(args) => moving::run_redrive(&client, &args, json).await,
         QueueCommand::List(list) => queues::list(&client, &list, &args.client).await,
@@ -208,7 +247,10 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
         lifetime: Lifetime { expires_ms: args.limits.expires_ms(), auto_delete: args.auto_delete },
         dead_letters: args.limits.dead_letters(),
     };
-    let declared = client.declare_with(&args.name, options).await?;
+    let declared = match &args.group_by {
+        Some(group_by) => declare_grouped(client, &args.name, group_by, options).await?,
+        None => client.declare_with(&args.name, options).await?,
+    };
     if let Some(warning) = &declared.warning {
         print_warning(warning);
     }
@@ -216,6 +258,9 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
         let mut value = summary_json(&declared.queue);
         value["created"] = json!(declared.created);
         value["warning"] = json!(declared.warning);
+        if let Some(group_by) = &args.group_by {
+            value["group_by"] = group_by.to_string().into();
+        }
         return print_json(&value);
     }
     let replicas = listed(&declared.queue.replicas);
@@ -224,6 +269,21 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
         "queue {} {how}: replicas on brokers {replicas}, min-isr {}",
         args.name, declared.queue.min_isr
     ))
+}
+
+/// The broker answers this declaration without the queue, so that is read before and after.
+async fn declare_grouped(
+    client: &Client,
+    name: &QueueName,
+    group_by: &GroupBy,
+    options: QueueOptions,
+) -> Result<Declared, Failure> {
+    let created = match client.queue_condition(name).await {
+        Err(QueryError::NoSuchQueue { .. }) => true,
+        found => found.map(|_| false)?,
+    };
+    client.declare_grouped(name, group_by, options).await?;
+    Ok(Declared { created, queue: client.queue_condition(name).await?.queue, warning: None })
 }
 
 /// The name, placement and options of a queue as JSON.

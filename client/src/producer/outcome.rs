@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::error::{FlushError, PublishError};
+use crate::error::{ErrorCode, FlushError, PublishError};
 
 /// The final outcome of published messages.
 #[derive(Clone, Debug)]
@@ -44,6 +44,12 @@ pub(super) fn failure(fate: &PublishOutcome, may_be_stored: bool) -> Option<Publ
             PublishError::Unconfirmed { message: why.clone() }
         }
     })
+}
+
+/// The error for a scheduled message, if the broker would ignore its schedule and deliver it early.
+pub(super) fn schedules_unsupported() -> PublishError {
+    let message = "the broker does not support scheduled messages; upgrade all brokers first";
+    PublishError::Refused { code: ErrorCode::NotAllowed, message: message.to_owned() }
 }
 
 pub(super) fn note_failure(failed: &mut Option<FlushError>, error: &PublishError) {

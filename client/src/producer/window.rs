@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::ROUTE_UNCERTAIN;
 use bellwether_protocol::ids::{Seq, SeqRange};
-use bellwether_protocol::message::{MessageBlock, Properties};
+use bellwether_protocol::message::{MessageBlock, Properties, Schedule};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use super::batch::{Batch, MESSAGE_OVERHEAD_BYTES, OpenBatch, TTL_BATCH_SPAN_MAX};
@@ -218,7 +218,7 @@ impl Window {
         address: &Address,
         headers: Option<&[u8]>,
         body: &[u8],
-        properties: Properties,
+        (properties, schedule): (Properties, Option<Schedule>),
         now: impl Fn() -> Instant,
     ) -> Seq {
         let bytes = headers.map_or(0, <[u8]>::len) + body.len() + MESSAGE_OVERHEAD_BYTES;
@@ -243,7 +243,7 @@ impl Window {
             opened: now(),
         });
         open.block.push_key(&open.address.routing_key, &address.routing_key);
-        open.block.push_with_properties(headers, body, properties);
+        open.block.push_scheduled(headers, body, properties, schedule);
         self.slots.push_back(Slot::new(address_id));
         self.unresolved += 1;
         self.next += 1;
@@ -494,6 +494,18 @@ impl Window {
         // The message may be in the open batch.
         self.seal();
         self.resolve(SeqRange { first: seq, last: seq }, &PublishOutcome::Cancelled, wake);
+    }
+
+    /// Fails the unresolved messages that have a schedule.
+    pub(crate) fn refuse_scheduled(&mut self, error: &PublishError, wake: &mut Vec<Waker>) {
+        self.seal();
+        let batches = self.batches.iter().filter(|batch| batch.block.has_schedules());
+        let all = batches.flat_map(|batch| (batch.first..).zip(batch.block.schedules()));
+        let scheduled: Vec<_> = all.filter_map(|(seq, when)| when.map(|_| Seq(seq))).collect();
+        for seq in scheduled {
+            let outcome = PublishOutcome::Refused(error.clone());
+            self.resolve(SeqRange { first: seq, last: seq }, &outcome, wake);
+        }
     }
 
     /// Fails all unresolved messages when the producer ends.

@@ -33,7 +33,7 @@ fn refusal() -> PublishError {
 }
 
 fn push(window: &mut Window, body: &str) -> Seq {
-    window.push(&to("orders"), None, body.as_bytes(), Properties::default(), Instant::now)
+    window.push(&to("orders"), None, body.as_bytes(), (Properties::default(), None), Instant::now)
 }
 
 fn outcome(window: &mut Window, seq: u64) -> Poll<Result<(), PublishError>> {
@@ -97,9 +97,10 @@ fn a_refused_resend_stays_unknown_if_an_earlier_attempt_is_in_doubt() {
 fn only_messages_past_the_deadline_expire() {
     let mut window = window(10);
     let start = Instant::now();
-    window.push(&to("a"), None, b"old", Properties::default(), || start);
-    window
-        .push(&to("b"), None, b"young", Properties::default(), || start + Duration::from_secs(10));
+    window.push(&to("a"), None, b"old", (Properties::default(), None), || start);
+    window.push(&to("b"), None, b"young", (Properties::default(), None), || {
+        start + Duration::from_secs(10)
+    });
     window.seal();
     window.expire(start + DEADLINE, DEADLINE, "nobody leads", &mut Vec::new());
     assert!(matches!(
@@ -119,7 +120,7 @@ fn a_frame_with_a_ttl_reports_a_lower_bound_of_its_wait() {
     for (ms, properties) in
         [(0, Properties::default()), (8, properties), (5_000, properties), (5_001, properties)]
     {
-        window.push(&to("a"), None, b"quote", properties, || at(ms));
+        window.push(&to("a"), None, b"quote", (properties, None), || at(ms));
     }
     let mut reported = Vec::new();
     while let Some(chunk) = window.next_chunk(UNLIMITED) {
@@ -140,7 +141,7 @@ fn a_frame_with_a_ttl_reports_a_lower_bound_of_its_wait() {
 fn to_events(window: &mut Window, body: &str) -> Seq {
     let exchange = ExchangeName::new("events").unwrap();
     let address = Address { exchange, routing_key: RoutingKey::new("new").unwrap() };
-    window.push(&address, None, body.as_bytes(), Properties::default(), Instant::now)
+    window.push(&address, None, body.as_bytes(), (Properties::default(), None), Instant::now)
 }
 
 /// The route stamp keeps the broker from mistaking a resend for a duplicate when the bindings have
@@ -285,7 +286,7 @@ fn expectations_pause_after_a_route_change() {
     window.route_changed(start);
     for (seconds, expected) in [(0, None), (1, None), (60, Some(8))] {
         let now = || start + Duration::from_secs(seconds);
-        let seq = window.push(&address, None, b"", Properties::default(), now).0;
+        let seq = window.push(&address, None, b"", (Properties::default(), None), now).0;
         assert_eq!(window.next_chunk(UNLIMITED).unwrap().expected_route, expected);
         window.routed(range(seq, seq), 1, 8);
     }
@@ -300,7 +301,7 @@ fn no_route_is_expected_while_the_stamp_of_an_address_varies() {
     let address = Address { exchange, routing_key: RoutingKey::new("new").unwrap() };
     let send = |window: &mut Window, seconds: u64| {
         let now = || start + Duration::from_secs(seconds);
-        let seq = window.push(&address, None, b"", Properties::default(), now).0;
+        let seq = window.push(&address, None, b"", (Properties::default(), None), now).0;
         (range(seq, seq), window.next_chunk(UNLIMITED).unwrap().expected_route)
     };
     let mut refusals = 0;
@@ -326,7 +327,7 @@ fn no_route_is_expected_while_the_stamp_of_an_address_varies() {
 #[test]
 fn a_resend_states_its_age() {
     let (mut window, start) = (window(10), Instant::now());
-    window.push(&to("orders"), None, b"", Properties::default(), || start);
+    window.push(&to("orders"), None, b"", (Properties::default(), None), || start);
     assert_eq!(window.next_chunk(UNLIMITED).unwrap().age_ms(|| start + DEADLINE), None);
     window.detached();
     assert_eq!(window.next_chunk(UNLIMITED).unwrap().age_ms(|| start + DEADLINE), Some(30_000));
@@ -418,7 +419,7 @@ impl Model {
                                 &address,
                                 None,
                                 body.as_bytes(),
-                                Properties::default(),
+                                (Properties::default(), None),
                                 Instant::now
                             )
                             .0,
@@ -498,7 +499,7 @@ proptest! {
 
 fn push_event(window: &mut Window, key: &str) {
     let address = Address { exchange: ExchangeName::new("events").unwrap(), ..to(key) };
-    window.push(&address, None, key.as_bytes(), Properties::default(), Instant::now);
+    window.push(&address, None, key.as_bytes(), (Properties::default(), None), Instant::now);
 }
 
 /// Sends everything. Returns each frame's keys and expected route, after checking that each

@@ -33,6 +33,9 @@ pub struct Verdict {
     pub settled: u64,
     /// Acks and rejects that were answered with "not done" or "unknown".
     pub settles_failed: u64,
+    /// For each queue with scheduled or grouped messages, how many were checked. The counts above
+    /// leave them out.
+    pub checked: BTreeMap<String, u64>,
     /// The number of violations of each kind.
     pub violations: BTreeMap<&'static str, u64>,
     /// Descriptions of the first violations.
@@ -75,6 +78,7 @@ impl Checker {
             redeliveries: self.redeliveries,
             settled: self.queues.iter().map(|queue| queue.settled()).sum(),
             settles_failed: self.settles_failed,
+            checked: BTreeMap::new(),
             evidence: self.violations.iter().map(ToString::to_string).collect(),
             violations: self.totals.clone(),
         }

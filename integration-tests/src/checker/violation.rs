@@ -61,6 +61,10 @@ pub enum Violation {
     PrefetchExceeded { queue: String, consumer: Attachment, held: u64, prefetch: u64 },
     /// Two consumers of a single-active-consumer queue held messages delivered in one epoch.
     BothServed { queue: String, epoch: u64, by: [Attachment; 2] },
+    /// A group's messages were not delivered one at a time and in order (G14).
+    GroupOrder { queue: String, what: String },
+    /// Delivered before its due time (G15).
+    Early { queue: String, message: MessageId, by: Duration },
     /// A request received something other than its own reply.
     WrongReply { asked: MessageId, got: String },
     /// Neither a reply nor an error within the deadline.
@@ -109,6 +113,8 @@ impl Violation {
             Violation::TakenAway { .. } => "taken_away",
             Violation::PrefetchExceeded { .. } => "prefetch_exceeded",
             Violation::BothServed { .. } => "both_served",
+            Violation::GroupOrder { .. } => "group_order",
+            Violation::Early { .. } => "early",
             Violation::WrongReply { .. } => "wrong_reply",
             Violation::Overdue { .. } => "overdue",
             Violation::NotInForce { .. } => "not_in_force",
@@ -224,6 +230,9 @@ impl fmt::Display for Violation {
                     "{queue}: {to} received a message in epoch {epoch} while {before} was active and held messages"
                 )
             }
+            Violation::Early { queue, message, by } => {
+                write!(f, "{queue}: {message} was delivered {by:.1?} before it was due")
+            }
             Violation::WrongReply { asked, got } => {
                 write!(f, "the request {asked} was answered with {got}")
             }
@@ -239,6 +248,7 @@ impl fmt::Display for Violation {
             Violation::Missing { queue, what }
             | Violation::Amqp { queue, what, .. }
             | Violation::CountsDiffer { queue, what }
+            | Violation::GroupOrder { queue, what }
             | Violation::NotInForce { queue, what }
             | Violation::Stuck { queue, what } => write!(f, "{queue}: {what}"),
             Violation::Unsaid { what }

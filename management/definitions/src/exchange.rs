@@ -1,9 +1,13 @@
 //! Exchanges in RabbitMQ's JSON form.
 
-use bellwether_amqp::{STANDARD_EXCHANGES, exchange_arguments, exchange_options, hash_exchange};
-use bellwether_client::{
-    AmqpDeclaration, Client, DeclareError, DryRun, ExchangeName, ExchangeOptions, VirtualHost,
+use bellwether_amqp::{
+    STANDARD_EXCHANGES, exchange_arguments, exchange_options, hash_exchange, is_delayed,
 };
+use bellwether_client::{
+    AmqpDeclaration, Client, DeclareError, DryRun, ExchangeName, ExchangeOptions, QueueName,
+    VirtualHost,
+};
+use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT, delay_queue_of};
 use bellwether_protocol::hash_exchange::{HashExchange, TYPE_ARGUMENT};
 use serde_json::{Map, Value, json};
 
@@ -80,6 +84,22 @@ impl Exchange {
     /// The type's name in AMQP.
     #[must_use]
     pub fn type_name(&self) -> &'static str {
+        if is_delayed(&self.arguments) { DELAYED_TYPE } else { self.routing_type() }
+    }
+
+    /// The type that it routes by, if it is a delayed exchange.
+    #[must_use]
+    pub fn delayed_type(&self) -> Option<&'static str> {
+        is_delayed(&self.arguments).then(|| self.routing_type())
+    }
+
+    /// The queue in which its messages wait, if it is a delayed exchange.
+    #[must_use]
+    pub fn delay_queue(&self) -> Option<QueueName> {
+        self.delayed_type().and_then(|_| delay_queue_of(&self.name))
+    }
+
+    fn routing_type(&self) -> &'static str {
         self.hash().map_or(self.options.kind.name(), |hash| hash.name())
     }
 
@@ -96,6 +116,7 @@ impl Exchange {
         let mut values = equivalent_arguments(&self.options);
         values.extend(present([
             ("type", self.type_name().into()),
+            (DELAYED_TYPE_ARGUMENT, self.delayed_type().into()),
             ("hash-header", hashed("hash-header")),
             ("hash-property", hashed("hash-property")),
             ("durable", self.durable.into()),

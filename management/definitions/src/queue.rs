@@ -6,6 +6,7 @@ use bellwether_amqp::{arguments_json, queue_options};
 use bellwether_client::{
     AmqpDeclaration, Client, DeclareError, DryRun, QueueName, QueueOptions, VirtualHost,
 };
+use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use serde_json::{Map, Value, json};
 
 use crate::json::{self, Difference, Fields, Invalid, first_difference, table};
@@ -75,6 +76,8 @@ impl Queue {
 
     fn compared(&self) -> Map<String, Value> {
         let mut values = equivalent_arguments(&self.options);
+        let group_by = self.arguments.get_key_value(GROUP_BY_ARGUMENT);
+        values.extend(group_by.map(|(name, value)| (name.clone(), value.clone())));
         values.insert("durable".to_owned(), self.durable.into());
         values.insert("auto_delete".to_owned(), self.options.lifetime.auto_delete.into());
         values
@@ -161,6 +164,15 @@ mod tests {
                 Queue::existing(declared.name.clone(), declared.options.clone(), None),
                 declared
             );
+        }
+    }
+
+    #[test]
+    fn grouped_queue_differs_from_one_with_other_or_no_groups() {
+        let by_key = parse(&json!({"x-group-by": "routing-key"}));
+        assert_eq!(by_key.difference(&by_key), None);
+        for other in [json!({}), json!({"x-group-by": "header:tenant"})] {
+            assert_eq!(by_key.difference(&parse(&other)).unwrap().argument, "x-group-by");
         }
     }
 

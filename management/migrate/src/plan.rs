@@ -7,6 +7,7 @@ use bellwether_client::{
     Backlog, Client, Destination, DryRun, DryRunAnswer, ProducerError, QueryError, QueueName,
     QueueSummary,
 };
+use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::source::{Connection, Source, SourceCounts, SourceError};
@@ -85,8 +86,10 @@ pub async fn plan(source: &Source, client: &Client, named: &[Mapping]) -> Result
     let targets = client.queues().await?.into_iter().map(|queue| (queue.name.clone(), queue));
     let targets: BTreeMap<QueueName, QueueSummary> = targets.collect();
     let namesake = |name: &QueueName| Mapping { source: name.clone(), target: name.clone() };
+    // A delayed exchange's queue cannot be drained: its messages leave only by being routed.
+    let is_movable = |name: &&QueueName| !name.as_str().starts_with(DELAY_QUEUE_PREFIX);
     let mappings = match named {
-        [] => targets.keys().map(namesake).collect(),
+        [] => targets.keys().filter(is_movable).map(namesake).collect(),
         named => named.to_vec(),
     };
     let own_name = format!("bellwether-{}", client.cluster_id().await?);

@@ -3,8 +3,11 @@
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use bellwether_client::{Client, DeclareError, ExchangeKind, ExchangeName, PolicyName};
+use bellwether_client::{
+    Client, DeclareError, ErrorCode, ExchangeKind, ExchangeName, PolicyName, QueryError,
+};
 use bellwether_definitions::Exchange;
+use futures::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
 use super::input::{Fields, Parameters, Segments};
@@ -14,11 +17,15 @@ use crate::{ApiError, Caller};
 
 const ONE: &str = "/api/exchanges/{vhost}/{name}";
 
+/// How many delay queues a listing asks for their counts at once.
+const CONCURRENT_COUNTS: usize = 16;
+
 pub(super) fn routes() -> Vec<Route> {
     let body = json!({
         "type": "topic", "durable": true, "auto_delete": false, "internal": false, "arguments": {},
     });
-    let example = merge(body.clone(), json!({ "name": "events", "vhost": "/", "policy": "ae" }));
+    let shown = json!({ "name": "events", "vhost": "/", "policy": "ae", "messages_delayed": 0 });
+    let example = merge(body.clone(), shown);
     vec![
         Route::get("/api/exchanges", list, "The exchanges of all virtual hosts")
             .lists(example.clone()),
@@ -65,9 +72,29 @@ struct Found {
 }
 
 impl Found {
-    fn to_json(&self, client: &Client) -> Value {
-        let policy = self.policy.as_ref().map(|name| json!({ "policy": name.as_str() }));
-        merge(self.exchange.to_json(client.virtual_host()), policy.unwrap_or_default())
+    async fn into_json(self, client: &Client) -> Result<Value, ApiError> {
+        let mut shown = self.exchange.to_json(client.virtual_host());
+        if let Some(policy) = &self.policy {
+            shown["policy"] = policy.as_str().into();
+        }
+        if let Some(count) = self.messages_delayed(client).await? {
+            shown["messages_delayed"] = count.into();
+        }
+        Ok(shown)
+    }
+
+    /// The messages that wait in a delayed exchange. `None` also if its delay queue has no leader,
+    /// or the caller may not see that queue.
+    async fn messages_delayed(&self, client: &Client) -> Result<Option<u64>, ApiError> {
+        let Some(queue) = self.exchange.delay_queue() else { return Ok(None) };
+        match client.queue_detail(&queue).await {
+            Ok(detail) => Ok(detail.stats.activity.map(|activity| activity.delayed)),
+            Err(
+                QueryError::NoSuchQueue { .. }
+                | QueryError::Refused { code: ErrorCode::AccessRefused, .. },
+            ) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
@@ -93,14 +120,18 @@ async fn list(caller: Caller, path: Segments, listing: Listing) -> Answer {
     let mut all = Vec::new();
     for host in scope::hosts(&caller, &path).await? {
         let client = caller.client(&host).await?;
-        all.extend(load(&client).await?.values().map(|found| found.to_json(&client)));
+        let rows: Vec<_> =
+            load(&client).await?.into_values().map(|found| found.into_json(&client)).collect();
+        let rows = futures::stream::iter(rows).buffered(CONCURRENT_COUNTS);
+        all.extend(rows.try_collect::<Vec<_>>().await?);
     }
     listing.all(all)
 }
 
 async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
     let (client, name) = (scope::client(&caller, &path).await?, exchange_name(path.get("name"))?);
-    listing.one(load(&client).await?.get(&name).ok_or_else(ApiError::not_found)?.to_json(&client))
+    let found = load(&client).await?.remove(&name).ok_or_else(ApiError::not_found)?;
+    listing.one(found.into_json(&client).await?)
 }
 
 async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use bellwether_client::stats::{Overview, Totals};
 use bellwether_client::{BrokerId, ClusterId, ExchangeKind};
+use bellwether_protocol::delayed_exchange::DELAYED_TYPE;
 use bellwether_protocol::hash_exchange::HashExchange;
 use serde_json::{Value, json};
 
@@ -72,7 +73,8 @@ fn to_json(overview: &Overview, history: History<'_>) -> Value {
         json!({ "name": kind, "description": description, "enabled": true })
     };
     let hashes = HashExchange::TYPES.map(|hash| hash.name());
-    let types = ExchangeKind::EVERY.map(ExchangeKind::name).into_iter().chain(hashes);
+    let types =
+        ExchangeKind::EVERY.map(ExchangeKind::name).into_iter().chain(hashes).chain([DELAYED_TYPE]);
     json!({
         "product_name": "Bellwether",
         "product_version": overview.version,

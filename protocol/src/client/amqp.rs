@@ -1,11 +1,12 @@
 //! Requests that read and recreate what AMQP clients have declared and published, for backups and
-//! migrations. They use the request kinds 96 to 99, and 126.
+//! migrations. They use the request kinds 96 to 99, 126 and 127.
 
 use bytes::BytesMut;
 
 use super::wire::unknown;
 use super::{Destination, ExchangeOptions, QueueOptions};
 use crate::frame::FrameError;
+use crate::groups::GROUP_BY_ARGUMENT;
 use crate::hash_exchange::TYPE_ARGUMENT;
 use crate::ids::ProducerHandle;
 use crate::names::{ExchangeName, ProducerName, QueueName};
@@ -16,6 +17,7 @@ const DECLARE_QUEUE: u8 = 97;
 const DECLARE_EXCHANGE: u8 = 98;
 const ATTACH_IMPORTER: u8 = 99;
 const DECLARE_HASH_EXCHANGE: u8 = 126;
+const DECLARE_GROUPED_QUEUE: u8 = 127;
 
 /// What an AMQP client stated when it declared a queue or an exchange, beyond its options. Later
 /// AMQP declarations of the same name are compared with it.
@@ -74,10 +76,13 @@ pub(super) fn put_amqp_request(out: &mut BytesMut, request: &AmqpRequest) {
     match request {
         AmqpRequest::ListDeclarations { after } => put_variant(out, LIST_DECLARATIONS, &[after]),
         AmqpRequest::DeclareQueue { queue, options, declaration } => {
-            put_variant(out, DECLARE_QUEUE, &[queue, options, declaration]);
+            // An older broker would store a grouped queue and deliver from it in any order.
+            let is_grouped = declaration.arguments.contains(GROUP_BY_ARGUMENT);
+            let kind = if is_grouped { DECLARE_GROUPED_QUEUE } else { DECLARE_QUEUE };
+            put_variant(out, kind, &[queue, options, declaration]);
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
-            // An older broker would store a hash exchange and route by it as a fanout exchange.
+            // An older broker would store a hash or delayed exchange and ignore its type.
             let is_hash = declaration.arguments.contains(TYPE_ARGUMENT);
             let kind = if is_hash { DECLARE_HASH_EXCHANGE } else { DECLARE_EXCHANGE };
             put_variant(out, kind, &[exchange, options, declaration]);
@@ -96,7 +101,7 @@ pub(super) fn take_amqp_request(
         LIST_DECLARATIONS => {
             AmqpRequest::ListDeclarations { after: items.next("ListAmqpDeclarations.after")? }
         }
-        DECLARE_QUEUE => AmqpRequest::DeclareQueue {
+        DECLARE_QUEUE | DECLARE_GROUPED_QUEUE => AmqpRequest::DeclareQueue {
             queue: items.next("DeclareAmqpQueue.queue")?,
             options: items.next("DeclareAmqpQueue.options")?,
             declaration: items.next("DeclareAmqpQueue.declaration")?,

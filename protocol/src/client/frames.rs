@@ -191,6 +191,8 @@ pub struct Welcome {
     pub proof: Option<LoginData>,
     /// Whether the broker accepts publishes with a keyed [`MessageBlock`].
     pub keyed: bool,
+    /// Whether the broker honours a message's [`Schedule`](crate::message::Schedule).
+    pub schedules: bool,
 }
 
 /// Messages with the same exchange and consecutive sequence numbers. They also share the routing

@@ -170,8 +170,9 @@ pub(super) fn take_hello(items: &mut Items<'_>) -> Result<Hello, FrameError> {
 }
 
 pub(super) fn put_welcome(out: &mut BytesMut, kind: u8, welcome: &Welcome) {
-    let optional: [&dyn Wire; 2] = [&welcome.proof, &welcome.keyed];
-    let optional = &optional[..if welcome.keyed { 2 } else { welcome.proof.is_some().into() }];
+    let optional: [&dyn Wire; 3] = [&welcome.proof, &welcome.keyed, &welcome.schedules];
+    let is_set = [welcome.proof.is_some(), welcome.keyed, welcome.schedules];
+    let optional = &optional[..is_set.iter().rposition(|set| *set).map_or(0, |last| last + 1)];
     put_array(out, 8 + optional.len() as u32);
     put_uint(out, kind.into());
     let fields: [&dyn Wire; 7] = [
@@ -197,5 +198,6 @@ pub(super) fn take_welcome(items: &mut Items<'_>) -> Result<Welcome, FrameError>
         brokers: items.next("Welcome.brokers")?,
         proof: items.next_or_default("Welcome.proof")?,
         keyed: items.next_or_default("Welcome.keyed")?,
+        schedules: items.next_or_default("Welcome.schedules")?,
     })
 }

@@ -3,6 +3,7 @@
 mod account_requests;
 mod accounts;
 mod amqp;
+mod backlog;
 mod browse;
 mod consuming;
 mod diagnostics;
@@ -29,6 +30,10 @@ pub use accounts::{
     VirtualHostSummary, tag,
 };
 pub use amqp::{AmqpDeclaration, AmqpRequest};
+pub use backlog::{
+    BACKLOG_ENTRIES_MAX, BacklogRequest, BacklogResponse, CHANGED_MESSAGES_MAX, GroupSummary,
+    GroupsReport, ScheduledMessage, ScheduledPage,
+};
 pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed};
 pub use consuming::{
     ACK_TIMEOUT_MS, AttachConsumerWith, ConsumerHistory, ConsumerTerms, Extend, MOVE_MESSAGES_MAX,

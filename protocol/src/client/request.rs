@@ -312,6 +312,8 @@ pub enum Request {
     FinalizeUpgrade,
     /// Asks the controller how far its replica moves have come.
     MoveProgress,
+    /// Reads or changes a queue's scheduled messages, or reads its groups.
+    Backlog(super::BacklogRequest),
 }
 
 /// Deliveries from an earlier attachment that are unsettled, or whose settle is unconfirmed.

@@ -4,6 +4,7 @@ use bytes::BytesMut;
 
 use super::account_requests::{put_account_request, take_account_request};
 use super::amqp::{put_amqp_request, take_amqp_request};
+use super::backlog::{put_backlog_request, take_backlog_request};
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
 use super::relay_codec::{put_relay_request, take_relay_request};
 use super::stats::{put_stats_request, take_stats_request};
@@ -195,6 +196,7 @@ impl Wire for Request {
             }
             Request::Accounts(request) => put_account_request(out, request),
             Request::Amqp(request) => put_amqp_request(out, request),
+            Request::Backlog(request) => put_backlog_request(out, request),
             Request::DryRun(dry_run) => put_dry_run(out, dry_run),
             Request::Stats(request) => put_stats_request(out, request),
             Request::Relay(request) => put_relay_request(out, request),
@@ -231,7 +233,8 @@ impl Wire for Request {
             kind @ (90..=95 | 107 | 109 | 111 | 122..=124) => {
                 Request::Relay(take_relay_request(&mut items, kind)?)
             }
-            kind @ (96..=99 | 126) => Request::Amqp(take_amqp_request(&mut items, kind)?),
+            kind @ 60..=62 => Request::Backlog(take_backlog_request(&mut items, kind)?),
+            kind @ (96..=99 | 126 | 127) => Request::Amqp(take_amqp_request(&mut items, kind)?),
             kind @ 100..=106 => Request::Accounts(take_account_request(&mut items, kind)?),
             DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),
             kind => take_other_request(&mut items, kind)?,

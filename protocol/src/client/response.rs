@@ -125,6 +125,8 @@ pub enum Response {
     RelayCounts(RelayCounts),
     /// A page of the exchanges and queues that were declared over AMQP.
     AmqpDeclarations(Vec<(Destination, AmqpDeclaration)>),
+    /// The response to a request about scheduled messages or groups.
+    Backlog(super::BacklogResponse),
 }
 
 /// The result of attaching a consumer.
@@ -406,7 +408,7 @@ pub struct QueueCounts {
     pub dead_lettered: u64,
     /// Dead-lettered and retained until the target queues have stored them.
     pub dead_letters_waiting: u64,
-    /// Requeued and waiting for their retry delay.
+    /// The part of `ready` that is scheduled, or waits for a retry delay.
     pub delayed: u64,
 }
 

@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 
 use super::account_requests::{put_account_response, take_account_response};
+use super::backlog::{put_backlog_response, take_backlog_response};
 use super::stats::{put_stats_response, take_stats_response};
 use super::wire::unknown;
 use super::{
@@ -136,6 +137,7 @@ impl Wire for Response {
             Response::Stuck(stuck) => put_struct_variant(out, kind::STUCK, stuck),
             Response::Exclusive { queue } => put_variant(out, kind::EXCLUSIVE, &[queue]),
             Response::Policies(policies) => put_variant(out, kind::POLICIES, &[policies]),
+            Response::Backlog(response) => put_backlog_response(out, response),
             Response::AmqpDeclarations(page) => put_variant(out, kind::AMQP_DECLARATIONS, &[page]),
             Response::Stats(response) => put_stats_response(out, response),
             Response::RelayCounts(counts) => put_struct_variant(out, kind::RELAY_COUNTS, counts),
@@ -173,6 +175,7 @@ impl Wire for Response {
             kind::ELECTIONS => Response::Elections(items.next("Elections.elections")?),
             kind::RECOVERED => Response::Recovered(items.next("Recovered.queue")?),
             kind::ATTENTION => Response::Attention(Box::new(items.fields()?)),
+            kind @ 60..=62 => Response::Backlog(take_backlog_response(&mut items, kind)?),
             kind @ 100..=104 => Response::Accounts(take_account_response(&mut items, kind)?),
             kind::USERS => Response::Users(items.next("Users.users")?),
             kind::CREDENTIALS => Response::Credentials(items.next("Credentials.users")?),

@@ -63,6 +63,11 @@ impl Reader {
         self.at
     }
 
+    /// Returns to an earlier position.
+    pub(crate) fn rewind(&mut self, to: usize) {
+        self.at = self.at.min(to);
+    }
+
     /// Bytes not read yet.
     pub(crate) fn remaining(&self) -> usize {
         self.bytes.len() - self.at

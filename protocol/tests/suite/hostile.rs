@@ -217,6 +217,7 @@ fn fields_of_a_later_version_are_skipped() {
             "Hello"
                 | "Welcome"
                 | "WelcomeWithProof"
+                | "WelcomeKeyed"
                 | "PublishCredit"
                 | "Publish"
                 | "PublishKeyed"
@@ -338,8 +339,8 @@ fn a_request_that_cannot_be_read_is_answered_by_its_id() {
     let empty_name = unreadable(&[0x92, 6, 0xa0]);
     assert_eq!(empty_name.code, ErrorCode::InvalidName);
     assert!(empty_name.message.contains("PurgeQueue.queue"), "{}", empty_name.message);
-    let unknown = unreadable(&[0x91, 127]);
-    assert_eq!(unknown.message, "request 127 is not known to this version");
+    let unknown = unreadable(&[0x91, 0xcc, 255]);
+    assert_eq!(unknown.message, "request 255 is not known to this version");
     unreadable(&[0xc0]);
 }
 

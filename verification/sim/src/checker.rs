@@ -9,8 +9,11 @@ use bellwether_queue::{Effect, Queue};
 
 use crate::client_protocol::{MessageId, messages_of};
 use crate::coordinator::Ensemble;
+use crate::counts::Feature;
 use crate::disk::Image;
+use crate::group_rule::GroupRule;
 use crate::mode::Mode;
+use crate::schedule_rule::ScheduleRule;
 use crate::takeover_rule::{ConsumerFact, TakeoverRule};
 
 /// A violated guarantee, with a description.
@@ -52,9 +55,11 @@ pub struct InvariantChecker {
     highest_delivered_in: Epoch,
     /// The last epoch whose leader resigned.
     resigned: Option<Epoch>,
-    /// The latest first delivery, per ordering scope (one consumer, or 0 for all).
+    /// The highest first delivery, per ordering scope (one consumer, or 0 for all).
     last_first: BTreeMap<u64, (Epoch, Offset)>,
     pub takeovers: TakeoverRule,
+    pub schedules: ScheduleRule,
+    groups: GroupRule,
     pub violation: Option<Violation>,
     pub deliveries: u64,
     pub redeliveries: u64,
@@ -65,6 +70,21 @@ pub struct InvariantChecker {
 impl InvariantChecker {
     fn violated(&mut self, guarantee: &'static str, what: String) {
         self.violation.get_or_insert(Violation { guarantee, what });
+    }
+
+    fn require(&mut self, guarantee: &'static str, result: Result<(), String>) {
+        if let Err(what) = result {
+            self.violated(guarantee, what);
+        }
+    }
+
+    /// The features that the history has used.
+    pub fn features(&self) -> impl Iterator<Item = Feature> + '_ {
+        let grouped = self.groups.has_blocked;
+        let both = grouped && self.schedules.used.contains(&Feature::Scheduled);
+        let more =
+            [grouped.then_some(Feature::Grouped), both.then_some(Feature::ScheduledAndGrouped)];
+        self.schedules.used.iter().copied().chain(more.into_iter().flatten())
     }
 
     /// Messages confirmed to their producers.
@@ -92,6 +112,7 @@ impl InvariantChecker {
     }
 
     pub fn leads(&mut self, incarnation: BrokerLife, epoch: Epoch) {
+        self.schedules.leads(incarnation.broker, epoch);
         let first = *self.leaders.entry(epoch).or_insert(incarnation);
         if first != incarnation {
             self.violated("G2", format!("b{first} and b{incarnation} both lead epoch {epoch}"));
@@ -145,11 +166,18 @@ impl InvariantChecker {
                 self.violated("G7", format!("message {} is at {before} and {offset}", id.0));
             }
             self.unsettled.insert(offset, id);
+            self.groups.enqueued(offset, id);
         }
+        let scheduled = self.schedules.committed(batch, &record);
+        self.require("G15", scheduled);
         for effect in effects {
             let Effect::Removed { run } = effect else { continue };
             for offset in (run.first.0..run.end.0).map(Offset) {
-                self.unsettled.remove(&offset);
+                if let Some(id) = self.unsettled.remove(&offset) {
+                    self.groups.removed(offset, id);
+                }
+                let removed = self.schedules.removed(offset, &record);
+                self.require("G15", removed);
                 if let Record::Purge { .. } = record {
                     self.purged.insert(offset);
                 }
@@ -182,6 +210,8 @@ impl InvariantChecker {
         self.messages.clear();
         self.unsettled.clear();
         self.purged.clear();
+        self.schedules.forget_log();
+        self.groups.forget_log();
         let before = self.confirmed.len();
         for batch in &kept {
             let nobody = BrokerLife {
@@ -319,12 +349,31 @@ impl InvariantChecker {
             if !self.delivered.insert(offset) && !redelivered {
                 self.violated("G5", format!("b{by} redelivers {offset} without the flag"));
             }
-            if !redelivered {
-                let before = self.last_first.insert(within, (epoch, offset));
-                if before.is_some_and(|(e, last)| e == epoch && last >= offset) {
-                    self.violated("G5", format!("b{by} delivers {offset} after {before:?}"));
-                }
+            self.check_turn(offset);
+            // Groups take turns, so only the order within each is defined.
+            if !redelivered && id.is_none_or(|id| id.group().is_none()) {
+                self.check_first_delivery(by, epoch, within, offset);
             }
+        }
+    }
+
+    /// Checks that a message that goes to a consumer is due, and the oldest of its group.
+    fn check_turn(&mut self, offset: Offset) {
+        let Some(id) = self.unsettled.get(&offset).copied() else { return };
+        self.require("G14", self.groups.check_delivery(offset, id));
+        self.require("G15", self.schedules.check_delivery(offset, id));
+    }
+
+    /// Checks that first deliveries are in offset order. A scheduled message may follow a later one
+    /// only if the log made that one deliverable first.
+    fn check_first_delivery(&mut self, by: BrokerLife, epoch: Epoch, within: u64, offset: Offset) {
+        let before = self.last_first.get(&within).copied();
+        let Some((_, last)) = before.filter(|(e, last)| *e == epoch && *last >= offset) else {
+            self.last_first.insert(within, (epoch, offset));
+            return;
+        };
+        if self.schedules.ready_at(offset) <= self.schedules.ready_at(last) {
+            self.violated("G5", format!("b{by} delivers {offset} after {before:?}"));
         }
     }
 
@@ -343,6 +392,7 @@ impl InvariantChecker {
     pub fn claimed(&mut self, by: BrokerLife, held: &[OffsetRange]) {
         for offset in held.iter().flat_map(|run| run.first.0..run.end.0).map(Offset) {
             self.claims += 1;
+            self.check_turn(offset);
             if !self.delivered.contains(&offset) {
                 self.violated(
                     "G4",
@@ -435,6 +485,26 @@ impl InvariantChecker {
         if let Some((offset, id)) = left {
             let what = format!("message {} at {offset} was never settled: {counts:?}", id.0);
             self.violated("G10", what);
+        }
+    }
+
+    /// Checks the index of a replica that is up to date, which it may have rebuilt from its log.
+    pub fn index_agrees(&mut self, queue: &Queue) {
+        // After an unclean election, a replica may have reached the same offset in another log.
+        let is_current = queue.applied() == self.end()
+            && (self.forced == 0 || queue.checkpoint() == self.reference.checkpoint());
+        if !is_current || !queue.is_indexed() {
+            return;
+        }
+        let listed = queue.list_scheduled(None, usize::MAX);
+        let scheduled: BTreeSet<_> = listed.iter().map(|message| message.offset).collect();
+        if listed.len() != scheduled.len() || !self.schedules.waiting().eq(scheduled) {
+            self.violated("G15", format!("a replica has the wrong scheduled messages: {listed:?}"));
+        }
+        let groups = queue.describe_groups(usize::MAX).longest;
+        let heads = groups.iter().map(|group| (group.head, group.messages));
+        if self.groups.heads() != heads.collect() {
+            self.violated("G14", format!("a replica has the wrong groups: {groups:?}"));
         }
     }
 

@@ -1,6 +1,8 @@
 //! Client connections: which broker a client connects to, how its requests travel, and what happens
 //! when the connection breaks.
 
+use bellwether_protocol::ids::BrokerId;
+
 use crate::client_protocol::{ClientId, Reply, Request};
 use crate::events::SimEvent;
 use crate::ports::Input;
@@ -30,6 +32,10 @@ impl World {
         };
         for request in requests {
             self.log_request(client, node, &request);
+            if let Request::Publish(publish) = &request {
+                let broker = BrokerId(node as u32 + 1);
+                self.checker.schedules.sent(broker, &publish.ids, self.schedule.now_us());
+            }
             let delay = self.random.delay(300);
             let lane = &mut self.client_links[client];
             lane.1 = lane.1.max(self.schedule.now_us() + delay);
@@ -40,6 +46,7 @@ impl World {
         if !self.quiet && self.random.one_in(3_000) {
             self.feed(node, Input::Client { client: id, request: Request::Purge });
         }
+        self.operator_turn(node, id);
     }
 
     /// Connects to the leader that the ensemble names, or sometimes to a random broker.

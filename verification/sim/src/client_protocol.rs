@@ -3,11 +3,25 @@
 use bellwether_log::{Batch, Record};
 use bellwether_protocol::client::Settlement;
 use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::groups::GroupBy;
+use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, Seq};
-use bellwether_protocol::message::{MessageBlock, Properties};
-use bellwether_protocol::names::ProducerName;
+use bellwether_protocol::message::{MessageBlock, Properties, Schedule};
+use bellwether_protocol::names::{ProducerName, RoutingKey};
 
-/// A message's id, unique within a history. It is also the message's body.
+/// The header that names a message's group, in a queue that groups by header.
+pub const GROUP_HEADER: &str = "g";
+
+/// The body size of a large message. Four of them exceed the 8 KiB at which a leader splits a
+/// scheduled publish.
+const LARGE_BYTES: usize = 2_100;
+
+/// A message's id, unique within a history. It is also the start of the message's body, and holds
+/// its options, so that the checker need not ask a broker for them.
+///
+/// ```text
+/// | bit 62: TTL | bit 61: large | bits 48 to 55: group | 32 to 47: delay | 0 to 31: number |
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageId(pub u64);
 
@@ -16,6 +30,9 @@ impl MessageId {
     const SHORT_LIVED: u64 = 1 << 62;
     /// The TTL in milliseconds, about as long as a message usually waits.
     const TTL_MS: u64 = 60;
+    const LARGE: u64 = 1 << 61;
+    const GROUP_SHIFT: u32 = 48;
+    const DELAY_SHIFT: u32 = 32;
 
     /// The id for `number`. If `some` is set, every even-numbered message has a TTL.
     #[must_use]
@@ -29,25 +46,63 @@ impl MessageId {
     pub fn ttl_ms(self) -> Option<u64> {
         (self.0 & MessageId::SHORT_LIVED != 0).then_some(MessageId::TTL_MS)
     }
+
+    /// The id with a delay and a group, where 0 means none.
+    #[must_use]
+    pub fn with(self, delay_ms: u16, group: u8, is_large: bool) -> MessageId {
+        let delay = u64::from(delay_ms) << MessageId::DELAY_SHIFT;
+        let group = u64::from(group) << MessageId::GROUP_SHIFT;
+        MessageId(self.0 | delay | group | if is_large { MessageId::LARGE } else { 0 })
+    }
+
+    #[must_use]
+    pub fn delay_ms(self) -> Option<u64> {
+        Some(u64::from((self.0 >> MessageId::DELAY_SHIFT) as u16)).filter(|ms| *ms > 0)
+    }
+
+    #[must_use]
+    pub fn group(self) -> Option<u8> {
+        Some((self.0 >> MessageId::GROUP_SHIFT) as u8).filter(|group| *group > 0)
+    }
+
+    #[must_use]
+    pub fn is_large(self) -> bool {
+        self.0 & MessageId::LARGE != 0
+    }
 }
 
-/// `[nil, bin8 of 8 bytes]`, and for a message that expires `[nil, bin8 of 8 bytes, nil, u8 below
-/// 128]`
-const HEAD_BYTES: usize = 4;
-const MESSAGE_BYTES: usize = HEAD_BYTES + 8;
-const EXPIRING: u8 = 0x94;
+/// The routing key of a publish and its messages, for a queue that is grouped by `group_by`.
+#[must_use]
+pub fn encode(ids: &[MessageId], group_by: Option<&GroupBy>) -> (RoutingKey, MessageBlock) {
+    let key_of = |id: Option<&MessageId>| {
+        let key = match group_by {
+            Some(GroupBy::RoutingKey) => id.and_then(|id| id.group()).map(|at| at.to_string()),
+            _ => Some("q".to_owned()),
+        };
+        RoutingKey::new(key.unwrap_or_default()).expect("the key is valid")
+    };
+    let (common, mut block) = (key_of(ids.first()), MessageBlock::builder());
+    for id in ids {
+        let headers = id.group().filter(|_| group_by != Some(&GroupBy::RoutingKey)).map(|group| {
+            let entry = (GROUP_HEADER.to_owned(), HeaderValue::UInt(group.into()));
+            Headers([entry].into()).encode().expect("the header is valid")
+        });
+        let mut body = id.0.to_be_bytes().to_vec();
+        if id.is_large() {
+            body.resize(LARGE_BYTES, 0);
+        }
+        let properties = Properties { ttl_ms: id.ttl_ms(), ..Properties::default() };
+        block.push_key(&common, &key_of(Some(id)));
+        let schedule = id.delay_ms().map(Schedule::After);
+        block.push_scheduled(headers.as_deref(), &body, properties, schedule);
+    }
+    (common, block.finish())
+}
 
+/// The messages of a publish to a queue without groups.
 #[must_use]
 pub fn block_of(ids: &[MessageId]) -> MessageBlock {
-    let mut block = MessageBlock::builder();
-    for id in ids {
-        block.push_with_properties(
-            None,
-            &id.0.to_be_bytes(),
-            Properties { ttl_ms: id.ttl_ms(), ..Properties::default() },
-        );
-    }
-    block.finish()
+    encode(ids, None).1
 }
 
 /// The messages of an enqueue with their offsets; nothing for another record.
@@ -61,14 +116,8 @@ pub fn messages_of(batch: &Batch) -> Vec<(Offset, MessageId)> {
 /// The messages of a block.
 #[must_use]
 pub fn ids_in(messages: &MessageBlock) -> Vec<MessageId> {
-    let mut left = &messages.bytes()[..];
-    let next = || {
-        let (message, rest) = left.split_at_checked(MESSAGE_BYTES)?;
-        let body = message[HEAD_BYTES..].first_chunk().expect("a body is eight bytes long");
-        left = if message[0] == EXPIRING { &rest[2..] } else { rest };
-        Some(MessageId(u64::from_be_bytes(*body)))
-    };
-    std::iter::from_fn(next).collect()
+    let ids = messages.iter().map(|message| message.body.first_chunk().copied());
+    ids.map(|id| MessageId(u64::from_be_bytes(id.expect("a body starts with its id")))).collect()
 }
 
 /// A client, unique in the history.
@@ -103,6 +152,11 @@ pub enum Request {
         ranges: Vec<OffsetRange>,
     },
     Purge,
+    /// An operator releases or cancels scheduled messages. Only full brokers receive this.
+    ChangeScheduled {
+        cancel: bool,
+        range: OffsetRange,
+    },
 }
 
 #[derive(Clone, Debug)]

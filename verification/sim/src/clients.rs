@@ -12,6 +12,7 @@ use bellwether_queue::merged;
 use crate::checker::InvariantChecker;
 use crate::client_protocol::{ClientId, MessageId, Publish, Reply, Request};
 use crate::random::Random;
+use crate::workload::Workload;
 
 /// Maximum number of unconfirmed batches per producer.
 const WINDOW: usize = 5;
@@ -86,6 +87,7 @@ pub struct Numbers {
     next_consumer: u64,
     /// Whether some messages have a short TTL.
     pub some_expire: bool,
+    pub workload: Workload,
 }
 
 impl Numbers {
@@ -172,7 +174,8 @@ impl Producer {
     fn open_batch(&mut self, random: &mut Random, numbers: &mut Numbers) {
         let count = random.between(1, 6);
         let id = |next| MessageId::numbered(numbers.next_message + next, numbers.some_expire);
-        let ids = (0..count).map(id).collect();
+        let mut ids: Vec<_> = (0..count).map(id).collect();
+        numbers.workload.assign(&mut ids);
         numbers.next_message += count;
         // Sequence numbers have gaps, because publishes to other queues use them too.
         let first = self.next_seq + 1 + random.between(0, 2);

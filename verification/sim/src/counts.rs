@@ -85,6 +85,19 @@ counted! {
     }
 }
 
+counted! {
+    /// A feature that a history's committed log shows.
+    Feature {
+        Scheduled: "scheduled messages",
+        Grouped: "messages behind an earlier one of their group",
+        ScheduledAndGrouped: "both",
+        Split: "a scheduled publish split into several records",
+        SplitInterrupted: "a failover between the records of one publish",
+        ReleasedEarly: "a release by an operator",
+        Cancelled: "a cancellation by an operator",
+    }
+}
+
 /// Sums over a history.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
@@ -96,6 +109,8 @@ pub struct Counts {
     pub shards: BTreeMap<shard::Guard, u64>,
     pub faults: BTreeMap<Fault, u64>,
     pub mishaps: BTreeMap<Mishap, u64>,
+    /// The number of histories that used each feature.
+    pub features: BTreeMap<Feature, u64>,
     /// Client requests that reached a broker.
     pub operations: u64,
     /// Epochs that had a leader, excluding the first.
@@ -154,6 +169,7 @@ impl Counts {
         add_all(&mut self.shards, &other.shards);
         add_all(&mut self.faults, &other.faults);
         add_all(&mut self.mishaps, &other.mishaps);
+        add_all(&mut self.features, &other.features);
         self.operations += other.operations;
         self.leader_changes += other.leader_changes;
         add_all(&mut self.elections, &other.elections);
@@ -165,7 +181,8 @@ impl Counts {
         let guards = guards.filter(|(.., times)| *times > 0).map(|(name, ..)| name);
         let faults = self.faults.keys().map(|fault| format!("{fault:?}"));
         let mishaps = self.mishaps.iter().filter(|(_, times)| **times > 0);
-        guards.chain(faults).chain(mishaps.map(|(mishap, _)| format!("{mishap:?}")))
+        let features = self.features.keys().map(|feature| format!("{feature:?}"));
+        guards.chain(faults).chain(features).chain(mishaps.map(|(mishap, _)| format!("{mishap:?}")))
     }
 
     /// Each guard's name, rule and number of firings.
@@ -234,6 +251,11 @@ impl fmt::Display for Counts {
         for mishap in Mishap::ALL {
             let times = self.mishaps.get(mishap).copied().unwrap_or_default();
             writeln!(f, "{times:>12}  {}", mishap.description())?;
+        }
+        writeln!(f, "Histories with:")?;
+        for feature in Feature::ALL {
+            let histories = self.features.get(feature).copied().unwrap_or_default();
+            writeln!(f, "{histories:>12}  {}", feature.description())?;
         }
         write!(f, "Elections:")?;
         self.elections.iter().try_for_each(|(trigger, times)| write!(f, " {trigger} {times}"))

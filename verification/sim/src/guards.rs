@@ -33,6 +33,9 @@ impl Guards {
     }
 }
 
+/// The entry of a state machine guard that only full-broker histories reach.
+pub const FULL_BROKERS_ONLY: &str = "only full brokers reach it: tested in verification/sim/tests";
+
 /// Guards that no simulated history reaches, each with the reason and the tests that cover it. A
 /// backup guard fires only if another rule has already failed.
 const ELSEWHERE: &[(&str, &str)] = &[
@@ -78,8 +81,11 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("queue PulledAlone", "simulated consumers do not pull: tested in broker/queue/tests"),
     ("queue OverdueTakenBack", "no ack timeouts are simulated: tested in broker/queue/tests"),
     ("queue ExpiredRecalled", "dispatched messages are sent at once: tested in broker/queue/tests"),
-    ("queue FullRefuses", "no length limits are simulated: tested in broker/queue/tests"),
-    ("queue OldestDropped", "no length limits are simulated: tested in broker/queue/tests"),
+    ("queue FullRefuses", "reject-publish is not simulated: tested in broker/queue/tests"),
+    ("queue OldestDropped", FULL_BROKERS_ONLY),
+    ("queue ScheduledWaits", FULL_BROKERS_ONLY),
+    ("queue GroupWaitsForHead", FULL_BROKERS_ONLY),
+    ("queue IndexRebuilt", FULL_BROKERS_ONLY),
     ("queue LetterWithoutWay", "no exchanges are simulated: tested in broker/queue/tests"),
     ("shell DeliveryBeforeOldLeaseEnds", "backup guard: no consumer is attached that early"),
     ("shard UnsoundBatchStops", "needs a faulty peer: tested in broker/src/shard/tests"),

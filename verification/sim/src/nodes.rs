@@ -102,6 +102,7 @@ impl World {
                 FullBroker::start(now, broker, timing, store, stores, disk, installed);
             full_broker.set_free_space(disk.free_space());
             full_broker.choose_waves(self.seed);
+            full_broker.set_workload(&self.numbers.workload, self.schedule.began());
             Running::FullBroker(Box::new(full_broker))
         } else {
             let began = self.schedule.began();

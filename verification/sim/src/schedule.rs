@@ -41,8 +41,7 @@ impl<H> Schedule<H> {
     /// The time on a clock that drifts by `ppm` parts per million.
     #[must_use]
     pub fn by_clock(&self, ppm: i64) -> Instant {
-        let scaled = i128::from(self.now_us) * i128::from(1_000_000 + ppm) / 1_000_000;
-        self.origin + Duration::from_micros(u64::try_from(scaled).unwrap_or_default())
+        self.origin + Duration::from_micros(drifted_us(self.now_us, ppm))
     }
 
     pub fn at(&mut self, time_us: u64, event: H) {
@@ -70,4 +69,10 @@ impl<H> Default for Schedule<H> {
     fn default() -> Self {
         Schedule::new()
     }
+}
+
+/// What a clock that drifts by `ppm` parts per million shows at `time_us`.
+pub(crate) fn drifted_us(time_us: u64, ppm: i64) -> u64 {
+    let scaled = i128::from(time_us) * i128::from(1_000_000 + ppm) / 1_000_000;
+    u64::try_from(scaled).unwrap_or_default()
 }

@@ -166,7 +166,7 @@ impl Process {
                     leader.waiting.push_back((end, client, Waiter::Purge));
                 }
             }
-            Request::Purge => {}
+            Request::Purge | Request::ChangeScheduled { .. } => {}
         }
     }
 
@@ -207,7 +207,10 @@ impl Process {
                 let error = not_leader();
                 self.reply(client, Reply::SettleFailed { consumer, number, error });
             }
-            Request::Attach { .. } | Request::Detach { .. } | Request::Purge => {}
+            Request::Attach { .. }
+            | Request::Detach { .. }
+            | Request::Purge
+            | Request::ChangeScheduled { .. } => {}
         }
     }
 

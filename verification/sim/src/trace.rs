@@ -60,6 +60,9 @@ pub(crate) fn run_and_trace(mut world: World, mode: Mode, lines_max: usize) -> V
     trace.push(format!(
         "Replay: sim-soak{flag} --seed {seed} --mode {mode} --histories 1; with every step: --tell --story-lines 1000000"
     ));
+    if !world.numbers.workload.is_basic() {
+        trace.push(format!("Workload: {}.", world.numbers.workload));
+    }
     trace.push(String::new());
     trace.extend(shortened(world.trace.take().unwrap_or_default(), lines_max));
     trace.push(String::new());
@@ -105,6 +108,8 @@ fn guarantee(name: &str) -> &'static str {
             "enqueued = ready + delivered + settled + purged + expired + undeliverable + dropped"
         }
         "G10" => "when faults end, the queue gets a leader and drains, without an operator",
+        "G14" => "a message is delivered only when every earlier one of its group is removed",
+        "G15" => "a scheduled message waits in its queue until it is due or an operator steps in",
         _ => "see ARCHITECTURE.md",
     }
 }
@@ -236,6 +241,10 @@ impl World {
                         "c{client} settles ({settlement:?}) {ranges:?} of epoch {epoch}, at b{at}"
                     )
                 });
+            }
+            Request::ChangeScheduled { cancel, range } => {
+                let verb = if *cancel { "cancels" } else { "releases" };
+                self.log_data(|| format!("c{client} {verb} {range:?}, at b{at}"));
             }
             Request::Attach { .. } | Request::Detach { .. } | Request::Purge => {}
         }

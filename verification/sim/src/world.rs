@@ -142,7 +142,8 @@ impl World {
             trace: keep_trace.then(Vec::new),
             happened: 0,
         };
-        for node in &world.nodes {
+        for (broker, node) in (1..).map(BrokerId).zip(&world.nodes) {
+            world.checker.schedules.set_drift(broker, node.clock_ppm);
             let fast = node.clock_ppm > 0;
             world.counts.mishap(if fast { Mishap::ClocksFast } else { Mishap::ClocksSlow });
         }
@@ -219,6 +220,7 @@ impl World {
     pub(crate) fn run_final_checks(&mut self, mode: Mode) {
         (0..self.nodes.len()).for_each(|node| self.gather_counts(node));
         self.counts.leader_changes = self.checker.leaders().saturating_sub(1);
+        self.counts.features = self.checker.features().map(|feature| (feature, 1)).collect();
         if self.checker.violation.is_some() {
             return;
         }
@@ -238,6 +240,8 @@ impl World {
         if let Some((incarnation, queue)) = leader {
             checker.counts_agree(incarnation, queue, mode);
         }
+        let machines = self.nodes.iter().filter_map(|node| node.process.as_ref()?.machine());
+        machines.for_each(|queue| checker.index_agrees(queue));
         if let Some(what) = unsettled {
             let bound = crate::SETTLE_US / 1_000_000;
             checker.did_not_settle(format!("{bound} s after the last fault {what}"));

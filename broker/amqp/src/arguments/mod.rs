@@ -3,7 +3,7 @@
 //! Known arguments are validated as RabbitMQ 4 validates them and become Bellwether's options.
 //! Unknown ones are accepted. Every error is `PRECONDITION_FAILED`, which closes only the channel.
 
-mod hash_exchange;
+mod exchange_type;
 mod json;
 mod queue;
 mod routing;
@@ -13,7 +13,7 @@ use std::ops::RangeInclusive;
 
 use bellwether_protocol::message::TTL_MS_MAX;
 
-pub use self::hash_exchange::{exchange_arguments, hash_exchange};
+pub use self::exchange_type::{exchange_arguments, hash_exchange, is_delayed};
 pub use self::json::{ARGUMENTS_JSON_BYTES_MAX, arguments_json, field_json};
 pub use self::queue::queue_options;
 pub use self::routing::{STANDARD_EXCHANGES, binding_arguments, exchange_options};

@@ -1,6 +1,7 @@
 //! Queue arguments: RabbitMQ's `x-` arguments as [`QueueOptions`].
 
 use bellwether_protocol::client::{Lifetime, QueueOptions};
+use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use serde_json::Value;
 
@@ -54,6 +55,7 @@ fn checked(arguments: &Lookup<'_>) -> Result<Settings, Exception> {
             Kind::RoutingKey => {
                 arguments.parsed::<RoutingKey>(name)?.map(|it| it.to_string()).into()
             }
+            Kind::GroupBy => arguments.parsed::<GroupBy>(name)?.map(|it| it.to_string()).into(),
             Kind::Ignored(_) => continue,
         };
         settings.set(spec.key, value);

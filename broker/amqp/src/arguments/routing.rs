@@ -2,6 +2,7 @@
 
 use bellwether_protocol::arguments::{Arguments, InvalidArguments, X_MATCH};
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
+use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
 use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::names::ExchangeName;
@@ -20,7 +21,8 @@ pub const STANDARD_EXCHANGES: [(&str, ExchangeKind, bool); 6] = [
     ("amq.rabbitmq.trace", ExchangeKind::Topic, true),
 ];
 
-/// The options of an `exchange.declare`. A hash exchange has those of a fanout exchange; see
+/// The options of an `exchange.declare`. A hash exchange has those of a fanout exchange, and a
+/// delayed exchange those of the type that it routes by; see
 /// [`exchange_arguments`](crate::exchange_arguments).
 pub fn exchange_options(
     kind: &str,
@@ -28,14 +30,24 @@ pub fn exchange_options(
     auto_delete: bool,
     arguments: &Table,
 ) -> Result<ExchangeOptions, Exception> {
+    let arguments = Lookup { table: arguments, subject: &"exchange" };
+    let kind = match kind {
+        DELAYED_TYPE => arguments
+            .text(DELAYED_TYPE_ARGUMENT)?
+            .filter(|kind| *kind != DELAYED_TYPE)
+            .ok_or_else(|| {
+                let reason = "it must name the exchange type to route by, such as direct";
+                arguments.invalid(DELAYED_TYPE_ARGUMENT, reason)
+            })?,
+        other => other,
+    };
     let as_fanout = HashExchange::named(kind).map(|_| ExchangeKind::Fanout);
     let Some(kind) = ExchangeKind::named(kind).or(as_fanout) else {
         let problem = if kind.starts_with("x-") { "unsupported plug-in" } else { "unknown" };
         return Err(precondition_failed(format!(
-            "{problem} exchange type '{kind}'; use direct, fanout, topic, headers, x-consistent-hash, x-modulus-hash or x-random"
+            "{problem} exchange type '{kind}'; use direct, fanout, topic, headers, x-consistent-hash, x-modulus-hash, x-random or x-delayed-message"
         )));
     };
-    let arguments = Lookup { table: arguments, subject: &"exchange" };
     // The default exchange has no bindings, so as an alternate it routes nothing.
     let alternate = arguments.parsed::<ExchangeName>("alternate-exchange")?;
     let alternate = alternate.filter(|name| !name.is_default());

@@ -1,5 +1,6 @@
 //! The table of options: each one's name, values, precedence and queue types.
 
+use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::ids::POSITION_MAX;
 use bellwether_protocol::message::TTL_MS_MAX;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
@@ -16,6 +17,7 @@ pub mod key {
     pub const DEAD_LETTER_STRATEGY: &str = "dead-letter-strategy";
     pub const DELIVERY_LIMIT: &str = "delivery-limit";
     pub const EXPIRES: &str = "expires";
+    pub const GROUP_BY: &str = "group-by";
     pub const GROUP_SIZE: &str = "quorum-initial-group-size";
     pub const MAX_BYTES: &str = "max-length-bytes";
     pub const MAX_LENGTH: &str = "max-length";
@@ -70,6 +72,7 @@ pub enum Kind {
     Choice(&'static [&'static str]),
     Exchange,
     RoutingKey,
+    GroupBy,
     /// Any value, because the option has no effect. The text says why.
     Ignored(&'static str),
 }
@@ -125,11 +128,12 @@ const ONE_FORMAT: &str = "all queues are stored on disk in one format";
 const NO_FEDERATION: &str = "federation is not supported";
 const NO_STREAMS: &str = "streams are not supported";
 
-/// The queue arguments and policy keys of RabbitMQ 3.8 to 4.3.
+/// The queue arguments and policy keys of RabbitMQ 3.8 to 4.3, and `x-group-by`.
 pub const SPECS: &[Spec] = &[
     argument(key::QUEUE_TYPE, Kind::Choice(&["classic", "quorum"]), Types::All),
     argument(key::GROUP_SIZE, Kind::Count(1, POSITION_MAX), Types::Quorum),
     argument(key::SINGLE_ACTIVE_CONSUMER, Kind::Flag, Types::All),
+    argument(key::GROUP_BY, Kind::GroupBy, Types::All),
     argument(key::MAX_PRIORITY, Kind::Count(0, 255), Types::Classic),
     spec(key::MESSAGE_TTL, Kind::Count(0, TTL_MS_MAX), Rule::Smaller, Types::All),
     spec(key::EXPIRES, DURATION, Rule::Smaller, Types::All),
@@ -223,6 +227,10 @@ impl Kind {
             },
             Kind::Exchange => ExchangeName::new(text()?).map_err(invalid)?.as_str().into(),
             Kind::RoutingKey => RoutingKey::new(text()?).map_err(invalid)?.as_str().into(),
+            Kind::GroupBy => {
+                let group_by = text()?.parse::<GroupBy>();
+                group_by.map_err(|error| format!("is invalid: {error}"))?.to_string().into()
+            }
             Kind::Ignored(_) => value.clone(),
         })
     }

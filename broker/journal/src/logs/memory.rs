@@ -14,9 +14,10 @@ pub(super) struct ReportedMemory {
 }
 
 impl Logs {
-    /// Updates the gauge of index memory. Visits every log, so call it about once a second.
-    pub fn report_index_bytes(&mut self) {
-        let indexes = self.logs.values().map(|log| log.index_bytes()).sum();
+    /// Updates the gauge of index memory. `others` is that of the shard's indexes outside the
+    /// journal. Visits every log, so call it about once a second.
+    pub fn report_index_bytes(&mut self, others: u64) {
+        let indexes = others + self.logs.values().map(|log| log.index_bytes()).sum::<u64>();
         update_gauge(&self.shared.metrics.index_bytes, &mut self.reported.indexes, indexes);
     }
 

@@ -46,6 +46,7 @@ impl Expected {
                 | Record::DeadLetter { .. }
                 | Record::Transfer(_)
                 | Record::Consumers(_)
+                | Record::Release { .. }
                 | Record::CompleteTransfer { .. } => {}
             }
         }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_amqp::message::{self, Imported};
 use bellwether_amqp::{ContentHeader, Exception, Frame, Method, ReplyCode, encode_content};
+use bellwether_protocol::groups::GROUP_KEY_BYTES_MAX;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bytes::Bytes;
@@ -197,6 +198,12 @@ impl Channel {
         }
         let mut route =
             address.route_message(&properties.imported, (&cx.client, &mut cx.access))?;
+        if let Some(large) =
+            properties.imported.headers.as_ref().filter(|_| headers > GROUP_KEY_BYTES_MAX)
+        {
+            let checked = cx.client.service.catalog.check_group_keys(&route.queues, large);
+            checked.map_err(|error| precondition(error.message))?;
+        }
         // A confirm would promise a copy in a queue that may exist (G1).
         if !missing.is_empty() && !self.flushed.is_written {
             address = address.refused(&cx.client);

@@ -3,13 +3,15 @@
 
 use std::fmt::Display;
 
-use bellwether_amqp::Exception;
+use bellwether_amqp::{Exception, Field, Table};
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::{DeadLetters, ExchangeOptions, QueueLimits, QueueOptions};
+use bellwether_protocol::delayed_exchange::DELAYED_TYPE_ARGUMENT;
+use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
 
 use crate::amqp::errors::precondition;
-use crate::metadata::declared_hash;
+use crate::metadata::{declared_type, routing_type};
 
 /// The flags of `queue.declare`.
 #[derive(Clone, Copy, Debug)]
@@ -26,6 +28,7 @@ pub(super) fn check_queue(
     is: &QueueDefinition,
     asked: &QueueOptions,
     durable: bool,
+    arguments: &Table,
 ) -> Result<(), Exception> {
     let mut received = limit_values(asked.limits, &asked.dead_letters);
     let mut current = limit_values(is.limits, &is.dead_letters);
@@ -39,6 +42,10 @@ pub(super) fn check_queue(
         values.push(("x-expires", text(lifetime.expires_ms)));
         values.push(("x-single-active-consumer", Some(single.to_string())));
     }
+    let stored = is.amqp.as_ref().and_then(|amqp| amqp.arguments.get(GROUP_BY_ARGUMENT)?.as_str());
+    received
+        .push((GROUP_BY_ARGUMENT, text(arguments.get(GROUP_BY_ARGUMENT).and_then(Field::as_str))));
+    current.push((GROUP_BY_ARGUMENT, text(stored)));
     compare(&format!("queue '{}'", is.name), &is.virtual_host, received, current)
 }
 
@@ -61,10 +68,10 @@ pub(super) fn check_exchange(
     (asked, declaration): (&ExchangeOptions, &AmqpDeclaration),
 ) -> Result<(), Exception> {
     let values = |options: &ExchangeOptions, amqp: Option<&AmqpDeclaration>| {
-        let kind = declared_hash(options, amqp).map_or(options.kind.name(), |hash| hash.name());
         let durable = amqp.unwrap_or(declaration).durable;
         vec![
-            ("type", Some(kind.to_owned())),
+            ("type", Some(declared_type(options, amqp).to_owned())),
+            (DELAYED_TYPE_ARGUMENT, Some(routing_type(options, amqp).to_owned())),
             ("durable", Some(durable.to_string())),
             ("auto_delete", Some(options.auto_delete.to_string())),
             ("internal", Some(options.internal.to_string())),

@@ -101,8 +101,9 @@ impl Client {
         let catalog = &self.service.catalog;
         for _ in 0..DECLARE_ATTEMPTS_MAX {
             // A definition that differs may be stale, so only the coordinator's answer refuses.
-            let matches =
-                |queue: &Arc<QueueDefinition>| self.check_same(queue, &options, flags).is_ok();
+            let matches = |queue: &Arc<QueueDefinition>| {
+                self.check_same(queue, &options, flags, arguments).is_ok()
+            };
             let cached = catalog.find_queue(&self.host, &name).filter(matches);
             if cached.is_none() {
                 self.permit(may_create.clone())?;
@@ -126,7 +127,7 @@ impl Client {
                     }
                 },
             };
-            let same = self.check_same(&queue, &options, flags);
+            let same = self.check_same(&queue, &options, flags, arguments);
             // Ask the leader before refusing. If an exclusive queue's broker has died, this waits
             // until its session has expired, and the client that came back gets the name again.
             if let Some(counts) = self.counts(queue.queue, same.is_ok()).await? {
@@ -208,11 +209,12 @@ impl Client {
         queue: &QueueDefinition,
         options: &QueueOptions,
         flags: QueueFlags,
+        arguments: &Table,
     ) -> Result<(), Exception> {
         if self.is_foreign(queue) || queue.owner.is_some() != flags.exclusive {
             return Err(self.locked(&queue.name));
         }
-        equivalence::check_queue(queue, options, flags.durable)
+        equivalence::check_queue(queue, options, flags.durable, arguments)
     }
 
     pub(super) async fn purge_queue(&self, name: &str) -> Result<Method, Exception> {

@@ -4,8 +4,9 @@ mod accounts;
 
 use bellwether_coordinator::users::UserRecord;
 use bellwether_protocol::client::{
-    AmqpDeclaration, Backlog, Binding, Browse, ConsumerTerms, Drain, DryRun, ExchangeKind,
-    ExchangeOptions, Extend, Grant, Permissions, Policy, PolicyOptions, QueueOptions, Recover,
+    AmqpDeclaration, Backlog, BacklogRequest, Binding, Browse, ConsumerTerms, Drain, DryRun,
+    ExchangeKind, ExchangeOptions, Extend, Grant, Permissions, Policy, PolicyOptions, QueueOptions,
+    Recover,
 };
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, Offset, ProducerHandle, Seq};
 use bellwether_protocol::names::PolicyName;
@@ -68,6 +69,7 @@ fn needs(request: &Request) -> Needs {
         | Request::AttachConsumer { .. }
         | Request::AttachConsumerWith(_)
         | Request::AttachConsumerWithHistory(..)
+        | Request::Backlog(_)
         | Request::Browse(_) => Patterns(["", "", "q"]),
         Request::Amqp(AmqpRequest::DeclareQueue { .. }) => Patterns(["q", "", ""]),
         Request::Amqp(AmqpRequest::DeclareExchange { .. }) => Patterns(["e", "", ""]),
@@ -153,6 +155,7 @@ fn requests() -> Vec<Request> {
         Request::DeclareQueue { queue: q(), options: QueueOptions::default() },
         Request::DeleteQueue { queue: q(), if_unused: false, if_empty: false },
         Request::PurgeQueue { queue: q() },
+        Request::Backlog(BacklogRequest::DescribeGroups { queue: q(), limit: 1 }),
         Request::ListQueues { after: None, limit: 1 },
         Request::DescribeQueue { queue: q() },
         Request::Bind(Binding::of_queue(e(), q(), routing_key.clone())),

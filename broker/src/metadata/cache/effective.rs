@@ -6,6 +6,7 @@ use bellwether_amqp::options::{
 };
 use bellwether_coordinator::records::{QueueBehavior, QueueDefinition};
 use bellwether_protocol::client::{Lifetime, QueueLimits, QueueOptions, RetryDelays};
+use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 
 /// A queue's options in effect, without defaults.
 pub(crate) struct Effective {
@@ -52,12 +53,12 @@ impl Effective {
             dead_letters: settings.dead_letters(),
             lifetime: Lifetime { expires_ms: settings.count(key::EXPIRES), ..declared.lifetime },
             default_delivery_limit: default.is_some(),
-            behavior: self.behavior(),
+            behavior: self.behavior(declared),
             ..declared.clone()
         }
     }
 
-    fn behavior(&self) -> QueueBehavior {
+    fn behavior(&self, declared: &QueueDefinition) -> QueueBehavior {
         let Effective { settings, kind, .. } = self;
         let has_exchange = settings.has(key::DEAD_LETTER_EXCHANGE);
         let delay_max = settings.count(key::RETRY_MAX).or(settings.count(key::RETRY_MIN));
@@ -67,6 +68,8 @@ impl Effective {
             settings.count(key::RETRY_MIN).min(delay_max).filter(|_| applies).unwrap_or(0)
         };
         QueueBehavior {
+            group_by: settings.text(key::GROUP_BY).and_then(|text| text.parse().ok()),
+            is_delay_queue: is_delay_queue(declared),
             is_quorum: *kind == QueueType::Quorum,
             forbids_requeue: settings.count(key::DELIVERY_LIMIT) == Some(0),
             drops_unroutable: has_exchange
@@ -80,6 +83,12 @@ impl Effective {
             returned_delay_ms: delay("returned"),
         }
     }
+}
+
+/// Whether the queue holds the messages of a delayed exchange.
+pub(in crate::metadata) fn is_delay_queue(declared: &QueueDefinition) -> bool {
+    declared.name.as_str().starts_with(DELAY_QUEUE_PREFIX)
+        && super::exchange_types::is_delayed(declared.amqp.as_ref())
 }
 
 /// The options that would declare this queue again.

@@ -5,10 +5,10 @@
 mod added_binding;
 mod announced;
 pub(super) mod effective;
+pub(super) mod exchange_types;
 mod features;
 mod feed;
 mod format;
-pub(super) mod hash_exchanges;
 mod leaders;
 pub(super) mod lookups;
 pub(super) mod own_deletes;

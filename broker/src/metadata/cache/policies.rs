@@ -104,6 +104,8 @@ impl Policies {
             (Some(_), _) => QueueType::Classic,
         };
         let applies = |details: &PolicyDetails| match details.apply_to {
+            // A catch-all TTL or length limit would lose the messages of a delayed exchange.
+            _ if super::effective::is_delay_queue(declared) => false,
             None => details.policy.options.concerns_queues(),
             Some(ApplyTo::All | ApplyTo::Queues) => true,
             Some(ApplyTo::ClassicQueues) => type_name == "classic",

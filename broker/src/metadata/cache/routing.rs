@@ -2,6 +2,7 @@
 
 use bellwether_protocol::client::Overflow;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::groups::check_group_key;
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::{Message, MessageBlock};
@@ -52,6 +53,21 @@ impl Catalog {
             })
     }
 
+    /// Checks a message's group key for each of these queues. An AMQP connection does so itself,
+    /// because a leader's refusal would take other messages with it.
+    ///
+    /// # Errors
+    /// The key is too long.
+    pub fn check_group_keys(&self, queues: &[QueueId], headers: &Bytes) -> Result<(), ErrorBody> {
+        let tree = self.shared.tree();
+        for (definition, ..) in queues.iter().filter_map(|id| tree.queue(*id)) {
+            let group_by = definition.behavior.group_by.as_ref();
+            let key = group_by.and_then(|group_by| group_by.key("", Some(headers)));
+            check_group_key(&definition.name, key.as_deref())?;
+        }
+        Ok(())
+    }
+
     /// Routes dead letters from `sender`, each given by its routing keys and headers. `is_cycle`
     /// tells whether a message was already dead-lettered from the named queue without a consumer's
     /// involvement.
@@ -75,6 +91,9 @@ impl Catalog {
             let (host, exchange) = (&sender.virtual_host, &sender.exchange);
             let targets =
                 tree.routing.route_dead_letter(host, exchange, keys, routed_once(headers));
+            if let Err(RouteError::DelayQueueUnknown { .. }) = targets {
+                return DeadLetterRoute::Unroutable;
+            }
             let Some(targets) = targets.ok().filter(|targets| !targets.queues.is_empty()) else {
                 return without_target.clone();
             };
@@ -209,7 +228,7 @@ impl Catalog {
         let found = look(&self.shared.tree().routing);
         found.map_err(|error| match &error {
             // The exchange exists, so this error is definite.
-            RouteError::Internal { .. } => error.into(),
+            RouteError::Internal { .. } | RouteError::DelayQueueUnknown { .. } => error.into(),
             RouteError::NoSuchExchange { .. } | RouteError::NoSuchQueue { .. } => {
                 self.not_found_or_unavailable(error.into())
             }

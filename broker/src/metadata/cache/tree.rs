@@ -13,6 +13,7 @@ use bellwether_coordinator::records::{
     TombstoneRecord, VirtualHostRecord,
 };
 use bellwether_protocol::client::{Destination, Drain, VirtualHostOptions};
+use bellwether_protocol::delayed_exchange::delay_queue_of;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, PolicyName, QueueName, VirtualHost};
 use bellwether_routing::{RoutingTable, Target};
@@ -20,8 +21,8 @@ use tracing::{error, warn};
 
 use self::bindings::with_destination;
 use self::load::Load;
+use super::exchange_types::{hash_of, is_delayed};
 use super::format::ClusterFormat;
-use super::hash_exchanges::hash_of;
 use super::policies::Policies;
 use super::recent_updates::RecentUpdates;
 use super::users::UserEntries;
@@ -412,13 +413,17 @@ impl Tree {
         let now = record.as_ref().map(|(record, _)| record);
         let (host, name) = &key;
         let (options, hash) = (now.map(|record| &record.options), now.and_then(hash_of));
+        let delays =
+            |record: Option<&ExchangeRecord>| is_delayed(record.and_then(|it| it.amqp.as_ref()));
         if options != before.as_ref().map(|record| &record.options)
+            || delays(now) != delays(before.as_ref())
             || hash != before.as_ref().and_then(hash_of)
         {
             match options.map(|options| self.policies.exchange(host, name, options).0) {
                 Some(options) => self.routing.set_exchange(host, name.clone(), options, hash),
                 None => self.routing.remove_exchange(host, name),
             }
+            self.routing.set_delay_queue(host, name, delay_queue_of(name).filter(|_| delays(now)));
             self.bump_routing_version(changes);
         }
         let [bound_before, bound] =

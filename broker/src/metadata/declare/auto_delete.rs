@@ -169,6 +169,9 @@ impl Declarations {
     pub(crate) async fn auto_delete_queue(self, queue: QueueId) {
         let known = self.catalog.tree().queue(queue).map(|(definition, ..)| Arc::clone(definition));
         let Some(definition) = known.filter(|_| self.catalog.connected().is_some()) else { return };
+        if self.is_delay_queue_in_use(queue) {
+            return;
+        }
         let (host, name) = (&definition.virtual_host, &definition.name);
         let (result_tx, decided) = oneshot::channel();
         let tombstone = tombstone(queue, host, name);

@@ -19,9 +19,10 @@ use bellwether_coordinator::records::{
     self, BINDINGS_BYTES_MAX, ExchangeRecord, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_REQUEUE_CAUSES,
 };
 use bellwether_protocol::client::{Binding, Destination, ExchangeKind};
+use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::hash_exchange::HashExchange;
-use bellwether_protocol::names::{ExchangeName, VirtualHost};
+use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -31,7 +32,7 @@ use super::exchanges::{RACES_MAX, no_such_exchange, reject_default, unreadable};
 use super::queues::raced;
 use super::quotas::QuotaReservation;
 use super::writes::Decision;
-use crate::metadata::cache::hash_exchanges::hash_of;
+use crate::metadata::cache::exchange_types::hash_of;
 use crate::metadata::cache::own_write::OwnWrite;
 use crate::metadata::cache::quota_usage::ObjectKind;
 use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
@@ -330,6 +331,11 @@ pub(super) fn check_ends(binding: &Binding) -> Result<(), ErrorBody> {
     )?;
     if let Destination::Exchange(destination) = &binding.destination {
         reject_default(destination, "it cannot be bound to another exchange")?;
+    }
+    // Such a binding would bypass the permissions of the queue's exchange.
+    let is_delay_queue = |queue: &&QueueName| queue.as_str().starts_with(DELAY_QUEUE_PREFIX);
+    if let Some(queue) = binding.destination.queue().filter(is_delay_queue) {
+        return Err(super::delay_queues::reserved(queue));
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bellwether_coordinator::coordinator::{Conflict, Coordinator};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_AMQP, QueueDefinition,
+    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_SCHEDULES, QueueDefinition,
 };
 use bellwether_protocol::client::{ExchangeOptions, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -19,14 +19,15 @@ use tokio::time::Instant;
 use tracing::debug;
 use uuid::Uuid;
 
-use super::Declarations;
-use super::exchanges::{hash_feature_level, reject_default};
+use super::exchanges::{exchange_feature_level, reject_default};
 use super::placement::definition;
 use super::queues::{
     RACES_MAX, REPLICAS_MAX, check_options, checked_native, create, raced, reject_reserved,
 };
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
+use super::{Declarations, delay_queues, groups};
+use crate::metadata::cache::exchange_types::is_delayed;
 use crate::metadata::cache::quota_usage::ObjectKind;
 use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, unavailable};
 
@@ -74,11 +75,7 @@ impl Declarations {
         amqp: Option<AmqpDeclaration>,
         is_ephemeral: bool,
     ) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
-        reject_reserved(name)?;
-        let options = match amqp {
-            Some(_) => checked_amqp(options)?,
-            None => checked_native(options)?,
-        };
+        let options = checked_queue(name, options, amqp.as_ref())?;
         // Each attempt chooses its own id.
         let mut wanted =
             QueueDefinition { amqp, ..definition(QueueId(Uuid::nil()), host, name, &options) };
@@ -112,7 +109,7 @@ impl Declarations {
         reject_default(name, "it always exists and cannot be declared")?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let (path, at_start) = (&paths::exchange(host, name), self.host_at_start(host));
-        let needs = hash_feature_level(&options, &amqp)?;
+        let needs = exchange_feature_level(name, &options, &amqp)?;
         let record = ExchangeRecord { amqp: Some(amqp), ..ExchangeRecord::from(options) };
         for _ in 0..RACES_MAX {
             if let Some((options, amqp)) = self.catalog.find_exchange(host, name) {
@@ -129,7 +126,15 @@ impl Declarations {
             let is_there = |session: Arc<dyn Coordinator>| async move {
                 Ok(session.read(path).await?.is_some())
             };
-            match self.decide(vec![create(path, record.to_bytes())], deadline, is_there).await? {
+            let mut writes = vec![create(path, record.to_bytes())];
+            if is_delayed(record.amqp.as_ref()) {
+                let Some(check) = self.create_delay_queue(host, name, deadline).await? else {
+                    self.catalog.catch_up(deadline).await?;
+                    continue;
+                };
+                writes.push(check);
+            }
+            match self.decide(writes, deadline, is_there).await? {
                 Decision::Done => {
                     self.catalog.refresh_paths(vec![path.clone()], deadline).await;
                     // If the response was lost, another client's write may be the one that applied.
@@ -139,7 +144,7 @@ impl Declarations {
                     let (options, amqp) = found.unwrap_or(written);
                     return Ok((options, amqp, created));
                 }
-                Decision::Refused { conflict: Conflict::Missing, .. } => {
+                Decision::Refused { index: 0, conflict: Conflict::Missing } => {
                     self.create_parents_in(at_start, std::slice::from_ref(path), deadline).await?;
                 }
                 Decision::Refused { .. } => self.catalog.catch_up(deadline).await?,
@@ -193,6 +198,9 @@ impl Declarations {
             if let Some(existing) = self.catalog.find_queue(host, name) {
                 return Ok((existing, false));
             }
+            if let Some((level, what)) = queue_feature_level(wanted.amqp.as_ref()) {
+                self.require_feature_level(level, what, deadline).await?;
+            }
             self.require_amqp(deadline).await?;
             let reservation = match self.reserve_quota(kind, deadline).await {
                 // The cache has caught up by now. An existing queue needs no quota.
@@ -238,9 +246,31 @@ impl Declarations {
     }
 }
 
+/// Validates a queue's name and options. Returns the options to store.
+pub(super) fn checked_queue(
+    name: &QueueName,
+    options: QueueOptions,
+    amqp: Option<&AmqpDeclaration>,
+) -> Result<QueueOptions, ErrorBody> {
+    reject_reserved(name)?;
+    delay_queues::check_declaration(name, &options, amqp)?;
+    match (amqp, groups::group_by(amqp)) {
+        (None, _) => checked_native(options),
+        (Some(_), None) => checked_amqp(options),
+        (Some(_), Some(group_by)) => groups::checked(checked_amqp(options)?, group_by),
+    }
+}
+
+/// The feature level that a queue's AMQP declaration needs beyond AMQP itself, with its name.
+pub(super) fn queue_feature_level(amqp: Option<&AmqpDeclaration>) -> Option<(u32, &'static str)> {
+    let grouped = groups::group_by(amqp).map(|_| "message groups");
+    let what = grouped.or(is_delayed(amqp).then_some("delayed exchanges"))?;
+    Some((FEATURE_LEVEL_SCHEDULES, what))
+}
+
 /// Validates the options of an AMQP declaration. Limits above what this broker can represent are
 /// lowered to its maximum, because RabbitMQ accepts them.
-pub(super) fn checked_amqp(mut options: QueueOptions) -> Result<QueueOptions, ErrorBody> {
+fn checked_amqp(mut options: QueueOptions) -> Result<QueueOptions, ErrorBody> {
     options.replicas = options.replicas.min(REPLICAS_MAX);
     check_options(&options)?;
     if options.lifetime.expires_ms == Some(0) {

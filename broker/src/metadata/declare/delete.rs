@@ -180,7 +180,7 @@ impl Declarations {
         let queue = tombstone.queue;
         let bindings = paths::bindings(queue);
         for _ in 0..RACES_MAX {
-            let DeleteInputs { bindings_deletes, stores, store_checks } =
+            let DeleteInputs { bindings_deletes, stores, checks } =
                 match self.read_delete_inputs(queue, &bindings, deadline).await {
                     Ok(read) => read,
                     Err(error) if in_doubt => {
@@ -202,7 +202,7 @@ impl Declarations {
             writes.extend(bindings_deletes);
             // An assigned broker that registers with a new disk starts a replica there under this
             // same state version. Without these checks the tombstone would not list that disk.
-            writes.extend(store_checks);
+            writes.extend(checks);
             let is_deleted = |session: Arc<dyn Coordinator>| async move {
                 Ok(session.read(&paths::deleted(queue)).await?.is_some())
             };
@@ -261,18 +261,18 @@ impl Declarations {
             Ok((session.read(bindings).await?, known))
         };
         let (document, mut known) = self.catalog.read_with_retry(deadline, read).await?;
-        let mut store_checks = Vec::new();
+        let mut checks = self.delay_queue_delete_checks(queue, deadline).await?;
         if let Some((_, state, _)) = catalog.tree().queue(queue) {
             let members = state.isr.iter().chain(&state.given_up).map(|member| member.broker);
             let holders: BTreeSet<BrokerId> =
                 members.chain(state.replicas.iter().copied()).collect();
-            store_checks.extend(holders.iter().flat_map(|broker| known.unchanged(*broker)));
+            checks.extend(holders.iter().flat_map(|broker| known.unchanged(*broker)));
             known.stores.counted.extend(holders);
         }
         Ok(DeleteInputs {
             bindings_deletes: document.map(|first| delete_steps(queue, &first)).unwrap_or_default(),
             stores: known.stores.possible_holders(),
-            store_checks,
+            checks,
         })
     }
 }
@@ -283,8 +283,9 @@ struct DeleteInputs {
     bindings_deletes: Vec<Write>,
     /// The stores that may hold a replica.
     stores: Vec<HoldingStore>,
-    /// Checks that the assigned brokers still have the stores that were read.
-    store_checks: Vec<Write>,
+    /// Checks that the assigned brokers still have the stores that were read, and that no delayed
+    /// exchange needs the queue.
+    checks: Vec<Write>,
 }
 
 pub(crate) fn tombstone(queue: QueueId, host: &VirtualHost, name: &QueueName) -> TombstoneRecord {

@@ -11,7 +11,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use uuid::Uuid;
 
-use super::{Declarations, bindings, create, ephemeral, exchanges, policies, queue_limits, queues};
+use super::{Declarations, bindings, create, ephemeral, exchanges, policies, queue_limits};
 
 impl Declarations {
     /// Checks the declaration of a new queue.
@@ -20,20 +20,17 @@ impl Declarations {
         host: &VirtualHost,
         name: &QueueName,
         options: QueueOptions,
-        is_amqp: bool,
+        amqp: Option<&AmqpDeclaration>,
     ) -> Result<(), ErrorBody> {
-        queues::reject_reserved(name)?;
-        let options = match is_amqp {
-            true => create::checked_amqp(options)?,
-            false => queues::checked_native(options)?,
-        };
+        let options = create::checked_queue(name, options, amqp)?;
         if let Some(holder) =
             self.catalog.find_queue(host, name).filter(|queue| queue.owner.is_some())
         {
             return Err(ephemeral::held_exclusively(name, holder.queue));
         }
         let levels = [
-            is_amqp.then_some(FEATURE_LEVEL_AMQP),
+            amqp.map(|_| FEATURE_LEVEL_AMQP),
+            create::queue_feature_level(amqp).map(|(level, _)| level),
             options.single_active_consumer.then_some(FEATURE_LEVEL_EXCHANGES),
             (options.lifetime != Lifetime::default()).then_some(FEATURE_LEVEL_POLICIES),
             queue_limits::feature_level(&options).map(|(level, _)| level),
@@ -53,7 +50,7 @@ impl Declarations {
     ) -> Result<(), ErrorBody> {
         exchanges::reject_default(name, "it always exists and cannot be declared")?;
         if let Some(amqp) = amqp {
-            let needs = exchanges::hash_feature_level(options, amqp)?;
+            let needs = exchanges::exchange_feature_level(name, options, amqp)?;
             let (level, what) = needs.unwrap_or((FEATURE_LEVEL_AMQP, "AMQP"));
             return self.catalog.check_live_feature_level(level, what);
         }
@@ -98,7 +95,12 @@ mod tests {
         let exchange = ExchangeName::new("e").unwrap();
         let results = |declarations: &Declarations| {
             [
-                declarations.dry_run_queue(&host(), &queue("q"), options(1), true),
+                declarations.dry_run_queue(
+                    &host(),
+                    &queue("q"),
+                    options(1),
+                    Some(&AmqpDeclaration::default()),
+                ),
                 declarations.dry_run_exchange(
                     &exchange,
                     &ExchangeKind::Direct.into(),

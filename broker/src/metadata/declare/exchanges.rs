@@ -12,7 +12,7 @@ use bellwether_coordinator::coordinator::{
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     AmqpDeclaration, ClusterRecord, ExchangeRecord, FEATURE_LEVEL_EXCHANGES,
-    FEATURE_LEVEL_HASH_EXCHANGES, format_of,
+    FEATURE_LEVEL_HASH_EXCHANGES, FEATURE_LEVEL_SCHEDULES, format_of,
 };
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -24,7 +24,7 @@ use super::Declarations;
 use super::binding_ends::BindingsDocument;
 use super::queues::{create, raced};
 use super::writes::Decision;
-use crate::metadata::cache::hash_exchanges::{declared_hash, hash_of};
+use crate::metadata::cache::exchange_types::{declared_type, is_delayed};
 use crate::metadata::cache::quota_usage::ObjectKind;
 use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, unavailable};
 use crate::names::shell_quote::vhost_flag;
@@ -62,7 +62,7 @@ impl Declarations {
         let options = options.into();
         let is_cached = || {
             self.catalog.find_exchange(host, name).is_some_and(|(is, amqp)| {
-                is == options && declared_hash(&is, amqp.as_ref()).is_none()
+                is == options && declared_type(&is, amqp.as_ref()) == options.kind.name()
             })
         };
         match self.create_or_compare_exchange(host, name, &options).await {
@@ -431,13 +431,18 @@ impl Declarations {
 /// The feature level that an AMQP declaration needs beyond AMQP itself, with the feature's name.
 ///
 /// # Errors
-/// It describes an invalid hash exchange.
-pub(super) fn hash_feature_level(
+/// It describes an invalid hash or delayed exchange.
+pub(super) fn exchange_feature_level(
+    name: &ExchangeName,
     options: &ExchangeOptions,
     amqp: &AmqpDeclaration,
 ) -> Result<Option<(u32, &'static str)>, ErrorBody> {
     let hash = bellwether_amqp::hash_exchange(options.kind, &amqp.arguments)
         .map_err(|error| ErrorBody::not_done(ErrorCode::InvalidOption, error.to_string()))?;
+    if is_delayed(Some(amqp)) {
+        super::delay_queues::checked_name(name)?;
+        return Ok(Some((FEATURE_LEVEL_SCHEDULES, "delayed exchanges")));
+    }
     Ok(hash.map(|_| (FEATURE_LEVEL_HASH_EXCHANGES, "hash exchanges")))
 }
 
@@ -478,7 +483,7 @@ fn check_same_options(
     asked: &ExchangeOptions,
 ) -> Result<(), ErrorBody> {
     let (is, mut differences) = (&record.options, Vec::new());
-    let kind = hash_of(record).map_or(is.kind.name(), |hash| hash.name());
+    let kind = declared_type(is, record.amqp.as_ref());
     if kind != asked.kind.name() {
         differences.push(format!("it is {kind}, not {}", asked.kind));
     }

@@ -11,13 +11,16 @@ mod cas_batch;
 mod create;
 mod deferred_create;
 mod deferred_delete;
+mod delay_queues;
 mod delete;
 mod drain;
 mod dry_run;
 mod ephemeral;
 mod ephemeral_space;
 pub(super) mod exchanges;
+pub(super) mod groups;
 mod message_moves;
+pub(super) mod message_options;
 pub(super) mod move_progress;
 mod placement;
 pub(super) mod policies;
@@ -68,6 +71,8 @@ struct WriteState {
     refused_by_quota: Counter,
     /// Per-message TTLs are enabled: brokers that lack support can no longer join.
     ttls_allowed: AtomicBool,
+    /// Likewise for scheduled messages.
+    schedules_allowed: AtomicBool,
     /// Likewise for moving messages between queues.
     moves_allowed: AtomicBool,
     /// Likewise for AMQP and ephemeral queues.

@@ -1,9 +1,6 @@
 //! Queue limits (message TTL, delivery limit, maximum length, priorities, retries) and dead-
 //! lettering options: validation, comparison and feature-level checks.
 
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-
 use bellwether_amqp::options::DEFAULT_DELIVERY_LIMIT;
 use bellwether_coordinator::records::{
     FEATURE_LEVEL_DEAD_LETTERS, FEATURE_LEVEL_LENGTHS, FEATURE_LEVEL_LIMITS,
@@ -12,13 +9,10 @@ use bellwether_coordinator::records::{
 use bellwether_protocol::client::{DeadLetters, Overflow, QueueLimits, QueueOptions, RetryDelays};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::POSITION_MAX;
-use bellwether_protocol::message::{MessageBlock, PRIORITY_MAX, TTL_MS_MAX};
+use bellwether_protocol::message::{PRIORITY_MAX, TTL_MS_MAX};
 use tokio::time::Instant;
 
 use super::Declarations;
-
-/// The feature's name in error messages.
-const TTLS: &str = "per-message TTLs";
 
 impl Declarations {
     /// Ensures that all current and future brokers support these limits. The queue's log will
@@ -30,41 +24,6 @@ impl Declarations {
     ) -> Result<(), ErrorBody> {
         let Some((level, what)) = feature_level(options) else { return Ok(()) };
         self.require_feature_level(level, what, deadline).await
-    }
-
-    /// Checks that every current and future broker supports the per-message TTLs in `messages`.
-    ///
-    /// # Errors
-    /// `NotAllowed` if a live broker is too old. `CoordinatorUnavailable`: see
-    /// [`Declarations::needs_ttl_activation`].
-    pub fn check_ttls_allowed(&self, messages: &MessageBlock) -> Result<(), ErrorBody> {
-        if messages.is_plain()
-            || self.state.ttls_allowed.load(Ordering::Acquire)
-            || messages.properties().all(|asked| asked.ttl_ms.is_none())
-        {
-            return Ok(());
-        }
-        self.catalog.check_live_feature_level(FEATURE_LEVEL_LIMITS, TTLS)?;
-        let text = "the first message with a TTL needs the coordinator, to keep brokers without TTL support from joining, and the coordinator cannot be reached: try again";
-        Err(ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text))
-    }
-
-    /// Whether [`Declarations::allow_ttls`] must be called first, because these are the first
-    /// messages with a TTL that this broker has seen.
-    #[must_use]
-    pub fn needs_ttl_activation(&self, messages: &MessageBlock) -> bool {
-        let refused = self.check_ttls_allowed(messages).err();
-        refused.is_some_and(|error| error.code == ErrorCode::CoordinatorUnavailable)
-    }
-
-    /// Tries for up to `time` to keep brokers without TTL support from joining the cluster.
-    pub async fn allow_ttls(&self, time: Duration) {
-        match self.require_feature_level(FEATURE_LEVEL_LIMITS, TTLS, Instant::now() + time).await {
-            Ok(()) => self.state.ttls_allowed.store(true, Ordering::Release),
-            Err(error) => {
-                tracing::debug!(error = %error.message, "per-message TTLs could not be enabled yet");
-            }
-        }
     }
 }
 
@@ -166,7 +125,7 @@ const RETRY_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
 /// Maximum backoff factor: 100 times the previous delay.
 const RETRY_FACTOR_PERCENT_MAX: u32 = 10_000;
 
-fn check_retries(delays: RetryDelays) -> Result<(), ErrorBody> {
+pub(super) fn check_retries(delays: RetryDelays) -> Result<(), ErrorBody> {
     let RetryDelays { first_ms, factor_percent, jitter_percent, most_ms } = delays;
     let text = if first_ms == 0 || first_ms > most_ms {
         format!("retries.first_ms is {first_ms}; 1 to {most_ms} (retries.most_ms) are allowed")

@@ -46,8 +46,7 @@ impl Declarations {
         name: &QueueName,
         options: QueueOptions,
     ) -> Result<Response, ErrorBody> {
-        reject_reserved(name)?;
-        let options = checked_native(options)?;
+        let options = super::create::checked_queue(name, options, None)?;
         let mut in_doubt = false;
         match self.create_or_find(host, name, &options, &mut in_doubt).await {
             Err(error) if in_doubt => Err(ErrorBody { outcome: Outcome::Unknown, ..error }),

@@ -411,7 +411,7 @@ async fn queue_limits_and_message_ttls_lock_out_earlier_versions() {
     let world = TestBroker::new().await;
     let mut messages = MessageBlock::builder();
     messages.push_with_properties(None, b"plain", Properties::default());
-    assert!(!world.declarations.needs_ttl_activation(&messages.finish()));
+    assert!(world.declarations.option_to_enable(&messages.finish()).is_none());
     messages.push_with_properties(
         None,
         b"quote",
@@ -419,13 +419,16 @@ async fn queue_limits_and_message_ttls_lock_out_earlier_versions() {
     );
     let messages = messages.finish();
     assert!(
-        world.declarations.needs_ttl_activation(&messages)
-            && world.declarations.check_ttls_allowed(&messages).is_err()
+        world.declarations.option_to_enable(&messages).is_some()
+            && world.declarations.check_message_options(&messages).is_err()
     );
     assert_eq!(format(&world).await, FORMAT_FIRST);
-    world.declarations.allow_ttls(std::time::Duration::from_secs(10)).await;
+    world
+        .declarations
+        .enable_option(crate::metadata::MessageOption::Ttl, std::time::Duration::from_secs(10))
+        .await;
     assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_LIMITS));
-    assert_eq!(world.declarations.check_ttls_allowed(&messages), Ok(()));
+    assert_eq!(world.declarations.check_message_options(&messages), Ok(()));
 }
 
 /// Broker 2 is connected to a lagging ensemble server. If it reported that the exchange still

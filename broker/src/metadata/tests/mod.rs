@@ -27,6 +27,7 @@ use crate::shard::ports::QueueStateStore;
 mod binding_pages;
 mod create;
 mod deferred;
+mod delayed;
 mod deleting;
 mod drained;
 mod ephemeral;

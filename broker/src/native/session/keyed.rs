@@ -39,7 +39,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let (exchange, routing_key) = self.publisher.address_of(frame);
         !exchange.is_default()
             && self.service.catalog.allows_keyed_records()
-            && !self.service.declarations.needs_ttl_activation(&frame.messages)
+            && self.service.declarations.option_to_enable(&frame.messages).is_none()
             && self.access.may_publish(exchange, routing_key).is_ok()
     }
 

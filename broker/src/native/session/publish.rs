@@ -12,6 +12,7 @@ use opentelemetry::KeyValue;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{CATALOG_REFRESH_TIMEOUT, Finished, Session};
+use crate::metadata::MessageOption;
 use crate::names::ephemeral;
 use crate::native::Service;
 use crate::publish::{
@@ -41,8 +42,8 @@ pub(super) struct PublishState {
     parked_bytes: usize,
     /// The server-named queue whose owner the last refresh flushed.
     flushed: Option<QueueId>,
-    /// The parked publishes are now waiting for message TTLs to be enabled, not for names.
-    enabling_ttls: bool,
+    /// The parked publishes are now waiting for a message option to be enabled, not for names.
+    enabling: Option<MessageOption>,
     bytes_open: u64,
     frames: Vec<BrokerFrame>,
 }
@@ -60,7 +61,7 @@ impl PublishState {
             parked: Vec::new(),
             parked_bytes: 0,
             flushed: None,
-            enabling_ttls: false,
+            enabling: None,
             bytes_open: 0,
             frames: Vec::new(),
         }
@@ -93,7 +94,7 @@ impl PublishState {
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// Routes a publish. An unknown name may have just been declared on another broker, so the
     /// publish is parked while the catalog refreshes. Later publishes are parked behind it to
-    /// preserve order. The first messages with a TTL are parked in the same way.
+    /// preserve order. The first messages with a TTL or a schedule are parked in the same way.
     pub(super) fn publish(&mut self, publish: Publish) {
         if publish.messages.is_keyed() {
             return self.publish_keyed(publish);
@@ -111,7 +112,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             match self.publishing.routes.route(version, exchange, routing_key, || {
                 catalog.route_with_limit(host, exchange, routing_key)
             }) {
-                Ok(route) if !declarations.needs_ttl_activation(&publish.messages) => {
+                Ok(route) if declarations.option_to_enable(&publish.messages).is_none() => {
                     return self.publish_routed(publish, Ok(route));
                 }
                 Ok(_) | Err(_) => self.refresh_catalog(ephemeral::named(routing_key.as_str())),
@@ -129,7 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     ) {
         let traced = traced(&self.service, &publish);
         let now = Instant::now();
-        let route = self.service.declarations.check_ttls_allowed(&publish.messages).and(route);
+        let route = self.service.declarations.check_message_options(&publish.messages).and(route);
         match route {
             Ok(CachedRoute::To(targets)) => {
                 self.publisher.publish_traced(now, publish, Ok(&targets), traced);
@@ -179,10 +180,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         });
     }
 
-    fn allow_ttls(&mut self) {
+    fn enable_option(&mut self, option: MessageOption) {
         let (declarations, inbox) = (self.service.declarations.clone(), Arc::clone(&self.inbox));
         self.requests.spawn(async move {
-            declarations.allow_ttls(CATALOG_REFRESH_TIMEOUT).await;
+            declarations.enable_option(option, CATALOG_REFRESH_TIMEOUT).await;
             inbox.add(|events| events.catalog_refreshed = true);
             Finished::Other
         });
@@ -191,12 +192,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// Publishes what was parked. A name that is still unknown does not exist.
     pub(super) fn publish_parked(&mut self) {
         let declarations = &self.service.declarations;
-        let has_to_ask = |publish: &Publish| declarations.needs_ttl_activation(&publish.messages);
-        // Try to enable TTLs only once. If that fails, the publishes are refused.
-        self.publishing.enabling_ttls =
-            !self.publishing.enabling_ttls && self.publishing.parked.iter().any(has_to_ask);
-        if self.publishing.enabling_ttls {
-            return self.allow_ttls();
+        let needs = |publish: &Publish| declarations.option_to_enable(&publish.messages);
+        // Try to enable an option only once. If that fails, the publishes are refused.
+        let option = self.publishing.parked.iter().filter_map(needs).max();
+        let option = option.filter(|option| Some(*option) > self.publishing.enabling);
+        self.publishing.enabling = option;
+        if let Some(option) = option {
+            return self.enable_option(option);
         }
         self.publishing.parked_bytes = 0;
         let version = self.service.catalog.routing_version();

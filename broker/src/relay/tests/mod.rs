@@ -136,6 +136,7 @@ impl Fixture {
             brokers: Vec::new(),
             proof: None,
             keyed: false,
+            schedules: false,
         };
         far.send(BrokerFrame::Welcome(welcome)).await;
         far

@@ -76,7 +76,7 @@ impl ReplicatedLog {
         }
         let transferred = self.machine.dead_lettered() - transferred;
         // Records replayed before serving were counted when they first committed.
-        if transferred > 0 && self.is_serving() {
+        if transferred > 0 && self.is_serving() && !self.definition.behavior.is_delay_queue {
             ctx.environment.metrics.dead_lettered_messages.add(transferred);
         }
         for effect in effects {
@@ -96,7 +96,9 @@ impl ReplicatedLog {
     /// Counts and logs removed messages. Only a serving leader does: the records that it replays
     /// before serving were counted when they first committed.
     pub fn note_removed(&self, ctx: &mut ShardContext, why: Removal, messages: u64) {
-        if messages > 0 && self.is_serving() {
+        // The messages of a delayed exchange leave as expired ones when they are due.
+        let is_due = why == Removal::Expired && self.definition.behavior.is_delay_queue;
+        if messages > 0 && self.is_serving() && !is_due {
             why.count(&ctx.environment.metrics, messages);
             ctx.removals.record(&self.definition, why, messages);
         }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// The log clock catches up with the leader's wall clock by at most 1 ms per `CATCH_UP_DIVISOR` ms.
-const CATCH_UP_DIVISOR: u64 = 16;
+pub(crate) const CATCH_UP_DIVISOR: u64 = 16;
 
 /// The latest record's timestamp plus the time elapsed since. It never goes backwards, and every
 /// replica keeps it, so it keeps running across leader changes. Otherwise a wall clock that was
@@ -46,10 +46,13 @@ impl LogClock {
     pub fn slew_toward(&mut self, now: Instant, wall_ms: u64) {
         let Some((at, _)) = self.last else { return };
         let time_ms = self.time_ms(now);
-        let gain_max = millis(now.saturating_duration_since(at)) / CATCH_UP_DIVISOR;
-        let gain = wall_ms.saturating_sub(time_ms).min(gain_max);
+        let elapsed_ms = millis(now.saturating_duration_since(at));
+        let gain = wall_ms.saturating_sub(time_ms).min(elapsed_ms / CATCH_UP_DIVISOR);
         if gain > 0 {
             self.last = Some((now, time_ms + gain));
+        } else if wall_ms <= time_ms {
+            // Time during which the clocks agreed must not count toward a later step.
+            self.last = Some((at + Duration::from_millis(elapsed_ms), time_ms));
         }
     }
 
@@ -97,6 +100,19 @@ mod tests {
         assert_eq!(first_time(60_000, 65_000), 65_000, "the idle time before the start counts");
         assert_eq!(first_time(60_000, 65_000 + YEAR), 65_000);
         assert_eq!(first_time(60_000 + YEAR, 65_000), 65_000, "a corrected clock is believed");
+    }
+
+    /// A jump would deliver scheduled messages an hour early (G15).
+    #[test]
+    fn wall_clock_step_after_a_long_steady_time_is_followed_gradually() {
+        const HOUR: u64 = 3_600_000;
+        let began = Instant::now();
+        let mut clock = LogClock::new(began, 1_000);
+        let after = |ms| began + Duration::from_millis(ms);
+        clock.start_leading(after(0), 1_000);
+        clock.slew_toward(after(20 * HOUR), 1_000 + 20 * HOUR);
+        clock.slew_toward(after(20 * HOUR + 160), 1_160 + 21 * HOUR);
+        assert_eq!(clock.time_ms(after(20 * HOUR + 160)), 1_170 + 20 * HOUR);
     }
 
     /// The wall clock is corrected by an hour. A jump at the start of the next term would expire an

@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bellwether_protocol::client::BacklogResponse;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::names::QueueName;
@@ -13,7 +14,7 @@ use super::ReplicatedLog;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
 use crate::shard::input::{ConsumerKey, PublishOrigin};
-use crate::shard::request::send_reply;
+use crate::shard::request::{Reply, send_reply};
 
 /// A consumer and the number of one of its settles.
 pub(crate) type SettleId = (ConsumerKey, u64);
@@ -23,9 +24,19 @@ pub(crate) type UnknownSettle = (SettleId, ErrorBody);
 
 /// A request that waits for a commit.
 pub(crate) enum Waiter {
-    Publish { origin: Arc<dyn PublishOrigin>, token: u64 },
+    Publish {
+        origin: Arc<dyn PublishOrigin>,
+        token: u64,
+    },
     Settle(SettleId),
-    Purge { reply: oneshot::Sender<Result<u64, ErrorBody>> },
+    Purge {
+        reply: oneshot::Sender<Result<u64, ErrorBody>>,
+    },
+    /// A release or cancellation of this many scheduled messages.
+    Change {
+        messages: u64,
+        reply: Reply<BacklogResponse>,
+    },
 }
 
 impl Waiter {
@@ -85,6 +96,11 @@ impl CommitWaits {
                         format!("queue {name}: {why}; the settle may or may not have been applied");
                     settles.push((settle, ErrorBody::unknown(ErrorCode::Unsettled, text)));
                 }
+                Waiter::Change { reply, .. } => {
+                    let text =
+                        format!("queue {name}: {why}; the change may or may not have been applied");
+                    send_reply(reply, Err(ErrorBody::unknown(ErrorCode::NotLeader, text)));
+                }
                 Waiter::Purge { reply } => {
                     let text =
                         format!("queue {name}: {why}; the purge may or may not have been applied");
@@ -127,6 +143,9 @@ impl ReplicatedLog {
             match waiter {
                 Waiter::Publish { origin, token } => ctx.outcome(&origin, token, Ok(())),
                 Waiter::Settle(settle) => settles.push(settle),
+                Waiter::Change { messages, reply } => {
+                    send_reply(reply, Ok(BacklogResponse::Changed { messages }));
+                }
                 Waiter::Purge { reply } => {
                     send_reply(reply, Ok(purged.pop_front().unwrap_or_default()));
                 }

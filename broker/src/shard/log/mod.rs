@@ -18,6 +18,7 @@ mod follower;
 mod followers;
 mod isolation;
 mod publish;
+mod reindex;
 mod snapshot;
 mod status;
 mod term;
@@ -40,12 +41,13 @@ use tokio::sync::oneshot;
 use super::background_io::ReadPurpose;
 use super::context::ShardContext;
 use crate::telemetry::metrics::queues::QueueCounters;
+pub(super) use clock::CATCH_UP_DIVISOR;
 use clock::LogClock;
 pub(super) use confirm::{SettleId, UnknownSettle, Waiter};
 use corruption::Corruption;
 pub(super) use delete::DeleteRequest;
 pub(super) use effects::FollowUp;
-pub(super) use publish::{PublishRules, retried_for_amqp};
+pub(super) use publish::{Arrival, PublishRules, retried_for_amqp};
 use snapshot::SnapshotFetch;
 use status::ElectionTrigger;
 use term::Term;
@@ -71,6 +73,8 @@ pub(crate) struct ReplicatedLog {
     machine: Queue,
     /// The ticket of the disk read that applying is waiting for.
     applying_from_disk: Option<u64>,
+    /// The same for the rebuild of the index.
+    indexing_from_disk: Option<u64>,
     /// Set while this broker leads.
     term: Option<Box<Term>>,
     snapshot: SnapshotFetch,
@@ -103,6 +107,7 @@ impl ReplicatedLog {
             replica,
             machine,
             applying_from_disk: None,
+            indexing_from_disk: None,
             term: None,
             snapshot: SnapshotFetch::default(),
             corruption: Corruption::default(),
@@ -193,6 +198,7 @@ impl ReplicatedLog {
     pub fn redeem_ticket(&mut self, purpose: &ReadPurpose) -> bool {
         let (kept, ticket) = match purpose {
             ReadPurpose::Apply { ticket } => (Some(&mut self.applying_from_disk), ticket),
+            ReadPurpose::Index { ticket } => (Some(&mut self.indexing_from_disk), ticket),
             ReadPurpose::Stream { to, ticket, .. } => {
                 (self.term.as_mut().and_then(|term| term.followers.read_ticket(to)), ticket)
             }

@@ -9,7 +9,7 @@ use bellwether_protocol::client::QueueClass;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, Offset, Seq};
 use bellwether_protocol::message::MessageBlock;
-use bellwether_protocol::names::ProducerName;
+use bellwether_protocol::names::{ProducerName, RoutingKey};
 use bellwether_queue::Admission;
 
 use super::coalesce::{FollowingPublishes, coalesce};
@@ -24,6 +24,11 @@ use crate::telemetry::memory::Pool;
 /// Further ones get a retryable error.
 const HELD_PUBLISHES_MAX: usize = 4096;
 
+/// The size of a record whose messages have different due times. They are read one by one, and each
+/// read costs a whole record. Such a publish is never coalesced, so its sequence numbers are exact
+/// and a leader that has only its first records can tell where a retry continues (G7).
+const SCHEDULED_RECORD_BYTES: usize = 8 * 1024;
+
 /// The memory pool for queue indexes may exceed its limit by `1 / OVERRUN_DIVISOR`.
 const OVERRUN_DIVISOR: u64 = 4;
 
@@ -37,7 +42,7 @@ pub(crate) trait PublishRules: Sync {
         &self,
         log: &ReplicatedLog,
         ctx: &ShardContext,
-        messages: &MessageBlock,
+        publish: &QueuePublish,
     ) -> Result<(), ErrorBody>;
 
     /// Rejects new messages if the queue is full. Not called for a partly stored publish, for which
@@ -45,21 +50,32 @@ pub(crate) trait PublishRules: Sync {
     fn check_capacity(
         &self,
         log: &mut ReplicatedLog,
-        producer: Option<&ProducerName>,
+        publish: &QueuePublish,
     ) -> Result<(), ErrorBody>;
 
     /// Whether publishes may join an admitted one without a check of their own.
     fn may_coalesce(&self, log: &ReplicatedLog) -> bool;
 
-    /// The attributes to store with messages that are enqueued at `time_ms`, `waited` after the
-    /// client accepted them.
+    /// The attributes to store with messages.
     fn attributes(
         &self,
         log: &ReplicatedLog,
         messages: &MessageBlock,
-        time_ms: u64,
-        waited: Duration,
+        arrival: Arrival<'_>,
     ) -> Vec<MessageAttributes>;
+}
+
+/// The circumstances in which messages are enqueued.
+#[derive(Clone, Copy)]
+pub(crate) struct Arrival<'a> {
+    /// The record's time, by the log clock.
+    pub time_ms: u64,
+    /// The leader's wall clock.
+    pub wall_ms: u64,
+    /// The time since the client accepted them.
+    pub waited: Duration,
+    /// Their routing key, unless the block is keyed.
+    pub routing_key: &'a RoutingKey,
 }
 
 /// The publishes that wait until the leadership is decided.
@@ -110,7 +126,7 @@ impl ReplicatedLog {
         if !self.is_serving() || self.is_taking_over() && !term.held_publishes.is_empty() {
             return self.hold_or_reject_publish(ctx, publish);
         }
-        if let Err(error) = self.rules.check_messages(self, ctx, &publish.messages) {
+        if let Err(error) = self.rules.check_messages(self, ctx, &publish) {
             let error = retried_for_amqp(error, publish.producer.as_ref());
             return ctx.outcome(&publish.origin, publish.token, Err(error));
         }
@@ -135,9 +151,7 @@ impl ReplicatedLog {
         // Check the length limit only for new messages. A message that was, or may have been,
         // confirmed must not be rejected.
         let room = match admission {
-            Admission::Append { skip: 0 } => {
-                self.rules.check_capacity(self, publish.producer.as_ref())
-            }
+            Admission::Append { skip: 0 } => self.rules.check_capacity(self, &publish),
             _ => Ok(()),
         };
         // Messages that the previous leader's consumers hold still count toward the limit (G13).
@@ -207,8 +221,10 @@ impl ReplicatedLog {
         self.counters.published_bytes += messages.len() as u64;
         let time_ms = self.next_time(ctx);
         let waited = ctx.now.saturating_duration_since(publish.created_at);
-        let attributes = self.rules.attributes(self, &messages, time_ms, waited);
-        let record = Record::Enqueue(Enqueue {
+        let arrival =
+            Arrival { time_ms, wall_ms: ctx.time_ms, waited, routing_key: &publish.routing_key };
+        let attributes = self.rules.attributes(self, &messages, arrival);
+        let mut enqueue = Enqueue {
             producer: publish.producer.as_ref().map(|name| ProducerSequence {
                 name: name.clone(),
                 first: Seq(publish.first.0 + u64::from(skip)),
@@ -218,8 +234,19 @@ impl ReplicatedLog {
             routing_key: publish.routing_key.clone(),
             messages,
             attributes,
-        });
-        let base = ctx.logs.end(self.id);
+        };
+        if enqueue.attributes.len() > 1 && enqueue.has_due_times() {
+            let (count, bytes) = (enqueue.messages.count(), enqueue.messages.len());
+            let per_record = (count as usize * SCHEDULED_RECORD_BYTES / bytes).max(1);
+            while enqueue.messages.count() as usize > per_record {
+                self.append_enqueue(ctx, enqueue.split_to(per_record as u32));
+            }
+        }
+        self.append_enqueue(ctx, enqueue)
+    }
+
+    fn append_enqueue(&mut self, ctx: &mut ShardContext, enqueue: Enqueue) -> Offset {
+        let (base, record) = (ctx.logs.end(self.id), Record::Enqueue(enqueue));
         let end = self.append(ctx, &record);
         if let Record::Enqueue(enqueue) = &record {
             self.trace_appended(ctx, base, &enqueue.messages);
@@ -327,7 +354,7 @@ impl ReplicatedLog {
         let Some(limit) = memory.limit_of(Pool::Queues) else { return false };
         let Some(over) = memory.held(Pool::Queues).get().checked_sub(limit) else { return false };
         let share = (limit / OVERRUN_DIVISOR).saturating_sub(over) / QUEUE_SHARE_DIVISOR;
-        ctx.logs.index_bytes(self.id) >= share
+        ctx.logs.index_bytes(self.id) + self.machine.index_bytes() >= share
     }
 
     /// Whether the disk is too full for publishes to a queue of this class.

@@ -238,7 +238,7 @@ impl ReplicatedLog {
         tracing::info!(queue = %self.definition.name, end = %end, "a snapshot replaced the log");
         self.machine = incoming.machine;
         self.corruption.clear();
-        self.applying_from_disk = None;
+        (self.applying_from_disk, self.indexing_from_disk) = (None, None);
         let IncomingSnapshot { at, epochs, .. } = incoming;
         Some(Event::SnapshotInstalled { at, epochs })
     }

@@ -24,6 +24,7 @@ mod random_frames;
 mod relayed;
 mod removals;
 mod reply_queue;
+mod schedules;
 mod snapshots;
 mod streaming;
 mod takeover;

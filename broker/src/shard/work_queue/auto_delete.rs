@@ -128,7 +128,7 @@ impl UsageTracker {
             return None;
         }
         let is_unused = log.knows_consumers() && users.consumers == 0 && !users.has_held_attaches;
-        let is_kept = log.is_delete_pending() || log.has_pending_dead_letters();
+        let is_kept = log.is_delete_pending() || has_messages_in_transit(log);
         (is_unused && !is_kept).then(|| self.delete_at(lifetime, used)).flatten()
     }
 
@@ -152,7 +152,7 @@ impl UsageTracker {
     ) -> Result<(), ErrorBody> {
         let (name, counts) = (log.name(), log.machine().counts());
         let unsettled = match log.definition().amqp {
-            Some(_) => log.machine().waiting(),
+            Some(_) => log.machine().waiting() + log.machine().scheduled(),
             None => counts.ready + counts.delivered + counts.dead_letters_waiting,
         };
         let text = if request.if_unused && users.consumers > 0 {
@@ -207,8 +207,16 @@ impl UsageTracker {
     fn is_still_unused(&self, log: &ReplicatedLog, now: Instant) -> bool {
         let unused = UsageTracker { not_before: now, ..*self };
         let at = unused.delete_at(log.definition().lifetime, log.definition().used);
-        at.is_some_and(|at| at <= now) && !log.has_pending_dead_letters()
+        at.is_some_and(|at| at <= now) && !has_messages_in_transit(log)
     }
+}
+
+/// Whether the queue holds messages that are on their way to other queues.
+fn has_messages_in_transit(log: &ReplicatedLog) -> bool {
+    let machine = log.machine();
+    log.has_pending_dead_letters()
+        || log.definition().behavior.is_delay_queue
+            && (machine.has_messages() || machine.has_uncommitted_messages())
 }
 
 /// Whether the only change to a definition was setting its `used` flag, which is not a redeclare.

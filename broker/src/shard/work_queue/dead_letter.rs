@@ -26,6 +26,9 @@ use crate::telemetry::memory::{MemoryCharge, Pool};
 
 /// Maximum bytes of dead letters per transfer. At least one batch is transferred.
 const TRANSFER_BYTES_MAX: usize = 256 * 1024;
+/// The same for a delay queue, where each batch may hold only one message that is due.
+const DELAYED_TRANSFER_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 /// Maximum targets across all routes of one transfer, which take 1 MiB in the log. A single dead
 /// letter may have more.
 const TRANSFER_QUEUES_MAX: usize = 65_536;
@@ -102,6 +105,9 @@ impl DeadLetters {
             Some(transfer) if self.sent == Some(transfer.first) => return Ok(()),
             // No limit: this transfer was read in one piece before.
             Some(transfer) => (transfer.runs.clone(), self.read.as_slice(), usize::MAX),
+            None if log.definition().behavior.is_delay_queue => {
+                (log.machine().next_dead_letters(), [].as_slice(), DELAYED_TRANSFER_BYTES_MAX)
+            }
             None => (log.machine().next_dead_letters(), [].as_slice(), TRANSFER_BYTES_MAX),
         };
         if letters.is_empty() {

@@ -6,14 +6,12 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::records::{
     FEATURE_LEVEL_AMQP, FEATURE_LEVEL_DEAD_LETTERS, FEATURE_LEVEL_LENGTHS, FEATURE_LEVEL_PRIORITIES,
 };
-use bellwether_log::{MessageAttributes, Record};
-use bellwether_protocol::client::QueueLimits;
+use bellwether_log::Record;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::OffsetRange;
-use bellwether_protocol::message::{ASKING_MESSAGES_MAX, Message, MessageBlock, PRIORITY_MAX};
+use bellwether_protocol::message::{ASKING_MESSAGES_MAX, MessageBlock, PRIORITY_MAX};
 use bellwether_queue::DEADLINES_MAX;
 
-use super::priority::quorum_priority;
 use crate::shard::context::ShardContext;
 use crate::shard::feature_level::{broker_below_feature_level, broker_without_limits};
 use crate::shard::log::ReplicatedLog;
@@ -173,7 +171,7 @@ fn deadline(time_ms: u64, ttl_ms: u64) -> u64 {
 /// When a message enqueued at `time_ms` expires: at the earlier of the queue's TTL and its own, of
 /// which `waited_ms` has already elapsed. A TTL of 0 gives `time_ms` itself, which tells the state
 /// machine to offer the message once before it expires.
-fn expiry(
+pub(super) fn expiry(
     time_ms: u64,
     queue_ttl_ms: Option<u64>,
     own_ttl_ms: Option<u64>,
@@ -191,51 +189,15 @@ fn expiry(
     [queue_ttl_ms, left].into_iter().flatten().min().map(|ttl| deadline(time_ms, ttl))
 }
 
-/// Computes the per-message marks for a record enqueued at `time_ms`. They hold a message's
-/// expiry time, its size by `size_of` if the queue has a byte limit, and its priority in a priority
-/// queue or a quorum queue.
-pub(super) fn marks(
-    messages: &MessageBlock,
-    (limits, is_quorum): (QueueLimits, bool),
-    size_of: fn(&Message) -> usize,
-    time_ms: u64,
-    waited: Duration,
-) -> Vec<MessageAttributes> {
-    let waited_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
-    let (ttl_ms, sized) = (limits.message_ttl_ms, limits.max_bytes.is_some());
-    // A larger block states no priorities, and one mark per message would not fit into its record.
-    let is_quorum =
-        is_quorum && limits.max_priority.is_none() && messages.count() <= ASKING_MESSAGES_MAX;
-    let mark = |count, own_ttl_ms: Option<u64>, bytes, priority| MessageAttributes {
-        count,
-        expires_ms: expiry(time_ms, ttl_ms, own_ttl_ms, waited_ms),
-        bytes,
-        priority,
-    };
-    if messages.is_plain() && !sized && !is_quorum {
-        return ttl_ms.map(|_| mark(messages.count(), None, 0, 0)).into_iter().collect();
-    }
-    let mut marks: Vec<MessageAttributes> = Vec::new();
-    let mut contents = (sized || is_quorum).then(|| messages.iter());
-    for asked in messages.properties() {
-        let message = contents.as_mut().and_then(Iterator::next);
-        let size = message.as_ref().filter(|_| sized).map(size_of);
-        // An empty message counts as one byte, because 0 means that sizes are not tracked.
-        let bytes = size.map_or(0, |size| u32::try_from(size).unwrap_or(u32::MAX).max(1));
-        let priority = match &message {
-            Some(message) if is_quorum => quorum_priority(message, asked.priority),
-            _ => asked.priority.min(limits.max_priority.unwrap_or(0)),
-        };
-        let next = mark(1, asked.ttl_ms, bytes, priority);
-        match marks.last_mut() {
-            Some(last) if (MessageAttributes { count: 1, ..*last }) == next => last.count += 1,
-            _ => marks.push(next),
-        }
-    }
-    match marks.as_slice() {
-        [MessageAttributes { expires_ms: None, bytes: 0, priority: 0, .. }] => Vec::new(),
-        _ => marks,
-    }
+/// When a message that is due at `due_ms` expires. Its release takes a commit, so a TTL of 0 becomes
+/// long enough for one delivery attempt.
+pub(super) fn scheduled_expiry(
+    due_ms: u64,
+    queue_ttl_ms: Option<u64>,
+    own_ttl_ms: Option<u64>,
+) -> Option<u64> {
+    let ttl_ms = [queue_ttl_ms, own_ttl_ms].into_iter().flatten().min()?;
+    Some(deadline(due_ms, if ttl_ms > IMMEDIATE_TTL_MS { ttl_ms } else { IMMEDIATE_WAIT_MS_MAX }))
 }
 
 /// Returns `run` minus the ascending ranges `parts`.
@@ -254,20 +216,8 @@ pub(super) fn subtract_ranges(run: OffsetRange, parts: &[OffsetRange]) -> Vec<Of
 #[cfg(test)]
 mod tests {
     use bellwether_protocol::ids::Offset;
-    use bellwether_protocol::message::Properties;
 
     use super::*;
-
-    const NONE: Duration = Duration::ZERO;
-
-    fn marks(
-        messages: &MessageBlock,
-        limits: QueueLimits,
-        time_ms: u64,
-        waited: Duration,
-    ) -> Vec<MessageAttributes> {
-        super::marks(messages, (limits, false), Message::size, time_ms, waited)
-    }
 
     #[test]
     fn a_ttl_of_zero_gives_the_time_of_the_record_unless_the_message_is_overdue() {
@@ -277,92 +227,6 @@ mod tests {
         assert_eq!(expiry(100, Some(0), Some(50), 50), Some(101));
         assert_eq!(expiry(100, None, Some(1), 5_000), Some(101));
         assert_eq!(expiry(100, Some(1), None, 0), Some(102));
-    }
-
-    fn with_ttls(ttls: &[Option<u64>]) -> MessageBlock {
-        let mut block = MessageBlock::builder();
-        for ttl_ms in ttls {
-            block.push_with_properties(
-                None,
-                b"body",
-                Properties { ttl_ms: *ttl_ms, ..Properties::default() },
-            );
-        }
-        block.finish()
-    }
-
-    fn mark(count: u32, at: u64) -> MessageAttributes {
-        MessageAttributes { count, expires_ms: Some(at), ..MessageAttributes::default() }
-    }
-
-    fn queue_ttl(message_ttl_ms: Option<u64>) -> QueueLimits {
-        QueueLimits { message_ttl_ms, ..QueueLimits::default() }
-    }
-
-    #[test]
-    fn message_expires_at_the_shorter_of_its_own_ttl_and_the_queues() {
-        let never = MessageAttributes { count: 1, ..MessageAttributes::default() };
-        assert_eq!(
-            marks(&with_ttls(&[None, None]), queue_ttl(None), 100, NONE),
-            [],
-            "messages without a TTL should have no attributes"
-        );
-        assert_eq!(marks(&with_ttls(&[None, None]), queue_ttl(Some(7)), 100, NONE), [mark(2, 108)]);
-        let mixed = with_ttls(&[Some(5), Some(5), None, Some(9)]);
-        assert_eq!(marks(&mixed, queue_ttl(None), 100, NONE), [mark(2, 106), never, mark(1, 110)]);
-        assert_eq!(marks(&mixed, queue_ttl(Some(7)), 100, NONE), [mark(2, 106), mark(2, 108)]);
-        assert_eq!(
-            marks(&with_ttls(&[Some(u64::MAX)]), queue_ttl(None), 100, NONE),
-            [mark(1, u64::MAX)]
-        );
-    }
-
-    /// A broker may hold a request while its queue has no leader. The request must not be processed
-    /// long after its sender has given up.
-    #[test]
-    fn wait_before_enqueue_counts_toward_the_message_ttl_but_not_the_queue_ttl() {
-        let with_ttls = with_ttls(&[Some(50), None]);
-        let waited = Duration::from_millis(20);
-        assert_eq!(
-            marks(&with_ttls, queue_ttl(Some(40)), 100, waited),
-            [mark(1, 131), mark(1, 141)]
-        );
-        let late = marks(&with_ttls, queue_ttl(Some(40)), 100, Duration::from_secs(1));
-        assert_eq!(
-            late,
-            [mark(1, 101), mark(1, 141)],
-            "an overdue message should be accepted and expire at once"
-        );
-    }
-
-    #[test]
-    fn byte_limit_records_message_sizes_and_merges_equal_neighbours() {
-        let mut block = MessageBlock::builder();
-        for body in ["", "ab", "cd", "efg"] {
-            block.push(None, body.as_bytes());
-        }
-        let limits = QueueLimits { max_bytes: Some(9), ..QueueLimits::default() };
-        let mark =
-            |count, bytes| MessageAttributes { count, bytes, ..MessageAttributes::default() };
-        assert_eq!(marks(&block.finish(), limits, 100, NONE), [mark(1, 1), mark(2, 2), mark(1, 3)]);
-    }
-
-    #[test]
-    fn priority_is_recorded_only_on_priority_queues_and_capped_at_the_maximum() {
-        let mut block = MessageBlock::builder();
-        for priority in [0, 3, 9, 5] {
-            block.push_with_properties(
-                None,
-                b"body",
-                Properties { priority, ..Properties::default() },
-            );
-        }
-        let block = block.finish();
-        assert_eq!(marks(&block, queue_ttl(None), 100, NONE), []);
-        let limits = QueueLimits { max_priority: Some(5), ..QueueLimits::default() };
-        let mark =
-            |count, priority| MessageAttributes { count, priority, ..MessageAttributes::default() };
-        assert_eq!(marks(&block, limits, 100, NONE), [mark(1, 0), mark(1, 3), mark(2, 5)]);
     }
 
     /// Otherwise millions of separate deadlines would be kept in memory and in every checkpoint.

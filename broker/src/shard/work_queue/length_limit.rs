@@ -47,10 +47,11 @@ pub(super) fn message_size(definition: &QueueDefinition) -> fn(&Message) -> usiz
     }
 }
 
-/// Rejects new messages if the queue is full.
+/// Rejects new messages if the queue is full, or has reached another limit that `full` describes.
 pub(super) fn check_capacity(
     log: &mut ReplicatedLog,
     producer: Option<&ProducerName>,
+    full: Option<String>,
 ) -> Result<(), ErrorBody> {
     let is_of_queue = |name: &ProducerName| name.is_of_dead_letters() || name.is_of_moved();
     let for_letters = producer.is_some_and(is_of_queue);
@@ -58,7 +59,7 @@ pub(super) fn check_capacity(
         let text = format!("queue {} is full: {full}; consume some, then send again", log.name());
         ErrorBody::not_done(ErrorCode::QueueFull, text)
     };
-    if let Some(backlog) = log.machine_mut().dead_letter_backlog(for_letters) {
+    if let Some(backlog) = full.or_else(|| log.machine_mut().dead_letter_backlog(for_letters)) {
         return Err(retried_for_amqp(error(log, backlog), producer));
     }
     // RabbitMQ delivers before it counts, so a burst that the consumers can take is not refused.

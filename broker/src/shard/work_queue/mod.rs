@@ -4,18 +4,21 @@
 //! the log and the other features that they need. `service/` owns them and runs them in order.
 
 mod attach;
+mod attributes;
 mod auto_delete;
 mod barrier;
 mod consumer_log;
 mod consumers;
 mod dead_letter;
 mod expiry;
+mod groups;
 mod held_settles;
 mod length_limit;
 pub(super) mod message_move;
 mod options;
 mod priority;
 pub(super) mod requeue;
+mod schedule;
 pub(super) mod service;
 mod settle;
 pub(super) mod takeover;

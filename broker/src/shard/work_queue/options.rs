@@ -1,24 +1,24 @@
 //! Derives a work queue's rules from its definition: those for the state machine, and those for
 //! publishes.
 
-use std::time::Duration;
-
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::MessageAttributes;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::message::MessageBlock;
-use bellwether_protocol::names::ProducerName;
 use bellwether_queue::{LeaderOptions, LinearDelays};
 
-use super::expiry::{check_message_options, marks};
-use super::length_limit::{check_capacity, has_length_limit, length_limit, message_size};
+use super::attributes::attributes;
+use super::expiry::check_message_options;
+use super::length_limit::{check_capacity, has_length_limit, length_limit};
 use super::priority::has_low_priorities;
+use super::{groups, schedule};
 use crate::shard::context::ShardContext;
-use crate::shard::log::{PublishRules, ReplicatedLog};
+use crate::shard::input::QueuePublish;
+use crate::shard::log::{Arrival, PublishRules, ReplicatedLog};
 
 /// The queue state machine's options.
 pub(super) fn leader_options(definition: &QueueDefinition) -> LeaderOptions {
-    let behavior = definition.behavior;
+    let behavior = &definition.behavior;
     LeaderOptions {
         yields_to_priority: behavior.is_quorum,
         forbids_requeue: behavior.forbids_requeue,
@@ -27,6 +27,8 @@ pub(super) fn leader_options(definition: &QueueDefinition) -> LeaderOptions {
             failed_ms_max: behavior.failed_delay_ms_max,
             returned_ms: behavior.returned_delay_ms,
         },
+        is_grouped: behavior.group_by.is_some(),
+        is_delay_queue: behavior.is_delay_queue,
         low_priorities: has_low_priorities(definition.limits),
         single_active_consumer: definition.single_active_consumer,
         delivery_limit: definition.limits.delivery_limit.unwrap_or(0),
@@ -43,33 +45,38 @@ impl PublishRules for WorkQueueRules {
         &self,
         log: &ReplicatedLog,
         ctx: &ShardContext,
-        messages: &MessageBlock,
+        publish: &QueuePublish,
     ) -> Result<(), ErrorBody> {
-        check_message_options(log, ctx, messages)
+        check_message_options(log, ctx, &publish.messages)?;
+        schedule::check_messages(log, ctx, &publish.messages)?;
+        groups::check_keys(log, publish)
     }
 
     fn check_capacity(
         &self,
         log: &mut ReplicatedLog,
-        producer: Option<&ProducerName>,
+        publish: &QueuePublish,
     ) -> Result<(), ErrorBody> {
-        check_capacity(log, producer)
+        let full =
+            schedule::overflow(log, &publish.messages).or_else(|| groups::overflow(log, publish));
+        check_capacity(log, publish.producer.as_ref(), full)
     }
 
-    /// Under a length limit, each publish must be checked against it.
+    /// Under a length limit or with groups, each publish must be checked. A delay queue splits its
+    /// publishes.
     fn may_coalesce(&self, log: &ReplicatedLog) -> bool {
-        !has_length_limit(log.definition())
+        let definition = log.definition();
+        !has_length_limit(definition)
+            && definition.behavior.group_by.is_none()
+            && !definition.behavior.is_delay_queue
     }
 
     fn attributes(
         &self,
         log: &ReplicatedLog,
         messages: &MessageBlock,
-        time_ms: u64,
-        waited: Duration,
+        arrival: Arrival<'_>,
     ) -> Vec<MessageAttributes> {
-        let definition = log.definition();
-        let rules = (definition.limits, definition.behavior.is_quorum);
-        marks(messages, rules, message_size(definition), time_ms, waited)
+        attributes(log.definition(), messages, arrival)
     }
 }

@@ -166,7 +166,7 @@ pub const QUEUE_METRICS: &[Column<QueueSample, u64>] = &[
         queue_family(
             "bellwether_queue_delayed_messages",
             Kind::Gauge,
-            "Ready messages that consumers requeued and that are waiting for a delayed retry.",
+            "Ready messages that are scheduled, or that wait for a delayed retry.",
         ),
         |queue| queue.counts.delayed,
     ),

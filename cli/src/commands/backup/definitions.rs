@@ -28,7 +28,7 @@ use crate::outcome::Failure;
 use amqp::AmqpJson;
 use document::{
     BindingJson, Definitions, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP,
-    FORMAT_WITH_HASH_EXCHANGES, FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of, parse,
+    FORMAT_WITH_EXTENSIONS, FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of, parse,
 };
 use plan::{Plan, conflict_message, plan};
 use policies::PolicyJson;
@@ -208,9 +208,7 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
     let virtual_host_options = VirtualHostJson::read(client).await?;
     let has_details = policies.values().any(PolicyJson::has_details);
     let format = match policies.is_empty() {
-        _ if amqp.exchanges.keys().any(|name| amqp.hash_of(name).is_some()) => {
-            FORMAT_WITH_HASH_EXCHANGES
-        }
+        _ if amqp.has_extensions() => FORMAT_WITH_EXTENSIONS,
         _ if has_details || virtual_host_options.is_some() => FORMAT_WITH_ACCOUNTS,
         _ if !amqp.is_empty() => FORMAT_WITH_AMQP,
         true => format_of(&exchanges, &bindings, &queues),

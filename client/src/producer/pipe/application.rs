@@ -8,6 +8,7 @@ use bellwether_protocol::ids::Seq;
 use super::ProducerCore;
 use crate::error::{FlushError, PublishError};
 use crate::message::Message;
+use crate::producer::outcome::schedules_unsupported;
 use crate::producer::window::{Address, Window};
 
 impl ProducerCore {
@@ -26,8 +27,13 @@ impl ProducerCore {
             if !state.window.has_capacity(message.size()) {
                 return None;
             }
+            if message.schedule.is_some()
+                && state.attachment.as_ref().is_some_and(|to| !to.link.welcome().schedules)
+            {
+                return Some(Err(schedules_unsupported()));
+            }
             let headers = message.headers.as_deref();
-            let (body, asks) = (&message.body, message.properties);
+            let (body, asks) = (&message.body, (message.properties, message.schedule));
             let seq = state.window.push(address, headers, body, asks, Instant::now);
             (seq, state.link_to_schedule())
         };

@@ -7,6 +7,7 @@ use bellwether_protocol::ids::{ProducerHandle, Seq};
 
 use super::{Attachment, Flow, ProducerCore, Redirect, State, Work};
 use crate::link::Link;
+use crate::producer::outcome::schedules_unsupported;
 
 impl ProducerCore {
     pub(in crate::producer) async fn wait_for_work(&self) {
@@ -75,6 +76,11 @@ impl ProducerCore {
         state.attachment = Some(attachment);
         state.window.mix_keys(link.welcome().keyed);
         state.queued = false;
+        if !link.welcome().schedules {
+            let mut wake = Vec::new();
+            state.window.refuse_scheduled(&schedules_unsupported(), &mut wake);
+            self.unlock_and_wake(state, wake);
+        }
     }
 
     /// Allows sending, once the broker's response shows that it supports the producer's options.

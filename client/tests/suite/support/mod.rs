@@ -123,6 +123,7 @@ impl FakeBroker {
             brokers: self.peers.clone(),
             proof: None,
             keyed: false,
+            schedules: false,
         }
     }
 }

@@ -48,7 +48,9 @@ pub async fn run(
     println!("evidence in {}", dir.display());
 
     let recorder = Arc::new(Recorder::new(Some(&dir.join("history.txt")))?);
-    let scenario = Scenario { prefix: format!("chaos-{seed}"), seed, replicas, amqp: false };
+    // Scheduled messages and groups would raise the cluster's metadata format for good.
+    let prefix = format!("chaos-{seed}");
+    let scenario = Scenario { prefix, seed, replicas, amqp: false, held: Vec::new() };
     scenario.declare(&driver).await?;
     let producers = scenario.producers(options.rate, options.size);
     let load = Load::start(&reach, Arc::clone(&recorder), &scenario.queues(), producers).await?;

@@ -53,14 +53,16 @@ async fn execute(
     dir: &Path,
     recorder: Arc<Recorder>,
 ) -> Result<Summary> {
-    let scenario = Scenario {
+    let mut scenario = Scenario {
         prefix: "chaos".to_owned(),
         seed,
         replicas: REPLICAS,
         amqp: !options.without_amqp,
+        held: Vec::new(),
     };
     let cluster = start_cluster(options, dir).await?;
     scenario.declare(&cluster.driver().await?).await?;
+    scenario.add_held_messages(&cluster.driver().await?).await?;
     let reach = cluster.reach();
     let producers = scenario.producers(options.rate, options.size);
     let load = Load::start(&reach, Arc::clone(&recorder), &scenario.queues(), producers).await?;

@@ -9,6 +9,7 @@
 
 mod amqp;
 mod background;
+mod held;
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use bellwether_client::{
     RetryDelays, RoutingKey,
 };
 use bellwether_integration_tests::driver::Driver;
-use bellwether_integration_tests::load::{ConsumerSpec, ProducerSpec, QueueSpec, Removal};
+use bellwether_integration_tests::load::{ConsumerSpec, HeldBy, ProducerSpec, QueueSpec, Removal};
 
 /// The index into [`Scenario::permanent_queues`] of the queue that has no consumer until the end.
 const RESTING: usize = 4;
@@ -56,6 +57,8 @@ pub struct Scenario {
     pub replicas: u8,
     /// Whether AMQP clients and their queues take part.
     pub amqp: bool,
+    /// The workloads of scheduled and grouped messages: see [`Scenario::add_held_messages`].
+    pub held: Vec<HeldBy>,
 }
 
 impl Scenario {
@@ -74,7 +77,8 @@ impl Scenario {
     /// The names of all queues.
     pub fn queue_names(&self) -> Vec<String> {
         let amqp = if self.amqp { self.amqp_queues().to_vec() } else { Vec::new() };
-        [self.permanent_queues(), vec![self.reborn()], amqp].concat()
+        let held = self.held.iter().flat_map(HeldBy::queues).collect();
+        [self.permanent_queues(), vec![self.reborn()], amqp, held].concat()
     }
 
     /// The exchange that copies to the first three queues.

@@ -35,6 +35,9 @@ impl Summary {
     /// Prints the results, and writes the HTML report to `page` if one is given.
     pub fn print_results(&self, page: Option<&Path>) -> Result<()> {
         print!("{}", self.faults.table);
+        for (queue, messages) in &self.verdict.checked {
+            println!("{queue}: {messages} messages checked");
+        }
         print_violations(&self.verdict);
         if let Some(dir) = &self.kept {
             println!("kept: {}", dir.display());

@@ -1,7 +1,8 @@
-//! Background workloads: requests, moves, policy changes, and reply, auto-delete and expiring
-//! queues. Each is seeded and runs until it is stopped.
+//! Background workloads: requests, moves, policy changes, scheduled and grouped messages, and
+//! reply, auto-delete and expiring queues. Each is seeded and runs until it is stopped.
 
 mod auto_delete;
+mod held;
 mod moves;
 mod policies;
 mod reply_queues;
@@ -16,6 +17,8 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+
+pub use held::{GROUP_HEADER, HeldBy};
 
 use super::{ConsumerSpec, ProducerSpec};
 use crate::checker::{QueueIndex, Violation};
@@ -40,6 +43,8 @@ pub enum Workload {
     Rules { queue: usize, in_use: Vec<usize> },
     /// Browses a queue that has no consumer until the end.
     Untouched { queue: usize },
+    /// Publishes and consumes scheduled or grouped messages.
+    Held(HeldBy),
     /// Creates reply queues, one after another.
     ReplyQueues { name: String, producer: ProducerSpec },
     /// Declares auto-delete and expiring queues, one after another.
@@ -51,6 +56,7 @@ pub(super) struct Runner {
     driver: Driver,
     /// A separate connection for the workload's producer.
     other: Driver,
+    reach: Reach,
     recorder: Arc<Recorder>,
     random: StdRng,
     /// The queues of the load.
@@ -69,7 +75,7 @@ impl Runner {
         let driver = Driver::connect(reach, "errand").await?;
         let other = Driver::connect(reach, "errand").await?;
         let random = StdRng::seed_from_u64(seed);
-        Ok(Runner { driver, other, recorder, random, queues, stop })
+        Ok(Runner { driver, other, reach: reach.clone(), recorder, random, queues, stop })
     }
 
     pub async fn run(self, workload: Workload) -> Result<()> {
@@ -78,6 +84,7 @@ impl Runner {
             Workload::Moves { letters, from } => self.run_moves(letters, &from).await,
             Workload::Rules { queue, in_use } => self.run_policy_changes(queue, &in_use).await,
             Workload::Untouched { queue } => self.watch_untouched(queue).await,
+            Workload::Held(held) => self.run_held(&held).await,
             Workload::ReplyQueues { name, producer } => {
                 self.use_reply_queues(&name, &producer).await
             }

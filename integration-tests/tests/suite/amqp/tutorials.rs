@@ -11,6 +11,13 @@ use tokio::process::Command;
 
 use super::{TIMEOUT, connect, get, start};
 
+#[allow(dead_code, reason = "the test calls `run`, not `main`")]
+#[path = "../../../../client/examples/groups.rs"]
+mod groups_example;
+#[allow(dead_code, reason = "the test calls `run`, not `main`")]
+#[path = "../../../../client/examples/scheduled.rs"]
+mod scheduled_example;
+
 pub(super) const TUTORIALS: &str = include_str!("../../../../docs/tutorials.md");
 const README: &str = include_str!("../../../../README.md");
 const AMQP: &str = include_str!("../../../../docs/amqp.md");
@@ -72,5 +79,22 @@ async fn python_programs_in_the_manual_print_what_it_says() -> Result<()> {
     };
     printed.push(tokio::try_join!(run(failover, directory.path()), kill)?.0);
     assert_eq!(printed, outputs);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rust_tutorials_print_what_their_python_versions_do() -> Result<()> {
+    let cluster = start().await?;
+    let client = bellwether_client::Client::connect(cluster.addresses()).await?;
+    let (mut scheduled, mut groups) = (Vec::new(), Vec::new());
+    let both = async {
+        tokio::try_join!(
+            scheduled_example::run(&client, &mut scheduled),
+            groups_example::run(&client, &mut groups)
+        )
+    };
+    tokio::time::timeout(TIMEOUT, both).await?.map_err(|error| anyhow::anyhow!("{error}"))?;
+    assert_eq!(String::from_utf8(scheduled)?, "cancelled 1\ntea\ndentist\n");
+    assert!(blocks(TUTORIALS, "text").contains(&std::str::from_utf8(&groups)?), "{groups:?}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Tests of the guarantees (G1 to G13) with real broker processes, a real ZooKeeper ensemble and
+//! Tests of the guarantees (G1 to G15) with real broker processes, a real ZooKeeper ensemble and
 //! real faults. They need the `bellwether` binary (`cargo build`, or `BELLWETHER_BIN`).
 
 mod backups;
@@ -29,6 +29,7 @@ mod rebalancing;
 mod recovery;
 mod request_reply;
 mod scenario;
+mod scheduled_and_groups;
 mod tls;
 mod tls_rollout;
 mod topology;

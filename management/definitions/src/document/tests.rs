@@ -71,6 +71,24 @@ fn hash_exchange_is_imported_and_exported_as_it_was_written() {
 }
 
 #[test]
+fn delayed_exchange_is_imported_and_exported_as_it_was_written() {
+    let written = |routes_by: &str| {
+        json!({
+            "name": "later", "vhost": "/", "type": "x-delayed-message", "durable": true,
+            "auto_delete": false, "internal": false, "arguments": {"x-delayed-type": routes_by},
+        })
+    };
+    let [fanout, random] = ["fanout", "x-random"].map(|routes_by| {
+        let document = parse(&json!({ "exchanges": [written(routes_by)] }), None).unwrap();
+        let read = document.hosts[&host("/")].exchanges.values().next().unwrap().clone();
+        assert_eq!(read.to_json(&host("/")), written(routes_by));
+        read
+    });
+    assert_eq!(fanout.difference(&random).unwrap().argument, "x-delayed-type");
+    assert!(parse(&json!({ "exchanges": [written("x-delayed-message")] }), None).is_err());
+}
+
+#[test]
 fn a_backup_is_not_taken_for_rabbitmqs_format() {
     for other in [r#"{"format": 1, "queues": {}}"#, r#"{"name": "x"}"#, "[]", "{", ""] {
         assert!(!Document::is_rabbitmq(other.as_bytes()), "{other}");

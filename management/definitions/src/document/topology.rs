@@ -1,6 +1,7 @@
 //! The sections with virtual hosts, policies, exchanges, queues and bindings.
 
 use bellwether_client::{Destination, ExchangeName, QueueName};
+use bellwether_protocol::delayed_exchange::DELAYED_TYPE;
 use bellwether_protocol::hash_exchange::HashExchange;
 
 use super::{BindingRow, RESERVED_PREFIX, Reader, Row, insert_once};
@@ -42,7 +43,7 @@ impl Reader {
         }
         let why = match row.fields.text("type")? {
             _ if name.as_str().starts_with(RESERVED_PREFIX) => RESERVED.to_owned(),
-            Some(kind) if kind.starts_with("x-") && HashExchange::named(kind).is_none() => {
+            Some(kind) if is_unsupported_plugin(kind) => {
                 format!("the type {kind:?} is not supported")
             }
             _ => {
@@ -101,4 +102,10 @@ impl Reader {
         self.host(&row.host).skipped.insert(end);
         self.note(row.object.skipped(why));
     }
+}
+
+fn is_unsupported_plugin(exchange_type: &str) -> bool {
+    exchange_type.starts_with("x-")
+        && exchange_type != DELAYED_TYPE
+        && HashExchange::named(exchange_type).is_none()
 }

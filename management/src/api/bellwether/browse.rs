@@ -21,6 +21,7 @@ pub(super) fn routes() -> Vec<Route> {
     let message = json!({
         "offset": 7, "time_ms": 1_700_000_000_000_u64, "exchange": "", "routing_key": "orders",
         "redelivered": false, "requeues": 0, "bytes": 2, "truncated": false,
+        "due_ms": 1_700_000_060_000_u64,
         "properties": { "content_type": "application/msgpack" }, "headers": { "attempt": "2" },
         "death": { "queue": "jobs", "reason": "rejected" },
         "body_text": "for UTF-8", "body_hex": "9107", "body_decoded": "[7]",
@@ -70,6 +71,7 @@ fn as_json(message: &BrowsedMessage) -> Result<Value, ApiError> {
     let mut value = json!({
         "offset": message.offset(),
         "time_ms": message.time_ms(),
+        "due_ms": message.due_ms(),
         "exchange": message.exchange(),
         "routing_key": message.routing_key(),
         "redelivered": message.redelivered(),

@@ -5,9 +5,11 @@ mod browse;
 mod cluster;
 mod elections;
 mod explain;
+mod groups;
 mod health;
 mod moves;
 mod routing;
+mod scheduled;
 
 use std::time::Duration;
 
@@ -27,9 +29,11 @@ pub(super) fn routes() -> Vec<Route> {
         cluster::routes(),
         elections::routes(),
         explain::routes(),
+        groups::routes(),
         health::routes(),
         moves::routes(),
         routing::routes(),
+        scheduled::routes(),
     ];
     modules.into_iter().flatten().collect()
 }

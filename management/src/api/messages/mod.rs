@@ -3,7 +3,7 @@
 mod json;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use axum::Json;
 use axum::http::StatusCode;
@@ -41,10 +41,11 @@ pub(super) fn routes() -> Vec<Route> {
     let request = json!({
         "count": 5, "ackmode": "ack_requeue_true", "encoding": "auto", "truncate": 50_000,
     });
-    let publishing = "Publish a message, and wait for its confirm";
+    let publishing = "Publish a message, and wait for its confirm. Either `delay_ms` or `due_ms` \
+                      (Unix time) schedules it";
     vec![
         Route::post("/api/exchanges/{vhost}/{name}/publish", publish, publishing)
-            .body(message.clone(), &["routing_key", "payload"])
+            .body(merge(message.clone(), json!({ "delay_ms": 0 })), &["routing_key", "payload"])
             .returns(json!({ "routed": true })),
         Route::post("/api/queues/{vhost}/{name}/get", get, "Read or consume messages")
             .body(request, &["count", "ackmode"])
@@ -59,6 +60,7 @@ async fn publish(caller: Caller, path: Segments, body: Fields) -> Answer {
     if let Some(properties) = body.object("properties")? {
         message = json::with_properties(message, &properties, &caller)?;
     }
+    let message = with_schedule(message, &body)?;
     let mut sent = send(&caller, &client, message.clone()).await?;
     if matches!(sent, Err(PublishError::NoSuchExchange { .. }))
         && create_if_standard(&client, &name).await?.is_some()
@@ -87,6 +89,19 @@ fn payload(body: &Fields) -> Result<Bytes, ApiError> {
             STANDARD.decode(compact).map(Bytes::from).map_err(invalid)
         }
         Some(_) => Err(ApiError::bad_request("'payload_encoding' must be string or base64")),
+    }
+}
+
+fn with_schedule(message: Message, body: &Fields) -> Result<Message, ApiError> {
+    match (body.number("delay_ms")?, body.number("due_ms")?) {
+        (None, None) => Ok(message),
+        (Some(delay_ms), None) => Ok(message.with_delay(Duration::from_millis(delay_ms))?),
+        (None, Some(due_ms)) => {
+            let due = UNIX_EPOCH.checked_add(Duration::from_millis(due_ms));
+            let due = due.ok_or_else(|| ApiError::bad_request("'due_ms' is out of range"))?;
+            Ok(message.with_due_time(due)?)
+        }
+        (Some(_), Some(_)) => Err(ApiError::bad_request("give 'delay_ms' or 'due_ms', not both")),
     }
 }
 

@@ -68,6 +68,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 brokers: vec![address(1), address(2)],
                 proof: None,
                 keyed: false,
+                schedules: false,
             }),
         ),
         (
@@ -82,6 +83,22 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 brokers: vec![address(1)],
                 proof: None,
                 keyed: true,
+                schedules: false,
+            }),
+        ),
+        (
+            "WelcomeWithSchedules",
+            BrokerFrame::Welcome(Welcome {
+                version: 1,
+                cluster: cluster(),
+                broker: BrokerId(1),
+                heartbeat_ms: 10_000,
+                frame_bytes_max: 16_842_752,
+                message_bytes_max: 16_777_216,
+                brokers: vec![address(1)],
+                proof: None,
+                keyed: true,
+                schedules: true,
             }),
         ),
         (
@@ -98,6 +115,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                     "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=".to_owned(),
                 )),
                 keyed: false,
+                schedules: false,
             }),
         ),
         (
@@ -347,6 +365,31 @@ fn responses() -> Vec<(&'static str, Response)> {
         (
             "Counted",
             Response::Counted(vec![Number { of: NumberOf::Queues, used: 12, most: 100_000 }]),
+        ),
+        (
+            "Scheduled",
+            Response::Backlog(BacklogResponse::Scheduled(ScheduledPage {
+                queue: QueueId(uuid::Uuid::from_u128(1)),
+                end: Offset(8),
+                total: 2,
+                messages: vec![ScheduledMessage { due_ms: 9, offset: Offset(4) }],
+            })),
+        ),
+        ("Changed", Response::Backlog(BacklogResponse::Changed { messages: 2 })),
+        (
+            "Groups",
+            Response::Backlog(BacklogResponse::Groups(GroupsReport {
+                group_by: "routing-key".to_owned(),
+                groups: 3,
+                retrying_groups: 0,
+                longest: vec![GroupSummary {
+                    head: Offset(4),
+                    tail: Offset(7),
+                    messages: 2,
+                    retry_at_ms: None,
+                }],
+                retrying: Vec::new(),
+            })),
         ),
         (
             "MoveProgress",

@@ -482,6 +482,27 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("DryRun", Request::DryRun(DryRun::ChangeSetting { key: "k".to_owned() })),
         ("Attention", Request::Attention { limit: 10 }),
         ("MoveProgress", Request::MoveProgress),
+        (
+            "ListScheduled",
+            Request::Backlog(BacklogRequest::ListScheduled {
+                queue: name("q"),
+                after: Some(ScheduledMessage { due_ms: 9, offset: Offset(4) }),
+                limit: 10,
+            }),
+        ),
+        (
+            "ChangeScheduled",
+            Request::Backlog(BacklogRequest::ChangeScheduled {
+                queue: name("q"),
+                id: QueueId(uuid::Uuid::from_u128(1)),
+                cancel: true,
+                ranges: vec![OffsetRange::new(Offset(4), Offset(6))],
+            }),
+        ),
+        (
+            "DescribeGroups",
+            Request::Backlog(BacklogRequest::DescribeGroups { queue: name("q"), limit: 10 }),
+        ),
         ("FinalizeUpgrade", Request::FinalizeUpgrade),
         ("Retire", Request::Retire { broker: BrokerId(2) }),
         ("ClearTaint", Request::ClearTaint { queue: name("orders"), epoch: Epoch(3) }),
@@ -501,6 +522,12 @@ fn amqp_requests() -> Vec<(&'static str, AmqpRequest)> {
         options: ExchangeKind::Direct.into(),
         declaration: declaration(),
     };
+    let arguments = r#"{"x-group-by":"routing-key"}"#.to_owned();
+    let grouped_queue = AmqpRequest::DeclareQueue {
+        queue: name("q"),
+        options: QueueOptions::default(),
+        declaration: AmqpDeclaration { arguments, ..declaration() },
+    };
     let arguments = r#"{"x-bellwether-type":"x-random"}"#.to_owned();
     let hash_exchange = AmqpRequest::DeclareExchange {
         exchange: name("e"),
@@ -514,6 +541,7 @@ fn amqp_requests() -> Vec<(&'static str, AmqpRequest)> {
         ("DeclareAmqpQueue", queue),
         ("DeclareAmqpExchange", exchange),
         ("DeclareHashExchange", hash_exchange),
+        ("DeclareGroupedQueue", grouped_queue),
         ("AttachImporter", importer),
     ]
 }

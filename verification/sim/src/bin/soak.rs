@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bellwether_sim::Outcome;
 use bellwether_sim::counts::Counts;
 use bellwether_sim::mode::Mode;
+use bellwether_sim::workload::{self, Workload};
 use clap::{Parser, ValueEnum};
 
 /// Simulates clusters under faults, one history per seed.
@@ -25,6 +26,10 @@ struct Arguments {
     /// Simulate full brokers, with the production shards and journals. Slower, but more realistic.
     #[arg(long)]
     whole: bool,
+    /// Run only the seeds whose histories use scheduled messages or groups. Seeds below 100,000,000
+    /// have none, and are skipped.
+    #[arg(long, requires = "whole")]
+    schedules_and_groups: bool,
     /// Simulate queue deletions instead: tombstones, with disks that are swapped, restored and
     /// lost.
     #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover"])]
@@ -57,7 +62,11 @@ impl Arguments {
     /// The seeds from `first` on, limited by `--seconds` and `--histories`.
     fn seeds(&self, first: u64) -> impl Iterator<Item = u64> {
         let (begun, limit) = (Instant::now(), Duration::from_secs(self.seconds));
-        let seeds = first..first.saturating_add(self.histories.unwrap_or(u64::MAX));
+        let is_filtered = self.schedules_and_groups;
+        let first = if is_filtered { first.max(workload::FIRST_SEED) } else { first };
+        let seeds = (first..u64::MAX)
+            .filter(move |seed| !is_filtered || !Workload::of(*seed).is_basic())
+            .take(self.histories.map_or(usize::MAX, |histories| histories as usize));
         println!("simulating from seed {first} on");
         seeds.take_while(move |_| begun.elapsed() < limit)
     }

@@ -9,16 +9,18 @@ use bellwether_broker::shard::input::{
     AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, Lease, PublishOrigin, QueuePublish,
     ShardInput,
 };
-use bellwether_protocol::client::{Claim, ConsumerAttached, ConsumerHistory, DeliveredRun};
+use bellwether_protocol::client::{
+    BacklogRequest, Claim, ConsumerAttached, ConsumerHistory, DeliveredRun,
+};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
-use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::names::{ExchangeName, QueueName};
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::ports::{Requests, locked};
 use super::process::FullBroker;
-use crate::client_protocol::{ClientId, Publish, Reply, Request, block_of, ids_in, priority_of};
+use crate::client_protocol::{ClientId, Publish, Reply, Request, encode, ids_in, priority_of};
 use crate::ports::{Fact, Output};
 use crate::process::QUEUE;
 use crate::takeover_rule::ConsumerFact;
@@ -191,12 +193,20 @@ impl FullBroker {
             }
             // Nobody waits for the count.
             Request::Purge => ShardInput::Purge { queue: QUEUE, reply: oneshot::channel().0 },
+            Request::ChangeScheduled { cancel, range } => {
+                let (queue, ranges) =
+                    (QueueName::new("q").expect("the name is valid"), vec![range]);
+                let request = BacklogRequest::ChangeScheduled { queue, id: QUEUE, cancel, ranges };
+                let (request, reply) = (Box::new(request), oneshot::channel().0);
+                ShardInput::Backlog { queue: QUEUE, request, reply }
+            }
         };
         self.mailbox.push_back(input);
     }
 
     fn publish_of(&mut self, client: ClientId, publish: Publish) -> QueuePublish {
         let Publish { token, producer, previous, chained, first, resent, ids } = publish;
+        let (routing_key, messages) = encode(&ids, self.workload.group_by.as_ref());
         let asked = &self.asked;
         let origin = self.origins.entry(client);
         let origin =
@@ -214,8 +224,8 @@ impl FullBroker {
             created_at: self.now,
             age_ms: None,
             exchange: ExchangeName::default(),
-            routing_key: RoutingKey::new("q").expect("the key is valid"),
-            messages: block_of(&ids),
+            routing_key,
+            messages,
         }
     }
 

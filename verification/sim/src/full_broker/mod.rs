@@ -13,6 +13,7 @@
 //!   to their last sync.
 //! - On a full disk, appends use up the reserve and then wait. A process always starts with free
 //!   space.
+//! - Some histories use scheduled messages and groups: see [`crate::workload`].
 //! - A bit flip makes a read report corruption, so the first read finds it, not the startup.
 //!
 //! After a restart, the broker must still hold every batch that its journal reported durable. The
@@ -33,6 +34,7 @@ pub use journal::Store;
 pub use process::FullBroker;
 
 use crate::mode::Mode;
+use crate::workload::Workload;
 use crate::world::World;
 use crate::{Outcome, TRACE_LINES};
 
@@ -66,6 +68,8 @@ pub fn run_and_check(seed: u64, mode: Mode) -> Outcome {
 fn world_of(seed: u64, keep_trace: bool) -> World {
     let mut world = World::new(seed, keep_trace);
     world.full_broker = true;
+    world.numbers.workload = Workload::of(seed);
+    world.numbers.some_expire |= world.numbers.workload.some_expire;
     world
 }
 

@@ -16,7 +16,7 @@ use bellwether_broker::shard::{
 use bellwether_broker::telemetry::metrics::Metrics;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{
-    BrokerRecord, FEATURE_LEVEL, QueueDefinition, QueueState, UnknownFields,
+    BrokerRecord, FEATURE_LEVEL, QueueBehavior, QueueDefinition, QueueState, UnknownFields,
 };
 use bellwether_journal::{DiskLevel, ReadError, SteppedJournal};
 use bellwether_protocol::client::{DeadLetters, Lifetime, QueueClass, QueueLimits};
@@ -40,6 +40,7 @@ use crate::ports::{Fact, Input, Output};
 use crate::process::QUEUE;
 use crate::random::Random;
 use crate::serving::DELAYS;
+use crate::workload::Workload;
 
 /// A full broker process.
 pub struct FullBroker {
@@ -79,6 +80,7 @@ pub struct FullBroker {
     /// A snapshot was being installed at the end of the last turn.
     pub(super) installing: bool,
     pub(super) now: Instant,
+    pub(super) workload: Workload,
 }
 
 impl FullBroker {
@@ -148,6 +150,7 @@ impl FullBroker {
             shadowed: known_corrupt.or(store_was),
             installing: installed,
             now,
+            workload: Workload::default(),
         };
         if let Some(machine) = full_broker.shard.machine(QUEUE) {
             full_broker.reported.applied = machine.applied();
@@ -168,6 +171,15 @@ impl FullBroker {
             _ => return,
         };
         self.shard.set_wave_threshold(WaveThreshold { publishes, queues: 1 });
+    }
+
+    /// Sets the queue's options. With scheduled messages, all wall clocks count from `origin` and
+    /// differ only by their drift. Otherwise each process's wall clock starts at 0.
+    pub(crate) fn set_workload(&mut self, workload: &Workload, origin: Instant) {
+        self.workload = workload.clone();
+        if workload.has_schedules() {
+            self.clock.set_origin(origin);
+        }
     }
 
     /// Crashes the process. Returns its store, and whether it was installing a snapshot.
@@ -383,7 +395,7 @@ impl FullBroker {
         }
         self.known = Some(version);
         self.named.extend(state.leader);
-        let definition = Arc::new(definition_of(&state));
+        let definition = Arc::new(definition_of(&state, &self.workload));
         let update =
             QueueUpdate::State { definition, declared: Version(0), state, version, synced };
         self.mailbox.push_back(ShardInput::Queues(vec![update]));
@@ -411,7 +423,7 @@ impl FullBroker {
             .collect();
         self.mailbox.push_back(ShardInput::Brokers(Arc::new(LiveBrokers {
             brokers,
-            keyed_records: false,
+            keyed_records: self.workload.has_groups(),
             consumer_records: true,
         })));
     }
@@ -422,10 +434,11 @@ impl FullBroker {
     }
 }
 
-fn definition_of(state: &QueueState) -> QueueDefinition {
+fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
     // Queues with three or more replicas use retry delays.
     let retries = (state.replicas.len() > 2).then_some(DELAYS);
-    let limits = QueueLimits { retries, ..QueueLimits::default() };
+    let Workload { max_length, max_bytes, .. } = *workload;
+    let limits = QueueLimits { retries, max_length, max_bytes, ..QueueLimits::default() };
     QueueDefinition {
         queue: QUEUE,
         virtual_host: VirtualHost::default(),
@@ -442,7 +455,7 @@ fn definition_of(state: &QueueState) -> QueueDefinition {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
-        behavior: Default::default(),
+        behavior: QueueBehavior { group_by: workload.group_by.clone(), ..Default::default() },
         unknown: UnknownFields::new(),
     }
 }

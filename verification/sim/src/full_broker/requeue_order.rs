@@ -25,7 +25,8 @@ impl FullBroker {
     /// The violation, if the turn since `before` dispatched past a requeue. A turn appends its
     /// requeues before it dispatches.
     pub(super) fn overtaking(&self, before: &Holdings) -> Option<Fact> {
-        let machine = self.shard.machine(QUEUE)?;
+        // In a grouped queue, a requeue holds back only its own group, which G14 covers.
+        let machine = self.shard.machine(QUEUE).filter(|_| !self.workload.has_groups())?;
         let newest = before.iter().filter_map(|(key, held)| {
             let was_held = |at: &Offset| held.iter().any(|run| (run.first..run.end).contains(at));
             let now = machine.held_by(*key).into_iter();

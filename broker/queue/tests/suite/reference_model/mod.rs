@@ -372,7 +372,7 @@ impl World {
                     }
                 }
             }
-            Record::Consumers(_) => {}
+            Record::Consumers(_) | Record::Release { .. } => {}
             Record::CompleteTransfer { reroute } => {
                 for (offset, (_, transferring)) in &mut self.dead {
                     match covers(reroute, *offset) {
@@ -653,10 +653,14 @@ impl World {
             let some = count.div_ceil(2);
             let expires_ms = ttl.map(|ttl| time_ms + ttl + 1);
             let priority = if self.epoch.is_multiple_of(2) { gap as u8 * 4 } else { 0 };
-            let first =
-                MessageAttributes { count: some, expires_ms, bytes: 1 + gap as u32, priority };
-            let rest =
-                MessageAttributes { count: count - some, expires_ms: None, bytes: 2, priority: 0 };
+            let first = MessageAttributes {
+                count: some,
+                expires_ms,
+                bytes: 1 + gap as u32,
+                priority,
+                ..Default::default()
+            };
+            let rest = MessageAttributes { count: count - some, bytes: 2, ..Default::default() };
             let marks = [first, rest].into_iter().filter(|mark| mark.count > 0);
             enqueue_marked(mark, count, time_ms, marks.collect())
         };

@@ -8,7 +8,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{PolicyName, VirtualHost};
 
 use super::{Changes, Tree};
-use crate::metadata::cache::hash_exchanges::hash_of;
+use crate::metadata::cache::exchange_types::hash_of;
 
 impl Tree {
     /// Reapplies a virtual host's policies to its queues and exchanges. This is the only update

@@ -24,6 +24,7 @@ use super::held_settles::{HeldSettle, HeldSettles, handover_error};
 use super::length_limit::{drop_oldest, drops_head};
 use super::message_move::PendingMoves;
 use super::options::leader_options;
+use super::schedule::Releases;
 use super::settle::Settles;
 use super::takeover::Takeover;
 use crate::shard::background_io::ReadPurpose;
@@ -42,6 +43,7 @@ pub(crate) struct WorkQueue {
     moves: PendingMoves,
     barriers: Barriers,
     expiry: ExpiryTimers,
+    releases: Releases,
     dead_letters: DeadLetters,
     usage: UsageTracker,
 }
@@ -106,7 +108,7 @@ impl Service for WorkQueue {
         (was, was_declared): (&QueueDefinition, Version),
     ) {
         let is = log.definition();
-        let reroutes = (&was.dead_letters, was.behavior) != (&is.dead_letters, is.behavior);
+        let reroutes = (&was.dead_letters, &was.behavior) != (&is.dead_letters, &is.behavior);
         let options = leader_options(is);
         log.machine_mut().set_options(options);
         if reroutes {
@@ -129,8 +131,8 @@ impl Service for WorkQueue {
     }
 
     fn append_pending(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
-        // A waiting read must see the settles that came before it.
-        match self.barriers.is_empty() {
+        // A waiting read must see the settles that came before it, and a group waits for its ack.
+        match self.barriers.is_empty() && log.definition().behavior.group_by.is_none() {
             true => self.settles.append_or_hold(log, ctx),
             false => self.settles.append(log, ctx),
         }
@@ -161,6 +163,7 @@ impl Service for WorkQueue {
             drop_oldest(log, ctx);
         }
         self.dead_letters.transfer(log, ctx)?;
+        self.releases.release_due(log, ctx);
         self.usage.delete_if_unused(log, ctx, self.users());
         Ok(())
     }
@@ -183,6 +186,7 @@ impl Service for WorkQueue {
     fn next_deadline(&self, log: &ReplicatedLog) -> Option<Instant> {
         let deadlines = [
             self.expiry.next_at(log),
+            self.releases.next_at(),
             self.dead_letters.next_at(log),
             self.usage.due_at(log, self.users()),
             Consumers::overdue_at(log),
@@ -197,6 +201,7 @@ impl Service for WorkQueue {
             }
             ReadPurpose::Transfer { ticket } => self.dead_letters.redeem_ticket(ticket),
             ReadPurpose::Apply { .. }
+            | ReadPurpose::Index { .. }
             | ReadPurpose::Stream { .. }
             | ReadPurpose::Browse
             | ReadPurpose::Verify => false,
@@ -227,6 +232,7 @@ impl Service for WorkQueue {
                 self.dead_letters.on_read(log, ctx, batches.unwrap_or_default())
             }
             ReadPurpose::Apply { .. }
+            | ReadPurpose::Index { .. }
             | ReadPurpose::Stream { .. }
             | ReadPurpose::Browse
             | ReadPurpose::Verify => Ok(()),
@@ -301,6 +307,7 @@ impl WorkQueue {
             moves: PendingMoves::default(),
             barriers: Barriers::default(),
             expiry: ExpiryTimers::default(),
+            releases: Releases::default(),
             dead_letters: DeadLetters::default(),
             usage: UsageTracker::new(log.term().since()),
         }

@@ -3,7 +3,8 @@
 
 use std::time::Instant;
 
-use bellwether_protocol::client::{Flow, RelayCounts};
+use bellwether_protocol::client::{BacklogRequest, BacklogResponse, Flow, RelayCounts};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::OffsetRange;
 
 use super::WorkQueue;
@@ -16,6 +17,7 @@ use crate::shard::request::{Reply, Request, send_reply};
 use crate::shard::work_queue::consumers::Departure;
 use crate::shard::work_queue::held_settles::handover_error;
 use crate::shard::work_queue::requeue::{append_outcomes, requeue_time_ms};
+use crate::shard::work_queue::{groups, schedule};
 
 impl WorkQueue {
     pub(super) fn route(
@@ -56,6 +58,7 @@ impl WorkQueue {
                 self.dead_letters.on_transfer_finished(log, ctx, result);
             }
             Request::Purge(reply) => purge(log, ctx, reply),
+            Request::Backlog(request, reply) => answer_backlog(log, ctx, *request, reply),
         }
         Ok(())
     }
@@ -197,14 +200,45 @@ impl WorkQueue {
     }
 }
 
-fn purge(log: &mut ReplicatedLog, ctx: &mut ShardContext, reply: Reply<u64>) {
+/// Checks that this broker may answer an operator's request.
+fn check_leads(log: &ReplicatedLog, ctx: &ShardContext) -> Result<(), ErrorBody> {
     if !log.is_serving() || !log.may_append() {
-        return send_reply(reply, Err(log.not_leader(ctx)));
+        return Err(log.not_leader(ctx));
     }
-    if log.is_isolated(ctx) {
-        return send_reply(reply, Err(log.isolated_error(ctx)));
+    if log.is_isolated(ctx) { Err(log.isolated_error(ctx)) } else { Ok(()) }
+}
+
+fn answer_backlog(
+    log: &mut ReplicatedLog,
+    ctx: &mut ShardContext,
+    request: BacklogRequest,
+    reply: Reply<BacklogResponse>,
+) {
+    if let Err(error) = check_leads(log, ctx) {
+        return send_reply(reply, Err(error));
     }
-    if let Err(error) = log.check_takeover_is_over() {
+    let answer = match request {
+        BacklogRequest::ChangeScheduled { id, cancel, ranges, .. } => {
+            return schedule::change(log, ctx, (id, cancel, &ranges), reply);
+        }
+        BacklogRequest::ListScheduled { limit: 1.., .. }
+        | BacklogRequest::DescribeGroups { .. }
+            if !log.machine().is_indexed() =>
+        {
+            let text = format!(
+                "queue {} is reading its backlog after a restart; try again shortly",
+                log.name()
+            );
+            Err(ErrorBody::not_done(ErrorCode::NotLeader, text))
+        }
+        BacklogRequest::ListScheduled { after, limit, .. } => Ok(schedule::list(log, after, limit)),
+        BacklogRequest::DescribeGroups { limit, .. } => groups::describe(log, limit),
+    };
+    send_reply(reply, answer);
+}
+
+fn purge(log: &mut ReplicatedLog, ctx: &mut ShardContext, reply: Reply<u64>) {
+    if let Err(error) = check_leads(log, ctx).and_then(|()| log.check_takeover_is_over()) {
         return send_reply(reply, Err(error));
     }
     let record = log.machine_mut().purge();

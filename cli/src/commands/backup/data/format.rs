@@ -5,11 +5,12 @@
 //! file:    | magic: 8 bytes | format: u32 | frame … |
 //! frame:   | length: u32 | crc32c of what follows: u32 | kind: u8 | payload: length - 1 bytes |
 //! kinds:   1 begin (JSON)   2 queue (JSON)   3 messages   4 end of queue (JSON)   5 end (JSON)
-//! message: | offset: u64 | time in ms: u64 | returns: u32 | flags: u8 | exchange: u16 | key: u16 | headers: u32 | body: u32 | these four |
+//! message: | offset: u64 | time in ms: u64 | returns: u32 | flags: u8 | exchange: u16 | key: u16 | headers: u32 | body: u32 | due time in ms: u64? | TTL in ms: u64? | these four |
 //! ```
 //!
 //! All integers are big-endian. Flag 1 means redelivered, and flag 2 means that the message has
-//! headers. Headers are stored as the producer encoded them.
+//! headers. Headers are stored as the producer encoded them. Format 2 adds flag 4 for a due time
+//! and flag 8 for a TTL, each of which is present only with its flag.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -18,8 +19,12 @@ use uuid::Uuid;
 /// The first bytes of every data backup.
 pub const MAGIC: [u8; 8] = *b"BELLDATA";
 
-/// The format version that this build writes, and the newest that it reads.
-pub const FORMAT: u32 = 1;
+/// The format of a backup without scheduled messages, which every release reads.
+pub const FORMAT_BASIC: u32 = 1;
+/// Adds scheduled messages.
+pub const FORMAT_WITH_SCHEDULES: u32 = 2;
+/// The newest format that this build reads.
+pub const FORMAT: u32 = FORMAT_WITH_SCHEDULES;
 
 /// Size of the magic and the format version.
 pub const PREFIX_BYTES: usize = 12;
@@ -38,6 +43,8 @@ const MESSAGE_PREFIX_BYTES: usize = 33;
 
 const REDELIVERED: u8 = 1;
 const HAS_HEADERS: u8 = 2;
+const HAS_DUE_TIME: u8 = 4;
+const HAS_TTL: u8 = 8;
 
 /// The file header, which identifies the backup and its source.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,9 +108,18 @@ pub struct BackupMessage {
     /// The headers as the producer encoded them.
     pub headers: Option<Bytes>,
     pub body: Bytes,
+    /// For a scheduled message, its due time in milliseconds since the Unix epoch.
+    pub due_ms: Option<u64>,
+    /// For a scheduled message, its own TTL, which starts when it is due.
+    pub ttl_ms: Option<u64>,
 }
 
 impl BackupMessage {
+    /// The oldest format that can hold the message.
+    pub fn format(&self) -> u32 {
+        if self.due_ms.or(self.ttl_ms).is_some() { FORMAT_WITH_SCHEDULES } else { FORMAT_BASIC }
+    }
+
     /// Combined size of the headers and the body.
     pub fn size(&self) -> u64 {
         (self.headers.as_ref().map_or(0, Bytes::len) + self.body.len()) as u64
@@ -116,12 +132,20 @@ impl BackupMessage {
         out.put_u64(self.offset);
         out.put_u64(self.time_ms);
         out.put_u32(self.returns);
-        out.put_u8(flag(self.redelivered, REDELIVERED) | flag(self.headers.is_some(), HAS_HEADERS));
+        out.put_u8(
+            flag(self.redelivered, REDELIVERED)
+                | flag(self.headers.is_some(), HAS_HEADERS)
+                | flag(self.due_ms.is_some(), HAS_DUE_TIME)
+                | flag(self.ttl_ms.is_some(), HAS_TTL),
+        );
         // The casts are lossless: names are at most 255 bytes, headers and bodies at most 16 MiB.
         out.put_u16(self.exchange.len() as u16);
         out.put_u16(self.routing_key.len() as u16);
         out.put_u32(headers.len() as u32);
         out.put_u32(self.body.len() as u32);
+        for time_ms in [self.due_ms, self.ttl_ms].into_iter().flatten() {
+            out.put_u64(time_ms);
+        }
         for part in [&self.exchange[..], &self.routing_key, headers, &self.body] {
             out.put_slice(part);
         }
@@ -139,9 +163,12 @@ impl BackupMessage {
             payload.get_u32() as usize,
             payload.get_u32() as usize,
         ];
-        if lengths.iter().sum::<usize>() > payload.len() {
+        let has_times = [HAS_DUE_TIME, HAS_TTL].map(|flag| flags & flag != 0);
+        let time_bytes = has_times.iter().filter(|has| **has).count() * size_of::<u64>();
+        if time_bytes + lengths.iter().sum::<usize>() > payload.len() {
             return Err(format!("the message at offset {offset} is longer than its frame"));
         }
+        let [due_ms, ttl_ms] = has_times.map(|has| has.then(|| payload.get_u64()));
         let [exchange, routing_key, headers, body] = lengths.map(|bytes| payload.split_to(bytes));
         let headers = (flags & HAS_HEADERS != 0).then_some(headers);
         let redelivered = flags & REDELIVERED != 0;
@@ -154,6 +181,8 @@ impl BackupMessage {
             routing_key,
             headers,
             body,
+            due_ms,
+            ttl_ms,
         })
     }
 }

@@ -5,6 +5,7 @@ mod format;
 mod preflight;
 mod progress;
 mod read;
+mod republish;
 mod restore;
 mod save;
 #[cfg(test)]

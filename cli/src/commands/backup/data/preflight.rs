@@ -3,11 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{Backlog, Client, Described, DryRun, DryRunAnswer, Message, QueueName};
+use bellwether_client::{Backlog, Client, Described, DryRun, DryRunAnswer, QueueName};
 use bellwether_protocol::message::size_limit_needed;
 
 use super::format::BackupMessage;
+use super::now_ms;
 use super::progress::Progress;
+use super::republish::Route;
 use crate::commands::backup::warn_unchecked;
 use crate::outcome::Failure;
 
@@ -25,14 +27,15 @@ pub struct Totals {
 impl Totals {
     pub fn add(&mut self, message: &BackupMessage) {
         let (bytes, body_bytes) = (message.size(), message.body.len());
-        self.messages += 1;
-        self.bytes += bytes;
-        self.body_bytes += body_bytes as u64;
+        // Scheduled messages do not count toward length limits.
+        if message.due_ms.is_none_or(|due_ms| due_ms <= now_ms()) {
+            self.messages += 1;
+            self.bytes += bytes;
+            self.body_bytes += body_bytes as u64;
+        }
         let needed = size_limit_needed(bytes as usize, body_bytes) as u64;
         self.size_limit_needed = self.size_limit_needed.max(needed);
-        if let Some(headers) = message.headers.clone()
-            && let Err(error) = Message::new("").with_encoded_headers(headers)
-        {
+        if let Err(error) = Route::Publish.message(message) {
             self.invalid.get_or_insert(format!("offset {}: {error}", message.offset));
         }
     }
@@ -48,15 +51,16 @@ impl Totals {
     }
 }
 
-/// Fails if a target queue would refuse or drop any of its messages.
+/// Fails if a target queue would refuse or drop any of its messages. Returns the route to each
+/// queue that has messages.
 pub async fn check(
     client: &Client,
     totals: &BTreeMap<String, Totals>,
     targets: &BTreeMap<String, Described>,
     progress: &Progress,
-) -> Result<(), Failure> {
+) -> Result<BTreeMap<String, Route>, Failure> {
     progress.check_writable()?;
-    let mut is_supported = true;
+    let (mut routes, mut is_supported) = (BTreeMap::new(), true);
     for (name, Described { queue, .. }) in targets {
         let refused =
             |why: &str| Failure::NotDone(format!("nothing was published: queue {name}: {why}"));
@@ -70,6 +74,14 @@ pub async fn check(
                 "it cannot confirm messages with {in_sync} in-sync replicas and min_isr {min_isr}"
             )));
         }
+        let route = Route::of(client, &queue.name).await?;
+        if route == Route::Import {
+            let importer = route.producer(client, name).start().await.map_err(|error| {
+                refused(&format!("its messages must be imported with their routing keys: {error}"))
+            })?;
+            importer.close().await?;
+        }
+        routes.insert(name.clone(), route);
         let backlog = totals.backlog(queue.name.clone(), progress.queues.contains_key(name));
         match client.dry_run(DryRun::Publish(backlog)).await? {
             DryRunAnswer::Accepted(_) => {}
@@ -80,5 +92,5 @@ pub async fn check(
     if !is_supported {
         warn_unchecked();
     }
-    Ok(())
+    Ok(routes)
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bellwether_client::{Client, Described, Message, Producer, QueryError};
+use bellwether_client::{Client, Described, Producer, QueryError};
 use serde_json::{Value, json};
 
 use super::format::{BackupMessage, Begin, QueueEnd};
@@ -12,6 +12,7 @@ use super::now_ms;
 use super::preflight::{self, Totals};
 use super::progress::{Progress, QueueProgress};
 use super::read::{Part, Reader};
+use super::republish::Route;
 use super::verify::{Verdict, verify};
 use crate::commands::backup::{RestoreArgs, is_selected};
 use crate::commands::table::{counted, print_json, print_line};
@@ -96,7 +97,7 @@ async fn run(args: &RestoreArgs, found: BackupContents) -> Result<(), Failure> {
     )?;
     let there = describe_targets(&client, &found).await?;
     check_targets(args, &there, &progress)?;
-    preflight::check(&client, &found.totals, &there, &progress).await?;
+    let routes = preflight::check(&client, &found.totals, &there, &progress).await?;
     if args.dry_run {
         return print_report(args, &found, &BTreeMap::new(), resumed, &[]);
     }
@@ -114,7 +115,7 @@ async fn run(args: &RestoreArgs, found: BackupContents) -> Result<(), Failure> {
     // Persist the producer names before publishing. Deduplication on resume depends on reusing
     // them.
     progress.save()?;
-    publish(args, &client, &found, &mut progress).await?;
+    publish(args, &client, &found, &routes, &mut progress).await?;
     let verdicts = verify(args, &client, &found.queues, &progress).await?;
     let unfinished = progress.finish(found.queues.keys())?;
     print_report(args, &found, &verdicts, resumed, &unfinished)
@@ -181,6 +182,7 @@ async fn publish(
     args: &RestoreArgs,
     client: &Client,
     found: &BackupContents,
+    routes: &BTreeMap<String, Route>,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
     let total = found.queues.values().map(|end| end.messages).sum();
@@ -200,8 +202,9 @@ async fn publish(
                     && found.queues.contains_key(&begin.name)
                 {
                     let (producer, confirmed) = (progress.producer(known), known.confirmed);
+                    let route = routes.get(&begin.name).copied().unwrap_or(Route::Publish);
                     queue = Some(
-                        QueuePublisher::start(args, client, begin.name, producer, confirmed)
+                        QueuePublisher::start(args, client, begin.name, route, producer, confirmed)
                             .await?,
                     );
                     bar.inc(confirmed);
@@ -231,6 +234,7 @@ async fn publish(
 /// Publishes the messages of one queue and saves its progress.
 struct QueuePublisher {
     name: String,
+    route: Route,
     producer: Producer,
     timeout: Duration,
     /// Messages confirmed by an earlier run, which are not resent.
@@ -246,14 +250,14 @@ impl QueuePublisher {
         args: &RestoreArgs,
         client: &Client,
         name: String,
+        route: Route,
         producer: String,
         confirmed: u64,
     ) -> Result<QueuePublisher, Failure> {
         // A message's sequence number is its position in the backup, so every retry uses the same
         // number.
-        let producer = client
-            .producer()
-            .to_queue(name.as_str())
+        let producer = route
+            .producer(client, &name)
             .named(producer, confirmed + 1)
             .allow_added_headers()
             .window(WINDOW_MESSAGES)
@@ -264,6 +268,7 @@ impl QueuePublisher {
         let (read, pending_messages, pending_bytes) = (0, 0, 0);
         Ok(QueuePublisher {
             name,
+            route,
             producer,
             timeout,
             skipped: confirmed,
@@ -282,13 +287,9 @@ impl QueuePublisher {
         }
         self.pending_messages += 1;
         self.pending_bytes += kept.size();
-        let offset = kept.offset;
-        let mut message = Message::new(kept.body);
-        if let Some(headers) = kept.headers {
-            message = message.with_encoded_headers(headers).map_err(|error| {
-                Failure::NotDone(format!("queue {}, offset {offset}: {error}", self.name))
-            })?;
-        }
+        let message = self.route.message(&kept).map_err(|error| {
+            Failure::NotDone(format!("queue {}, offset {}: {error}", self.name, kept.offset))
+        })?;
         let sent = tokio::time::timeout(self.timeout, self.producer.send(message)).await;
         // Drop the receipt: `checkpoint` waits for all confirms at once.
         drop(sent.map_err(|_| self.stalled_error())??);

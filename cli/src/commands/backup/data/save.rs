@@ -4,6 +4,8 @@
 use std::collections::HashSet;
 
 use bellwether_client::{BrowsedMessage, Client, ErrorCode, QueryError, QueueName};
+use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms, exchange_of_delay_queue};
+use bellwether_protocol::headers::find_header;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -144,12 +146,13 @@ async fn save(
     let id = browser.queue_id().map(|id| id.to_string()).unwrap_or_default();
     let until = browser.until().unwrap_or_default();
     part.queue(QueueBegin { name: name.to_string(), id, until })?;
+    let is_delay_queue = exchange_of_delay_queue(name.as_str()).is_some();
     while let Some(messages) = page {
         bar.inc(messages.len() as u64);
         // Fetch the next page while writing this one.
         let (next, written) = tokio::join!(browser.next_page(), async {
             tokio::task::block_in_place(|| {
-                messages.into_iter().try_for_each(|message| part.message(&kept(&message)))
+                messages.iter().try_for_each(|message| part.message(&kept(message, is_delay_queue)))
             })
         });
         written?;
@@ -158,7 +161,8 @@ async fn save(
     Ok(part.end_queue()?)
 }
 
-fn kept(message: &BrowsedMessage) -> BackupMessage {
+fn kept(message: &BrowsedMessage, is_delay_queue: bool) -> BackupMessage {
+    let due_ms = due_ms(message, is_delay_queue);
     BackupMessage {
         offset: message.offset(),
         time_ms: message.time_ms(),
@@ -168,7 +172,21 @@ fn kept(message: &BrowsedMessage) -> BackupMessage {
         routing_key: Bytes::copy_from_slice(message.routing_key().as_bytes()),
         headers: message.encoded_headers().cloned(),
         body: message.body().clone(),
+        due_ms,
+        ttl_ms: due_ms.and(message.ttl()).map(|ttl| ttl.as_millis() as u64),
     }
+}
+
+/// The due time to restore the message with. In a delay queue every message needs one, even a past
+/// one, or its `x-delay` would start again.
+fn due_ms(message: &BrowsedMessage, is_delay_queue: bool) -> Option<u64> {
+    if !is_delay_queue {
+        return message.due_ms().filter(|due_ms| *due_ms > now_ms());
+    }
+    message.due_ms().or_else(|| {
+        let header = message.encoded_headers().and_then(|all| find_header(all, DELAY_HEADER));
+        Some(message.time_ms().saturating_add(header.as_ref().and_then(delay_ms).unwrap_or(0)))
+    })
 }
 
 fn as_json(name: &QueueName, end: &QueueEnd) -> Value {

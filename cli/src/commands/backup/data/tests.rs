@@ -33,6 +33,8 @@ fn message(offset: u64) -> BackupMessage {
         routing_key: Bytes::from_static("schlüssel".as_bytes()),
         headers: offset.is_multiple_of(2).then(|| headers.encode().unwrap()),
         body: Bytes::from(vec![offset as u8; offset as usize]),
+        due_ms: None,
+        ttl_ms: None,
     }
 }
 
@@ -156,7 +158,7 @@ fn a_newer_format_is_refused_with_both_format_numbers() {
     let (mut bytes, _) = written();
     bytes[11] = 9;
     let error = read(&bytes).unwrap_err();
-    assert!(error.contains("format 9") && error.contains("up to 1"), "{error}");
+    assert!(error.contains("format 9") && error.contains("up to 2"), "{error}");
 }
 
 /// The reader must not allocate for a declared length that exceeds the data.
@@ -176,6 +178,29 @@ fn a_backup_of_the_first_release_is_still_readable() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/data-format-1.backup");
     let parts = read(&std::fs::read(path).unwrap()).unwrap();
     let (_, messages) = written();
+    assert!(matches!(&parts[1], Part::Messages(read) if *read == messages), "{parts:?}");
+}
+
+#[test]
+fn only_a_backup_with_scheduled_messages_has_format_2() {
+    assert_eq!(written().0[8..12], [0, 0, 0, 1]);
+    let due_ms = Some(1_900_000_000_000);
+    let messages = [
+        message(1),
+        BackupMessage { due_ms, ..message(3) },
+        BackupMessage { due_ms, ttl_ms: Some(60_000), ..message(5) },
+    ];
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("b");
+    let mut part = write::BackupWriter::begin(&path, begin()).unwrap();
+    part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 6 }).unwrap();
+    messages.iter().for_each(|message| part.message(message).unwrap());
+    part.end_queue().unwrap();
+    part.finish().unwrap();
+    let fixture = include_bytes!("../../../../fixtures/data-format-2.backup");
+    assert_eq!(std::fs::read(&path).unwrap(), fixture);
+    assert_eq!(fixture[8..12], [0, 0, 0, 2]);
+    let parts = read(fixture).unwrap();
     assert!(matches!(&parts[1], Part::Messages(read) if *read == messages), "{parts:?}");
 }
 

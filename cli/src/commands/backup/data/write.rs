@@ -3,14 +3,14 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{BufWriter, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
 
 use super::format::{
-    BackupMessage, Begin, End, Entry, FORMAT, FRAME_TARGET_BYTES, MAGIC, QueueBegin, QueueEnd,
+    BackupMessage, Begin, End, Entry, FORMAT_BASIC, FRAME_TARGET_BYTES, MAGIC, QueueBegin, QueueEnd,
 };
 use super::hex;
 use crate::outcome::Failure;
@@ -24,6 +24,8 @@ pub struct BackupWriter {
     queue: QueueEnd,
     sha256: Sha256,
     end: End,
+    /// The oldest format that can hold the messages so far.
+    format: u32,
     renamed: bool,
 }
 
@@ -58,10 +60,11 @@ impl BackupWriter {
             queue: QueueEnd::default(),
             sha256: Sha256::new(),
             end: End::default(),
+            format: FORMAT_BASIC,
             renamed: false,
         };
         written.put(&MAGIC)?;
-        written.put(&FORMAT.to_be_bytes())?;
+        written.put(&FORMAT_BASIC.to_be_bytes())?;
         written.entry(&Entry::Begin(begin))?;
         Ok(written)
     }
@@ -72,6 +75,7 @@ impl BackupWriter {
 
     pub fn message(&mut self, message: &BackupMessage) -> Result<(), Failure> {
         message.encode(&mut self.buffer);
+        self.format = self.format.max(message.format());
         self.queue.messages += 1;
         self.queue.bytes += message.size();
         if self.buffer.len() >= FRAME_TARGET_BYTES { self.flush_messages() } else { Ok(()) }
@@ -101,7 +105,12 @@ impl BackupWriter {
     /// file.
     pub fn finish(mut self) -> Result<End, Failure> {
         self.entry(&Entry::End(self.end.clone()))?;
-        let synced = self.file.flush().and_then(|()| self.file.get_ref().sync_all());
+        let synced = self.file.flush().and_then(|()| {
+            // The format is known only now.
+            let file = self.file.get_ref();
+            file.write_all_at(&self.format.to_be_bytes(), MAGIC.len() as u64)?;
+            file.sync_all()
+        });
         synced.map_err(|error| failed(&self.part, &error))?;
         match std::fs::hard_link(&self.part, &self.path) {
             Ok(()) => {}

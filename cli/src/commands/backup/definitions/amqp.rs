@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_amqp::hash_exchange;
+use bellwether_amqp::{hash_exchange, is_delayed};
 use bellwether_client::{AmqpDeclaration, Client, Destination, ExchangeKind};
+use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
+use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_protocol::hash_exchange::HashExchange;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -43,6 +45,31 @@ impl AmqpJson {
     /// How the exchange routes, if it is a hash exchange.
     pub fn hash_of(&self, exchange: &str) -> Option<HashExchange> {
         hash_exchange(ExchangeKind::Fanout, &self.exchanges.get(exchange)?.arguments).ok()?
+    }
+
+    /// Describes the exchange's type, if it is a hash or delayed exchange.
+    pub fn type_of(&self, exchange: &str) -> Option<String> {
+        let arguments = &self.exchanges.get(exchange)?.arguments;
+        let hash = self.hash_of(exchange).map(|hash| hash.to_string());
+        if !is_delayed(arguments) {
+            return hash;
+        }
+        let declared = arguments.get(DELAYED_TYPE_ARGUMENT).and_then(Value::as_str);
+        Some(format!("{DELAYED_TYPE} ({})", hash.as_deref().or(declared).unwrap_or_default()))
+    }
+
+    /// How the queue groups its messages, if it does.
+    pub fn group_by(&self, queue: &str) -> Option<&str> {
+        self.queues.get(queue)?.arguments.get(GROUP_BY_ARGUMENT)?.as_str()
+    }
+
+    /// Whether there is a hash exchange, a delayed exchange, a delay queue or a grouped queue.
+    pub fn has_extensions(&self) -> bool {
+        let is_special = |(name, queue): (&String, &DeclarationJson)| {
+            self.group_by(name).is_some() || is_delayed(&queue.arguments)
+        };
+        self.exchanges.keys().any(|name| self.type_of(name).is_some())
+            || self.queues.iter().any(is_special)
     }
 
     pub fn is_empty(&self) -> bool {

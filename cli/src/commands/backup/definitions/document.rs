@@ -39,9 +39,10 @@ pub const FORMAT_WITH_POLICIES: u32 = 7;
 pub const FORMAT_WITH_AMQP: u32 = 8;
 /// Adds the virtual host's options, and what users and policies keep from RabbitMQ.
 pub const FORMAT_WITH_ACCOUNTS: u32 = 9;
-/// Adds hash exchanges, which an older version would restore as fanout exchanges.
-pub const FORMAT_WITH_HASH_EXCHANGES: u32 = 10;
-pub const FORMAT_NEWEST: u32 = FORMAT_WITH_HASH_EXCHANGES;
+/// Adds hash exchanges, delayed exchanges and grouped queues, which an older version would restore
+/// as ordinary ones.
+pub const FORMAT_WITH_EXTENSIONS: u32 = 10;
+pub const FORMAT_NEWEST: u32 = FORMAT_WITH_EXTENSIONS;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
 /// in `syntax.rs`.

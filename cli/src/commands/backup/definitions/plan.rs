@@ -91,13 +91,13 @@ fn alternates_first(plan: &mut Plan, amqp: &AmqpJson) {
 pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
     let mut plan = Plan::default();
     for (name, kind) in &wanted.exchanges {
-        let [here, in_backup] = [found, wanted].map(|of| of.amqp.hash_of(name));
+        let [here, in_backup] = [found, wanted].map(|of| of.amqp.type_of(name));
         match found.exchanges.get(name) {
             None => plan.exchanges.push((name.clone(), kind.clone())),
             Some(there) if here != in_backup => plan.differences.push(format!(
                 "exchange {name} is {} here and {} in the backup",
-                here.map_or(there.to_string(), |hash| hash.to_string()),
-                in_backup.map_or(kind.to_string(), |hash| hash.to_string())
+                here.unwrap_or_else(|| there.to_string()),
+                in_backup.unwrap_or_else(|| kind.to_string())
             )),
             Some(there) if there == kind => {}
             Some(there) => plan
@@ -108,8 +108,13 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
     recreate_deleted_alternates(&mut plan, wanted, found);
     alternates_first(&mut plan, &wanted.amqp);
     for (name, options) in &wanted.queues {
+        let [here, in_backup] =
+            [found, wanted].map(|of| of.amqp.group_by(name).unwrap_or("nothing"));
         match found.queues.get(name) {
             None => plan.queues.push((name.clone(), options.clone())),
+            Some(_) if here != in_backup => plan.differences.push(format!(
+                "queue {name} is grouped by {here} here and by {in_backup} in the backup"
+            )),
             Some(there) if there.with_default_limit() == options.with_default_limit() => {}
             Some(there) => plan
                 .differences

@@ -300,6 +300,21 @@ fn hash_exchange_differs_from_a_fanout_exchange_of_its_name() {
 }
 
 #[test]
+fn delayed_exchange_and_grouped_queue_differ_from_ordinary_ones_of_their_names() {
+    let text = include_bytes!("../../../../fixtures/definitions-format-10-delayed.json");
+    let wanted = parse(text).unwrap();
+    assert_eq!(plan(&wanted, &wanted), Plan::default());
+    let native = Definitions { amqp: Default::default(), ..wanted.clone() };
+    assert_eq!(
+        plan(&wanted, &native).differences,
+        [
+            "exchange later is direct here and x-delayed-message (direct) in the backup",
+            "queue orders is grouped by nothing here and by routing-key in the backup",
+        ]
+    );
+}
+
+#[test]
 fn a_backup_with_imported_users_and_policies_is_read_and_written_back() {
     let text = include_str!("../../../../fixtures/definitions-format-9.json");
     let wanted = parse(text.as_bytes()).unwrap();

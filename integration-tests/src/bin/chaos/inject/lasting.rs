@@ -87,7 +87,7 @@ impl Injector {
             FaultKind::FsyncError => self.recover_from_sync_errors(id).await,
             FaultKind::Partition => self.heal_partitions(),
             FaultKind::SlowLink => self.speed_up(),
-            FaultKind::ClockJump => self.cluster.broker(id).reset_clock(),
+            FaultKind::ClockJump => self.reset_the_clock(id),
             FaultKind::Starve => {
                 self.busy_threads = None;
                 Ok(())

@@ -43,7 +43,14 @@ impl Injector {
         let jump = JUMPS_MS[draw as usize % JUMPS_MS.len()];
         let ahead = if draw & (1 << 32) == 0 { jump } else { -jump };
         self.recorder.note(&format!("the clock of broker {id} is ahead by {ahead} ms"));
+        self.recorder.clock_jump_begins(Duration::from_millis(jump.unsigned_abs()));
         self.cluster.broker(id).set_clock_offset(ahead)
+    }
+
+    pub(super) fn reset_the_clock(&mut self, id: u32) -> Result<()> {
+        self.cluster.broker(id).reset_clock()?;
+        self.recorder.clock_jump_ended();
+        Ok(())
     }
 
     fn change(&mut self, injection: Injection, change: impl Fn(&mut Lane) + Copy) -> Result<()> {

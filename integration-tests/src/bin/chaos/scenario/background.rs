@@ -54,6 +54,7 @@ impl Scenario {
                 Workload::Untouched { queue: RESTING },
             ]);
         }
+        workloads.extend(self.held.iter().cloned().map(Workload::Held));
         workloads
     }
 

@@ -1,6 +1,7 @@
-//! The arguments of hash exchanges, and the type that is stored among them.
+//! The arguments of hash and delayed exchanges, and the type that is stored among them.
 
 use bellwether_protocol::client::ExchangeKind;
+use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
 use bellwether_protocol::hash_exchange::{HashExchange, HashInput, TYPE_ARGUMENT};
 use serde_json::{Map, Value};
 
@@ -10,35 +11,47 @@ use crate::{Exception, Field, Table};
 const HASH_HEADER: &str = "hash-header";
 const HASH_PROPERTY: &str = "hash-property";
 
-/// The arguments to store for an `exchange.declare` of type `kind`. Those of a hash exchange
-/// include its type.
+/// The arguments to store for an `exchange.declare` of type `kind`. Those of a hash or delayed
+/// exchange include its type.
 pub fn exchange_arguments(kind: &str, arguments: &Table) -> Result<Map<String, Value>, Exception> {
     if arguments.0.iter().any(|(name, _)| name == TYPE_ARGUMENT) {
         return Err(precondition_failed(format!(
             "argument '{TYPE_ARGUMENT}' is reserved; give the type as the exchange's type"
         )));
     }
-    if HashExchange::named(kind).is_none() {
+    if HashExchange::named(kind).is_none() && kind != DELAYED_TYPE {
         return arguments_json(arguments);
     }
     let mut typed = arguments.clone();
     typed.0.push((TYPE_ARGUMENT.to_owned(), Field::LongString(kind.to_owned().into())));
     let stored = arguments_json(&typed)?;
-    hash_exchange(ExchangeKind::Fanout, &stored)?;
+    hash_exchange(super::exchange_options(kind, false, false, arguments)?.kind, &stored)?;
     Ok(stored)
 }
 
-/// The hash exchange that a stored kind and arguments describe, or `None` for another exchange.
+/// Whether stored arguments are those of a delayed exchange.
+#[must_use]
+pub fn is_delayed(stored: &Map<String, Value>) -> bool {
+    stored.get(TYPE_ARGUMENT).is_some_and(|name| name == DELAYED_TYPE)
+}
+
+/// The hash exchange that a stored kind and arguments route by, or `None` for another exchange.
 pub fn hash_exchange(
     kind: ExchangeKind,
     stored: &Map<String, Value>,
 ) -> Result<Option<HashExchange>, Exception> {
-    let Some(name) = stored.get(TYPE_ARGUMENT) else { return Ok(None) };
+    let Some(mut name) = stored.get(TYPE_ARGUMENT) else { return Ok(None) };
+    if is_delayed(stored) {
+        name = stored.get(DELAYED_TYPE_ARGUMENT).unwrap_or(&Value::Null);
+        if name == kind.name() {
+            return Ok(None);
+        }
+    }
     match name.as_str().and_then(HashExchange::named).filter(|_| kind == ExchangeKind::Fanout) {
         Some(HashExchange::Consistent(_)) => Ok(Some(HashExchange::Consistent(input(stored)?))),
         Some(other) => Ok(Some(other)),
         None => Err(precondition_failed(format!(
-            "argument '{TYPE_ARGUMENT}' is {name} on a {kind} exchange; it must name a hash exchange type, on a fanout exchange"
+            "the arguments give a {kind} exchange the type {name}; only a fanout exchange can have another type, which must be a hash exchange type"
         ))),
     }
 }

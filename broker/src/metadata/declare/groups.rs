@@ -1,0 +1,47 @@
+//! Declaring grouped queues: the options that cannot be combined with groups, and redeclarations.
+
+use bellwether_amqp::options::Kind;
+use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
+use bellwether_protocol::client::QueueOptions;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
+use serde_json::Value;
+
+use super::queue_limits;
+
+/// The value of `x-group-by`, if the declaration has one.
+pub(super) fn group_by(amqp: Option<&AmqpDeclaration>) -> Option<&Value> {
+    amqp?.arguments.get(GROUP_BY_ARGUMENT)
+}
+
+/// Validates the options of a grouped queue, and returns those to store.
+pub(super) fn checked(options: QueueOptions, group_by: &Value) -> Result<QueueOptions, ErrorBody> {
+    let invalid = |problem: String| {
+        ErrorBody::not_done(ErrorCode::InvalidOption, format!("{GROUP_BY_ARGUMENT} {problem}"))
+    };
+    Kind::GroupBy.read(group_by).map_err(invalid)?;
+    let conflicts = [
+        (options.limits.max_priority.is_some(), "priorities, which would reorder a group"),
+        (options.single_active_consumer, "a single active consumer, as groups run in parallel"),
+    ];
+    if let Some((_, what)) = conflicts.into_iter().find(|(is_set, _)| *is_set) {
+        return Err(invalid(format!("cannot be combined with {what}; omit one of the two")));
+    }
+    options.limits.retries.map_or(Ok(()), queue_limits::check_retries)?;
+    Ok(QueueOptions { limits: queue_limits::stored(&options), ..options })
+}
+
+/// For the declaration of a grouped queue, whether `found` is that queue, whichever protocol
+/// created it. `None` for another declaration.
+pub fn is_same_grouped_queue(
+    found: &QueueDefinition,
+    options: &QueueOptions,
+    amqp: &AmqpDeclaration,
+) -> Option<bool> {
+    let wanted = group_by(Some(amqp))?;
+    Some(
+        group_by(found.amqp.as_ref()) == Some(wanted)
+            && (found.limits, &found.dead_letters, found.lifetime)
+                == (queue_limits::stored(options), &options.dead_letters, options.lifetime),
+    )
+}

@@ -1,0 +1,154 @@
+//! Scheduled messages on the leader: computes due times, appends a release when they pass, and
+//! serves operators' requests. No message is delivered before its release (guarantee G15).
+
+use std::time::{Duration, Instant};
+
+use bellwether_coordinator::records::FEATURE_LEVEL_SCHEDULES;
+use bellwether_protocol::client::{
+    BACKLOG_ENTRIES_MAX, BacklogResponse, CHANGED_MESSAGES_MAX, ScheduledMessage, ScheduledPage,
+};
+use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::headers::find_header;
+use bellwether_protocol::ids::{OffsetRange, QueueId};
+use bellwether_protocol::message::{ASKING_MESSAGES_MAX, DELAY_MS_MAX, MessageBlock, Schedule};
+use bellwether_queue::SCHEDULED_MAX;
+use bytes::Bytes;
+
+use crate::shard::context::ShardContext;
+use crate::shard::feature_level::broker_below_feature_level;
+use crate::shard::log::{Arrival, CATCH_UP_DIVISOR, ReplicatedLog, Waiter};
+use crate::shard::request::{Reply, send_reply};
+
+/// How far a client's clock may be ahead when it asks for the latest possible due time.
+const CLOCK_TOLERANCE_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// The leader's timer for the next release.
+#[derive(Debug, Default)]
+pub(super) struct Releases {
+    next_at: Option<Instant>,
+}
+
+impl Releases {
+    /// Appends the release of the messages that are due.
+    pub fn release_due(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        self.next_at = None;
+        if log.machine().next_release().is_none() {
+            return;
+        }
+        let now_ms = log.next_time(ctx);
+        if log.may_append()
+            && let Some(record) = log.machine_mut().release_due(now_ms)
+        {
+            log.append(ctx, &record);
+        }
+        // A message that is due and still waits is held up by a commit or a handover, whose end
+        // calls this again. A timer for it would spin.
+        let due_ms = log.machine().next_release().filter(|due_ms| *due_ms > now_ms);
+        self.next_at =
+            due_ms.and_then(|due| ctx.now.checked_add(Duration::from_millis(due - now_ms)));
+    }
+
+    pub fn next_at(&self) -> Option<Instant> {
+        self.next_at
+    }
+}
+
+/// A message's due time on the log clock, if it must wait. In a delay queue every message has one.
+pub(super) fn due_time(
+    is_delay_queue: bool,
+    schedule: Option<Schedule>,
+    headers: Option<&Bytes>,
+    Arrival { time_ms, wall_ms, .. }: Arrival<'_>,
+) -> Option<u64> {
+    let delay_ms = match schedule.map(|schedule| schedule.delay_ms(wall_ms)) {
+        Some(0) | None if !is_delay_queue => return None,
+        Some(delay_ms) => delay_ms,
+        None => headers.and_then(|all| delay_ms(&find_header(all, DELAY_HEADER)?)).unwrap_or(0),
+    };
+    // A log clock that is behind the wall clock runs fast until it has caught up.
+    let gain_ms = wall_ms.saturating_sub(time_ms).min(delay_ms.div_ceil(CATCH_UP_DIVISOR));
+    // Add 1 ms, because both clocks are truncated.
+    Some(time_ms.saturating_add(delay_ms).saturating_add(gain_ms + 1))
+}
+
+/// Refuses messages whose due times or groups are invalid, or cannot be stored or replicated.
+pub(super) fn check_messages(
+    log: &ReplicatedLog,
+    ctx: &ShardContext,
+    messages: &MessageBlock,
+) -> Result<(), ErrorBody> {
+    let (name, behavior) = (log.name(), &log.definition().behavior);
+    let schedules = (!messages.is_plain()).then(|| messages.schedules().flatten());
+    let longest = schedules.and_then(|all| all.map(|one| one.delay_ms(ctx.time_ms)).max());
+    if longest.is_none() && behavior.group_by.is_none() && !behavior.is_delay_queue {
+        return Ok(());
+    }
+    if let Some(old) = broker_below_feature_level(ctx, FEATURE_LEVEL_SCHEDULES) {
+        let text = format!(
+            "broker {} runs version {}, which supports neither scheduled messages nor groups; upgrade all brokers first",
+            old.incarnation.broker, old.version
+        );
+        return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
+    }
+    let text = match longest {
+        Some(delay_ms) if delay_ms > DELAY_MS_MAX + CLOCK_TOLERANCE_MS => {
+            format!(
+                "a message is due in {delay_ms} ms; at most {DELAY_MS_MAX} are allowed (ten years)"
+            )
+        }
+        // The record may need an entry for each message.
+        _ if messages.count() > ASKING_MESSAGES_MAX => format!(
+            "queue {name} accepts at most {ASKING_MESSAGES_MAX} messages per frame, not {}; split them over several frames",
+            messages.count()
+        ),
+        _ => return Ok(()),
+    };
+    Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+}
+
+/// Why the queue cannot schedule these messages, if it cannot.
+pub(super) fn overflow(log: &ReplicatedLog, messages: &MessageBlock) -> Option<String> {
+    let is_full = log.machine().scheduled() >= SCHEDULED_MAX
+        && (log.definition().behavior.is_delay_queue || messages.has_schedules());
+    is_full.then(|| format!("it has {SCHEDULED_MAX} scheduled messages, the limit"))
+}
+
+pub(super) fn list(
+    log: &ReplicatedLog,
+    after: Option<ScheduledMessage>,
+    limit: u32,
+) -> BacklogResponse {
+    let machine = log.machine();
+    BacklogResponse::Scheduled(ScheduledPage {
+        queue: log.id(),
+        end: machine.applied(),
+        total: machine.scheduled(),
+        messages: machine.list_scheduled(after, limit.min(BACKLOG_ENTRIES_MAX) as usize),
+    })
+}
+
+/// Releases or cancels scheduled messages of the queue `id`, and replies once that is committed.
+pub(super) fn change(
+    log: &mut ReplicatedLog,
+    ctx: &mut ShardContext,
+    (id, cancel, ranges): (QueueId, bool, &[OffsetRange]),
+    reply: Reply<BacklogResponse>,
+) {
+    let changed = if id != log.id() {
+        let text = format!("queue {} was deleted and declared again meanwhile", log.name());
+        Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text))
+    } else if ranges.len() > CHANGED_MESSAGES_MAX as usize {
+        let text = format!("a request names at most {CHANGED_MESSAGES_MAX} ranges; split it");
+        Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+    } else {
+        log.machine_mut().change_scheduled(ranges, cancel)
+    };
+    // Even "none changed" waits for the commit, because it may rest on an uncommitted change.
+    let (end, messages) = match changed {
+        Err(error) => return send_reply(reply, Err(error)),
+        Ok(None) => (ctx.logs.end(log.id()), 0),
+        Ok(Some((record, messages))) => (log.append(ctx, &record), messages),
+    };
+    log.wait_for_commit(ctx, end, Waiter::Change { messages, reply });
+}

@@ -1,0 +1,72 @@
+//! How a data restore publishes to a queue: which producer it needs, and what each message keeps.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use bellwether_client::{
+    Client, ErrorCode, GroupBy, Message, ProducerBuilder, QueryError, QueueName,
+};
+use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
+use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
+use bellwether_protocol::message::TTL_MS_MAX;
+use serde_json::Value;
+
+use super::format::BackupMessage;
+use crate::outcome::Failure;
+
+/// How messages reach a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// Through the default exchange, so the queue's name becomes their routing key.
+    Publish,
+    /// Through an importer, which keeps their exchange and routing key but needs an administrator.
+    Import,
+}
+
+impl Route {
+    /// A delay queue routes by the original routing key, and a grouped queue may group by it.
+    pub async fn of(client: &Client, queue: &QueueName) -> Result<Route, Failure> {
+        let needs_keys = exchange_of_delay_queue(queue.as_str()).is_some()
+            || group_by(client, queue).await? == Some(GroupBy::RoutingKey);
+        Ok(if needs_keys { Route::Import } else { Route::Publish })
+    }
+
+    pub fn producer(self, client: &Client, queue: &str) -> ProducerBuilder {
+        match self {
+            Route::Publish => client.producer().to_queue(queue),
+            Route::Import => client.producer().import_into(queue),
+        }
+    }
+
+    /// The message to send for `kept`, or why it is invalid.
+    pub fn message(self, kept: &BackupMessage) -> Result<Message, Box<dyn std::error::Error>> {
+        let mut message = Message::new(kept.body.clone());
+        if let Some(headers) = &kept.headers {
+            message = message.with_encoded_headers(headers.clone())?;
+        }
+        if let Some(due_ms) = kept.due_ms {
+            let due = UNIX_EPOCH.checked_add(Duration::from_millis(due_ms));
+            message = message.with_due_time(due.ok_or("the due time is out of range")?)?;
+        }
+        if let Some(ttl_ms) = kept.ttl_ms {
+            // AMQP allows a TTL of 0.
+            message = message.with_ttl(Duration::from_millis(ttl_ms.clamp(1, TTL_MS_MAX)))?;
+        }
+        if self == Route::Import {
+            message = message.to_exchange(std::str::from_utf8(&kept.exchange)?)?;
+            message = message.with_key(std::str::from_utf8(&kept.routing_key)?)?;
+        }
+        Ok(message)
+    }
+}
+
+async fn group_by(client: &Client, queue: &QueueName) -> Result<Option<GroupBy>, Failure> {
+    let declaration = match client.queue_detail(queue).await {
+        Ok(detail) => detail.stats.amqp,
+        // A broker without statistics has no grouped queues either.
+        Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. }) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let Some(declaration) = declaration else { return Ok(None) };
+    let arguments: Value = declaration.arguments.parse().map_err(Failure::not_done)?;
+    arguments[GROUP_BY_ARGUMENT].as_str().map(str::parse).transpose().map_err(Failure::not_done)
+}

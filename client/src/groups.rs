@@ -1,0 +1,116 @@
+//! Message groups: declaring a grouped queue, and inspecting its groups.
+
+use bellwether_protocol::client::{
+    AmqpDeclaration, BacklogRequest, BacklogResponse, GroupSummary, QueueOptions, Request, Response,
+};
+use bellwether_protocol::groups::{GROUP_BY_ARGUMENT, GroupBy};
+use bellwether_protocol::names::QueueName;
+use bytes::Bytes;
+
+use crate::client::Client;
+use crate::error::{DeclareError, QueryError, unexpected};
+
+/// The groups of a queue, from [`Client::groups`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Groups {
+    /// How the queue groups its messages: `routing-key` or `header:NAME`.
+    pub group_by: String,
+    /// The number of groups that have an unsettled message.
+    pub count: u64,
+    /// The number of groups whose oldest message waits for a retry.
+    pub retrying_count: u64,
+    /// The groups with the most messages, longest first.
+    pub longest: Vec<Group>,
+    /// The groups that wait for a retry, oldest first.
+    pub retrying: Vec<Group>,
+}
+
+/// One group of a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Group {
+    /// The value that its messages share. `None` if the group emptied before that could be read.
+    pub key: Option<Bytes>,
+    /// Its unsettled messages.
+    pub messages: u64,
+    /// The offset of its oldest message.
+    pub head: u64,
+    /// When that message is retried, in milliseconds since the Unix epoch.
+    pub retry_at_ms: Option<u64>,
+}
+
+impl Client {
+    /// Creates a queue that delivers each group's messages one at a time and in order. Succeeds if
+    /// it exists with the same grouping.
+    ///
+    /// ```no_run
+    /// use bellwether_client::{GroupBy, Message, QueueOptions};
+    /// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let by_customer = GroupBy::Header("customer".to_owned());
+    /// client.declare_grouped("orders", &by_customer, QueueOptions::default()).await?;
+    ///
+    /// let producer = client.producer().to_queue("orders").start().await?;
+    /// producer.send_and_confirm(Message::new("created").with_header("customer", "17")?).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`DeclareError`], also if `options` has priorities or a single active consumer.
+    pub async fn declare_grouped(
+        &self,
+        queue: impl AsRef<str>,
+        group_by: &GroupBy,
+        options: QueueOptions,
+    ) -> Result<(), DeclareError> {
+        // With these arguments the queue behaves like a native one: it has a default delivery
+        // limit, and keeps unroutable dead letters.
+        let mut arguments = serde_json::json!({
+            GROUP_BY_ARGUMENT: group_by.to_string(),
+            "x-queue-type": "quorum",
+        });
+        if options.dead_letters.exchange.is_some() {
+            arguments["x-dead-letter-strategy"] = "at-least-once".into();
+        }
+        let declaration = AmqpDeclaration { durable: true, arguments: arguments.to_string() };
+        self.declare_amqp_queue(queue, options, declaration).await
+    }
+
+    /// Counts the groups of a grouped queue, and lists up to `limit` of the longest ones and of
+    /// those that wait for a retry. The highest limit is 1,000.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`], also if the queue has no groups.
+    pub async fn groups(&self, queue: impl AsRef<str>, limit: u32) -> Result<Groups, QueryError> {
+        let queue = QueueName::new(queue)?;
+        let request = BacklogRequest::DescribeGroups { queue: queue.clone(), limit };
+        let report = match self.call(Request::Backlog(request)).await? {
+            Response::Backlog(BacklogResponse::Groups(report)) => report,
+            other => return Err(unexpected(&other).into()),
+        };
+        let group_by = report.group_by.parse().ok();
+        Ok(Groups {
+            count: report.groups,
+            retrying_count: report.retrying_groups,
+            longest: self.with_keys(&queue, group_by.as_ref(), report.longest).await?,
+            retrying: self.with_keys(&queue, group_by.as_ref(), report.retrying).await?,
+            group_by: report.group_by,
+        })
+    }
+
+    /// Reads each group's key from one of its messages, because the broker indexes only hashes.
+    async fn with_keys(
+        &self,
+        queue: &QueueName,
+        group_by: Option<&GroupBy>,
+        groups: Vec<GroupSummary>,
+    ) -> Result<Vec<Group>, QueryError> {
+        let mut named = Vec::with_capacity(groups.len());
+        for GroupSummary { head, tail, messages, retry_at_ms } in groups {
+            let message = self.peek(queue, tail).await?;
+            let key = message.and_then(|it| group_by?.key(it.routing_key(), it.encoded_headers()));
+            named.push(Group { key, messages, head: head.0, retry_at_ms });
+        }
+        Ok(named)
+    }
+}

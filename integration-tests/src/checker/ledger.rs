@@ -1,0 +1,177 @@
+//! The ledger of one queue with one producer, for workloads that the main checker does not model.
+//! It checks that each message is stored once (G7), is never early (G15) and is not lost (G1).
+
+use std::collections::{BTreeSet, HashMap};
+use std::time::Duration;
+
+use super::{MessageId, Violation};
+
+/// After a clock jump, a queue's log clock may stay ahead of every wall clock. Its replicas then
+/// differ by their replication delay, and a failover can make a message that much early.
+const REPLICA_SKEW: Duration = Duration::from_millis(100);
+
+/// The injected clock jumps.
+#[derive(Clone, Debug, Default)]
+pub struct ClockJumps {
+    /// The size of each jump, and when it was undone.
+    jumps: Vec<(Duration, Option<Duration>)>,
+}
+
+impl ClockJumps {
+    pub fn begin(&mut self, size: Duration) {
+        self.jumps.push((size, None));
+    }
+
+    /// Ends the oldest jump that still lasts.
+    pub fn end(&mut self, now: Duration) {
+        if let Some((_, ended)) = self.jumps.iter_mut().find(|(_, ended)| ended.is_none()) {
+            *ended = Some(now);
+        }
+    }
+
+    /// How early the jumps so far can make a message that was sent at `sent`.
+    #[must_use]
+    pub fn tolerance(&self, sent: Duration) -> Duration {
+        let since = self.jumps.iter().filter(|(_, ended)| ended.is_none_or(|at| at >= sent));
+        let residual = if self.jumps.is_empty() { Duration::ZERO } else { REPLICA_SKEW };
+        residual + since.map(|(size, _)| *size).sum::<Duration>()
+    }
+}
+
+/// What was sent to one queue, and what arrived.
+#[derive(Debug)]
+pub struct Ledger {
+    queue: String,
+    messages: HashMap<MessageId, Entry>,
+    /// Confirmed, and no ack was sent yet.
+    outstanding: BTreeSet<MessageId>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    sent: Duration,
+    delay: Duration,
+    offset: Option<u64>,
+    is_acked: bool,
+}
+
+impl Ledger {
+    #[must_use]
+    pub fn new(queue: &str) -> Ledger {
+        Ledger { queue: queue.to_owned(), messages: HashMap::new(), outstanding: BTreeSet::new() }
+    }
+
+    /// Call this before the message is sent.
+    pub fn publish(&mut self, message: MessageId, sent: Duration, delay: Duration) {
+        self.messages.insert(message, Entry { sent, delay, offset: None, is_acked: false });
+    }
+
+    pub fn confirmed(&mut self, message: MessageId) {
+        if self.messages.get(&message).is_some_and(|entry| !entry.is_acked) {
+            self.outstanding.insert(message);
+        }
+    }
+
+    /// Checks a delivery that was read at `now`.
+    pub fn delivered(
+        &mut self,
+        message: MessageId,
+        offset: u64,
+        now: Duration,
+        jumps: &ClockJumps,
+    ) -> Option<Violation> {
+        let queue = self.queue.clone();
+        let Some(entry) = self.messages.get_mut(&message) else {
+            let what = format!("{message}, which was not published to this queue");
+            return Some(Violation::Invented { queue, offset, what });
+        };
+        let first = *entry.offset.get_or_insert(offset);
+        if first != offset {
+            return Some(Violation::Duplicated { queue, message, offsets: (Some(first), offset) });
+        }
+        let by = (entry.sent + entry.delay).saturating_sub(now);
+        (by > jumps.tolerance(entry.sent)).then_some(Violation::Early { queue, message, by })
+    }
+
+    /// Call this before the ack is sent.
+    pub fn ack(&mut self, message: MessageId) {
+        self.outstanding.remove(&message);
+        if let Some(entry) = self.messages.get_mut(&message) {
+            entry.is_acked = true;
+        }
+    }
+
+    /// The confirmed messages that were never acked. Once the queue is drained, they are lost.
+    #[must_use]
+    pub fn lost(&self) -> Vec<Violation> {
+        let lost = |&message| Violation::Lost {
+            queue: self.queue.clone(),
+            message,
+            delivered_at: self.messages[&message].offset,
+        };
+        self.outstanding.iter().map(lost).collect()
+    }
+
+    /// The number of distinct messages that were delivered.
+    #[must_use]
+    pub fn checked(&self) -> u64 {
+        self.messages.values().filter(|entry| entry.offset.is_some()).count() as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MESSAGE: MessageId = MessageId { producer: 0, number: 1 };
+
+    fn ms(ms: u64) -> Duration {
+        Duration::from_millis(ms)
+    }
+
+    /// The message is sent at 1 s and due at 3 s.
+    fn ledger() -> Ledger {
+        let mut ledger = Ledger::new("reminders");
+        ledger.publish(MESSAGE, ms(1_000), ms(2_000));
+        ledger
+    }
+
+    fn deliver(ledger: &mut Ledger, offset: u64, at_ms: u64, jumps: &ClockJumps) -> &'static str {
+        ledger.delivered(MESSAGE, offset, ms(at_ms), jumps).map_or("ok", |found| found.kind())
+    }
+
+    #[test]
+    fn early_delivery_is_reported() {
+        assert_eq!(deliver(&mut ledger(), 0, 2_999, &ClockJumps::default()), "early");
+        assert_eq!(deliver(&mut ledger(), 0, 3_000, &ClockJumps::default()), "ok");
+    }
+
+    #[test]
+    fn clock_jump_excuses_its_size_and_only_messages_that_it_overlaps() {
+        let mut jumps = ClockJumps::default();
+        jumps.begin(ms(60_000));
+        jumps.end(ms(900));
+        assert_eq!(deliver(&mut ledger(), 0, 2_800, &jumps), "early");
+        jumps.begin(ms(250));
+        assert_eq!(deliver(&mut ledger(), 0, 2_800, &jumps), "ok");
+        assert_eq!(deliver(&mut ledger(), 0, 2_600, &jumps), "early");
+    }
+
+    #[test]
+    fn second_offset_is_reported_but_a_redelivery_is_not() {
+        let (mut ledger, jumps) = (ledger(), ClockJumps::default());
+        let kinds = [4, 4, 9].map(|offset| deliver(&mut ledger, offset, 3_000, &jumps));
+        assert_eq!(kinds, ["ok", "ok", "duplicated"]);
+        assert_eq!(ledger.checked(), 1);
+    }
+
+    #[test]
+    fn confirmed_message_is_lost_until_it_is_acked() {
+        let mut ledger = ledger();
+        assert_eq!(ledger.lost(), []);
+        ledger.confirmed(MESSAGE);
+        assert_eq!(ledger.lost()[0].kind(), "lost");
+        ledger.ack(MESSAGE);
+        assert_eq!(ledger.lost(), []);
+    }
+}

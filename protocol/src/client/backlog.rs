@@ -1,0 +1,191 @@
+//! Requests about the messages that a queue holds back: scheduled messages and message groups. Only
+//! the queue's leader answers them. They use the request and response kinds 60 to 62.
+
+use bytes::BytesMut;
+
+use super::wire::unknown;
+use crate::frame::FrameError;
+use crate::ids::{Offset, OffsetRange, QueueId};
+use crate::names::QueueName;
+use crate::wire::{Items, put_variant, wire_struct};
+
+const SCHEDULED: u8 = 60;
+const CHANGE: u8 = 61;
+const GROUPS: u8 = 62;
+
+/// Maximum entries in each list of a response.
+pub const BACKLOG_ENTRIES_MAX: u32 = 1_000;
+
+/// Maximum messages that one request releases or cancels, and maximum ranges in it.
+pub const CHANGED_MESSAGES_MAX: u32 = 65_536;
+
+/// A request about scheduled messages or groups. Older brokers reject these.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BacklogRequest {
+    /// Lists scheduled messages by due time.
+    ListScheduled {
+        /// The queue's name.
+        queue: QueueName,
+        /// The last entry of the previous page.
+        after: Option<ScheduledMessage>,
+        /// Maximum entries. With 0 the response holds only the total.
+        limit: u32,
+    },
+    /// Releases or cancels the first [`CHANGED_MESSAGES_MAX`] scheduled messages in `ranges`.
+    ChangeScheduled {
+        /// The queue's name.
+        queue: QueueName,
+        /// The queue that the offsets belong to. Another one of that name refuses the request.
+        id: QueueId,
+        /// Whether to remove the messages instead of releasing them.
+        cancel: bool,
+        /// Ascending offsets. Those that are not scheduled messages are skipped.
+        ranges: Vec<OffsetRange>,
+    },
+    /// Describes the groups of a grouped queue.
+    DescribeGroups {
+        /// The queue's name.
+        queue: QueueName,
+        /// Maximum entries in each list.
+        limit: u32,
+    },
+}
+
+impl BacklogRequest {
+    /// The queue that the request is about.
+    #[must_use]
+    pub fn queue(&self) -> &QueueName {
+        match self {
+            BacklogRequest::ListScheduled { queue, .. }
+            | BacklogRequest::ChangeScheduled { queue, .. }
+            | BacklogRequest::DescribeGroups { queue, .. } => queue,
+        }
+    }
+}
+
+/// The response to the [`BacklogRequest`] in the same position.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BacklogResponse {
+    /// A page of scheduled messages.
+    Scheduled(ScheduledPage),
+    /// The change is committed.
+    Changed {
+        /// The number of messages that were released or cancelled.
+        messages: u64,
+    },
+    /// A queue's groups.
+    Groups(GroupsReport),
+}
+
+/// A message that is not due yet. Ordered by due time, then by offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ScheduledMessage {
+    /// The due time in milliseconds since the Unix epoch, by the queue's clock.
+    pub due_ms: u64,
+    /// The message's offset.
+    pub offset: Offset,
+}
+
+/// A page of a queue's scheduled messages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScheduledPage {
+    /// The queue.
+    pub queue: QueueId,
+    /// Every message so far has a lower offset.
+    pub end: Offset,
+    /// The number of scheduled messages in the queue.
+    pub total: u64,
+    /// The earliest ones, in order.
+    pub messages: Vec<ScheduledMessage>,
+}
+
+/// One group of a queue. Its key is in each of its messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GroupSummary {
+    /// The offset of its oldest message.
+    pub head: Offset,
+    /// The offset of its newest message.
+    pub tail: Offset,
+    /// Its unsettled messages, including the head.
+    pub messages: u64,
+    /// If the head waits for a retry, when that is due, in milliseconds since the Unix epoch.
+    pub retry_at_ms: Option<u64>,
+}
+
+/// The groups of a queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GroupsReport {
+    /// The queue's [`GroupBy`](crate::groups::GroupBy), as text.
+    pub group_by: String,
+    /// The number of groups that have an unsettled message.
+    pub groups: u64,
+    /// The number of groups whose head waits for a retry.
+    pub retrying_groups: u64,
+    /// The groups with the most messages, longest first.
+    pub longest: Vec<GroupSummary>,
+    /// The groups whose head waits for a retry, oldest first.
+    pub retrying: Vec<GroupSummary>,
+}
+
+wire_struct!(ScheduledMessage { due_ms, offset });
+wire_struct!(ScheduledPage { queue, end, total, messages });
+wire_struct!(GroupSummary { head, tail, messages, retry_at_ms });
+wire_struct!(GroupsReport { group_by, groups, retrying_groups, longest, retrying });
+
+pub(super) fn put_backlog_request(out: &mut BytesMut, request: &BacklogRequest) {
+    match request {
+        BacklogRequest::ListScheduled { queue, after, limit } => {
+            put_variant(out, SCHEDULED, &[queue, after, limit]);
+        }
+        BacklogRequest::ChangeScheduled { queue, id, cancel, ranges } => {
+            put_variant(out, CHANGE, &[queue, id, cancel, ranges]);
+        }
+        BacklogRequest::DescribeGroups { queue, limit } => {
+            put_variant(out, GROUPS, &[queue, limit]);
+        }
+    }
+}
+
+pub(super) fn take_backlog_request(
+    items: &mut Items<'_>,
+    kind: u8,
+) -> Result<BacklogRequest, FrameError> {
+    Ok(match kind {
+        SCHEDULED => BacklogRequest::ListScheduled {
+            queue: items.next("ListScheduled.queue")?,
+            after: items.next("ListScheduled.after")?,
+            limit: items.next("ListScheduled.limit")?,
+        },
+        CHANGE => BacklogRequest::ChangeScheduled {
+            queue: items.next("ChangeScheduled.queue")?,
+            id: items.next("ChangeScheduled.id")?,
+            cancel: items.next("ChangeScheduled.cancel")?,
+            ranges: items.next("ChangeScheduled.ranges")?,
+        },
+        GROUPS => BacklogRequest::DescribeGroups {
+            queue: items.next("DescribeGroups.queue")?,
+            limit: items.next("DescribeGroups.limit")?,
+        },
+        kind => return Err(unknown("request", kind)),
+    })
+}
+
+pub(super) fn put_backlog_response(out: &mut BytesMut, response: &BacklogResponse) {
+    match response {
+        BacklogResponse::Scheduled(page) => put_variant(out, SCHEDULED, &[page]),
+        BacklogResponse::Changed { messages } => put_variant(out, CHANGE, &[messages]),
+        BacklogResponse::Groups(report) => put_variant(out, GROUPS, &[report]),
+    }
+}
+
+pub(super) fn take_backlog_response(
+    items: &mut Items<'_>,
+    kind: u8,
+) -> Result<BacklogResponse, FrameError> {
+    Ok(match kind {
+        SCHEDULED => BacklogResponse::Scheduled(items.next("Scheduled.page")?),
+        CHANGE => BacklogResponse::Changed { messages: items.next("Changed.messages")? },
+        GROUPS => BacklogResponse::Groups(items.next("Groups.report")?),
+        kind => return Err(unknown("response", kind)),
+    })
+}
