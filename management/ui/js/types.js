@@ -53,6 +53,7 @@
  * @property {string | null} [node]
  * @property {boolean} exclusive
  * @property {boolean} tainted An unclean leader election may have lost messages.
+ * @property {Figure} [messages_delayed] Ready messages that are scheduled or wait for a retry.
  * @property {Figure} [messages_dlx] Dead letters and moved messages that have not arrived yet.
  * @property {boolean} auto_delete
  * @property {Arguments} arguments
@@ -83,6 +84,7 @@
  * @property {string} vhost
  * @property {string} name
  * @property {string} type
+ * @property {Figure} [messages_delayed] Of a delayed exchange.
  * @property {boolean} internal
  * @property {boolean} auto_delete
  * @property {Arguments} arguments
@@ -187,6 +189,7 @@
  * @typedef {object} Message
  * @property {number} offset
  * @property {number} time_ms
+ * @property {number | null} due_ms
  * @property {string} exchange
  * @property {string} routing_key
  * @property {boolean} redelivered
@@ -207,6 +210,34 @@
  * @property {string | null} error
  * @property {number | null} next
  * @property {number | null} until
+ */
+
+/**
+ * @typedef {Named & { kind: "queues" | "exchanges" }} Holder What holds scheduled messages.
+ * @typedef {{ total: number, items: ScheduledMessage[], next: string | null }} ScheduledPage
+ *
+ * @typedef {object} ScheduledMessage
+ * @property {number} offset
+ * @property {number} due_ms
+ * @property {string | null} message_id
+ * @property {string} exchange
+ * @property {string} routing_key
+ * @property {number} bytes
+ * @property {string} preview
+ *
+ * @typedef {object} Group
+ * @property {string | null} key
+ * @property {string} [key_hex] The key, if it is not UTF-8.
+ * @property {number} messages
+ * @property {number} head_offset
+ * @property {number | null} retry_at_ms
+ *
+ * @typedef {object} Groups
+ * @property {string} group_by
+ * @property {number} groups
+ * @property {number} retrying_groups
+ * @property {Group[]} longest
+ * @property {Group[]} retrying
  */
 
 export {};

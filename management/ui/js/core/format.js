@@ -56,6 +56,15 @@ export function age(unixMs) {
   return duration(Math.max(1, Math.round((Date.now() - unixMs) / 1000)) * 1000);
 }
 
+/**
+ * The time that is left, such as "in 5 min".
+ * @param {number} unixMs
+ */
+export function until(unixMs) {
+  const seconds = Math.ceil((unixMs - Date.now()) / 1000);
+  return seconds > 0 ? `in ${duration(seconds * 1000)}` : "now";
+}
+
 /** @param {number} unixMs */
 export function clock(unixMs) {
   return new Date(unixMs).toLocaleTimeString("en-GB");

@@ -11,6 +11,10 @@ import { amount } from "./queues.js";
 
 /** @import { Exchange } from "../types.js" */
 
+export const DELAYED_TYPE = "x-delayed-message";
+const DELAYED_HINT =
+  "Holds each message for the milliseconds in its x-delay header, then routes it.";
+
 /** @type {Record<string, string>} */
 const TYPES = {
   direct: "Routes to the bindings whose key equals the routing key.",
@@ -28,7 +32,7 @@ export function openNewExchange() {
     body: (form) => [
       textField("Name", "name", { required: true }),
       vhostField(permittedVhosts("configure")),
-      selectField("Type", "type", Object.keys(TYPES), null, TYPES[read(form, "type")]),
+      typeFields(form),
       more(
         "Other options",
         textField(
@@ -53,12 +57,32 @@ export function openNewExchange() {
         durable: true,
         internal: form.has("internal"),
         auto_delete: form.has("auto_delete"),
-        arguments: alternate ? { "alternate-exchange": alternate } : {},
+        arguments: {
+          ...(alternate && { "alternate-exchange": alternate }),
+          ...(form.has("delayed_type") && { "x-delayed-type": read(form, "delayed_type") }),
+        },
       });
       navigate(["exchanges", vhost, exchange]);
       return ["Exchange ", name(exchange), " is ready."];
     },
   });
+}
+
+/** @param {FormData} form */
+function typeFields(form) {
+  const [names, type] = [Object.keys(TYPES), read(form, "type")];
+  const isDelayed = type === DELAYED_TYPE;
+  const routing = TYPES[read(form, "delayed_type") || "direct"];
+  return [
+    selectField(
+      "Type",
+      "type",
+      [...names, DELAYED_TYPE],
+      null,
+      isDelayed ? DELAYED_HINT : TYPES[type],
+    ),
+    isDelayed && selectField("Type when due", "delayed_type", names, null, routing),
+  ];
 }
 
 /**
@@ -77,6 +101,12 @@ export function confirmDeleteExchange(exchange, bindings) {
         " and its ",
         amount(bindings, "binding"),
         ". Publishing to it will fail. Queues keep their messages.",
+        exchange.type === DELAYED_TYPE &&
+          exchange.messages_delayed !== 0 && [
+            " It holds ",
+            amount(exchange.messages_delayed, "scheduled message"),
+            ". Each is dropped when it is due, unless the exchange exists again by then.",
+          ],
       ),
     action: "Delete exchange",
     danger: true,

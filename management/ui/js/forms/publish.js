@@ -8,11 +8,14 @@ import {
   pairsField,
   read,
   readPairs,
+  selectField,
   textField,
 } from "../components/fields.js";
 import { DEFAULT_EXCHANGE, name } from "../components/text.js";
 import { api, send } from "../core/api.js";
 import { indentJson } from "../core/format.js";
+
+/** @typedef {{ delay_ms: number } | { due_ms: number }} Schedule */
 
 /** @type {[string, string][]} */
 const PROPERTIES = [
@@ -25,11 +28,24 @@ const PROPERTIES = [
 ];
 
 /**
+ * The units of a delay, each with its length in milliseconds.
+ * @type {[string, string][]}
+ */
+const UNITS = [
+  ["1000", "seconds"],
+  ["60000", "minutes"],
+  ["3600000", "hours"],
+  ["86400000", "days"],
+];
+
+/**
  * @param {string} vhost
  * @param {string} exchange Empty for the default exchange.
- * @param {string} [queue] The queue, if the message goes straight to one.
+ * @param {object} [options]
+ * @param {string} [options.queue] The queue, if the message goes straight to one.
+ * @param {boolean} [options.isDelayed] Whether the exchange is a delayed exchange.
  */
-export function openPublish(vhost, exchange, queue) {
+export function openPublish(vhost, exchange, { queue, isDelayed } = {}) {
   const target = exchange || DEFAULT_EXCHANGE;
   openDialog({
     title: ["Publish to ", name(queue ?? target)],
@@ -49,20 +65,59 @@ export function openPublish(vhost, exchange, queue) {
         ),
         checkbox("The body is in Base64", "base64", false, "for binary data"),
       ),
+      more("Schedule for later", scheduleFields()),
     ],
     action: "Publish",
     submit: async ({ form }) => {
       const path = api("exchanges", vhost, target, "publish");
+      const schedule = readSchedule(form);
+      // Without this header the message would wait in its queues, and not in the exchange.
+      const headers = isDelayed && schedule ? { "x-delay": delayOf(schedule) } : {};
       /** @type {{ routed: boolean }} */
-      const { routed } = await send(
-        "POST",
-        path,
-        message(form, queue ?? read(form, "routing_key")),
-      );
+      const { routed } = await send("POST", path, {
+        ...message(form, queue ?? read(form, "routing_key"), headers),
+        ...schedule,
+      });
       if (!routed) throw new Error("The message reached no queue, so it was not stored.");
-      return "Published. The broker has confirmed the message.";
+      return `${schedule ? "Scheduled" : "Published"}. The broker has confirmed the message.`;
     },
   });
+}
+
+function scheduleFields() {
+  const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  return [
+    fields(
+      textField("Delay", "delay", { type: "number", min: 0, step: "any" }),
+      selectField("Unit", "delay_unit", UNITS),
+    ),
+    textField(
+      "Due time",
+      "due",
+      { type: "datetime-local" },
+      `Instead of a delay. In your time zone, ${zone}, and at most ten years ahead.`,
+    ),
+  ];
+}
+
+/**
+ * @param {FormData} form
+ * @returns {Schedule | null}
+ */
+function readSchedule(form) {
+  const [delay, due] = [read(form, "delay"), read(form, "due")];
+  if (delay && due) throw new Error("Give a delay or a due time, not both.");
+  if (delay) return { delay_ms: Math.ceil(Number(delay) * Number(read(form, "delay_unit"))) };
+  if (!due) return null;
+  const due_ms = new Date(due).getTime();
+  // An invalid date would be sent as null, and the message would be delivered at once.
+  if (!(due_ms > Date.now())) throw new Error("The due time must be in the next ten years.");
+  return { due_ms };
+}
+
+/** @param {Schedule} schedule */
+function delayOf(schedule) {
+  return "delay_ms" in schedule ? schedule.delay_ms : schedule.due_ms - Date.now();
 }
 
 /** @param {FormData} form */
@@ -73,10 +128,12 @@ function guessedType(form) {
 /**
  * @param {FormData} form
  * @param {string} routingKey
+ * @param {Record<string, unknown>} addedHeaders
  */
-function message(form, routingKey) {
+function message(form, routingKey, addedHeaders) {
+  const headers = { ...readPairs(read(form, "headers")), ...addedHeaders };
   /** @type {Record<string, unknown>} */
-  const properties = { delivery_mode: 2, headers: readPairs(read(form, "headers")) };
+  const properties = { delivery_mode: 2, headers };
   for (const [key] of PROPERTIES) {
     const value = read(form, key) || (key === "content_type" && guessedType(form));
     if (value) properties[key] = key === "priority" ? Number(value) : value;

@@ -81,9 +81,10 @@ export function readOptions(form, prefix) {
 export function openNewQueue() {
   openDialog({
     title: "New queue",
-    body: () => [
+    body: (form) => [
       textField("Name", "name", { required: true }),
       vhostField(permittedVhosts("configure")),
+      groupFields(form),
       more(
         "Limits, dead letters and other options",
         selectField("Type", "type", [["", "Default"], "classic", "quorum"]),
@@ -98,12 +99,41 @@ export function openNewQueue() {
       const single = form.has("single") && { "x-single-active-consumer": true };
       const type = read(form, "type") !== "" && { "x-queue-type": read(form, "type") };
       const others = readPairs(read(form, "arguments"));
-      const all = { ...readOptions(form, "x-"), ...single, ...type, ...others };
+      const all = {
+        ...readOptions(form, "x-"),
+        ...single,
+        ...type,
+        ...readGrouping(form),
+        ...others,
+      };
       await send("PUT", api("queues", vhost, queue), { durable: true, arguments: all });
       navigate(["queues", vhost, queue]);
       return ["Queue ", name(queue), " is ready."];
     },
   });
+}
+
+/** @param {FormData} form */
+function groupFields(form) {
+  const source = read(form, "group_by");
+  /** @type {[string, string][]} */
+  const choices = [
+    ["", "No groups"],
+    ["routing-key", "Routing key"],
+    ["header", "A header"],
+  ];
+  const hint = source && "Messages with the same value are delivered one at a time, in order.";
+  return fields(
+    selectField("Group by", "group_by", choices, null, hint),
+    source === "header" && textField("Header name", "group_header", { required: true }),
+  );
+}
+
+/** @param {FormData} form */
+function readGrouping(form) {
+  const source = read(form, "group_by");
+  if (source === "") return {};
+  return { "x-group-by": source === "header" ? `header:${read(form, "group_header")}` : source };
 }
 
 /**
@@ -128,7 +158,7 @@ export function confirmPurge(queue) {
         null,
         "This permanently removes ",
         amount(queue.messages_ready, "ready message"),
-        ", and any that arrive before you confirm. Messages that consumers hold stay.",
+        ", and any that arrive before you confirm. Scheduled messages count as ready. Messages that consumers hold stay.",
       ),
     action: "Purge messages",
     danger: true,

@@ -1,10 +1,12 @@
-// One exchange: a picture and a table of its bindings, and a test of where a message would go.
+// One exchange: a picture and a table of its bindings, a test of where a message would go, and the
+// messages that wait in it if it is a delayed exchange.
 
 import { bindingTable } from "../components/bindings.js";
 import { button, card, cardBody, empty, heading, notice } from "../components/blocks.js";
 import { diagram } from "../components/diagram.js";
 import { errorNotice } from "../components/dialog.js";
 import { fields, pairsField, read, readPairs, textField } from "../components/fields.js";
+import { loadScheduled, scheduledCard } from "../components/scheduled.js";
 import { loadPage, localPage, pagedCard } from "../components/table.js";
 import {
   badge,
@@ -23,7 +25,7 @@ import { href } from "../core/router.js";
 import { loadAccess, permittedVhosts } from "../core/session.js";
 import { emit } from "../core/signals.js";
 import { openBind } from "../forms/bindings.js";
-import { confirmDeleteExchange } from "../forms/exchanges.js";
+import { confirmDeleteExchange, DELAYED_TYPE } from "../forms/exchanges.js";
 import { openPublish } from "../forms/publish.js";
 import { exchangeFlags } from "./exchanges.js";
 
@@ -34,6 +36,7 @@ import { exchangeFlags } from "./exchanges.js";
 
 const TYPING_PAUSE_MS = 200;
 const NAMED_MAX = 20;
+const DELAY_QUEUE_PREFIX = "amq.bellwether.delayed.";
 
 /**
  * @param {string} vhost
@@ -64,14 +67,19 @@ async function load(vhost, name, signal) {
     isDefault ? localPage([], String) : loadPage(`${bindings}/source`, signal),
     isDefault ? [] : get(`${bindings}/destination`, signal),
   ]);
-  return { exchange: { ...exchange, name }, access, outgoing, incoming };
+  const showsScheduled =
+    exchange.type === DELAYED_TYPE &&
+    (await loadAccess(vhost, DELAY_QUEUE_PREFIX + name, signal)).read;
+  const scheduled =
+    showsScheduled && (await loadScheduled({ kind: "exchanges", vhost, name }, signal));
+  return { exchange: { ...exchange, name }, access, outgoing, incoming, scheduled };
 }
 
 /**
  * @param {Awaited<ReturnType<typeof load>>} data
  * @param {RoutingTester} tester
  */
-function view({ exchange, access, outgoing, incoming }, tester) {
+function view({ exchange, access, outgoing, incoming, scheduled }, tester) {
   const { vhost, policy } = exchange;
   const above = [
     h("a", { href: href(["exchanges"]) }, "Exchanges"),
@@ -83,6 +91,7 @@ function view({ exchange, access, outgoing, incoming }, tester) {
     null,
     name(exchange.name),
     badge(exchange.type, "accent"),
+    exchange.type === DELAYED_TYPE && badge(String(exchange.arguments["x-delayed-type"]), "accent"),
     exchangeFlags(exchange),
   );
   const hint = muted("Nothing is published");
@@ -92,6 +101,7 @@ function view({ exchange, access, outgoing, incoming }, tester) {
       below: policy && ["Policy ", name(policy)],
       actions: actions(exchange, access, outgoing.total_count),
     }),
+    scheduled && scheduledCard({ kind: "exchanges", vhost, name: exchange.name }, scheduled),
     card("Where would a message go?", hint, cardBody(tester.view(outgoing.items))),
     card("Bindings", null, picture(exchange, outgoing, tester)),
     outgoing.total_count > 0 &&
@@ -116,8 +126,9 @@ function actions(exchange, may, bindings) {
       button("Publish", () => openPublish(vhost, ""), "primary")
     );
   }
+  const publish = () => openPublish(vhost, name, { isDelayed: exchange.type === DELAYED_TYPE });
   return [
-    may.write && !exchange.internal && button("Publish", () => openPublish(vhost, name), "primary"),
+    may.write && !exchange.internal && button("Publish", publish, "primary"),
     may.read && button("Add binding", () => openBind(vhost, { source: name })),
     may.configure &&
       !name.startsWith("amq.") &&

@@ -109,10 +109,13 @@ function attention(issues, queues) {
 
 /** @param {Queue[]} queues */
 function backlogIssues(queues) {
-  const waiting = queues.filter((queue) => queue.messages_ready);
+  // No consumer could take a delayed message yet, and it may be the oldest one.
+  const waiting = queues.filter((one) => (one.messages_ready ?? 0) > (one.messages_delayed ?? 0));
   const idle = waiting.filter((queue) => queue.consumers === 0);
   const isOld = (/** @type {Queue} */ queue) => (queue.head_message_age ?? 0) > OLD_SECONDS;
-  const slow = waiting.filter((queue) => queue.consumers && isOld(queue));
+  const slow = waiting.filter(
+    (queue) => queue.consumers && !queue.messages_delayed && isOld(queue),
+  );
   return [
     warning("Messages are waiting, and no consumer is attached", idle),
     warning("Consumers are more than 5 minutes behind", slow),

@@ -191,6 +191,7 @@ function about(queue, message) {
     null,
     facts([
       ["Arrived", dateTime(message.time_ms)],
+      ["Due", message.due_ms !== null && dateTime(message.due_ms)],
       ["Exchange", exchangeLink(queue.vhost, message.exchange)],
       ["Routing key", name(message.routing_key)],
       ["Requeues", message.requeues || null],

@@ -1,4 +1,4 @@
-// One queue: its figures and actions, with tabs for messages, bindings and replicas.
+// One queue: its figures and actions, with tabs for messages, groups, bindings and replicas.
 
 import { bindingTable } from "../components/bindings.js";
 import {
@@ -12,6 +12,7 @@ import {
   tiles,
 } from "../components/blocks.js";
 import { historyCharts, historyQuery, rangeSelector } from "../components/history.js";
+import { loadScheduled, scheduledCard } from "../components/scheduled.js";
 import { consumerTable, healthBadge, oldest } from "../components/shared.js";
 import { loadPage, pagedCard } from "../components/table.js";
 import { badge, brokerName, chips, muted, name, pairs } from "../components/text.js";
@@ -25,6 +26,7 @@ import { openBind } from "../forms/bindings.js";
 import { openMove, openRedrive } from "../forms/moves.js";
 import { openPublish } from "../forms/publish.js";
 import { confirmDeleteQueue, confirmPurge } from "../forms/queues.js";
+import { groupsTab, loadGroups } from "./queue-groups.js";
 import { MessageBrowser } from "./queue-messages.js";
 import { diagnosis, loadElections, replicasTab } from "./queue-replicas.js";
 
@@ -33,7 +35,8 @@ import { diagnosis, loadElections, replicasTab } from "./queue-replicas.js";
  * @import { Access, Binding, Election, Explanation, Paged, Queue } from "../types.js"
  */
 
-const TABS = ["overview", "messages", "bindings", "replicas"];
+const TABS = ["overview", "messages", "scheduled", "groups", "bindings", "replicas"];
+const TABS_THAT_READ = ["messages", "scheduled", "groups"];
 
 /**
  * @param {string} vhost
@@ -71,14 +74,18 @@ async function load(vhost, name, signal) {
   const explanation = needsDiagnosis
     ? await attempt(get(api("bellwether", "queues", vhost, name, "explain"), signal))
     : null;
-  return { tab, queue, access, bindings, elections, explanation };
+  const scheduled =
+    tab === "scheduled" && (await loadScheduled({ kind: "queues", vhost, name }, signal));
+  const groups = tab === "groups" && (await loadGroups(vhost, name, signal));
+  return { tab, queue, access, bindings, elections, explanation, scheduled, groups };
 }
 
 /**
  * @param {Awaited<ReturnType<typeof load>>} data
  * @param {MessageBrowser} browser
  */
-function view({ tab, queue, access, bindings, elections, explanation }, browser) {
+function view(data, browser) {
+  const { tab, queue, access, bindings, elections, explanation, scheduled, groups } = data;
   const above = [
     h("a", { href: href(["queues"]) }, "Queues"),
     " in virtual host ",
@@ -95,22 +102,40 @@ function view({ tab, queue, access, bindings, elections, explanation }, browser)
           `In transit to other queues: ${counted(queue.messages_dlx, "dead letter")}. If this lasts, check that a queue is bound to the dead-letter exchange and accepts messages.`,
         )
       : null,
-    tiles([
-      ["Ready", count(queue.messages_ready)],
-      ["Unacked", count(queue.messages_unacknowledged)],
-      ["Consumers", count(queue.consumers)],
-      ["Size", bytes(queue.message_bytes)],
-      ["Oldest message", oldest(queue)],
-    ]),
-    tabs(
-      TABS.filter((one) => one !== "messages" || access.read),
-      tab,
-    ),
+    figures(queue),
+    tabs(offeredTabs(queue, access), tab),
     tab === "overview" && overviewTab(queue),
     tab === "messages" && browser.view(queue),
+    scheduled && scheduledCard({ kind: "queues", vhost: queue.vhost, name: queue.name }, scheduled),
+    groups && groupsTab(groups),
     bindings && bindingsTab(queue, bindings, access),
     tab === "replicas" && explanation && replicasTab(explanation, elections),
   ];
+}
+
+/** @param {Queue} queue */
+function figures(queue) {
+  /** @type {[string, string][]} */
+  const delayed = queue.messages_delayed
+    ? [["Of which delayed", count(queue.messages_delayed)]]
+    : [];
+  return tiles([
+    ["Ready", count(queue.messages_ready)],
+    ...delayed,
+    ["Unacked", count(queue.messages_unacknowledged)],
+    ["Consumers", count(queue.consumers)],
+    ["Size", bytes(queue.message_bytes)],
+    ["Oldest message", oldest(queue)],
+  ]);
+}
+
+/**
+ * @param {Queue} queue
+ * @param {Access} may
+ */
+function offeredTabs(queue, may) {
+  const allowed = TABS.filter((one) => may.read || !TABS_THAT_READ.includes(one));
+  return allowed.filter((one) => one !== "groups" || "x-group-by" in queue.arguments);
 }
 
 /**
@@ -119,7 +144,8 @@ function view({ tab, queue, access, bindings, elections, explanation }, browser)
  */
 function actions(queue, may) {
   return [
-    may.write && button("Publish", () => openPublish(queue.vhost, "", queue.name), "primary"),
+    may.write &&
+      button("Publish", () => openPublish(queue.vhost, "", { queue: queue.name }), "primary"),
     may.read && button("Move", () => openMove(queue)),
     may.read && button("Redrive", () => openRedrive(queue)),
     may.read && button("Purge", () => confirmPurge(queue), "danger"),

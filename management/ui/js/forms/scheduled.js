@@ -1,0 +1,90 @@
+// Dialogs that cancel scheduled messages, or release them early.
+
+import { openDialog } from "../components/dialog.js";
+import { read, textField } from "../components/fields.js";
+import { name } from "../components/text.js";
+import { api, send } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { counted, dateTime } from "../core/format.js";
+import { amount } from "./queues.js";
+
+/**
+ * @import { Child } from "../core/dom.js"
+ * @import { Holder, ScheduledMessage } from "../types.js"
+ * @typedef {keyof typeof CHANGES} Change
+ * @typedef {{ message_id: string } | { offsets: number[] } | { all: true }} Selection
+ */
+
+// A dialog's own Cancel button closes it, so the dialogs that cancel messages say "Remove".
+const CHANGES = {
+  cancel: { verb: "Remove", effect: "permanently removes", done: "Cancelled" },
+  release: { verb: "Release", effect: "ends the delay of", done: "Released" },
+};
+
+/**
+ * @param {Holder} holder
+ * @param {Change} change
+ * @param {ScheduledMessage} message
+ */
+export function confirmOne(holder, change, { offset, message_id, due_ms }) {
+  const what = [
+    "message ",
+    h("strong", null, message_id === null ? `#${offset}` : name(message_id)),
+    `, which is due on ${dateTime(due_ms)}`,
+  ];
+  confirm(holder, change, "this message", what, { offsets: [offset] });
+}
+
+/**
+ * @param {Holder} holder
+ * @param {Change} change
+ * @param {number} total
+ */
+export function confirmAll(holder, change, total) {
+  const what = [amount(total, "scheduled message"), ", and any that arrive before you confirm"];
+  confirm(holder, change, "all scheduled messages", what, { all: true });
+}
+
+/** @param {Holder} holder */
+export function openCancelById(holder) {
+  const hint = "Permanently removes every scheduled message with this id. Reads the whole queue.";
+  openDialog({
+    title: "Remove by message id",
+    body: () => textField("Message id", "message_id", { required: true }, hint),
+    action: "Remove",
+    danger: true,
+    submit: ({ form }) => apply(holder, "cancel", { message_id: read(form, "message_id") }),
+  });
+}
+
+/**
+ * @param {Holder} holder
+ * @param {Change} change
+ * @param {string} subject
+ * @param {Child} what
+ * @param {Selection} selection
+ */
+function confirm(holder, change, subject, what, selection) {
+  const { verb, effect } = CHANGES[change];
+  openDialog({
+    title: [`${verb} ${subject} of `, name(holder.name), "?"],
+    body: () => h("p", null, `This ${effect} `, what, "."),
+    action: verb,
+    danger: change === "cancel" || "all" in selection,
+    submit: () => apply(holder, change, selection),
+  });
+}
+
+/**
+ * @param {Holder} holder
+ * @param {Change} change
+ * @param {Selection} selection
+ */
+async function apply({ kind, vhost, name }, change, selection) {
+  const path = api("bellwether", kind, vhost, name, "scheduled", change);
+  /** @type {{ cancelled: number } | { released: number }} */
+  const answer = await send("POST", path, selection);
+  const changed = "cancelled" in answer ? answer.cancelled : answer.released;
+  if (changed === 0) throw new Error("No scheduled message matches. It may already be due.");
+  return `${CHANGES[change].done} ${counted(changed, "message")}.`;
+}
