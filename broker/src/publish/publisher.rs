@@ -171,6 +171,12 @@ impl Publisher {
         }
     }
 
+    /// Whether the producer is an importer.
+    #[must_use]
+    pub fn is_importer(&self, handle: ProducerHandle) -> bool {
+        self.producers.get(&handle).is_some_and(|producer| producer.import_address.is_some())
+    }
+
     /// The name under which a producer's messages are deduplicated.
     #[must_use]
     pub fn name_of(&self, handle: ProducerHandle) -> Option<&ProducerName> {

@@ -59,7 +59,7 @@ pub struct InvariantChecker {
     last_first: BTreeMap<u64, (Epoch, Offset)>,
     pub takeovers: TakeoverRule,
     pub schedules: ScheduleRule,
-    groups: GroupRule,
+    pub groups: GroupRule,
     pub violation: Option<Violation>,
     pub deliveries: u64,
     pub redeliveries: u64,
@@ -350,8 +350,9 @@ impl InvariantChecker {
                 self.violated("G5", format!("b{by} redelivers {offset} without the flag"));
             }
             self.check_turn(offset);
-            // Groups take turns, so only the order within each is defined.
-            if !redelivered && id.is_none_or(|id| id.group().is_none()) {
+            // In a grouped queue, G14 replaces this order: nothing waits for a requeued message of
+            // another group or of none.
+            if !redelivered && !self.groups.is_grouped {
                 self.check_first_delivery(by, epoch, within, offset);
             }
         }

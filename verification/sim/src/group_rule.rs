@@ -12,6 +12,8 @@ use crate::client_protocol::MessageId;
 pub struct GroupRule {
     /// The committed messages of each group that no committed record has removed. None is empty.
     groups: BTreeMap<u8, BTreeSet<Offset>>,
+    /// Whether the queue is declared with groups.
+    pub is_grouped: bool,
     /// Whether any message has had to wait for an earlier one.
     pub has_blocked: bool,
 }

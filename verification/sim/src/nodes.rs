@@ -98,11 +98,15 @@ impl World {
             let empty = || (Store::empty(broker, identity.member.store), false);
             let (store, installed) = it.store.take().unwrap_or_else(empty);
             let disk = &mut it.disk;
+            // With scheduled messages, the wall clocks differ only by their drift. Otherwise each
+            // process's wall clock starts at 0.
+            let origin =
+                if self.numbers.workload.has_schedules() { self.schedule.began() } else { now };
             let mut full_broker =
-                FullBroker::start(now, broker, timing, store, stores, disk, installed);
+                FullBroker::start((origin, now), broker, timing, store, stores, disk, installed);
             full_broker.set_free_space(disk.free_space());
             full_broker.choose_waves(self.seed);
-            full_broker.set_workload(&self.numbers.workload, self.schedule.began());
+            full_broker.set_workload(&self.numbers.workload);
             Running::FullBroker(Box::new(full_broker))
         } else {
             let began = self.schedule.began();

@@ -144,7 +144,7 @@ fn streams_and_plug_in_exchanges_are_refused_by_name() {
     assert_refused(queue(&[("x-queue-type", Field::text("stream"))]), "queue type 'stream'");
     let offset = table(&[("x-stream-offset", Field::text("first"))]);
     assert_refused(consumer_priority(&offset), "streams are not supported");
-    for kind in ["x-delayed-message", "Direct", ""] {
+    for kind in ["x-recent-history", "Direct", ""] {
         let options = exchange_options(kind, false, false, &Table::default());
         assert_refused(options, &format!("exchange type '{kind}'"));
     }

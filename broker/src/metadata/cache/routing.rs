@@ -6,7 +6,7 @@ use bellwether_protocol::groups::check_group_key;
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::{Message, MessageBlock};
-use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey, VirtualHost};
+use bellwether_protocol::names::{ExchangeName, ProducerName, QueueName, RoutingKey, VirtualHost};
 use bellwether_routing::{self as routing, Route, RouteError, RoutingTable, Targets};
 use bytes::Bytes;
 
@@ -31,6 +31,23 @@ impl Catalog {
         key: &RoutingKey,
     ) -> Result<CachedRoute, ErrorBody> {
         let route = self.route(host, exchange, key)?;
+        Ok(CachedRoute::new(route, |targets| self.run_limit(targets)))
+    }
+
+    /// Routes an importer's messages to `queue`. That may be a delay queue, which no address reaches.
+    ///
+    /// # Errors
+    /// The queue does not exist.
+    pub fn route_import(
+        &self,
+        host: &VirtualHost,
+        queue: &RoutingKey,
+    ) -> Result<CachedRoute, ErrorBody> {
+        let Some(id) = QueueName::new(queue).ok().and_then(|name| self.queue_named(host, &name))
+        else {
+            return self.route_with_limit(host, &ExchangeName::default(), queue);
+        };
+        let route = Route::To(Targets { queues: vec![id], stamp: 0 });
         Ok(CachedRoute::new(route, |targets| self.run_limit(targets)))
     }
 

@@ -56,7 +56,7 @@ async fn delay_queue_takes_no_policy_binding_publish_or_other_declaration() {
     let limits = QueueLimits { max_length: Some(1), ..QueueLimits::default() };
     let options = PolicyOptions { limits, ..PolicyOptions::default() };
     let all =
-        Policy { name: "all".parse().unwrap(), pattern: "*".to_owned(), priority: 0, options };
+        Policy { name: "all".parse().unwrap(), pattern: ".*".to_owned(), priority: 0, options };
     world.declarations.set_policy(&host, all).await.unwrap();
     world.declarations.declare_queue(&host, &queue("other"), super::options(1)).await.unwrap();
     let max_length = |name| {

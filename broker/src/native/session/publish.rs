@@ -100,26 +100,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             return self.publish_keyed(publish);
         }
         if self.publishing.parked.is_empty() {
-            let version = self.service.catalog.routing_version();
             let (exchange, routing_key) = self.publisher.address_of(&publish);
             if let Err(refused) = self.access.may_publish(exchange, routing_key) {
                 self.service.metrics.access_refused.increment();
                 self.publisher.publish(Instant::now(), publish, Err(refused));
                 return;
             }
-            let (catalog, host) = (&self.service.catalog, &self.host);
-            let declarations = &self.service.declarations;
-            match self.publishing.routes.route(version, exchange, routing_key, || {
-                catalog.route_with_limit(host, exchange, routing_key)
-            }) {
-                Ok(route) if declarations.option_to_enable(&publish.messages).is_none() => {
-                    return self.publish_routed(publish, Ok(route));
-                }
-                Ok(_) | Err(_) => self.refresh_catalog(ephemeral::named(routing_key.as_str())),
+            let route = self.route(&publish);
+            let option = self.service.declarations.option_to_enable(&publish.messages);
+            if route.is_ok() && option.is_none() {
+                return self.publish_routed(publish, route);
             }
+            let (_, routing_key) = self.publisher.address_of(&publish);
+            self.refresh_catalog(ephemeral::named(routing_key.as_str()));
         }
         self.publishing.parked_bytes += publish.messages.len();
         self.publishing.parked.push(publish);
+    }
+
+    /// Finds the route of a publish. An importer's route stays out of the cache, which the other
+    /// producers share.
+    fn route(&mut self, publish: &Publish) -> Result<CachedRoute, ErrorBody> {
+        let (exchange, routing_key) = self.publisher.address_of(publish);
+        let (catalog, host) = (&self.service.catalog, &self.host);
+        if exchange.is_default() && self.publisher.is_importer(publish.producer) {
+            return catalog.route_import(host, routing_key);
+        }
+        let look_up = || catalog.route_with_limit(host, exchange, routing_key);
+        self.publishing.routes.route(catalog.routing_version(), exchange, routing_key, look_up)
     }
 
     /// Passes a publish to the publisher. With header routing, each message is routed separately.
@@ -201,20 +209,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             return self.enable_option(option);
         }
         self.publishing.parked_bytes = 0;
-        let version = self.service.catalog.routing_version();
         let mut parked = std::mem::take(&mut self.publishing.parked).into_iter();
         while let Some(publish) = parked.next() {
             let (exchange, routing_key) = self.publisher.address_of(&publish);
-            let (catalog, host) = (&self.service.catalog, &self.host);
+            let ephemeral_queue = ephemeral::named(routing_key.as_str());
             let permitted = self.access.may_publish(exchange, routing_key);
-            let route = permitted.and_then(|()| {
-                self.publishing.routes.route(version, exchange, routing_key, || {
-                    catalog.route_with_limit(host, exchange, routing_key)
-                })
-            });
+            let route = permitted.and_then(|()| self.route(&publish));
             // The refresh flushed only the owner of the first publish's queue.
             if route.as_ref().is_err_and(|error| error.code == ErrorCode::NoSuchQueue)
-                && let Some(queue) = ephemeral::named(routing_key.as_str())
+                && let Some(queue) = ephemeral_queue
                 && self.publishing.flushed != Some(queue)
             {
                 let rest: Vec<_> = std::iter::once(publish).chain(parked).collect();

@@ -70,6 +70,7 @@ fn world_of(seed: u64, keep_trace: bool) -> World {
     world.full_broker = true;
     world.numbers.workload = Workload::of(seed);
     world.numbers.some_expire |= world.numbers.workload.some_expire;
+    world.checker.groups.is_grouped = world.numbers.workload.has_groups();
     world
 }
 

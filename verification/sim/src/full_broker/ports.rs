@@ -24,18 +24,14 @@ const OUTBOX_APPENDS_MAX: u32 = 8;
 pub(super) struct SimClockAndIds {
     now: Mutex<Instant>,
     /// When the wall clock showed 0.
-    began: Mutex<Instant>,
+    began: Instant,
     next_store: AtomicU64,
 }
 
 impl SimClockAndIds {
-    pub fn new(now: Instant, stores: u128) -> SimClockAndIds {
+    pub fn new(began: Instant, now: Instant, stores: u128) -> SimClockAndIds {
         let next_store = AtomicU64::new(u64::try_from(stores).unwrap_or(u64::MAX));
-        SimClockAndIds { now: Mutex::new(now), began: Mutex::new(now), next_store }
-    }
-
-    pub fn set_origin(&self, origin: Instant) {
-        *locked(&self.began) = origin;
+        SimClockAndIds { now: Mutex::new(now), began, next_store }
     }
 
     pub fn set(&self, now: Instant) {
@@ -49,7 +45,7 @@ impl ClockAndIds for SimClockAndIds {
     }
 
     fn time_ms(&self) -> u64 {
-        self.now().saturating_duration_since(*locked(&self.began)).as_millis() as u64
+        self.now().saturating_duration_since(self.began).as_millis() as u64
     }
 
     fn new_store(&self) -> StoreId {

@@ -88,7 +88,7 @@ impl FullBroker {
     /// store ids. `installed` means that a snapshot may have replaced the log when the last process
     /// died.
     pub(crate) fn start(
-        now: Instant,
+        (wall_origin, now): (Instant, Instant),
         broker: BrokerId,
         timing: Timing,
         store: Store,
@@ -97,7 +97,7 @@ impl FullBroker {
         installed: bool,
     ) -> FullBroker {
         let asked = Arc::new(Requests::default());
-        let clock = Arc::new(SimClockAndIds::new(now, stores));
+        let clock = Arc::new(SimClockAndIds::new(wall_origin, now, stores));
         let (logs, recovered, journal) = store.open(broker, now, Arc::clone(&asked));
         let metrics = Arc::new(Metrics::default());
         let leases = Arc::new(Leases::new(Arc::clone(&metrics)));
@@ -173,13 +173,9 @@ impl FullBroker {
         self.shard.set_wave_threshold(WaveThreshold { publishes, queues: 1 });
     }
 
-    /// Sets the queue's options. With scheduled messages, all wall clocks count from `origin` and
-    /// differ only by their drift. Otherwise each process's wall clock starts at 0.
-    pub(crate) fn set_workload(&mut self, workload: &Workload, origin: Instant) {
+    /// Sets the queue's options.
+    pub(crate) fn set_workload(&mut self, workload: &Workload) {
         self.workload = workload.clone();
-        if workload.has_schedules() {
-            self.clock.set_origin(origin);
-        }
     }
 
     /// Crashes the process. Returns its store, and whether it was installing a snapshot.

@@ -1,7 +1,8 @@
 //! Full-broker histories with fixed seeds, which run the production shards and journals. `sim-soak
 //! --whole` tries new seeds.
 
-use bellwether_sim::counts::Counts;
+use bellwether_queue::Guard;
+use bellwether_sim::counts::{Counts, Feature};
 use bellwether_sim::full_broker::{run_and_check, run_history, trace};
 use bellwether_sim::mode::Mode::{self, Liveness, Safety};
 use bellwether_sim::{Outcome, guards};
@@ -50,9 +51,9 @@ fn every_guarantee_holds_with_waves() {
 
 /// Seeds that together reach every shard guard that the simulator can trigger. `sim-soak --whole
 /// --cover` finds new ones.
-const COVER: [u64; 17] = [
-    1227074, 1227065, 1227060, 1227045, 1227038, 1227031, 1227029, 1227027, 1227026, 1227016,
-    1227014, 1227009, 1227008, 1227007, 1227006, 1227002, 1227001,
+const COVER: [u64; 20] = [
+    1228164, 1228074, 1228065, 1228040, 1228027, 1228026, 1228024, 1228022, 1228021, 1228020,
+    1228018, 1228012, 1228011, 1228010, 1228008, 1228007, 1228004, 1228002, 1228001, 1228000,
 ];
 
 #[test]
@@ -64,6 +65,32 @@ fn each_guard_of_the_shards_is_reached() {
     for (name, rule, times) in counts.guards_of_shards() {
         let expected = guards::elsewhere(&name).is_none();
         assert!(times > 0 || !expected, "{name}: no history reached the rule that {rule}");
+    }
+}
+
+/// Seeds whose histories use scheduled messages or groups. `sim-soak --whole --schedules-and-groups
+/// --cover` finds new ones.
+const SCHEDULES_AND_GROUPS: [u64; 12] = [
+    100000001, 100000007, 100000016, 100000020, 100000024, 100000032, 100000040, 100000048,
+    100000057, 100000061, 100000063, 100000083,
+];
+
+#[test]
+fn scheduled_messages_and_groups_keep_their_guarantees() {
+    let mut counts = Counts::default();
+    for seed in SCHEDULES_AND_GROUPS {
+        counts.add(&run_and_check(seed, Mode::of(seed)).counts);
+    }
+    for guard in
+        [Guard::ScheduledWaits, Guard::GroupWaitsForHead, Guard::IndexRebuilt, Guard::OldestDropped]
+    {
+        assert!(
+            counts.queue.get(&guard).is_some_and(|times| *times > 0),
+            "no history reached {guard:?}"
+        );
+    }
+    for feature in [Feature::ScheduledAndGrouped, Feature::ReleasedEarly, Feature::Cancelled] {
+        assert!(counts.features.contains_key(&feature), "no history has {feature:?}");
     }
 }
 

@@ -296,7 +296,9 @@ fn hash_exchange_differs_from_a_fanout_exchange_of_its_name() {
     );
     let mut by_key = wanted.clone();
     by_key.amqp.exchanges.get_mut("shards").unwrap().arguments.remove("hash-header");
-    assert_eq!(plan(&wanted, &by_key).differences.len(), 1);
+    let differences = plan(&wanted, &by_key).differences;
+    let expected = "exchange shards is x-consistent-hash here and x-consistent-hash by header";
+    assert!(differences[0].starts_with(expected), "{differences:?}");
 }
 
 #[test]
