@@ -11,6 +11,7 @@ use crate::commands::binding::BindingArgs;
 use crate::commands::certs::CertsArgs;
 use crate::commands::cluster::ClusterArgs;
 use crate::commands::consume::ConsumeArgs;
+use crate::commands::stream::StreamArgs;
 use crate::commands::elections::ElectionsArgs;
 use crate::commands::exchange::ExchangeArgs;
 use crate::commands::get::GetArgs;
@@ -53,6 +54,8 @@ pub enum Command {
     Publish(PublishArgs),
     /// Consume messages from a queue and write them to standard output
     Consume(ConsumeArgs),
+    /// Declare and read streams, and manage their cursors
+    Stream(StreamArgs),
     /// Pull up to N messages from a queue and write them to standard output
     Get(GetArgs),
     /// Declare, delete, list, describe and bind exchanges

@@ -85,6 +85,7 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
         Command::Dev(args) => local::dev::run(args).await,
         Command::Publish(args) => commands::publish::run(args).await,
         Command::Consume(args) => commands::consume::run(args).await,
+        Command::Stream(args) => commands::stream::run(args).await,
         Command::Get(args) => commands::get::run(args).await,
         Command::Exchange(args) => commands::exchange::run(args).await,
         Command::Queue(args) => commands::queue::run(args).await,

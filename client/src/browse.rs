@@ -322,7 +322,7 @@ impl Browser {
     }
 }
 
-fn messages_of(run: DeliveredRun) -> impl Iterator<Item = BrowsedMessage> {
+pub(crate) fn messages_of(run: DeliveredRun) -> impl Iterator<Item = BrowsedMessage> {
     let DeliveredRun { first, redelivered, returns, time_ms, exchange, routing_key, messages } =
         run;
     let all = messages.iter().zip(messages.properties()).zip(messages.schedules()).zip(first.0..);

@@ -62,6 +62,7 @@ mod properties;
 mod rpc;
 mod scheduled;
 pub mod stats;
+mod stream;
 mod tls;
 mod topology;
 mod typed;
@@ -85,7 +86,7 @@ pub use bellwether_protocol::client::{
     Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, Put, PutOutcome, VirtualHostOptions,
     VirtualHostSummary, tag,
 };
-pub use bellwether_protocol::client::{ScheduledMessage, ScheduledPage};
+pub use bellwether_protocol::client::{CursorSummary, ScheduledMessage, ScheduledPage, StreamReport};
 pub use bellwether_protocol::error::BrokerAddress;
 pub use bellwether_protocol::groups::{GroupBy, InvalidGroupBy};
 pub use bellwether_protocol::headers::{HeaderValue, Headers};
@@ -94,10 +95,11 @@ pub use bellwether_protocol::ids::{
     QueueId, StoreId,
 };
 pub use bellwether_protocol::names::{
-    ExchangeName, PolicyName, QueueName, RoutingKey, UserName, VirtualHost,
+    CursorName, ExchangeName, PolicyName, QueueName, RoutingKey, UserName, VirtualHost,
 };
 pub use bellwether_protocol::scram::{Credentials, InvalidPassword, Password};
 pub use bellwether_protocol::secret::{HashAlgorithm, InvalidSecret, PasswordHash, Secret};
+pub use bellwether_protocol::stream::{InvalidPosition, StreamPosition};
 pub use browse::{BrowsedMessage, Browser};
 pub use client::{Client, ClientBuilder, Declared, Described, EphemeralQueue};
 pub use consumer::{
@@ -116,6 +118,7 @@ pub use producer::{Producer, ProducerBuilder, Receipt};
 pub use properties::MessageProperties;
 pub use rpc::{CORRELATION_ID, REPLY_TO, Reply, ReplyError, RequestError};
 pub use scheduled::Selection;
+pub use stream::{ReadError, Reader, ReaderBuilder, StreamMessage, StreamOptions};
 pub use tls::TlsOptions;
 pub use typed::{DecodeError, EncodeError, JSON, MSGPACK};
 pub use upgrade::FinalizedUpgrade;

@@ -119,6 +119,9 @@ pub const FEATURE_LEVEL_HASH_EXCHANGES: u32 = 9;
 /// hash exchanges.
 pub const FEATURE_LEVEL_SCHEDULES: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
 
+/// Adds streams, which belong to the same release.
+pub const FEATURE_LEVEL_STREAMS: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
+
 /// The feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
 
@@ -208,6 +211,8 @@ pub struct QueueBehavior {
     pub group_by: Option<GroupBy>,
     /// The queue holds the messages of a delayed exchange, which is its dead-letter exchange.
     pub is_delay_queue: bool,
+    /// How long a stream retains a message.
+    pub max_age_ms: Option<u64>,
     /// Priorities need no `max_priority`, and a single active consumer yields to one of higher
     /// priority.
     pub is_quorum: bool,

@@ -18,6 +18,7 @@ mod owned_producer;
 pub mod peer;
 pub mod scram;
 pub mod secret;
+pub mod stream;
 mod wire;
 
 pub use codec::{CodecError, FrameCodec};

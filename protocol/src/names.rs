@@ -139,6 +139,10 @@ name!(
     PolicyName, "policy name", may_be_empty: false
 );
 name!(
+    /// A cursor's name, unique in its stream.
+    CursorName, "cursor name", may_be_empty: false
+);
+name!(
     /// A login name.
     UserName, "user name", may_be_empty: false
 );

@@ -17,7 +17,7 @@ mod wire;
 
 pub use arguments::{
     ARGUMENTS_JSON_BYTES_MAX, STANDARD_EXCHANGES, arguments_json, binding_arguments,
-    consumer_priority, consumer_timeout_ms, exchange_arguments, exchange_options, field_json,
+    check_not_reading, read_terms, consumer_priority, consumer_timeout_ms, exchange_arguments, exchange_options, field_json,
     hash_exchange, is_delayed, queue_options,
 };
 pub use exception::{Exception, ReplyCode};

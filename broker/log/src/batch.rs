@@ -173,6 +173,8 @@ impl Batch {
             | RecordKind::DelayedRequeue
             | RecordKind::Consumers
             | RecordKind::Release
+            | RecordKind::Trim
+            | RecordKind::Cursors
             | RecordKind::Move => {
                 if count != 1 {
                     return Err(BatchError::Count { kind: number, allowed: "one", count });
@@ -284,6 +286,8 @@ impl Batch {
             | Record::CompleteTransfer { .. }
             | Record::Consumers(_)
             | Record::Release { .. }
+            | Record::Trim { .. }
+            | Record::Cursors(_)
             | Record::DelayedRequeue { .. } => Err(self.error("only an enqueue can be sliced")),
         }
     }

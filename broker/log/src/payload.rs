@@ -1,5 +1,6 @@
 //! Binary encoding of each record kind: the payload of a batch. All integers are big-endian.
 
+mod cursors;
 mod extended;
 
 use std::str::FromStr;
@@ -59,6 +60,11 @@ const SETTLE_FIXED_BYTES: usize = 1;
 /// ```
 const PURGE_FIXED_BYTES: usize = 8;
 
+/// ```text
+/// | below: u64 |
+/// ```
+const TRIM_BYTES: usize = 8;
+
 /// A dead-letter record has the same layout.
 /// ```text
 /// | why: u8 | ranges |
@@ -101,6 +107,8 @@ const _: () = assert!(NAME_BYTES_MAX <= u8::MAX as usize);
 pub(crate) fn length(record: &Record) -> usize {
     match record {
         Record::EpochStart { .. } => EPOCH_START_BYTES,
+        Record::Trim { .. } => TRIM_BYTES,
+        Record::Cursors(changes) => cursors::length(changes),
         Record::Enqueue(enqueue) => {
             let producer = enqueue.producer.as_ref().map_or(0, |mark| mark.name.as_str().len());
             let keys = enqueue.messages.encoded_keys();
@@ -160,6 +168,8 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
             out.put_u64(*time_ms);
         }
         Record::Enqueue(enqueue) => encode_enqueue(enqueue, out),
+        Record::Trim { below } => out.put_u64(below.0),
+        Record::Cursors(changes) => cursors::encode(changes, out),
         Record::Settle { kind, ranges } => {
             out.put_u8(*kind as u8);
             encode_ranges(ranges, out);
@@ -302,6 +312,11 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
         RecordKind::CompleteTransfer => Record::CompleteTransfer { reroute: payload.ranges()? },
         RecordKind::DelayedRequeue => Record::DelayedRequeue { runs: payload.delayed_runs()? },
         RecordKind::Consumers => Record::Consumers(payload.consumers()?),
+        RecordKind::Trim => {
+            payload.require(TRIM_BYTES)?;
+            Record::Trim { below: Offset(payload.rest.get_u64()) }
+        }
+        RecordKind::Cursors => Record::Cursors(cursors::decode(&mut payload)?),
     };
     if payload.rest.has_remaining() {
         return Err(payload.error("trailing bytes"));

@@ -2,7 +2,7 @@
 
 use bellwether_protocol::ids::{BrokerLife, Offset, OffsetRange, QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
-use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
+use bellwether_protocol::names::{CursorName, ExchangeName, ProducerName, RoutingKey};
 
 /// The record kind stored in a batch header. An enqueue occupies one offset per message; any other
 /// record occupies one.
@@ -33,11 +33,15 @@ pub enum RecordKind {
     EnqueueExtended = 16,
     /// Scheduled messages have become due. Written only at metadata format 10.
     Release = 17,
+    /// A stream's retention has ended for its oldest messages. Written only at metadata format 10.
+    Trim = 18,
+    /// Cursors of a stream have changed. Written only at metadata format 10.
+    Cursors = 19,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::Release as u8;
+    pub const NEWEST: u8 = RecordKind::Cursors as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -60,6 +64,8 @@ impl RecordKind {
             15 => Some(RecordKind::Consumers),
             16 => Some(RecordKind::EnqueueExtended),
             17 => Some(RecordKind::Release),
+            18 => Some(RecordKind::Trim),
+            19 => Some(RecordKind::Cursors),
             _ => None,
         }
     }
@@ -84,6 +90,8 @@ impl RecordKind {
             | RecordKind::DelayedRequeue
             | RecordKind::Consumers
             | RecordKind::Release
+            | RecordKind::Trim
+            | RecordKind::Cursors
             | RecordKind::Move => false,
         }
     }
@@ -306,6 +314,17 @@ pub struct Consumers {
     pub delivered: Option<Vec<OffsetRange>>,
 }
 
+/// The stored progress of a stream's named reader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    /// The stream offset of the first message that is not acknowledged.
+    pub offset: Offset,
+    /// The id of the last active reader, which alone may resume beyond `offset`.
+    pub reader: Option<u64>,
+    /// Whether that reader is attached, so that the next leader must wait for it.
+    pub is_held: bool,
+}
+
 /// One record of a queue's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
@@ -359,6 +378,12 @@ pub enum Record {
     Release {
         ranges: Vec<OffsetRange>,
     },
+    /// Removes every message of a stream below this log offset.
+    Trim {
+        below: Offset,
+    },
+    /// Sets these cursors of a stream. `None` deletes one.
+    Cursors(Vec<(CursorName, Option<Cursor>)>),
 }
 
 impl Record {
@@ -379,6 +404,8 @@ impl Record {
             Record::DelayedRequeue { .. } => RecordKind::DelayedRequeue,
             Record::Consumers(_) => RecordKind::Consumers,
             Record::Release { .. } => RecordKind::Release,
+            Record::Trim { .. } => RecordKind::Trim,
+            Record::Cursors(_) => RecordKind::Cursors,
         }
     }
 
@@ -397,6 +424,8 @@ impl Record {
             | Record::CompleteTransfer { .. }
             | Record::Consumers(_)
             | Record::Release { .. }
+            | Record::Trim { .. }
+            | Record::Cursors(_)
             | Record::DelayedRequeue { .. } => 1,
         }
     }

@@ -5,6 +5,8 @@
 //! In every version, a bounded delivery window follows the state as a big-endian `u16`. Release
 //! 0.1.0 ignores those bytes and writes none, which means an unbounded window.
 
+mod cursors;
+
 use bellwether_log::{Attached, Consumers, DeliveryWindow, RemovalReason, Transfer, TransferRun};
 use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX, QueueId, Seq};
 use bellwether_protocol::message::PRIORITY_MAX;
@@ -24,7 +26,7 @@ use crate::sizes::Sizes;
 use crate::state::State;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 8;
+pub const CHECKPOINT_VERSION: u8 = 9;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -44,6 +46,9 @@ const VERSION_CONSUMERS: u8 = 7;
 
 /// Adds scheduled messages and groups, in front of a checkpoint of an earlier version.
 const VERSION_SCHEDULES: u8 = 8;
+
+/// Adds the cursors of a stream, in front of a checkpoint of an earlier version.
+const VERSION_CURSORS: u8 = 9;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]
@@ -228,6 +233,7 @@ impl Queue {
             time_ms,
             window,
             consumers,
+            cursors,
         } = &self.state;
         let requeue_counts =
             requeue_counts.iter().map(|(range, count)| (range.first.0, range.end.0, count));
@@ -292,6 +298,10 @@ impl Queue {
             let head = postcard::to_extend(&schedules, vec![VERSION_SCHEDULES]);
             bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
         }
+        if !cursors.is_empty() {
+            let head = postcard::to_extend(&cursors::encode(cursors), vec![VERSION_CURSORS]);
+            bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
+        }
         bytes
     }
 
@@ -310,6 +320,13 @@ impl Queue {
     /// [`RestoreError`] if the bytes are not a valid checkpoint.
     pub fn restore(bytes: &[u8]) -> Result<Queue, RestoreError> {
         let malformed = |what: &str| RestoreError::Malformed(what.to_owned());
+        let (cursors, bytes) = match bytes {
+            [VERSION_CURSORS, rest @ ..] => {
+                let mut rest = rest;
+                (take(&mut rest)?, rest)
+            }
+            _ => (Vec::new(), bytes),
+        };
         let (schedules, bytes) = match bytes {
             [VERSION_SCHEDULES, rest @ ..] => {
                 let mut rest = rest;
@@ -385,6 +402,7 @@ impl Queue {
             time_ms: read.time_ms,
             window: DeliveryWindow(rest.try_into().map_or(0, u16::from_be_bytes)),
             consumers,
+            cursors: cursors::decode(cursors).ok_or_else(|| malformed("cursors"))?,
         };
         validate(&state)?;
         state.begin_rebuild();

@@ -19,7 +19,7 @@ impl Queue {
     /// The offset of the oldest message that is neither settled nor removed.
     #[must_use]
     pub fn oldest(&self) -> Option<Offset> {
-        self.state.unsettled.iter().next().map(|run| run.first)
+        self.state.unsettled.first()
     }
 
     /// The state of consumer `key`, if it is attached.

@@ -55,6 +55,8 @@ impl LeaderState {
             Record::Consumers(consumers) => self.consumer_log.on_appended(consumers),
             // These became pending when the request arrived.
             Record::Settle { .. } | Record::DelayedRequeue { .. } => {}
+            // The leader's state holds nothing about a stream's messages.
+            Record::Trim { .. } | Record::Cursors(_) => {}
         }
     }
 
@@ -79,7 +81,7 @@ impl LeaderState {
         self.cancel_expiry(gone, state);
         self.window.on_removed(gone);
         match record {
-            Record::EpochStart { .. } => {}
+            Record::EpochStart { .. } | Record::Trim { .. } | Record::Cursors(_) => {}
             Record::Release { ranges } => self.commit_release(ranges, state),
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),
             Record::Enqueue(enqueue) => {

@@ -40,6 +40,7 @@ mod schedule;
 mod single_active;
 mod sizes;
 mod state;
+mod stream;
 mod timer_index;
 mod waiting;
 
@@ -61,13 +62,14 @@ pub use guard::{Guard, Guards};
 pub use inspect::ConsumerState;
 pub use leader::{DISPATCH_MESSAGES_MAX, IN_FLIGHT_MAX};
 pub use length_limit::{DEAD_LETTERS_MAX, LengthLimit};
+pub use offset_set::OffsetSet;
 pub use producers::{PRODUCER_RETENTION_MS, PRODUCERS_MAX};
 pub use requeued::LOW_PRIORITY_MIN;
 pub use retry_delays::{DELAYS_MAX, LinearDelays};
 pub use schedule::SCHEDULED_MAX;
 
 use leader::LeaderState;
-use offset_set::{ALL_OFFSETS, OffsetSet};
+use offset_set::ALL_OFFSETS;
 use retry_delays::Backoff;
 use state::State;
 

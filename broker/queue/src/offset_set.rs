@@ -87,6 +87,24 @@ impl OffsetSet {
         counts.sum()
     }
 
+    /// The lowest offset.
+    #[must_use]
+    pub fn first(&self) -> Option<Offset> {
+        self.next_run(ALL_OFFSETS, 1).map(|run| run.first)
+    }
+
+    /// The offset that has `index` lower ones.
+    #[must_use]
+    pub fn nth(&self, mut index: u64) -> Option<Offset> {
+        for (high, bitmap) in &self.bitmaps {
+            if let Some(low) = u32::try_from(index).ok().and_then(|index| bitmap.select(index)) {
+                return Some(Offset(u64::from(*high) << 32 | u64::from(low)));
+            }
+            index -= bitmap.len();
+        }
+        None
+    }
+
     /// The first run of consecutive offsets within `within`, limited to `max` offsets.
     #[must_use]
     pub fn next_run(&self, within: OffsetRange, max: u64) -> Option<OffsetRange> {

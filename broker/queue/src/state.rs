@@ -1,11 +1,14 @@
 //! The replicated state of a queue, and how each committed record changes it. Identical on every
 //! replica.
 
+use std::collections::BTreeMap;
+
 use bellwether_log::{
-    Consumers, DelayedRun, DeliveryWindow, Enqueue, Record, RemovalReason, Transfer,
+    Consumers, Cursor, DelayedRun, DeliveryWindow, Enqueue, Record, RemovalReason, Transfer,
 };
 use bellwether_protocol::error::BrokenInvariant;
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
+use bellwether_protocol::names::CursorName;
 
 use crate::dead_letters::DeadLetters;
 use crate::expiry_index::ExpiryIndex;
@@ -65,6 +68,8 @@ pub(crate) struct State {
     pub window: DeliveryWindow,
     /// The last `Consumers` record. `None`: the log does not say who consumes.
     pub consumers: Option<Consumers>,
+    /// The cursors of a stream.
+    pub cursors: BTreeMap<CursorName, Cursor>,
 }
 
 impl State {
@@ -112,6 +117,19 @@ impl State {
                 for range in ranges {
                     self.released.extend(self.scheduled.runs(*range));
                     self.unschedule(*range);
+                }
+            }
+            Record::Trim { below } => {
+                let trimmed = [OffsetRange::new(Offset(0), *below)];
+                expect_below(base, &trimmed)?;
+                self.expired += self.remove_messages(&trimmed, gone);
+            }
+            Record::Cursors(changes) => {
+                for (name, cursor) in changes {
+                    match cursor {
+                        Some(cursor) => self.cursors.insert(name.clone(), *cursor),
+                        None => self.cursors.remove(name),
+                    };
                 }
             }
             Record::Purge { below, held } => {

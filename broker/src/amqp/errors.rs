@@ -55,6 +55,11 @@ pub(super) fn precondition(text: impl Into<String>) -> Exception {
     Exception::new(ReplyCode::PreconditionFailed, text)
 }
 
+/// As in RabbitMQ, this closes the connection.
+pub(super) fn not_for_streams(what: &str, stream: &QueueName) -> Exception {
+    Exception::new(ReplyCode::NotImplemented, format!("{what} not supported by stream '{stream}'"))
+}
+
 /// `kind` is "queue" or "exchange".
 pub(super) fn not_found(kind: &str, name: &str, host: &VirtualHost) -> Exception {
     Exception::new(ReplyCode::NotFound, format!("no {kind} '{name}' in vhost '{host}'"))

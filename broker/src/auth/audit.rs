@@ -81,6 +81,10 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             true => event("cancel scheduled messages of", queue.to_string()),
             false => event("release scheduled messages of", queue.to_string()),
         },
+        Request::Backlog(BacklogRequest::SetCursor { queue, cursor, offset }) => match offset {
+            Some(offset) => event("set cursor", format!("{cursor} of {queue} to offset {offset}")),
+            None => event("delete cursor", format!("{cursor} of {queue}")),
+        },
         Request::DeleteExchange { exchange, .. } => event("delete exchange", exchange.to_string()),
         Request::SetPolicy(policy) => event(
             "set policy",
@@ -117,6 +121,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::CountObjects
         | Request::DryRun(_)
         | Request::Backlog(_)
+        | Request::AttachReader(_)
         | Request::QueueCondition { .. }
         | Request::ReplicaStatus { .. }
         | Request::Elections { .. }

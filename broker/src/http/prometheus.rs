@@ -6,7 +6,7 @@ use crate::telemetry::memory::{Memory, Pool};
 use crate::telemetry::metrics::memory::{LIMIT, POOL_METRICS};
 use crate::telemetry::metrics::process;
 use crate::telemetry::metrics::queues::{
-    Column, FOLLOWER_METRICS, QUEUE_METRICS, ShardSample, TOTAL_METRICS,
+    CURSOR_METRICS, Column, FOLLOWER_METRICS, QUEUE_METRICS, ShardSample, TOTAL_METRICS,
 };
 use crate::telemetry::metrics::{BUCKETS_MICROS, Family, Histogram, Kind, Metric, Metrics};
 
@@ -52,6 +52,10 @@ impl Page {
         }
         self.table(QUEUE_METRICS, &sample.queues, |queue| {
             [("virtual_host", queue.virtual_host.to_string()), ("queue", queue.queue.to_string())]
+        });
+        self.table(CURSOR_METRICS, &sample.cursors, |row| {
+            let (host, queue) = (row.virtual_host.to_string(), row.queue.to_string());
+            [("virtual_host", host), ("queue", queue), ("cursor", row.cursor.to_string())]
         });
         let followers: Vec<_> = sample.followers.iter().collect();
         for (family, value) in FOLLOWER_METRICS {

@@ -28,6 +28,7 @@ pub use declare::Declarations;
 pub use declare::bindings::check_arguments as check_binding_arguments;
 pub use declare::exchanges::Unless;
 pub(crate) use declare::groups::is_same_grouped_queue;
+pub(crate) use declare::streams::is_same_stream;
 pub use declare::message_options::MessageOption;
 pub use declare::move_progress::MoveRound;
 pub use declare::policies::POLICIES_MAX;

@@ -23,6 +23,8 @@ pub enum QueueKind {
     /// A queue in one broker's memory, which ends with its connection and is unknown to the
     /// coordinator. It serves request/reply and AMQP's direct reply-to.
     Reply,
+    /// A replicated log whose messages stay until their retention ends, whoever has read them.
+    Stream,
 }
 
 impl QueueKind {
@@ -30,7 +32,7 @@ impl QueueKind {
     #[must_use]
     pub fn of(queue: QueueId) -> QueueKind {
         let bits = queue.0.as_u128() & KIND_BITS;
-        let marked = [QueueKind::Ephemeral, QueueKind::Reply];
+        let marked = [QueueKind::Ephemeral, QueueKind::Reply, QueueKind::Stream];
         marked.into_iter().find(|kind| kind.bits() == bits).unwrap_or(QueueKind::Durable)
     }
 
@@ -44,17 +46,23 @@ impl QueueKind {
         self == QueueKind::Reply
     }
 
+    #[must_use]
+    pub fn is_stream(self) -> bool {
+        self == QueueKind::Stream
+    }
+
     /// Whether the queue outlives connections and brokers.
     #[must_use]
     pub fn is_replicated(self) -> bool {
         match self {
-            QueueKind::Durable => true,
+            QueueKind::Durable | QueueKind::Stream => true,
             QueueKind::Ephemeral | QueueKind::Reply => false,
         }
     }
 
     /// An id of this kind that takes all its other bits from `bits`.
-    pub(super) fn id(self, bits: u128) -> QueueId {
+    #[must_use]
+    pub fn id(self, bits: u128) -> QueueId {
         QueueId(Uuid::from_u128(bits & !KIND_BITS | self.bits()))
     }
 
@@ -63,6 +71,7 @@ impl QueueKind {
         let version: u128 = match self {
             QueueKind::Durable => 4,
             QueueKind::Reply => 8,
+            QueueKind::Stream => 0xd,
             QueueKind::Ephemeral => 0xe,
         };
         version << VERSION_SHIFT | VARIANT

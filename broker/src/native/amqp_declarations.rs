@@ -8,7 +8,7 @@ use bellwether_protocol::names::VirtualHost;
 use serde_json::{Map, Value};
 
 use crate::auth::Rights;
-use crate::metadata::{Catalog, Declarations, is_same_grouped_queue};
+use crate::metadata::{Catalog, Declarations, is_same_grouped_queue, is_same_stream};
 
 /// Declarations per page: 1 MiB if all have the largest arguments.
 const PAGE_ENTRIES: usize = 64;
@@ -41,7 +41,7 @@ pub(super) async fn execute(
                 false,
             );
             let (found, created) = create.await?;
-            let is_same = is_same_grouped_queue(&found, &options, &wanted);
+            let is_same = is_same_grouped_queue(&found, &options, &wanted).or_else(|| is_same_stream(&found, &options, &wanted));
             let is_same = created || is_same.unwrap_or(found.amqp == Some(wanted));
             (format!("queue {queue}"), is_same && found.owner.is_none())
         }

@@ -8,7 +8,7 @@ use bellwether_protocol::client::{
     BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed, DeliveredRun, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::ids::{Offset, QueueId};
+use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_queue::BrowsedRun;
@@ -39,16 +39,28 @@ pub(super) async fn browse(
     let look = BrowseRange { from, until, messages_max, bytes_max };
     let ask = |queue, reply| ShardInput::Browse { queue, look, reply };
     let (id, browsing) = ask_shard(service, host, &queue, Outcome::NotDone, ask).await?;
-    let lease = browsing.lease.clone();
+    let (lease, stream_offsets) = (browsing.lease.clone(), browsing.stream_offsets);
     let budget = ResponseBudget { messages: messages_max, bytes: bytes_max, is_empty: true };
-    let browsed = build_response(id, *browsing, budget)
+    let mut browsed = build_response(id, *browsing, budget)
         .map_err(|why| ErrorBody::not_done(ErrorCode::QueueStopped, why))?;
     // The read may have been slow. Recheck the lease so that a deposed leader does not show
     // messages that its successor has since settled.
     if !lease.is_valid(Instant::now()) {
         return Err(no_lease_error(queue.as_str()));
     }
+    if let Some(offsets) = stream_offsets {
+        use_stream_offsets(&mut browsed, offsets);
+    }
     Ok(Response::Browsed(browsed))
+}
+
+/// Replaces log offsets with those that a stream's readers see. Nothing in a stream is redelivered.
+fn use_stream_offsets(browsed: &mut Browsed, OffsetRange { first, end }: OffsetRange) {
+    (browsed.next, browsed.high_watermark) = (first, end);
+    for run in &mut browsed.runs {
+        (run.first, run.redelivered) = (browsed.next, false);
+        browsed.next = run.first.plus(run.messages.count().into());
+    }
 }
 
 /// The remaining capacity of a response.
@@ -86,7 +98,7 @@ fn build_response(
     browsing: BrowseResult,
     mut budget: ResponseBudget,
 ) -> Result<Browsed, String> {
-    let BrowseResult { epoch, shown, next, high_watermark, batches, held, lease: _ } = browsing;
+    let BrowseResult { epoch, shown, next, high_watermark, batches, held, .. } = browsing;
     let (mut runs, mut at) = (Vec::new(), None);
     let mut complete = true;
     'shown: for BrowsedRun { run: range, redelivered, returns } in shown {

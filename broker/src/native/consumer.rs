@@ -10,6 +10,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, OffsetRange, QueueId, RequestId};
 use bellwether_protocol::names::QueueName;
+use bellwether_protocol::stream::ReaderAttached;
 
 use super::Service;
 use super::outbox::{Delivery, Outbox};
@@ -160,6 +161,13 @@ impl ConsumerSink for ClientConsumer {
     fn attached(&self, attached: ConsumerAttached) {
         if let Some(id) = self.take_attach_request() {
             let response = Response::ConsumerAttached(attached);
+            self.outbox.push(BrokerFrame::Response { id, response });
+        }
+    }
+
+    fn reader_attached(&self, attached: ReaderAttached) {
+        if let Some(id) = self.take_attach_request() {
+            let response = Response::ReaderAttached(attached);
             self.outbox.push(BrokerFrame::Response { id, response });
         }
     }

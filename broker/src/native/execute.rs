@@ -3,7 +3,7 @@
 
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
-    AmqpRequest, BacklogRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding,
+    AmqpRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding,
     Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -67,8 +67,7 @@ pub(super) async fn execute(
             Ok(Response::Purged { messages })
         }
         Request::Backlog(request) => {
-            let changes = matches!(request, BacklogRequest::ChangeScheduled { .. });
-            let late = if changes { Outcome::Unknown } else { Outcome::NotDone };
+            let late = if request.is_change() { Outcome::Unknown } else { Outcome::NotDone };
             let name = request.queue().clone();
             let ask =
                 |queue, reply| ShardInput::Backlog { queue, request: Box::new(request), reply };
@@ -181,6 +180,7 @@ pub(super) async fn execute(
         | Request::DeleteEphemeral { .. }
         | Request::Relay(_)
         | Request::AttachConsumerWith(_)
+        | Request::AttachReader(_)
         | Request::AttachConsumerWithHistory(..)
         | Request::Pull { .. }
         | Request::Extend(_)

@@ -67,7 +67,10 @@ fn response_size(response: &Response) -> usize {
         Response::Backlog(BacklogResponse::Scheduled(page)) => {
             size_of_val(page.messages.as_slice())
         }
-        Response::Backlog(BacklogResponse::Changed { .. }) => 0,
+        Response::Backlog(BacklogResponse::Changed { .. }) | Response::ReaderAttached(_) => 0,
+        Response::Backlog(BacklogResponse::Stream(report)) => {
+            report.cursors.iter().map(|cursor| entry_size([cursor.name.as_str()])).sum()
+        }
         Response::Backlog(BacklogResponse::Groups(report)) => {
             size_of_val(report.longest.as_slice()) + size_of_val(report.retrying.as_slice())
         }

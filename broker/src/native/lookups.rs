@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bellwether_protocol::client::stats::StatsRequest;
-use bellwether_protocol::client::{AccountRequest, AmqpRequest, BacklogRequest, Request};
+use bellwether_protocol::client::{AccountRequest, AmqpRequest, Request};
 use bellwether_protocol::ids::RequestId;
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{Mutex, Semaphore};
@@ -236,10 +236,8 @@ fn source(request: &Request) -> Option<Source> {
         Request::Stats(StatsRequest::CloseConnection { .. }) => None,
         Request::Stats(_) => Some(Source::Statistics),
         Request::Browse(_)
-        | Request::Attention { .. }
-        | Request::Backlog(
-            BacklogRequest::ListScheduled { .. } | BacklogRequest::DescribeGroups { .. },
-        ) => Some(Source::Shards),
+        | Request::Attention { .. } => Some(Source::Shards),
+        Request::Backlog(request) if !request.is_change() => Some(Source::Shards),
         Request::QueueCondition { .. } | Request::ListSettings | Request::Plan => {
             Some(Source::Coordinator)
         }

@@ -29,6 +29,7 @@ mod operator_requests;
 mod outbox;
 mod pull;
 mod read_limiter;
+mod reader;
 mod reauthorize;
 mod relay;
 mod reply_queues;

@@ -108,6 +108,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Request::AttachConsumerWithHistory(attach, history) => {
                 self.attach_consumer(id, attach, Some(history));
             }
+            Request::AttachReader(attach) => self.attach_reader(id, *attach),
             Request::Pull { consumer, messages, waits } => {
                 self.pull(id, consumer, messages, waits).await;
             }

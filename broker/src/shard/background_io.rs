@@ -33,7 +33,7 @@ pub enum ReadPurpose {
     Stream { to: BrokerLife, ticket: u64, anew: bool },
     /// To deliver to a consumer.
     Deliver { consumer: ConsumerKey, ticket: u64 },
-    /// To transfer dead letters.
+    /// For the service itself: to transfer dead letters, or to find where a stream's retention ends.
     Transfer { ticket: u64 },
     /// To browse. The requester is answered directly, and the shard sees only failures.
     Browse,

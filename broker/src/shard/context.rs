@@ -72,6 +72,8 @@ pub(crate) struct ShardContext {
     pub(super) waves: Waves,
     /// Rate-limits the warnings about unroutable or rejected dead letters.
     pub dead_letter_warning: LogRateLimiter,
+    /// The same for readers that retention has overtaken.
+    pub overtaken_warning: LogRateLimiter,
     /// A queue has work left over, so the next turn runs immediately.
     pub has_more_work: bool,
     /// The queues touched in this turn. They act in this order.
@@ -115,6 +117,7 @@ impl ShardContext {
             removals: RemovalLog::default(),
             waves: Waves::default(),
             dead_letter_warning: LogRateLimiter::default(),
+            overtaken_warning: LogRateLimiter::default(),
             has_more_work: false,
             touched: QueueSet::default(),
             removed: Vec::new(),

@@ -22,6 +22,10 @@ impl Shard {
                 let relayed = Relayed::new(flow, attach.terms, exclusive);
                 self.request(attach.queue, Request::Attach(attach, Some(relayed)));
             }
+            ShardInput::AttachReader { attach, terms, flow } => {
+                let relayed = flow.map(|flow| Relayed::new(flow, attach.terms, false));
+                self.request(attach.queue, Request::AttachReader(attach, relayed, terms));
+            }
             ShardInput::Regulate { queue, consumer, flow, reply } => {
                 self.request(queue, Request::Regulate { consumer, flow, reply });
             }

@@ -18,6 +18,7 @@ use bellwether_protocol::ids::{
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_protocol::peer::PeerFrame;
+use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
 use bellwether_replication::{ForceError, ForceRequest};
 use tokio::sync::oneshot;
 
@@ -37,6 +38,8 @@ pub enum ShardInput {
     /// Attaches a consumer on behalf of an AMQP client. `attach.prefetch` equals `flow.prefetch`.
     /// Fails with `InUse` if the consumer or an attached one is exclusive and would not be alone.
     AttachRelayed { attach: AttachConsumer, exclusive: bool, flow: Flow },
+    /// Attaches a reader of a stream. `flow` is set for a relayed one.
+    AttachReader { attach: AttachConsumer, terms: Box<ReadTerms>, flow: Option<Flow> },
     /// Changes a relayed consumer's flow control. The reply follows every earlier delivery.
     Regulate {
         queue: QueueId,
@@ -78,7 +81,7 @@ pub enum ShardInput {
     EndReplyQueues { queues: Vec<QueueId> },
     /// Removes ready messages and replies with their count once the purge is committed.
     Purge { queue: QueueId, reply: oneshot::Sender<Result<u64, ErrorBody>> },
-    /// Lists, releases or cancels scheduled messages, or describes groups. A change is answered
+    /// Reads or changes scheduled messages or cursors, or describes groups. A change is answered
     /// once it is committed.
     Backlog {
         queue: QueueId,
@@ -287,6 +290,9 @@ pub trait ConsumerSink: Send + Sync {
 
     /// Reports that the consumer is attached. Called before any other method.
     fn attached(&self, attached: ConsumerAttached);
+    /// Replaces [`ConsumerSink::attached`] for a reader of a stream.
+    fn reader_attached(&self, _attached: ReaderAttached) {}
+
     /// Queues runs for the client. They are written in order while `lease` is valid, held while it
     /// is not, and dropped once it has ended. Returns `false` to pause delivery until
     /// [`ShardInput::Drained`].
@@ -312,8 +318,8 @@ pub trait ConsumerSink: Send + Sync {
     /// The oldest open pull is complete. The argument is the total of messages sent since the
     /// attach. Only for pull consumers.
     fn pulled(&self, _total: u64) {}
-    /// The ack timeout of these messages expired, and they were revoked. Only for consumers with an
-    /// ack timeout.
+    /// The ack timeout of these messages expired, and they were revoked. For a native reader of a
+    /// stream, retention removed them before they were sent.
     fn revoked(&self, _ranges: Vec<OffsetRange>) {}
     /// The broker detached the consumer.
     fn closed(&self, error: ErrorBody);

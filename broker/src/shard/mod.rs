@@ -36,6 +36,7 @@ mod sample;
 mod service;
 pub mod statistics;
 mod status;
+mod stream;
 mod task;
 mod timers;
 mod turn;

@@ -20,6 +20,7 @@ use super::log::{DeleteRequest, Fault, FollowUp, ReplicatedLog};
 use super::removal_log::Removal;
 use super::request::{Request, send_reply};
 use super::service::{KindBehavior, Service};
+use super::stream::STREAM;
 use super::work_queue::WORK_QUEUE;
 use crate::names::QueueKind;
 
@@ -28,6 +29,7 @@ fn behavior_of(queue: QueueId) -> &'static KindBehavior {
     match QueueKind::of(queue) {
         // A reply queue has no log, so it never gets here.
         QueueKind::Durable | QueueKind::Ephemeral | QueueKind::Reply => &WORK_QUEUE,
+        QueueKind::Stream => &STREAM,
     }
 }
 

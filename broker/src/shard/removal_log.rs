@@ -50,6 +50,8 @@ impl Removal {
             | Record::Transfer(_)
             | Record::Consumers(_)
             | Record::Release { .. }
+            | Record::Trim { .. }
+            | Record::Cursors(_)
             | Record::CompleteTransfer { .. } => None,
         }
     }

@@ -215,6 +215,7 @@ impl ReplyQueue {
             Request::Settle(settle) => self.settle(&settle),
             Request::Drained(consumer) => self.drained(consumer)?,
             Request::Pull { .. }
+            | Request::AttachReader(..)
             | Request::Extend(_)
             | Request::Take(_)
             | Request::ConsumersAwaited { .. }

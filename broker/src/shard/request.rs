@@ -4,6 +4,7 @@
 use bellwether_protocol::client::{BacklogRequest, BacklogResponse, Flow, RelayCounts};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerLife, Epoch, OffsetRange};
+use bellwether_protocol::stream::ReadTerms;
 use tokio::sync::oneshot;
 
 use super::dead_letter_port::TransferResult;
@@ -16,6 +17,7 @@ pub(crate) type Reply<T> = oneshot::Sender<Result<T, ErrorBody>>;
 pub(crate) enum Request {
     /// The second field is `None` for a native consumer.
     Attach(AttachConsumer, Option<Relayed>),
+    AttachReader(AttachConsumer, Option<Relayed>, Box<ReadTerms>),
     Regulate {
         consumer: ConsumerKey,
         flow: Flow,
@@ -56,6 +58,7 @@ impl Request {
     pub fn refuse(self, error: impl FnOnce() -> ErrorBody) {
         match self {
             Request::Attach(AttachConsumer { reply, .. }, _)
+            | Request::AttachReader(AttachConsumer { reply, .. }, ..)
             | Request::Regulate { reply, .. }
             | Request::Extend(ConsumerExtend { reply, .. }) => send_reply(reply, Err(error())),
             Request::Counts { reply, .. } => send_reply(reply, Err(error())),

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::log::ReplicatedLog;
 use super::queue::LocalQueue;
 use super::turn::Shard;
-use crate::telemetry::metrics::queues::{QueueSample, QueueSelection, ShardSample};
+use crate::telemetry::metrics::queues::{CursorSample, QueueSample, QueueSelection, ShardSample};
 
 impl Shard {
     /// Samples all queues led here, without reading any message.
@@ -34,7 +34,9 @@ impl Shard {
             selected.sort_by_cached_key(name);
             selected.truncate(wanted.max);
         }
+        sample.cursors = selected.iter().flat_map(|queue| cursor_rows(queue.log())).collect();
         sample.queues = selected.into_iter().map(row).collect();
+        sample.keep_first(wanted.max);
         sample
     }
 }
@@ -49,6 +51,15 @@ fn add_to(sample: &mut ShardSample, log: &ReplicatedLog, now: Instant) {
     for lag in log.replica().lags(now) {
         sample.followers.entry(lag.broker).or_default().add(lag.records, lag.behind_for);
     }
+}
+
+fn cursor_rows(log: &ReplicatedLog) -> impl Iterator<Item = CursorSample> {
+    log.machine().cursors().iter().map(|(name, cursor)| CursorSample {
+        virtual_host: log.definition().virtual_host.clone(),
+        queue: log.name().clone(),
+        cursor: name.clone(),
+        lag: log.machine().lag(cursor),
+    })
 }
 
 fn row(queue: &LocalQueue) -> QueueSample {

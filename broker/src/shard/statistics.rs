@@ -14,6 +14,7 @@ use super::queue::LocalQueue;
 use super::request::send_reply;
 pub use super::service::ConsumerSample;
 use super::turn::Shard;
+use crate::names::QueueKind;
 use crate::telemetry::metrics::queues::QueueCounters;
 
 /// A question about the queues that a shard serves as leader.
@@ -73,8 +74,9 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
     activity.delayed = counts.delayed;
     activity.dead_letters_waiting = counts.dead_letters_waiting;
     activity.consumers = queue.consumer_count();
-    // The state machine knows the sizes only if the queue has a byte limit.
-    activity.bytes = match (oldest, log.definition().limits.max_bytes) {
+    // The state machine knows the sizes only if a work queue has a byte limit.
+    let is_stream = QueueKind::of(log.id()).is_stream();
+    activity.bytes = match (oldest, log.definition().limits.max_bytes.filter(|_| !is_stream)) {
         (Some(_), None) => ctx.logs.live_bytes(log.id()),
         (None, _) | (_, Some(_)) => counts.bytes,
     };

@@ -102,7 +102,7 @@ fn write_json(queue: &QueueName, page: &[BrowsedMessage]) -> Result<(), Failure>
     Ok(out.flush()?)
 }
 
-fn as_json(queue: &QueueName, message: &BrowsedMessage) -> Value {
+pub(super) fn as_json(queue: &QueueName, message: &BrowsedMessage) -> Value {
     let mut value = json!({
         "queue": queue.as_str(),
         "offset": message.offset(),

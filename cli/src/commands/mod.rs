@@ -23,6 +23,7 @@ pub mod explain;
 mod finalize_upgrade;
 pub mod get;
 mod groups;
+pub mod stream;
 pub mod health;
 mod limits;
 pub mod login;

@@ -134,7 +134,11 @@ fn exported_queue(queue: &Queue, host: &VirtualHost, default_type: &str) -> Valu
     let declared = queue.arguments.get("x-queue-type").and_then(Value::as_str);
     let wants_quorum = declared.unwrap_or(default_type) == "quorum";
     let is_quorum = wants_quorum && queue.durable && !queue.options.lifetime.auto_delete;
-    let kind = if is_quorum { QueueType::Quorum } else { QueueType::Classic };
+    let kind = match declared {
+        Some("stream") => QueueType::Stream,
+        _ if is_quorum => QueueType::Quorum,
+        _ => QueueType::Classic,
+    };
     let (own, arguments): (Map<_, _>, Map<_, _>) =
         queue.arguments.clone().into_iter().partition(|(name, _)| {
             Spec::of_argument(name).is_some_and(|spec| !spec.is_argument_of(kind))

@@ -110,12 +110,11 @@ fn options(
     let mut remarks = Vec::new();
     for (key, value) in definition.iter().filter(|(_, value)| !value.is_null()) {
         let why = match Spec::of_policy_key(key).map(|spec| spec.kind) {
-            _ if apply_to == ApplyTo::Streams => "streams are not supported",
             None if key == ALTERNATE && for_exchanges => continue,
             None if key == ALTERNATE => "the policy does not apply to exchanges",
             None => "it has no equivalent",
             Some(Kind::Ignored(why)) => why,
-            Some(_) if !for_queues => "the policy does not apply to queues",
+            Some(_) if apply_to == ApplyTo::Exchanges => "the policy does not apply to queues",
             Some(kind) => {
                 let read = kind.read(value).map_err(|why| Invalid(format!("{key:?} {why}")))?;
                 if let Some(asked) =

@@ -62,7 +62,7 @@ impl Queue {
         Queue { name, durable: declaration.is_none_or(|found| found.durable), arguments, options }
     }
 
-    /// `classic` or `quorum`, as declared. Both are the same replicated queue.
+    /// `classic`, `quorum` or `stream`, as declared. The first two are the same replicated queue.
     #[must_use]
     pub fn kind(&self) -> &str {
         self.arguments.get(TYPE).and_then(Value::as_str).unwrap_or("classic")
@@ -76,8 +76,9 @@ impl Queue {
 
     fn compared(&self) -> Map<String, Value> {
         let mut values = equivalent_arguments(&self.options);
-        let group_by = self.arguments.get_key_value(GROUP_BY_ARGUMENT);
-        values.extend(group_by.map(|(name, value)| (name.clone(), value.clone())));
+        let exact: &[&str] = if self.kind() == "stream" { &[TYPE, "x-max-age"] } else { &[GROUP_BY_ARGUMENT] };
+        let found = exact.iter().filter_map(|name| self.arguments.get_key_value(*name));
+        values.extend(found.map(|(name, value)| (name.clone(), value.clone())));
         values.insert("durable".to_owned(), self.durable.into());
         values.insert("auto_delete".to_owned(), self.options.lifetime.auto_delete.into());
         values

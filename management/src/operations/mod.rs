@@ -3,6 +3,7 @@
 pub mod diagnosis;
 pub mod facts;
 pub mod groups;
+pub mod streams;
 pub mod health;
 pub mod moving;
 pub mod replica_moves;

@@ -10,6 +10,7 @@ use crate::groups::GROUP_BY_ARGUMENT;
 use crate::hash_exchange::TYPE_ARGUMENT;
 use crate::ids::ProducerHandle;
 use crate::names::{ExchangeName, ProducerName, QueueName};
+use crate::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
 use crate::wire::{Items, put_variant, wire_struct};
 
 const LIST_DECLARATIONS: u8 = 96;
@@ -17,7 +18,7 @@ const DECLARE_QUEUE: u8 = 97;
 const DECLARE_EXCHANGE: u8 = 98;
 const ATTACH_IMPORTER: u8 = 99;
 const DECLARE_HASH_EXCHANGE: u8 = 126;
-const DECLARE_GROUPED_QUEUE: u8 = 127;
+const DECLARE_SPECIAL_QUEUE: u8 = 127;
 
 /// What an AMQP client stated when it declared a queue or an exchange, beyond its options. Later
 /// AMQP declarations of the same name are compared with it.
@@ -76,9 +77,11 @@ pub(super) fn put_amqp_request(out: &mut BytesMut, request: &AmqpRequest) {
     match request {
         AmqpRequest::ListDeclarations { after } => put_variant(out, LIST_DECLARATIONS, &[after]),
         AmqpRequest::DeclareQueue { queue, options, declaration } => {
-            // An older broker would store a grouped queue and deliver from it in any order.
-            let is_grouped = declaration.arguments.contains(GROUP_BY_ARGUMENT);
-            let kind = if is_grouped { DECLARE_GROUPED_QUEUE } else { DECLARE_QUEUE };
+            // An older broker would store a grouped queue or a stream as an ordinary queue.
+            let arguments = declaration.arguments.replace(char::is_whitespace, "");
+            let is_special = arguments.contains(GROUP_BY_ARGUMENT)
+                || arguments.contains(&format!("{QUEUE_TYPE_ARGUMENT:?}:{STREAM_TYPE:?}"));
+            let kind = if is_special { DECLARE_SPECIAL_QUEUE } else { DECLARE_QUEUE };
             put_variant(out, kind, &[queue, options, declaration]);
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
@@ -101,7 +104,7 @@ pub(super) fn take_amqp_request(
         LIST_DECLARATIONS => {
             AmqpRequest::ListDeclarations { after: items.next("ListAmqpDeclarations.after")? }
         }
-        DECLARE_QUEUE | DECLARE_GROUPED_QUEUE => AmqpRequest::DeclareQueue {
+        DECLARE_QUEUE | DECLARE_SPECIAL_QUEUE => AmqpRequest::DeclareQueue {
             queue: items.next("DeclareAmqpQueue.queue")?,
             options: items.next("DeclareAmqpQueue.options")?,
             declaration: items.next("DeclareAmqpQueue.declaration")?,

@@ -1,17 +1,20 @@
-//! Requests about the messages that a queue holds back: scheduled messages and message groups. Only
-//! the queue's leader answers them. They use the request and response kinds 60 to 62.
+//! Requests about what a queue keeps beside its ready messages: scheduled messages, message groups
+//! and a stream's cursors. Only the queue's leader answers them. They use the request and response
+//! kinds 60 to 64.
 
 use bytes::BytesMut;
 
 use super::wire::unknown;
 use crate::frame::FrameError;
 use crate::ids::{Offset, OffsetRange, QueueId};
-use crate::names::QueueName;
+use crate::names::{CursorName, QueueName};
 use crate::wire::{Items, put_variant, wire_struct};
 
 const SCHEDULED: u8 = 60;
 const CHANGE: u8 = 61;
 const GROUPS: u8 = 62;
+const STREAM: u8 = 63;
+const SET_CURSOR: u8 = 64;
 
 /// Maximum entries in each list of a response.
 pub const BACKLOG_ENTRIES_MAX: u32 = 1_000;
@@ -19,7 +22,7 @@ pub const BACKLOG_ENTRIES_MAX: u32 = 1_000;
 /// Maximum messages that one request releases or cancels, and maximum ranges in it.
 pub const CHANGED_MESSAGES_MAX: u32 = 65_536;
 
-/// A request about scheduled messages or groups. Older brokers reject these.
+/// A request about scheduled messages, groups or cursors. Older brokers reject these.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BacklogRequest {
     /// Lists scheduled messages by due time.
@@ -49,6 +52,21 @@ pub enum BacklogRequest {
         /// Maximum entries in each list.
         limit: u32,
     },
+    /// Describes a stream and its cursors.
+    DescribeStream {
+        /// The stream's name.
+        queue: QueueName,
+    },
+    /// Creates, moves or deletes a cursor that has no reader. Answered with `Changed`, which counts
+    /// 1 if the cursor existed.
+    SetCursor {
+        /// The stream's name.
+        queue: QueueName,
+        /// The cursor's name.
+        cursor: CursorName,
+        /// Where its next reader starts. `None` deletes it.
+        offset: Option<Offset>,
+    },
 }
 
 impl BacklogRequest {
@@ -58,8 +76,16 @@ impl BacklogRequest {
         match self {
             BacklogRequest::ListScheduled { queue, .. }
             | BacklogRequest::ChangeScheduled { queue, .. }
-            | BacklogRequest::DescribeGroups { queue, .. } => queue,
+            | BacklogRequest::DescribeGroups { queue, .. }
+            | BacklogRequest::DescribeStream { queue }
+            | BacklogRequest::SetCursor { queue, .. } => queue,
         }
+    }
+
+    /// Whether the request changes the queue.
+    #[must_use]
+    pub fn is_change(&self) -> bool {
+        matches!(self, BacklogRequest::ChangeScheduled { .. } | BacklogRequest::SetCursor { .. })
     }
 }
 
@@ -75,6 +101,46 @@ pub enum BacklogResponse {
     },
     /// A queue's groups.
     Groups(GroupsReport),
+    /// A stream and its cursors.
+    Stream(StreamReport),
+}
+
+/// The retained messages of a stream, and its cursors.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamReport {
+    /// The offset of the oldest retained message. It equals `end` if there is none.
+    pub first: u64,
+    /// The offset that the next message gets.
+    pub end: u64,
+    /// The disk space of the retained messages on one replica.
+    pub bytes: u64,
+    /// The attached readers, including standbys.
+    pub readers: u32,
+    /// The cursors, by name.
+    pub cursors: Vec<CursorSummary>,
+}
+
+/// One cursor of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CursorSummary {
+    /// Its name.
+    pub name: CursorName,
+    /// The offset of the first message that is not acknowledged.
+    pub offset: u64,
+    /// The retained messages from that offset on.
+    pub lag: u64,
+    /// Its readers. One is active, and the others are standbys.
+    pub readers: u32,
+}
+
+impl CursorSummary {
+    /// A cursor with these figures.
+    #[must_use]
+    pub fn new(name: CursorName, offset: u64, lag: u64, readers: u32) -> CursorSummary {
+        CursorSummary { name, offset, lag, readers }
+    }
 }
 
 /// A message that is not due yet. Ordered by due time, then by offset.
@@ -127,6 +193,8 @@ pub struct GroupsReport {
     pub retrying: Vec<GroupSummary>,
 }
 
+wire_struct!(StreamReport { first, end, bytes, readers, cursors });
+wire_struct!(CursorSummary { name, offset, lag, readers });
 wire_struct!(ScheduledMessage { due_ms, offset });
 wire_struct!(ScheduledPage { queue, end, total, messages });
 wire_struct!(GroupSummary { head, tail, messages, retry_at_ms });
@@ -142,6 +210,10 @@ pub(super) fn put_backlog_request(out: &mut BytesMut, request: &BacklogRequest) 
         }
         BacklogRequest::DescribeGroups { queue, limit } => {
             put_variant(out, GROUPS, &[queue, limit]);
+        }
+        BacklogRequest::DescribeStream { queue } => put_variant(out, STREAM, &[queue]),
+        BacklogRequest::SetCursor { queue, cursor, offset } => {
+            put_variant(out, SET_CURSOR, &[queue, cursor, offset]);
         }
     }
 }
@@ -166,6 +238,12 @@ pub(super) fn take_backlog_request(
             queue: items.next("DescribeGroups.queue")?,
             limit: items.next("DescribeGroups.limit")?,
         },
+        STREAM => BacklogRequest::DescribeStream { queue: items.next("DescribeStream.queue")? },
+        SET_CURSOR => BacklogRequest::SetCursor {
+            queue: items.next("SetCursor.queue")?,
+            cursor: items.next("SetCursor.cursor")?,
+            offset: items.next("SetCursor.offset")?,
+        },
         kind => return Err(unknown("request", kind)),
     })
 }
@@ -175,6 +253,7 @@ pub(super) fn put_backlog_response(out: &mut BytesMut, response: &BacklogRespons
         BacklogResponse::Scheduled(page) => put_variant(out, SCHEDULED, &[page]),
         BacklogResponse::Changed { messages } => put_variant(out, CHANGE, &[messages]),
         BacklogResponse::Groups(report) => put_variant(out, GROUPS, &[report]),
+        BacklogResponse::Stream(report) => put_variant(out, STREAM, &[report]),
     }
 }
 
@@ -186,6 +265,7 @@ pub(super) fn take_backlog_response(
         SCHEDULED => BacklogResponse::Scheduled(items.next("Scheduled.page")?),
         CHANGE => BacklogResponse::Changed { messages: items.next("Changed.messages")? },
         GROUPS => BacklogResponse::Groups(items.next("Groups.report")?),
+        STREAM => BacklogResponse::Stream(items.next("Stream.report")?),
         kind => return Err(unknown("response", kind)),
     })
 }

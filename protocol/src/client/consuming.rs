@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use super::Claim;
 use crate::ids::{ConsumerHandle, OffsetRange};
 use crate::names::QueueName;
+use crate::stream::ReadTerms;
 use crate::wire::wire_struct;
 
 /// Allowed ack timeouts in milliseconds: 100 ms to seven days. With less, failovers and slow disks
@@ -63,6 +64,27 @@ pub struct AttachConsumerWith {
     /// The delivery options.
     pub terms: ConsumerTerms,
 }
+
+/// Starts a reader of a stream. It then receives and settles like a consumer. A
+/// [`TakenBack`](super::BrokerFrame::TakenBack) frame names messages that retention removed before
+/// they were sent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AttachReader {
+    /// Chosen by the client.
+    pub consumer: ConsumerHandle,
+    /// The stream to read.
+    pub stream: QueueName,
+    /// Maximum unsettled messages; at least 1.
+    pub prefetch: u32,
+    /// Maximum unsettled bytes, or 0 for no limit. One message is always allowed.
+    pub prefetch_bytes: u64,
+    /// Its unsettled deliveries from an earlier attachment.
+    pub claim: Option<Claim>,
+    /// What it reads.
+    pub terms: ReadTerms,
+}
+
+wire_struct!(AttachReader { consumer, stream, prefetch, prefetch_bytes, claim, terms });
 
 /// A consumer's past, by which a new leader recognises its predecessor's consumers and gives each
 /// its place again.

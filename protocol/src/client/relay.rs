@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::{Binding, Claim, ConsumerHistory, ExchangeKind};
 use crate::ids::{BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
+use crate::stream::ReadTerms;
 
 /// A request of a relay connection. Queues are named by id, so that a retry never reaches a newer
 /// queue of the same name.
@@ -76,6 +77,8 @@ pub enum RelayRequest {
         /// Its epoch.
         epoch: Epoch,
     },
+    /// Attaches a reader of a stream. Answered with `ReaderAttached`.
+    Read(RelayAttach, Box<ReadTerms>),
 }
 
 /// Requeues deliveries of a relayed consumer.

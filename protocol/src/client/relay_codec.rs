@@ -1,5 +1,5 @@
-//! Encoding of relay requests. They use the request kinds 90 to 95, 107, 109, 111 and 122 to
-//! 124.
+//! Encoding of relay requests. They use the request kinds 66, 90 to 95, 107, 109, 111 and 122
+//! to 124.
 
 use bytes::BytesMut;
 
@@ -22,6 +22,7 @@ wire_struct!(RelayRequeue { consumer, number, epoch, cause, ranges });
 wire_enum!(RequeueCause "requeue cause" { Failed = 1, Returned = 2, Unsent = 3 });
 
 mod kind {
+    pub(super) const READ: u8 = 66;
     pub(super) const ATTACH: u8 = 90;
     pub(super) const REGULATE: u8 = 91;
     pub(super) const COUNTS: u8 = 92;
@@ -49,6 +50,7 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
         RelayRequest::Delete { queue, if_unused, if_empty } => {
             put_variant(out, kind::DELETE, &[queue, if_unused, if_empty]);
         }
+        RelayRequest::Read(attach, terms) => put_variant(out, kind::READ, &[attach, terms]),
         RelayRequest::CatchUp => put_variant(out, kind::CATCH_UP, &[]),
         RelayRequest::Flush => put_variant(out, kind::FLUSH, &[]),
         RelayRequest::Announce(new) => put_struct_variant(out, kind::ANNOUNCE, &**new),
@@ -85,6 +87,11 @@ pub(super) fn take_relay_request(
                 Some(history) => RelayRequest::Reattach(attach, history),
                 None => RelayRequest::Attach(attach),
             }
+        }
+        kind::READ => {
+            let mut attach: RelayAttach = items.next("RelayRead.attach")?;
+            attach.claim = check_claim(attach.claim)?;
+            RelayRequest::Read(attach, items.next("RelayRead.terms")?)
         }
         kind::AWAIT_CONSUMERS => RelayRequest::AwaitConsumers {
             queue: items.next("RelayAwaitConsumers.queue")?,

@@ -312,8 +312,10 @@ pub enum Request {
     FinalizeUpgrade,
     /// Asks the controller how far its replica moves have come.
     MoveProgress,
-    /// Reads or changes a queue's scheduled messages, or reads its groups.
+    /// Reads or changes a queue's scheduled messages or cursors, or reads its groups.
     Backlog(super::BacklogRequest),
+    /// Starts a reader of a stream. Leader only. Older brokers reject this request.
+    AttachReader(Box<super::AttachReader>),
 }
 
 /// Deliveries from an earlier attachment that are unsettled, or whose settle is unconfirmed.

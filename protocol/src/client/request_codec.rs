@@ -84,6 +84,8 @@ mod request_kind {
     pub(super) const DELETE_EPHEMERAL: u8 = 89;
 }
 
+const ATTACH_READER: u8 = 65;
+
 impl Wire for Request {
     fn put(&self, out: &mut BytesMut) {
         use request_kind as kind;
@@ -197,6 +199,7 @@ impl Wire for Request {
             Request::Accounts(request) => put_account_request(out, request),
             Request::Amqp(request) => put_amqp_request(out, request),
             Request::Backlog(request) => put_backlog_request(out, request),
+            Request::AttachReader(attach) => put_struct_variant(out, ATTACH_READER, &**attach),
             Request::DryRun(dry_run) => put_dry_run(out, dry_run),
             Request::Stats(request) => put_stats_request(out, request),
             Request::Relay(request) => put_relay_request(out, request),
@@ -230,10 +233,15 @@ impl Wire for Request {
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
             kind @ 112..=121 => Request::Stats(take_stats_request(&mut items, kind)?),
-            kind @ (90..=95 | 107 | 109 | 111 | 122..=124) => {
+            kind @ (66 | 90..=95 | 107 | 109 | 111 | 122..=124) => {
                 Request::Relay(take_relay_request(&mut items, kind)?)
             }
-            kind @ 60..=62 => Request::Backlog(take_backlog_request(&mut items, kind)?),
+            kind @ 60..=64 => Request::Backlog(take_backlog_request(&mut items, kind)?),
+            ATTACH_READER => {
+                let mut attach: super::AttachReader = items.fields()?;
+                attach.claim = check_claim(attach.claim)?;
+                Request::AttachReader(Box::new(attach))
+            }
             kind @ (96..=99 | 126 | 127) => Request::Amqp(take_amqp_request(&mut items, kind)?),
             kind @ 100..=106 => Request::Accounts(take_account_request(&mut items, kind)?),
             DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),

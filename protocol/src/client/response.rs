@@ -127,6 +127,8 @@ pub enum Response {
     AmqpDeclarations(Vec<(Destination, AmqpDeclaration)>),
     /// The response to a request about scheduled messages or groups.
     Backlog(super::BacklogResponse),
+    /// A reader of a stream is attached.
+    ReaderAttached(crate::stream::ReaderAttached),
 }
 
 /// The result of attaching a consumer.

@@ -87,6 +87,8 @@ mod response_kind {
     pub(super) const AMQP_DECLARATIONS: u8 = 96;
 }
 
+const READER_ATTACHED: u8 = 65;
+
 impl Wire for Response {
     fn put(&self, out: &mut BytesMut) {
         use response_kind as kind;
@@ -138,6 +140,9 @@ impl Wire for Response {
             Response::Exclusive { queue } => put_variant(out, kind::EXCLUSIVE, &[queue]),
             Response::Policies(policies) => put_variant(out, kind::POLICIES, &[policies]),
             Response::Backlog(response) => put_backlog_response(out, response),
+            Response::ReaderAttached(attached) => {
+                put_struct_variant(out, READER_ATTACHED, attached);
+            }
             Response::AmqpDeclarations(page) => put_variant(out, kind::AMQP_DECLARATIONS, &[page]),
             Response::Stats(response) => put_stats_response(out, response),
             Response::RelayCounts(counts) => put_struct_variant(out, kind::RELAY_COUNTS, counts),
@@ -175,7 +180,8 @@ impl Wire for Response {
             kind::ELECTIONS => Response::Elections(items.next("Elections.elections")?),
             kind::RECOVERED => Response::Recovered(items.next("Recovered.queue")?),
             kind::ATTENTION => Response::Attention(Box::new(items.fields()?)),
-            kind @ 60..=62 => Response::Backlog(take_backlog_response(&mut items, kind)?),
+            READER_ATTACHED => Response::ReaderAttached(items.fields()?),
+            kind @ 60..=63 => Response::Backlog(take_backlog_response(&mut items, kind)?),
             kind @ 100..=104 => Response::Accounts(take_account_response(&mut items, kind)?),
             kind::USERS => Response::Users(items.next("Users.users")?),
             kind::CREDENTIALS => Response::Credentials(items.next("Credentials.users")?),

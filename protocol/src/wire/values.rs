@@ -10,7 +10,7 @@ use crate::ids::{
     BrokerId, ClusterId, ConsumerHandle, Epoch, Incarnation, Offset, OffsetRange, POSITION_MAX,
     ProducerHandle, QueueId, RequestId, Seq, SeqRange, StoreId,
 };
-use crate::names::{
+use crate::names::{CursorName, 
     ExchangeName, PolicyName, ProducerName, QueueName, RoutingKey, UserName, VirtualHost,
 };
 
@@ -94,6 +94,7 @@ macro_rules! wire_name {
         }
     )*};
 }
+wire_name!(CursorName);
 wire_name!(VirtualHost, QueueName, ExchangeName, RoutingKey, ProducerName, PolicyName, UserName);
 
 /// Encoded as `T`. Large values are boxed to keep their containing types small.

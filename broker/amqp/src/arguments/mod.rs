@@ -6,6 +6,7 @@
 mod exchange_type;
 mod json;
 mod queue;
+pub(crate) mod reader;
 mod routing;
 
 use std::fmt::Display;
@@ -16,15 +17,13 @@ use bellwether_protocol::message::TTL_MS_MAX;
 pub use self::exchange_type::{exchange_arguments, hash_exchange, is_delayed};
 pub use self::json::{ARGUMENTS_JSON_BYTES_MAX, arguments_json, field_json};
 pub use self::queue::queue_options;
+pub use self::reader::{check_not_reading, read_terms};
 pub use self::routing::{STANDARD_EXCHANGES, binding_arguments, exchange_options};
 use crate::{Exception, Field, ReplyCode, Table};
 
 /// The priority of a consumer, from `x-priority`, clamped to the range of `i16`.
 pub fn consumer_priority(arguments: &Table) -> Result<i16, Exception> {
     let arguments = Lookup { table: arguments, subject: &"consumer" };
-    if arguments.table.get("x-stream-offset").is_some() {
-        return Err(arguments.invalid("x-stream-offset", "streams are not supported"));
-    }
     let priority = arguments.integer("x-priority")?.unwrap_or(0);
     Ok(priority.clamp(i16::MIN.into(), i16::MAX.into()) as i16)
 }

@@ -2,11 +2,13 @@
 
 use bellwether_protocol::client::{Lifetime, QueueOptions};
 use bellwether_protocol::groups::GroupBy;
+use bellwether_protocol::ids::POSITION_MAX;
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
+use bellwether_protocol::stream::STREAM_TYPE;
 use serde_json::Value;
 
 use super::Lookup;
-use crate::options::{ARGUMENT_PREFIX, Kind, SPECS, Settings, key};
+use crate::options::{ARGUMENT_PREFIX, Kind, QUEUE_TYPES, SPECS, Settings, key};
 use crate::{Exception, Table};
 
 /// The most replicas that a queue can have.
@@ -20,8 +22,14 @@ pub fn queue_options(
     arguments: &Table,
 ) -> Result<QueueOptions, Exception> {
     let subject = format!("queue '{queue}' in vhost '{host}'");
-    let settings = checked(&Lookup { table: arguments, subject: &subject })?;
-    let (defaults, group_size) = (QueueOptions::default(), settings.count(key::GROUP_SIZE));
+    let arguments = Lookup { table: arguments, subject: &subject };
+    let settings = checked(&arguments)?;
+    let is_stream = settings.text(key::QUEUE_TYPE) == Some(STREAM_TYPE);
+    let group_size = match is_stream {
+        true => arguments.integer_in("x-initial-cluster-size", 1..=POSITION_MAX)?,
+        false => settings.count(key::GROUP_SIZE),
+    };
+    let defaults = QueueOptions::default();
     Ok(QueueOptions {
         // RabbitMQ, too, treats the group size as an upper bound.
         replicas: group_size.map_or(defaults.replicas, |size| size.min(REPLICAS_MAX) as u8),
@@ -36,9 +44,9 @@ pub fn queue_options(
 /// Reads the arguments that must have the right AMQP type and a valid value.
 fn checked(arguments: &Lookup<'_>) -> Result<Settings, Exception> {
     const TYPE: &str = "x-queue-type";
-    if let Some(kind) = arguments.text(TYPE)?.filter(|kind| !matches!(*kind, "classic" | "quorum"))
-    {
-        let reason = format!("unsupported queue type '{kind}'; use classic or quorum");
+    let is_known = |kind: &&str| QUEUE_TYPES.contains(kind);
+    if let Some(kind) = arguments.text(TYPE)?.filter(|kind| !is_known(kind)) {
+        let reason = format!("unsupported queue type '{kind}'; use classic, quorum or stream");
         return Err(arguments.invalid(TYPE, reason));
     }
     let mut settings = Settings::default();
@@ -56,7 +64,7 @@ fn checked(arguments: &Lookup<'_>) -> Result<Settings, Exception> {
                 arguments.parsed::<RoutingKey>(name)?.map(|it| it.to_string()).into()
             }
             Kind::GroupBy => arguments.parsed::<GroupBy>(name)?.map(|it| it.to_string()).into(),
-            Kind::Ignored(_) => continue,
+            Kind::Interval | Kind::Ignored(_) => continue,
         };
         settings.set(spec.key, value);
     }

@@ -11,6 +11,7 @@
 mod copies;
 mod export;
 mod import;
+mod offset;
 #[cfg(test)]
 mod tests;
 mod validate;
@@ -19,6 +20,7 @@ use bellwether_protocol::message::{Properties, TTL_MS_MAX};
 
 pub use export::export;
 pub use import::{Imported, import};
+pub use offset::add_stream_offset;
 
 /// The pseudo-queue of direct reply-to.
 pub const DIRECT_REPLY_TO: &str = "amq.rabbitmq.reply-to";

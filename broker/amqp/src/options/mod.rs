@@ -15,4 +15,4 @@ pub use native::DEFAULT_DELIVERY_LIMIT;
 pub use policy::PolicySettings;
 pub use resolve::{default_delivery_limit, resolve};
 pub use settings::{Ignored, Settings};
-pub use spec::{ARGUMENT_PREFIX, Kind, QueueType, SPECS, Spec, integer, key};
+pub use spec::{ARGUMENT_PREFIX, Kind, QUEUE_TYPES, QueueType, SPECS, Spec, integer, key};

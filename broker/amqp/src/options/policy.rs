@@ -9,7 +9,7 @@ use super::{QueueType, Settings, Spec, key};
 #[derive(Clone, Debug, Default)]
 pub struct PolicySettings {
     pub settings: Settings,
-    /// It was set with the native protocol, so it applies to every queue type.
+    /// It was set with the native protocol, so it applies to every type of work queue.
     pub(super) is_native: bool,
     /// The options that its definition names, including those without effect.
     named: Vec<&'static Spec>,
@@ -23,7 +23,11 @@ impl PolicySettings {
         let stored = PolicyOptions { alternate: None, ..details.policy.options.clone() };
         let source = details.source.as_deref().and_then(|text| text.parse::<Value>().ok());
         let definition = source.as_ref().and_then(|source| source.get("definition")?.as_object());
-        let for_queues = !matches!(details.apply_to, Some(ApplyTo::Exchanges | ApplyTo::Streams));
+        // Nothing but the definition is stored for streams.
+        if let (Some(ApplyTo::Streams), Some(definition)) = (details.apply_to, definition) {
+            return PolicySettings::of_definition(definition);
+        }
+        let for_queues = details.apply_to != Some(ApplyTo::Exchanges);
         let original = definition.filter(|_| for_queues).map(PolicySettings::of_definition);
         original.filter(|original| original.stored_options() == stored).unwrap_or_else(|| {
             let settings =
@@ -37,6 +41,13 @@ impl PolicySettings {
     pub fn of_definition(definition: &Map<String, Value>) -> PolicySettings {
         let named = definition.keys().filter_map(|key| Spec::of_policy_key(key)).collect();
         PolicySettings { settings: Settings::of_definition(definition), is_native: false, named }
+    }
+
+    /// Whether the policy can apply to such a queue. A native one cannot apply to a stream, because
+    /// a length limit that was meant for queues would cut the stream's retention.
+    #[must_use]
+    pub fn concerns(&self, kind: QueueType) -> bool {
+        !self.is_native || kind != QueueType::Stream
     }
 
     /// A key that such a queue lacks in RabbitMQ, where the whole policy then skips the queue.

@@ -1,5 +1,6 @@
 //! Combines a declaration and a policy into the options in effect.
 
+use bellwether_protocol::stream::interval_ms;
 use serde_json::Value;
 
 use super::spec::Rule;
@@ -41,11 +42,14 @@ pub fn default_delivery_limit(kind: QueueType, effective: &Settings) -> Option<u
 
 /// A negative limit is no limit.
 fn size(limit: &Value) -> u64 {
-    limit.as_u64().unwrap_or(u64::MAX)
+    limit.as_u64().or_else(|| interval_ms(limit.as_str()?)).unwrap_or(u64::MAX)
 }
 
 /// Disables the options that depend on a missing one, or that conflict with the queue's type.
 fn disable_incomplete(kind: QueueType, settings: &mut Settings) {
+    if kind != QueueType::Stream {
+        settings.disable(key::MAX_AGE, "the queue is not a stream");
+    }
     if !settings.has(key::DEAD_LETTER_EXCHANGE) {
         for key in [key::DEAD_LETTER_KEY, key::DEAD_LETTER_STRATEGY] {
             settings.disable(key, "the queue has no dead-letter exchange");

@@ -4,10 +4,14 @@ use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::ids::POSITION_MAX;
 use bellwether_protocol::message::TTL_MS_MAX;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::stream::{STREAM_TYPE, interval_ms};
 use serde_json::Value;
 
 /// An option's name as a queue argument is this prefix followed by its key.
 pub const ARGUMENT_PREFIX: &str = "x-";
+
+/// The values of `x-queue-type`.
+pub const QUEUE_TYPES: &[&str] = &["classic", "quorum", STREAM_TYPE];
 
 /// The keys of the options that have an effect.
 pub mod key {
@@ -19,6 +23,7 @@ pub mod key {
     pub const EXPIRES: &str = "expires";
     pub const GROUP_BY: &str = "group-by";
     pub const GROUP_SIZE: &str = "quorum-initial-group-size";
+    pub const MAX_AGE: &str = "max-age";
     pub const MAX_BYTES: &str = "max-length-bytes";
     pub const MAX_LENGTH: &str = "max-length";
     pub const MAX_PRIORITY: &str = "max-priority";
@@ -36,14 +41,17 @@ pub mod key {
 pub enum QueueType {
     Classic,
     Quorum,
-    /// Declared with the native protocol. It has every option.
+    /// A work queue that was declared with the native protocol. It has the options of both.
     Native,
+    Stream,
 }
 
 /// RabbitMQ's queue types that have an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Types {
     All,
+    /// All but streams.
+    Queues,
     Classic,
     Quorum,
     Stream,
@@ -55,6 +63,8 @@ impl Types {
             (self, kind),
             (Types::All, _)
                 | (_, QueueType::Native)
+                | (Types::Queues, QueueType::Classic | QueueType::Quorum)
+                | (Types::Stream, QueueType::Stream)
                 | (Types::Classic, QueueType::Classic)
                 | (Types::Quorum, QueueType::Quorum)
         )
@@ -73,6 +83,8 @@ pub enum Kind {
     Exchange,
     RoutingKey,
     GroupBy,
+    /// A number and a unit, such as `7D`.
+    Interval,
     /// Any value, because the option has no effect. The text says why.
     Ignored(&'static str),
 }
@@ -126,28 +138,28 @@ const REPLICATED: &str = "queues are always replicated";
 const BALANCED: &str = "leaders are placed and balanced automatically";
 const ONE_FORMAT: &str = "all queues are stored on disk in one format";
 const NO_FEDERATION: &str = "federation is not supported";
-const NO_STREAMS: &str = "streams are not supported";
 
 /// The queue arguments and policy keys of RabbitMQ 3.8 to 4.3, and `x-group-by`.
 pub const SPECS: &[Spec] = &[
-    argument(key::QUEUE_TYPE, Kind::Choice(&["classic", "quorum"]), Types::All),
+    argument(key::QUEUE_TYPE, Kind::Choice(QUEUE_TYPES), Types::All),
     argument(key::GROUP_SIZE, Kind::Count(1, POSITION_MAX), Types::Quorum),
-    argument(key::SINGLE_ACTIVE_CONSUMER, Kind::Flag, Types::All),
-    argument(key::GROUP_BY, Kind::GroupBy, Types::All),
+    argument(key::SINGLE_ACTIVE_CONSUMER, Kind::Flag, Types::Queues),
+    argument(key::GROUP_BY, Kind::GroupBy, Types::Queues),
     argument(key::MAX_PRIORITY, Kind::Count(0, 255), Types::Classic),
-    spec(key::MESSAGE_TTL, Kind::Count(0, TTL_MS_MAX), Rule::Smaller, Types::All),
-    spec(key::EXPIRES, DURATION, Rule::Smaller, Types::All),
-    spec(key::MAX_LENGTH, LENGTH, Rule::Smaller, Types::All),
+    spec(key::MESSAGE_TTL, Kind::Count(0, TTL_MS_MAX), Rule::Smaller, Types::Queues),
+    spec(key::EXPIRES, DURATION, Rule::Smaller, Types::Queues),
+    spec(key::MAX_LENGTH, LENGTH, Rule::Smaller, Types::Queues),
     spec(key::MAX_BYTES, LENGTH, Rule::Smaller, Types::All),
-    spec(key::OVERFLOW, OVERFLOWS, Rule::PolicyOnQuorum, Types::All),
+    spec(key::OVERFLOW, OVERFLOWS, Rule::PolicyOnQuorum, Types::Queues),
     spec(key::DELIVERY_LIMIT, Kind::Limit, Rule::Smaller, Types::Quorum),
-    spec(key::DEAD_LETTER_EXCHANGE, Kind::Exchange, Rule::Declared, Types::All),
-    spec(key::DEAD_LETTER_KEY, Kind::RoutingKey, Rule::Declared, Types::All),
+    spec(key::DEAD_LETTER_EXCHANGE, Kind::Exchange, Rule::Declared, Types::Queues),
+    spec(key::DEAD_LETTER_KEY, Kind::RoutingKey, Rule::Declared, Types::Queues),
     spec(key::DEAD_LETTER_STRATEGY, STRATEGIES, Rule::Declared, Types::Quorum),
     lenient(key::CONSUMER_TIMEOUT, DURATION, Rule::Smaller, Types::All),
     lenient(key::RETRY_TYPE, RETRY_TYPES, Rule::Declared, Types::Quorum),
     lenient(key::RETRY_MIN, DURATION, Rule::Declared, Types::Quorum),
     lenient(key::RETRY_MAX, DURATION, Rule::Declared, Types::Quorum),
+    lenient(key::MAX_AGE, Kind::Interval, Rule::Smaller, Types::Stream),
     ignored("ha-mode", REPLICATED, Types::Classic),
     ignored("ha-params", REPLICATED, Types::Classic),
     ignored("ha-promote-on-failure", REPLICATED, Types::Classic),
@@ -158,16 +170,15 @@ pub const SPECS: &[Spec] = &[
     ignored("queue-leader-locator", BALANCED, Types::All),
     ignored("queue-master-locator", BALANCED, Types::Classic),
     ignored("queue-mode", ONE_FORMAT, Types::Classic),
-    Spec { argument_types: Types::Classic, ..ignored("queue-version", ONE_FORMAT, Types::All) },
+    Spec { argument_types: Types::Classic, ..ignored("queue-version", ONE_FORMAT, Types::Queues) },
     ignored("max-in-memory-bytes", ONE_FORMAT, Types::Quorum),
     ignored("max-in-memory-length", ONE_FORMAT, Types::Quorum),
     ignored("federation-upstream", NO_FEDERATION, Types::All),
     ignored("federation-upstream-pattern", NO_FEDERATION, Types::All),
     ignored("federation-upstream-set", NO_FEDERATION, Types::All),
-    ignored("initial-cluster-size", NO_STREAMS, Types::Stream),
-    ignored("max-age", NO_STREAMS, Types::Stream),
-    ignored("stream-filter-size-bytes", NO_STREAMS, Types::All),
-    ignored("stream-max-segment-size-bytes", NO_STREAMS, Types::Stream),
+    ignored("initial-cluster-size", "only the declaration of a stream sets its replicas", Types::Stream),
+    ignored("stream-filter-size-bytes", "filters are exact", Types::All),
+    ignored("stream-max-segment-size-bytes", "retention removes single batches", Types::Stream),
 ];
 
 impl Spec {
@@ -231,6 +242,10 @@ impl Kind {
                 let group_by = text()?.parse::<GroupBy>();
                 group_by.map_err(|error| format!("is invalid: {error}"))?.to_string().into()
             }
+            Kind::Interval => match text()? {
+                interval if interval_ms(interval).is_some() => interval.into(),
+                other => return Err(format!("is {other:?}; use a number and one of Y, M, D, h, m, s, such as 7D")),
+            },
             Kind::Ignored(_) => value.clone(),
         })
     }

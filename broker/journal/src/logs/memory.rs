@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{OffsetRange, QueueId};
 
 use super::Logs;
 
@@ -33,6 +33,15 @@ impl Logs {
     #[must_use]
     pub fn live_bytes(&self, queue: QueueId) -> u64 {
         self.logs.get(&queue).map_or(0, |log| log.live_bytes())
+    }
+
+    /// The disk space of the durable batches that hold messages within `range`.
+    #[must_use]
+    pub fn stored_bytes(&self, queue: QueueId, range: OffsetRange) -> u64 {
+        let Some(log) = self.logs.get(&queue) else { return 0 };
+        let batches = std::iter::successors(log.find(range.first), |batch| log.find(batch.end()));
+        let within = batches.take_while(|batch| batch.base < range.end).map(|batch| batch.location);
+        within.filter(|batch| batch.has_messages).map(|batch| u64::from(batch.length)).sum()
     }
 
     /// Updates the gauge of cache memory.

@@ -2,12 +2,13 @@
 
 use bellwether_amqp::message::DIRECT_REPLY_TO;
 use bellwether_amqp::{
-    Exception, Method, ReplyCode, Table, consumer_priority, consumer_timeout_ms,
+    Exception, Method, ReplyCode, Table, check_not_reading, consumer_priority, consumer_timeout_ms, read_terms,
 };
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::QueueName;
+use bellwether_protocol::stream::ReadTerms;
 use futures::future::join_all;
 
 use super::consumers::{Consumer, Role};
@@ -15,7 +16,7 @@ use super::shared_prefetch::SharedPrefetch;
 use super::unacked::Slot;
 use super::{Channel, Completion};
 use crate::amqp::connection::{Context, Waker};
-use crate::amqp::errors::{exception, precondition, queue_name};
+use crate::amqp::errors::{exception, not_for_streams, precondition, queue_name};
 use crate::amqp::generated_name;
 use crate::amqp::topology::Client;
 use crate::names::{QueueKind, reply};
@@ -59,8 +60,15 @@ impl Channel {
         };
         let (client, waker) =
             (cx.client.clone(), cx.consumer_waker(self.id, self.consumers.is_first(false))?);
+        // The queue's kind, which is not known yet, decides which of the two applies.
+        let as_reader = match (no_ack, own_prefetch) {
+            (true, _) => Err(not_for_streams("automatic acknowledgement", &name)),
+            (_, 0) => Err(precondition(format!("consumer prefetch count is not set for stream '{name}'"))),
+            _ => read_terms(arguments, rand::random()),
+        };
+        let uses = Uses { stream: as_reader.map(Box::new), queue: check_not_reading(arguments) };
         self.start(cx, async move {
-            let consumer = subscribe(&client, name, options, waker).await?;
+            let consumer = subscribe(&client, name, (options, uses), waker).await?;
             let consumer = Consumer {
                 role: Role::Active(tag),
                 no_ack,
@@ -168,7 +176,10 @@ impl Channel {
                 SubscribeOptions { prefetch: u32::MAX, priority: 0, exclusive: false, pulls: true };
             let puller = match puller {
                 Ok(known) => known,
-                Err(waker) => subscribe(&client, name.clone(), options, waker).await?,
+                Err(waker) => {
+                    let uses = Uses { stream: Err(not_for_streams("basic.get", &name)), queue: Ok(()) };
+                    subscribe(&client, name.clone(), (options, uses), waker).await?
+                }
             };
             let message = puller.subscription.get().await;
             let message = message.map_err(|error| client.queue_exception(&name, error))?;
@@ -200,11 +211,17 @@ impl Channel {
     }
 }
 
+/// How a consumer would use a stream, and whether it can use another queue.
+struct Uses {
+    stream: Result<Box<ReadTerms>, Exception>,
+    queue: Result<(), Exception>,
+}
+
 /// Attaches to a queue as a pull consumer, which the caller may turn into another kind.
 async fn subscribe(
     client: &Client,
     queue_name: QueueName,
-    options: SubscribeOptions,
+    (options, uses): (SubscribeOptions, Uses),
     waker: Waker,
 ) -> Result<Consumer, Exception> {
     let service = &client.service;
@@ -221,7 +238,12 @@ async fn subscribe(
         false => client.usable_queue(&queue_name).await?.queue,
     };
     let budget = std::sync::Arc::clone(&client.inbox_budget);
-    let subscribed = service.relay.subscribe(&client.host, queue, options, budget, waker).await;
+    let read = match QueueKind::of(queue) {
+        QueueKind::Stream => Some(uses.stream?),
+        QueueKind::Durable | QueueKind::Ephemeral => uses.queue.map(|()| None)?,
+        QueueKind::Reply => None,
+    };
+    let subscribed = service.relay.subscribe_or_read(&client.host, queue, (options, read), budget, waker).await;
     let subscription = match subscribed {
         Ok(subscription) => subscription,
         Err(error) if is_reply => {

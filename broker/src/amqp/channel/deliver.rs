@@ -13,6 +13,7 @@ use super::unacked::{Run, Slot};
 use super::{Channel, Completion};
 use crate::amqp::connection::Context;
 use crate::amqp::outbound::ChannelId;
+use crate::names::QueueKind;
 use crate::relay::Taken;
 
 /// Messages that one consumer is sent before the next one has its turn.
@@ -48,10 +49,11 @@ impl Channel {
         let max = max.min(self.consumers.shared.room_for(slot, consumer));
         let Some(taken) = (max > 0).then(|| subscription.take(max)).flatten() else { return false };
         let (consumer_tag, no_ack, channel) = (tag.clone(), *no_ack, self.id.number);
+        let is_stream = QueueKind::of(consumer.queue).is_stream();
         let first_tag = self.consumers.delivered(slot, ids(&taken), no_ack, cx.now);
         let DeliveredRun { redelivered, exchange, routing_key, .. } = &taken.run;
         let (exchange, key) = (exchange.as_str(), routing_key.as_str());
-        write_run((self.id, (!no_ack).then_some(first_tag)), &taken.run, cx, |out, at| {
+        write_run((self.id, (!no_ack).then_some(first_tag)), (&taken.run, is_stream), cx, |out, at| {
             encode_deliver(
                 out,
                 channel,
@@ -113,7 +115,7 @@ impl Channel {
             message_count: u32::try_from(left).unwrap_or(u32::MAX),
         };
         let channel = self.id.number;
-        write_run((self.id, (!no_ack).then_some(delivery_tag)), &taken.run, cx, |out, _| {
+        write_run((self.id, (!no_ack).then_some(delivery_tag)), (&taken.run, false), cx, |out, _| {
             reply.encode(channel, out)
         });
     }
@@ -158,7 +160,7 @@ pub(super) fn ids(taken: &Taken) -> Range<u64> {
 /// is set if the messages need an ack.
 fn write_run(
     (channel, first_tag): (ChannelId, Option<u64>),
-    run: &DeliveredRun,
+    (run, is_stream): (&DeliveredRun, bool),
     cx: &mut Context,
     method: impl Fn(&mut BytesMut, u64),
 ) {
@@ -170,7 +172,11 @@ fn write_run(
         };
         method(&mut cx.output, at);
         encode_content(&mut cx.output, channel.number, cx.frame_max, &one.body, |out| {
+            let start = out.len();
             message::export(one.headers.as_ref(), properties, run.returns, out);
+            if is_stream {
+                message::add_stream_offset(out, start, run.first.0 + at);
+            }
         });
         if let Some(first_tag) = first_tag {
             cx.unwritten.push(cx.output.len(), channel, first_tag + at);

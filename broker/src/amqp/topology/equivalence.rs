@@ -9,9 +9,11 @@ use bellwether_protocol::client::{DeadLetters, ExchangeOptions, QueueLimits, Que
 use bellwether_protocol::delayed_exchange::DELAYED_TYPE_ARGUMENT;
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
+use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
 
 use crate::amqp::errors::precondition;
 use crate::metadata::{declared_type, routing_type};
+use crate::names::QueueKind;
 
 /// The flags of `queue.declare`.
 #[derive(Clone, Copy, Debug)]
@@ -42,11 +44,17 @@ pub(super) fn check_queue(
         values.push(("x-expires", text(lifetime.expires_ms)));
         values.push(("x-single-active-consumer", Some(single.to_string())));
     }
-    let stored = is.amqp.as_ref().and_then(|amqp| amqp.arguments.get(GROUP_BY_ARGUMENT)?.as_str());
-    received
-        .push((GROUP_BY_ARGUMENT, text(arguments.get(GROUP_BY_ARGUMENT).and_then(Field::as_str))));
-    current.push((GROUP_BY_ARGUMENT, text(stored)));
+    let is_stream = QueueKind::of(is.queue).is_stream();
+    received.insert(0, (QUEUE_TYPE_ARGUMENT, text(declares_stream(arguments).then_some(STREAM_TYPE))));
+    current.insert(0, (QUEUE_TYPE_ARGUMENT, text(is_stream.then_some(STREAM_TYPE))));
+    let name = if is_stream { "x-max-age" } else { GROUP_BY_ARGUMENT };
+    received.push((name, text(arguments.get(name).and_then(Field::as_str))));
+    current.push((name, text(is.amqp.as_ref().and_then(|amqp| amqp.arguments.get(name)?.as_str()))));
     compare(&format!("queue '{}'", is.name), &is.virtual_host, received, current)
+}
+
+pub(super) fn declares_stream(arguments: &Table) -> bool {
+    arguments.get(QUEUE_TYPE_ARGUMENT).and_then(Field::as_str) == Some(STREAM_TYPE)
 }
 
 fn limit_values(limits: QueueLimits, dead_letters: &DeadLetters) -> Values {

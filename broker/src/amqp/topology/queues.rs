@@ -12,14 +12,14 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::QueueName;
 use futures::TryFutureExt;
 
-use super::equivalence::{self, QueueFlags};
+use super::equivalence::{self, QueueFlags, declares_stream};
 use super::exchanges::{RESERVED_PREFIX, reserved};
 use super::{Client, with_retries};
-use crate::amqp::errors::{exception, not_found, precondition, queue_name};
+use crate::amqp::errors::{exception, not_for_streams, not_found, precondition, queue_name};
 use crate::amqp::generated_name;
 use crate::auth::ResourceKind;
 use crate::names::ephemeral::{self, NAME_PREFIX};
-use crate::names::reply;
+use crate::names::{QueueKind, reply};
 
 /// Attempts at a declaration. Each further one means that the queue was deleted meanwhile.
 const DECLARE_ATTEMPTS_MAX: usize = 8;
@@ -90,6 +90,9 @@ impl Client {
             return self.check_queue(name).await;
         }
         let is_generated = name.is_empty();
+        if declares_stream(arguments) && (is_generated || flags.exclusive) {
+            return Err(precondition("a stream needs a name, and cannot be exclusive"));
+        }
         let name = self.declared_name(name, flags).await?;
         let options = queue_options(name.as_str(), &self.host, flags.auto_delete, arguments)?;
         let may_create = self.rights.may_declare_queue(&name, &options.dead_letters);
@@ -222,6 +225,9 @@ impl Client {
         let request = Request::PurgeQueue { queue: name.clone() };
         self.permit(self.rights.check(&request))?;
         let queue = self.usable_queue(&name).await?;
+        if QueueKind::of(queue.queue).is_stream() {
+            return Err(not_for_streams("queue.purge", &name));
+        }
         let purged = self.service.relay.purge(&self.host, queue.queue).await;
         self.audit(&request, &purged);
         let purged = purged.map_err(|error| self.queue_exception(&name, error))?;

@@ -150,6 +150,7 @@ impl Rights {
             Request::AttachConsumer { queue, .. }
             | Request::AttachConsumerWithHistory(AttachConsumerWith { queue, .. }, _)
             | Request::AttachConsumerWith(AttachConsumerWith { queue, .. }) => self.may_read(queue),
+            Request::AttachReader(attach) => self.may_read(&attach.stream),
             Request::Backlog(request) => self.may_read(request.queue()),
             Request::DescribeQueue { queue } if self.can_see(queue.as_str()) => Ok(()),
             Request::DescribeQueue { queue } => self.may_read(queue),

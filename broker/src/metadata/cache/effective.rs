@@ -7,6 +7,7 @@ use bellwether_amqp::options::{
 use bellwether_coordinator::records::{QueueBehavior, QueueDefinition};
 use bellwether_protocol::client::{Lifetime, QueueLimits, QueueOptions, RetryDelays};
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
+use bellwether_protocol::stream::interval_ms;
 
 /// A queue's options in effect, without defaults.
 pub(crate) struct Effective {
@@ -70,6 +71,7 @@ impl Effective {
         QueueBehavior {
             group_by: settings.text(key::GROUP_BY).and_then(|text| text.parse().ok()),
             is_delay_queue: is_delay_queue(declared),
+            max_age_ms: settings.text(key::MAX_AGE).and_then(interval_ms),
             is_quorum: *kind == QueueType::Quorum,
             forbids_requeue: settings.count(key::DELIVERY_LIMIT) == Some(0),
             drops_unroutable: has_exchange

@@ -17,6 +17,7 @@ use tracing::warn;
 
 use super::Catalog;
 use super::effective::Effective;
+use crate::names::QueueKind;
 
 /// A policy with its compiled pattern.
 #[derive(Debug)]
@@ -92,13 +93,16 @@ impl Policies {
             .inherited_type
             .as_ref()
             .or(self.default_queue_types.get(&declared.virtual_host));
-        given().or(default.filter(|_| !is_temporary).map(String::as_str)).unwrap_or("classic")
+        let name = given().or(default.filter(|_| !is_temporary).map(String::as_str));
+        // Only the id makes a queue a stream.
+        name.filter(|name| *name != "stream" || QueueKind::of(declared.queue).is_stream()).unwrap_or("classic")
     }
 
     /// A queue's options in effect, and the policy that applies to it.
     fn resolve(&self, declared: &QueueDefinition) -> (Effective, Option<&Policy>) {
         let type_name = self.queue_type(declared);
         let kind = match (&declared.amqp, type_name) {
+            _ if QueueKind::of(declared.queue).is_stream() => QueueType::Stream,
             (None, _) => QueueType::Native,
             (Some(_), "quorum") => QueueType::Quorum,
             (Some(_), _) => QueueType::Classic,
@@ -110,7 +114,7 @@ impl Policies {
             Some(ApplyTo::All | ApplyTo::Queues) => true,
             Some(ApplyTo::ClassicQueues) => type_name == "classic",
             Some(ApplyTo::QuorumQueues) => type_name == "quorum",
-            Some(ApplyTo::Streams) => type_name == "stream",
+            Some(ApplyTo::Streams) => kind == QueueType::Stream,
             Some(_) => false,
         };
         let mut skipped = Vec::new();
@@ -118,7 +122,7 @@ impl Policies {
             self.matching(&declared.virtual_host, declared.name.as_str(), applies).find(|one| {
                 let foreign = one.for_queues.foreign_key(kind);
                 skipped.extend(foreign.map(|key| (&one.details.policy.name, key)));
-                foreign.is_none()
+                foreign.is_none() && one.for_queues.concerns(kind)
             });
         let (policy, none) = (chosen.map(|one| &one.details.policy), PolicySettings::default());
         let given = chosen.map_or(&none, |one| &one.for_queues);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bellwether_coordinator::coordinator::{Conflict, Coordinator};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_SCHEDULES, QueueDefinition,
+    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_SCHEDULES, FEATURE_LEVEL_STREAMS, QueueDefinition,
 };
 use bellwether_protocol::client::{ExchangeOptions, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -26,10 +26,11 @@ use super::queues::{
 };
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
-use super::{Declarations, delay_queues, groups};
+use super::{Declarations, delay_queues, groups, streams};
 use crate::metadata::cache::exchange_types::is_delayed;
 use crate::metadata::cache::quota_usage::ObjectKind;
 use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, unavailable};
+use crate::names::QueueKind;
 
 /// The feature's name in error messages.
 const FEATURE: &str = "AMQP or named exclusive queues";
@@ -233,7 +234,9 @@ impl Declarations {
         deadline: Instant,
         in_doubt: &mut bool,
     ) -> Result<Option<Arc<QueueDefinition>>, ErrorBody> {
-        let id = QueueId(Uuid::new_v4());
+        let is_stream = streams::is_stream(wanted.amqp.as_ref());
+        let kind = if is_stream { QueueKind::Stream } else { QueueKind::Durable };
+        let id = kind.id(Uuid::new_v4().as_u128());
         let mut plan = self.plan(id, &wanted.virtual_host, &wanted.name, options)?;
         let QueueDefinition { replicas_wanted, min_isr, .. } = plan.definition;
         plan.definition = QueueDefinition { queue: id, replicas_wanted, min_isr, ..wanted.clone() };
@@ -256,6 +259,9 @@ pub(super) fn checked_queue(
     delay_queues::check_declaration(name, &options, amqp)?;
     match (amqp, groups::group_by(amqp)) {
         (None, _) => checked_native(options),
+        (Some(amqp), _) if streams::is_stream(Some(amqp)) => {
+            streams::check(&options, amqp).and_then(|()| checked_amqp(options))
+        }
         (Some(_), None) => checked_amqp(options),
         (Some(_), Some(group_by)) => groups::checked(checked_amqp(options)?, group_by),
     }
@@ -263,6 +269,9 @@ pub(super) fn checked_queue(
 
 /// The feature level that a queue's AMQP declaration needs beyond AMQP itself, with its name.
 pub(super) fn queue_feature_level(amqp: Option<&AmqpDeclaration>) -> Option<(u32, &'static str)> {
+    if streams::is_stream(amqp) {
+        return Some((FEATURE_LEVEL_STREAMS, "streams"));
+    }
     let grouped = groups::group_by(amqp).map(|_| "message groups");
     let what = grouped.or(is_delayed(amqp).then_some("delayed exchanges"))?;
     Some((FEATURE_LEVEL_SCHEDULES, what))

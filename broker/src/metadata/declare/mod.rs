@@ -19,6 +19,7 @@ mod ephemeral;
 mod ephemeral_space;
 pub(super) mod exchanges;
 pub(super) mod groups;
+pub(super) mod streams;
 mod message_moves;
 pub(super) mod message_options;
 pub(super) mod move_progress;

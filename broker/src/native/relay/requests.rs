@@ -10,6 +10,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, QueueId, RequestId};
 use bellwether_protocol::names::QueueName;
+use bellwether_protocol::stream::ReadTerms;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -35,9 +36,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     ) {
         let service = Arc::clone(&self.service);
         match request {
-            RelayRequest::Attach(attach) => self.attach_relayed(id, attach, None).await,
+            RelayRequest::Attach(attach) => self.attach_relayed(id, attach, None, None).await,
+            RelayRequest::Read(attach, terms) => self.attach_relayed(id, attach, None, Some(terms)).await,
             RelayRequest::Reattach(attach, history) => {
-                self.attach_relayed(id, attach, Some(history)).await;
+                self.attach_relayed(id, attach, Some(history), None).await;
             }
             RelayRequest::AwaitConsumers { queue, leader, epoch } => {
                 self.answer_later(id, async move {
@@ -113,6 +115,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         id: RequestId,
         wanted: RelayAttach,
         history: Option<ConsumerHistory>,
+        read: Option<Box<ReadTerms>>,
     ) {
         let RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow } = wanted;
         let terms = ConsumerTerms { pulls, ..ConsumerTerms::default() };
@@ -136,7 +139,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             reply,
         };
         let service = Arc::clone(&self.service);
-        service.send_to(queue, ShardInput::AttachRelayed { attach, exclusive, flow }).await;
+        let input = match read {
+            Some(terms) => ShardInput::AttachReader { attach, terms, flow: Some(flow) },
+            None => ShardInput::AttachRelayed { attach, exclusive, flow },
+        };
+        service.send_to(queue, input).await;
         self.requests.spawn(async move {
             await_attach(&service, &outlet, queue, attached).await;
             Finished::Other

@@ -183,6 +183,9 @@ fn handle_answer(link: &Link, id: RequestId, answer: Result<Response, ErrorBody>
         (Some(Pending::Attach(consumer)), Ok(Response::ConsumerAttached(attached))) => {
             notify(link, consumer, Event::Attached(attached));
         }
+        (Some(Pending::Attach(consumer)), Ok(Response::ReaderAttached(attached))) => {
+            notify(link, consumer, Event::ReaderAttached(attached));
+        }
         (Some(Pending::Attach(consumer)), Ok(other)) => {
             notify(link, consumer, Event::Lost(retry::unexpected_response(&other)));
         }

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bellwether_protocol::client::{ConsumerHistory, RelayAttach, RelayRequest, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, RequestId};
+use bellwether_protocol::stream::ReadTerms;
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 
@@ -111,11 +112,12 @@ impl Link {
     }
 
     /// Attaches a registered consumer, which receives the result as an event.
-    pub fn attach(&self, attach: RelayAttach, history: Option<ConsumerHistory>) {
+    pub fn attach(&self, attach: RelayAttach, history: Option<ConsumerHistory>, read: Option<Box<ReadTerms>>) {
         let pending = Pending::Attach(attach.consumer);
-        let request = match history {
-            Some(history) => RelayRequest::Reattach(attach, history),
-            None => RelayRequest::Attach(attach),
+        let request = match (read, history) {
+            (Some(terms), _) => RelayRequest::Read(attach, terms),
+            (None, Some(history)) => RelayRequest::Reattach(attach, history),
+            (None, None) => RelayRequest::Attach(attach),
         };
         self.submit(Request::Relay(request), pending);
     }

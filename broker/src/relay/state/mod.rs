@@ -23,6 +23,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
+use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
 use bellwether_queue::merged;
 
 use super::{SubscribeOptions, Taken};
@@ -40,6 +41,7 @@ pub(super) struct AttachmentId(u64);
 #[derive(Debug)]
 pub(super) enum Event {
     Attached(ConsumerAttached),
+    ReaderAttached(ReaderAttached),
     Delivered(Epoch, Vec<DeliveredRun>),
     /// Settles up to this number are committed.
     Settled(u64),
@@ -63,6 +65,10 @@ pub(super) enum Output {
 pub(super) struct SubscriptionState {
     queue: QueueId,
     options: SubscribeOptions,
+    /// Set for a reader of a stream, with its progress.
+    read: Option<Box<ReadTerms>>,
+    /// What the reader claimed when the current attachment began.
+    claimed: Vec<OffsetRange>,
     phase: Phase,
     attachment: AttachmentId,
     /// The epoch of the latest successful attachment.
@@ -118,6 +124,8 @@ impl SubscriptionState {
         SubscriptionState {
             queue,
             options,
+            read: None,
+            claimed: Vec::new(),
             phase: Phase::Detached,
             attachment: AttachmentId::default(),
             epoch: None,
@@ -135,6 +143,22 @@ impl SubscriptionState {
             settle_losses: 0,
             failure: None,
         }
+    }
+
+    /// Makes this a reader of a stream, before its first attachment.
+    pub fn set_read_terms(&mut self, terms: Option<Box<ReadTerms>>) {
+        self.read = terms;
+    }
+
+    /// A reader's terms for the attachment that opens with `claim`.
+    pub fn read_terms(&mut self, claim: Option<&Claim>) -> Option<Box<ReadTerms>> {
+        self.read.as_ref()?;
+        self.claimed = claim.map(|claim| claim.ranges.clone()).unwrap_or_default();
+        // The leader takes what is not claimed for settled, and the cursor must not pass it.
+        let unclaimed = self.unsettled().get(self.claimed.len()).copied();
+        let terms = self.read.as_mut()?;
+        unclaimed.into_iter().for_each(|range| terms.on_requeued(range.first));
+        Some(terms.clone())
     }
 
     /// Abandons the current attachment and starts the next.
@@ -198,11 +222,15 @@ impl SubscriptionState {
         let attached = self.phase == Phase::Attached;
         match event {
             Event::Attached(answer) if !attached => self.handle_attached(&answer),
+            Event::ReaderAttached(answer) if !attached => self.handle_reader_attached(answer),
             Event::Delivered(epoch, runs) if attached && Some(epoch) == self.epoch => {
                 self.was_served = true;
                 for run in runs {
                     self.received.messages += u64::from(run.messages.count());
                     self.received.bytes += run.messages.len() as u64;
+                    if let Some(terms) = &mut self.read {
+                        terms.on_delivered(inbox::offsets_of(&run).end);
+                    }
                     self.inbox.push(run);
                 }
             }
@@ -211,7 +239,7 @@ impl SubscriptionState {
             Event::Cancelled if attached => self.cancellation = Cancellation::Applied,
             Event::Lost(error) => self.lose(error),
             // Dropping a delivery would leave its messages held forever, so attach again.
-            Event::Attached(_) | Event::Delivered(..) | Event::Settled(_) | Event::Cancelled => {
+            Event::Attached(_) | Event::ReaderAttached(_) | Event::Delivered(..) | Event::Settled(_) | Event::Cancelled => {
                 let text = "the queue's leader sent a frame that does not match the attachment";
                 self.lose(ErrorBody::unknown(ErrorCode::Internal, text));
             }
@@ -235,7 +263,12 @@ impl SubscriptionState {
     pub fn settle_as(&mut self, kind: (Settlement, RequeueCause), ids: &[Range<u64>]) {
         for ids in ids {
             let held = self.ids.count();
-            self.ids.remove(ids.clone(), |offsets| self.settles.add(kind, offsets));
+            self.ids.remove(ids.clone(), |offsets| {
+                if let Some(terms) = self.read.as_mut().filter(|_| kind.0 == Settlement::Return) {
+                    terms.on_requeued(offsets.first);
+                }
+                self.settles.add(kind, offsets);
+            });
             let is_lost = held - self.ids.count() < ids.end.saturating_sub(ids.start);
             self.settle_losses += u64::from(is_lost && kind.0 != Settlement::Return);
         }
@@ -243,7 +276,9 @@ impl SubscriptionState {
 
     /// Forgets taken messages that never reached the client. The detach returns them.
     pub fn forget(&mut self, ids: Range<u64>) {
-        self.ids.remove(ids, |_| {});
+        self.ids.remove(ids, |offsets| {
+            self.read.iter_mut().for_each(|terms| terms.on_requeued(offsets.first));
+        });
     }
 
     /// Returns the inbox to the queue, and tells whether it held anything. It does nothing while
@@ -252,7 +287,8 @@ impl SubscriptionState {
         let is_quiet = self.phase == Phase::Attached
             && self.unconfirmed_flows == 0
             && self.flow.prefetch == self.options.prefetch;
-        if !self.states_causes || !is_quiet || self.inbox.is_empty() {
+        // A stream would not send them again.
+        if !self.states_causes || !is_quiet || self.read.is_some() || self.inbox.is_empty() {
             return false;
         }
         for offsets in std::mem::take(&mut self.inbox).offsets() {
@@ -371,9 +407,13 @@ impl SubscriptionState {
         self.settles.is_done_up_to(mark)
     }
 
-    fn claim(&self) -> Option<Claim> {
+    fn unsettled(&self) -> Vec<OffsetRange> {
         let all = self.inbox.offsets().chain(self.ids.offsets()).chain(self.settles.claimable());
-        let ranges = ranges::within_claim_limits(merged(all.collect()));
+        merged(all.collect())
+    }
+
+    fn claim(&self) -> Option<Claim> {
+        let ranges = ranges::within_claim_limits(self.unsettled());
         let epoch = self.epoch.filter(|_| !ranges.is_empty())?;
         Some(Claim { queue: self.queue, epoch, ranges })
     }
@@ -395,6 +435,18 @@ impl SubscriptionState {
         if self.flow.cancelled {
             self.cancellation = Cancellation::Applied;
         }
+    }
+
+    fn handle_reader_attached(&mut self, ReaderAttached { progress, has_resumed }: ReaderAttached) {
+        let mut held = std::mem::take(&mut self.claimed);
+        held.retain(|_| has_resumed);
+        let Some(terms) = &mut self.read else { return };
+        // The answer lacks what was requeued during the attach.
+        let requeued = terms.progress.and_then(|before| before.requeued).filter(|_| has_resumed);
+        terms.progress = Some(progress);
+        requeued.into_iter().for_each(|offset| terms.on_requeued(offset));
+        let (epoch, queue) = (progress.epoch, progress.queue);
+        self.handle_attached(&ConsumerAttached { epoch, queue, held, settled: Vec::new() });
     }
 
     fn lose(&mut self, error: ErrorBody) {

@@ -13,6 +13,7 @@ use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{ConsumerHandle, QueueId};
 use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::stream::ReadTerms;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
@@ -59,7 +60,23 @@ impl Relay {
         budget: Arc<InboxBudget>,
         wake: Arc<dyn Fn() + Send + Sync>,
     ) -> Result<Subscription, ErrorBody> {
+        self.subscribe_or_read(host, queue, (options, None), budget, wake).await
+    }
+
+    /// Like [`Relay::subscribe`]. With `read`, it attaches a reader of a stream.
+    ///
+    /// # Errors
+    /// As for [`Relay::subscribe`].
+    pub async fn subscribe_or_read(
+        &self,
+        host: &VirtualHost,
+        queue: QueueId,
+        (options, read): (SubscribeOptions, Option<Box<ReadTerms>>),
+        budget: Arc<InboxBudget>,
+        wake: Arc<dyn Fn() + Send + Sync>,
+    ) -> Result<Subscription, ErrorBody> {
         let shared = Shared::new(self.clone(), host.clone(), queue, options, budget, wake);
+        shared.update(|state| state.set_read_terms(read));
         let (closing, finished) = (CancellationToken::new(), CancellationToken::new());
         let finish = finished.clone().drop_guard();
         tokio::spawn(driver::run(Arc::clone(&shared), closing.clone(), finish));

@@ -147,8 +147,9 @@ impl Shared {
                     age_ms: Some(u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
                     was_served: locked.state.was_served(),
                 });
+                let read = locked.state.read_terms(request.claim.as_ref());
                 drop(locked);
-                link.attach(request, history);
+                link.attach(request, history, read);
             }
             Err(error) => self.handle_event(attachment, Event::Lost(error)),
         }
@@ -165,7 +166,7 @@ impl Shared {
 
     pub fn handle_event(&self, attachment: AttachmentId, event: Event) {
         let offers_messages = match &event {
-            Event::Attached(_) | Event::Delivered(..) | Event::Regulated => true,
+            Event::Attached(_) | Event::ReaderAttached(_) | Event::Delivered(..) | Event::Regulated => true,
             Event::Settled(_) | Event::Cancelled | Event::Lost(_) => false,
         };
         let (has_messages, is_current) = self.update(|state| {

@@ -10,6 +10,7 @@ use bellwether_queue::BrowsedRun;
 use tokio::sync::oneshot;
 
 use super::ReplicatedLog;
+use crate::names::QueueKind;
 use crate::names::shell_quote::{quote_for_shell, vhost_flag};
 use crate::shard::background_io::ReadReservation;
 use crate::shard::context::ShardContext;
@@ -39,6 +40,8 @@ pub struct BrowseResult {
     pub high_watermark: Offset,
     /// The batches for a prefix of `shown`.
     pub batches: Vec<Batch>,
+    /// In a stream, the stream offsets that `shown` begins at and that the stream ends at.
+    pub stream_offsets: Option<OffsetRange>,
     /// The memory reservation for `batches`, if they were read from disk.
     pub(crate) held: Option<ReadReservation>,
 }
@@ -79,12 +82,20 @@ impl ReplicatedLog {
     fn begin_browsing(
         &self,
         ctx: &ShardContext,
-        look: BrowseRange,
+        mut look: BrowseRange,
     ) -> Result<Box<BrowseResult>, ErrorBody> {
         let term = self.term.as_ref().filter(|_| self.is_serving() && self.may_append());
         let Some(term) = term else { return Err(self.not_leader(ctx)) };
         if !term.lease().is_valid(ctx.now) {
             return Err(self.no_lease_error());
+        }
+        let stream_offsets = QueueKind::of(self.id).is_stream().then(|| {
+            let OffsetRange { first, end } = self.machine.stream_offsets();
+            OffsetRange { first: look.from.max(first), end }
+        });
+        if stream_offsets.is_some() {
+            look.from = self.machine.to_log_offset(look.from);
+            look.until = look.until.map(|until| self.machine.to_log_offset(until));
         }
         let high_watermark = self.machine.applied();
         let until = look.until.map_or(high_watermark, |until| until.min(high_watermark));
@@ -97,6 +108,7 @@ impl ReplicatedLog {
             next: next.max(look.from),
             high_watermark,
             batches: Vec::new(),
+            stream_offsets,
             held: None,
         }))
     }

@@ -32,7 +32,7 @@ pub(crate) enum Waiter {
     Purge {
         reply: oneshot::Sender<Result<u64, ErrorBody>>,
     },
-    /// A release or cancellation of this many scheduled messages.
+    /// A change of this many scheduled messages or cursors.
     Change {
         messages: u64,
         reply: Reply<BacklogResponse>,

@@ -96,6 +96,14 @@ impl ReplicatedLog {
         self.replica.leader_epoch().is_some() && !self.is_deleting()
     }
 
+    /// Checks that this broker may answer an operator's request.
+    pub fn check_leads(&self, ctx: &ShardContext) -> Result<(), ErrorBody> {
+        if !self.is_serving() || !self.may_append() {
+            return Err(self.not_leader(ctx));
+        }
+        if self.is_isolated(ctx) { Err(self.isolated_error(ctx)) } else { Ok(()) }
+    }
+
     /// Whether the previous leader's consumers may still return.
     pub fn is_taking_over(&self) -> bool {
         self.term.as_ref().is_some_and(|term| term.taking_over)

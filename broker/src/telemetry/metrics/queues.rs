@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellwether_protocol::client::QueueCounts;
 use bellwether_protocol::ids::BrokerId;
-use bellwether_protocol::names::{QueueName, VirtualHost};
+use bellwether_protocol::names::{CursorName, QueueName, VirtualHost};
 use wildmatch::WildMatch;
 
 use super::{Family, Kind};
@@ -57,6 +57,15 @@ pub struct QueueSample {
     pub in_sync: u64,
 }
 
+/// A sample of one cursor of a stream led by this broker.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CursorSample {
+    pub virtual_host: VirtualHost,
+    pub queue: QueueName,
+    pub cursor: CursorName,
+    pub lag: u64,
+}
+
 /// Replication lag of one follower, aggregated over the queues led by this broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FollowerLag {
@@ -94,6 +103,8 @@ impl FollowerLag {
 pub struct ShardSample {
     /// The selected queues, limited to the first by name.
     pub queues: Vec<QueueSample>,
+    /// Their cursors, limited likewise.
+    pub cursors: Vec<CursorSample>,
     /// The number of queues that match the patterns, including omitted ones.
     pub selected: u64,
     pub ready: u64,
@@ -109,6 +120,7 @@ impl ShardSample {
     /// Merges another shard's sample into this one.
     pub fn merge(&mut self, other: ShardSample) {
         self.queues.extend(other.queues);
+        self.cursors.extend(other.cursors);
         self.selected += other.selected;
         self.ready += other.ready;
         self.unsettled += other.unsettled;
@@ -126,6 +138,8 @@ impl ShardSample {
         let name = |queue: &QueueSample| (queue.virtual_host.clone(), queue.queue.clone());
         self.queues.sort_by_cached_key(name);
         self.queues.truncate(most);
+        self.cursors.sort_unstable();
+        self.cursors.truncate(most);
     }
 
     /// The number of queues that match the patterns but exceed the limit.
@@ -271,6 +285,17 @@ pub const QUEUE_METRICS: &[Column<QueueSample, u64>] = &[
         |queue| queue.counters.requeued_messages,
     ),
 ];
+
+/// One series per cursor of a selected stream.
+pub const CURSOR_METRICS: &[Column<CursorSample, u64>] = &[(
+    Family {
+        name: "bellwether_stream_cursor_lag_messages",
+        kind: Kind::Gauge,
+        labels: &["virtual_host", "queue", "cursor"],
+        help: "Retained messages that the cursor has not passed.",
+    },
+    |cursor| cursor.lag,
+)];
 
 /// One series per broker that follows queues led by this broker.
 pub const FOLLOWER_METRICS: &[Column<FollowerLag, f64>] = &[

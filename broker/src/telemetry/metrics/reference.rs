@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use super::queues::{FOLLOWER_METRICS, QUEUE_METRICS, TOTAL_METRICS};
+use super::queues::{CURSOR_METRICS, FOLLOWER_METRICS, QUEUE_METRICS, TOTAL_METRICS};
 use super::{Metric, Metrics, memory, process};
 
 /// The Prometheus type of a metric.
@@ -111,6 +111,11 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
              counter pauses while another broker leads and resumes when the leadership returns, so `sum without\n\
              (instance) (rate(…))` gives the queue's rate.",
             column_families(QUEUE_METRICS),
+        ),
+        (
+            "Cursors",
+            "Reported for the streams among those queues, limited to the first `metrics-queues-max` cursors.",
+            column_families(CURSOR_METRICS),
         ),
         (
             "Followers",

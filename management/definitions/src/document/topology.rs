@@ -15,7 +15,7 @@ impl Reader {
     pub(super) fn read_virtual_host(&mut self, row: Row<'_>) -> Result<(), Invalid> {
         let options = vhost::parse(row.value)?;
         if options.as_ref().is_some_and(|it| it.default_queue_type.as_deref() == Some("stream")) {
-            let text = "streams are not supported, so a queue without a type is an ordinary queue";
+            let text = "a stream must state its type, so a queue without one is an ordinary queue";
             self.note(row.object.clone().remark(text));
         }
         let protected = "protected_from_deletion";
@@ -61,7 +61,6 @@ impl Reader {
         let kind = arguments["x-queue-type"].as_str().or(row.value["type"].as_str());
         let why = match kind {
             _ if name.as_str().starts_with(RESERVED_PREFIX) => RESERVED,
-            Some("stream") => "streams are not supported",
             Some("rabbit_mqtt_qos0_queue") => "MQTT is not supported",
             _ => {
                 let queue = Queue::parse(name.as_str(), &row.host, row.value)?;

@@ -6,6 +6,7 @@ mod cluster;
 mod elections;
 mod explain;
 mod groups;
+mod streams;
 mod health;
 mod moves;
 mod routing;
@@ -34,6 +35,7 @@ pub(super) fn routes() -> Vec<Route> {
         moves::routes(),
         routing::routes(),
         scheduled::routes(),
+        streams::routes(),
     ];
     modules.into_iter().flatten().collect()
 }

@@ -34,6 +34,7 @@ impl WorkQueue {
                 }
                 self.attach_handler().attach(log, ctx, attach, relayed);
             }
+            Request::AttachReader(..) => request.refuse(|| not_a_stream(log)),
             Request::Regulate { consumer, flow, reply } => {
                 self.regulate(log, ctx, consumer, flow, reply)?;
             }
@@ -200,12 +201,9 @@ impl WorkQueue {
     }
 }
 
-/// Checks that this broker may answer an operator's request.
-fn check_leads(log: &ReplicatedLog, ctx: &ShardContext) -> Result<(), ErrorBody> {
-    if !log.is_serving() || !log.may_append() {
-        return Err(log.not_leader(ctx));
-    }
-    if log.is_isolated(ctx) { Err(log.isolated_error(ctx)) } else { Ok(()) }
+fn not_a_stream(log: &ReplicatedLog) -> ErrorBody {
+    let text = format!("queue {} is not a stream; consume from it instead", log.name());
+    ErrorBody::not_done(ErrorCode::InvalidOption, text)
 }
 
 fn answer_backlog(
@@ -214,7 +212,7 @@ fn answer_backlog(
     request: BacklogRequest,
     reply: Reply<BacklogResponse>,
 ) {
-    if let Err(error) = check_leads(log, ctx) {
+    if let Err(error) = log.check_leads(ctx) {
         return send_reply(reply, Err(error));
     }
     let answer = match request {
@@ -233,12 +231,15 @@ fn answer_backlog(
         }
         BacklogRequest::ListScheduled { after, limit, .. } => Ok(schedule::list(log, after, limit)),
         BacklogRequest::DescribeGroups { limit, .. } => groups::describe(log, limit),
+        BacklogRequest::DescribeStream { .. } | BacklogRequest::SetCursor { .. } => {
+            Err(not_a_stream(log))
+        }
     };
     send_reply(reply, answer);
 }
 
 fn purge(log: &mut ReplicatedLog, ctx: &mut ShardContext, reply: Reply<u64>) {
-    if let Err(error) = check_leads(log, ctx).and_then(|()| log.check_takeover_is_over()) {
+    if let Err(error) = log.check_leads(ctx).and_then(|()| log.check_takeover_is_over()) {
         return send_reply(reply, Err(error));
     }
     let record = log.machine_mut().purge();

@@ -1,0 +1,214 @@
+//! Admits readers: waits until the leader may deliver, finds each one's position, and decides
+//! whether it resumes from an earlier attachment.
+
+use std::collections::BTreeMap;
+
+use bellwether_log::Batch;
+use bellwether_protocol::client::Flow;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX};
+use bellwether_protocol::stream::{ReadProgress, ReadTerms, ReaderAttached, StreamPosition};
+
+use super::cursors::Cursors;
+use super::reader::Reader;
+use super::seek::Seek;
+use super::service::Readers;
+use crate::shard::background_io::ReadPurpose;
+use crate::shard::context::ShardContext;
+use crate::shard::input::{AttachConsumer, ConsumerKey};
+use crate::shard::log::{Fault, ReplicatedLog};
+use crate::shard::relayed::{Relayed, not_relayed_error};
+use crate::shard::request::send_reply;
+
+/// Maximum waiting attaches, and claim ranges among them. Further readers are told to try again.
+const WAITING_MAX: usize = 4096;
+const CLAIM_RANGES_MAX: usize = 1_000_000;
+
+/// The readers that are not attached yet.
+#[derive(Default)]
+pub(super) struct Attaches(BTreeMap<ConsumerKey, Attach>);
+
+struct Attach {
+    request: AttachConsumer,
+    relayed: Option<Relayed>,
+    terms: ReadTerms,
+    seek: Option<Seek>,
+}
+
+impl Attaches {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn add(
+        &mut self,
+        log: &ReplicatedLog,
+        ctx: &ShardContext,
+        request: AttachConsumer,
+        relayed: Option<Relayed>,
+        terms: ReadTerms,
+    ) {
+        let ranges: usize = self.0.values().map(|waiting| waiting.claimed().len()).sum();
+        let admitted = match terms.progress {
+            _ if log.is_isolated(ctx) => Err(log.isolated_error(ctx)),
+            _ if self.0.len() >= WAITING_MAX || ranges > CLAIM_RANGES_MAX => Err(log.not_leader(ctx)),
+            Some(progress) if progress.queue != log.id() => {
+                let text = format!("stream {} was deleted and redeclared", log.name());
+                Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text))
+            }
+            // This leader does not know yet that it was deposed.
+            Some(progress) if progress.epoch > log.term().epoch() => Err(log.not_leader(ctx)),
+            Some(_) | None => terms.filter.check(),
+        };
+        match admitted {
+            Ok(()) => _ = self.0.insert(request.consumer, Attach { request, relayed, terms, seek: None }),
+            Err(error) => send_reply(request.reply, Err(error)),
+        }
+    }
+
+    pub fn remove(&mut self, key: ConsumerKey) {
+        self.0.remove(&key);
+    }
+
+    pub fn regulate(&mut self, key: ConsumerKey, flow: Flow) -> Result<(), ErrorBody> {
+        let relayed = self.0.get_mut(&key).and_then(|attach| attach.relayed.as_mut());
+        relayed.map(|relayed| relayed.regulate(flow)).ok_or_else(not_relayed_error)
+    }
+
+    pub fn refuse(&mut self, error: &ErrorBody) {
+        for attach in std::mem::take(&mut self.0).into_values() {
+            send_reply(attach.request.reply, Err(error.clone()));
+        }
+    }
+
+    pub fn redeem_ticket(&mut self, key: ConsumerKey, ticket: u64) -> bool {
+        self.seek(key).is_some_and(|seek| seek.redeem_ticket(ticket))
+    }
+
+    pub fn on_read(&mut self, key: ConsumerKey, batches: &[Batch]) -> Result<(), Fault> {
+        self.seek(key).map_or(Ok(()), |seek| seek.on_read(batches))
+    }
+
+    /// Attaches the readers whose position is known. Until a deposed leader's lease has ended, that
+    /// leader could still send to a cursor's previous reader.
+    pub fn process(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        readers: &mut Readers,
+        cursors: &mut Cursors,
+    ) -> Result<(), Fault> {
+        if self.is_empty() || !log.may_dispatch(ctx.now) || !log.may_append() {
+            return Ok(());
+        }
+        for (key, mut attach) in std::mem::take(&mut self.0) {
+            match attach.position(log, ctx, cursors)? {
+                Some(next) => attach.complete(log, ctx, readers, cursors, next),
+                None => _ = self.0.insert(key, attach),
+            }
+        }
+        Ok(())
+    }
+
+    fn seek(&mut self, key: ConsumerKey) -> Option<&mut Seek> {
+        self.0.get_mut(&key)?.seek.as_mut()
+    }
+}
+
+impl Attach {
+    fn claimed(&self) -> &[OffsetRange] {
+        self.request.claim.as_ref().map_or(&[], |claim| &claim.ranges)
+    }
+
+    /// Where the reader starts unless it resumes. `None` while that is being searched for.
+    fn position(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        cursors: &Cursors,
+    ) -> Result<Option<Offset>, Fault> {
+        if let Some(cursor) = self.terms.cursor.as_ref().and_then(|name| cursors.get(name)) {
+            return Ok(Some(cursor.offset));
+        }
+        if let Some(progress) = self.terms.progress {
+            return Ok(Some(progress.next.min(reused_from(log, ctx, progress))));
+        }
+        let OffsetRange { first, end } = log.machine().stream_offsets();
+        let time_ms = match self.terms.start {
+            StreamPosition::First => return Ok(Some(first)),
+            StreamPosition::Last => return Ok(Some(Offset(end.0.saturating_sub(1)).max(first))),
+            StreamPosition::Offset(at) => return Ok(Some(Offset(at.min(POSITION_MAX)).max(first))),
+            StreamPosition::Time(time_ms) => time_ms,
+            StreamPosition::Ago(ms) => log.next_time(ctx).saturating_sub(ms),
+            _ => return Ok(Some(end)),
+        };
+        let consumer = self.request.consumer;
+        let seek = self.seek.get_or_insert_with(|| Seek::new(log, time_ms));
+        let found = seek.advance(log, ctx, |ticket| ReadPurpose::Deliver { consumer, ticket })?;
+        Ok(found.map(|log_offset| log.machine().to_stream_offset(log_offset)))
+    }
+
+    /// The progress to continue from. There is none if the offsets may have changed their meaning,
+    /// or if the cursor has had another reader or was reset.
+    fn resumable(&self, log: &ReplicatedLog, cursors: &Cursors) -> Option<ReadProgress> {
+        let cursor = self.terms.cursor.as_ref().and_then(|name| cursors.get(name));
+        self.terms.progress.filter(|progress| {
+            progress.is_active
+                && progress.epoch >= log.replica().last_forced_epoch()
+                && cursor.is_none_or(|cursor| cursor.reader == Some(self.terms.reader))
+        })
+    }
+
+    fn complete(
+        self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        readers: &mut Readers,
+        cursors: &mut Cursors,
+        next: Offset,
+    ) {
+        let (key, resumed) = (self.request.consumer, self.resumable(log, cursors));
+        let mut reader = Reader::new(&self.request, self.relayed, self.terms.clone(), next);
+        if let Some(progress) = resumed {
+            reader.resume(progress, self.claimed());
+        }
+        // A standby that was activated without learning of it is the cursor's reader too.
+        let mut is_holder = resumed.is_some();
+        if let Some(name) = reader.cursor() {
+            if let Err(error) = cursors.check_capacity(log, name) {
+                return send_reply(self.request.reply, Err(error));
+            }
+            is_holder |= cursors.get(name).is_some_and(|cursor| cursor.is_held && cursor.reader == Some(reader.id()));
+            // Its previous attachment is still here if only the reader saw the connection break.
+            let replaced = cursors.active(name).filter(|_| is_holder);
+            if let Some(old) = replaced.and_then(|old| readers.remove(&old)) {
+                old.sink().closed(ErrorBody::not_done(ErrorCode::Stale, "the reader has attached again"));
+            }
+        } else {
+            reader.activate(reader.next(), Offset(0));
+        }
+        readers.insert(key, reader);
+        cursors.join(log, ctx, readers, key, is_holder);
+        let reader = &readers[&key];
+        let progress = ReadProgress {
+            queue: log.id(),
+            epoch: log.term().epoch(),
+            next: reader.next(),
+            is_active: reader.is_active(),
+            requeued: reader.requeued(),
+        };
+        reader.sink().reader_attached(ReaderAttached { progress, has_resumed: resumed.is_some() });
+        send_reply(self.request.reply, Ok(()));
+    }
+}
+
+/// The stream offset from which an unclean election may have replaced the messages that a reader
+/// saw. It reads those offsets again, or it would skip their new messages.
+fn reused_from(log: &ReplicatedLog, ctx: &ShardContext, progress: ReadProgress) -> Offset {
+    if progress.epoch >= log.replica().last_forced_epoch() {
+        return Offset(POSITION_MAX);
+    }
+    let starts = ctx.logs.epochs(log.id()).starts();
+    let later = starts.iter().find(|(epoch, _)| *epoch > progress.epoch);
+    log.machine().to_stream_offset(later.map_or(Offset(0), |(_, start)| *start))
+}

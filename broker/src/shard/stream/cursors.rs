@@ -1,0 +1,261 @@
+//! Cursors on the leader: which reader of each is active, and the records that store their
+//! progress (guarantee G17).
+//!
+//! A record names a cursor's active reader before that reader receives anything. A new leader
+//! therefore knows whom to wait for, and lets no other reader resume beyond the stored offset.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use bellwether_log::{Cursor, Record};
+use bellwether_protocol::client::CursorSummary;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::Offset;
+use bellwether_protocol::names::CursorName;
+use bellwether_protocol::stream::CURSORS_MAX;
+
+use super::service::Readers;
+use crate::shard::context::ShardContext;
+use crate::shard::input::ConsumerKey;
+use crate::shard::log::{ReplicatedLog, Waiter};
+
+/// The least time between two records of progress.
+const STORE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a new leader waits for a cursor's active reader before it activates a standby.
+const RETURN_WAIT: Duration = Duration::from_secs(3);
+
+/// The cursors of one leader term, including changes that are not committed.
+#[derive(Default)]
+pub(super) struct Cursors {
+    all: BTreeMap<CursorName, Entry>,
+    /// The cursors that the next record may have to name.
+    changed: BTreeSet<CursorName>,
+    /// Whether that record must be appended at once.
+    is_urgent: bool,
+    store_at: Option<Instant>,
+    /// The end of the last record.
+    stored_end: Offset,
+    /// Until then, cursors that the previous leader's readers held stay theirs.
+    return_deadline: Option<Instant>,
+}
+
+struct Entry {
+    cursor: Cursor,
+    /// As of the last appended record.
+    stored: Option<Cursor>,
+    active: Option<ConsumerKey>,
+    /// Keys ascend with time, so the first has waited longest.
+    standbys: BTreeSet<ConsumerKey>,
+}
+
+impl Entry {
+    fn new(cursor: Cursor, stored: Option<Cursor>) -> Entry {
+        Entry { cursor, stored, active: None, standbys: BTreeSet::new() }
+    }
+
+    fn readers(&self) -> u32 {
+        self.standbys.len() as u32 + u32::from(self.active.is_some())
+    }
+}
+
+impl Cursors {
+    /// The cursors that a new leader finds.
+    pub fn inherited(log: &ReplicatedLog) -> Cursors {
+        let stored = log.machine().cursors();
+        let all = stored.iter().map(|(name, cursor)| (name.clone(), Entry::new(*cursor, Some(*cursor))));
+        let is_any_held = stored.values().any(|cursor| cursor.is_held);
+        let return_deadline = is_any_held.then(|| log.term().deliver_from() + RETURN_WAIT);
+        Cursors { all: all.collect(), return_deadline, ..Cursors::default() }
+    }
+
+    pub fn get(&self, name: &CursorName) -> Option<Cursor> {
+        self.all.get(name).map(|entry| entry.cursor)
+    }
+
+    /// The key of the cursor's active reader.
+    pub fn active(&self, name: &CursorName) -> Option<ConsumerKey> {
+        self.all.get(name)?.active
+    }
+
+    /// Refuses a new cursor if the stream has too many.
+    pub fn check_capacity(&self, log: &ReplicatedLog, name: &CursorName) -> Result<(), ErrorBody> {
+        if self.all.len() < CURSORS_MAX || self.all.contains_key(name) {
+            return Ok(());
+        }
+        let text = format!("stream {} has {CURSORS_MAX} cursors, the maximum allowed; delete unused ones", log.name());
+        Err(ErrorBody::not_done(ErrorCode::LimitReached, text))
+    }
+
+    /// Adds a reader, and activates it if it `resumes` or the cursor is free. A new cursor starts
+    /// where the reader does.
+    pub fn join(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        readers: &mut Readers,
+        key: ConsumerKey,
+        resumes: bool,
+    ) {
+        let Some(reader) = readers.get(&key) else { return };
+        let Some(name) = reader.cursor().cloned() else { return };
+        let cursor = Cursor { offset: reader.next(), reader: None, is_held: false };
+        let entry = self.all.entry(name.clone()).or_insert_with(|| Entry::new(cursor, None));
+        if resumes {
+            let next = reader.next();
+            return self.activate(log, ctx, readers, (&name, key), next);
+        }
+        entry.standbys.insert(key);
+        self.fill_vacancy(log, ctx, readers, &name);
+    }
+
+    /// Removes a reader that is still among `readers`. A standby takes over at the end of the turn.
+    pub fn leave(&mut self, readers: &Readers, key: ConsumerKey) {
+        let Some(reader) = readers.get(&key) else { return };
+        let Some(name) = reader.cursor() else { return };
+        let Some(entry) = self.all.get_mut(name) else { return };
+        entry.standbys.remove(&key);
+        if entry.active.take_if(|active| *active == key).is_some() {
+            entry.cursor = Cursor { offset: reader.unfinished(), is_held: false, ..entry.cursor };
+            self.note_change(name, true);
+        }
+    }
+
+    /// Schedules a record for a cursor whose reader has settled or skipped messages.
+    pub fn note_change(&mut self, name: &CursorName, is_urgent: bool) {
+        if !self.changed.contains(name) {
+            self.changed.insert(name.clone());
+        }
+        self.is_urgent |= is_urgent;
+    }
+
+    /// Activates standbys, and appends a record if one is due.
+    pub fn maintain(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, readers: &mut Readers) {
+        if !log.is_serving() || !log.may_append() {
+            return;
+        }
+        if self.return_deadline.take_if(|deadline| ctx.now >= *deadline).is_some() {
+            for (name, entry) in self.all.iter_mut().filter(|(_, entry)| entry.active.is_none()) {
+                entry.cursor.is_held = false;
+                self.changed.insert(name.clone());
+            }
+            self.is_urgent = true;
+        }
+        if self.is_urgent {
+            for name in self.changed.clone() {
+                self.fill_vacancy(log, ctx, readers, &name);
+            }
+        }
+        let is_due = log.machine().applied() >= self.stored_end
+            && self.store_at.is_none_or(|at| ctx.now >= at);
+        if self.is_urgent || is_due {
+            self.store(log, ctx, readers);
+        }
+    }
+
+    /// Appends a record of all changes, and confirms the settles so far once it is committed.
+    pub fn store(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, readers: &mut Readers) {
+        let (mut changes, mut settles) = (Vec::new(), Vec::new());
+        for name in std::mem::take(&mut self.changed) {
+            let Some(entry) = self.all.get_mut(&name) else {
+                changes.push((name, None));
+                continue;
+            };
+            if let Some((key, reader)) = entry.active.and_then(|key| Some((key, readers.get_mut(&key)?))) {
+                entry.cursor.offset = reader.unfinished();
+                settles.extend(reader.take_unconfirmed().map(|number| (key, number)));
+            }
+            if entry.stored.replace(entry.cursor) != Some(entry.cursor) {
+                changes.push((name, Some(entry.cursor)));
+            }
+        }
+        self.is_urgent = false;
+        if !changes.is_empty() {
+            self.stored_end = log.append(ctx, &Record::Cursors(changes));
+            self.store_at = Some(ctx.now + STORE_INTERVAL);
+        }
+        for settle in settles {
+            log.wait_for_commit(ctx, self.stored_end, Waiter::Settle(settle));
+        }
+    }
+
+    pub fn next_at(&self, log: &ReplicatedLog) -> Option<Instant> {
+        let is_waiting = !self.changed.is_empty() && log.machine().applied() >= self.stored_end;
+        let store_at = is_waiting.then(|| self.store_at.unwrap_or(log.term().since()));
+        store_at.into_iter().chain(self.return_deadline).min().filter(|_| log.may_append())
+    }
+
+    /// Moves, creates or deletes a cursor for an operator. Returns whether it existed, and the log
+    /// offset up to which the change must be committed.
+    pub fn set(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        readers: &mut Readers,
+        (name, offset): (CursorName, Option<Offset>),
+    ) -> Result<(bool, Offset), ErrorBody> {
+        if self.all.get(&name).is_some_and(|entry| entry.cursor.is_held || entry.readers() > 0) {
+            let text = format!("cursor {name} of stream {} has a reader; stop its readers first", log.name());
+            return Err(ErrorBody::not_done(ErrorCode::InUse, text));
+        }
+        let before = match offset {
+            None => self.all.remove(&name),
+            Some(offset) => {
+                self.check_capacity(log, &name)?;
+                let cursor = Cursor { offset, reader: None, is_held: false };
+                self.all.insert(name.clone(), Entry::new(cursor, None))
+            }
+        };
+        self.changed.insert(name);
+        // A vacancy that this turn has left open must still be filled.
+        self.is_urgent = true;
+        self.maintain(log, ctx, readers);
+        Ok((before.is_some(), self.stored_end))
+    }
+
+    /// The committed cursors with their readers.
+    pub fn summaries(&self, log: &ReplicatedLog) -> Vec<CursorSummary> {
+        let summary = |(name, cursor): (&CursorName, &Cursor)| {
+            let readers = self.all.get(name).map_or(0, Entry::readers);
+            CursorSummary::new(name.clone(), cursor.offset.0, log.machine().lag(cursor), readers)
+        };
+        log.machine().cursors().iter().map(summary).collect()
+    }
+
+    /// Activates the first standby if no reader holds the cursor.
+    fn fill_vacancy(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        readers: &mut Readers,
+        name: &CursorName,
+    ) {
+        let Some(entry) = self.all.get_mut(name).filter(|entry| !entry.cursor.is_held) else { return };
+        if let Some(key) = entry.standbys.pop_first() {
+            let next = entry.cursor.offset;
+            self.activate(log, ctx, readers, (name, key), next);
+        }
+    }
+
+    fn activate(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        readers: &mut Readers,
+        (name, key): (&CursorName, ConsumerKey),
+        next: Offset,
+    ) {
+        let (Some(entry), Some(reader)) = (self.all.get_mut(name), readers.get_mut(&key)) else {
+            return;
+        };
+        entry.active = Some(key);
+        (entry.cursor.reader, entry.cursor.is_held) = (Some(reader.id()), true);
+        if entry.stored.replace(entry.cursor) != Some(entry.cursor) {
+            let record = Record::Cursors(vec![(name.clone(), Some(entry.cursor))]);
+            self.stored_end = log.append(ctx, &record);
+        }
+        reader.activate(next, self.stored_end);
+        // A reader that resumes may be ahead of its cursor.
+        self.note_change(name, false);
+    }
+}

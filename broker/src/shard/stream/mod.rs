@@ -1,0 +1,66 @@
+//! The stream: the kind whose messages stay until their retention ends. Each reader has a position
+//! of its own, and a settle only frees its prefetch and moves its cursor.
+//!
+//! Readers see stream offsets (see `bellwether_queue`'s `stream` module), which this directory
+//! converts to and from log offsets. `service.rs` owns the features and runs them in order.
+
+mod attach;
+mod cursors;
+mod reader;
+mod retention;
+mod seek;
+mod service;
+
+use bellwether_log::MessageAttributes;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::message::MessageBlock;
+
+use super::context::ShardContext;
+use super::input::QueuePublish;
+use super::log::{Arrival, PublishRules, ReplicatedLog};
+use super::service::KindBehavior;
+
+pub(super) static STREAM: KindBehavior = KindBehavior {
+    publish_rules: &StreamRules,
+    new_service: |_| Box::new(service::Stream::default()),
+};
+
+/// A stream is never full, and ignores the TTL and the priority of a message.
+struct StreamRules;
+
+impl PublishRules for StreamRules {
+    fn check_messages(
+        &self,
+        log: &ReplicatedLog,
+        ctx: &ShardContext,
+        QueuePublish { messages, .. }: &QueuePublish,
+    ) -> Result<(), ErrorBody> {
+        if messages.is_plain()
+            || messages.schedules().flatten().all(|schedule| schedule.delay_ms(ctx.time_ms) == 0)
+        {
+            return Ok(());
+        }
+        let text = format!(
+            "stream {} cannot hold scheduled messages; publish them through a delayed exchange",
+            log.name()
+        );
+        Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+    }
+
+    fn check_capacity(&self, _: &mut ReplicatedLog, _: &QueuePublish) -> Result<(), ErrorBody> {
+        Ok(())
+    }
+
+    fn may_coalesce(&self, _: &ReplicatedLog) -> bool {
+        true
+    }
+
+    fn attributes(
+        &self,
+        _: &ReplicatedLog,
+        _: &MessageBlock,
+        _: Arrival<'_>,
+    ) -> Vec<MessageAttributes> {
+        Vec::new()
+    }
+}

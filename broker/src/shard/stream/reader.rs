@@ -1,0 +1,345 @@
+//! One reader of a stream: its position, its unsettled messages and its flow control.
+
+use std::sync::Arc;
+
+use bellwether_journal::ReadResult;
+use bellwether_log::Batch;
+use bellwether_protocol::client::{DeliveredRun, Flow, Settlement};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::names::CursorName;
+use bellwether_protocol::stream::{ReadProgress, ReadTerms, StreamFilter};
+use bellwether_queue::{ConsumerState, OffsetSet};
+
+use crate::shard::background_io::ReadPurpose;
+use crate::shard::batch_slicer::{BatchSlicer, split_by_key};
+use crate::shard::context::ShardContext;
+use crate::shard::input::{AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, ReadPermit};
+use crate::shard::log::{Fault, ReplicatedLog};
+use crate::shard::relayed::{Relayed, not_relayed_error};
+use crate::telemetry::memory::Pool;
+
+/// Maximum bytes that one reader reads in a turn.
+const READ_BYTES_MAX: usize = 1024 * 1024;
+
+/// Maximum messages that one read of a filtering reader examines.
+const SCAN_MESSAGES_MAX: u64 = 8 * 1024;
+
+/// The limits of a read while the outbox memory pool is full.
+const READ_BYTES_LOW_MEMORY: usize = 16 * 1024;
+const READ_MESSAGES_LOW_MEMORY: u64 = 16;
+
+pub(super) struct Reader {
+    key: ConsumerKey,
+    id: u64,
+    sink: Arc<dyn ConsumerSink>,
+    relayed: Option<Relayed>,
+    prefetch: u32,
+    prefetch_bytes: u64,
+    filter: StreamFilter,
+    cursor: Option<CursorName>,
+    /// Nothing is sent until the log is applied up to here. `None` for a standby.
+    active_from: Option<Offset>,
+    /// The stream offset of the next message to send or skip.
+    next: Offset,
+    /// A log offset at or before that message, with no other message in between.
+    next_in_log: Option<Offset>,
+    unsettled: OffsetSet,
+    unsettled_bytes: u64,
+    /// See [`ReadProgress::requeued`].
+    requeued: Option<Offset>,
+    /// The number of the last settle, until a cursor record covers it.
+    unconfirmed: Option<u64>,
+    /// Nothing more is sent until its outbox drains.
+    outbox_full: bool,
+    /// The ticket of its pending disk read.
+    reading: Option<(u64, Option<ReadPermit>)>,
+}
+
+impl Reader {
+    /// A standby at `next`, which holds nothing.
+    pub fn new(
+        attach: &AttachConsumer,
+        relayed: Option<Relayed>,
+        terms: ReadTerms,
+        next: Offset,
+    ) -> Reader {
+        Reader {
+            key: attach.consumer,
+            id: terms.reader,
+            sink: Arc::clone(&attach.sink),
+            relayed,
+            prefetch: attach.prefetch,
+            prefetch_bytes: attach.prefetch_bytes,
+            filter: terms.filter,
+            cursor: terms.cursor,
+            active_from: None,
+            next,
+            next_in_log: None,
+            unsettled: OffsetSet::default(),
+            unsettled_bytes: 0,
+            requeued: None,
+            unconfirmed: None,
+            outbox_full: false,
+            reading: None,
+        }
+    }
+
+    /// Continues from an earlier attachment, whose `claimed` messages are still unsettled.
+    pub fn resume(&mut self, progress: ReadProgress, claimed: &[OffsetRange]) {
+        (self.next, self.requeued) = (progress.next, progress.requeued);
+        self.unsettled.extend(claimed.iter().copied());
+    }
+
+    /// Starts sending from `next`, once the log is applied up to `from`.
+    pub fn activate(&mut self, next: Offset, from: Offset) {
+        (self.next, self.active_from) = (next, Some(from));
+    }
+
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub fn sink(&self) -> &dyn ConsumerSink {
+        &*self.sink
+    }
+
+    pub fn cursor(&self) -> Option<&CursorName> {
+        self.cursor.as_ref()
+    }
+
+    pub fn next(&self) -> Offset {
+        self.next
+    }
+
+    pub fn requeued(&self) -> Option<Offset> {
+        self.requeued
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.active_from.is_some()
+    }
+
+    pub fn is_cancelled(&self) -> bool {
+        self.relayed.is_some_and(|relayed| relayed.is_passive())
+    }
+
+    /// The first message that it has not finished with, which is where its cursor belongs
+    /// (guarantee G17).
+    pub fn unfinished(&self) -> Offset {
+        self.unsettled.first().into_iter().chain(self.requeued).fold(self.next, Offset::min)
+    }
+
+    pub fn take_unconfirmed(&mut self) -> Option<u64> {
+        self.unconfirmed.take()
+    }
+
+    /// Its state for the statistics, unless its own broker reports it.
+    pub fn state(&self) -> Option<ConsumerState> {
+        let (held, prefetch) = (self.unsettled.len(), self.prefetch.into());
+        let waits = !self.is_active();
+        (self.relayed.is_none() || waits).then_some(ConsumerState { held, prefetch, priority: 0, waits })
+    }
+
+    pub fn regulate(&mut self, flow: Flow) -> Result<(), ErrorBody> {
+        self.relayed.as_mut().map(|relayed| relayed.regulate(flow)).ok_or_else(not_relayed_error)
+    }
+
+    pub fn on_outbox_drained(&mut self) {
+        self.outbox_full = false;
+    }
+
+    /// Frees the prefetch of settled messages. A requeued one is not sent again, but holds the
+    /// cursor back.
+    pub fn settle(&mut self, log: &mut ReplicatedLog, ctx: &ShardContext, settle: &ConsumerSettle) {
+        if settle.epoch != log.term().epoch()
+            || settle.settlement == Settlement::Move
+            || !settle.ranges.iter().all(|range| self.unsettled.contains(*range))
+        {
+            let text = "the reader does not hold all of these messages; nothing was settled";
+            return self.sink.settle_failed(settle.number, ErrorBody::not_done(ErrorCode::Stale, text));
+        }
+        let held = self.unsettled.len();
+        settle.ranges.iter().for_each(|range| _ = self.unsettled.remove(*range));
+        // The messages count as equal in size.
+        self.unsettled_bytes =
+            (self.unsettled_bytes * self.unsettled.len()).checked_div(held).unwrap_or(0);
+        if settle.settlement == Settlement::Return {
+            let first = settle.ranges.first().map(|range| range.first);
+            self.requeued = self.requeued.into_iter().chain(first).min();
+        }
+        log.count_settled(ctx, settle.settlement, &settle.ranges);
+        match self.cursor {
+            Some(_) => self.unconfirmed = Some(settle.number),
+            None => self.sink.settled(settle.number),
+        }
+    }
+
+    /// Sends the next messages if they are in memory, or starts reading them.
+    pub fn deliver(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
+        if !self.wants_messages(log) {
+            return Ok(());
+        }
+        self.skip_trimmed(log, ctx);
+        if !self.sink.has_capacity() {
+            self.outbox_full = true;
+            return Ok(());
+        }
+        let machine = log.machine();
+        let from = self.next_in_log.unwrap_or_else(|| machine.to_log_offset(self.next));
+        let max = if self.filter.values.is_empty() { self.credit(ctx) } else { SCAN_MESSAGES_MAX };
+        let ranges = machine.retained_in(OffsetRange::new(from, machine.applied()), max);
+        let Some(first) = ranges.first() else { return Ok(()) };
+        self.next_in_log = Some(first.first);
+        let limit = if is_memory_low(ctx) { READ_BYTES_LOW_MEMORY } else { READ_BYTES_MAX };
+        let limit = log.read_bytes_max(limit).min(self.bytes_left().try_into().unwrap_or(limit));
+        match ctx.logs.read_live(log.id(), &ranges, limit) {
+            ReadResult::Ready(batches) => {
+                self.send(log, ctx, &batches)?;
+                // The other readers and queues have their turn first.
+                if self.wants_messages(log) {
+                    ctx.touch(log.id());
+                    ctx.has_more_work = true;
+                }
+            }
+            ReadResult::OnDisk(request) => match self.sink.reserve_read(request.bytes()) {
+                None => self.outbox_full = true,
+                permit => {
+                    let ticket = ctx.next_ticket();
+                    self.reading = Some((ticket, permit));
+                    let purpose = ReadPurpose::Deliver { consumer: self.key, ticket };
+                    ctx.read_on_disk(log.id(), purpose, request);
+                }
+            },
+            ReadResult::Gone => {
+                return Err(Fault(format!("retained messages {first:?} are missing from the log")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the disk read with this ticket. Returns whether the reader was waiting for it.
+    pub fn redeem_ticket(&mut self, ticket: u64) -> bool {
+        self.reading.take_if(|(awaited, _)| *awaited == ticket).is_some()
+    }
+
+    /// Lets the connection's other consumers read while this read waits for its retry.
+    pub fn suspend_read(&mut self, ticket: u64) {
+        if let Some((_, permit)) = self.reading.as_mut().filter(|(awaited, _)| *awaited == ticket) {
+            *permit = None;
+        }
+    }
+
+    /// Sends from `batches`, which hold consecutive messages from the next one on.
+    pub fn send(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &ShardContext,
+        batches: &[Batch],
+    ) -> Result<(), Fault> {
+        let Some(mut from) = self.next_in_log else { return Ok(()) };
+        if !batches.first().is_some_and(|first| first.base() <= from && from < first.end()) {
+            return Err(Fault(format!("the message at {from} is not at its indexed position")));
+        }
+        let (mut runs, mut credit) = (Vec::new(), self.credit(ctx));
+        for batch in batches {
+            let range = OffsetRange::new(from.max(batch.base()), batch.end());
+            let slice = BatchSlicer::new(batch).slice(range, false, 0).map_err(Fault)?;
+            let Some(run) = slice.filter(|_| credit > 0) else { break };
+            let passed = self.select(DeliveredRun { first: self.next, ..run }, &mut credit, &mut runs);
+            (self.next, from) = (self.next.plus(passed), range.first.plus(passed));
+        }
+        self.next_in_log = Some(from);
+        if runs.is_empty() {
+            return Ok(());
+        }
+        let bytes = runs.iter().map(|run| run.messages.len() as u64).sum();
+        self.unsettled_bytes += bytes;
+        if let Some(relayed) = &mut self.relayed {
+            relayed.add_sent(bytes);
+        }
+        log.count_delivered(ctx, &runs);
+        self.outbox_full = !self.sink.deliver(log.term().epoch(), log.term().lease().clone(), runs);
+        Ok(())
+    }
+
+    /// Adds the messages of `run` that the filter selects to `runs`, while `credit` lasts. Returns
+    /// how many it has selected or skipped.
+    fn select(&mut self, mut run: DeliveredRun, credit: &mut u64, runs: &mut Vec<DeliveredRun>) -> u64 {
+        let (start, whole_bytes) = (run.first, run.messages.len());
+        let stretches = match self.filter.values.is_empty() {
+            true => vec![(true, run.messages.count())],
+            false => {
+                let each = run.messages.iter().map(|one| self.filter.selects(one.headers.as_ref()));
+                let each: Vec<bool> = each.collect();
+                each.chunk_by(PartialEq::eq).map(|same| (same[0], same.len() as u32)).collect()
+            }
+        };
+        for (is_selected, count) in stretches {
+            if *credit == 0 {
+                break;
+            }
+            let count = if is_selected { u64::from(count).min(*credit) } else { count.into() };
+            let (first, messages) = (run.first, run.messages.split_to(count as u32));
+            run.first = first.plus(count);
+            if is_selected {
+                *credit -= count;
+                self.unsettled.insert(OffsetRange::new(first, run.first));
+                // A slow client would otherwise pin the whole batch while it is charged for a part.
+                let messages = if messages.len() < whole_bytes / 8 { messages.detached() } else { messages };
+                let (exchange, routing_key) = (run.exchange.clone(), run.routing_key.clone());
+                runs.extend(split_by_key(DeliveredRun { first, messages, exchange, routing_key, ..run }));
+            }
+        }
+        run.first.0 - start.0
+    }
+
+    /// Moves a reader that retention has overtaken to the oldest message, and reports the gap.
+    fn skip_trimmed(&mut self, log: &ReplicatedLog, ctx: &mut ShardContext) {
+        let first = log.machine().stream_offsets().first;
+        if self.next >= first {
+            return;
+        }
+        let missed = OffsetRange::new(self.next, first);
+        (self.next, self.next_in_log) = (first, None);
+        ctx.environment.metrics.stream_messages_missed.add(missed.count());
+        if ctx.overtaken_warning.record(ctx.now).is_some() {
+            tracing::warn!(queue = %log.name(), cursor = ?self.cursor, from = %missed.first, messages = missed.count(), "retention removed messages of a stream before a reader received them");
+        }
+        if self.relayed.is_none() {
+            self.sink.revoked(vec![missed]);
+        }
+    }
+
+    fn wants_messages(&self, log: &ReplicatedLog) -> bool {
+        self.next < log.machine().stream_offsets().end
+            && self.active_from.is_some_and(|from| from <= log.machine().applied())
+            && !self.outbox_full
+            && self.reading.is_none()
+            && self.prefetch_left() > 0
+            && self.bytes_left() > 0
+    }
+
+    fn prefetch_left(&self) -> u64 {
+        let prefetch = self.relayed.map_or(self.prefetch, |relayed| relayed.prefetch());
+        u64::from(prefetch).saturating_sub(self.unsettled.len())
+    }
+
+    /// How many messages one read may send.
+    fn credit(&self, ctx: &ShardContext) -> u64 {
+        self.prefetch_left().min(if is_memory_low(ctx) { READ_MESSAGES_LOW_MEMORY } else { u64::MAX })
+    }
+
+    /// The unused part of the byte limit. One batch may exceed it.
+    fn bytes_left(&self) -> u64 {
+        match &self.relayed {
+            Some(relayed) => relayed.bytes_left(),
+            None if self.prefetch_bytes == 0 => u64::MAX,
+            None => self.prefetch_bytes.saturating_sub(self.unsettled_bytes),
+        }
+    }
+}
+
+fn is_memory_low(ctx: &ShardContext) -> bool {
+    ctx.environment.metrics.memory.is_full(Pool::Outboxes)
+}

@@ -1,0 +1,131 @@
+//! Retention by age and by bytes. The leader decides, and a `Trim` record makes every replica
+//! remove the same messages. It removes whole batches, and none that is within both limits
+//! (guarantee G16).
+
+use std::time::{Duration, Instant};
+
+use bellwether_log::{Batch, Record};
+use bellwether_protocol::ids::{Offset, OffsetRange};
+
+use super::seek::Seek;
+use crate::shard::background_io::ReadPurpose;
+use crate::shard::context::ShardContext;
+use crate::shard::log::{Fault, ReplicatedLog};
+
+/// The most bytes that one record removes, so that a lowered limit does not stall other queues.
+const TRIM_BYTES_MAX: u64 = 16 * 1024 * 1024;
+
+/// The least time between two measurements of the stream's size.
+const SIZE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Messages outlive their age by a thousandth of it, within these bounds, so that several are
+/// removed at once.
+const AGE_SLACK_MS_MIN: u64 = 250;
+const AGE_SLACK_MS_MAX: u64 = 60_000;
+
+/// The longest time between two checks of the oldest message's age.
+const AGE_INTERVAL_MS_MAX: u64 = 3_600_000;
+
+/// The retention of one leader term. The default checks both limits at once.
+#[derive(Default)]
+pub(super) struct Retention {
+    /// The end of the last `Trim` record. The next waits until that is applied.
+    trim_end: Offset,
+    /// Messages below this log offset are too old.
+    expired_below: Offset,
+    seek: Option<Seek>,
+    age_check_at: Option<Instant>,
+    size_check_at: Option<Instant>,
+    /// The stream was within its size limit when it ended at this stream offset.
+    size_checked_to: Offset,
+}
+
+impl Retention {
+    /// Forgets what the previous limits called for.
+    pub fn on_limits_changed(&mut self) {
+        *self = Retention { trim_end: self.trim_end, ..Retention::default() };
+    }
+
+    /// Appends a `Trim` record if one is due.
+    pub fn trim(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
+        if !self.may_trim(log) {
+            return Ok(());
+        }
+        self.check_age(log, ctx)?;
+        let has_expired = log.machine().oldest().is_some_and(|first| first < self.expired_below);
+        let below = match has_expired {
+            true => end_within(log, ctx, TRIM_BYTES_MAX).map(|end| end.min(self.expired_below)),
+            false => self.check_size(log, ctx),
+        };
+        if let Some(below) = below {
+            self.trim_end = log.append(ctx, &Record::Trim { below });
+        }
+        Ok(())
+    }
+
+    pub fn next_at(&self, log: &ReplicatedLog) -> Option<Instant> {
+        let has_grown = self.size_checked_to != log.machine().stream_offsets().end;
+        let size_at = self.size_check_at.filter(|_| has_grown);
+        let age_at = self.age_check_at.filter(|_| self.seek.is_none());
+        size_at.into_iter().chain(age_at).min().filter(|_| self.may_trim(log))
+    }
+
+    pub fn redeem_ticket(&mut self, ticket: u64) -> bool {
+        self.seek.as_mut().is_some_and(|seek| seek.redeem_ticket(ticket))
+    }
+
+    pub fn on_read(&mut self, batches: &[Batch]) -> Result<(), Fault> {
+        self.seek.as_mut().map_or(Ok(()), |seek| seek.on_read(batches))
+    }
+
+    fn may_trim(&self, log: &ReplicatedLog) -> bool {
+        log.is_serving()
+            && log.may_append()
+            && log.machine().has_messages()
+            && log.machine().applied() >= self.trim_end
+    }
+
+    fn check_age(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
+        let Some(age_ms) = log.definition().behavior.max_age_ms else { return Ok(()) };
+        if self.age_check_at.is_some_and(|at| ctx.now < at) {
+            return Ok(());
+        }
+        let limit_ms = log.next_time(ctx).saturating_sub(age_ms);
+        let seek = self.seek.get_or_insert_with(|| Seek::near_start(log, limit_ms));
+        let purpose = |ticket| ReadPurpose::Transfer { ticket };
+        let Some(below) = seek.advance(log, ctx, purpose)? else { return Ok(()) };
+        let left_ms = seek.found_ms().map_or(age_ms, |found_ms| found_ms.saturating_sub(limit_ms));
+        let slack_ms = (age_ms / 1_000).clamp(AGE_SLACK_MS_MIN, AGE_SLACK_MS_MAX);
+        let wait = Duration::from_millis(left_ms.min(AGE_INTERVAL_MS_MAX) + slack_ms);
+        (self.expired_below, self.seek, self.age_check_at) = (below, None, Some(ctx.now + wait));
+        Ok(())
+    }
+
+    /// The log offset below which messages must go for the stream to approach its size limit.
+    fn check_size(&mut self, log: &ReplicatedLog, ctx: &ShardContext) -> Option<Offset> {
+        let max = log.definition().limits.max_bytes?;
+        let end = log.machine().stream_offsets().end;
+        if self.size_checked_to == end || self.size_check_at.is_some_and(|at| ctx.now < at) {
+            return None;
+        }
+        // Uncommitted messages may be lost, so they must not displace any.
+        let uncommitted = OffsetRange::new(log.machine().applied(), ctx.logs.end(log.id()));
+        let committed = ctx.logs.live_bytes(log.id()).saturating_sub(ctx.logs.stored_bytes(log.id(), uncommitted));
+        let excess = committed.saturating_sub(max);
+        let oldest = log.machine().retained_in(OffsetRange::new(Offset(0), uncommitted.first), 1);
+        if excess > 0 && ctx.logs.stored_bytes(log.id(), *oldest.first()?) <= excess {
+            return end_within(log, ctx, excess.min(TRIM_BYTES_MAX));
+        }
+        (self.size_checked_to, self.size_check_at) = (end, Some(ctx.now + SIZE_INTERVAL));
+        None
+    }
+}
+
+/// The end of the oldest batches that fit into `bytes`. The first one always fits.
+fn end_within(log: &ReplicatedLog, ctx: &ShardContext, bytes: u64) -> Option<Offset> {
+    // Every message takes more than a byte.
+    let all = OffsetRange::new(Offset(0), log.machine().applied());
+    let oldest = log.machine().retained_in(all, bytes);
+    let end = ctx.logs.end_within_budget(log.id(), &oldest, bytes as usize);
+    Some(end.min(oldest.last()?.end))
+}

@@ -1,0 +1,289 @@
+//! The stream's service: owns the readers, cursors and retention of one leader term, and routes
+//! requests to them.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use bellwether_coordinator::coordinator::Version;
+use bellwether_coordinator::records::QueueDefinition;
+use bellwether_log::Batch;
+use bellwether_protocol::client::{BacklogRequest, BacklogResponse, RelayCounts, StreamReport};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::QueueName;
+use bellwether_queue::LeaderOptions;
+
+use super::attach::Attaches;
+use super::cursors::Cursors;
+use super::reader::Reader;
+use super::retention::Retention;
+use crate::shard::background_io::ReadPurpose;
+use crate::shard::context::ShardContext;
+use crate::shard::input::ConsumerKey;
+use crate::shard::log::{DeleteRequest, Fault, ReplicatedLog, SettleId, UnknownSettle, Waiter};
+use crate::shard::request::{Reply, Request, send_reply};
+use crate::shard::service::{ConsumerSample, Service};
+
+/// The attached readers, including standbys.
+pub(super) type Readers = BTreeMap<ConsumerKey, Reader>;
+
+/// A stream's state on its leader.
+#[derive(Default)]
+pub(super) struct Stream {
+    readers: Readers,
+    attaches: Attaches,
+    cursors: Cursors,
+    retention: Retention,
+}
+
+impl Service for Stream {
+    fn start_serving(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        let epoch = log.term().epoch();
+        log.machine_mut().start_leading(epoch, LeaderOptions::DEFAULT);
+        self.cursors = Cursors::inherited(log);
+        log.process_held_publishes(ctx);
+    }
+
+    fn resume(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        log.process_held_publishes(ctx);
+    }
+
+    fn prepare_handover(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        if log.is_serving() && log.may_append() {
+            self.cursors.store(log, ctx, &mut self.readers);
+        }
+    }
+
+    /// A reader repeats its unconfirmed settles at the next leader, so they need no answer.
+    fn stop(mut self: Box<Self>, _: &QueueName, _: Vec<UnknownSettle>, error: &ErrorBody) {
+        self.close_all(error);
+    }
+
+    fn on_definition(&mut self, log: &mut ReplicatedLog, _: Instant, (was, _): (&QueueDefinition, Version)) {
+        let limits = |of: &QueueDefinition| (of.limits.max_bytes, of.behavior.max_age_ms);
+        if limits(was) != limits(log.definition()) {
+            self.retention.on_limits_changed();
+        }
+    }
+
+    fn handle(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, request: Request) -> Result<(), Fault> {
+        match request {
+            Request::AttachReader(attach, relayed, terms) => {
+                self.attaches.add(log, ctx, attach, relayed, *terms);
+            }
+            Request::Settle(settle) => {
+                let Some(reader) = self.readers.get_mut(&settle.consumer) else { return Ok(()) };
+                reader.settle(log, ctx, &settle);
+                // A cancelled reader is closing, and waits for its confirm.
+                if let Some(name) = reader.cursor() {
+                    self.cursors.note_change(name, reader.is_cancelled());
+                }
+            }
+            Request::Regulate { consumer, flow, reply } => match self.readers.get_mut(&consumer) {
+                Some(reader) => send_reply(reply, reader.regulate(flow)),
+                None => send_reply(reply, self.attaches.regulate(consumer, flow)),
+            },
+            Request::Drained(consumer) => {
+                self.readers.get_mut(&consumer).into_iter().for_each(Reader::on_outbox_drained);
+            }
+            Request::Detach(consumer) | Request::Close { consumer, .. } => {
+                self.attaches.remove(consumer);
+                self.cursors.leave(&self.readers, consumer);
+                self.readers.remove(&consumer);
+            }
+            Request::Counts { reply, .. } => {
+                let (ready, consumers) = (log.machine().retained(), self.consumer_count());
+                send_reply(reply, log.check_leads(ctx).map(|()| RelayCounts { ready, consumers }));
+            }
+            Request::Backlog(request, reply) => self.answer_operator(log, ctx, *request, reply),
+            Request::Purge(_) => request.refuse(|| {
+                unsupported(log, "only its retention removes messages; lower that or delete the stream")
+            }),
+            Request::Attach(..)
+            | Request::Pull { .. }
+            | Request::Extend(_)
+            | Request::Take(_)
+            | Request::ConsumersAwaited { .. }
+            | Request::TransferFinished(_) => request.refuse(|| {
+                unsupported(log, "its messages cannot be consumed or moved; read it from a position")
+            }),
+        }
+        Ok(())
+    }
+
+    fn confirm_settles(&mut self, settles: Vec<SettleId>) {
+        for (key, number) in settles {
+            if let Some(reader) = self.readers.get(&key) {
+                reader.sink().settled(number);
+            }
+        }
+    }
+
+    fn append_pending(&mut self, _: &mut ReplicatedLog, _: &mut ShardContext) {}
+
+    fn process_waiting(&mut self, _: &mut ReplicatedLog, _: &mut ShardContext) {}
+
+    fn maintain(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
+        self.attaches.process(log, ctx, &mut self.readers, &mut self.cursors)?;
+        self.cursors.maintain(log, ctx, &mut self.readers);
+        self.retention.trim(log, ctx)
+    }
+
+    /// A connection holds deliveries back while the lease is invalid, so that needs no check here.
+    fn deliver(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
+        if !log.is_open() {
+            return Ok(());
+        }
+        for reader in self.readers.values_mut() {
+            advance(reader, &mut self.cursors, |reader| reader.deliver(log, ctx))?;
+        }
+        Ok(())
+    }
+
+    fn wants_ticks(&self, _: &ReplicatedLog) -> bool {
+        !self.attaches.is_empty()
+    }
+
+    fn next_deadline(&self, log: &ReplicatedLog) -> Option<Instant> {
+        self.cursors.next_at(log).into_iter().chain(self.retention.next_at(log)).min()
+    }
+
+    fn redeem_ticket(&mut self, purpose: &ReadPurpose) -> bool {
+        match *purpose {
+            ReadPurpose::Deliver { consumer, ticket } => match self.readers.get_mut(&consumer) {
+                Some(reader) => reader.redeem_ticket(ticket),
+                None => self.attaches.redeem_ticket(consumer, ticket),
+            },
+            ReadPurpose::Transfer { ticket } => self.retention.redeem_ticket(ticket),
+            _ => false,
+        }
+    }
+
+    fn suspend_read(&mut self, purpose: &ReadPurpose) {
+        if let ReadPurpose::Deliver { consumer, ticket } = *purpose
+            && let Some(reader) = self.readers.get_mut(&consumer)
+        {
+            reader.suspend_read(ticket);
+        }
+    }
+
+    /// A read that is to be retried starts again at the end of the turn.
+    fn on_read(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        purpose: &ReadPurpose,
+        batches: Option<&[Batch]>,
+    ) -> Result<(), Fault> {
+        let Some(batches) = batches else { return Ok(()) };
+        let ReadPurpose::Deliver { consumer, .. } = *purpose else {
+            return self.retention.on_read(batches);
+        };
+        match self.readers.get_mut(&consumer) {
+            Some(reader) => advance(reader, &mut self.cursors, |reader| reader.send(log, ctx, batches)),
+            None => self.attaches.on_read(consumer, batches),
+        }
+    }
+
+    fn on_isolated(&mut self, _: &ReplicatedLog, _: Instant) {}
+
+    fn has_clients(&self) -> bool {
+        !self.readers.is_empty() || !self.attaches.is_empty()
+    }
+
+    fn redirect_clients(&mut self, _: &mut ReplicatedLog, _: &mut ShardContext, _: Vec<UnknownSettle>, error: &ErrorBody) {
+        self.close_all(error);
+    }
+
+    fn prepare_delete(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, request: DeleteRequest) {
+        let has_readers = self.consumer_count() > 0;
+        log.prepare_delete(ctx, request, |log, request| {
+            let has_messages = log.machine().has_messages() || log.machine().has_uncommitted_messages();
+            let what = match request {
+                DeleteRequest { if_unused: true, .. } if has_readers => "readers",
+                DeleteRequest { if_empty: true, .. } if has_messages => "messages",
+                _ => return Ok(()),
+            };
+            Err(ErrorBody::not_done(ErrorCode::InUse, format!("stream {} has {what}", log.name())))
+        });
+    }
+
+    fn on_deleted(&mut self, error: &ErrorBody) {
+        self.close_all(error);
+    }
+
+    fn consumer_count(&self) -> u32 {
+        self.readers.values().filter(|reader| !reader.is_cancelled()).count() as u32
+    }
+
+    fn consumer_samples(&self, log: &ReplicatedLog) -> Vec<ConsumerSample> {
+        let sample = |(key, reader): (&ConsumerKey, &Reader)| {
+            let queue = (log.definition().virtual_host.clone(), log.name().clone());
+            let (state, relayed_by) = (reader.state()?, reader.sink().relayed_by());
+            Some(ConsumerSample { key: *key, queue, relayed_by, state })
+        };
+        self.readers.iter().filter_map(sample).collect()
+    }
+}
+
+impl Stream {
+    fn close_all(&mut self, error: &ErrorBody) {
+        self.attaches.refuse(error);
+        for (key, reader) in &self.readers {
+            self.cursors.leave(&self.readers, *key);
+            reader.sink().closed(error.clone());
+        }
+        self.readers.clear();
+    }
+
+    fn answer_operator(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        request: BacklogRequest,
+        reply: Reply<BacklogResponse>,
+    ) {
+        if let Err(error) = log.check_leads(ctx) {
+            return send_reply(reply, Err(error));
+        }
+        match request {
+            BacklogRequest::DescribeStream { .. } => {
+                let (mut report, offsets) = (StreamReport::default(), log.machine().stream_offsets());
+                (report.first, report.end) = (offsets.first.0, offsets.end.0);
+                (report.bytes, report.readers) = (ctx.logs.live_bytes(log.id()), self.consumer_count());
+                report.cursors = self.cursors.summaries(log);
+                send_reply(reply, Ok(BacklogResponse::Stream(report)));
+            }
+            BacklogRequest::SetCursor { cursor, offset, .. } => {
+                match self.cursors.set(log, ctx, &mut self.readers, (cursor, offset)) {
+                    Ok((existed, end)) => {
+                        log.wait_for_commit(ctx, end, Waiter::Change { messages: existed.into(), reply });
+                    }
+                    Err(error) => send_reply(reply, Err(error)),
+                }
+            }
+            BacklogRequest::ListScheduled { .. }
+            | BacklogRequest::ChangeScheduled { .. }
+            | BacklogRequest::DescribeGroups { .. } => {
+                send_reply(reply, Err(unsupported(log, "it has no scheduled messages or groups")));
+            }
+        }
+    }
+}
+
+/// Lets a reader `act`, and notes if that has moved its cursor past messages that it skipped.
+fn advance(
+    reader: &mut Reader,
+    cursors: &mut Cursors,
+    act: impl FnOnce(&mut Reader) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    let before = reader.cursor().map(|_| reader.unfinished());
+    act(reader)?;
+    if let Some(name) = reader.cursor().filter(|_| before != Some(reader.unfinished())) {
+        cursors.note_change(name, false);
+    }
+    Ok(())
+}
+
+fn unsupported(log: &ReplicatedLog, why: &str) -> ErrorBody {
+    ErrorBody::not_done(ErrorCode::InvalidOption, format!("{} is a stream: {why}", log.name()))
+}

@@ -1,0 +1,125 @@
+//! `bellwether stream`: declares and describes streams, and manages their cursors. `queue` lists,
+//! binds and deletes them.
+
+mod read;
+
+use bellwether_client::{Client, CursorName, QueueName, StreamOptions, StreamPosition};
+use bellwether_management::operations::streams::{position_at, to_json};
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::table::{counted, grouped, print_json, print_line, print_table, table};
+use super::{ClientArgs, waiting};
+use crate::outcome::Failure;
+use crate::values::{ByteSize, DurationArg, timestamp};
+
+/// Flags of `stream`.
+#[derive(Args, Debug)]
+pub struct StreamArgs {
+    #[command(subcommand)]
+    command: StreamCommand,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Subcommand, Debug)]
+enum StreamCommand {
+    /// Create a stream; succeeds if it exists with the same retention
+    Declare(DeclareArgs),
+    /// Show the offsets that a stream retains, and each cursor with its lag
+    Describe {
+        /// Stream name
+        name: QueueName,
+    },
+    /// Write a stream's messages to standard output, from a position or a cursor
+    Read(read::ReadArgs),
+    /// Create or move a cursor that has no reader
+    ResetCursor {
+        /// Stream name
+        name: QueueName,
+        /// Cursor name
+        cursor: CursorName,
+        /// first, last, next, an offset, an interval back from now (30m, 7D), or a time
+        /// (2027-01-31T09:00:00Z)
+        #[arg(long, value_name = "POSITION", value_parser = position)]
+        to: StreamPosition,
+    },
+    /// Delete a cursor that has no reader
+    DeleteCursor {
+        /// Stream name
+        name: QueueName,
+        /// Cursor name
+        cursor: CursorName,
+    },
+}
+
+#[derive(Args, Debug)]
+struct DeclareArgs {
+    /// Stream name
+    name: QueueName,
+    /// Remove messages that are older than this, such as 7d [default: never]
+    #[arg(long, value_name = "TIME")]
+    max_age: Option<DurationArg>,
+    /// Remove the oldest messages beyond this size, such as 20GiB [default: no limit]
+    #[arg(long, value_name = "SIZE")]
+    max_bytes: Option<ByteSize>,
+    /// Replication factor, 1 to 7; each replica is on a different broker
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
+    replicas: u8,
+}
+
+pub async fn run(args: StreamArgs) -> Result<(), Failure> {
+    let (client, json) = (args.client.client().await?, args.client.json);
+    let (value, text) = match args.command {
+        StreamCommand::Read(args) => return read::run(&client, &args, json).await,
+        StreamCommand::Describe { name } => return describe(&client, &name, json).await,
+        StreamCommand::Declare(DeclareArgs { name, max_age, max_bytes, replicas }) => {
+            let options = StreamOptions::default().replicas(replicas);
+            let options = max_age.map_or(options, |age| options.max_age(age.0));
+            let options = max_bytes.map_or(options, |bytes| options.max_bytes(bytes.0));
+            client.declare_stream(&name, options).await?;
+            (json!({ "stream": name.as_str() }), format!("stream {name} is declared"))
+        }
+        StreamCommand::ResetCursor { name, cursor, to } => {
+            let offset = client.reset_cursor(&name, &cursor, to).await?;
+            let value = json!({ "stream": name.as_str(), "cursor": cursor.as_str(), "offset": offset });
+            (value, format!("cursor {cursor} of stream {name} is at offset {offset}"))
+        }
+        StreamCommand::DeleteCursor { name, cursor } => {
+            if !client.delete_cursor(&name, &cursor).await? {
+                return Err(Failure::not_done(format!("stream {name} has no cursor {cursor}")));
+            }
+            let value = json!({ "stream": name.as_str(), "cursor": cursor.as_str() });
+            (value, format!("cursor {cursor} of stream {name} is deleted"))
+        }
+    };
+    if json { print_json(&value) } else { print_line(&text) }
+}
+
+async fn describe(client: &Client, name: &QueueName, json: bool) -> Result<(), Failure> {
+    let report = waiting::for_the_queue(name, client.describe_stream(name)).await?;
+    if json {
+        let mut value = to_json(&report);
+        value["stream"] = name.as_str().into();
+        return print_json(&value);
+    }
+    print_line(&format!(
+        "stream {name} retains {} from offset {} on, in {}, and has {}",
+        counted(report.end - report.first, "message", "messages"),
+        report.first,
+        counted(report.bytes, "byte", "bytes"),
+        counted(report.readers.into(), "reader", "readers"),
+    ))?;
+    let mut rows = table(&["cursor", "offset", "lag", "readers"]);
+    for one in &report.cursors {
+        rows.add_row([one.name.to_string(), one.offset.to_string(), grouped(one.lag), one.readers.to_string()]);
+    }
+    if report.cursors.is_empty() { Ok(()) } else { print_table(&rows) }
+}
+
+fn position(text: &str) -> Result<StreamPosition, String> {
+    match text.contains(':') {
+        true => timestamp(text).map(position_at),
+        false => text.parse().map_err(|error| format!("{error}")),
+    }
+}

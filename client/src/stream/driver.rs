@@ -1,0 +1,83 @@
+//! The background task that keeps a reader attached to its stream's current leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_protocol::client::{AttachReader, Request, Response};
+use bellwether_protocol::error::ErrorCode;
+use bellwether_protocol::ids::Offset;
+use bellwether_protocol::names::QueueName;
+
+use super::state::Shared;
+use crate::cluster::{Cluster, PrepareRequest, Target};
+use crate::error::{CallError, ConsumeError, unexpected};
+use crate::link::Link;
+
+/// The most unsettled bytes, which bounds the reader's memory.
+const PREFETCH_BYTES: u64 = 32 * 1024 * 1024;
+
+/// A broker that has just restarted may not know the stream yet, so it is asked twice.
+const MISSING_STREAM_RETRY_DELAY: Duration = Duration::from_millis(300);
+
+pub(super) struct Driver {
+    pub cluster: Arc<Cluster>,
+    pub shared: Arc<Shared>,
+    pub stream: QueueName,
+    pub prefetch: u32,
+}
+
+impl Driver {
+    /// Reattaches whenever the attachment is lost, until the reader ends.
+    pub async fn run(self) {
+        tokio::select! {
+            error = self.keep_attached() => self.shared.end(error),
+            () = self.shared.ended() => {}
+            () = self.cluster.closed() => self.shared.end(ConsumeError::Closed),
+        }
+    }
+
+    /// Attaches, and returns the offset of the next message.
+    pub async fn attach(&self, at: Target) -> Result<Offset, CallError> {
+        match self.cluster.call_with(at, true, self).await?.response {
+            Response::ReaderAttached(attached) => {
+                self.shared.on_attached(attached);
+                Ok(attached.progress.next)
+            }
+            other => {
+                self.shared.detach();
+                Err(unexpected(&other))
+            }
+        }
+    }
+
+    async fn keep_attached(&self) -> ConsumeError {
+        let mut was_missing = false;
+        loop {
+            let at = self.shared.lost().await.map_or(Target::Anywhere, Target::Broker);
+            match self.attach(at).await {
+                Ok(_) => was_missing = false,
+                Err(CallError::DeadlineExceeded { last, .. } | CallError::Unknown(last)) => {
+                    tracing::warn!(queue.name = %self.stream, obstacle = last, "no leader found yet");
+                }
+                Err(CallError::Refused(error)) if error.code == ErrorCode::NoSuchQueue && !was_missing => {
+                    was_missing = true;
+                    tokio::time::sleep(MISSING_STREAM_RETRY_DELAY).await;
+                }
+                Err(error @ (CallError::Refused(_) | CallError::Closed)) => return error.into(),
+            }
+        }
+    }
+}
+
+impl PrepareRequest for &Driver {
+    fn prepare(&mut self, link: &Arc<Link>) -> Request {
+        let consumer = link.register_consumer(Arc::clone(&self.shared));
+        let (terms, claim) = self.shared.begin_attachment(link, consumer);
+        let (stream, prefetch) = (self.stream.clone(), self.prefetch);
+        Request::AttachReader(Box::new(AttachReader { consumer, stream, prefetch, prefetch_bytes: PREFETCH_BYTES, claim, terms }))
+    }
+
+    fn cancel(&mut self, _: &Arc<Link>, _: bool) {
+        self.shared.detach();
+    }
+}

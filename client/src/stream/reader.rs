@@ -1,0 +1,207 @@
+//! The application's handle to a reader of a stream.
+
+use std::sync::Arc;
+
+use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::names::{CursorName, QueueName};
+use bellwether_protocol::stream::{ReadTerms, StreamFilter, StreamPosition};
+
+use super::driver::Driver;
+use super::state::{Item, Shared};
+use crate::browse::{BrowsedMessage, messages_of};
+use crate::cluster::{Cluster, Target};
+use crate::error::{CallError, ConsumeError};
+
+/// Default of [`ReaderBuilder::prefetch`], in messages.
+const PREFETCH: u32 = 8_192;
+
+/// A message of a stream. Its `offset` counts the stream's messages from 0.
+pub type StreamMessage = BrowsedMessage;
+
+/// Why [`Reader::next`] has no message.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReadError {
+    /// Retention removed these messages before they were read. The reader goes on after them.
+    #[error("retention removed the messages from offset {first} up to {end} before they were read")]
+    Overtaken {
+        /// The first offset that was missed.
+        first: u64,
+        /// The offset at which reading continues.
+        end: u64,
+    },
+    /// The reader has ended, for instance because its stream was deleted.
+    #[error(transparent)]
+    Ended(#[from] ConsumeError),
+}
+
+/// Configures a [`Reader`]. Created by [`Client::reader`](crate::Client::reader).
+#[derive(Clone, Debug)]
+#[must_use = "a builder does nothing until `start` is called"]
+pub struct ReaderBuilder {
+    cluster: Arc<Cluster>,
+    stream: String,
+    start: StreamPosition,
+    filter: StreamFilter,
+    cursor: Option<String>,
+    prefetch: u32,
+}
+
+impl ReaderBuilder {
+    pub(super) fn new(cluster: Arc<Cluster>, stream: String) -> ReaderBuilder {
+        let (start, filter) = (StreamPosition::Next, StreamFilter::default());
+        ReaderBuilder { cluster, stream, start, filter, cursor: None, prefetch: PREFETCH }
+    }
+
+    /// Sets where the reader starts, unless its cursor exists. Default: at the next message.
+    pub fn from(mut self, position: StreamPosition) -> Self {
+        self.start = position;
+        self
+    }
+
+    /// Reads only the messages whose `x-stream-filter-value` header has this value, or that of
+    /// another call.
+    pub fn filter(mut self, value: impl Into<String>) -> Self {
+        self.filter.values.push(value.into());
+        self
+    }
+
+    /// Lets a filter pass the messages without that header too.
+    pub fn match_unfiltered(mut self) -> Self {
+        self.filter.match_unfiltered = true;
+        self
+    }
+
+    /// Stores the reader's progress in the stream under this name. It starts at the first message
+    /// that no reader of that name has [acknowledged](Reader::ack). While another such reader is
+    /// active, it waits as a standby.
+    pub fn cursor(mut self, name: impl Into<String>) -> Self {
+        self.cursor = Some(name.into());
+        self
+    }
+
+    /// Sets the maximum number of messages that are buffered or, with a cursor, unacknowledged.
+    /// They are also limited to 32 MiB. Default: 8,192.
+    pub fn prefetch(mut self, messages: u32) -> Self {
+        self.prefetch = messages.max(1);
+        self
+    }
+
+    /// Starts the reader.
+    ///
+    /// # Errors
+    /// Returns [`ConsumeError`] if the reader could not be started.
+    pub async fn start(self) -> Result<Reader, ConsumeError> {
+        let ReaderBuilder { cluster, stream, start, filter, cursor, prefetch } = self;
+        let (stream, cursor) = (QueueName::new(stream)?, cursor.map(CursorName::new).transpose()?);
+        let has_cursor = cursor.is_some();
+        let terms = ReadTerms { reader: rand::random(), start, filter, cursor, progress: None };
+        let shared = Arc::new(Shared::new(terms, cluster.config.deadline));
+        // From here on, dropping this future closes the reader.
+        let mut reader = Reader { shared: Arc::clone(&shared), has_cursor, start_offset: 0, run: None };
+        cluster.track_consumer(&shared);
+        let driver = Driver { cluster, shared, stream, prefetch };
+        reader.start_offset = driver.attach(Target::Anywhere).await?.0;
+        tokio::spawn(driver.run());
+        Ok(reader)
+    }
+}
+
+/// Reads a stream in order. It follows the stream's leader, and a failover causes neither a gap nor
+/// a repeat.
+///
+/// ```no_run
+/// use bellwether_client::StreamPosition;
+/// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+/// let mut reader = client.reader("events").from(StreamPosition::First).cursor("audit").start().await?;
+/// loop {
+///     let message = reader.next().await?;
+///     println!("{}: {:?}", message.offset(), message.body());
+///     reader.ack(&message);
+/// }
+/// # }
+/// ```
+pub struct Reader {
+    shared: Arc<Shared>,
+    has_cursor: bool,
+    start_offset: u64,
+    /// The rest of the current run, and the generation that it belongs to.
+    run: Option<(u64, Box<dyn Iterator<Item = StreamMessage> + Send + Sync>)>,
+}
+
+impl Reader {
+    /// The offset at which the reader started. For a standby it is where its cursor was then.
+    #[must_use]
+    pub fn start_offset(&self) -> u64 {
+        self.start_offset
+    }
+
+    /// Whether another reader of its cursor is active.
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        self.shared.is_standby()
+    }
+
+    /// Waits for the next message. Cancelling the future loses none.
+    ///
+    /// # Errors
+    /// After [`ReadError::Overtaken`], call it again to go on. Other errors are final.
+    pub async fn next(&mut self) -> Result<StreamMessage, ReadError> {
+        loop {
+            // A reader that has lost its cursor to a standby must not go on with what it has.
+            let run = self.run.as_mut().filter(|(generation, _)| *generation == self.shared.generation());
+            if let Some(message) = run.and_then(|(_, messages)| messages.next()) {
+                return Ok(message);
+            }
+            match self.shared.next_item().await? {
+                (_, Item::Missed(OffsetRange { first, end })) => {
+                    return Err(ReadError::Overtaken { first: first.0, end: end.0 });
+                }
+                (generation, Item::Run(run)) => {
+                    if !self.has_cursor {
+                        self.shared.ack(OffsetRange::new(run.first, run.first.plus(run.messages.count().into())));
+                    }
+                    self.run = Some((generation, Box::new(messages_of(run))));
+                }
+            }
+        }
+    }
+
+    /// Acknowledges a message, in any order. The cursor moves up to the first one that is not
+    /// acknowledged, and is stored shortly afterwards. Without a cursor this does nothing.
+    pub fn ack(&self, message: &StreamMessage) {
+        if self.has_cursor {
+            let offset = Offset(message.offset());
+            self.shared.ack(OffsetRange::new(offset, offset.plus(1)));
+        }
+    }
+
+    /// Waits until the cursor that the acknowledgements so far call for is committed.
+    ///
+    /// # Errors
+    /// The reader has ended, has lost its cursor to another reader, or reached no leader in time.
+    /// The messages may then be read again.
+    pub async fn flush(&self) -> Result<(), ConsumeError> {
+        self.shared.flush().await
+    }
+
+    /// Flushes, and frees the cursor for a standby.
+    ///
+    /// # Errors
+    /// As for [`Reader::flush`].
+    pub async fn close(self) -> Result<(), ConsumeError> {
+        self.flush().await
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.shared.end(CallError::Closed.into());
+    }
+}
+
+impl std::fmt::Debug for Reader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Reader(from {})", self.start_offset)
+    }
+}

@@ -1,0 +1,344 @@
+//! What a reader's handle, its driver and its connection share: the received messages, the
+//! acknowledgements and the progress from which the next attachment resumes.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bellwether_protocol::Frame;
+use bellwether_protocol::client::{
+    CLAIM_MESSAGES_MAX, Claim, ClientFrame, Deliver, DeliveredRun, Request, SETTLE_RANGES_MAX,
+    Settle, Settlement,
+};
+use bellwether_protocol::error::{BrokerAddress, ErrorBody};
+use bellwether_protocol::ids::{ConsumerHandle, Offset, OffsetRange};
+use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
+use bytes::BytesMut;
+use futures::future::BoxFuture;
+use tokio::sync::Notify;
+
+use crate::cluster::ConsumerEndpoint;
+use crate::error::{CallError, ConsumeError};
+use crate::link::{ConsumerHandler, FrameSource, Lane, Link, LinkId};
+use crate::lock::Locked;
+
+/// What the application takes next.
+#[derive(Debug)]
+pub(super) enum Item {
+    Run(DeliveredRun),
+    /// Retention removed these messages.
+    Missed(OffsetRange),
+}
+
+#[derive(Debug)]
+pub(super) struct Shared {
+    state: Locked<State>,
+    /// Rises whenever an attachment does not resume, which voids what was received before.
+    generation: AtomicU64,
+    /// Notified when there is an item or a confirm, and at the end.
+    progress: Notify,
+    /// Notified when an attachment ends, and at the end.
+    losses: Notify,
+    deadline: Duration,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    terms: ReadTerms,
+    attachment: Option<Attachment>,
+    leader_hint: Option<BrokerAddress>,
+    /// Bounded by the prefetch.
+    runs: VecDeque<DeliveredRun>,
+    /// Gaps that the application has not been told of, and the end of the last one.
+    missed: VecDeque<OffsetRange>,
+    missed_to: Offset,
+    /// The received messages that are not acknowledged: each run's first offset by its end.
+    held: BTreeMap<Offset, Offset>,
+    unsent_acks: Vec<OffsetRange>,
+    /// The unconfirmed settles of this attachment, by number.
+    sent_acks: VecDeque<(u64, Vec<OffsetRange>)>,
+    ended: Option<ConsumeError>,
+}
+
+#[derive(Debug)]
+struct Attachment {
+    link: Arc<Link>,
+    consumer: ConsumerHandle,
+    /// Deliveries that arrive before the driver has seen the response. `None` after that.
+    early: Option<Vec<DeliveredRun>>,
+    last_settle: u64,
+    /// The link is going to pull the acknowledgements.
+    is_scheduled: bool,
+}
+
+impl Shared {
+    pub fn new(terms: ReadTerms, deadline: Duration) -> Shared {
+        let shared = Shared { state: Locked::default(), generation: AtomicU64::new(0), progress: Notify::new(), losses: Notify::new(), deadline };
+        shared.state.lock().terms = terms;
+        shared
+    }
+
+    pub fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    pub fn is_standby(&self) -> bool {
+        self.state.lock().terms.progress.is_some_and(|progress| !progress.is_active)
+    }
+
+    /// Returns the terms and the claim of a new attachment.
+    pub fn begin_attachment(&self, link: &Arc<Link>, consumer: ConsumerHandle) -> (ReadTerms, Option<Claim>) {
+        let mut state = self.state.lock();
+        let link = Arc::clone(link);
+        state.attachment = Some(Attachment { link, consumer, early: Some(Vec::new()), last_settle: 0, is_scheduled: false });
+        let resent = std::mem::take(&mut state.sent_acks).into_iter().flat_map(|(_, ranges)| ranges);
+        state.unsent_acks.extend(resent);
+        let held = || state.held.iter().map(|(end, first)| OffsetRange::new(*first, *end));
+        let mut ranges = merged(held().chain(state.unsent_acks.iter().copied()).collect());
+        let messages: u64 = ranges.iter().map(|range| range.count()).sum();
+        let mut terms = state.terms.clone();
+        // Too much to claim, so read again from the cursor.
+        if ranges.len() > SETTLE_RANGES_MAX || messages > CLAIM_MESSAGES_MAX {
+            terms.progress.iter_mut().for_each(|progress| (progress.next, progress.is_active) = (ranges[0].first, false));
+            ranges.clear();
+        }
+        let progress = terms.progress.filter(|_| !ranges.is_empty());
+        (terms, progress.map(|at| Claim { queue: at.queue, epoch: at.epoch, ranges }))
+    }
+
+    pub fn on_attached(self: &Arc<Self>, ReaderAttached { progress, has_resumed }: ReaderAttached) {
+        let mut state = self.state.lock();
+        state.terms.progress = Some(progress);
+        if !has_resumed {
+            self.generation.fetch_add(1, Ordering::AcqRel);
+            state.runs.clear();
+            state.held.clear();
+            state.unsent_acks.clear();
+        }
+        let early = state.attachment.as_mut().and_then(|attachment| attachment.early.take());
+        state.receive(early.unwrap_or_default());
+        self.schedule_acks(state);
+        self.progress.notify_waiters();
+    }
+
+    /// Ends the attachment, if there is one, and tells its leader.
+    pub fn detach(&self) {
+        let Some(Attachment { link, consumer, .. }) = self.state.lock().attachment.take() else { return };
+        link.forget_consumer(consumer);
+        link.send_and_forget(Request::DetachConsumer { consumer });
+        self.losses.notify_waiters();
+    }
+
+    /// Ends the reader. The first error is kept.
+    pub fn end(&self, error: ConsumeError) {
+        self.state.lock().ended.get_or_insert(error);
+        self.detach();
+        self.progress.notify_waiters();
+        self.losses.notify_waiters();
+    }
+
+    pub async fn ended(&self) {
+        self.wait(&self.losses, |state| state.ended.as_ref().map(drop)).await;
+    }
+
+    /// Waits until there is no attachment, and returns the leader that the last one named.
+    pub async fn lost(&self) -> Option<BrokerAddress> {
+        let is_lost = |state: &State| state.attachment.is_none() && state.ended.is_none();
+        self.wait(&self.losses, |state| is_lost(state).then(|| state.leader_hint.take())).await
+    }
+
+    /// Waits for the next item, and returns it with its generation.
+    pub async fn next_item(&self) -> Result<(u64, Item), ConsumeError> {
+        self.wait(&self.progress, |state| match state.pop() {
+            Some(item) => Some(Ok((self.generation(), item))),
+            None => state.ended.clone().map(Err),
+        })
+        .await
+    }
+
+    /// Acknowledges messages of one run. Others, such as those of an earlier generation, are ignored.
+    pub fn ack(self: &Arc<Self>, range: OffsetRange) {
+        let mut state = self.state.lock();
+        let run = state.held.range(range.end..).next().map(|(end, first)| (*first, *end));
+        let Some((first, end)) = run.filter(|(first, _)| *first <= range.first) else { return };
+        match range.end < end {
+            true => state.held.insert(end, range.end),
+            false => state.held.remove(&end),
+        };
+        if first < range.first {
+            state.held.insert(range.first, first);
+        }
+        match state.unsent_acks.last_mut() {
+            Some(last) if last.end == range.first => last.end = range.end,
+            _ => state.unsent_acks.push(range),
+        }
+        self.schedule_acks(state);
+    }
+
+    pub async fn flush(&self) -> Result<(), ConsumeError> {
+        let generation = self.generation();
+        let flushed = self.wait(&self.progress, |state| match &state.ended {
+            _ if self.generation() != generation => {
+                let text = "the cursor was reset or passed to another reader; acknowledgements may be lost";
+                Some(Err(CallError::Unknown(text.to_owned()).into()))
+            }
+            _ if state.unsent_acks.is_empty() && state.sent_acks.is_empty() => Some(Ok(())),
+            ended => ended.clone().map(Err),
+        });
+        tokio::time::timeout(self.deadline, flushed).await.unwrap_or_else(|_| {
+            Err(CallError::Unknown("no leader confirmed the acknowledgements in time".to_owned()).into())
+        })
+    }
+
+    fn schedule_acks(self: &Arc<Self>, mut state: impl std::ops::DerefMut<Target = State>) {
+        let has_acks = !state.unsent_acks.is_empty();
+        let is_ready = |one: &&mut Attachment| has_acks && one.early.is_none() && !one.is_scheduled;
+        let Some(attachment) = state.attachment.as_mut().filter(is_ready) else { return };
+        attachment.is_scheduled = true;
+        let link = Arc::clone(&attachment.link);
+        drop(state);
+        link.ready(Lane::Settles, Arc::clone(self) as Arc<dyn FrameSource>);
+    }
+
+    async fn wait<T>(&self, changes: &Notify, mut check: impl FnMut(&mut State) -> Option<T>) -> T {
+        loop {
+            // Created before the check, so that no notification is missed.
+            let changed = changes.notified();
+            if let Some(found) = check(&mut self.state.lock()) {
+                return found;
+            }
+            changed.await;
+        }
+    }
+
+    /// Changes the state if the frame belongs to the current attachment.
+    fn on_frame(&self, link: LinkId, consumer: ConsumerHandle, change: impl FnOnce(&mut State)) {
+        let mut state = self.state.lock();
+        if state.attachment.as_ref().is_some_and(|one| (one.link.id(), one.consumer) == (link, consumer)) {
+            change(&mut state);
+        }
+        let is_lost = state.attachment.is_none();
+        drop(state);
+        if is_lost { &self.losses } else { &self.progress }.notify_waiters();
+    }
+}
+
+impl State {
+    fn receive(&mut self, runs: Vec<DeliveredRun>) {
+        for run in runs {
+            let end = run.first.plus(run.messages.count().into());
+            self.terms.on_delivered(end);
+            self.held.insert(end, run.first);
+            self.runs.push_back(run);
+        }
+    }
+
+    /// The report of a gap may arrive ahead of earlier messages, but never behind later ones.
+    fn pop(&mut self) -> Option<Item> {
+        let is_next = |gap: &OffsetRange| self.runs.front().is_none_or(|run| gap.first < run.first);
+        match self.missed.front().is_some_and(is_next) {
+            true => self.missed.pop_front().map(Item::Missed),
+            false => self.runs.pop_front().map(Item::Run),
+        }
+    }
+}
+
+impl ConsumerHandler for Shared {
+    fn on_deliver(self: Arc<Self>, link: LinkId, deliver: Deliver) -> Result<(), String> {
+        self.on_frame(link, deliver.consumer, |state| {
+            match state.attachment.as_mut().and_then(|attachment| attachment.early.as_mut()) {
+                Some(early) => early.extend(deliver.runs),
+                None => state.receive(deliver.runs),
+            }
+        });
+        Ok(())
+    }
+
+    fn on_settled(&self, link: LinkId, consumer: ConsumerHandle, up_to: u64) {
+        self.on_frame(link, consumer, |state| {
+            state.sent_acks.drain(..state.sent_acks.partition_point(|(number, _)| *number <= up_to));
+        });
+    }
+
+    /// Only a new claim can establish what the reader holds.
+    fn on_settle_failed(&self, link: LinkId, consumer: ConsumerHandle, _: u64, error: &ErrorBody) {
+        tracing::debug!(reason = %error.message, "a reader's acknowledgement failed; reattaching");
+        let mut is_current = false;
+        self.on_frame(link, consumer, |_| is_current = true);
+        if is_current {
+            self.detach();
+        }
+    }
+
+    /// A new leader reports a gap again unless a later message has arrived.
+    fn on_revoked(&self, link: LinkId, consumer: ConsumerHandle, ranges: &[OffsetRange]) {
+        self.on_frame(link, consumer, |state| {
+            for range in ranges {
+                let gap = OffsetRange { first: range.first.max(state.missed_to), end: range.end };
+                match state.missed.back_mut() {
+                    _ if gap.first >= gap.end => continue,
+                    Some(last) if last.end == gap.first => last.end = gap.end,
+                    _ => state.missed.push_back(gap),
+                }
+                state.missed_to = gap.end;
+            }
+        });
+    }
+
+    fn on_closed_by_broker(&self, link: LinkId, consumer: ConsumerHandle, error: ErrorBody) {
+        self.on_frame(link, consumer, |state| (state.attachment, state.leader_hint) = (None, error.leader));
+    }
+
+    fn on_link_lost(&self, link: LinkId) {
+        self.state.lock().attachment.take_if(|attachment| attachment.link.id() == link);
+        self.losses.notify_waiters();
+    }
+}
+
+impl FrameSource for Shared {
+    fn pull(&self, link: LinkId, _: usize, out: &mut BytesMut) -> bool {
+        let State { terms, attachment, unsent_acks, sent_acks, .. } = &mut *self.state.lock();
+        let attachment = attachment.as_mut().filter(|one| one.link.id() == link && one.early.is_none());
+        let (Some(attachment), Some(progress)) = (attachment, terms.progress) else { return false };
+        attachment.is_scheduled = false;
+        for ranges in merged(std::mem::take(unsent_acks)).chunks(SETTLE_RANGES_MAX) {
+            attachment.last_settle += 1;
+            sent_acks.push_back((attachment.last_settle, ranges.to_vec()));
+            let settle = Settle {
+                consumer: attachment.consumer,
+                number: attachment.last_settle,
+                epoch: progress.epoch,
+                settlement: Settlement::Ack,
+                ranges: ranges.to_vec(),
+                to: None,
+                take_backs: None,
+            };
+            ClientFrame::Settle(settle).encode(out);
+        }
+        false
+    }
+}
+
+impl ConsumerEndpoint for Shared {
+    fn wait_all_settled(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if let Err(error) = self.flush().await {
+                tracing::warn!(%error, "a reader closed with unconfirmed acknowledgements");
+            }
+        })
+    }
+}
+
+/// The fewest ascending ranges that cover these disjoint ones.
+fn merged(mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
+    ranges.sort_unstable();
+    ranges.dedup_by(|next, kept| {
+        let touches = next.first == kept.end;
+        if touches {
+            kept.end = next.end;
+        }
+        touches
+    });
+    ranges
+}

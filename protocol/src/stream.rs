@@ -1,0 +1,234 @@
+//! Streams: where a reader starts, which messages it selects, and how it resumes at another leader.
+//!
+//! A stream numbers its messages from 0 without gaps. All offsets that its readers see are these
+//! numbers.
+
+use std::str::FromStr;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::error::{ErrorBody, ErrorCode};
+use crate::frame::{FrameError, Problem};
+use crate::headers::{HeaderValue, find_header};
+use crate::ids::{Epoch, Offset, POSITION_MAX, QueueId};
+use crate::names::{CursorName, NAME_BYTES_MAX};
+use crate::wire::{Items, Reader, Wire, put_variant, wire_struct};
+
+/// The queue argument that holds a queue's type.
+pub const QUEUE_TYPE_ARGUMENT: &str = "x-queue-type";
+
+/// The queue type of a stream.
+pub const STREAM_TYPE: &str = "stream";
+
+/// The header that a reader's filter compares.
+pub const FILTER_VALUE_HEADER: &str = "x-stream-filter-value";
+
+/// Maximum values in a filter.
+pub const FILTER_VALUES_MAX: usize = 256;
+
+/// Maximum cursors of a stream.
+pub const CURSORS_MAX: usize = 1_000;
+
+/// The units of an interval, in seconds. A month has 30 days, and a year 365.
+const UNITS: [(char, u64); 6] =
+    [('Y', 31_536_000), ('M', 2_592_000), ('D', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
+
+/// Where a reader starts. As text it is `first`, `last`, `next`, an offset or an interval.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StreamPosition {
+    /// The oldest retained message.
+    First,
+    /// The newest message.
+    Last,
+    /// The next message that is published.
+    #[default]
+    Next,
+    /// This offset, or the oldest retained message if that is later.
+    Offset(u64),
+    /// The first message that was stored at or after this Unix time in milliseconds.
+    Time(u64),
+    /// The first message that was stored at most this many milliseconds ago.
+    Ago(u64),
+}
+
+/// Text that is not a [`StreamPosition`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected first, last, next, an offset, or an interval such as 30m or 7D; got {0:?}")]
+pub struct InvalidPosition(String);
+
+/// Parses an interval such as `7D` to milliseconds: a positive number and one of `Y M D h m s`.
+#[must_use]
+pub fn interval_ms(text: &str) -> Option<u64> {
+    let with_unit = |(unit, seconds): (char, u64)| Some((text.strip_suffix(unit)?, seconds));
+    let (digits, seconds) = UNITS.into_iter().find_map(with_unit)?;
+    let count = digits.parse::<u64>().ok().filter(|count| *count > 0)?;
+    Some(count.saturating_mul(seconds * 1_000).min(POSITION_MAX))
+}
+
+/// Formats a positive number of seconds as an interval, in the largest unit that divides it.
+#[must_use]
+pub fn interval_text(seconds: u64) -> String {
+    let fitting = UNITS[2..].iter().find(|(_, unit)| seconds.is_multiple_of(*unit));
+    let (unit, size) = fitting.copied().unwrap_or(('s', 1));
+    format!("{}{unit}", seconds / size)
+}
+
+impl FromStr for StreamPosition {
+    type Err = InvalidPosition;
+
+    fn from_str(text: &str) -> Result<StreamPosition, InvalidPosition> {
+        match text {
+            "first" => Ok(StreamPosition::First),
+            "last" => Ok(StreamPosition::Last),
+            "next" => Ok(StreamPosition::Next),
+            _ => (text.parse().ok().map(StreamPosition::Offset))
+                .or_else(|| interval_ms(text).map(StreamPosition::Ago))
+                .ok_or_else(|| InvalidPosition(text.to_owned())),
+        }
+    }
+}
+
+/// Encoded as `[kind, value]`.
+impl Wire for StreamPosition {
+    fn put(&self, out: &mut BytesMut) {
+        let (kind, value) = match *self {
+            StreamPosition::First => (1, 0),
+            StreamPosition::Last => (2, 0),
+            StreamPosition::Next => (3, 0),
+            StreamPosition::Offset(offset) => (4, offset),
+            StreamPosition::Time(ms) => (5, ms),
+            StreamPosition::Ago(ms) => (6, ms),
+        };
+        put_variant(out, kind, &[&value]);
+    }
+
+    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
+        let mut items = Items::begin(reader)?;
+        let (kind, value): (u8, u64) = (items.next("position kind")?, items.next("position")?);
+        items.end()?;
+        Ok(match kind {
+            1 => StreamPosition::First,
+            2 => StreamPosition::Last,
+            3 => StreamPosition::Next,
+            4 => StreamPosition::Offset(value),
+            5 => StreamPosition::Time(value),
+            6 => StreamPosition::Ago(value),
+            _ => return Err(Problem::Limit { what: "position kind", value: kind.into(), max: 6 }.into()),
+        })
+    }
+}
+
+/// Selects messages by their [`FILTER_VALUE_HEADER`]. Without values it selects all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamFilter {
+    /// The values to select.
+    pub values: Vec<String>,
+    /// Whether messages without a value are selected too.
+    pub match_unfiltered: bool,
+}
+
+impl StreamFilter {
+    /// Whether a message with these headers is selected.
+    #[must_use]
+    pub fn selects(&self, headers: Option<&Bytes>) -> bool {
+        let is_listed = |value: &[u8]| self.values.iter().any(|one| one.as_bytes() == value);
+        match headers.and_then(|headers| find_header(headers, FILTER_VALUE_HEADER)) {
+            _ if self.values.is_empty() => true,
+            Some(HeaderValue::Text(text)) => is_listed(text.as_bytes()),
+            Some(HeaderValue::Binary(bytes)) => is_listed(&bytes),
+            Some(_) | None => self.match_unfiltered,
+        }
+    }
+
+    /// Checks the filter's size.
+    ///
+    /// # Errors
+    /// [`ErrorCode::InvalidOption`], with the limits.
+    pub fn check(&self) -> Result<(), ErrorBody> {
+        let is_short = |value: &String| value.len() <= NAME_BYTES_MAX;
+        if self.values.len() <= FILTER_VALUES_MAX && self.values.iter().all(is_short) {
+            return Ok(());
+        }
+        let text = format!(
+            "a stream filter has at most {FILTER_VALUES_MAX} values of at most {NAME_BYTES_MAX} bytes each"
+        );
+        Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+    }
+}
+
+/// What a reader asks of each leader that it attaches to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ReadTerms {
+    /// A random number by which a cursor recognizes its last active reader.
+    pub reader: u64,
+    /// Where the reader starts, unless it resumes or its cursor exists.
+    pub start: StreamPosition,
+    /// The messages that it wants.
+    pub filter: StreamFilter,
+    /// The cursor that stores its progress.
+    pub cursor: Option<CursorName>,
+    /// `None` on the first attach.
+    pub progress: Option<ReadProgress>,
+}
+
+/// How far a reader has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadProgress {
+    /// The stream. One that was redeclared under the same name has another id.
+    pub queue: QueueId,
+    /// The epoch of the last leader that it attached to.
+    pub epoch: Epoch,
+    /// It has received every message that it wants below this offset.
+    pub next: Offset,
+    /// `false` while it is a standby of its cursor.
+    pub is_active: bool,
+    /// The lowest offset that it has requeued. Its cursor does not pass that message.
+    pub requeued: Option<Offset>,
+}
+
+/// A leader's answer to a reader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReaderAttached {
+    /// The reader's progress at this leader.
+    pub progress: ReadProgress,
+    /// Whether the reader continues where it was and keeps its claim. Otherwise it holds nothing.
+    pub has_resumed: bool,
+}
+
+impl ReadTerms {
+    /// Records that the messages below `end` have arrived.
+    pub fn on_delivered(&mut self, end: Offset) {
+        if let Some(progress) = &mut self.progress {
+            (progress.next, progress.is_active) = (end, true);
+        }
+    }
+
+    /// Records that the message at `offset` was not processed.
+    pub fn on_requeued(&mut self, offset: Offset) {
+        if let Some(ReadProgress { requeued, .. }) = &mut self.progress {
+            *requeued = Some(requeued.map_or(offset, |lowest| lowest.min(offset)));
+        }
+    }
+}
+
+wire_struct!(StreamFilter { values, match_unfiltered });
+wire_struct!(ReadTerms { reader, start, filter, cursor, progress });
+wire_struct!(ReadProgress { queue, epoch, next, is_active, requeued });
+wire_struct!(ReaderAttached { progress, has_resumed });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interval_needs_a_positive_number_and_a_known_unit() {
+        assert_eq!(interval_ms("7D"), Some(604_800_000));
+        assert_eq!(interval_ms("1800s"), Some(1_800_000));
+        assert_eq!(interval_ms("99999999999999999Y"), Some(POSITION_MAX));
+        for invalid in ["", "s", "0s", "10", "7d", "1w", "-1s", "1.5h", "1 h"] {
+            assert_eq!(interval_ms(invalid), None, "{invalid:?}");
+        }
+        assert_eq!([90, 120, 7_200, 172_800].map(interval_text), ["90s", "2m", "2h", "2D"]);
+    }
+}
