@@ -3,6 +3,8 @@
 
 use std::fmt::{self, Write as _};
 
+use serde_json::Value;
+
 /// Escapes `text` for display on one line: a newline becomes `\n`, and ESC becomes `\u{1b}`.
 pub fn escaped(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
@@ -13,6 +15,35 @@ pub fn escaped(text: &str) -> String {
 /// Like [`escaped`], for a message that has several lines of its own.
 pub fn escaped_lines(text: &str) -> String {
     text.split('\n').map(escaped).collect::<Vec<_>>().join("\n")
+}
+
+/// Escapes a message body for a terminal. Line feeds and tabs are kept, and a byte that is not
+/// UTF-8 becomes `\xff`.
+pub fn escaped_body(body: &[u8]) -> String {
+    let mut shown = String::with_capacity(body.len());
+    for chunk in body.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match needs_escape(character) && !matches!(character, '\n' | '\t') {
+                true => shown.extend(character.escape_default()),
+                false => shown.push(character),
+            }
+        }
+        shown.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    shown
+}
+
+/// JSON on one line, with the characters escaped that JSON allows in a string and a terminal obeys.
+pub fn escaped_json(value: &Value) -> String {
+    let mut shown = String::new();
+    for character in value.to_string().chars() {
+        match needs_escape(character) {
+            true => write!(shown, "\\u{:04x}", u32::from(character))
+                .expect("writing to a String cannot fail"),
+            false => shown.push(character),
+        }
+    }
+    shown
 }
 
 /// A writer that escapes what passes through it.
@@ -41,5 +72,17 @@ mod tests {
         assert_eq!(escaped("a\x1b[2J\r\n\u{9b}\u{202e}"), r"a\u{1b}[2J\r\n\u{9b}\u{202e}");
         assert_eq!(escaped(r#"größe "注文" a\.b"#), r#"größe "注文" a\.b"#);
         assert_eq!(escaped_lines("a\x07\nb"), "a\\u{7}\nb");
+    }
+
+    #[test]
+    fn body_keeps_its_lines_and_shows_other_controls_and_invalid_bytes() {
+        assert_eq!(escaped_body(b"a\tb\n\x1b\r\xc2\x9b\x9b"), "a\tb\n\\u{1b}\\r\\u{9b}\\x9b");
+    }
+
+    #[test]
+    fn escaped_json_has_the_same_value() {
+        let value = Value::from("é\x1b\x7f\u{9b}\u{202e}");
+        assert_eq!(escaped_json(&value), r#""é\u001b\u007f\u009b\u202e""#);
+        assert_eq!(escaped_json(&value).parse::<Value>().unwrap(), value);
     }
 }

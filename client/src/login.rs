@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bellwether_protocol::client::LoginData;
 use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::{Password, SaltedPassword};
 
@@ -20,6 +21,8 @@ pub(crate) enum Login {
 pub(crate) struct PasswordLogin {
     user: UserName,
     password: Password,
+    /// The message for SASL PLAIN, if the application allows that mechanism.
+    plain: Option<LoginData>,
     derived: Arc<tokio::sync::Mutex<Option<Derived>>>,
 }
 
@@ -33,7 +36,19 @@ struct Derived {
 
 impl PasswordLogin {
     pub(crate) fn new(user: UserName, password: Password) -> PasswordLogin {
-        PasswordLogin { user, password, derived: Arc::default() }
+        PasswordLogin { user, password, plain: None, derived: Arc::default() }
+    }
+
+    /// Allows PLAIN. A RabbitMQ hash is of the password as it was `typed`, not of its normalized
+    /// form.
+    pub(crate) fn with_plain(mut self, typed: &str) -> PasswordLogin {
+        self.plain = Some(format!("\0{}\0{typed}", self.user.as_str()).into());
+        self
+    }
+
+    /// The PLAIN message, if it may be sent on a connection that is `secured` by TLS or loopback.
+    pub(crate) fn plain(&self, secured: bool) -> Option<LoginData> {
+        self.plain.clone().filter(|_| secured)
     }
 
     pub(crate) fn user(&self) -> &UserName {
@@ -69,6 +84,15 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+
+    #[test]
+    fn password_is_sent_only_on_request_and_on_a_secured_connection() {
+        let login = PasswordLogin::new(UserName::new("a").unwrap(), Password::new("b").unwrap());
+        assert_eq!(login.plain(true), None);
+        let login = login.with_plain("b");
+        assert_eq!(login.plain(false), None);
+        assert_eq!(login.plain(true), Some("\0a\0b".to_owned().into()));
+    }
 
     #[tokio::test]
     async fn cancelled_login_leaves_its_key_for_the_retry() {

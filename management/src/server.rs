@@ -9,7 +9,7 @@ use axum::body::Body;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 
 use crate::assets::Assets;
@@ -24,6 +24,11 @@ const CONNECTION_LIFETIME: Duration = Duration::from_secs(600);
 
 /// How long the last request of a connection may take. It also ends a client that does not read.
 const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The limits on reading the rest of a refused body: its size, the total time and a pause.
+const LINGER_BYTES_MAX: u64 = 1 << 30;
+const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
+const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Settings of the port.
 #[derive(Clone, Debug)]
@@ -54,9 +59,21 @@ impl Management {
 
     /// Serves one connection until it closes. Once `closing` is cancelled, the request in progress
     /// is the last.
-    pub async fn serve<S>(&self, stream: S, peer: Peer, closing: CancellationToken)
+    pub async fn serve<S>(&self, mut stream: S, peer: Peer, closing: CancellationToken)
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
+        if self.answer_requests(&mut stream, peer, &closing).await {
+            let lingering = tokio::time::timeout(LINGER_TIMEOUT, discard_input(stream));
+            // A client that is still sending then is disconnected.
+            let _cut_off = closing.run_until_cancelled(lingering).await;
+        }
+    }
+
+    /// Returns whether the last response was sent, and the sending side closed.
+    async fn answer_requests<S>(&self, stream: S, peer: Peer, closing: &CancellationToken) -> bool
+    where
+        S: AsyncRead + AsyncWrite + Send + Unpin,
     {
         let front = Arc::clone(&self.front);
         let service = service_fn(move |request: hyper::Request<hyper::body::Incoming>| {
@@ -79,11 +96,21 @@ impl Management {
             }
         };
         match served {
-            Ok(Ok(())) => {}
+            Ok(Ok(())) => return true,
             Ok(Err(error)) => {
                 tracing::debug!(from = %peer.address, %error, "HTTP connection failed")
             }
             Err(_) => tracing::debug!(from = %peer.address, "HTTP connection timed out"),
         }
+        false
+    }
+}
+
+/// Reads until the client closes. Closing a socket with unread data resets the connection, so a
+/// client that sends its whole body before it reads would not see a 413 or a 401.
+async fn discard_input(stream: impl AsyncRead + Unpin) {
+    let (mut rest, mut buffer) = (stream.take(LINGER_BYTES_MAX), vec![0; 16 * 1024]);
+    while let Ok(Ok(1..)) = tokio::time::timeout(LINGER_IDLE_TIMEOUT, rest.read(&mut buffer)).await
+    {
     }
 }

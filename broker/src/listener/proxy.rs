@@ -7,7 +7,7 @@
 //! ```
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
@@ -47,7 +47,7 @@ impl Peek for TcpStream {
 
 /// Reads the header and no byte beyond it. Returns the client's address, or `None` if the header
 /// has none, as in a load balancer's health check. The caller sets the time limit.
-pub async fn read_header(socket: &mut impl Peek) -> Result<Option<IpAddr>, ProxyError> {
+pub async fn read_header(socket: &mut impl Peek) -> Result<Option<SocketAddr>, ProxyError> {
     let mut prefix = [0; V1_PREFIX.len()];
     socket.read_exact(&mut prefix).await?;
     if prefix == V1_PREFIX {
@@ -91,33 +91,44 @@ async fn read_line(socket: &mut impl Peek) -> Result<Vec<u8>, ProxyError> {
     Err(ProxyError::Malformed("the line is longer than 107 bytes"))
 }
 
-fn parse_v1(line: &[u8]) -> Result<Option<IpAddr>, ProxyError> {
+fn parse_v1(line: &[u8]) -> Result<Option<SocketAddr>, ProxyError> {
     let text = line.strip_suffix(b"\r\n").and_then(|line| std::str::from_utf8(line).ok());
     let text = text.ok_or(ProxyError::Malformed("it is not a line of text that ends in CR LF"))?;
-    let source = match text.split(' ').collect::<Vec<_>>()[..] {
+    let (source, port) = match text.split(' ').collect::<Vec<_>>()[..] {
         ["UNKNOWN", ..] => return Ok(None),
-        ["TCP4", source, _, _, _] => source.parse::<Ipv4Addr>().map(IpAddr::from),
-        ["TCP6", source, _, _, _] => source.parse::<Ipv6Addr>().map(IpAddr::from),
+        ["TCP4", source, _, port, _] => (source.parse::<Ipv4Addr>().map(IpAddr::from), port),
+        ["TCP6", source, _, port, _] => (source.parse::<Ipv6Addr>().map(IpAddr::from), port),
         _ => return Err(ProxyError::Malformed("expected TCP4 or TCP6, 2 addresses and 2 ports")),
     };
-    source.map(Some).map_err(|_| ProxyError::Malformed("the source is not an IP address"))
+    let source = source.map_err(|_| ProxyError::Malformed("the source is not an IP address"))?;
+    let port = port.parse().map_err(|_| ProxyError::Malformed("the source port is not a port"))?;
+    Ok(Some(SocketAddr::new(source, port)))
 }
 
-fn parse_v2(command: u8, family: u8, payload: &[u8]) -> Result<Option<IpAddr>, ProxyError> {
+fn parse_v2(command: u8, family: u8, payload: &[u8]) -> Result<Option<SocketAddr>, ProxyError> {
     match command {
         V2_LOCAL => return Ok(None),
         V2_PROXY => {}
         _ => return Err(ProxyError::Malformed("unknown version or command")),
     }
-    // Two addresses and two ports, the source first.
     let source = match family >> 4 {
-        1 => payload.first_chunk::<4>().filter(|_| payload.len() >= 12).map(|ip| (*ip).into()),
-        2 => payload.first_chunk::<16>().filter(|_| payload.len() >= 36).map(|ip| (*ip).into()),
+        1 => v2_source::<4>(payload),
+        2 => v2_source::<16>(payload),
         // Unspecified, or a Unix socket.
         0 | 3 => return Ok(None),
         _ => return Err(ProxyError::Malformed("unknown address family")),
     };
     source.map(Some).ok_or(ProxyError::Malformed("the addresses are truncated"))
+}
+
+/// Reads two addresses of `N` bytes and two ports, the source first.
+fn v2_source<const N: usize>(payload: &[u8]) -> Option<SocketAddr>
+where
+    IpAddr: From<[u8; N]>,
+{
+    let (address, rest) = payload.split_first_chunk::<N>()?;
+    let [high, low, _, _] = *rest.get(N..)?.first_chunk::<4>()?;
+    Some(SocketAddr::new(IpAddr::from(*address), u16::from_be_bytes([high, low])))
 }
 
 #[cfg(test)]
@@ -128,7 +139,7 @@ mod tests {
     use super::*;
 
     /// Sends `header` and then "rest", `step` bytes at a time. On success, "rest" must be unread.
-    async fn read(header: &[u8], step: usize) -> Result<Option<IpAddr>, ProxyError> {
+    async fn read(header: &[u8], step: usize) -> Result<Option<SocketAddr>, ProxyError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         client.set_nodelay(true).unwrap();
@@ -156,13 +167,13 @@ mod tests {
     #[tokio::test]
     async fn both_versions_give_the_source_and_leave_the_following_bytes() {
         let (v4, v6) = (Ipv4Addr::new(192, 0, 2, 1), "2001:db8::1".parse::<Ipv6Addr>().unwrap());
-        let with_extension = [&v4.octets()[..], &[9; 8], &[4, 0, 1, 0]].concat();
-        let cases: [(Vec<u8>, Option<IpAddr>); 7] = [
-            (b"PROXY TCP4 192.0.2.1 192.0.2.2 1 5672\r\n".into(), Some(v4.into())),
-            (b"PROXY TCP6 2001:db8::1 2001:db8::2 1 5672\r\n".into(), Some(v6.into())),
+        let with_extension = [&v4.octets()[..], &[9; 4], &[1, 2, 9, 9], &[4, 0, 1, 0]].concat();
+        let cases: [(Vec<u8>, Option<SocketAddr>); 7] = [
+            (b"PROXY TCP4 192.0.2.1 192.0.2.2 1 5672\r\n".into(), Some((v4, 1).into())),
+            (b"PROXY TCP6 2001:db8::1 2001:db8::2 1 5672\r\n".into(), Some((v6, 1).into())),
             (b"PROXY UNKNOWN\r\n".into(), None),
-            (v2(V2_PROXY, 0x11, &with_extension), Some(v4.into())),
-            (v2(V2_PROXY, 0x21, &[&v6.octets()[..], &[9; 20]].concat()), Some(v6.into())),
+            (v2(V2_PROXY, 0x11, &with_extension), Some((v4, 0x0102).into())),
+            (v2(V2_PROXY, 0x21, &[&v6.octets()[..], &[9; 20]].concat()), Some((v6, 0x0909).into())),
             (v2(V2_LOCAL, 0x11, &with_extension), None),
             (v2(V2_PROXY, 0, &[]), None),
         ];
@@ -180,6 +191,7 @@ mod tests {
         for header in [
             b"PROXY TCP4 2001:db8::1 192.0.2.2 1 2\r\n".to_vec(),
             b"PROXY TCP4 192.0.2.1\r\n".to_vec(),
+            b"PROXY TCP4 192.0.2.1 192.0.2.2 65536 2\r\n".to_vec(),
             b"PROXY UNKNOWN\n".to_vec(),
             [&V1_PREFIX[..], &[b'x'; 200]].concat(),
             v2(0x31, 0x11, &[0; 12]),

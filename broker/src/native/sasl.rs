@@ -88,9 +88,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         let message = &start.initial_response.0;
         match start.mechanism.as_str() {
             scram::MECHANISM => self.scram(users, message).await,
-            // Reject before checking the password, so that no client comes to rely on sending it in
-            // cleartext.
-            PLAIN if !self.origin.tls => Err(login_required(
+            // Reject before checking the password, so that no client comes to rely on sending it over
+            // a network in cleartext. AMQP and HTTP have the same rule.
+            PLAIN if !self.origin.secured => Err(login_required(
                 "PLAIN sends the password in cleartext, and this connection has no TLS",
             )),
             PLAIN => self.plain(users, message).await,

@@ -1,12 +1,11 @@
 //! `bellwether queue browse`: prints a queue's messages without consuming them.
 
-use std::io::Write as _;
-
 use bellwether_client::{BrowsedMessage, Client, QueueName};
 use clap::Args;
 use serde_json::{Value, json};
 
 use super::consume::header_json;
+use super::output::Output;
 use super::table::{grouped, print_line, print_table, table};
 use super::waiting;
 use crate::outcome::Failure;
@@ -94,12 +93,11 @@ fn empty_result_message(queue: &QueueName, from: u64, end: u64, ready: u64) -> S
 
 /// Writes one JSON object per line, so that large results can be streamed.
 fn write_json(queue: &QueueName, page: &[BrowsedMessage]) -> Result<(), Failure> {
-    let mut out = std::io::BufWriter::new(std::io::stdout().lock());
+    let mut out = Output::lock();
     for message in page {
-        serde_json::to_writer(&mut out, &as_json(queue, message)).map_err(std::io::Error::from)?;
-        out.write_all(b"\n")?;
+        out.json(&as_json(queue, message))?;
     }
-    Ok(out.flush()?)
+    out.finish()
 }
 
 fn as_json(queue: &QueueName, message: &BrowsedMessage) -> Value {

@@ -2,7 +2,6 @@
 //! acks them afterwards (at-least-once).
 
 use std::borrow::Cow;
-use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use bellwether_client::{
@@ -18,6 +17,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::exec::Worker;
+use super::output::Output;
 use super::{ClientArgs, outage, waiting};
 use crate::outcome::Failure;
 use crate::progress;
@@ -328,17 +328,14 @@ pub(super) fn write_bodies(
     batch: &[Delivery],
     json: bool,
 ) -> Result<(), Failure> {
-    let mut out = std::io::BufWriter::new(std::io::stdout().lock());
+    let mut out = Output::lock();
     for delivery in batch {
-        if json {
-            serde_json::to_writer(&mut out, &as_json(queue, delivery))
-                .map_err(std::io::Error::from)?;
-        } else {
-            out.write_all(delivery.body())?;
+        match json {
+            true => out.json(&as_json(queue, delivery))?,
+            false => out.body(delivery.body())?,
         }
-        out.write_all(b"\n")?;
     }
-    Ok(out.flush()?)
+    out.finish()
 }
 
 fn as_json(queue: &QueueName, delivery: &Delivery) -> Value {

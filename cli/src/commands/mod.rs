@@ -29,6 +29,7 @@ pub mod login;
 pub mod migrate;
 mod moving;
 mod outage;
+mod output;
 pub mod patterns;
 pub mod policy;
 pub mod publish;
@@ -49,8 +50,9 @@ mod waiting;
 
 use bellwether_client::{
     BindError, Client, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError,
-    FlushError, ManageError, MoveFailure, Outcome, PolicyError, ProducerError, PublishError,
-    PurgeError, QueryError, RecoverError, SettingError, SettleError, UpgradeError, UserError,
+    ErrorCode, FlushError, ManageError, MoveFailure, Outcome, PolicyError, ProducerError,
+    PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError, UpgradeError,
+    UserError,
 };
 use bellwether_net::mask_credentials;
 use bellwether_protocol::names::VirtualHost;
@@ -129,10 +131,35 @@ impl ClientArgs {
         &self,
         builder: bellwether_client::ClientBuilder,
     ) -> Result<Client, Failure> {
-        builder.connect(&self.connect).await.map_err(|error| match Failure::from(error) {
+        builder.connect(&self.connect).await.map_err(|error| self.connect_failure(error))
+    }
+
+    /// Like [`ClientArgs::client`], but also for a user that has only a RabbitMQ password hash,
+    /// which SCRAM cannot use. After a refusal it sends the password, over TLS or loopback only.
+    pub async fn client_of_imported_user(&self) -> Result<Client, Failure> {
+        let builder = self.builder()?;
+        let connected = match builder.clone().connect(&self.connect).await {
+            Err(refusal @ ConnectError::Refused { code: ErrorCode::LoginRefused, .. })
+                if self.login.user.is_some() =>
+            {
+                match builder.send_password().connect(&self.connect).await {
+                    // The broker does not take the password on this connection.
+                    Err(ConnectError::Refused { code: ErrorCode::LoginRequired, .. }) => {
+                        Err(refusal)
+                    }
+                    second => second,
+                }
+            }
+            first => first,
+        };
+        connected.map_err(|error| self.connect_failure(error))
+    }
+
+    fn connect_failure(&self, error: ConnectError) -> Failure {
+        match Failure::from(error) {
             Failure::NotDone(why) => Failure::NotDone(self.login.without_password(why)),
             other => other,
-        })
+        }
     }
 }
 

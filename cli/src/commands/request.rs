@@ -1,13 +1,13 @@
 //! `bellwether request`: request-reply (RPC). Sends a message to a queue and writes the reply to
 //! standard output.
 
-use std::io::Write as _;
 use std::path::PathBuf;
 
 use bellwether_client::{Message, QueueName, RequestError};
 use clap::Args;
 use serde_json::json;
 
+use super::output::Output;
 use super::table::print_json;
 use super::{ClientArgs, bodies, outage};
 use crate::outcome::Failure;
@@ -58,10 +58,9 @@ pub async fn run(args: RequestArgs) -> Result<(), Failure> {
             Err(_) => json!({ "reply_hex": super::consume::hex(reply.body()) }),
         });
     }
-    let mut out = std::io::stdout().lock();
-    out.write_all(reply.body())?;
-    out.write_all(b"\n")?;
-    Ok(out.flush()?)
+    let mut out = Output::lock();
+    out.body(reply.body())?;
+    out.finish()
 }
 
 impl From<RequestError> for Failure {

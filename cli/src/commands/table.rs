@@ -6,6 +6,7 @@ use std::io::{IsTerminal as _, Write as _};
 use comfy_table::{ContentArrangement, presets};
 use serde_json::Value;
 
+use super::output::Output;
 use crate::escape::{escaped, escaped_lines};
 use crate::outcome::Failure;
 use crate::suggestions;
@@ -61,7 +62,9 @@ pub fn print_table(table: &Table) -> Result<(), Failure> {
 
 /// Prints one JSON document on one line.
 pub fn print_json(value: &Value) -> Result<(), Failure> {
-    write_line(&value.to_string())
+    let mut out = Output::lock();
+    out.json(value)?;
+    out.finish()
 }
 
 /// Prints a message to standard output.

@@ -45,6 +45,7 @@ pub struct ClientBuilder {
     heartbeat: Duration,
     tls: Option<TlsOptions>,
     login: Option<LoginMethod>,
+    sends_password: bool,
 }
 
 /// The configured login, not yet validated.
@@ -87,6 +88,7 @@ impl Default for ClientBuilder {
             heartbeat: HEARTBEAT,
             tls: None,
             login: None,
+            sends_password: false,
         }
     }
 }
@@ -137,6 +139,15 @@ impl ClientBuilder {
         self
     }
 
+    /// Makes [`ClientBuilder::login`] send the password itself (SASL PLAIN) on connections that use
+    /// TLS or loopback. A user that was imported from RabbitMQ needs this for its first login. The
+    /// broker then does not prove that it holds the user's credentials. Default: never.
+    #[must_use]
+    pub fn send_password(mut self) -> Self {
+        self.sends_password = true;
+        self
+    }
+
     /// Authenticates as the user named in the client certificate set with
     /// [`TlsOptions::certificate`] (SASL EXTERNAL). No password is needed. Default: no login.
     #[must_use]
@@ -173,8 +184,9 @@ impl ClientBuilder {
     fn into_config(self) -> Result<Config, ConnectError> {
         let login = match self.login {
             Some(LoginMethod::Password(user, password)) => {
-                let (user, password) = (UserName::new(user)?, Password::new(&password)?);
-                Some(Login::Password(PasswordLogin::new(user, password)))
+                let login = PasswordLogin::new(UserName::new(user)?, Password::new(&password)?);
+                let login = if self.sends_password { login.with_plain(&password) } else { login };
+                Some(Login::Password(login))
             }
             Some(LoginMethod::Certificate) => {
                 if !self.tls.as_ref().is_some_and(TlsOptions::has_certificate) {

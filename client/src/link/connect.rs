@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
-use super::handshake::handshake;
+use super::handshake::{handshake, plain_login};
 use super::{Link, reader, writer};
 use crate::config::{ADDRESSES_MAX, Config};
 use crate::dialer::{self, Dialed, Dialer};
@@ -69,12 +69,14 @@ async fn open(
     closing: &CancellationToken,
 ) -> Result<Arc<Link>, ConnectFailure> {
     let Some(tls) = &config.tls else {
-        let greeted = handshake(address, &mut stream, config, None).await?;
+        let peer = stream.peer_addr().map_err(|error| failed(address, error))?;
+        let plain = plain_login(config, peer.ip().to_canonical().is_loopback());
+        let greeted = handshake(address, &mut stream, config, plain).await?;
         return Ok(spawn_tasks(address, config, closing, greeted, stream.into_split()));
     };
     let secured = tls.connect(address, stream).await;
     let mut stream = secured.map_err(|error| insecure(address, error))?;
-    let greeted = handshake(address, &mut stream, config, None).await?;
+    let greeted = handshake(address, &mut stream, config, plain_login(config, true)).await?;
     Ok(spawn_tasks(address, config, closing, greeted, tokio::io::split(stream)))
 }
 

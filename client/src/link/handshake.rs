@@ -5,7 +5,7 @@ use std::io;
 
 use bellwether_protocol::FrameCodec;
 use bellwether_protocol::client::{
-    BrokerFrame, ClientFrame, EXTERNAL, Hello, LoginData, LoginStart, VERSIONS, Welcome,
+    BrokerFrame, ClientFrame, EXTERNAL, Hello, LoginData, LoginStart, PLAIN, VERSIONS, Welcome,
 };
 use bellwether_protocol::codec::CodecError;
 use bellwether_protocol::frame::{Frame, Limits};
@@ -23,12 +23,13 @@ use crate::login::{Login, PasswordLogin};
 const WELCOME_BYTES_MAX: usize = 64 * 1024;
 
 /// Performs the handshake on a stream connected to `address`. Returns any bytes read past the
-/// welcome, and the welcome. `dialed` is the login that a custom dialer supplied.
+/// welcome, and the welcome. `chosen` is a login that takes one message and replaces the configured
+/// one: that of a custom dialer, or [`plain_login`].
 pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
     address: &str,
     stream: &mut S,
     config: &Config,
-    dialed: Option<LoginStart>,
+    chosen: Option<LoginStart>,
 ) -> Result<(BytesMut, Welcome), ConnectFailure> {
     let mut shaking = Handshake {
         address,
@@ -36,8 +37,15 @@ pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
         codec: FrameCodec::new(Limits { frame_bytes_max: WELCOME_BYTES_MAX }),
         arrived: BytesMut::new(),
     };
-    let welcome = shaking.run(config, dialed).await?;
+    let welcome = shaking.run(config, chosen).await?;
     Ok((shaking.arrived, welcome))
+}
+
+/// The PLAIN login, if it is allowed on a connection that is `secured` by TLS or loopback.
+pub(super) fn plain_login(config: &Config, secured: bool) -> Option<LoginStart> {
+    let Some(Login::Password(login)) = &config.login else { return None };
+    let initial_response = login.plain(secured)?;
+    Some(LoginStart { mechanism: PLAIN.to_owned(), initial_response })
 }
 
 struct Handshake<'a, S> {
@@ -51,15 +59,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Handshake<'_, S> {
     async fn run(
         &mut self,
         config: &Config,
-        dialed: Option<LoginStart>,
+        chosen: Option<LoginStart>,
     ) -> Result<Welcome, ConnectFailure> {
-        let scram = match &config.login {
+        let configured = config.login.as_ref().filter(|_| chosen.is_none());
+        let scram = match configured {
             Some(Login::Password(login)) => {
                 Some((ClientFirst::new(login.user(), rand::random()), login))
             }
             Some(Login::Certificate) | None => None,
         };
-        let login = match (&config.login, &scram) {
+        let login = match (configured, &scram) {
             (_, Some((first, _))) => Some((scram::MECHANISM, LoginData::from(first.message()))),
             // An empty response selects the user named in the certificate.
             (Some(Login::Certificate), _) => Some((EXTERNAL, LoginData::from(String::new()))),
@@ -76,7 +85,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Handshake<'_, S> {
                     mechanism: mechanism.to_owned(),
                     initial_response,
                 })
-                .or(dialed),
+                .or(chosen),
         });
         self.send(&hello).await?;
         let expected = match scram {

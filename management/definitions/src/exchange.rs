@@ -32,7 +32,7 @@ impl Exchange {
     pub fn parse(name: &str, body: &Value) -> Result<Exchange, Invalid> {
         let fields = Fields::of(body)?;
         let arguments = table(&fields.object("arguments")?);
-        let kind = fields.text("type")?.unwrap_or("direct");
+        let kind = fields.nonempty("type")?.unwrap_or("direct");
         let options = exchange_options(
             kind,
             fields.flag("internal")?.unwrap_or(false),

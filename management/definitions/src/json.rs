@@ -32,7 +32,8 @@ impl From<InvalidName> for Invalid {
     }
 }
 
-/// The fields of a JSON object. A field that is `null` counts as missing.
+/// The fields of a JSON object. A field that is `null` counts as missing, and so does an empty
+/// string in place of another type.
 #[derive(Clone, Copy)]
 pub(crate) struct Fields<'a>(pub &'a Map<String, Value>);
 
@@ -47,6 +48,12 @@ impl<'a> Fields<'a> {
 
     pub fn text(self, name: &str) -> Result<Option<&'a str>, Invalid> {
         self.typed(name, "a string", Value::as_str)
+    }
+
+    /// A string that names something, so that an empty one counts as missing. Go clients send it
+    /// for a field that was not set.
+    pub fn nonempty(self, name: &str) -> Result<Option<&'a str>, Invalid> {
+        Ok(self.text(name)?.filter(|text| !text.is_empty()))
     }
 
     pub fn required(self, name: &str) -> Result<&'a str, Invalid> {
@@ -90,7 +97,10 @@ impl<'a> Fields<'a> {
         convert: impl FnOnce(&'a Value) -> Option<T>,
     ) -> Result<Option<T>, Invalid> {
         let Some(value) = self.get(name) else { return Ok(None) };
-        convert(value).map(Some).ok_or_else(|| expected(what, value).at(format_args!("{name:?}")))
+        match convert(value) {
+            None if value != "" => Err(expected(what, value).at(format_args!("{name:?}"))),
+            converted => Ok(converted),
+        }
     }
 }
 

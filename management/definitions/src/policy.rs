@@ -91,7 +91,7 @@ pub fn is_known_key(key: &str) -> bool {
 }
 
 fn apply_to(fields: Fields<'_>) -> Result<ApplyTo, Invalid> {
-    let name = fields.text("apply-to")?.or(fields.text("apply_to")?).unwrap_or("all");
+    let name = fields.nonempty("apply-to")?.or(fields.nonempty("apply_to")?).unwrap_or("all");
     ApplyTo::from_name(name).ok_or_else(|| {
         Invalid(format!(
             "\"apply-to\" is {name:?}; use all, exchanges, queues, classic_queues, quorum_queues or \

@@ -37,7 +37,7 @@ impl Queue {
         let mut arguments = fields.object("arguments")?;
         arguments.extend(fields.object(OWN_ARGUMENTS)?);
         normalize(&mut arguments);
-        if let Some(kind) = fields.text("type")?.filter(|kind| *kind != "classic") {
+        if let Some(kind) = fields.nonempty("type")?.filter(|kind| *kind != "classic") {
             arguments.entry(TYPE).or_insert_with(|| kind.into());
         }
         let arguments = table(&arguments);
@@ -118,8 +118,8 @@ impl Queue {
 }
 
 fn normalize(arguments: &mut Map<String, Value>) {
-    // Some 3.13 and 4.0 releases export this for a queue that was declared without a type.
-    if arguments.get(TYPE).is_some_and(|kind| kind == "undefined") {
+    // Some 3.13 and 4.0 releases export "undefined" for a queue that was declared without a type.
+    if arguments.get(TYPE).is_some_and(|kind| kind == "undefined" || kind == "" || kind.is_null()) {
         arguments.remove(TYPE);
     }
     // Hand-written files often give numbers and flags as strings.

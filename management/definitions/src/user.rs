@@ -33,11 +33,11 @@ impl User {
     /// [`Invalid`] if a field is malformed. The text never contains the password or its hash.
     pub fn parse(name: &str, body: &Value) -> Result<User, Invalid> {
         let fields = Fields::of(body)?;
-        let plain = fields.text("password")?.filter(|plain| !plain.is_empty());
+        let plain = fields.nonempty("password")?;
         let password = match (plain, fields.text("password_hash")?) {
             (Some(plain), None | Some("")) => Some(Password::Plain(plain.to_owned())),
             (_, Some(hash)) => {
-                let secret = Secret::import(fields.text("hashing_algorithm")?, hash);
+                let secret = Secret::import(fields.nonempty("hashing_algorithm")?, hash);
                 Some(Password::Hashed(secret.map_err(|error| Invalid(error.to_string()))?))
             }
             (None, None) => fields.get("password").map(|_| Password::Hashed(Secret::default())),

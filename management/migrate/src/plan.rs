@@ -26,8 +26,8 @@ pub struct Mapping {
 #[derive(Debug, Default)]
 pub struct Plan {
     pub queues: Vec<QueuePlan>,
-    /// Queues that were not named and cannot be moved, each with the reason.
-    pub skipped: Vec<(QueueName, &'static str)>,
+    /// Queues that were not named, and are excluded or cannot be moved, each with the reason.
+    pub skipped: Vec<(QueueName, String)>,
 }
 
 #[derive(Clone, Debug)]
@@ -78,28 +78,42 @@ enum Found {
     Refused(String),
 }
 
-/// Checks the `named` queues, or if there are none, every queue that exists on both sides.
+/// Checks the `named` queues, or if there are none, every queue that exists on both sides and is
+/// not excluded.
 ///
 /// # Errors
 /// If either side is unreachable, or a queue fails a check.
-pub async fn plan(source: &Source, client: &Client, named: &[Mapping]) -> Result<Plan, PlanError> {
+pub async fn plan(
+    source: &Source,
+    client: &Client,
+    named: &[Mapping],
+    is_excluded: impl Fn(&QueueName) -> bool,
+) -> Result<Plan, PlanError> {
     let targets = client.queues().await?.into_iter().map(|queue| (queue.name.clone(), queue));
     let targets: BTreeMap<QueueName, QueueSummary> = targets.collect();
     let namesake = |name: &QueueName| Mapping { source: name.clone(), target: name.clone() };
-    // A delayed exchange's queue cannot be drained: its messages leave only by being routed.
-    let is_movable = |name: &&QueueName| !name.as_str().starts_with(DELAY_QUEUE_PREFIX);
-    let mappings = match named {
-        [] => targets.keys().filter(is_movable).map(namesake).collect(),
-        named => named.to_vec(),
+    let stays = |name: &&QueueName| is_excluded(name) || is_delay_queue(name);
+    let (mappings, left): (Vec<Mapping>, Vec<&QueueName>) = match named {
+        [] => (
+            targets.keys().filter(|name| !stays(name)).map(namesake).collect(),
+            targets.keys().filter(stays).collect(),
+        ),
+        named => (named.to_vec(), Vec::new()),
     };
     let own_name = format!("bellwether-{}", client.cluster_id().await?);
     let mut connection = source.connect().await?;
     let is_same_place = connection.server.cluster_name() == Some(&own_name)
         && source.virtual_host() == client.virtual_host().as_str();
-    let found = match check_mappings(&mappings, is_same_place) {
-        Ok(()) => find_sources(&mut connection, mappings, &targets, named.is_empty()).await,
-        Err(error) => Err(error),
-    };
+    let found = async {
+        check_mappings(&mappings, is_same_place)?;
+        let (mut plan, refusals) =
+            find_sources(&mut connection, mappings, &targets, named.is_empty()).await?;
+        for name in left {
+            plan.skipped.push((name.clone(), why_left(&mut connection, name).await?));
+        }
+        Ok::<_, PlanError>((plan, refusals))
+    }
+    .await;
     connection.close().await;
     let (mut plan, mut refusals) = found?;
     refusals.extend(check_targets(client, &mut plan.queues, &targets).await?);
@@ -112,6 +126,24 @@ pub async fn plan(source: &Source, client: &Client, named: &[Mapping]) -> Result
     // Shows that the user may import, and that the brokers can.
     drop(client.producer().import_into(first.target.as_str()).start().await?);
     Ok(plan)
+}
+
+/// A delayed exchange's queue cannot be drained: its messages leave only by being routed.
+fn is_delay_queue(name: &QueueName) -> bool {
+    name.as_str().starts_with(DELAY_QUEUE_PREFIX)
+}
+
+/// The reason for leaving a delay queue or an excluded queue at the source.
+async fn why_left(connection: &mut Connection, name: &QueueName) -> Result<String, SourceError> {
+    if is_delay_queue(name) {
+        return Ok("the messages that wait in a delayed exchange cannot be moved".to_owned());
+    }
+    match connection.counts(name.as_str()).await {
+        Ok(counts) => Ok(format!("it is excluded, with {} waiting at the source", counts.messages)),
+        // A queue is often excluded because the source refuses it.
+        Err(SourceError::ChannelClosed { .. }) => Ok("it is excluded".to_owned()),
+        Err(error) => Err(error),
+    }
 }
 
 fn check_mappings(mappings: &[Mapping], is_same_place: bool) -> Result<(), PlanError> {
@@ -157,7 +189,7 @@ async fn find_sources(
                     dropped_before: None,
                 });
             }
-            Found::Unmovable(why) if may_skip => plan.skipped.push((source, why)),
+            Found::Unmovable(why) if may_skip => plan.skipped.push((source, why.to_owned())),
             Found::Unmovable(why) => refusals.push(format!("queue {source}: {why}")),
             Found::Refused(why) => refusals.push(format!("queue {source}: {why}")),
         }

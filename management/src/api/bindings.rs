@@ -112,6 +112,7 @@ async fn bind(
                       x-match is 'any' and there is no header to match";
         return Err(ApiError::bad_request(reason));
     };
+    check_arguments_kept(&body, &binding)?;
     if let Destination::Exchange(name) = &binding.destination {
         create_if_standard(&client, name).await?;
     }
@@ -120,6 +121,19 @@ async fn bind(
     let location = format!("{}/{key}", escape(binding.destination.name()));
     client.bind_with(binding).await?;
     Ok((StatusCode::CREATED, [(header::LOCATION, location)]))
+}
+
+/// A tool that does not find its arguments in the listing would bind again at every run.
+fn check_arguments_kept(body: &Fields, binding: &Binding) -> Result<(), ApiError> {
+    let Some(given) = body.object("arguments")? else { return Ok(()) };
+    let mut names = given.json().as_object().into_iter().flat_map(|fields| fields.keys());
+    match names.find(|name| !binding.arguments.iter().any(|(kept, _)| kept == name.as_str())) {
+        None => Ok(()),
+        Some(name) => Err(ApiError::bad_request(format!(
+            "the argument '{name}' cannot be stored: a binding keeps only the arguments that a \
+             headers exchange can match; leave it out"
+        ))),
+    }
 }
 
 async fn unbind(caller: Caller, path: Segments) -> Status {

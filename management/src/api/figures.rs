@@ -70,6 +70,8 @@ impl<'a> History<'a> {
             stats[format!("{name}_details")] = details;
         };
         add("publish", traffic.published, |rates| rates.publish);
+        // A queue counts a message once it has committed it, which is also when it confirms it.
+        add("confirm", traffic.published, |rates| rates.publish);
         add("deliver_get", traffic.delivered, |rates| rates.deliver);
         add("deliver", traffic.delivered, |rates| rates.deliver);
         add("ack", traffic.acked, |rates| rates.ack);

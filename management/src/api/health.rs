@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Json;
 use axum::http::StatusCode;
-use bellwether_client::BrokerAddress;
-use bellwether_client::stats::{BrokerStats, QueueQuery, QueueStats};
+use bellwether_client::stats::{BrokerStats, QueueQuery, QueueState, QueueStats};
+use bellwether_client::{BrokerAddress, Client, QueryError};
 use serde_json::{Value, json};
 
 use super::input::Segments;
@@ -17,6 +17,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most queues that a failed check names.
 const QUEUES_NAMED_MAX: usize = 100;
+
+/// How many queues the aliveness test looks at before it lists them all.
+const ALIVENESS_SAMPLE: u32 = 16;
 
 const DAY_SECONDS: u64 = 24 * 3600;
 
@@ -33,7 +36,11 @@ pub(super) fn routes() -> Vec<Route> {
     let limit = "/api/health/checks/below-node-connection-limit";
     let serving = "This broker is registered and not drained, and its storage works";
     let routes = [
-        Route::get("/api/aliveness-test/{vhost}", aliveness, "The virtual host can be used"),
+        Route::get(
+            "/api/aliveness-test/{vhost}",
+            aliveness,
+            "The virtual host can confirm messages",
+        ),
         Route::get("/api/healthchecks/node", in_service, serving),
         Route::get("/api/healthchecks/node/{name}", answers, "The broker answers"),
         Route::get("/api/health/checks/alarms", alarms, "No broker is short of memory or disk"),
@@ -66,8 +73,35 @@ fn verdict(failure: Option<&str>, details: Value) -> Check {
 }
 
 async fn aliveness(caller: Caller, path: Segments) -> Check {
-    scope::client(&caller, &path).await?.exchanges().await?;
-    verdict(None, Value::Null)
+    let client = scope::client(&caller, &path).await?;
+    client.exchanges().await?;
+    let reason = "no queue of this virtual host can confirm a message";
+    verdict(is_stalled(&client).await?.then_some(reason), Value::Null)
+}
+
+/// Whether the client's virtual host has queues, and none has a leader and `min_isr` replicas.
+/// Exclusive queues have one replica, so they say nothing about the others.
+async fn is_stalled(client: &Client) -> Result<bool, ApiError> {
+    let can_confirm = |queue: &QueueStats| {
+        matches!(queue.state, QueueState::Running | QueueState::UnderReplicated)
+    };
+    let (mut query, mut queues) = (QueueQuery::default(), Vec::new());
+    query.virtual_host = Some(client.virtual_host().clone());
+    for limit in [Some(ALIVENESS_SAMPLE), None] {
+        query.limit = limit;
+        queues = client.queue_stats(&query).await?.items;
+        queues.retain(|queue| !queue.exclusive);
+        if queues.iter().any(can_confirm) {
+            return Ok(false);
+        }
+    }
+    // The listing is up to a second old, so a queue that was just declared is unknown in it.
+    let Some(first) = queues.first() else { return Ok(false) };
+    match client.queue_detail(&first.summary.name).await {
+        Ok(detail) => Ok(!can_confirm(&detail.stats)),
+        Err(QueryError::NoSuchQueue { .. }) => Ok(queues.len() > 1),
+        Err(error) => Err(error.into()),
+    }
 }
 
 async fn answers(caller: Caller, path: Segments) -> Check {

@@ -1,5 +1,6 @@
 //! Path segments, query parameters and JSON bodies, read as leniently as RabbitMQ reads them. Tools
-//! send booleans and numbers as strings, omit the content type, and write an empty object as `[]`.
+//! send booleans and numbers as strings, omit the content type, write an empty object as `[]`, and
+//! send `null` or an empty string for a field that was not set.
 
 use std::collections::HashMap;
 
@@ -89,7 +90,7 @@ impl<S: Send + Sync> FromRequest<S> for Fields {
         let body = Bytes::from_request(request, state).await;
         let body =
             body.map_err(|why| ApiError::new(why.status(), "bad_request", why.body_text()))?;
-        if body.is_empty() {
+        if matches!(body.trim_ascii(), b"" | b"null") {
             return Ok(Fields(Map::new().into()));
         }
         if count_values(&body) > VALUES_MAX {
@@ -113,7 +114,7 @@ impl Fields {
 
     /// Gives an absent field a value.
     pub fn with_default(mut self, name: &str, value: impl Into<Value>) -> Fields {
-        if self.get(name).is_none() {
+        if self.get(name).is_none_or(|given| given == "") {
             self.0[name] = value.into();
         }
         self
@@ -127,21 +128,44 @@ impl Fields {
         self.get(name).map(|value| value.as_str().ok_or_else(|| not_a("string", name))).transpose()
     }
 
+    /// A string for which empty means absent.
+    pub fn nonempty(&self, name: &str) -> Result<Option<&str>, ApiError> {
+        Ok(self.text(name)?.filter(|text| !text.is_empty()))
+    }
+
     pub fn required_text(&self, name: &str) -> Result<&str, ApiError> {
         self.text(name)?.ok_or_else(|| missing(name))
     }
 
     pub fn number(&self, name: &str) -> Result<Option<u64>, ApiError> {
         let number = |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok());
-        self.get(name).map(|value| number(value).ok_or_else(|| not_a_number(name))).transpose()
+        let given = self.get(name).filter(|value| *value != "");
+        given.map(|value| number(value).ok_or_else(|| not_a_number(name))).transpose()
     }
 
     pub fn object(&self, name: &str) -> Result<Option<Fields>, ApiError> {
         match self.get(name) {
             None => Ok(None),
+            Some(Value::String(text)) if text.is_empty() => Ok(None),
             Some(object @ Value::Object(_)) => Ok(Some(Fields(object.clone()))),
             Some(Value::Array(items)) if items.is_empty() => Ok(Some(Fields(Map::new().into()))),
             Some(_) => Err(not_a("JSON object", name)),
+        }
+    }
+
+    /// Refuses a field that asks for an unsupported feature. If it were dropped instead, a tool that
+    /// reads the object back would report a change at every run.
+    pub fn refuse_if_set(&self, name: &str) -> Result<(), ApiError> {
+        let is_set = match self.get(name) {
+            None | Some(Value::Bool(false)) => false,
+            Some(Value::String(text)) => !text.is_empty() && parse_flag(text) != Some(false),
+            Some(Value::Array(items)) => !items.is_empty(),
+            Some(Value::Object(fields)) => !fields.is_empty(),
+            Some(_) => true,
+        };
+        match is_set {
+            true => Err(ApiError::bad_request(format!("'{name}' is not supported; leave it out"))),
+            false => Ok(()),
         }
     }
 

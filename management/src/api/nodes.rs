@@ -16,7 +16,7 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/api/nodes", list, "The brokers").lists(to_json(&example)),
         Route::get("/api/nodes/{name}", show, "A broker").shows(to_json(&example)),
         Route::get("/api/nodes/{name}/memory", memory, "A broker's memory, without a breakdown")
-            .returns(json!({ "memory": "not_available" })),
+            .returns(memory_json(Some(52_428_800))),
     ]
 }
 
@@ -42,9 +42,17 @@ async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
     listing.one(to_json(&find(&caller, &path).await?))
 }
 
-/// RabbitMQ's answer when it has no breakdown. Its categories are those of the Erlang runtime.
 async fn memory(caller: Caller, path: Segments) -> Answer {
-    find(&caller, &path).await.map(|_| json!({ "memory": "not_available" }).into())
+    let facts = find(&caller, &path).await?.facts;
+    Ok(memory_json(facts.and_then(|facts| facts.memory_used)).into())
+}
+
+/// Only the total, because RabbitMQ's categories are those of the Erlang runtime.
+fn memory_json(resident: Option<u64>) -> Value {
+    match resident {
+        Some(bytes) => json!({ "memory": { "strategy": "rss", "total": { "rss": bytes } } }),
+        None => json!({}),
+    }
 }
 
 pub(super) async fn find(caller: &Caller, path: &Segments) -> Result<BrokerStats, ApiError> {
@@ -79,12 +87,13 @@ fn facts_json(facts: &BrokerFacts) -> Value {
         "uptime": facts.uptime_ms,
         "os_pid": facts.pid.to_string(),
         "processors": facts.processors,
-        "mem_limit": facts.memory_limit,
+        "mem_limit": signed(facts.memory_limit),
         "mem_alarm": facts.memory_alarm,
-        "disk_free": facts.disk_free,
+        "disk_free": signed(facts.disk_free),
         "disk_free_limit": facts.disk_free_limit,
         "disk_free_alarm": facts.disk_alarm,
         "connections": facts.connections,
+        "sockets_used": facts.connections,
         "channels": facts.channels,
         "issues": facts.issues,
         "rates_mode": "basic",
@@ -95,11 +104,17 @@ fn facts_json(facts: &BrokerFacts) -> Value {
         ("mem_used", facts.memory_used),
         ("fd_used", facts.fds_used),
         ("fd_total", facts.fds_limit),
+        ("sockets_total", facts.fds_limit),
     ];
     for (name, value) in optional.into_iter().filter_map(|(name, value)| Some((name, value?))) {
-        shown[name] = value.into();
+        shown[name] = signed(value).into();
     }
     merge(shown, churn_json(&facts.churn))
+}
+
+/// Tools decode figures as signed 64-bit integers, which "no limit" would overflow.
+fn signed(figure: u64) -> i64 {
+    i64::try_from(figure).unwrap_or(i64::MAX)
 }
 
 /// Redeclarations are not counted, so `queue_declared` equals `queue_created`.

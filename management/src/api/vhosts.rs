@@ -16,6 +16,9 @@ use crate::{ApiError, Caller, Tag};
 
 const ONE: &str = "/api/vhosts/{vhost}";
 
+/// RabbitMQ's fields of a virtual host that Bellwether cannot store.
+const UNSUPPORTED: [&str; 3] = ["tracing", "protected_from_deletion", "limits"];
+
 pub(super) fn routes() -> Vec<Route> {
     let example = VirtualHostSummary::new(VirtualHost::default(), VirtualHostOptions::default());
     let example = to_json(&example, &Totals::default(), History::default());
@@ -50,6 +53,9 @@ async fn show(caller: Caller, path: Segments, parameters: Parameters, listing: L
 
 async fn put(caller: Caller, path: Segments, body: Fields) -> Status {
     caller.require(Tag::Administrator)?;
+    for fields in body.object("metadata")?.iter().chain([&body]) {
+        UNSUPPORTED.iter().try_for_each(|name| fields.refuse_if_set(name))?;
+    }
     let (host, options) = (VirtualHost::new(path.get("vhost"))?, vhost::parse(body.json())?);
     let (client, identity) = (caller.any_client().await?, caller.identity());
     let created = client.put(Put::VirtualHost(host.clone(), options)).await? == PutOutcome::Created;

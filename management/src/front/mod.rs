@@ -39,6 +39,9 @@ const REQUESTS_MAX: usize = 256;
 /// ever reduce what a request may do.
 const PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "x-real-ip"];
 
+/// The Nagios checks send their password only to RabbitMQ's realm.
+const CHALLENGE: &str = "Basic realm=\"RabbitMQ Management\"";
+
 /// The limit for the URL and the headers together.
 pub(crate) const HEADER_BYTES_MAX: usize = 32 * 1024;
 
@@ -77,7 +80,7 @@ impl Front {
         let mut response = self.dispatch(parts, body, peer).await.into_response();
         // The challenge makes a browser show its own login dialog.
         if response.status() == StatusCode::UNAUTHORIZED && !from_ui {
-            let challenge = HeaderValue::from_static("Basic realm=\"Bellwether\"");
+            let challenge = HeaderValue::from_static(CHALLENGE);
             response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
         }
         browser::add_security_headers(response.headers_mut());

@@ -20,23 +20,23 @@ use crate::listener::{Duplex, proxy};
 /// Returns the open connection, or `None` after reporting why it was not opened.
 pub(super) async fn open(
     socket: TcpStream,
-    peer: IpAddr,
+    peer: SocketAddr,
     permit: &mut ConnectionPermit,
     port: &Port,
 ) -> Option<(Box<dyn Duplex>, Opened)> {
     let config = port.gate.config.borrow().clone();
     let timeout = config.timing.handshake_timeout;
     let deadline = Instant::now() + timeout;
-    let peer = peer.to_canonical();
-    let sockets = socket.peer_addr().ok().zip(socket.local_addr().ok());
+    let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
+    let local = socket.local_addr().ok();
     let establishing = async {
         let (socket, client) = match config.amqp.proxy_protocol {
             true => read_proxy_header(socket, peer, permit, deadline, port).await?,
             false => (socket, peer),
         };
-        let (socket, mut origin) = establish(socket, client, deadline, port).await?;
-        origin.sockets = sockets.map(|(from, to)| (SocketAddr::new(client, from.port()), to));
-        Some((socket, origin, client))
+        let (socket, mut origin) = establish(socket, client.ip(), deadline, port).await?;
+        origin.sockets = local.map(|local| (client, local));
+        Some((socket, origin, client.ip()))
     };
     let (socket, origin, client) = port.shutdown.run_until_cancelled(establishing).await??;
     let mut wire = Wire::new(socket, config.limits.handshake_bytes_max);
@@ -67,21 +67,21 @@ pub(super) async fn open(
 /// Returns the client's address, after applying the per-address limits to it.
 async fn read_proxy_header(
     mut socket: TcpStream,
-    peer: IpAddr,
+    peer: SocketAddr,
     permit: &mut ConnectionPermit,
     deadline: Instant,
     port: &Port,
-) -> Option<(TcpStream, IpAddr)> {
+) -> Option<(TcpStream, SocketAddr)> {
     let header = timeout_at(deadline, proxy::read_header(&mut socket)).await;
     let client = match header.unwrap_or_else(|elapsed| Err(std::io::Error::from(elapsed).into())) {
         Ok(source) => proxied_address(source, peer),
         Err(error) => {
-            record_failure(port, peer, &error.to_string());
+            record_failure(port, peer.ip(), &error.to_string());
             return None;
         }
     };
-    if let Err(reason) = permit.assign_address(client) {
-        log_failure(port, client, &reason.message);
+    if let Err(reason) = permit.assign_address(client.ip()) {
+        log_failure(port, client.ip(), &reason.message);
         let close = Exception::new(ReplyCode::ConnectionForced, reason.message);
         port.transport.clone().reject(socket, close_frame(&close)).await;
         return None;
@@ -91,9 +91,9 @@ async fn read_proxy_header(
 
 /// The client's address according to a PROXY header from `peer`. A header from another machine
 /// cannot make a connection local, or a loopback-only user could log in from there.
-pub(super) fn proxied_address(source: Option<IpAddr>, peer: IpAddr) -> IpAddr {
-    let source = source.map(|source| source.to_canonical());
-    source.filter(|source| peer.is_loopback() || !source.is_loopback()).unwrap_or(peer)
+pub(super) fn proxied_address(source: Option<SocketAddr>, peer: SocketAddr) -> SocketAddr {
+    let source = source.map(|source| SocketAddr::new(source.ip().to_canonical(), source.port()));
+    source.filter(|source| peer.ip().is_loopback() || !source.ip().is_loopback()).unwrap_or(peer)
 }
 
 async fn establish(

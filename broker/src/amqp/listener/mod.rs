@@ -150,7 +150,7 @@ async fn serve_socket(
 ) {
     let metrics = &port.gate.metrics;
     // Boxed, so that the handshake's state is freed instead of staying part of this task.
-    let session = match Box::pin(arrival::open(socket, from.ip(), &mut permit, &port)).await {
+    let session = match Box::pin(arrival::open(socket, from, &mut permit, &port)).await {
         Some((socket, opened)) => {
             debug!(%from, user = opened.login, virtual_host = %opened.host, "AMQP client connected");
             Arc::clone(&port.sessions).serve(socket, opened)

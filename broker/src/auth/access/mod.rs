@@ -14,7 +14,7 @@ use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
     AmqpRequest, AttachConsumerWith, Browse, DeadLetters, Destination, ExchangeKind,
-    ExchangeOptions, Request, UserTag,
+    ExchangeOptions, Request, UserTag, tag,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, UserName, VirtualHost};
@@ -303,11 +303,12 @@ impl Rights {
     }
 
     /// Whether the queue or exchange `name` is visible: the user has some permission on it, or is
-    /// an administrator or a monitoring user.
+    /// an administrator or a monitoring user. As in RabbitMQ, any tag for the HTTP API shows all of
+    /// a virtual host in which the user has permissions, even if they match no name.
     #[must_use]
     pub fn can_see(&self, name: &str) -> bool {
         let Some(user) = &self.user else { return true };
-        if user.sees_everything() {
+        if user.sees_everything() || self.has_tag_here(&tag::HTTP) {
             return true;
         }
         let Some(permitted) = user.permitted(&self.host) else { return false };

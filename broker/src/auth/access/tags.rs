@@ -62,7 +62,7 @@ impl Rights {
     }
 
     /// Whether the user has one of `tags`, and permissions in this virtual host.
-    fn has_tag_here(&self, tags: &[&str]) -> bool {
+    pub(super) fn has_tag_here(&self, tags: &[&str]) -> bool {
         let user = self.user();
         user.is_some_and(|user| user.has_any_tag(tags) && user.permitted(&self.host).is_some())
     }

@@ -247,20 +247,16 @@ async fn logins_fail_with_a_retryable_error_until_the_users_are_loaded() {
 }
 
 #[tokio::test]
-async fn plain_login_without_tls_is_refused_before_the_password_is_checked() {
-    for origin in [far(), Origin::plain(IpAddr::V4(Ipv4Addr::LOCALHOST))] {
+async fn remote_plain_login_without_tls_is_refused_before_the_password_is_checked() {
+    let mut world = World::locked(far()).await;
+    world.start_login(PLAIN, "\0alice\0pencil").await;
+    assert_eq!(world.goodbye().await.code, ErrorCode::LoginRequired);
+    assert_eq!(world.service.metrics.logins_failed.get(), 0, "the password must not be checked");
+    for origin in [near(), Origin::plain(IpAddr::V4(Ipv4Addr::LOCALHOST))] {
         let mut world = World::locked(origin).await;
         world.start_login(PLAIN, "\0alice\0pencil").await;
-        assert_eq!(world.goodbye().await.code, ErrorCode::LoginRequired);
-        assert_eq!(
-            world.service.metrics.logins_failed.get(),
-            0,
-            "the password must not be checked"
-        );
+        assert!(matches!(world.next().await, BrokerFrame::Welcome(_)));
     }
-    let mut world = World::locked(near()).await;
-    world.start_login(PLAIN, "\0alice\0pencil").await;
-    assert!(matches!(world.next().await, BrokerFrame::Welcome(_)));
     for wrong in ["\0alice\0pencils", "\0nobody\0pencil", "alice\0alice\0pencil", "\0alice", ""] {
         let mut world = World::locked(near()).await;
         world.start_login(PLAIN, wrong).await;

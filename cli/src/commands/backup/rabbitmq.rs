@@ -1,6 +1,7 @@
 //! `bellwether restore` for definitions that were exported from RabbitMQ.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellwether_client::{Client, ClientBuilder, VirtualHost};
 use bellwether_definitions::{
@@ -9,9 +10,10 @@ use bellwether_definitions::{
 
 use super::RestoreArgs;
 use crate::commands::ClientArgs;
-use crate::commands::table::{counted, print_json, print_line};
+use crate::commands::table::{counted, print_json, print_line, print_notice};
 use crate::escape::escaped;
 use crate::outcome::Failure;
+use crate::signals::Signals;
 use crate::suggestions;
 
 /// Imports `file`. A virtual host that was chosen explicitly restricts the import to it.
@@ -22,10 +24,33 @@ pub async fn restore(args: &RestoreArgs, file: &[u8]) -> Result<(), Failure> {
     let cluster = Connections::open(&args.client).await?;
     let existing = if args.replace { Existing::Replace } else { Existing::Refuse };
     let plan = Import::plan(&cluster, document, existing, Login::Native).await?;
-    let report = if args.dry_run { plan.report().clone() } else { plan.apply(&cluster).await? };
+    let skipped = plan.skipped_queues() as u64;
+    let report = if args.dry_run { plan.report().clone() } else { apply(plan, &cluster).await? };
     match args.client.json {
-        true => print_json(&report.to_json(args.dry_run)),
-        false => print_line(&describe(&report, args.dry_run)),
+        true => print_json(&report.to_json(args.dry_run))?,
+        false => print_line(&describe(&report, args.dry_run))?,
+    }
+    if skipped == 0 || args.dry_run {
+        return Ok(());
+    }
+    let queues = counted(skipped, "queue", "queues");
+    Err(Failure::NotDone(format!("the import is partly done: it skipped {queues}")))
+}
+
+/// The first signal stops the import in order, and the second abandons it.
+async fn apply(plan: Import, cluster: &Connections<'_>) -> Result<Report, Failure> {
+    let (mut signals, stop) = (Signals::catch()?, AtomicBool::new(false));
+    let abandoned = async {
+        signals.next().await;
+        stop.store(true, Ordering::Relaxed);
+        print_notice("Finishing the changes in flight; interrupt again to quit now.");
+        signals.next().await;
+    };
+    tokio::select! {
+        report = plan.apply_until(cluster, &stop) => Ok(report?),
+        () = abandoned => Err(Failure::Unknown(
+            "interrupted twice; check `bellwether user list` for temporary permissions".to_owned(),
+        )),
     }
 }
 
@@ -79,7 +104,7 @@ fn describe(report: &Report, dry_run: bool) -> String {
     }
     if report.changes.iter().any(|change| change.object.kind == Kind::User) {
         let hint = "note: a user with a RabbitMQ password hash can use this command line and the \
-                    Rust client after its first login over AMQP or HTTP";
+                    Rust client after its first login over AMQP or HTTP, or with `migrate`";
         lines.push(hint.to_owned());
     }
     lines.push(summary(report, dry_run));

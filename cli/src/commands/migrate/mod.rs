@@ -12,6 +12,7 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, value_parser};
 use indicatif::ProgressBar;
 use tokio_util::sync::CancellationToken;
+use wildmatch::WildMatch;
 
 use super::ClientArgs;
 use super::table::{grouped, print_notice, print_warning};
@@ -22,6 +23,9 @@ use crate::values::DurationArg;
 use source_args::SourceArgs;
 
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+
+const UNLISTED_NOTICE: &str = "note: AMQP cannot list queues, so a queue that exists only at the \
+    source is neither moved nor named here; compare with `rabbitmqctl list_queues`";
 
 /// Flags of `migrate`.
 #[derive(Args, Debug)]
@@ -41,6 +45,9 @@ pub struct MigrateArgs {
     /// Like --queue OLD, but move its messages to the queue NEW; repeatable
     #[arg(long, value_names = ["OLD", "NEW"], num_args = 2)]
     rename: Vec<QueueName>,
+    /// Leave the queues that match this glob pattern (* matches anything) at the source; repeatable
+    #[arg(long, value_name = "PATTERN", conflicts_with_all = ["queues", "rename"])]
+    exclude: Vec<String>,
     /// Keep moving new messages until interrupted
     #[arg(long)]
     follow: bool,
@@ -70,11 +77,21 @@ pub async fn run(mut args: MigrateArgs, matches: &ArgMatches) -> Result<(), Fail
     if own.and_then(|own| own.value_source("vhost")) == Some(ValueSource::DefaultValue) {
         args.client.vhost = source_host;
     }
-    let client = args.client.client().await?;
+    let client = args.client.client_of_imported_user().await?;
     let mut signals = Signals::catch()?;
     let mappings = args.mappings();
-    let planning = async { plan(&source, &client, &mappings).await.map_err(refusal) };
+    let excluded: Vec<WildMatch> = args.exclude.iter().map(|text| WildMatch::new(text)).collect();
+    let is_excluded = |name: &QueueName| excluded.iter().any(|one| one.matches(name.as_str()));
+    let planning = async { plan(&source, &client, &mappings, is_excluded).await.map_err(refusal) };
     let plan = signals.interruptible(planning).await?;
+    for (text, pattern) in args.exclude.iter().zip(&excluded) {
+        if !plan.skipped.iter().any(|(name, _)| pattern.matches(name.as_str())) {
+            print_warning(&format!("--exclude {text} matches no queue in Bellwether"));
+        }
+    }
+    if mappings.is_empty() {
+        print_notice(UNLISTED_NOTICE);
+    }
     report::warn_about_consumers(&plan);
     if args.dry_run {
         return report::print_plan(&plan, args.client.json);

@@ -19,7 +19,7 @@ impl Reader {
         // RabbitMQ accepts a hash of the wrong length, such as a placeholder. No password fits it.
         let hash = row.fields.text("password_hash")?.unwrap_or_default();
         if let Err(error @ InvalidSecret::Length { .. }) =
-            Secret::import(row.fields.text("hashing_algorithm")?, hash)
+            Secret::import(row.fields.nonempty("hashing_algorithm")?, hash)
         {
             (body["password_hash"], why) = (Value::Null, error.to_string());
         }

@@ -196,7 +196,7 @@ impl Target {
         row: Fields<'_>,
     ) -> Result<(VirtualHost, bool), Invalid> {
         let named = match section.scope {
-            Scope::Topology => row.text("vhost")?,
+            Scope::Topology => row.nonempty("vhost")?,
             // Never guess where access is granted.
             Scope::Access => Some(row.required("vhost")?),
             Scope::VirtualHost => row.text("name")?,

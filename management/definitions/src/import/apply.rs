@@ -26,7 +26,20 @@ impl Import {
     /// # Errors
     /// [`Error::Incomplete`].
     pub async fn apply(self, cluster: &impl Cluster) -> Result<Report, Error> {
-        let run = Run { done: AtomicUsize::new(0) };
+        self.apply_until(cluster, &AtomicBool::new(false)).await
+    }
+
+    /// Like [`Import::apply`], but begins no further change once `stop` is set. Unlike dropping the
+    /// future, this takes back the importing user's temporary permissions.
+    ///
+    /// # Errors
+    /// [`Error::Incomplete`].
+    pub async fn apply_until(
+        self,
+        cluster: &impl Cluster,
+        stop: &AtomicBool,
+    ) -> Result<Report, Error> {
+        let run = Run { done: AtomicUsize::new(0), stop };
         match run.all(cluster, &self).await {
             Ok(()) => Ok(self.report),
             Err(Failed { why, is_unknown, .. }) => {
@@ -37,11 +50,12 @@ impl Import {
     }
 }
 
-struct Run {
+struct Run<'a> {
     done: AtomicUsize,
+    stop: &'a AtomicBool,
 }
 
-impl Run {
+impl Run<'_> {
     async fn all(&self, cluster: &impl Cluster, plan: &Import) -> Result<(), Failed> {
         let root = cluster.client(&VirtualHost::default()).await?;
         for host in &plan.hosts {
@@ -133,6 +147,9 @@ impl Run {
         retry_until: Option<Instant>,
     ) -> Result<(), Failed> {
         for step in steps {
+            if self.stop.load(Ordering::Relaxed) {
+                return Err("it was interrupted".to_owned().into());
+            }
             while let Err(mut failed) = execute(client, &step.operation).await {
                 if !failed.is_access_refused || retry_until.is_none_or(|end| Instant::now() > end) {
                     failed.why = format!("{}: {}", step.object, failed.why);

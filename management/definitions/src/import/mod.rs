@@ -49,6 +49,7 @@ pub struct Import {
     accounts: Vec<Stage>,
     /// The importing user, unless the client is anonymous.
     importer: Option<Account>,
+    skipped_queues: usize,
 }
 
 /// Steps that may run at the same time, in chains. The steps of one chain write the same document,
@@ -100,6 +101,8 @@ impl Import {
         let mut planner = Planner { existing, login, importer, report, problems, usage };
         let found = client.virtual_hosts().await?;
         let found: BTreeMap<_, _> = found.iter().map(|host| (&host.name, host)).collect();
+        let skipped = hosts.values().flat_map(|host| &host.skipped);
+        let skipped_queues = skipped.filter(|end| end.queue().is_some()).count();
         let mut plans = Vec::new();
         for (name, host) in hosts {
             let present = found.get(&name).copied();
@@ -110,7 +113,14 @@ impl Import {
         if !planner.problems.is_empty() {
             return Err(Error::Refused(bulleted("nothing was imported:", &planner.problems)));
         }
-        Ok(Import { report: planner.report, hosts: plans, accounts, importer: planner.importer })
+        let Planner { report, importer, .. } = planner;
+        Ok(Import { report, hosts: plans, accounts, importer, skipped_queues })
+    }
+
+    /// How many queues of the chosen virtual hosts cannot be imported. The report names them.
+    #[must_use]
+    pub fn skipped_queues(&self) -> usize {
+        self.skipped_queues
     }
 
     /// What [`Import::apply`] will do.

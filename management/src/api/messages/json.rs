@@ -64,7 +64,7 @@ pub(super) fn with_properties(
     caller: &Caller,
 ) -> Result<Message, ApiError> {
     let user = caller.identity().name.as_str();
-    if let Some(claimed) = fields.text("user_id")?.filter(|claimed| *claimed != user) {
+    if let Some(claimed) = fields.nonempty("user_id")?.filter(|claimed| *claimed != user) {
         return Err(ApiError::bad_request(format!(
             "user_id property set to '{claimed}' but authenticated user was '{user}'"
         )));
@@ -102,7 +102,11 @@ fn parse_properties(fields: &Fields) -> Result<BasicProperties, ApiError> {
         ..BasicProperties::default()
     };
     for (name, property) in short_strings(&mut properties) {
-        let Some(value) = fields.text(name)? else { continue };
+        let value = match name {
+            "expiration" | "user_id" => fields.nonempty(name)?,
+            _ => fields.text(name)?,
+        };
+        let Some(value) = value else { continue };
         check_short(&format!("'{name}'"), value)?;
         *property = Some(Bytes::copy_from_slice(value.as_bytes()));
     }

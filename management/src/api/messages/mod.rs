@@ -81,7 +81,7 @@ async fn publish(caller: Caller, path: Segments, body: Fields) -> Answer {
 
 fn payload(body: &Fields) -> Result<Bytes, ApiError> {
     let payload = body.required_text("payload")?;
-    match body.text("payload_encoding")? {
+    match body.nonempty("payload_encoding")? {
         None | Some("string") => Ok(Bytes::copy_from_slice(payload.as_bytes())),
         Some("base64") => {
             let compact: Vec<u8> = payload.bytes().filter(|b| !b.is_ascii_whitespace()).collect();
@@ -137,7 +137,7 @@ struct Format {
 
 impl Format {
     fn parse(body: &Fields) -> Result<Format, ApiError> {
-        let always_base64 = match body.text("encoding")? {
+        let always_base64 = match body.nonempty("encoding")? {
             None | Some("auto") => false,
             Some("base64") => true,
             Some(_) => return Err(ApiError::bad_request("'encoding' must be auto or base64")),

@@ -104,9 +104,14 @@ impl Presenter {
     fn figures(&self, activity: &QueueActivity, history: Option<History<'_>>) -> Value {
         let QueueActivity { ready, unacked, traffic, rates, oldest_at_ms, .. } = *activity;
         let lengths = history.map_or(counts(ready, unacked), |one| one.lengths(ready, unacked));
+        let (ready_bytes, utilisation) = (ready_bytes(activity), utilisation(activity));
         let mut figures = json!({
             "consumers": activity.consumers,
+            "consumer_utilisation": utilisation,
+            "consumer_capacity": utilisation,
             "message_bytes": activity.bytes,
+            "message_bytes_ready": ready_bytes,
+            "message_bytes_unacknowledged": activity.bytes - ready_bytes,
             "messages_delayed": activity.delayed,
             "messages_dlx": activity.dead_letters_waiting,
             "head_message_timestamp": oldest_at_ms.map(|ms| ms / 1000),
@@ -114,6 +119,22 @@ impl Presenter {
         });
         figures["message_stats"] = history.unwrap_or_default().message_stats(traffic, rates);
         merge(figures, lengths)
+    }
+}
+
+/// The ready messages' share of the bytes. The leader reports only the sum.
+fn ready_bytes(activity: &QueueActivity) -> u64 {
+    let product = u128::from(activity.bytes) * u128::from(activity.ready);
+    product.checked_div(activity.messages().into()).map_or(0, |share| share as u64)
+}
+
+/// The share of the deliverable messages that consumers hold. As in RabbitMQ, it is 0 without
+/// consumers and 1 while they keep up.
+fn utilisation(activity: &QueueActivity) -> f64 {
+    match activity.ready.saturating_sub(activity.delayed) {
+        _ if activity.consumers == 0 => 0.0,
+        0 => 1.0,
+        waiting => activity.unacked as f64 / activity.unacked.saturating_add(waiting) as f64,
     }
 }
 

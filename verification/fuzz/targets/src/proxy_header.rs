@@ -3,7 +3,7 @@
 //! are bounded. A generated valid header yields its source address.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
@@ -38,7 +38,7 @@ pub fn proxy_header(data: &[u8]) {
 
 #[derive(Debug, PartialEq, Eq)]
 struct Parsed {
-    source: Result<Option<IpAddr>, String>,
+    source: Result<Option<SocketAddr>, String>,
     consumed: usize,
 }
 
@@ -129,7 +129,7 @@ impl Peek for Stream<'_> {
 }
 
 /// A version 1 header and its source.
-fn valid_v1(choices: &mut Choices<'_>) -> (Vec<u8>, Option<IpAddr>) {
+fn valid_v1(choices: &mut Choices<'_>) -> (Vec<u8>, Option<SocketAddr>) {
     let (protocol, [source, destination]): (_, [IpAddr; 2]) = match choices.below(3) {
         0 => ("TCP4", [(); 2].map(|()| Ipv4Addr::from(octets::<4>(choices)).into())),
         1 => ("TCP6", [(); 2].map(|()| Ipv6Addr::from(octets::<16>(choices)).into())),
@@ -140,11 +140,12 @@ fn valid_v1(choices: &mut Choices<'_>) -> (Vec<u8>, Option<IpAddr>) {
         }
     };
     let [from, to] = [(); 2].map(|()| u16::from_be_bytes(octets(choices)));
-    (format!("PROXY {protocol} {source} {destination} {from} {to}\r\n").into(), Some(source))
+    let header = format!("PROXY {protocol} {source} {destination} {from} {to}\r\n");
+    (header.into(), Some(SocketAddr::new(source, from)))
 }
 
 /// A version 2 header and its source.
-fn valid_v2(choices: &mut Choices<'_>) -> (Vec<u8>, Option<IpAddr>) {
+fn valid_v2(choices: &mut Choices<'_>) -> (Vec<u8>, Option<SocketAddr>) {
     // A health check has the LOCAL command, and its addresses are ignored.
     let is_proxied = !choices.flag();
     let family = choices.below(4);
@@ -161,7 +162,9 @@ fn valid_v2(choices: &mut Choices<'_>) -> (Vec<u8>, Option<IpAddr>) {
     let family_and_transport = [0x00, 0x11, 0x21, 0x31][family];
     let length = (payload.len() as u16).to_be_bytes();
     let header = [V2_SIGNATURE, &[command, family_and_transport], &length, &payload].concat();
-    (header, source.filter(|_| is_proxied))
+    // The addresses end with the source port and the destination port.
+    let port = || u16::from_be_bytes([payload[address_bytes - 4], payload[address_bytes - 3]]);
+    (header, source.filter(|_| is_proxied).map(|source| SocketAddr::new(source, port())))
 }
 
 fn source_and_bytes<const N: usize>(choices: &mut Choices<'_>) -> (Option<IpAddr>, Vec<u8>)

@@ -96,7 +96,9 @@ async fn tls_follows_the_proxy_header_and_allows_remote_passwords() {
     let mut client = certificates.secure(server.connect_for("192.0.2.1").await, None).await;
     assert_tune(client.log_in("PLAIN", plain("alice", "pencil")).await);
     client.open("/").await;
-    assert_eq!(server.next_opened().await.origin.address, "192.0.2.1".parse().ok());
+    let opened = server.next_opened().await;
+    assert_eq!(opened.origin.address, "192.0.2.1".parse().ok());
+    assert_eq!(opened.origin.sockets.unwrap().0.to_string(), "192.0.2.1:40000");
 }
 
 #[tokio::test]

@@ -74,10 +74,13 @@ fn each_account_request_needs_its_tag() {
 }
 
 #[test]
-fn the_new_tags_reach_no_further_than_the_permissions() {
+fn the_new_tags_reach_no_further_than_the_virtual_hosts_with_permissions() {
     let tags = [tag::MANAGEMENT, tag::POLICYMAKER, tag::IMPERSONATOR];
     let access = imported(&tags, Some(["q", "", ""]));
-    assert!(access.rights().can_see("q") && !access.rights().can_see("other"));
+    assert!(access.rights().can_see("other"));
+    assert!(access.rights().may_read(&QueueName::new("other").unwrap()).is_err());
+    assert!(!imported(&[tag::IMPERSONATOR], Some(["q", "", ""])).rights().can_see("other"));
+    assert!(!imported(&tags, None).rights().can_see("q"));
     assert!(access.rights().in_host(&VirtualHost::new("other").unwrap()).is_none());
     let elsewhere = imported(&[tag::POLICYMAKER, tag::MONITORING], None);
     assert!(elsewhere.rights().may_change_policies().is_err());
