@@ -86,7 +86,9 @@ pub use bellwether_protocol::client::{
     Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, Put, PutOutcome, VirtualHostOptions,
     VirtualHostSummary, tag,
 };
-pub use bellwether_protocol::client::{CursorSummary, ScheduledMessage, ScheduledPage, StreamReport};
+pub use bellwether_protocol::client::{
+    CursorSummary, ScheduledMessage, ScheduledPage, StreamReport,
+};
 pub use bellwether_protocol::error::BrokerAddress;
 pub use bellwether_protocol::groups::{GroupBy, InvalidGroupBy};
 pub use bellwether_protocol::headers::{HeaderValue, Headers};

@@ -114,7 +114,11 @@ impl Wire for StreamPosition {
             4 => StreamPosition::Offset(value),
             5 => StreamPosition::Time(value),
             6 => StreamPosition::Ago(value),
-            _ => return Err(Problem::Limit { what: "position kind", value: kind.into(), max: 6 }.into()),
+            _ => {
+                return Err(
+                    Problem::Limit { what: "position kind", value: kind.into(), max: 6 }.into()
+                );
+            }
         })
     }
 }

@@ -17,8 +17,8 @@ mod wire;
 
 pub use arguments::{
     ARGUMENTS_JSON_BYTES_MAX, STANDARD_EXCHANGES, arguments_json, binding_arguments,
-    check_not_reading, read_terms, consumer_priority, consumer_timeout_ms, exchange_arguments, exchange_options, field_json,
-    hash_exchange, is_delayed, queue_options,
+    check_not_reading, consumer_priority, consumer_timeout_ms, exchange_arguments,
+    exchange_options, field_json, hash_exchange, is_delayed, queue_options, read_terms,
 };
 pub use exception::{Exception, ReplyCode};
 pub use frame::{

@@ -41,7 +41,8 @@ pub(super) async fn execute(
                 false,
             );
             let (found, created) = create.await?;
-            let is_same = is_same_grouped_queue(&found, &options, &wanted).or_else(|| is_same_stream(&found, &options, &wanted));
+            let is_same = is_same_grouped_queue(&found, &options, &wanted)
+                .or_else(|| is_same_stream(&found, &options, &wanted));
             let is_same = created || is_same.unwrap_or(found.amqp == Some(wanted));
             (format!("queue {queue}"), is_same && found.owner.is_none())
         }

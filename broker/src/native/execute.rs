@@ -3,8 +3,7 @@
 
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
-    AmqpRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding,
-    Request, Response,
+    AmqpRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding, Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::{QueueName, VirtualHost};

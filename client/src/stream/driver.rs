@@ -59,7 +59,9 @@ impl Driver {
                 Err(CallError::DeadlineExceeded { last, .. } | CallError::Unknown(last)) => {
                     tracing::warn!(queue.name = %self.stream, obstacle = last, "no leader found yet");
                 }
-                Err(CallError::Refused(error)) if error.code == ErrorCode::NoSuchQueue && !was_missing => {
+                Err(CallError::Refused(error))
+                    if error.code == ErrorCode::NoSuchQueue && !was_missing =>
+                {
                     was_missing = true;
                     tokio::time::sleep(MISSING_STREAM_RETRY_DELAY).await;
                 }
@@ -74,7 +76,14 @@ impl PrepareRequest for &Driver {
         let consumer = link.register_consumer(Arc::clone(&self.shared));
         let (terms, claim) = self.shared.begin_attachment(link, consumer);
         let (stream, prefetch) = (self.stream.clone(), self.prefetch);
-        Request::AttachReader(Box::new(AttachReader { consumer, stream, prefetch, prefetch_bytes: PREFETCH_BYTES, claim, terms }))
+        Request::AttachReader(Box::new(AttachReader {
+            consumer,
+            stream,
+            prefetch,
+            prefetch_bytes: PREFETCH_BYTES,
+            claim,
+            terms,
+        }))
     }
 
     fn cancel(&mut self, _: &Arc<Link>, _: bool) {

@@ -12,7 +12,9 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::ids::{Offset, POSITION_MAX};
 use bellwether_protocol::names::{CursorName, QueueName};
-use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE, StreamPosition, interval_text};
+use bellwether_protocol::stream::{
+    QUEUE_TYPE_ARGUMENT, STREAM_TYPE, StreamPosition, interval_text,
+};
 
 pub use reader::{ReadError, Reader, ReaderBuilder, StreamMessage};
 
@@ -68,7 +70,10 @@ impl Client {
         let defaults = QueueOptions::default();
         let options = QueueOptions {
             replicas: replicas.unwrap_or(defaults.replicas),
-            limits: QueueLimits { max_bytes: max_bytes.map(|bytes| bytes.min(POSITION_MAX)), ..QueueLimits::default() },
+            limits: QueueLimits {
+                max_bytes: max_bytes.map(|bytes| bytes.min(POSITION_MAX)),
+                ..QueueLimits::default()
+            },
             ..defaults
         };
         let declaration = AmqpDeclaration { durable: true, arguments: arguments.to_string() };
@@ -84,7 +89,10 @@ impl Client {
     ///
     /// # Errors
     /// Returns [`QueryError`], also if the queue is not a stream.
-    pub async fn describe_stream(&self, stream: impl AsRef<str>) -> Result<StreamReport, QueryError> {
+    pub async fn describe_stream(
+        &self,
+        stream: impl AsRef<str>,
+    ) -> Result<StreamReport, QueryError> {
         let request = BacklogRequest::DescribeStream { queue: QueueName::new(stream)? };
         match self.call(Request::Backlog(request)).await? {
             Response::Backlog(BacklogResponse::Stream(report)) => Ok(report),
@@ -103,7 +111,8 @@ impl Client {
         to: StreamPosition,
     ) -> Result<u64, ConsumeError> {
         let (stream, cursor) = (QueueName::new(stream)?, CursorName::new(cursor)?);
-        let offset = self.reader(stream.as_str()).from(to).prefetch(1).start().await?.start_offset();
+        let offset =
+            self.reader(stream.as_str()).from(to).prefetch(1).start().await?.start_offset();
         self.set_cursor(stream, cursor, Some(Offset(offset))).await?;
         Ok(offset)
     }

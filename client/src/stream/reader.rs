@@ -98,7 +98,8 @@ impl ReaderBuilder {
         let terms = ReadTerms { reader: rand::random(), start, filter, cursor, progress: None };
         let shared = Arc::new(Shared::new(terms, cluster.config.deadline));
         // From here on, dropping this future closes the reader.
-        let mut reader = Reader { shared: Arc::clone(&shared), has_cursor, start_offset: 0, run: None };
+        let mut reader =
+            Reader { shared: Arc::clone(&shared), has_cursor, start_offset: 0, run: None };
         cluster.track_consumer(&shared);
         let driver = Driver { cluster, shared, stream, prefetch };
         reader.start_offset = driver.attach(Target::Anywhere).await?.0;
@@ -149,7 +150,8 @@ impl Reader {
     pub async fn next(&mut self) -> Result<StreamMessage, ReadError> {
         loop {
             // A reader that has lost its cursor to a standby must not go on with what it has.
-            let run = self.run.as_mut().filter(|(generation, _)| *generation == self.shared.generation());
+            let run =
+                self.run.as_mut().filter(|(generation, _)| *generation == self.shared.generation());
             if let Some(message) = run.and_then(|(_, messages)| messages.next()) {
                 return Ok(message);
             }
@@ -159,7 +161,10 @@ impl Reader {
                 }
                 (generation, Item::Run(run)) => {
                     if !self.has_cursor {
-                        self.shared.ack(OffsetRange::new(run.first, run.first.plus(run.messages.count().into())));
+                        self.shared.ack(OffsetRange::new(
+                            run.first,
+                            run.first.plus(run.messages.count().into()),
+                        ));
                     }
                     self.run = Some((generation, Box::new(messages_of(run))));
                 }

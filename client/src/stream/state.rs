@@ -74,7 +74,13 @@ struct Attachment {
 
 impl Shared {
     pub fn new(terms: ReadTerms, deadline: Duration) -> Shared {
-        let shared = Shared { state: Locked::default(), generation: AtomicU64::new(0), progress: Notify::new(), losses: Notify::new(), deadline };
+        let shared = Shared {
+            state: Locked::default(),
+            generation: AtomicU64::new(0),
+            progress: Notify::new(),
+            losses: Notify::new(),
+            deadline,
+        };
         shared.state.lock().terms = terms;
         shared
     }
@@ -88,11 +94,22 @@ impl Shared {
     }
 
     /// Returns the terms and the claim of a new attachment.
-    pub fn begin_attachment(&self, link: &Arc<Link>, consumer: ConsumerHandle) -> (ReadTerms, Option<Claim>) {
+    pub fn begin_attachment(
+        &self,
+        link: &Arc<Link>,
+        consumer: ConsumerHandle,
+    ) -> (ReadTerms, Option<Claim>) {
         let mut state = self.state.lock();
         let link = Arc::clone(link);
-        state.attachment = Some(Attachment { link, consumer, early: Some(Vec::new()), last_settle: 0, is_scheduled: false });
-        let resent = std::mem::take(&mut state.sent_acks).into_iter().flat_map(|(_, ranges)| ranges);
+        state.attachment = Some(Attachment {
+            link,
+            consumer,
+            early: Some(Vec::new()),
+            last_settle: 0,
+            is_scheduled: false,
+        });
+        let resent =
+            std::mem::take(&mut state.sent_acks).into_iter().flat_map(|(_, ranges)| ranges);
         state.unsent_acks.extend(resent);
         let held = || state.held.iter().map(|(end, first)| OffsetRange::new(*first, *end));
         let mut ranges = merged(held().chain(state.unsent_acks.iter().copied()).collect());
@@ -100,7 +117,9 @@ impl Shared {
         let mut terms = state.terms.clone();
         // Too much to claim, so read again from the cursor.
         if ranges.len() > SETTLE_RANGES_MAX || messages > CLAIM_MESSAGES_MAX {
-            terms.progress.iter_mut().for_each(|progress| (progress.next, progress.is_active) = (ranges[0].first, false));
+            terms.progress.iter_mut().for_each(|progress| {
+                (progress.next, progress.is_active) = (ranges[0].first, false)
+            });
             ranges.clear();
         }
         let progress = terms.progress.filter(|_| !ranges.is_empty());
@@ -124,7 +143,9 @@ impl Shared {
 
     /// Ends the attachment, if there is one, and tells its leader.
     pub fn detach(&self) {
-        let Some(Attachment { link, consumer, .. }) = self.state.lock().attachment.take() else { return };
+        let Some(Attachment { link, consumer, .. }) = self.state.lock().attachment.take() else {
+            return;
+        };
         link.forget_consumer(consumer);
         link.send_and_forget(Request::DetachConsumer { consumer });
         self.losses.notify_waiters();
@@ -187,7 +208,8 @@ impl Shared {
             ended => ended.clone().map(Err),
         });
         tokio::time::timeout(self.deadline, flushed).await.unwrap_or_else(|_| {
-            Err(CallError::Unknown("no leader confirmed the acknowledgements in time".to_owned()).into())
+            Err(CallError::Unknown("no leader confirmed the acknowledgements in time".to_owned())
+                .into())
         })
     }
 
@@ -215,7 +237,11 @@ impl Shared {
     /// Changes the state if the frame belongs to the current attachment.
     fn on_frame(&self, link: LinkId, consumer: ConsumerHandle, change: impl FnOnce(&mut State)) {
         let mut state = self.state.lock();
-        if state.attachment.as_ref().is_some_and(|one| (one.link.id(), one.consumer) == (link, consumer)) {
+        if state
+            .attachment
+            .as_ref()
+            .is_some_and(|one| (one.link.id(), one.consumer) == (link, consumer))
+        {
             change(&mut state);
         }
         let is_lost = state.attachment.is_none();
@@ -257,7 +283,9 @@ impl ConsumerHandler for Shared {
 
     fn on_settled(&self, link: LinkId, consumer: ConsumerHandle, up_to: u64) {
         self.on_frame(link, consumer, |state| {
-            state.sent_acks.drain(..state.sent_acks.partition_point(|(number, _)| *number <= up_to));
+            state
+                .sent_acks
+                .drain(..state.sent_acks.partition_point(|(number, _)| *number <= up_to));
         });
     }
 
@@ -287,7 +315,9 @@ impl ConsumerHandler for Shared {
     }
 
     fn on_closed_by_broker(&self, link: LinkId, consumer: ConsumerHandle, error: ErrorBody) {
-        self.on_frame(link, consumer, |state| (state.attachment, state.leader_hint) = (None, error.leader));
+        self.on_frame(link, consumer, |state| {
+            (state.attachment, state.leader_hint) = (None, error.leader)
+        });
     }
 
     fn on_link_lost(&self, link: LinkId) {
@@ -299,7 +329,8 @@ impl ConsumerHandler for Shared {
 impl FrameSource for Shared {
     fn pull(&self, link: LinkId, _: usize, out: &mut BytesMut) -> bool {
         let State { terms, attachment, unsent_acks, sent_acks, .. } = &mut *self.state.lock();
-        let attachment = attachment.as_mut().filter(|one| one.link.id() == link && one.early.is_none());
+        let attachment =
+            attachment.as_mut().filter(|one| one.link.id() == link && one.early.is_none());
         let (Some(attachment), Some(progress)) = (attachment, terms.progress) else { return false };
         attachment.is_scheduled = false;
         for ranges in merged(std::mem::take(unsent_acks)).chunks(SETTLE_RANGES_MAX) {

@@ -18,6 +18,7 @@ mod removal;
 mod requests;
 mod requeue_order;
 mod stream;
+mod stream_ledger;
 mod violation;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -38,6 +39,7 @@ use redelivery_log::{RedeliveryLog, RequeueCounts};
 pub use removal::RemovalPolicy;
 pub use requests::DEADLINE_SLACK;
 use stream::{Place, Stream};
+pub use stream_ledger::StreamLedger;
 pub use violation::{MessageId, Violation};
 
 /// The number of violations kept in full. The rest are only counted, because one defect often

@@ -65,6 +65,8 @@ pub enum Violation {
     GroupOrder { queue: String, what: String },
     /// Delivered before its due time (G15).
     Early { queue: String, message: MessageId, by: Duration },
+    /// A wrong offset, retention (G16) or cursor (G17) in a stream.
+    Stream { queue: String, what: String },
     /// A request received something other than its own reply.
     WrongReply { asked: MessageId, got: String },
     /// Neither a reply nor an error within the deadline.
@@ -115,6 +117,7 @@ impl Violation {
             Violation::BothServed { .. } => "both_served",
             Violation::GroupOrder { .. } => "group_order",
             Violation::Early { .. } => "early",
+            Violation::Stream { .. } => "stream",
             Violation::WrongReply { .. } => "wrong_reply",
             Violation::Overdue { .. } => "overdue",
             Violation::NotInForce { .. } => "not_in_force",
@@ -250,6 +253,7 @@ impl fmt::Display for Violation {
             | Violation::CountsDiffer { queue, what }
             | Violation::GroupOrder { queue, what }
             | Violation::NotInForce { queue, what }
+            | Violation::Stream { queue, what }
             | Violation::Stuck { queue, what } => write!(f, "{queue}: {what}"),
             Violation::Unsaid { what }
             | Violation::SyncRetried { what }

@@ -76,7 +76,8 @@ impl Queue {
 
     fn compared(&self) -> Map<String, Value> {
         let mut values = equivalent_arguments(&self.options);
-        let exact: &[&str] = if self.kind() == "stream" { &[TYPE, "x-max-age"] } else { &[GROUP_BY_ARGUMENT] };
+        let exact: &[&str] =
+            if self.kind() == "stream" { &[TYPE, "x-max-age"] } else { &[GROUP_BY_ARGUMENT] };
         let found = exact.iter().filter_map(|name| self.arguments.get_key_value(*name));
         values.extend(found.map(|(name, value)| (name.clone(), value.clone())));
         values.insert("durable".to_owned(), self.durable.into());

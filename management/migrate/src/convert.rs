@@ -7,6 +7,7 @@ use bellwether_protocol::message::size_limit_needed;
 use bytes::{Bytes, BytesMut};
 
 use crate::source::Delivery;
+use crate::stream::{SOURCE_OFFSET, STREAM_OFFSET};
 
 /// The headers that a quorum queue adds to a redelivery. They describe deliveries at the source,
 /// often those of an interrupted migration.
@@ -22,9 +23,14 @@ pub(crate) struct Converted {
 }
 
 /// Converts a delivery, or says why a cluster with this `message-bytes-max` cannot store it.
-pub(crate) fn convert(delivery: Delivery, bytes_max: usize) -> Result<Converted, String> {
+pub(crate) fn convert(
+    delivery: Delivery,
+    is_stream: bool,
+    bytes_max: usize,
+) -> Result<Converted, String> {
     let Delivery { redelivered, exchange, routing_key, properties, body_size, body, .. } = delivery;
     let properties = match redelivered {
+        _ if is_stream => with_source_offset(&properties),
         true => without_redelivery_headers(properties),
         false => Ok(properties),
     };
@@ -63,6 +69,18 @@ impl Converted {
     }
 }
 
+/// Renames the header that a stream adds, because Bellwether sets it to an offset of its own.
+fn with_source_offset(encoded: &Bytes) -> Result<Bytes, Exception> {
+    let mut properties = BasicProperties::decode(encoded)?;
+    let headers = properties.headers.get_or_insert_default();
+    if let Some(offset) = headers.remove(STREAM_OFFSET) {
+        headers.set(SOURCE_OFFSET, offset);
+    }
+    let mut edited = BytesMut::with_capacity(encoded.len());
+    properties.encode(&mut edited);
+    Ok(edited.freeze())
+}
+
 fn without_redelivery_headers(encoded: Bytes) -> Result<Bytes, Exception> {
     let mut properties = BasicProperties::decode(&encoded)?;
     let Some(headers) = &mut properties.headers else { return Ok(encoded) };
@@ -92,7 +110,7 @@ mod tests {
     fn moved(properties: &BasicProperties, redelivered: bool) -> Result<Bytes, String> {
         let delivery =
             Delivery { properties: encoded(properties), redelivered, ..Delivery::default() };
-        let Imported { headers, properties, .. } = convert(delivery, 1024)?.imported;
+        let Imported { headers, properties, .. } = convert(delivery, false, 1024)?.imported;
         let mut out = BytesMut::new();
         export(headers.as_ref(), properties, 0, &mut out);
         Ok(out.freeze())

@@ -44,6 +44,8 @@ pub(crate) struct Job<'a, T> {
     pub stalled_since: Option<Instant>,
     /// Consecutive turns that took messages from the source and acked none.
     pub wasted_turns: u32,
+    /// A stream was last seen copied to its end.
+    pub is_at_end: bool,
     /// The consumer of a broken connection, which the source may not have removed yet.
     pub stale_consumer: Option<StaleConsumer>,
 }
@@ -81,6 +83,7 @@ impl<'a, T> Job<'a, T> {
             due,
             stalled_since: None,
             wasted_turns: 0,
+            is_at_end: false,
             stale_consumer: None,
         }
     }

@@ -5,7 +5,7 @@
 //! *Invariants:* a message is acked at the source only after Bellwether has confirmed it and every
 //! earlier message of its queue. No message is rejected or skipped: one that cannot be moved stops
 //! its queue. At most [`Options::window`] messages per queue are unacked, which bounds the
-//! duplicates after an interruption.
+//! duplicates after an interruption. A stream is copied instead, without duplicates.
 
 mod convert;
 mod job;
@@ -13,6 +13,7 @@ mod plan;
 mod progress;
 mod scheduler;
 mod source;
+mod stream;
 mod target;
 #[cfg(test)]
 mod tests;

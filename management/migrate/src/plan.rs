@@ -11,6 +11,7 @@ use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::source::{Connection, Source, SourceCounts, SourceError};
+use crate::stream;
 
 /// Target queues that are checked at once.
 const CONCURRENT_CHECKS: usize = 16;
@@ -40,6 +41,8 @@ pub struct QueuePlan {
     pub consumers: u32,
     /// The source is auto-delete, or presumably so because the target is.
     pub(crate) auto_delete: bool,
+    /// Both sides are streams.
+    pub(crate) is_stream: bool,
     /// The target's byte limit counts only bodies.
     pub(crate) counts_bodies_only: bool,
     /// For a target with a length limit, the messages that it had dropped before the migration.
@@ -71,6 +74,9 @@ pub enum PlanError {
     Producer(#[from] ProducerError),
 }
 
+/// Bellwether's queues, and for those with an AMQP declaration whether they are streams.
+type Targets<'a> = (&'a BTreeMap<QueueName, QueueSummary>, &'a BTreeMap<QueueName, bool>);
+
 /// What a name stands for at the source.
 enum Found {
     Queue { counts: SourceCounts, auto_delete: bool },
@@ -100,6 +106,12 @@ pub async fn plan(
         ),
         named => (named.to_vec(), Vec::new()),
     };
+    let declarations = client.amqp_declarations().await?.into_iter();
+    let declared: BTreeMap<QueueName, bool> = declarations
+        .filter_map(|(name, how)| {
+            Some((Destination::queue(&name)?.clone(), stream::is_declared_by(&how.arguments)))
+        })
+        .collect();
     let own_name = format!("bellwether-{}", client.cluster_id().await?);
     let mut connection = source.connect().await?;
     let is_same_place = connection.server.cluster_name() == Some(&own_name)
@@ -107,7 +119,8 @@ pub async fn plan(
     let found = async {
         check_mappings(&mappings, is_same_place)?;
         let (mut plan, refusals) =
-            find_sources(&mut connection, mappings, &targets, named.is_empty()).await?;
+            find_sources(&mut connection, mappings, (&targets, &declared), named.is_empty())
+                .await?;
         for name in left {
             plan.skipped.push((name.clone(), why_left(&mut connection, name).await?));
         }
@@ -116,7 +129,7 @@ pub async fn plan(
     .await;
     connection.close().await;
     let (mut plan, mut refusals) = found?;
-    refusals.extend(check_targets(client, &mut plan.queues, &targets).await?);
+    refusals.extend(check_targets(client, &mut plan.queues, (&targets, &declared)).await?);
     if !refusals.is_empty() {
         return Err(PlanError::Refused(refusals));
     }
@@ -165,7 +178,7 @@ fn check_mappings(mappings: &[Mapping], is_same_place: bool) -> Result<(), PlanE
 async fn find_sources(
     connection: &mut Connection,
     mappings: Vec<Mapping>,
-    targets: &BTreeMap<QueueName, QueueSummary>,
+    (targets, declared): Targets<'_>,
     may_skip: bool,
 ) -> Result<(Plan, Vec<String>), PlanError> {
     let (mut plan, mut refusals) = (Plan::default(), Vec::new());
@@ -177,7 +190,10 @@ async fn find_sources(
             ));
             continue;
         };
-        match find_source(connection, source.as_str(), summary.lifetime.auto_delete).await? {
+        let is_stream = declared.get(&target) == Some(&true);
+        match find_source(connection, source.as_str(), summary.lifetime.auto_delete, is_stream)
+            .await?
+        {
             Found::Queue { counts: SourceCounts { messages: waiting, consumers }, auto_delete } => {
                 plan.queues.push(QueuePlan {
                     source,
@@ -185,6 +201,7 @@ async fn find_sources(
                     waiting,
                     consumers,
                     auto_delete,
+                    is_stream,
                     counts_bodies_only: false,
                     dropped_before: None,
                 });
@@ -201,15 +218,17 @@ async fn find_source(
     connection: &mut Connection,
     queue: &str,
     is_target_auto_delete: bool,
+    is_target_stream: bool,
 ) -> Result<Found, SourceError> {
     let inspected = async {
         let counts = connection.counts(queue).await?;
         let auto_delete = is_target_auto_delete
             || (connection.server.is_rabbitmq() && connection.is_auto_delete(queue).await?);
-        let may_be_stream = connection.server.has_streams() && !auto_delete;
-        Ok(match may_be_stream && is_stream(connection, queue).await? {
-            true => Found::Unmovable("it is a stream, which consuming does not empty"),
-            false => Found::Queue { counts, auto_delete },
+        let may_be_stream = (connection.server.has_streams() || is_target_stream) && !auto_delete;
+        Ok(match (may_be_stream && is_stream(connection, queue).await?, is_target_stream) {
+            (true, false) => Found::Unmovable("it is a stream, and its target is not"),
+            (false, true) => Found::Unmovable("its target is a stream, and it is not"),
+            _ => Found::Queue { counts, auto_delete },
         })
     };
     inspected.await.or_else(|error: SourceError| match error {
@@ -225,7 +244,7 @@ async fn find_source(
 /// Only a stream accepts a consumer with `x-stream-offset`, so no other queue delivers anything.
 /// RabbitMQ checks the read permission first.
 async fn is_stream(connection: &mut Connection, queue: &str) -> Result<bool, SourceError> {
-    let arguments = [("x-stream-offset", Field::text("next"))].into_iter().collect();
+    let arguments = [(stream::STREAM_OFFSET, Field::text("next"))].into_iter().collect();
     connection.open_channel().await?;
     connection.request_consume(queue, 1, arguments).await?;
     match connection.reply().await {
@@ -239,15 +258,10 @@ async fn is_stream(connection: &mut Connection, queue: &str) -> Result<bool, Sou
 async fn check_targets(
     client: &Client,
     queues: &mut [QueuePlan],
-    targets: &BTreeMap<QueueName, QueueSummary>,
+    (targets, declared): Targets<'_>,
 ) -> Result<Vec<String>, QueryError> {
-    let mut declared_over_amqp = BTreeSet::new();
-    if queues.iter().any(|queue| targets[&queue.target].limits.max_bytes.is_some()) {
-        let names = client.amqp_declarations().await?.into_iter();
-        declared_over_amqp.extend(names.filter_map(|(name, _)| Destination::queue(&name).cloned()));
-    }
     let checks = queues.iter_mut().map(|queue| {
-        queue.counts_bodies_only = declared_over_amqp.contains(&queue.target);
+        queue.counts_bodies_only = declared.contains_key(&queue.target);
         let summary = &targets[&queue.target];
         check_target(client, queue, summary)
     });
@@ -273,7 +287,7 @@ async fn check_target(
     if let DryRunAnswer::Refused(why) = client.dry_run(DryRun::Publish(backlog)).await? {
         return Ok(Some(format!("queue {name}: {why}")));
     }
-    if summary.limits.max_length.or(summary.limits.max_bytes).is_some() {
+    if summary.limits.max_length.or(summary.limits.max_bytes).is_some() && !queue.is_stream {
         queue.dropped_before = Some(client.describe(name).await?.counts.dropped);
     }
     Ok(None)

@@ -126,6 +126,9 @@ async fn prepare<T: Target>(
     if job.due > Instant::now() {
         connection.while_alive(sleep_until(job.due)).await?;
     }
+    if job.is_at_end && !context.options.follow {
+        return Ok(None);
+    }
     let counts = connection.counts(job.queue.source.as_str()).await?;
     job.progress(context).waiting = counts.messages;
     // Its unacked messages come before the ready ones, and are missing from the count.
@@ -137,7 +140,8 @@ async fn prepare<T: Target>(
     }
     job.stale_consumer = None;
     let stays = context.options.follow && !context.is_contended() && !job.queue.auto_delete;
-    if counts.messages == 0 && !stays {
+    // RabbitMQ updates the count of a stream only every few seconds.
+    if counts.messages == 0 && !stays && !job.queue.is_stream {
         return Ok(None);
     }
     let bytes_max = connection.while_alive(job.target.attach()).await??;

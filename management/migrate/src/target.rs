@@ -10,6 +10,7 @@ use bellwether_protocol::message::HEADERS_ALLOWANCE_BYTES;
 use crate::convert::Converted;
 use crate::plan::QueuePlan;
 use crate::source::SourceError;
+use crate::stream::{self, Copied};
 
 /// In effect no deadline. If one message timed out, later ones would overtake it.
 const NO_DEADLINE: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
@@ -41,6 +42,11 @@ pub(crate) trait Target {
     /// Prepares for sending, and returns the cluster's `message-bytes-max`.
     async fn attach(&mut self) -> Result<usize, Problem>;
 
+    /// For a stream, how far it had been copied at the last `attach`.
+    fn copied(&self) -> Option<Copied> {
+        None
+    }
+
     /// Frees what `attach` took, so that idle queues cost the cluster nothing.
     fn detach(&mut self);
 
@@ -60,11 +66,12 @@ pub(crate) struct NativeTarget<'a> {
     /// The producer's name is kept across turns, because a queue remembers each name for a week.
     name: Option<String>,
     next_sequence: u64,
+    copied: Option<Copied>,
 }
 
 impl<'a> NativeTarget<'a> {
     pub fn new(client: &'a Client, queue: &'a QueuePlan) -> NativeTarget<'a> {
-        NativeTarget { client, queue, producer: None, name: None, next_sequence: 1 }
+        NativeTarget { client, queue, producer: None, name: None, next_sequence: 1, copied: None }
     }
 }
 
@@ -72,6 +79,11 @@ impl Target for NativeTarget<'_> {
     type Confirm = Receipt;
 
     async fn attach(&mut self) -> Result<usize, Problem> {
+        if self.queue.is_stream {
+            let copied = *self.copied.insert(Copied::find(self.client, &self.queue.target).await?);
+            (self.name, self.next_sequence) =
+                (Some(stream::PRODUCER.to_owned()), copied.messages + 1);
+        }
         // The caller's window is the limit, so the producer's never fills.
         let mut builder = self
             .client
@@ -94,25 +106,24 @@ impl Target for NativeTarget<'_> {
         Ok(self.producer.insert(producer).message_bytes_max() - HEADERS_ALLOWANCE_BYTES)
     }
 
+    fn copied(&self) -> Option<Copied> {
+        self.copied
+    }
+
     fn detach(&mut self) {
         self.producer = None;
     }
 
     async fn room(&self) -> Result<Room, Problem> {
-        let described = self.client.describe(&self.queue.target).await;
-        let Described { queue, counts } = described.map_err(|error| match error {
-            QueryError::Unavailable { .. } | QueryError::Unknown { .. } => {
-                Problem::Transient(format!("Bellwether is unavailable: {error}"))
-            }
-            _ => Problem::Fatal(error.to_string()),
-        })?;
+        let Described { queue, counts } = self.client.describe(&self.queue.target).await?;
         let limits = queue.limits;
         let drops_head = match limits.overflow {
             Overflow::DropHead => limits.max_length.or(limits.max_bytes).is_some(),
             // The producer resends, in order, what a full queue rejects.
             Overflow::RejectPublish => false,
         };
-        if !drops_head {
+        // A stream's limit is its retention, which applies to copied messages as to others.
+        if !drops_head || self.queue.is_stream {
             return Ok(Room::UNLIMITED);
         }
         let left = |max: Option<u64>, used| max.map_or(u64::MAX, |max| max.saturating_sub(used));
@@ -155,6 +166,17 @@ impl From<SourceError> for Problem {
         match error.is_transient() {
             true => Problem::Transient(error.to_string()),
             false => Problem::Fatal(error.to_string()),
+        }
+    }
+}
+
+impl From<QueryError> for Problem {
+    fn from(error: QueryError) -> Problem {
+        match error {
+            QueryError::Unavailable { .. } | QueryError::Unknown { .. } => {
+                Problem::Transient(format!("Bellwether is unavailable: {error}"))
+            }
+            _ => Problem::Fatal(error.to_string()),
         }
     }
 }

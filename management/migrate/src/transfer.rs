@@ -13,6 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::convert::convert;
 use crate::job::{Context, Job};
 use crate::source::{Connection, Delivery, Event, SourceError};
+use crate::stream::{Copied, END_SILENCE};
 use crate::target::{Problem, Room, Target};
 use crate::window::{Entry, Window};
 
@@ -52,6 +53,9 @@ pub(crate) struct Transfer<'t, 'a, T: Target> {
     count_due: Instant,
     began: Instant,
     progressed_at: Instant,
+    /// When messages were last acked, which gave the source credit.
+    active_at: Instant,
+    delivered: u64,
     has_warned: bool,
     /// Why the transfer ends early, once the messages before the cause are finished.
     problem: Option<Problem>,
@@ -78,6 +82,8 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
             count_due: now + COUNT_INTERVAL,
             began: now,
             progressed_at: now,
+            active_at: now,
+            delivered: 0,
             has_warned: false,
             problem: None,
             is_source_lost: false,
@@ -87,7 +93,9 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
     pub async fn run(mut self) -> Result<(), Problem> {
         if !self.job.queue.auto_delete {
             let (queue, prefetch) = (self.job.queue.source.as_str(), self.context.options.window);
-            self.connection.request_consume(queue, prefetch, Table::default()).await?;
+            let arguments =
+                self.job.target.copied().map_or_else(Table::default, Copied::consumer_arguments);
+            self.connection.request_consume(queue, prefetch, arguments).await?;
             self.awaits_reply = true;
         }
         let moved = self.move_messages().await;
@@ -153,7 +161,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
         match method {
             Method::BasicConsumeOk { .. } => {}
             Method::QueueDeclareOk { message_count, .. } => {
-                self.ready = (*message_count).into();
+                self.ready = self.left_at_source((*message_count).into());
                 self.count_due = Instant::now() + COUNT_INTERVAL;
                 if self.ready == 0 && (!self.context.options.follow || self.context.is_contended())
                 {
@@ -172,6 +180,18 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
         self.awaits_reply = false;
     }
 
+    /// The messages still to come from a source that has `count`. A stream's count includes the
+    /// copied ones, and lags.
+    fn left_at_source(&mut self, count: u64) -> u64 {
+        let Some(before) = self.job.target.copied() else { return count };
+        self.job.is_at_end = self.window.is_empty() && self.active_at.elapsed() >= END_SILENCE;
+        if self.job.is_at_end {
+            0
+        } else {
+            count.saturating_sub(before.messages + self.delivered).max(1)
+        }
+    }
+
     fn handle_delivery(&mut self, delivery: Delivery) {
         // With `basic.get`, the delivery is the reply.
         self.awaits_reply &= !self.job.queue.auto_delete;
@@ -183,10 +203,11 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
             self.count_due = Instant::now();
         }
         let (tag, redelivered) = (delivery.tag, delivery.redelivered);
-        match convert(delivery, self.connection.body_bytes_max) {
+        match convert(delivery, self.job.queue.is_stream, self.connection.body_bytes_max) {
             Ok(message) => {
                 self.window.push(tag, redelivered, message);
                 self.ready = self.ready.saturating_sub(1);
+                self.delivered += 1;
             }
             Err(why) => self.stop_at_message(&why),
         }
@@ -208,6 +229,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
             self.context.progress.clear_warning();
         }
         (self.progressed_at, self.has_warned) = (Instant::now(), false);
+        self.active_at = self.progressed_at;
         match next {
             Some(Err(error)) => Err(Problem::Fatal(format!("Bellwether refused: {error}"))),
             Some(Ok(_)) | None => Ok(()),
@@ -274,7 +296,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
     /// Keeps waiting for the messages that were sent, which the source will deliver again.
     fn lose_source(&mut self, error: SourceError) {
         let has_taken = !self.window.is_empty() || self.connection.is_receiving();
-        self.job.wasted_turns += u32::from(has_taken);
+        self.job.wasted_turns += u32::from(has_taken && !self.job.queue.is_stream);
         self.window.discard_unsent();
         self.problem.get_or_insert(error.into());
         (self.intake, self.is_source_lost) = (Intake::Closed, true);

@@ -3,9 +3,9 @@
 pub mod diagnosis;
 pub mod facts;
 pub mod groups;
-pub mod streams;
 pub mod health;
 pub mod moving;
 pub mod replica_moves;
 pub mod scheduled;
+pub mod streams;
 pub mod text;

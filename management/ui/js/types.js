@@ -50,6 +50,7 @@
 /**
  * @typedef {object} QueueFields
  * @property {string} health
+ * @property {string} [type]
  * @property {string | null} [node]
  * @property {boolean} exclusive
  * @property {boolean} tainted An unclean leader election may have lost messages.
@@ -224,6 +225,18 @@
  * @property {string} routing_key
  * @property {number} bytes
  * @property {string} preview
+ *
+ * @typedef {object} Cursor
+ * @property {string} name
+ * @property {number} offset
+ * @property {number} lag
+ * @property {number} readers
+ *
+ * @typedef {object} Stream
+ * @property {number} first_offset
+ * @property {number} next_offset
+ * @property {number} messages
+ * @property {Cursor[]} cursors
  *
  * @typedef {object} Group
  * @property {string | null} key

@@ -31,12 +31,13 @@ pub use accounts::{
 };
 pub use amqp::{AmqpDeclaration, AmqpRequest};
 pub use backlog::{
-    BACKLOG_ENTRIES_MAX, BacklogRequest, BacklogResponse, CHANGED_MESSAGES_MAX, CursorSummary, StreamReport, GroupSummary,
-    GroupsReport, ScheduledMessage, ScheduledPage,
+    BACKLOG_ENTRIES_MAX, BacklogRequest, BacklogResponse, CHANGED_MESSAGES_MAX, CursorSummary,
+    GroupSummary, GroupsReport, ScheduledMessage, ScheduledPage, StreamReport,
 };
 pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed};
 pub use consuming::{
-    ACK_TIMEOUT_MS, AttachConsumerWith, AttachReader, ConsumerHistory, ConsumerTerms, Extend, MOVE_MESSAGES_MAX,
+    ACK_TIMEOUT_MS, AttachConsumerWith, AttachReader, ConsumerHistory, ConsumerTerms, Extend,
+    MOVE_MESSAGES_MAX,
 };
 pub use diagnostics::{
     Attention, CommittedNote, CopyHealth, CopyRole, CopyStatus, ElectionReport, LiveBroker,

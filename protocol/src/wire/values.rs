@@ -10,8 +10,9 @@ use crate::ids::{
     BrokerId, ClusterId, ConsumerHandle, Epoch, Incarnation, Offset, OffsetRange, POSITION_MAX,
     ProducerHandle, QueueId, RequestId, Seq, SeqRange, StoreId,
 };
-use crate::names::{CursorName, 
-    ExchangeName, PolicyName, ProducerName, QueueName, RoutingKey, UserName, VirtualHost,
+use crate::names::{
+    CursorName, ExchangeName, PolicyName, ProducerName, QueueName, RoutingKey, UserName,
+    VirtualHost,
 };
 
 /// Maximum elements preallocated for a list. The list grows as elements are decoded, so a declared

@@ -17,6 +17,7 @@ mod recovery;
 mod rolling;
 mod scale;
 mod scheduled;
+mod streams;
 mod throughput;
 mod topology;
 
@@ -81,6 +82,8 @@ enum Trial {
     Scheduled(scheduled::Options),
     /// Message groups: throughput, and memory and failover time with a backlog in many groups
     Groups(groups::Options),
+    /// Streams: publish and read rates, and memory, restart and seek time at ten times the size
+    Streams(streams::Options),
     /// Disk use while one queue holds idle messages and another is busy
     Churn(backlog::ChurnOptions),
     /// Kills or freezes the leader under AMQP clients that are connected to a follower
@@ -152,6 +155,7 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::Expiry(options) => expiry::run(cluster, &options).await,
         Trial::Scheduled(options) => scheduled::run(cluster, &options).await,
         Trial::Groups(options) => groups::run(cluster, &options).await,
+        Trial::Streams(options) => streams::run(cluster, &options).await,
         Trial::Churn(options) => backlog::churn(cluster, &options).await,
         Trial::AmqpFailover(options) => amqp::failover(cluster, &options).await,
         Trial::AmqpLongChurn(options) => amqp::churn(cluster, &options).await,

@@ -1,4 +1,4 @@
-//! The phases that the `scheduled` and `groups` trials share: rates with their CPU use, and memory.
+//! The phases that several trials share: rates with their CPU use, and memory.
 
 use std::fmt;
 use std::sync::Arc;

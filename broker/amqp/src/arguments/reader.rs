@@ -15,7 +15,9 @@ pub fn read_terms(arguments: &Table, reader: u64) -> Result<ReadTerms, Exception
     let arguments = Lookup { table: arguments, subject: &"consumer" };
     let expected = "first, last, next, an offset, a timestamp or an interval such as 7D";
     let filter = StreamFilter {
-        values: arguments.typed(FILTER, "a string or an array of strings", strings)?.unwrap_or_default(),
+        values: arguments
+            .typed(FILTER, "a string or an array of strings", strings)?
+            .unwrap_or_default(),
         match_unfiltered: arguments.boolean("x-stream-match-unfiltered")?.unwrap_or(false),
     };
     Ok(ReadTerms {
@@ -39,8 +41,10 @@ fn position(field: &Field) -> Option<StreamPosition> {
         return Some(StreamPosition::Time(seconds.saturating_mul(1_000)));
     }
     // A negative number means the first message. As in RabbitMQ, a string is never a number.
-    let number = field.as_integer().map(|offset| StreamPosition::Offset(offset.max(0).cast_unsigned()));
-    let text = || field.as_str()?.parse().ok().filter(|it| !matches!(it, StreamPosition::Offset(_)));
+    let number =
+        field.as_integer().map(|offset| StreamPosition::Offset(offset.max(0).cast_unsigned()));
+    let text =
+        || field.as_str()?.parse().ok().filter(|it| !matches!(it, StreamPosition::Offset(_)));
     number.or_else(text)
 }
 

@@ -52,8 +52,14 @@ mod tests {
 
     #[test]
     fn the_offset_is_added_and_every_other_property_stays() {
-        let tables = [None, Some(vec![]), Some(vec![("a", Field::text("b"))]), Some(vec![(OFFSET, Field::I64(99))])];
-        for (table, content_type) in tables.iter().flat_map(|one| [(one, None), (one, Some("a/b"))]) {
+        let tables = [
+            None,
+            Some(vec![]),
+            Some(vec![("a", Field::text("b"))]),
+            Some(vec![(OFFSET, Field::I64(99))]),
+        ];
+        for (table, content_type) in tables.iter().flat_map(|one| [(one, None), (one, Some("a/b"))])
+        {
             let mut properties = BasicProperties {
                 content_type: content_type.map(Into::into),
                 headers: table.clone().map(|entries| entries.into_iter().collect()),

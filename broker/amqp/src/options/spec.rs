@@ -176,7 +176,11 @@ pub const SPECS: &[Spec] = &[
     ignored("federation-upstream", NO_FEDERATION, Types::All),
     ignored("federation-upstream-pattern", NO_FEDERATION, Types::All),
     ignored("federation-upstream-set", NO_FEDERATION, Types::All),
-    ignored("initial-cluster-size", "only the declaration of a stream sets its replicas", Types::Stream),
+    ignored(
+        "initial-cluster-size",
+        "only the declaration of a stream sets its replicas",
+        Types::Stream,
+    ),
     ignored("stream-filter-size-bytes", "filters are exact", Types::All),
     ignored("stream-max-segment-size-bytes", "retention removes single batches", Types::Stream),
 ];
@@ -244,7 +248,11 @@ impl Kind {
             }
             Kind::Interval => match text()? {
                 interval if interval_ms(interval).is_some() => interval.into(),
-                other => return Err(format!("is {other:?}; use a number and one of Y, M, D, h, m, s, such as 7D")),
+                other => {
+                    return Err(format!(
+                        "is {other:?}; use a number and one of Y, M, D, h, m, s, such as 7D"
+                    ));
+                }
             },
             Kind::Ignored(_) => value.clone(),
         })

@@ -47,6 +47,8 @@ impl Expected {
                 | Record::Transfer(_)
                 | Record::Consumers(_)
                 | Record::Release { .. }
+                | Record::Trim { .. }
+                | Record::Cursors(_)
                 | Record::CompleteTransfer { .. } => {}
             }
         }

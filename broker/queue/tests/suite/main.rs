@@ -21,3 +21,4 @@ mod reference_model;
 mod retries;
 mod schedules;
 mod serving;
+mod streams;

@@ -2,7 +2,8 @@
 
 use bellwether_amqp::message::DIRECT_REPLY_TO;
 use bellwether_amqp::{
-    Exception, Method, ReplyCode, Table, check_not_reading, consumer_priority, consumer_timeout_ms, read_terms,
+    Exception, Method, ReplyCode, Table, check_not_reading, consumer_priority, consumer_timeout_ms,
+    read_terms,
 };
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::ErrorCode;
@@ -63,7 +64,9 @@ impl Channel {
         // The queue's kind, which is not known yet, decides which of the two applies.
         let as_reader = match (no_ack, own_prefetch) {
             (true, _) => Err(not_for_streams("automatic acknowledgement", &name)),
-            (_, 0) => Err(precondition(format!("consumer prefetch count is not set for stream '{name}'"))),
+            (_, 0) => {
+                Err(precondition(format!("consumer prefetch count is not set for stream '{name}'")))
+            }
             _ => read_terms(arguments, rand::random()),
         };
         let uses = Uses { stream: as_reader.map(Box::new), queue: check_not_reading(arguments) };
@@ -177,7 +180,8 @@ impl Channel {
             let puller = match puller {
                 Ok(known) => known,
                 Err(waker) => {
-                    let uses = Uses { stream: Err(not_for_streams("basic.get", &name)), queue: Ok(()) };
+                    let uses =
+                        Uses { stream: Err(not_for_streams("basic.get", &name)), queue: Ok(()) };
                     subscribe(&client, name.clone(), (options, uses), waker).await?
                 }
             };
@@ -243,7 +247,8 @@ async fn subscribe(
         QueueKind::Durable | QueueKind::Ephemeral => uses.queue.map(|()| None)?,
         QueueKind::Reply => None,
     };
-    let subscribed = service.relay.subscribe_or_read(&client.host, queue, (options, read), budget, waker).await;
+    let subscribed =
+        service.relay.subscribe_or_read(&client.host, queue, (options, read), budget, waker).await;
     let subscription = match subscribed {
         Ok(subscription) => subscription,
         Err(error) if is_reply => {

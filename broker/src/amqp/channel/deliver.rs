@@ -53,17 +53,22 @@ impl Channel {
         let first_tag = self.consumers.delivered(slot, ids(&taken), no_ack, cx.now);
         let DeliveredRun { redelivered, exchange, routing_key, .. } = &taken.run;
         let (exchange, key) = (exchange.as_str(), routing_key.as_str());
-        write_run((self.id, (!no_ack).then_some(first_tag)), (&taken.run, is_stream), cx, |out, at| {
-            encode_deliver(
-                out,
-                channel,
-                &consumer_tag,
-                first_tag + at,
-                *redelivered,
-                exchange,
-                key,
-            );
-        });
+        write_run(
+            (self.id, (!no_ack).then_some(first_tag)),
+            (&taken.run, is_stream),
+            cx,
+            |out, at| {
+                encode_deliver(
+                    out,
+                    channel,
+                    &consumer_tag,
+                    first_tag + at,
+                    *redelivered,
+                    exchange,
+                    key,
+                );
+            },
+        );
         true
     }
 
@@ -115,9 +120,12 @@ impl Channel {
             message_count: u32::try_from(left).unwrap_or(u32::MAX),
         };
         let channel = self.id.number;
-        write_run((self.id, (!no_ack).then_some(delivery_tag)), (&taken.run, false), cx, |out, _| {
-            reply.encode(channel, out)
-        });
+        write_run(
+            (self.id, (!no_ack).then_some(delivery_tag)),
+            (&taken.run, false),
+            cx,
+            |out, _| reply.encode(channel, out),
+        );
     }
 
     /// Handles an ack, nack or reject.

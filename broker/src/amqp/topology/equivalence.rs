@@ -45,11 +45,13 @@ pub(super) fn check_queue(
         values.push(("x-single-active-consumer", Some(single.to_string())));
     }
     let is_stream = QueueKind::of(is.queue).is_stream();
-    received.insert(0, (QUEUE_TYPE_ARGUMENT, text(declares_stream(arguments).then_some(STREAM_TYPE))));
+    received
+        .insert(0, (QUEUE_TYPE_ARGUMENT, text(declares_stream(arguments).then_some(STREAM_TYPE))));
     current.insert(0, (QUEUE_TYPE_ARGUMENT, text(is_stream.then_some(STREAM_TYPE))));
     let name = if is_stream { "x-max-age" } else { GROUP_BY_ARGUMENT };
     received.push((name, text(arguments.get(name).and_then(Field::as_str))));
-    current.push((name, text(is.amqp.as_ref().and_then(|amqp| amqp.arguments.get(name)?.as_str()))));
+    current
+        .push((name, text(is.amqp.as_ref().and_then(|amqp| amqp.arguments.get(name)?.as_str()))));
     compare(&format!("queue '{}'", is.name), &is.virtual_host, received, current)
 }
 

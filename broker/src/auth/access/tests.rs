@@ -70,6 +70,7 @@ fn needs(request: &Request) -> Needs {
         | Request::AttachConsumerWith(_)
         | Request::AttachConsumerWithHistory(..)
         | Request::Backlog(_)
+        | Request::AttachReader(_)
         | Request::Browse(_) => Patterns(["", "", "q"]),
         Request::Amqp(AmqpRequest::DeclareQueue { .. }) => Patterns(["q", "", ""]),
         Request::Amqp(AmqpRequest::DeclareExchange { .. }) => Patterns(["e", "", ""]),
@@ -156,6 +157,14 @@ fn requests() -> Vec<Request> {
         Request::DeleteQueue { queue: q(), if_unused: false, if_empty: false },
         Request::PurgeQueue { queue: q() },
         Request::Backlog(BacklogRequest::DescribeGroups { queue: q(), limit: 1 }),
+        Request::AttachReader(Box::new(bellwether_protocol::client::AttachReader {
+            consumer: ConsumerHandle(1),
+            stream: q(),
+            prefetch: 1,
+            prefetch_bytes: 0,
+            claim: None,
+            terms: bellwether_protocol::stream::ReadTerms::default(),
+        })),
         Request::ListQueues { after: None, limit: 1 },
         Request::DescribeQueue { queue: q() },
         Request::Bind(Binding::of_queue(e(), q(), routing_key.clone())),

@@ -95,7 +95,8 @@ impl Policies {
             .or(self.default_queue_types.get(&declared.virtual_host));
         let name = given().or(default.filter(|_| !is_temporary).map(String::as_str));
         // Only the id makes a queue a stream.
-        name.filter(|name| *name != "stream" || QueueKind::of(declared.queue).is_stream()).unwrap_or("classic")
+        name.filter(|name| *name != "stream" || QueueKind::of(declared.queue).is_stream())
+            .unwrap_or("classic")
     }
 
     /// A queue's options in effect, and the policy that applies to it.

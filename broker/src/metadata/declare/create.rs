@@ -8,7 +8,8 @@ use std::time::Duration;
 use bellwether_coordinator::coordinator::{Conflict, Coordinator};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_SCHEDULES, FEATURE_LEVEL_STREAMS, QueueDefinition,
+    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_SCHEDULES,
+    FEATURE_LEVEL_STREAMS, QueueDefinition,
 };
 use bellwether_protocol::client::{ExchangeOptions, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};

@@ -12,7 +12,8 @@ const MAX_AGE: &str = "x-max-age";
 
 /// Whether this declares a stream. A virtual host's default type never makes one.
 pub(super) fn is_stream(amqp: Option<&AmqpDeclaration>) -> bool {
-    amqp.and_then(|amqp| amqp.arguments.get(QUEUE_TYPE_ARGUMENT)).is_some_and(|it| it == STREAM_TYPE)
+    amqp.and_then(|amqp| amqp.arguments.get(QUEUE_TYPE_ARGUMENT))
+        .is_some_and(|it| it == STREAM_TYPE)
 }
 
 /// Validates the declaration of a stream.
@@ -28,11 +29,15 @@ pub(super) fn check(options: &QueueOptions, amqp: &AmqpDeclaration) -> Result<()
         })
     };
     if let Some(name) = amqp.arguments.keys().chain(implied.keys()).find(is_foreign) {
-        return invalid(format!("a stream cannot have {name}; its limits are {MAX_AGE} and x-max-length-bytes"));
+        return invalid(format!(
+            "a stream cannot have {name}; its limits are {MAX_AGE} and x-max-length-bytes"
+        ));
     }
     let limits = QueueLimits { max_bytes: options.limits.max_bytes, ..QueueLimits::default() };
     if !amqp.durable || options.lifetime != Lifetime::default() || options.limits != limits {
-        return invalid("a stream must be durable, and cannot be auto-delete or have retry delays".to_owned());
+        return invalid(
+            "a stream must be durable, and cannot be auto-delete or have retry delays".to_owned(),
+        );
     }
     Ok(())
 }
@@ -47,6 +52,7 @@ pub fn is_same_stream(
     let found_age = found.amqp.as_ref().and_then(|found| found.arguments.get(MAX_AGE));
     is_stream(Some(amqp)).then(|| {
         QueueKind::of(found.queue).is_stream()
-            && (found.limits.max_bytes, found_age) == (options.limits.max_bytes, amqp.arguments.get(MAX_AGE))
+            && (found.limits.max_bytes, found_age)
+                == (options.limits.max_bytes, amqp.arguments.get(MAX_AGE))
     })
 }

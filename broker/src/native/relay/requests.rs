@@ -37,7 +37,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let service = Arc::clone(&self.service);
         match request {
             RelayRequest::Attach(attach) => self.attach_relayed(id, attach, None, None).await,
-            RelayRequest::Read(attach, terms) => self.attach_relayed(id, attach, None, Some(terms)).await,
+            RelayRequest::Read(attach, terms) => {
+                self.attach_relayed(id, attach, None, Some(terms)).await
+            }
             RelayRequest::Reattach(attach, history) => {
                 self.attach_relayed(id, attach, Some(history), None).await;
             }

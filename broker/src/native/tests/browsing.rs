@@ -62,7 +62,16 @@ impl World {
 
 fn browsing(shown: Vec<BrowsedRun>, batches: Vec<Batch>, lease: Lease) -> BrowseResult {
     let (next, high_watermark) = (Offset(30), Offset(40));
-    BrowseResult { epoch: Epoch(1), lease, shown, next, high_watermark, batches, held: None }
+    BrowseResult {
+        epoch: Epoch(1),
+        lease,
+        shown,
+        next,
+        high_watermark,
+        batches,
+        held: None,
+        stream_offsets: None,
+    }
 }
 
 fn offsets(browsed: &Browsed) -> Vec<(u64, u64)> {

@@ -112,7 +112,12 @@ impl Link {
     }
 
     /// Attaches a registered consumer, which receives the result as an event.
-    pub fn attach(&self, attach: RelayAttach, history: Option<ConsumerHistory>, read: Option<Box<ReadTerms>>) {
+    pub fn attach(
+        &self,
+        attach: RelayAttach,
+        history: Option<ConsumerHistory>,
+        read: Option<Box<ReadTerms>>,
+    ) {
         let pending = Pending::Attach(attach.consumer);
         let request = match (read, history) {
             (Some(terms), _) => RelayRequest::Read(attach, terms),

@@ -239,7 +239,11 @@ impl SubscriptionState {
             Event::Cancelled if attached => self.cancellation = Cancellation::Applied,
             Event::Lost(error) => self.lose(error),
             // Dropping a delivery would leave its messages held forever, so attach again.
-            Event::Attached(_) | Event::ReaderAttached(_) | Event::Delivered(..) | Event::Settled(_) | Event::Cancelled => {
+            Event::Attached(_)
+            | Event::ReaderAttached(_)
+            | Event::Delivered(..)
+            | Event::Settled(_)
+            | Event::Cancelled => {
                 let text = "the queue's leader sent a frame that does not match the attachment";
                 self.lose(ErrorBody::unknown(ErrorCode::Internal, text));
             }

@@ -166,7 +166,10 @@ impl Shared {
 
     pub fn handle_event(&self, attachment: AttachmentId, event: Event) {
         let offers_messages = match &event {
-            Event::Attached(_) | Event::ReaderAttached(_) | Event::Delivered(..) | Event::Regulated => true,
+            Event::Attached(_)
+            | Event::ReaderAttached(_)
+            | Event::Delivered(..)
+            | Event::Regulated => true,
             Event::Settled(_) | Event::Cancelled | Event::Lost(_) => false,
         };
         let (has_messages, is_current) = self.update(|state| {

@@ -51,7 +51,9 @@ impl Attaches {
         let ranges: usize = self.0.values().map(|waiting| waiting.claimed().len()).sum();
         let admitted = match terms.progress {
             _ if log.is_isolated(ctx) => Err(log.isolated_error(ctx)),
-            _ if self.0.len() >= WAITING_MAX || ranges > CLAIM_RANGES_MAX => Err(log.not_leader(ctx)),
+            _ if self.0.len() >= WAITING_MAX || ranges > CLAIM_RANGES_MAX => {
+                Err(log.not_leader(ctx))
+            }
             Some(progress) if progress.queue != log.id() => {
                 let text = format!("stream {} was deleted and redeclared", log.name());
                 Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text))
@@ -61,7 +63,9 @@ impl Attaches {
             Some(_) | None => terms.filter.check(),
         };
         match admitted {
-            Ok(()) => _ = self.0.insert(request.consumer, Attach { request, relayed, terms, seek: None }),
+            Ok(()) => {
+                _ = self.0.insert(request.consumer, Attach { request, relayed, terms, seek: None })
+            }
             Err(error) => send_reply(request.reply, Err(error)),
         }
     }
@@ -178,11 +182,14 @@ impl Attach {
             if let Err(error) = cursors.check_capacity(log, name) {
                 return send_reply(self.request.reply, Err(error));
             }
-            is_holder |= cursors.get(name).is_some_and(|cursor| cursor.is_held && cursor.reader == Some(reader.id()));
+            is_holder |= cursors
+                .get(name)
+                .is_some_and(|cursor| cursor.is_held && cursor.reader == Some(reader.id()));
             // Its previous attachment is still here if only the reader saw the connection break.
             let replaced = cursors.active(name).filter(|_| is_holder);
             if let Some(old) = replaced.and_then(|old| readers.remove(&old)) {
-                old.sink().closed(ErrorBody::not_done(ErrorCode::Stale, "the reader has attached again"));
+                old.sink()
+                    .closed(ErrorBody::not_done(ErrorCode::Stale, "the reader has attached again"));
             }
         } else {
             reader.activate(reader.next(), Offset(0));

@@ -63,7 +63,8 @@ impl Cursors {
     /// The cursors that a new leader finds.
     pub fn inherited(log: &ReplicatedLog) -> Cursors {
         let stored = log.machine().cursors();
-        let all = stored.iter().map(|(name, cursor)| (name.clone(), Entry::new(*cursor, Some(*cursor))));
+        let all =
+            stored.iter().map(|(name, cursor)| (name.clone(), Entry::new(*cursor, Some(*cursor))));
         let is_any_held = stored.values().any(|cursor| cursor.is_held);
         let return_deadline = is_any_held.then(|| log.term().deliver_from() + RETURN_WAIT);
         Cursors { all: all.collect(), return_deadline, ..Cursors::default() }
@@ -83,7 +84,10 @@ impl Cursors {
         if self.all.len() < CURSORS_MAX || self.all.contains_key(name) {
             return Ok(());
         }
-        let text = format!("stream {} has {CURSORS_MAX} cursors, the maximum allowed; delete unused ones", log.name());
+        let text = format!(
+            "stream {} has {CURSORS_MAX} cursors, the maximum allowed; delete unused ones",
+            log.name()
+        );
         Err(ErrorBody::not_done(ErrorCode::LimitReached, text))
     }
 
@@ -130,7 +134,12 @@ impl Cursors {
     }
 
     /// Activates standbys, and appends a record if one is due.
-    pub fn maintain(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, readers: &mut Readers) {
+    pub fn maintain(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        readers: &mut Readers,
+    ) {
         if !log.is_serving() || !log.may_append() {
             return;
         }
@@ -154,14 +163,21 @@ impl Cursors {
     }
 
     /// Appends a record of all changes, and confirms the settles so far once it is committed.
-    pub fn store(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, readers: &mut Readers) {
+    pub fn store(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        readers: &mut Readers,
+    ) {
         let (mut changes, mut settles) = (Vec::new(), Vec::new());
         for name in std::mem::take(&mut self.changed) {
             let Some(entry) = self.all.get_mut(&name) else {
                 changes.push((name, None));
                 continue;
             };
-            if let Some((key, reader)) = entry.active.and_then(|key| Some((key, readers.get_mut(&key)?))) {
+            if let Some((key, reader)) =
+                entry.active.and_then(|key| Some((key, readers.get_mut(&key)?)))
+            {
                 entry.cursor.offset = reader.unfinished();
                 settles.extend(reader.take_unconfirmed().map(|number| (key, number)));
             }
@@ -195,7 +211,10 @@ impl Cursors {
         (name, offset): (CursorName, Option<Offset>),
     ) -> Result<(bool, Offset), ErrorBody> {
         if self.all.get(&name).is_some_and(|entry| entry.cursor.is_held || entry.readers() > 0) {
-            let text = format!("cursor {name} of stream {} has a reader; stop its readers first", log.name());
+            let text = format!(
+                "cursor {name} of stream {} has a reader; stop its readers first",
+                log.name()
+            );
             return Err(ErrorBody::not_done(ErrorCode::InUse, text));
         }
         let before = match offset {
@@ -230,7 +249,9 @@ impl Cursors {
         readers: &mut Readers,
         name: &CursorName,
     ) {
-        let Some(entry) = self.all.get_mut(name).filter(|entry| !entry.cursor.is_held) else { return };
+        let Some(entry) = self.all.get_mut(name).filter(|entry| !entry.cursor.is_held) else {
+            return;
+        };
         if let Some(key) = entry.standbys.pop_first() {
             let next = entry.cursor.offset;
             self.activate(log, ctx, readers, (name, key), next);

@@ -138,7 +138,12 @@ impl Reader {
     pub fn state(&self) -> Option<ConsumerState> {
         let (held, prefetch) = (self.unsettled.len(), self.prefetch.into());
         let waits = !self.is_active();
-        (self.relayed.is_none() || waits).then_some(ConsumerState { held, prefetch, priority: 0, waits })
+        (self.relayed.is_none() || waits).then_some(ConsumerState {
+            held,
+            prefetch,
+            priority: 0,
+            waits,
+        })
     }
 
     pub fn regulate(&mut self, flow: Flow) -> Result<(), ErrorBody> {
@@ -157,7 +162,9 @@ impl Reader {
             || !settle.ranges.iter().all(|range| self.unsettled.contains(*range))
         {
             let text = "the reader does not hold all of these messages; nothing was settled";
-            return self.sink.settle_failed(settle.number, ErrorBody::not_done(ErrorCode::Stale, text));
+            return self
+                .sink
+                .settle_failed(settle.number, ErrorBody::not_done(ErrorCode::Stale, text));
         }
         let held = self.unsettled.len();
         settle.ranges.iter().for_each(|range| _ = self.unsettled.remove(*range));
@@ -176,7 +183,11 @@ impl Reader {
     }
 
     /// Sends the next messages if they are in memory, or starts reading them.
-    pub fn deliver(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
+    pub fn deliver(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+    ) -> Result<(), Fault> {
         if !self.wants_messages(log) {
             return Ok(());
         }
@@ -246,7 +257,8 @@ impl Reader {
             let range = OffsetRange::new(from.max(batch.base()), batch.end());
             let slice = BatchSlicer::new(batch).slice(range, false, 0).map_err(Fault)?;
             let Some(run) = slice.filter(|_| credit > 0) else { break };
-            let passed = self.select(DeliveredRun { first: self.next, ..run }, &mut credit, &mut runs);
+            let passed =
+                self.select(DeliveredRun { first: self.next, ..run }, &mut credit, &mut runs);
             (self.next, from) = (self.next.plus(passed), range.first.plus(passed));
         }
         self.next_in_log = Some(from);
@@ -265,7 +277,12 @@ impl Reader {
 
     /// Adds the messages of `run` that the filter selects to `runs`, while `credit` lasts. Returns
     /// how many it has selected or skipped.
-    fn select(&mut self, mut run: DeliveredRun, credit: &mut u64, runs: &mut Vec<DeliveredRun>) -> u64 {
+    fn select(
+        &mut self,
+        mut run: DeliveredRun,
+        credit: &mut u64,
+        runs: &mut Vec<DeliveredRun>,
+    ) -> u64 {
         let (start, whole_bytes) = (run.first, run.messages.len());
         let stretches = match self.filter.values.is_empty() {
             true => vec![(true, run.messages.count())],
@@ -286,9 +303,16 @@ impl Reader {
                 *credit -= count;
                 self.unsettled.insert(OffsetRange::new(first, run.first));
                 // A slow client would otherwise pin the whole batch while it is charged for a part.
-                let messages = if messages.len() < whole_bytes / 8 { messages.detached() } else { messages };
+                let messages =
+                    if messages.len() < whole_bytes / 8 { messages.detached() } else { messages };
                 let (exchange, routing_key) = (run.exchange.clone(), run.routing_key.clone());
-                runs.extend(split_by_key(DeliveredRun { first, messages, exchange, routing_key, ..run }));
+                runs.extend(split_by_key(DeliveredRun {
+                    first,
+                    messages,
+                    exchange,
+                    routing_key,
+                    ..run
+                }));
             }
         }
         run.first.0 - start.0
@@ -327,7 +351,11 @@ impl Reader {
 
     /// How many messages one read may send.
     fn credit(&self, ctx: &ShardContext) -> u64 {
-        self.prefetch_left().min(if is_memory_low(ctx) { READ_MESSAGES_LOW_MEMORY } else { u64::MAX })
+        self.prefetch_left().min(if is_memory_low(ctx) {
+            READ_MESSAGES_LOW_MEMORY
+        } else {
+            u64::MAX
+        })
     }
 
     /// The unused part of the byte limit. One batch may exceed it.

@@ -110,7 +110,10 @@ impl Retention {
         }
         // Uncommitted messages may be lost, so they must not displace any.
         let uncommitted = OffsetRange::new(log.machine().applied(), ctx.logs.end(log.id()));
-        let committed = ctx.logs.live_bytes(log.id()).saturating_sub(ctx.logs.stored_bytes(log.id(), uncommitted));
+        let committed = ctx
+            .logs
+            .live_bytes(log.id())
+            .saturating_sub(ctx.logs.stored_bytes(log.id(), uncommitted));
         let excess = committed.saturating_sub(max);
         let oldest = log.machine().retained_in(OffsetRange::new(Offset(0), uncommitted.first), 1);
         if excess > 0 && ctx.logs.stored_bytes(log.id(), *oldest.first()?) <= excess {

@@ -58,7 +58,9 @@ impl Seek {
                     ctx.read_on_disk(log.id(), purpose(ticket), request);
                 }
                 ReadResult::Gone => {
-                    return Err(Fault(format!("retained messages {probe:?} are missing from the log")));
+                    return Err(Fault(format!(
+                        "retained messages {probe:?} are missing from the log"
+                    )));
                 }
             }
         }

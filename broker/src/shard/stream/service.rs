@@ -58,14 +58,24 @@ impl Service for Stream {
         self.close_all(error);
     }
 
-    fn on_definition(&mut self, log: &mut ReplicatedLog, _: Instant, (was, _): (&QueueDefinition, Version)) {
+    fn on_definition(
+        &mut self,
+        log: &mut ReplicatedLog,
+        _: Instant,
+        (was, _): (&QueueDefinition, Version),
+    ) {
         let limits = |of: &QueueDefinition| (of.limits.max_bytes, of.behavior.max_age_ms);
         if limits(was) != limits(log.definition()) {
             self.retention.on_limits_changed();
         }
     }
 
-    fn handle(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, request: Request) -> Result<(), Fault> {
+    fn handle(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        request: Request,
+    ) -> Result<(), Fault> {
         match request {
             Request::AttachReader(attach, relayed, terms) => {
                 self.attaches.add(log, ctx, attach, relayed, *terms);
@@ -96,7 +106,10 @@ impl Service for Stream {
             }
             Request::Backlog(request, reply) => self.answer_operator(log, ctx, *request, reply),
             Request::Purge(_) => request.refuse(|| {
-                unsupported(log, "only its retention removes messages; lower that or delete the stream")
+                unsupported(
+                    log,
+                    "only its retention removes messages; lower that or delete the stream",
+                )
             }),
             Request::Attach(..)
             | Request::Pull { .. }
@@ -104,7 +117,10 @@ impl Service for Stream {
             | Request::Take(_)
             | Request::ConsumersAwaited { .. }
             | Request::TransferFinished(_) => request.refuse(|| {
-                unsupported(log, "its messages cannot be consumed or moved; read it from a position")
+                unsupported(
+                    log,
+                    "its messages cannot be consumed or moved; read it from a position",
+                )
             }),
         }
         Ok(())
@@ -179,7 +195,9 @@ impl Service for Stream {
             return self.retention.on_read(batches);
         };
         match self.readers.get_mut(&consumer) {
-            Some(reader) => advance(reader, &mut self.cursors, |reader| reader.send(log, ctx, batches)),
+            Some(reader) => {
+                advance(reader, &mut self.cursors, |reader| reader.send(log, ctx, batches))
+            }
             None => self.attaches.on_read(consumer, batches),
         }
     }
@@ -190,14 +208,26 @@ impl Service for Stream {
         !self.readers.is_empty() || !self.attaches.is_empty()
     }
 
-    fn redirect_clients(&mut self, _: &mut ReplicatedLog, _: &mut ShardContext, _: Vec<UnknownSettle>, error: &ErrorBody) {
+    fn redirect_clients(
+        &mut self,
+        _: &mut ReplicatedLog,
+        _: &mut ShardContext,
+        _: Vec<UnknownSettle>,
+        error: &ErrorBody,
+    ) {
         self.close_all(error);
     }
 
-    fn prepare_delete(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, request: DeleteRequest) {
+    fn prepare_delete(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        request: DeleteRequest,
+    ) {
         let has_readers = self.consumer_count() > 0;
         log.prepare_delete(ctx, request, |log, request| {
-            let has_messages = log.machine().has_messages() || log.machine().has_uncommitted_messages();
+            let has_messages =
+                log.machine().has_messages() || log.machine().has_uncommitted_messages();
             let what = match request {
                 DeleteRequest { if_unused: true, .. } if has_readers => "readers",
                 DeleteRequest { if_empty: true, .. } if has_messages => "messages",
@@ -247,16 +277,22 @@ impl Stream {
         }
         match request {
             BacklogRequest::DescribeStream { .. } => {
-                let (mut report, offsets) = (StreamReport::default(), log.machine().stream_offsets());
+                let (mut report, offsets) =
+                    (StreamReport::default(), log.machine().stream_offsets());
                 (report.first, report.end) = (offsets.first.0, offsets.end.0);
-                (report.bytes, report.readers) = (ctx.logs.live_bytes(log.id()), self.consumer_count());
+                (report.bytes, report.readers) =
+                    (ctx.logs.live_bytes(log.id()), self.consumer_count());
                 report.cursors = self.cursors.summaries(log);
                 send_reply(reply, Ok(BacklogResponse::Stream(report)));
             }
             BacklogRequest::SetCursor { cursor, offset, .. } => {
                 match self.cursors.set(log, ctx, &mut self.readers, (cursor, offset)) {
                     Ok((existed, end)) => {
-                        log.wait_for_commit(ctx, end, Waiter::Change { messages: existed.into(), reply });
+                        log.wait_for_commit(
+                            ctx,
+                            end,
+                            Waiter::Change { messages: existed.into(), reply },
+                        );
                     }
                     Err(error) => send_reply(reply, Err(error)),
                 }

@@ -82,7 +82,8 @@ pub async fn run(args: StreamArgs) -> Result<(), Failure> {
         }
         StreamCommand::ResetCursor { name, cursor, to } => {
             let offset = client.reset_cursor(&name, &cursor, to).await?;
-            let value = json!({ "stream": name.as_str(), "cursor": cursor.as_str(), "offset": offset });
+            let value =
+                json!({ "stream": name.as_str(), "cursor": cursor.as_str(), "offset": offset });
             (value, format!("cursor {cursor} of stream {name} is at offset {offset}"))
         }
         StreamCommand::DeleteCursor { name, cursor } => {
@@ -112,7 +113,12 @@ async fn describe(client: &Client, name: &QueueName, json: bool) -> Result<(), F
     ))?;
     let mut rows = table(&["cursor", "offset", "lag", "readers"]);
     for one in &report.cursors {
-        rows.add_row([one.name.to_string(), one.offset.to_string(), grouped(one.lag), one.readers.to_string()]);
+        rows.add_row([
+            one.name.to_string(),
+            one.offset.to_string(),
+            grouped(one.lag),
+            one.readers.to_string(),
+        ]);
     }
     if report.cursors.is_empty() { Ok(()) } else { print_table(&rows) }
 }

@@ -1,9 +1,9 @@
 //! `bellwether stream read`: writes a stream's messages to standard output. With a cursor, each is
 //! acknowledged after it is written.
 
-use std::io::Write;
-
-use bellwether_client::{Client, CursorName, QueueName, ReadError, Reader, StreamMessage, StreamPosition};
+use bellwether_client::{
+    Client, CursorName, QueueName, ReadError, Reader, StreamMessage, StreamPosition,
+};
 use bellwether_protocol::stream::StreamFilter;
 use clap::Args;
 use futures::FutureExt as _;
@@ -20,7 +20,9 @@ const BATCH_MAX: usize = 500;
 
 /// Flags of `stream read`.
 #[derive(Args, Debug)]
-#[command(after_help = "Without --count or --follow, the command exits after the last message that existed when it began.")]
+#[command(
+    after_help = "Without --count or --follow, the command exits after the last message that existed when it began."
+)]
 pub struct ReadArgs {
     /// Stream name
     name: QueueName,
@@ -63,7 +65,12 @@ pub async fn run(client: &Client, args: &ReadArgs, json: bool) -> Result<(), Fai
 }
 
 /// Filters here and not in the broker, so that it sees when the reader has passed `end`.
-async fn write_until(reader: &mut Reader, end: u64, args: &ReadArgs, json: bool) -> Result<(), Failure> {
+async fn write_until(
+    reader: &mut Reader,
+    end: u64,
+    args: &ReadArgs,
+    json: bool,
+) -> Result<(), Failure> {
     let filter = StreamFilter { values: args.filters.clone(), match_unfiltered: false };
     let (mut next, mut left) = (reader.start_offset(), args.count.unwrap_or(u64::MAX));
     let mut batch = Vec::new();
@@ -101,15 +108,20 @@ async fn write_until(reader: &mut Reader, end: u64, args: &ReadArgs, json: bool)
     write(reader, &mut batch, &args.name, json)
 }
 
-fn write(reader: &Reader, batch: &mut Vec<StreamMessage>, stream: &QueueName, json: bool) -> Result<(), Failure> {
-    let mut out = Output::new();
+fn write(
+    reader: &Reader,
+    batch: &mut Vec<StreamMessage>,
+    stream: &QueueName,
+    json: bool,
+) -> Result<(), Failure> {
+    let mut out = Output::lock();
     for message in batch.iter() {
         match json {
-            true => out.json_line(&as_json(stream, message))?,
-            false => out.body_line(message.body())?,
+            true => out.json(&as_json(stream, message))?,
+            false => out.body(message.body())?,
         }
     }
-    out.flush()?;
+    out.finish()?;
     batch.drain(..).for_each(|message| reader.ack(&message));
     Ok(())
 }

@@ -59,10 +59,12 @@ async fn execute(
         replicas: REPLICAS,
         amqp: !options.without_amqp,
         held: Vec::new(),
+        stream: None,
     };
     let cluster = start_cluster(options, dir).await?;
     scenario.declare(&cluster.driver().await?).await?;
     scenario.add_held_messages(&cluster.driver().await?).await?;
+    scenario.add_stream(&cluster.driver().await?).await?;
     let reach = cluster.reach();
     let producers = scenario.producers(options.rate, options.size);
     let load = Load::start(&reach, Arc::clone(&recorder), &scenario.queues(), producers).await?;

@@ -10,6 +10,7 @@
 mod amqp;
 mod background;
 mod held;
+mod stream;
 
 use std::time::Duration;
 
@@ -59,6 +60,8 @@ pub struct Scenario {
     pub amqp: bool,
     /// The workloads of scheduled and grouped messages: see [`Scenario::add_held_messages`].
     pub held: Vec<HeldBy>,
+    /// See [`Scenario::add_stream`].
+    pub stream: Option<String>,
 }
 
 impl Scenario {
@@ -77,7 +80,7 @@ impl Scenario {
     /// The names of all queues.
     pub fn queue_names(&self) -> Vec<String> {
         let amqp = if self.amqp { self.amqp_queues().to_vec() } else { Vec::new() };
-        let held = self.held.iter().flat_map(HeldBy::queues).collect();
+        let held = self.held.iter().flat_map(HeldBy::queues).chain(self.stream.clone()).collect();
         [self.permanent_queues(), vec![self.reborn()], amqp, held].concat()
     }
 

@@ -1,5 +1,5 @@
-//! Background workloads: requests, moves, policy changes, scheduled and grouped messages, and
-//! reply, auto-delete and expiring queues. Each is seeded and runs until it is stopped.
+//! Background workloads: requests, moves, policy changes, scheduled and grouped messages, a
+//! stream, and reply, auto-delete and expiring queues. Each is seeded and runs until it is stopped.
 
 mod auto_delete;
 mod held;
@@ -7,6 +7,7 @@ mod moves;
 mod policies;
 mod reply_queues;
 mod requests;
+mod stream;
 mod untouched;
 
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 pub use held::{GROUP_HEADER, HeldBy};
+pub use stream::STREAM_BYTES;
 
 use super::{ConsumerSpec, ProducerSpec};
 use crate::checker::{QueueIndex, Violation};
@@ -45,6 +47,8 @@ pub enum Workload {
     Untouched { queue: usize },
     /// Publishes and consumes scheduled or grouped messages.
     Held(HeldBy),
+    /// Publishes to this stream and reads it.
+    Stream(String),
     /// Creates reply queues, one after another.
     ReplyQueues { name: String, producer: ProducerSpec },
     /// Declares auto-delete and expiring queues, one after another.
@@ -85,6 +89,7 @@ impl Runner {
             Workload::Rules { queue, in_use } => self.run_policy_changes(queue, &in_use).await,
             Workload::Untouched { queue } => self.watch_untouched(queue).await,
             Workload::Held(held) => self.run_held(&held).await,
+            Workload::Stream(stream) => self.run_stream(stream).await,
             Workload::ReplyQueues { name, producer } => {
                 self.use_reply_queues(&name, &producer).await
             }

@@ -17,6 +17,9 @@ mod groups_example;
 #[allow(dead_code, reason = "the test calls `run`, not `main`")]
 #[path = "../../../../client/examples/scheduled.rs"]
 mod scheduled_example;
+#[allow(dead_code, reason = "the test calls `run`, not `main`")]
+#[path = "../../../../client/examples/stream.rs"]
+mod stream_example;
 
 pub(super) const TUTORIALS: &str = include_str!("../../../../docs/tutorials.md");
 const README: &str = include_str!("../../../../README.md");
@@ -86,15 +89,17 @@ async fn python_programs_in_the_manual_print_what_it_says() -> Result<()> {
 async fn rust_tutorials_print_what_their_python_versions_do() -> Result<()> {
     let cluster = start().await?;
     let client = bellwether_client::Client::connect(cluster.addresses()).await?;
-    let (mut scheduled, mut groups) = (Vec::new(), Vec::new());
-    let both = async {
+    let (mut scheduled, mut groups, mut stream) = (Vec::new(), Vec::new(), Vec::new());
+    let all = async {
         tokio::try_join!(
             scheduled_example::run(&client, &mut scheduled),
-            groups_example::run(&client, &mut groups)
+            groups_example::run(&client, &mut groups),
+            stream_example::run(&client, &mut stream)
         )
     };
-    tokio::time::timeout(TIMEOUT, both).await?.map_err(|error| anyhow::anyhow!("{error}"))?;
+    tokio::time::timeout(TIMEOUT, all).await?.map_err(|error| anyhow::anyhow!("{error}"))?;
     assert_eq!(String::from_utf8(scheduled)?, "cancelled 1\ntea\ndentist\n");
+    assert_eq!(String::from_utf8(stream)?, "billing: created\nbilling: paid\nreplay: created\n");
     assert!(blocks(TUTORIALS, "text").contains(&std::str::from_utf8(&groups)?), "{groups:?}");
     Ok(())
 }

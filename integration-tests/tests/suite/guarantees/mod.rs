@@ -30,6 +30,7 @@ mod recovery;
 mod request_reply;
 mod scenario;
 mod scheduled_and_groups;
+mod streams;
 mod tls;
 mod tls_rollout;
 mod topology;

@@ -47,6 +47,7 @@ impl Rig {
             waiting: 0,
             consumers: 0,
             auto_delete: false,
+            is_stream: false,
             counts_bodies_only: false,
             dropped_before: None,
         };

@@ -6,11 +6,11 @@ mod cluster;
 mod elections;
 mod explain;
 mod groups;
-mod streams;
 mod health;
 mod moves;
 mod routing;
 mod scheduled;
+mod streams;
 
 use std::time::Duration;
 

@@ -27,9 +27,17 @@ pub(super) fn routes() -> Vec<Route> {
     });
     let resetting = "Create or move a cursor: to `first`, `last`, `next`, an offset or an interval such as `1h`";
     vec![
-        Route::get("/api/bellwether/queues/{vhost}/{name}/cursors", show, "Describe a stream and its cursors").returns(example),
-        Route::put(CURSOR, reset, resetting).body(json!({ "position": "first" }), &["position"]).returns(json!({ "offset": 0 })),
-        Route::delete(CURSOR, delete, "Delete a cursor that has no reader").returns(json!({ "deleted": true })),
+        Route::get(
+            "/api/bellwether/queues/{vhost}/{name}/cursors",
+            show,
+            "Describe a stream and its cursors",
+        )
+        .returns(example),
+        Route::put(CURSOR, reset, resetting)
+            .body(json!({ "position": "first" }), &["position"])
+            .returns(json!({ "offset": 0 })),
+        Route::delete(CURSOR, delete, "Delete a cursor that has no reader")
+            .returns(json!({ "deleted": true })),
     ]
 }
 
@@ -40,7 +48,8 @@ async fn show(caller: Caller, path: Segments) -> Answer {
 
 async fn reset(caller: Caller, path: Segments, body: Fields) -> Answer {
     let position = parse::<Reset>(&body)?.position.parse::<StreamPosition>();
-    let position = position.map_err(|error| ApiError::bad_request(format!("'position': {error}")))?;
+    let position =
+        position.map_err(|error| ApiError::bad_request(format!("'position': {error}")))?;
     let client = scope::client(&caller, &path).await?;
     let offset = client.reset_cursor(path.get("name"), path.get("cursor"), position).await?;
     Ok(Json(json!({ "offset": offset })))

@@ -87,7 +87,8 @@ export function openNewQueue() {
       groupFields(form),
       more(
         "Limits, dead letters and other options",
-        selectField("Type", "type", [["", "Default"], "classic", "quorum"]),
+        selectField("Type", "type", [["", "Default"], "classic", "quorum", "stream"]),
+        read(form, "type") === "stream" && textField("Maximum age, such as 7D", "max_age"),
         optionFields(),
         checkbox("Single active consumer", "single", false, "the others wait their turn"),
         pairsField("Other arguments", "arguments", "x-max-priority = 5"),
@@ -98,11 +99,13 @@ export function openNewQueue() {
       const [vhost, queue] = [read(form, "vhost"), read(form, "name")];
       const single = form.has("single") && { "x-single-active-consumer": true };
       const type = read(form, "type") !== "" && { "x-queue-type": read(form, "type") };
+      const age = read(form, "max_age") !== "" && { "x-max-age": read(form, "max_age") };
       const others = readPairs(read(form, "arguments"));
       const all = {
         ...readOptions(form, "x-"),
         ...single,
         ...type,
+        ...age,
         ...readGrouping(form),
         ...others,
       };

@@ -1,4 +1,4 @@
-// One queue: its figures and actions, with tabs for messages, groups, bindings and replicas.
+// One queue: its figures and actions, with tabs for its contents, bindings and replicas.
 
 import { bindingTable } from "../components/bindings.js";
 import {
@@ -26,6 +26,7 @@ import { openBind } from "../forms/bindings.js";
 import { openMove, openRedrive } from "../forms/moves.js";
 import { openPublish } from "../forms/publish.js";
 import { confirmDeleteQueue, confirmPurge } from "../forms/queues.js";
+import { cursorsTab, loadCursors } from "./queue-cursors.js";
 import { groupsTab, loadGroups } from "./queue-groups.js";
 import { MessageBrowser } from "./queue-messages.js";
 import { diagnosis, loadElections, replicasTab } from "./queue-replicas.js";
@@ -35,8 +36,8 @@ import { diagnosis, loadElections, replicasTab } from "./queue-replicas.js";
  * @import { Access, Binding, Election, Explanation, Paged, Queue } from "../types.js"
  */
 
-const TABS = ["overview", "messages", "scheduled", "groups", "bindings", "replicas"];
-const TABS_THAT_READ = ["messages", "scheduled", "groups"];
+const TABS = ["overview", "messages", "scheduled", "groups", "cursors", "bindings", "replicas"];
+const TABS_THAT_READ = ["messages", "scheduled", "groups", "cursors"];
 
 /**
  * @param {string} vhost
@@ -77,7 +78,8 @@ async function load(vhost, name, signal) {
   const scheduled =
     tab === "scheduled" && (await loadScheduled({ kind: "queues", vhost, name }, signal));
   const groups = tab === "groups" && (await loadGroups(vhost, name, signal));
-  return { tab, queue, access, bindings, elections, explanation, scheduled, groups };
+  const cursors = tab === "cursors" && (await loadCursors(vhost, name, signal));
+  return { tab, queue, access, bindings, elections, explanation, scheduled, groups, cursors };
 }
 
 /**
@@ -85,7 +87,7 @@ async function load(vhost, name, signal) {
  * @param {MessageBrowser} browser
  */
 function view(data, browser) {
-  const { tab, queue, access, bindings, elections, explanation, scheduled, groups } = data;
+  const { tab, queue, access, bindings, elections, explanation, scheduled, groups, cursors } = data;
   const above = [
     h("a", { href: href(["queues"]) }, "Queues"),
     " in virtual host ",
@@ -108,6 +110,7 @@ function view(data, browser) {
     tab === "messages" && browser.view(queue),
     scheduled && scheduledCard({ kind: "queues", vhost: queue.vhost, name: queue.name }, scheduled),
     groups && groupsTab(groups),
+    cursors && cursorsTab(queue, cursors),
     bindings && bindingsTab(queue, bindings, access),
     tab === "replicas" && explanation && replicasTab(explanation, elections),
   ];
@@ -115,6 +118,14 @@ function view(data, browser) {
 
 /** @param {Queue} queue */
 function figures(queue) {
+  if (queue.type === "stream") {
+    return tiles([
+      ["Retained", count(queue.messages)],
+      ["Readers", count(queue.consumers)],
+      ["Size", bytes(queue.message_bytes)],
+      ["Oldest message", oldest(queue)],
+    ]);
+  }
   /** @type {[string, string][]} */
   const delayed = queue.messages_delayed
     ? [["Of which delayed", count(queue.messages_delayed)]]
@@ -134,8 +145,12 @@ function figures(queue) {
  * @param {Access} may
  */
 function offeredTabs(queue, may) {
-  const allowed = TABS.filter((one) => may.read || !TABS_THAT_READ.includes(one));
-  return allowed.filter((one) => one !== "groups" || "x-group-by" in queue.arguments);
+  const absent = [
+    ...(may.read ? [] : TABS_THAT_READ),
+    queue.type === "stream" ? "scheduled" : "cursors",
+    !("x-group-by" in queue.arguments) && "groups",
+  ];
+  return TABS.filter((one) => !absent.includes(one));
 }
 
 /**
@@ -143,12 +158,13 @@ function offeredTabs(queue, may) {
  * @param {Access} may
  */
 function actions(queue, may) {
+  const mayRemove = may.read && queue.type !== "stream";
   return [
     may.write &&
       button("Publish", () => openPublish(queue.vhost, "", { queue: queue.name }), "primary"),
-    may.read && button("Move", () => openMove(queue)),
-    may.read && button("Redrive", () => openRedrive(queue)),
-    may.read && button("Purge", () => confirmPurge(queue), "danger"),
+    mayRemove && button("Move", () => openMove(queue)),
+    mayRemove && button("Redrive", () => openRedrive(queue)),
+    mayRemove && button("Purge", () => confirmPurge(queue), "danger"),
     may.configure && button("Delete", () => confirmDeleteQueue(queue), "danger"),
   ];
 }

@@ -4,11 +4,29 @@ use bellwether_protocol::client::*;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::*;
 use bellwether_protocol::names::*;
+use bellwether_protocol::stream::{ReadProgress, ReaderAttached};
 
 use super::{
     address, arguments, cluster, credentials, life, member, messages, name, not_leader,
     permissions, policy, queue, unconfirmed,
 };
+
+pub(super) fn read_progress() -> ReadProgress {
+    ReadProgress {
+        queue: queue(),
+        epoch: Epoch(2),
+        next: Offset(5),
+        is_active: true,
+        requeued: Some(Offset(3)),
+    }
+}
+
+fn stream_report() -> StreamReport {
+    let mut report = StreamReport::default();
+    (report.first, report.end, report.bytes, report.readers) = (2, 7, 100, 1);
+    report.cursors.push(CursorSummary::new(name("c"), 4, 3, 1));
+    report
+}
 
 pub(super) fn summary() -> QueueSummary {
     QueueSummary {
@@ -374,6 +392,14 @@ fn responses() -> Vec<(&'static str, Response)> {
                 total: 2,
                 messages: vec![ScheduledMessage { due_ms: 9, offset: Offset(4) }],
             })),
+        ),
+        ("Stream", Response::Backlog(BacklogResponse::Stream(stream_report()))),
+        (
+            "ReaderAttached",
+            Response::ReaderAttached(ReaderAttached {
+                progress: read_progress(),
+                has_resumed: true,
+            }),
         ),
         ("Changed", Response::Backlog(BacklogResponse::Changed { messages: 2 })),
         (

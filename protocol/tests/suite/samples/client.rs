@@ -4,11 +4,24 @@ use bellwether_protocol::client::*;
 use bellwether_protocol::ids::*;
 use bellwether_protocol::names::*;
 use bellwether_protocol::scram::MECHANISM;
+use bellwether_protocol::stream::{ReadTerms, StreamFilter, StreamPosition};
 
 use super::{arguments, credentials, expiring, member, messages, name, permissions, policy};
 
 fn request(request: Request) -> ClientFrame {
     ClientFrame::Request { id: RequestId(7), request }
+}
+
+fn read_terms() -> ReadTerms {
+    let filter = StreamFilter { values: vec!["a".to_owned()], match_unfiltered: true };
+    let progress = Some(super::broker::read_progress());
+    ReadTerms {
+        reader: 9,
+        start: StreamPosition::Offset(2),
+        filter,
+        cursor: Some(name("c")),
+        progress,
+    }
 }
 
 pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
@@ -503,6 +516,26 @@ fn requests() -> Vec<(&'static str, Request)> {
             "DescribeGroups",
             Request::Backlog(BacklogRequest::DescribeGroups { queue: name("q"), limit: 10 }),
         ),
+        ("DescribeStream", Request::Backlog(BacklogRequest::DescribeStream { queue: name("q") })),
+        (
+            "SetCursor",
+            Request::Backlog(BacklogRequest::SetCursor {
+                queue: name("q"),
+                cursor: name("c"),
+                offset: Some(Offset(4)),
+            }),
+        ),
+        (
+            "AttachReader",
+            Request::AttachReader(Box::new(AttachReader {
+                consumer: ConsumerHandle(1),
+                stream: name("q"),
+                prefetch: 10,
+                prefetch_bytes: 0,
+                claim: None,
+                terms: read_terms(),
+            })),
+        ),
         ("FinalizeUpgrade", Request::FinalizeUpgrade),
         ("Retire", Request::Retire { broker: BrokerId(2) }),
         ("ClearTaint", Request::ClearTaint { queue: name("orders"), epoch: Epoch(3) }),
@@ -581,6 +614,7 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
     let added = AddedBinding { queue, page: 2, version: 5, binding, source_kind };
     vec![
         ("RelayReattach", RelayRequest::Reattach(attach.clone(), HISTORY)),
+        ("RelayRead", RelayRequest::Read(attach.clone(), Box::new(read_terms()))),
         ("RelayAttach", RelayRequest::Attach(attach)),
         ("RelayAwaitConsumers", RelayRequest::AwaitConsumers { queue, leader, epoch: Epoch(3) }),
         ("RelayRegulate", RelayRequest::Regulate { consumer, flow }),

@@ -7,6 +7,7 @@ use bellwether_client::{AmqpDeclaration, Client, Destination, ExchangeKind};
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_protocol::hash_exchange::HashExchange;
+use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -63,10 +64,13 @@ impl AmqpJson {
         self.queues.get(queue)?.arguments.get(GROUP_BY_ARGUMENT)?.as_str()
     }
 
-    /// Whether there is a hash exchange, a delayed exchange, a delay queue or a grouped queue.
+    /// Whether there is a hash exchange, a delayed exchange, a delay queue, a grouped queue or a
+    /// stream.
     pub fn has_extensions(&self) -> bool {
         let is_special = |(name, queue): (&String, &DeclarationJson)| {
-            self.group_by(name).is_some() || is_delayed(&queue.arguments)
+            self.group_by(name).is_some()
+                || is_delayed(&queue.arguments)
+                || queue.arguments.get(QUEUE_TYPE_ARGUMENT).is_some_and(|it| it == STREAM_TYPE)
         };
         self.exchanges.keys().any(|name| self.type_of(name).is_some())
             || self.queues.iter().any(is_special)

@@ -55,6 +55,7 @@ impl Scenario {
             ]);
         }
         workloads.extend(self.held.iter().cloned().map(Workload::Held));
+        workloads.extend(self.stream.clone().map(Workload::Stream));
         workloads
     }
 
