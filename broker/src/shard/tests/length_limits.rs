@@ -95,3 +95,23 @@ async fn limit_set_while_serving_applies_at_once() {
     let left = |world: &World| world.shard.queues[&QUEUE].log().machine().counts().ready;
     world.in_time(|world| left(world) == 2).await;
 }
+
+/// A leader drops nothing until earlier leases have expired. No request may be needed after that.
+#[tokio::test]
+async fn idle_queue_over_its_limit_is_trimmed_once_the_leader_may_dispatch() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    world.takes(&[None; 5]).await.unwrap();
+    world.finish_takeover();
+    let may = world.shard.queues[&QUEUE].log().term().deliver_from();
+    world.shard.context.begin(may.checked_sub(Duration::from_millis(1)).unwrap());
+    world.limits = QueueLimits { max_length: Some(2), ..QueueLimits::default() };
+    world.reads(state(Some(1), &[1]), 0);
+    let waiting = |world: &World| world.shard.queues[&QUEUE].log().machine().waiting();
+    assert_eq!(waiting(&world), 5);
+    assert_eq!(world.shard.timers.due(may).collect::<Vec<_>>(), [QUEUE]);
+
+    world.shard.turn(may, WakeReason::Tick, [], []);
+    assert_eq!(waiting(&world), 2);
+}

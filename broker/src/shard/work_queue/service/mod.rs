@@ -46,6 +46,8 @@ pub(crate) struct WorkQueue {
     releases: Releases,
     dead_letters: DeadLetters,
     usage: UsageTracker,
+    /// When the leader may dispatch, while a removal waits for that.
+    removal_at: Option<Instant>,
 }
 
 impl Service for WorkQueue {
@@ -162,6 +164,8 @@ impl Service for WorkQueue {
         if drops_head(log.definition()) && self.consumers.deliver_before_removal(log, ctx)? {
             drop_oldest(log, ctx);
         }
+        let may_remove = log.machine().has_immediate() || drops_head(log.definition());
+        self.removal_at = Some(log.term().deliver_from()).filter(|at| may_remove && ctx.now < *at);
         self.dead_letters.transfer(log, ctx)?;
         self.releases.release_due(log, ctx);
         self.usage.delete_if_unused(log, ctx, self.users());
@@ -187,6 +191,7 @@ impl Service for WorkQueue {
         let deadlines = [
             self.expiry.next_at(log),
             self.releases.next_at(),
+            self.removal_at,
             self.dead_letters.next_at(log),
             self.usage.due_at(log, self.users()),
             Consumers::overdue_at(log),
@@ -310,6 +315,7 @@ impl WorkQueue {
             releases: Releases::default(),
             dead_letters: DeadLetters::default(),
             usage: UsageTracker::new(log.term().since()),
+            removal_at: None,
         }
     }
 
