@@ -125,6 +125,8 @@ async fn failover_time(cluster: &mut Cluster, queue: &str) -> Result<Duration> {
     let leader = cluster.leader_of(queue).await?;
     let killed = Instant::now();
     cluster.broker(leader).kill()?;
-    while next().await?.epoch() == held.epoch() {}
+    // The consumer would keep the message across the failover, and have no room for another.
+    let (epoch, _requeued) = (held.epoch(), held.requeue());
+    while next().await?.epoch() == epoch {}
     Ok(killed.elapsed())
 }
