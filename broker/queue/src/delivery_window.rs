@@ -153,6 +153,17 @@ impl Queue {
         }
     }
 
+    /// Marks the held-back messages below the start of the last unclean election's epoch. That
+    /// election may have lost the releases and acks that let them be delivered.
+    pub fn mark_held_back(&mut self, below: Offset) {
+        let Some(serving) = &mut self.serving else { return };
+        for held_back in [&self.state.scheduled, self.state.index.groups.behind()] {
+            held_back
+                .runs(OffsetRange::new(Offset(0), below))
+                .for_each(|run| serving.window.mark(run));
+        }
+    }
+
     /// A record without effect, if one must be appended to carry a wider window.
     #[must_use]
     pub fn widen_window(&self) -> Option<Record> {

@@ -174,3 +174,10 @@ fn stored_checkpoint_and_batches_keep_due_times_and_groups() {
     queue.fails_over(CHECKPOINT_VERSION_8).indexes().joins("b", 10);
     assert_eq!((queue.delivered_offsets(), listed(&queue)), (vec![1], vec![(5_000, 3)]));
 }
+
+#[test]
+fn messages_held_back_since_an_unclean_election_are_marked_and_later_ones_are_not() {
+    let mut queue = Fixture::queue().consumer("a", 10);
+    queue.publishes_due_at(&[2_000, 2_000]).queue.mark_held_back(Offset(2));
+    assert_eq!(queue.releases_at(2_000).delivers(), [again("a", 1, 2, 0), fresh("a", 2, 3)]);
+}

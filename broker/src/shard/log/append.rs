@@ -60,6 +60,13 @@ impl ReplicatedLog {
         end
     }
 
+    /// Where the log continues after the last unclean election, if there was one.
+    pub fn forced_epoch_start(&self, ctx: &ShardContext) -> Option<Offset> {
+        let forced = Some(self.replica.last_forced_epoch()).filter(|epoch| epoch.0 > 0)?;
+        let starts = ctx.logs.epochs(self.id).starts();
+        starts.iter().find(|(epoch, _)| *epoch >= forced).map(|(_, start)| *start)
+    }
+
     /// The window for `record`, which is about to be appended at `base`.
     fn window_for(&mut self, ctx: &ShardContext, base: Offset, record: &Record) -> DeliveryWindow {
         if base == Offset(0) && self.logs_consumers(ctx) {

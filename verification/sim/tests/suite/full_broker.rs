@@ -75,6 +75,12 @@ const SCHEDULES_AND_GROUPS: [u64; 12] = [
     100000057, 100000061, 100000063, 100000083,
 ];
 
+/// An unclean election loses a group's acks, and the next leader fails too.
+#[test]
+fn redelivery_behind_a_head_is_marked_two_leaders_after_an_unclean_election() {
+    run_and_check(100005981, Mode::Safety);
+}
+
 #[test]
 fn scheduled_messages_and_groups_keep_their_guarantees() {
     let mut counts = Counts::default();

@@ -59,6 +59,9 @@ impl Service for WorkQueue {
             self.usage.declared(ctx.now);
         }
         log.machine_mut().start_leading(epoch, options);
+        if let Some(start) = log.forced_epoch_start(ctx) {
+            log.machine_mut().mark_held_back(start);
+        }
         self.takeover.begin(log, ctx);
         log.process_held_publishes(ctx);
         self.attach_handler().process_held(log, ctx);
