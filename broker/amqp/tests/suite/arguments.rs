@@ -140,10 +140,8 @@ fn delivery_limit_has_a_default_only_with_a_dead_letter_exchange() {
 }
 
 #[test]
-fn streams_and_plug_in_exchanges_are_refused_by_name() {
-    assert_refused(queue(&[("x-queue-type", Field::text("stream"))]), "queue type 'stream'");
-    let offset = table(&[("x-stream-offset", Field::text("first"))]);
-    assert_refused(consumer_priority(&offset), "streams are not supported");
+fn other_queue_types_and_plug_in_exchanges_are_refused_by_name() {
+    assert_refused(queue(&[("x-queue-type", Field::text("mqtt"))]), "queue type 'mqtt'");
     for kind in ["x-recent-history", "Direct", ""] {
         let options = exchange_options(kind, false, false, &Table::default());
         assert_refused(options, &format!("exchange type '{kind}'"));

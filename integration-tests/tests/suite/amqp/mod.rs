@@ -15,6 +15,7 @@ mod options;
 mod partitions;
 mod publishing;
 mod secure_tutorial;
+mod streams;
 mod takeover;
 mod transactions;
 mod tutorials;

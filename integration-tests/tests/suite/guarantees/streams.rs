@@ -157,7 +157,7 @@ async fn stream_cannot_be_consumed_or_purged_and_its_deletion_ends_readers() {
 
     let mut reader = from(&scenario, StreamPosition::First).start().await.unwrap();
     expect(&mut reader, 0..3).await;
-    run(&scenario, &["queue", "delete", STREAM, "--yes"]).await;
+    run(&scenario, &["queue", "delete", STREAM]).await;
     let ended = tokio::time::timeout(TIMEOUT, reader.next()).await.unwrap();
     assert!(matches!(ended, Err(ReadError::Ended(_))), "{ended:?}");
 }
@@ -171,7 +171,7 @@ async fn backups_restore_a_stream_with_its_messages() {
         ["definitions.json", "data"].map(|name| dir.path().join(name).display().to_string());
     run(&scenario, &["backup", &definitions]).await;
     run(&scenario, &["backup", "--data", &data]).await;
-    run(&scenario, &["queue", "delete", STREAM, "--yes"]).await;
+    run(&scenario, &["queue", "delete", STREAM]).await;
 
     run(&scenario, &["restore", &definitions]).await;
     run(&scenario, &["restore", "--data", &data]).await;

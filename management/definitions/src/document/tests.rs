@@ -29,7 +29,10 @@ fn a_hand_edited_file_is_read_with_defaults_and_loose_types() {
     let file = format!("\u{FEFF}{}", FILE.replace('\n', "\r\n"));
     assert!(Document::is_rabbitmq(file.as_bytes()));
     let document = Document::parse(file.as_bytes(), None).unwrap();
-    assert_eq!(queues(&document), ["plant readings", "shop orders.dead", "shop orders.new"]);
+    assert_eq!(
+        queues(&document),
+        ["plant readings", "shop history", "shop orders.dead", "shop orders.new"]
+    );
     let shop = &document.hosts[&host("shop")];
     let queue = shop.queues.values().last().unwrap();
     assert_eq!(json!(queue.arguments), json!({"x-queue-type": "quorum", "x-message-ttl": 60_000}));
@@ -52,7 +55,6 @@ fn what_has_no_equivalent_is_named_without_its_passwords() {
         "shovel to-archive",
         "operator policy cap",
         "exchange later",
-        "queue history",
     ];
     assert_eq!(named(true), skipped);
     assert_eq!(named(false), ["user ops", "policy short", "policy mirrored"]);
