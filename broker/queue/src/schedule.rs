@@ -16,10 +16,11 @@ use crate::{Guard, Queue, TRANSFER_MESSAGES_MAX};
 pub const SCHEDULED_MAX: u64 = 50_000_000;
 
 /// Maximum messages in one record of due messages, so that a backlog does not stall other queues.
-const RELEASE_MESSAGES_MAX: usize = 4096;
+const RELEASE_MESSAGES_MAX: u64 = 4096;
 
 /// A transfer goes in offset order. A delay queue that has fallen behind therefore passes on only
-/// this many milliseconds of due times at once, which keeps them in order to that precision.
+/// this many milliseconds of due times at once, which keeps them in order to that precision. The
+/// span grows if transfers are slow; see [`Schedule::transfer_until`].
 const TRANSFER_SPAN_MS: u64 = 100;
 
 /// The leader's scheduled messages, except those that a purge or a cancellation is removing.
@@ -30,6 +31,8 @@ pub(crate) struct Schedule {
     releasing: OffsetSet,
     /// See [`crate::LeaderOptions::is_delay_queue`].
     is_delay_queue: bool,
+    /// When a delay queue last passed messages on, if later ones were already due then.
+    behind_at_ms: Option<u64>,
 }
 
 impl Schedule {
@@ -55,6 +58,15 @@ impl Schedule {
             self.waiting.remove(*range);
             self.releasing.insert(*range);
         }
+    }
+
+    /// The latest due time in a delay queue's next transfer. To catch up, a transfer must cover
+    /// more due time than it takes, so it covers twice the duration of the previous one.
+    fn transfer_until(&mut self, first_ms: u64, now_ms: u64) -> u64 {
+        let took_ms = self.behind_at_ms.map_or(0, |at_ms| now_ms.saturating_sub(at_ms));
+        let until_ms = now_ms.min(first_ms + TRANSFER_SPAN_MS.max(2 * took_ms));
+        self.behind_at_ms = (until_ms < now_ms).then_some(now_ms);
+        until_ms
     }
 }
 
@@ -115,9 +127,9 @@ impl Queue {
     /// [`Queue::advance_time`]. Append it before any other call on the queue.
     #[must_use]
     pub fn release_due(&mut self, now_ms: u64) -> Option<Record> {
-        let (first_ms, serving) = (self.next_release()?, self.serving.as_ref()?);
+        let (first_ms, serving) = (self.next_release()?, self.serving.as_mut()?);
         let (until_ms, max) = match serving.schedule.is_delay_queue {
-            true => (now_ms.min(first_ms + TRANSFER_SPAN_MS), TRANSFER_MESSAGES_MAX as usize),
+            true => (serving.schedule.transfer_until(first_ms, now_ms), TRANSFER_MESSAGES_MAX),
             false => (now_ms, RELEASE_MESSAGES_MAX),
         };
         if first_ms > until_ms {
@@ -125,7 +137,7 @@ impl Queue {
             return None;
         }
         let due = self.state.index.due_times.after(None).take_while(|it| it.due_ms <= until_ms);
-        let mut offsets: Vec<_> = due.take(max).map(|message| message.offset).collect();
+        let mut offsets: Vec<_> = due.take(max as usize).map(|message| message.offset).collect();
         offsets.retain(|offset| serving.schedule.waiting.has(*offset));
         offsets.sort_unstable();
         (!offsets.is_empty()).then(|| serving.release_record(runs_of(&offsets).collect()))

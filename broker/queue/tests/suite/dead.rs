@@ -15,7 +15,7 @@ fn target_routes() -> Vec<Vec<QueueId>> {
 }
 
 /// Starts a transfer of all routable dead letters, as the leader does.
-fn start_transfer(queue: &mut Fixture) -> Option<Transfer> {
+pub fn start_transfer(queue: &mut Fixture) -> Option<Transfer> {
     let dead_letters = queue.queue.next_dead_letters();
     if !dead_letters.is_empty() {
         let record = queue.queue.transfer_record(queue.time_ms, target_routes(), dead_letters);
@@ -24,7 +24,7 @@ fn start_transfer(queue: &mut Fixture) -> Option<Transfer> {
     queue.queue.current_transfer().cloned()
 }
 
-fn complete_transfer(queue: &mut Fixture, back: &[OffsetRange]) {
+pub fn complete_transfer(queue: &mut Fixture, back: &[OffsetRange]) {
     queue.append(Record::CompleteTransfer { reroute: back.to_vec() });
 }
 

@@ -4,6 +4,7 @@ use bellwether_log::{Batch, DeliveryWindow, MessageAttributes, Record, RemovalRe
 use bellwether_protocol::ids::{Epoch, Offset, QueueId};
 use bellwether_queue::{LeaderOptions, LengthLimit, Queue};
 
+use crate::dead::{complete_transfer, start_transfer};
 use crate::fixture::{Fixture, again, due_at, fresh, in_group, range};
 
 fn listed(queue: &Fixture) -> Vec<(u64, u64)> {
@@ -139,6 +140,22 @@ fn delay_queue_passes_an_overdue_backlog_on_in_order_of_due_time() {
     let due = Record::DeadLetter { why: RemovalReason::Expired, ranges: vec![range(2, 4)] };
     assert_eq!(queue.log.last().map(|(_, record)| record), Some(&due));
     assert_eq!((queue.delivers(), queue.queue.scheduled()), (Vec::new(), 1));
+}
+
+#[test]
+fn delay_queue_keeps_up_when_each_transfer_is_slow() {
+    const TRANSFER_MS: u64 = 300;
+    let options =
+        LeaderOptions { is_delay_queue: true, dead_letters: true, ..LeaderOptions::DEFAULT };
+    let mut queue = Fixture::with_options(options);
+    queue.publishes_due_at(&(2_000..32_000).step_by(20).collect::<Vec<_>>());
+    for now_ms in (2_000..32_000).step_by(TRANSFER_MS as usize) {
+        queue.releases_at(now_ms);
+        assert!(start_transfer(&mut queue).is_some(), "nothing was passed on at {now_ms} ms");
+        complete_transfer(&mut queue, &[]);
+        let late_ms = now_ms.saturating_sub(queue.queue.next_release().unwrap_or(now_ms));
+        assert!(late_ms <= TRANSFER_MS, "at {now_ms} ms a message is {late_ms} ms overdue");
+    }
 }
 
 /// The queue of the test below, and its records of kinds 16 and 17.
