@@ -123,4 +123,6 @@ pub struct LiveMessages {
     pub queue: QueueId,
     /// Unsettled offsets according to the applied records, ascending.
     pub unsettled: Vec<OffsetRange>,
+    /// The messages are expected to stay for long, so their copies go to a cold segment.
+    pub is_long_lived: bool,
 }

@@ -8,8 +8,12 @@ use uuid::Uuid;
 /// Alignment of everything on disk, so that a write never shares a sector with synced data.
 pub const BLOCK: u64 = 512;
 
-/// The segment format version that this build writes, and the newest that it reads.
+/// The format version of the data directory and of its ordinary segments.
 pub const FORMAT: u32 = 1;
+
+/// The format version of a cold segment, and the newest that this build reads. Its layout is that of
+/// [`FORMAT`], but it holds only copies and is written while segments with higher numbers exist.
+pub const COLD_FORMAT: u32 = 2;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"BWsegmnt";
 const GROUP_MAGIC: u32 = 0x4257_6772;

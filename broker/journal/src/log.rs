@@ -292,6 +292,11 @@ impl Log {
         self.index.bytes()
     }
 
+    /// The batch that holds `offset`, or else the next one.
+    pub fn find_from(&self, offset: Offset) -> Option<IndexEntry> {
+        self.index.find_from(offset)
+    }
+
     pub fn find(&self, offset: Offset) -> Option<IndexEntry> {
         self.index.find(offset)
     }

@@ -2,6 +2,7 @@
 //! trusted.
 //!
 //! - Every restart begins a new segment, so nothing is appended after a torn group.
+//! - Only the newest segment and the newest cold segment can end in a torn group.
 //! - A log that ends below its last truncation is corrupt, because a segment must be missing.
 //! - A log of which only a bad metadata record remains is corrupt, not absent. A deleted log stays
 //!   deleted.
@@ -27,7 +28,7 @@ use self::scan::{Corruption, Scan, ScanHints, ScannedEntry};
 use crate::bit_flip::correct_bit_flip;
 use crate::data_dir::mark_if_failed;
 use crate::disk::{Disk, DiskFile, read_skipping_bad_pages};
-use crate::format::{BLOCK, FORMAT, Nonce, SegmentHeader, SegmentSeq, Stamp, frame_group};
+use crate::format::{BLOCK, COLD_FORMAT, Nonce, SegmentHeader, SegmentSeq, Stamp, frame_group};
 use crate::log::Log;
 use crate::metadata_index::MetadataIndex;
 use crate::segment::{Segment, index_file_name, number_in, segment_name};
@@ -131,7 +132,7 @@ pub fn recover(
     begun: SegmentSeq,
 ) -> Result<Recovered, RecoveryError> {
     let store = *stores.first().expect("the data directory has a store id");
-    let (opened, spares) = open_files(disk, stores)?;
+    let (mut opened, spares) = open_files(disk, stores)?;
     let named: BTreeSet<StoreId> =
         opened.iter().filter_map(|one| Some(one.header()?.store)).collect();
     let next_seq = opened.last().map_or(0, |last| last.segment.seq.0 + 1).max(begun.0);
@@ -139,11 +140,15 @@ pub fn recover(
     // Read the metadata records of all segments first, because they determine which batches are
     // valid.
     let mut kept: HashMap<SegmentSeq, Vec<ScannedEntry>> = HashMap::new();
-    let newest = opened.last().map(|last| last.segment.seq);
+    // A cold segment may hold copies from segments with higher numbers, and originals come first.
+    opened.sort_by_key(|one| one.segment.is_cold());
+    let newest = [false, true].map(|is_cold| {
+        opened.iter().rfind(|one| one.segment.is_cold() == is_cold).map(|last| last.segment.seq)
+    });
     let mut used = Vec::new();
     let (mut unattributed_corruption, mut damage_found) = (false, 0);
     for mut one in opened {
-        let is_newest = Some(one.segment.seq) == newest;
+        let is_newest = newest.contains(&Some(one.segment.seq));
         let (scan, listed) = read_segment(disk, &mut one, is_newest)?;
         tally.metadata(&one.segment, &scan);
         damage_found += report_corruption(one.segment.seq, &scan) + u64::from(one.header_repaired);
@@ -267,8 +272,8 @@ fn open_segment(
         Some(header)
     });
     match header {
-        Some(header) if header.format > FORMAT => {
-            let (found, known) = (header.format, FORMAT);
+        Some(header) if header.format > COLD_FORMAT => {
+            let (found, known) = (header.format, COLD_FORMAT);
             return Err(RecoveryError::Newer(NewerFormat { what: name, found, known }));
         }
         Some(header) if !stores.contains(&header.store) => {
@@ -287,10 +292,13 @@ fn read_segment(
     one: &mut OpenedSegment,
     newest: bool,
 ) -> Result<(Scan, bool), RecoveryError> {
+    // The newest cold segment is sealed if it has an index file, because it need have no successor.
+    if (!newest || one.segment.is_cold())
+        && let Some(entries) = read_index_file(disk, one)
+    {
+        return Ok((Scan { entries, corruptions: Vec::new(), end: one.length }, true));
+    }
     if !newest {
-        if let Some(entries) = read_index_file(disk, one) {
-            return Ok((Scan { entries, corruptions: Vec::new(), end: one.length }, true));
-        }
         // A segment is fully synced before the next one is started.
         return Ok((scan_segment(one, one.length)?, false));
     }

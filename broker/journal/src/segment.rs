@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::disk::DiskFile;
-use crate::format::{Nonce, SegmentHeader, SegmentSeq};
+use crate::format::{COLD_FORMAT, Nonce, SegmentHeader, SegmentSeq};
 
 /// A segment file. A holder can read it even after it has been freed, because a file is recycled
 /// only when nobody else holds it.
@@ -35,6 +35,10 @@ impl Segment {
 
     pub fn nonce(&self) -> Option<Nonce> {
         self.header.map(|header| header.nonce)
+    }
+
+    pub fn is_cold(&self) -> bool {
+        self.header.is_some_and(|header| header.format == COLD_FORMAT)
     }
 
     pub fn live_bytes(&self) -> u64 {

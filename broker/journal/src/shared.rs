@@ -71,6 +71,8 @@ pub struct CopyItem {
     pub generation: Stamp,
     pub located: IndexEntry,
     pub keep: Keep,
+    /// The copy belongs in a cold segment.
+    pub is_cold: bool,
 }
 
 /// The part of a batch to copy.

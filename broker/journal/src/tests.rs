@@ -1,6 +1,7 @@
 //! Tests of the journal's guarantees, mostly on an in-memory disk that can crash.
 
 mod basics;
+mod cold;
 mod compaction;
 mod corruption;
 mod crashes;

@@ -26,6 +26,7 @@ use tracing::{error, info, warn};
 use crate::format::{EntryHeader, EntryKind, SegmentSeq, Stamp};
 use crate::index::Location;
 use crate::metadata_index::{MetadataIndex, MetadataRef};
+use crate::segment::Segment;
 use crate::shared::{Completion, Copied, CopyItem, Entry, Shared, Work};
 use crate::{DiskLevel, JournalConfig};
 use compactor::{CompactionState, Compactor};
@@ -184,9 +185,8 @@ impl Writer {
         // Write the sync marker before notifying anyone. If the broker were killed in between,
         // corruption of this group would look like a torn write.
         self.segments.write_sync_marker()?;
-        self.complete_group(group, &positions);
-        self.finish_compaction();
-        Ok(())
+        self.complete_group(&self.segments.active(), group, &positions);
+        self.advance_compaction()
     }
 
     fn accept(&mut self, work: Work) -> io::Result<()> {
@@ -223,7 +223,7 @@ impl Writer {
             group = self.build_group();
         }
         if group.is_empty() {
-            self.finish_compaction();
+            self.advance_compaction()?;
             return Ok(None);
         }
         let (positions, bytes) = self.segments.write(&group)?;
@@ -262,8 +262,7 @@ impl Writer {
     }
 
     /// Reports a durable group to the shards, the compactor and the metadata index.
-    fn complete_group(&mut self, group: Group, positions: &[u32]) {
-        let segment = self.segments.active();
+    fn complete_group(&mut self, segment: &Arc<Segment>, group: Group, positions: &[u32]) {
         let mut placed: Vec<Vec<u32>> = vec![Vec::new(); self.shared.shards()];
         for (index, position) in positions.iter().enumerate() {
             let (origin, header) = (group.origins[index], group.headers[index]);
@@ -279,7 +278,7 @@ impl Writer {
                         has_messages,
                     };
                     let copied = Copied { queue: header.queue, generation, base, location };
-                    self.compactor.record_copy(shard, copied, &segment);
+                    self.compactor.record_copy(shard, copied, segment);
                     self.shared.metrics.moved_bytes.fetch_add(u64::from(header.length), Relaxed);
                 }
                 Origin::Metadata => {}
@@ -291,17 +290,35 @@ impl Writer {
         }
         self.shared.metrics.waiting_bytes.fetch_sub(group.cost, Relaxed);
         let told = placed.into_iter().enumerate().filter(|(_, positions)| !positions.is_empty());
-        let outcome = |positions| Completion::Durable { segment: Arc::clone(&segment), positions };
+        let outcome = |positions| Completion::Durable { segment: Arc::clone(segment), positions };
         self.shared.notify_shards(told.map(|(shard, positions)| (shard, outcome(positions))));
     }
 
-    /// Tells the shards to release the compacted segment, once everything has been copied out of
-    /// it.
-    fn finish_compaction(&mut self) {
+    /// Writes one group of the copies that wait for the cold segment. Without a cold segment they
+    /// go to the active one.
+    fn write_cold_copies(&mut self) -> io::Result<()> {
+        let Some(payload) = self.compactor.next_cold_bytes() else { return Ok(()) };
+        let Some(mut group) = self.segments.cold_group(payload)? else {
+            self.compactor.redirect_cold_copies();
+            return Ok(());
+        };
+        self.compactor.add_cold_copies_to(&mut group);
+        let began = Instant::now();
+        let (segment, positions, bytes) = self.segments.write_cold(&group)?;
+        self.shared.metrics.record_sync(began.elapsed(), group.len() as u64, bytes);
+        self.complete_group(&segment, group, &positions);
+        Ok(())
+    }
+
+    /// Writes cold copies, and tells the shards to release the compacted segment once everything
+    /// has been copied out of it. Call it only when the active segment is synced.
+    fn advance_compaction(&mut self) -> io::Result<()> {
+        self.write_cold_copies()?;
         if let Some((segment, by_shard, targets)) = self.compactor.finish(&self.metadata) {
             let outcome = |copies| Completion::Moved { segment, targets: targets.clone(), copies };
             self.shared.notify_shards(by_shard.into_iter().map(outcome).enumerate());
         }
+        Ok(())
     }
 
     /// Refills the spare segments, updates the disk level, and starts a compaction if one is
@@ -332,6 +349,9 @@ impl Writer {
             }
             let shards = 0..self.shared.shards();
             self.shared.notify_shards(shards.map(|shard| (shard, Completion::Disk(level))));
+        }
+        if level != DiskLevel::Ok {
+            self.segments.seal_cold()?;
         }
         if level == DiskLevel::Ok
             && self.metadata.has_many_short_lived_logs(self.segments.active().seq)

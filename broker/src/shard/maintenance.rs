@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::background_io::{IoCompletion, ReadPurpose};
 use super::guard::Guard;
 use super::turn::Shard;
+use crate::names::QueueKind;
 use crate::telemetry::health::HealthIssue;
 
 /// The tick interval for queues with time-driven work.
@@ -221,7 +222,8 @@ impl Shard {
                 && kept == Some(queue.log().machine().applied())
             {
                 let unsettled = queue.log().machine().unsettled_in(need.offsets);
-                live.push(LiveMessages { queue: need.queue, unsettled });
+                let is_long_lived = QueueKind::of(need.queue).is_stream();
+                live.push(LiveMessages { queue: need.queue, unsettled, is_long_lived });
             } else {
                 self.context.guards.held(Guard::UnknownKeptByCleaner);
             }

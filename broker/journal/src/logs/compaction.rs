@@ -57,7 +57,10 @@ impl Logs {
             let live = live.iter().find(|live| live.queue == *queue);
             let unsettled = live.map(|live| live.unsettled.as_slice());
             let from = unsettled.filter(|_| has_space).and_then(|live| retain(log, segment, live));
+            let planned = items.len();
             leaving.extend(plan(*queue, log, segment, unsettled, from, &mut items));
+            let is_cold = live.is_some_and(|live| live.is_long_lived);
+            items[planned..].iter_mut().for_each(|item| item.is_cold = is_cold);
         }
         for (queue, staging) in &self.staging {
             let all = staging.log.in_segment(segment).into_iter();
@@ -207,5 +210,5 @@ pub(super) fn parts_to_keep(
 }
 
 fn item(queue: QueueId, log: &Log, located: IndexEntry, keep: Keep) -> CopyItem {
-    CopyItem { queue, generation: log.lineage.at(located.base), located, keep }
+    CopyItem { queue, generation: log.lineage.at(located.base), located, keep, is_cold: false }
 }

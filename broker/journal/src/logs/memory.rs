@@ -39,7 +39,8 @@ impl Logs {
     #[must_use]
     pub fn stored_bytes(&self, queue: QueueId, range: OffsetRange) -> u64 {
         let Some(log) = self.logs.get(&queue) else { return 0 };
-        let batches = std::iter::successors(log.find(range.first), |batch| log.find(batch.end()));
+        let batches =
+            std::iter::successors(log.find_from(range.first), |batch| log.find_from(batch.end()));
         let within = batches.take_while(|batch| batch.base < range.end).map(|batch| batch.location);
         within.filter(|batch| batch.has_messages).map(|batch| u64::from(batch.length)).sum()
     }

@@ -155,7 +155,7 @@ impl LogBuilder {
         log_metadata::decode(&at.header, payload)
     }
 
-    /// Adds the batches of a segment. Segments must be added in order.
+    /// Adds the batches of a segment. Segments must be added in order, the cold ones last.
     pub fn add_batches(
         &mut self,
         segment: &Arc<Segment>,

@@ -10,7 +10,12 @@ use crate::disk::crash::CrashDisk;
 use crate::metadata_index::SHORT_LIVED_LOGS_MAX;
 use crate::{CompactionRequest, DiskLevel, JournalConfig, LiveMessages, ReadResult};
 
-fn tight() -> JournalConfig {
+/// The log whose messages these tests declare long-lived.
+pub fn stream() -> QueueId {
+    queue(50)
+}
+
+pub fn tight() -> JournalConfig {
     JournalConfig { dead_bytes_max: 128 * 1024, ..config() }
 }
 
@@ -26,14 +31,20 @@ fn answer_compaction(
         fixture.logs.checkpoint(need.queue, at, at, Bytes::from_static(b"state"));
         let known = unsettled.iter().find(|(queue, _)| *queue == need.queue);
         let unsettled = known.map(|(_, ranges)| ranges.clone()).unwrap_or_default();
-        live.push(LiveMessages { queue: need.queue, unsettled });
+        let is_long_lived = need.queue == stream();
+        live.push(LiveMessages { queue: need.queue, unsettled, is_long_lived });
     }
     fixture.logs.compact(compaction, &live);
 }
 
 /// Publishes and settles `count` messages on `busy` while answering compaction requests. The queues
 /// in `idle` keep their messages.
-fn churn(fixture: &mut Fixture, busy: QueueId, idle: &[(QueueId, Vec<OffsetRange>)], count: u64) {
+pub fn churn(
+    fixture: &mut Fixture,
+    busy: QueueId,
+    idle: &[(QueueId, Vec<OffsetRange>)],
+    count: u64,
+) {
     for number in 0..count {
         let body = format!("{number} {}", "x".repeat(900));
         let base = fixture.publish(busy, 1, &body);
@@ -173,7 +184,7 @@ fn a_log_without_a_checkpoint_is_copied_unchanged() {
         while let Some(compaction) = fixture.take_compaction_request() {
             let at = fixture.logs.durable(busy);
             fixture.logs.checkpoint(busy, at, at, Bytes::new());
-            let live = [LiveMessages { queue: busy, unsettled: Vec::new() }];
+            let live = [LiveMessages { queue: busy, unsettled: Vec::new(), is_long_lived: false }];
             fixture.logs.compact(compaction, &live);
         }
     }

@@ -8,6 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bytes::Bytes;
 
+use super::cold::{cold_segments, stream_beside_a_busy_queue};
+use super::compaction::{stream, tight};
 use super::fixture::{Fixture, config, queue, range, settle};
 use crate::disk::Disk;
 use crate::disk::crash::CrashDisk;
@@ -127,7 +129,8 @@ impl ScrubTest {
             self.checkpoint(need.queue);
             let of_queue = self.unsettled.iter().filter(|(queue, _)| *queue == need.queue);
             let unsettled = of_queue.map(|(_, range)| *range).collect();
-            live.push(LiveMessages { queue: need.queue, unsettled });
+            let is_long_lived = need.queue == stream();
+            live.push(LiveMessages { queue: need.queue, unsettled, is_long_lived });
         }
         live
     }
@@ -419,4 +422,17 @@ fn every_single_bit_flip_is_detected() {
             "bit {bit} is outside the reported range: {corruptions:?}"
         );
     }
+}
+
+#[test]
+fn bit_flip_in_the_open_cold_segment_is_found_and_the_segment_replaced() {
+    let config = JournalConfig { scrub_bytes_per_second: 1, ..tight() };
+    let fixture = stream_beside_a_busy_queue(config, 10);
+    let [cold] = &cold_segments(&fixture.disk)[..] else { panic!("expected one cold segment") };
+    let mut test = ScrubTest::over(fixture, vec![(stream(), range(0, 10))]);
+    // The first group's header, which its trailer repeats.
+    test.disk().flip_bit(cold, (512 + 30) * 8);
+    test.until("the cold segment is replaced", |test| test.is_gone(cold));
+    assert_eq!((test.found(), test.corrupt.as_slice()), (1, [].as_slice()));
+    assert_eq!(test.fixture.restart().bodies(stream(), range(0, 10)).len(), 10);
 }

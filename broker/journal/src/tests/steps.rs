@@ -88,7 +88,11 @@ fn a_directory_is_refused_after_any_failed_sync() {
                 logs.checkpoint(queue(1), at, at, Bytes::from_static(b"state"));
                 logs.compact(
                     compaction,
-                    &[LiveMessages { queue: queue(1), unsettled: Vec::new() }],
+                    &[LiveMessages {
+                        queue: queue(1),
+                        unsettled: Vec::new(),
+                        is_long_lived: false,
+                    }],
                 );
             }
             logs.mark_settled(queue(1), range(0, end.0));
@@ -148,7 +152,10 @@ fn a_segment_is_freed_only_when_the_checkpoint_that_allows_it_is_durable() {
     (0..30).for_each(|_| publish(&mut logs, busy));
     let at = logs.durable(orders);
     logs.checkpoint(orders, at, at, Bytes::from_static(b"state"));
-    logs.compact(compaction, &[LiveMessages { queue: orders, unsettled: Vec::new() }]);
+    logs.compact(
+        compaction,
+        &[LiveMessages { queue: orders, unsettled: Vec::new(), is_long_lived: false }],
+    );
     let mut rounds_before = 0;
     for number in 1.. {
         assert!(number < 30, "the segment is never freed");

@@ -280,7 +280,9 @@ impl Workload {
             }
             let unsettled = self.model[&need.queue].unsettled_ranges();
             if self.rng.percent(90) {
-                live.push(LiveMessages { queue: need.queue, unsettled });
+                // Copies move between ordinary and cold segments in both directions.
+                let is_long_lived = self.rng.percent(50);
+                live.push(LiveMessages { queue: need.queue, unsettled, is_long_lived });
             }
         }
         self.fixture.logs.compact(compaction, &live);

@@ -66,6 +66,8 @@ pub struct Copying {
     items: VecDeque<(usize, CopyItem)>,
     /// Copies that are read but not yet written.
     ready: VecDeque<(Origin, Entry)>,
+    /// The same for the cold segment.
+    ready_cold: VecDeque<(Origin, Entry)>,
     copied: Vec<(usize, Copied)>,
     /// The segments that received the copies.
     targets: Vec<Arc<Segment>>,
@@ -158,6 +160,7 @@ impl Compactor {
                 shards: 0,
                 items,
                 ready: VecDeque::new(),
+                ready_cold: VecDeque::new(),
                 copied: Vec::new(),
                 targets: Vec::new(),
             });
@@ -218,19 +221,32 @@ impl Compactor {
     /// Adds copies to a group.
     pub fn add_copies_to(&mut self, group: &mut Group) {
         let CompactionState::Copying(copying) = &mut self.state else { return };
-        while let Some((_, entry)) = copying.ready.front()
-            && group.fits(entry.payload.len() as u64)
-            && let Some((origin, entry)) = copying.ready.pop_front()
-        {
-            group.push(origin, entry);
-        }
+        fill(group, &mut copying.ready);
+    }
+
+    /// The size of the next copy for the cold segment, if there is one.
+    pub fn next_cold_bytes(&self) -> Option<u64> {
+        let CompactionState::Copying(copying) = &self.state else { return None };
+        copying.ready_cold.front().map(|(_, entry)| entry.payload.len() as u64)
+    }
+
+    /// Adds copies to a group of the cold segment.
+    pub fn add_cold_copies_to(&mut self, group: &mut Group) {
+        let CompactionState::Copying(copying) = &mut self.state else { return };
+        fill(group, &mut copying.ready_cold);
+    }
+
+    /// Sends the copies that wait for the cold segment to the active one.
+    pub fn redirect_cold_copies(&mut self) {
+        let CompactionState::Copying(copying) = &mut self.state else { return };
+        copying.ready.append(&mut copying.ready_cold);
     }
 
     /// Records a durable copy.
     pub fn record_copy(&mut self, shard: usize, copied: Copied, target: &Arc<Segment>) {
         let CompactionState::Copying(copying) = &mut self.state else { return };
         copying.copied.push((shard, copied));
-        if copying.targets.last().is_none_or(|last| last.seq != target.seq) {
+        if copying.targets.iter().all(|known| known.seq != target.seq) {
             copying.targets.push(Arc::clone(target));
         }
     }
@@ -238,7 +254,8 @@ impl Compactor {
     /// Returns the new locations for the shards, once everything has been copied.
     pub fn finish(&mut self, metadata: &MetadataIndex) -> Option<CompactedSegment> {
         let CompactionState::Copying(copying) = &mut self.state else { return None };
-        let done = copying.items.is_empty() && copying.ready.is_empty() && copying.shards > 0;
+        let done =
+            copying.items.is_empty() && copying.unwritten().count() == 0 && copying.shards > 0;
         if !done || !metadata.needed_in(copying.segment).is_empty() {
             return None;
         }
@@ -269,19 +286,32 @@ impl Compactor {
     }
 }
 
+fn fill(group: &mut Group, ready: &mut VecDeque<(Origin, Entry)>) {
+    while let Some((_, entry)) = ready.front()
+        && group.fits(entry.payload.len() as u64)
+        && let Some((origin, entry)) = ready.pop_front()
+    {
+        group.push(origin, entry);
+    }
+}
+
 type CopyError = Option<(Option<usize>, QueueId, ReadError)>;
 
 impl Copying {
+    fn unwritten(&self) -> impl Iterator<Item = &Entry> {
+        self.ready.iter().chain(&self.ready_cold).map(|(_, entry)| entry)
+    }
+
     /// Whether to go on: copying has begun, the segment must go anyway, or at most three quarters
     /// of it need copying.
     fn is_worthwhile(&self, length: u64, wanted_gone: bool) -> bool {
-        let begun = !self.copied.is_empty() || !self.ready.is_empty();
+        let begun = !self.copied.is_empty() || self.unwritten().count() > 0;
         let needed: u64 = self.items.iter().map(|(_, item)| item.bytes()).sum();
         begun || wanted_gone || needed <= length / 4 * 3
     }
 
     fn read_some(&mut self, segment: &Segment, metadata: &MetadataIndex) -> Result<(), CopyError> {
-        let mut bytes: u64 = self.ready.iter().map(|(_, entry)| entry.cost()).sum();
+        let mut bytes: u64 = self.unwritten().map(Entry::cost).sum();
         while bytes < COPY_BYTES_MAX
             && let Some((shard, item)) = self.items.pop_front()
         {
@@ -291,7 +321,8 @@ impl Copying {
                 let entry = copy_of(&part, item.generation);
                 bytes += entry.cost();
                 let messages = item.located.location.has_messages;
-                self.ready.push_back((Origin::Copy { shard, messages }, entry));
+                let ready = if item.is_cold { &mut self.ready_cold } else { &mut self.ready };
+                ready.push_back((Origin::Copy { shard, messages }, entry));
             }
         }
         // Copy metadata records last, and only those that are still current by then.

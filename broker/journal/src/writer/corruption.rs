@@ -27,6 +27,9 @@ impl Writer {
             // again.
             return Ok(());
         }
+        if self.segments.is_open_cold(seq) {
+            self.segments.seal_cold()?;
+        }
         let Some(sealed) = self.segments.sealed.get_mut(&seq) else { return Ok(()) };
         sealed.corrupt = true;
         self.segments.changed = true;

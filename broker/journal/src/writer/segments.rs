@@ -8,6 +8,7 @@
 //! - In a new file, a small group is followed by zeros, so that later syncs need not wait for the
 //!   file system's own journal. Recycled files need no zero fill.
 
+mod cold;
 mod preparer;
 
 pub use preparer::{Preparer, release_surplus};
@@ -67,6 +68,8 @@ pub struct Segments {
     segment_bytes: u64,
     pub disk_low_bytes: u64,
     active: ActiveSegment,
+    /// The cold segment that receives copies, if one is open.
+    cold: Option<ActiveSegment>,
     pub sealed: BTreeMap<SegmentSeq, SealedSegment>,
     spares: VecDeque<Spare>,
     next_spare: u32,
@@ -83,7 +86,7 @@ pub struct Segments {
     starved_logged_at: Option<Instant>,
 }
 
-/// The segment being written to.
+/// A segment that is being written to.
 struct ActiveSegment {
     segment: Arc<Segment>,
     nonce: Nonce,
@@ -97,6 +100,40 @@ struct ActiveSegment {
     zero_fill_bytes: u64,
     /// Whether a sync marker is written at `position`.
     marked: bool,
+}
+
+impl ActiveSegment {
+    fn write(&mut self, group: &Group, zeros: u64) -> io::Result<(Vec<u32>, u64)> {
+        let ActiveSegment { segment, nonce, position, written, entries, marked, .. } = self;
+        *marked = false;
+        let positions = group.write(&*segment.file, *nonce, *position, zeros)?;
+        let end = *position + group.length();
+        *written = (end + zeros).max(*written);
+        let lines = group.headers.iter().zip(&positions);
+        entries.extend(
+            lines.map(|(header, position)| ScannedEntry { header: *header, position: *position }),
+        );
+        let length = end - *position;
+        *position = end;
+        Ok((positions, length))
+    }
+
+    fn write_sync_marker(&mut self) -> io::Result<()> {
+        if self.marked {
+            return Ok(());
+        }
+        self.marked = true;
+        let ActiveSegment { segment, nonce, position, .. } = self;
+        let (head, tail) = frame_group(*nonce, *position, *position, &[], 0);
+        segment.file.write_at(&[IoSlice::new(&head), IoSlice::new(&tail)], *position)
+    }
+
+    /// Truncates the file after the sync marker, so that a later reader knows all of it was synced.
+    /// Sync the file next.
+    fn trim(&mut self) -> io::Result<()> {
+        self.write_sync_marker()?;
+        self.segment.file.truncate(self.position + BLOCK)
+    }
 }
 
 /// A preallocated file for a future segment.
@@ -140,7 +177,8 @@ impl Segments {
         let spare = spares.pop_front().expect("a spare was created if there was none");
         let file = disk.open(&spare.name)?;
         let mut sync_failed = false;
-        let active = activate(&*disk, store, &spare, file, start.next_seq, &mut sync_failed);
+        let name = (FORMAT, store, start.next_seq);
+        let active = activate(&*disk, name, &spare, file, &mut sync_failed);
         if let (Err(error), true) = (&active, sync_failed) {
             mark_sync_failed(&*disk, &error.to_string());
         }
@@ -151,6 +189,7 @@ impl Segments {
             segment_bytes,
             disk_low_bytes,
             active,
+            cold: None,
             sealed: start.sealed.into_iter().map(|one| (one.segment.seq, one)).collect(),
             spares,
             next_spare: made,
@@ -177,19 +216,7 @@ impl Segments {
     /// payloads and its length.
     pub fn write(&mut self, group: &Group) -> io::Result<(Vec<u32>, u64)> {
         let zeros = self.zero_fill_after(group);
-        let ActiveSegment { segment, nonce, position, written, entries, marked, .. } =
-            &mut self.active;
-        *marked = false;
-        let positions = group.write(&*segment.file, *nonce, *position, zeros)?;
-        let end = *position + group.length();
-        *written = (end + zeros).max(*written);
-        let lines = group.headers.iter().zip(&positions);
-        entries.extend(
-            lines.map(|(header, position)| ScannedEntry { header: *header, position: *position }),
-        );
-        let length = end - *position;
-        *position = end;
-        Ok((positions, length))
+        self.active.write(group, zeros)
     }
 
     /// The number of zero bytes to write after `group`. When a sync covers blocks written for the
@@ -230,17 +257,12 @@ impl Segments {
     /// mistaken for a torn write. The next group overwrites the marker. The marker is not synced:
     /// it must be accurate, but need not survive.
     pub fn write_sync_marker(&mut self) -> io::Result<()> {
-        if self.active.marked {
-            return Ok(());
-        }
-        self.active.marked = true;
-        let ActiveSegment { segment, nonce, position, .. } = &self.active;
-        let (head, tail) = frame_group(*nonce, *position, *position, &[], 0);
-        segment.file.write_at(&[IoSlice::new(&head), IoSlice::new(&tail)], *position)
+        self.active.write_sync_marker()
     }
 
     /// Writes and syncs a final sync marker.
     pub fn close(&mut self) -> io::Result<()> {
+        self.seal_cold()?;
         self.write_sync_marker()?;
         self.sync()
     }
@@ -269,11 +291,28 @@ impl Segments {
             Err(error) => return Err(error),
         };
         (self.stalled, self.starved) = (false, false);
-        self.seal()?;
-        let (store, seq) = (self.store, self.next_seq);
-        let next = activate(&*self.disk, store, &spare, file, seq, &mut self.sync_failed)?;
-        self.next_seq = SegmentSeq(self.next_seq.0 + 1);
+        self.active.trim()?;
+        self.sync()?;
+        let next = self.activate(FORMAT, &spare, file)?;
         let last = std::mem::replace(&mut self.active, next);
+        self.add_sealed(last);
+        Ok(true)
+    }
+
+    fn activate(
+        &mut self,
+        format: u32,
+        spare: &Spare,
+        file: Arc<dyn DiskFile>,
+    ) -> io::Result<ActiveSegment> {
+        let name = (format, self.store, self.next_seq);
+        let next = activate(&*self.disk, name, spare, file, &mut self.sync_failed)?;
+        self.next_seq = SegmentSeq(self.next_seq.0 + 1);
+        Ok(next)
+    }
+
+    /// Adds a segment that is trimmed and synced to the sealed ones.
+    fn add_sealed(&mut self, last: ActiveSegment) {
         let length = last.position + BLOCK;
         let seq = last.segment.seq;
         if let Err(error) = index_file::write(&*self.disk, seq, &last.nonce, length, &last.entries)
@@ -283,15 +322,11 @@ impl Segments {
         let sealed = SealedSegment { segment: last.segment, length, corrupt: false };
         self.sealed.insert(seq, sealed);
         self.changed = true;
-        Ok(true)
     }
 
-    /// Truncates the file after the sync marker, so that a later reader knows all of it was synced.
-    fn seal(&mut self) -> io::Result<()> {
-        self.write_sync_marker()?;
-        let file = &self.active.segment.file;
-        file.truncate(self.active.position + BLOCK)?;
-        self.sync()
+    /// The active segment, and the cold one if it is open.
+    fn open(&self) -> impl Iterator<Item = &ActiveSegment> {
+        self.cold.iter().chain([&self.active])
     }
 
     /// Rewrites the original header of a sealed segment.
@@ -404,7 +439,7 @@ impl Segments {
         error!(%error, spares = self.spares.len(), "no file descriptor for the journal's next segment; retrying, and appends will wait without one: raise the limit of open files");
     }
 
-    /// The synced part of every segment, in order, for the scrubber. Call it only when all writes
+    /// The synced part of every segment, for the scrubber. Call it only when all writes
     /// are synced.
     pub fn scrub_targets(&self) -> Vec<ScrubTarget> {
         let sight = |segment: &Arc<Segment>, synced_end, sealed| ScrubTarget {
@@ -414,17 +449,18 @@ impl Segments {
             sealed,
         };
         let sealed = self.sealed.values().map(|one| sight(&one.segment, one.length, true));
-        sealed.chain([sight(&self.active.segment, self.active.position, false)]).collect()
+        sealed.chain(self.open().map(|one| sight(&one.segment, one.position, false))).collect()
     }
 
     /// Bytes in all segments, dead bytes included.
     pub fn used_bytes(&self) -> u64 {
-        self.sealed.values().map(|one| one.length).sum::<u64>() + self.active.position
+        let sealed = self.sealed.values().map(|one| one.length);
+        sealed.chain(self.open().map(|one| one.position)).sum()
     }
 
     pub fn live_bytes(&self) -> u64 {
         let sealed: u64 = self.sealed.values().map(|one| one.segment.live_bytes()).sum();
-        sealed + self.active.segment.live_bytes()
+        sealed + self.open().map(|one| one.segment.live_bytes()).sum::<u64>()
     }
 
     pub fn segment_bytes(&self) -> u64 {
@@ -433,10 +469,11 @@ impl Segments {
 
     pub fn report(&self, metrics: &JournalMetrics) {
         let sealed: u64 = self.sealed.values().map(|one| one.length).sum();
-        let whole = 1 + self.spares.len() as u64;
+        let open = self.open().count() as u64;
+        let whole = open + self.spares.len() as u64;
         metrics.disk_bytes.store(sealed + whole * self.segment_bytes, Relaxed);
         metrics.live_bytes.store(self.live_bytes(), Relaxed);
-        metrics.segments.store(self.sealed.len() as u64 + 1, Relaxed);
+        metrics.segments.store(self.sealed.len() as u64 + open, Relaxed);
         let damaged = self.sealed.values().filter(|one| one.corrupt).count() as u64;
         metrics.segments_damaged.store(damaged, Relaxed);
         metrics.disk_free_bytes.store(self.free_bytes, Relaxed);
@@ -468,15 +505,14 @@ fn make_spare(disk: &dyn Disk, next: &mut u32, bytes: u64) -> io::Result<Spare> 
 /// file's old contents can never be read as part of the segment.
 fn activate(
     disk: &dyn Disk,
-    store: StoreId,
+    (format, store, seq): (u32, StoreId, SegmentSeq),
     spare: &Spare,
     file: Arc<dyn DiskFile>,
-    seq: SegmentSeq,
     sync_failed: &mut bool,
 ) -> io::Result<ActiveSegment> {
     let Spare { name, written } = spare;
     let nonce = disk.nonce();
-    let header = SegmentHeader { format: FORMAT, store, seq, nonce };
+    let header = SegmentHeader { format, store, seq, nonce };
     file.write_at(&[IoSlice::new(&header.encode())], 0)?;
     file.sync().inspect_err(|_| *sync_failed = true)?;
     disk.rename(name, &segment_name(seq))?;
