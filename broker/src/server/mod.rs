@@ -498,7 +498,7 @@ mod tests {
         let mut later = state;
         later[0] = CHECKPOINT_VERSION + 1;
         let error = check_checkpoints(&[recovered(later)]).unwrap_err().to_string();
-        assert!(error.contains("in format 9") && error.contains("up to 8"), "{error}");
+        assert!(error.contains("in format 10") && error.contains("up to 9"), "{error}");
         assert!(error.contains("checkpoint of queue"), "{error}");
     }
 }

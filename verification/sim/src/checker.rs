@@ -14,6 +14,7 @@ use crate::disk::Image;
 use crate::group_rule::GroupRule;
 use crate::mode::Mode;
 use crate::schedule_rule::ScheduleRule;
+use crate::stream_rule::StreamRule;
 use crate::takeover_rule::{ConsumerFact, TakeoverRule};
 
 /// A violated guarantee, with a description.
@@ -60,6 +61,7 @@ pub struct InvariantChecker {
     pub takeovers: TakeoverRule,
     pub schedules: ScheduleRule,
     pub groups: GroupRule,
+    pub stream: StreamRule,
     pub violation: Option<Violation>,
     pub deliveries: u64,
     pub redeliveries: u64,
@@ -69,7 +71,12 @@ pub struct InvariantChecker {
 
 impl InvariantChecker {
     fn violated(&mut self, guarantee: &'static str, what: String) {
-        self.violation.get_or_insert(Violation { guarantee, what });
+        self.report(Violation { guarantee, what });
+    }
+
+    /// Keeps the first violation.
+    pub fn report(&mut self, violation: Violation) {
+        self.violation.get_or_insert(violation);
     }
 
     fn require(&mut self, guarantee: &'static str, result: Result<(), String>) {
@@ -84,7 +91,12 @@ impl InvariantChecker {
         let both = grouped && self.schedules.used.contains(&Feature::Scheduled);
         let more =
             [grouped.then_some(Feature::Grouped), both.then_some(Feature::ScheduledAndGrouped)];
-        self.schedules.used.iter().copied().chain(more.into_iter().flatten())
+        self.schedules
+            .used
+            .iter()
+            .chain(&self.stream.used)
+            .copied()
+            .chain(more.into_iter().flatten())
     }
 
     /// Messages confirmed to their producers.
@@ -168,6 +180,9 @@ impl InvariantChecker {
             self.unsettled.insert(offset, id);
             self.groups.enqueued(offset, id);
         }
+        if let Err(violation) = self.stream.committed(batch, &record) {
+            self.report(violation);
+        }
         let scheduled = self.schedules.committed(batch, &record);
         self.require("G15", scheduled);
         for effect in effects {
@@ -212,6 +227,7 @@ impl InvariantChecker {
         self.purged.clear();
         self.schedules.forget_log();
         self.groups.forget_log();
+        self.stream.forget_log(epoch);
         let before = self.confirmed.len();
         for batch in &kept {
             let nobody = BrokerLife {
@@ -234,10 +250,10 @@ impl InvariantChecker {
         self.resigned = self.resigned.max(Some(epoch));
     }
 
-    /// Committed messages that are neither settled nor purged.
+    /// Committed messages that are neither settled nor purged. A stream's messages wait for nobody.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.unsettled.len()
+        if self.stream.is_used { 0 } else { self.unsettled.len() }
     }
 
     /// Checks that everything a leader confirms, up to `end`, is on the disks of the ISR.
@@ -322,6 +338,11 @@ impl InvariantChecker {
             return self.violated("G3", what);
         }
         self.highest_delivered_in = epoch;
+        if self.stream.is_used {
+            self.deliveries += run.count();
+            let checked = self.stream.check_delivery(within, messages);
+            return checked.unwrap_or_else(|violation| self.report(violation));
+        }
         self.takeovers.delivers(epoch, within);
         let found: BTreeMap<Offset, MessageId> = messages.iter().copied().collect();
         for offset in (run.first.0..run.end.0).map(Offset) {
@@ -482,7 +503,8 @@ impl InvariantChecker {
         if counts.enqueued != sum || current && counts.enqueued != all {
             self.violated("G9", format!("{counts:?} for {all} messages"));
         }
-        let left = self.unsettled.first_key_value().filter(|_| mode == Mode::Liveness);
+        let must_be_empty = mode == Mode::Liveness && !self.stream.is_used;
+        let left = self.unsettled.first_key_value().filter(|_| must_be_empty);
         if let Some((offset, id)) = left {
             let what = format!("message {} at {offset} was never settled: {counts:?}", id.0);
             self.violated("G10", what);

@@ -26,7 +26,8 @@ impl World {
         }
         let full = self.checker.waiting() > WAITING_MAX && self.clients[client].is_producer();
         let quiet = self.quiet || full;
-        let requests = self.clients[client].take_turn(&mut self.random, &mut self.numbers, quiet);
+        let (numbers, stream) = (&mut self.numbers, &mut self.checker.stream);
+        let requests = self.clients[client].take_turn(&mut self.random, numbers, stream, quiet);
         let (Some(node), id) = (self.clients[client].broker, self.clients[client].id) else {
             return;
         };

@@ -8,6 +8,7 @@ use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, Seq};
 use bellwether_protocol::message::{MessageBlock, Properties, Schedule};
 use bellwether_protocol::names::{ProducerName, RoutingKey};
+use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
 
 /// The header that names a message's group, in a queue that groups by header.
 pub const GROUP_HEADER: &str = "g";
@@ -141,6 +142,13 @@ pub enum Request {
         /// The messages that the consumer held under an earlier leader.
         claim: Vec<OffsetRange>,
     },
+    /// Attaches a reader of a stream. Only full brokers receive this.
+    Read {
+        consumer: u64,
+        prefetch: u32,
+        terms: Box<ReadTerms>,
+        claim: Vec<OffsetRange>,
+    },
     Detach {
         consumer: u64,
     },
@@ -182,6 +190,15 @@ pub enum Reply {
         epoch: Epoch,
         held: Vec<OffsetRange>,
         settled: Vec<OffsetRange>,
+    },
+    ReaderAttached {
+        consumer: u64,
+        attached: ReaderAttached,
+    },
+    /// Retention removed these messages of a stream before they were sent.
+    Missed {
+        consumer: u64,
+        range: OffsetRange,
     },
     Deliver {
         consumer: u64,

@@ -12,6 +12,8 @@ use bellwether_queue::merged;
 use crate::checker::InvariantChecker;
 use crate::client_protocol::{ClientId, MessageId, Publish, Reply, Request};
 use crate::random::Random;
+use crate::reader::Reader;
+use crate::stream_rule::StreamRule;
 use crate::workload::Workload;
 
 /// Maximum number of unconfirmed batches per producer.
@@ -28,6 +30,7 @@ pub struct Client {
 pub enum Kind {
     Producer(Producer),
     Consumer(Consumer),
+    Reader(Box<Reader>),
 }
 
 #[derive(Default)]
@@ -95,6 +98,11 @@ impl Numbers {
     pub fn new(some_expire: bool) -> Numbers {
         Numbers { some_expire, ..Numbers::default() }
     }
+
+    pub fn new_consumer(&mut self) -> u64 {
+        self.next_consumer += 1;
+        self.next_consumer
+    }
 }
 
 impl Client {
@@ -103,6 +111,7 @@ impl Client {
         &mut self,
         random: &mut Random,
         numbers: &mut Numbers,
+        stream: &mut StreamRule,
         quiet: bool,
     ) -> Vec<Request> {
         let Some(_) = self.broker else { return Vec::new() };
@@ -121,6 +130,9 @@ impl Client {
                 requests
             }
             Kind::Consumer(consumer) => consumer.take_turn(random, numbers, quiet),
+            Kind::Reader(reader) => {
+                Vec::from_iter(reader.take_turn(random, numbers, stream, quiet))
+            }
         }
     }
 
@@ -131,6 +143,7 @@ impl Client {
                 match &mut self.kind {
                     Kind::Producer(producer) => producer.lost(),
                     Kind::Consumer(consumer) => consumer.lost(),
+                    Kind::Reader(reader) => reader.lost(),
                 }
             }
             (Kind::Producer(producer), Reply::Published { token, result }) => {
@@ -143,6 +156,13 @@ impl Client {
                     self.broker = None;
                 }
             }
+            (Kind::Reader(reader), reply) => {
+                match reader.handle_reply(reply, &mut checker.stream) {
+                    Ok(true) => {}
+                    Ok(false) => self.broker = None,
+                    Err(violation) => checker.report(violation),
+                }
+            }
             (Kind::Producer(_), other) => panic!("a producer received {other:?}"),
         }
     }
@@ -152,11 +172,13 @@ impl Client {
         matches!(self.kind, Kind::Producer(_))
     }
 
-    /// Whether the client has no unconfirmed batches and holds no messages.
-    pub fn is_done(&self) -> bool {
+    /// Whether the client has no unconfirmed batches and holds no messages. A reader must also have
+    /// reached the end of the stream.
+    pub fn is_done(&self, stream: &StreamRule) -> bool {
         match &self.kind {
             Kind::Producer(producer) => producer.open.is_empty(),
             Kind::Consumer(consumer) => consumer.held.is_empty(),
+            Kind::Reader(reader) => reader.is_done(stream),
         }
     }
 }
@@ -290,8 +312,7 @@ impl Consumer {
     ) -> Vec<Request> {
         let Some(epoch) = self.attached else {
             if self.key == 0 {
-                numbers.next_consumer += 1;
-                self.key = numbers.next_consumer;
+                self.key = numbers.new_consumer();
                 let claim = self.kept.keys().map(|at| OffsetRange::new(*at, at.plus(1))).collect();
                 let (consumer, prefetch, epoch) = (self.key, self.prefetch, self.seen);
                 let claim = merged(claim);

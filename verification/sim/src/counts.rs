@@ -95,6 +95,12 @@ counted! {
         SplitInterrupted: "a failover between the records of one publish",
         ReleasedEarly: "a release by an operator",
         Cancelled: "a cancellation by an operator",
+        TrimmedByAge: "a stream's retention by age",
+        TrimmedBySize: "a stream's retention by size",
+        Overtaken: "a reader that retention overtook",
+        ReaderResumed: "a reader that resumed under a new leader",
+        CursorPassedOn: "a cursor that passed to another reader",
+        SoughtByTime: "a reader that started at a time",
     }
 }
 

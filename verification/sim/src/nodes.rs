@@ -102,11 +102,11 @@ impl World {
             // process's wall clock starts at 0.
             let origin =
                 if self.numbers.workload.has_schedules() { self.schedule.began() } else { now };
+            let broker = (broker, &self.numbers.workload);
             let mut full_broker =
                 FullBroker::start((origin, now), broker, timing, store, stores, disk, installed);
             full_broker.set_free_space(disk.free_space());
             full_broker.choose_waves(self.seed);
-            full_broker.set_workload(&self.numbers.workload);
             Running::FullBroker(Box::new(full_broker))
         } else {
             let began = self.schedule.began();

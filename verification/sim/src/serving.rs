@@ -166,7 +166,7 @@ impl Process {
                     leader.waiting.push_back((end, client, Waiter::Purge));
                 }
             }
-            Request::Purge | Request::ChangeScheduled { .. } => {}
+            Request::Purge | Request::Read { .. } | Request::ChangeScheduled { .. } => {}
         }
     }
 
@@ -208,6 +208,7 @@ impl Process {
                 self.reply(client, Reply::SettleFailed { consumer, number, error });
             }
             Request::Attach { .. }
+            | Request::Read { .. }
             | Request::Detach { .. }
             | Request::Purge
             | Request::ChangeScheduled { .. } => {}

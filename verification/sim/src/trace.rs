@@ -60,7 +60,7 @@ pub(crate) fn run_and_trace(mut world: World, mode: Mode, lines_max: usize) -> V
     trace.push(format!(
         "Replay: sim-soak{flag} --seed {seed} --mode {mode} --histories 1; with every step: --tell --story-lines 1000000"
     ));
-    if !world.numbers.workload.is_basic() {
+    if !world.numbers.workload.is_basic() || world.numbers.workload.is_stream {
         trace.push(format!("Workload: {}.", world.numbers.workload));
     }
     trace.push(String::new());
@@ -246,6 +246,9 @@ impl World {
                 let verb = if *cancel { "cancels" } else { "releases" };
                 self.log_data(|| format!("c{client} {verb} {range:?}, at b{at}"));
             }
+            Request::Read { terms, claim, .. } => {
+                self.log_data(|| format!("c{client} reads at b{at}: {terms:?}, holds {claim:?}"));
+            }
             Request::Attach { .. } | Request::Detach { .. } | Request::Purge => {}
         }
     }
@@ -274,6 +277,10 @@ impl World {
                     format!("c{client} is attached in epoch {epoch}, and keeps {held:?}")
                 });
             }
+            Reply::ReaderAttached { attached, .. } => {
+                self.log_data(|| format!("c{client} is attached: {attached:?}"));
+            }
+            Reply::Missed { range, .. } => self.log_data(|| format!("c{client} missed {range:?}")),
             Reply::Deliver { .. } | Reply::Closed { .. } | Reply::Lost => {}
         }
     }

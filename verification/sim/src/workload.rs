@@ -1,17 +1,24 @@
-//! The workload of a history: whether its messages are scheduled or grouped, and which ones.
+//! The workload of a history: whether its messages are scheduled or grouped, and which ones, or
+//! whether its queue is a stream.
 //!
 //! These choices come from random streams of their own, and only seeds from [`FIRST_SEED`] on make
 //! them. The histories of lower seeds, which the tests pin, do not depend on this module.
 
 use std::fmt;
 
+use bellwether_broker::names::QueueKind;
 use bellwether_protocol::groups::GroupBy;
+use bellwether_protocol::ids::QueueId;
 
 use crate::client_protocol::{GROUP_HEADER, MessageId};
+use crate::process::QUEUE;
 use crate::random::Random;
 
 /// From this seed on, half of the full-broker histories use scheduled messages, groups or both.
 pub const FIRST_SEED: u64 = 100_000_000;
+
+/// From this seed on, half of the other full-broker histories use a stream.
+pub const FIRST_STREAM_SEED: u64 = 200_000_000;
 
 /// Separates the workload's random stream from the world's.
 const STREAM: u64 = 0x5c4e_d01e_6a09_e667;
@@ -34,6 +41,9 @@ pub struct Workload {
     /// The queue's length limits, at which it drops its oldest messages.
     pub max_length: Option<u64>,
     pub max_bytes: Option<u64>,
+    /// The queue is a stream. Its retention is `max_bytes`, `max_age_ms` or both.
+    pub is_stream: bool,
+    pub max_age_ms: Option<u64>,
 }
 
 impl Workload {
@@ -42,7 +52,8 @@ impl Workload {
     pub fn of(seed: u64) -> Workload {
         let mut random = Random::new(seed ^ STREAM);
         if seed < FIRST_SEED || random.chance(50) {
-            return Workload::default();
+            let is_stream = seed >= FIRST_STREAM_SEED && random.chance(50);
+            return if is_stream { Workload::of_stream(random) } else { Workload::default() };
         }
         let kind = random.between(0, 2);
         let mut one_of = |values: [u64; 3]| values[random.between(0, 2) as usize];
@@ -58,7 +69,25 @@ impl Workload {
             some_expire: random.chance(25),
             max_length: random.chance(15).then(|| random.between(5, 200)),
             max_bytes: random.chance(10).then(|| random.between(100, 8_000)),
+            ..Workload::default()
         }
+    }
+
+    fn of_stream(mut random: Random) -> Workload {
+        let limits = random.between(0, 2);
+        let mut one_of = |values: [u64; 3]| values[random.between(0, 2) as usize];
+        Workload {
+            is_stream: true,
+            max_bytes: (limits != 0).then(|| one_of([1_000, 20_000, 200_000])),
+            max_age_ms: (limits != 1).then(|| one_of([1_000, 2_000, 6_000])),
+            ..Workload::default()
+        }
+    }
+
+    /// The id of the history's queue.
+    #[must_use]
+    pub fn queue(&self) -> QueueId {
+        if self.is_stream { QueueKind::Stream.id(QUEUE.0.as_u128()) } else { QUEUE }
     }
 
     #[must_use]
@@ -97,6 +126,8 @@ impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Workload { scheduled_percent, delay_ms_max, groups, .. } = self;
         let parts = [
+            self.is_stream.then(|| "a stream".to_owned()),
+            self.max_age_ms.map(|limit| format!("max_age {limit} ms")),
             self.has_schedules()
                 .then(|| format!("{scheduled_percent}% scheduled for up to {delay_ms_max} ms")),
             self.group_by.as_ref().map(|group_by| format!("{groups} groups by {group_by}")),

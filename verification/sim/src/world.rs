@@ -17,8 +17,10 @@ use crate::mode::Mode;
 use crate::network::Connection;
 use crate::nodes::{Node, member_of};
 use crate::random::Random;
+use crate::reader::Reader;
 use crate::running::Running;
 use crate::schedule::Schedule;
+use crate::stream_rule::StreamRule;
 use crate::trace::Line;
 
 /// The size of a history's cluster. Its field names feed the digest.
@@ -173,6 +175,15 @@ impl World {
         self.schedule.after(1_000_000, SimEvent::Fault);
     }
 
+    /// Replaces the consumers with readers of a stream.
+    pub(crate) fn use_stream(&mut self) {
+        self.checker.stream = StreamRule::new(&self.numbers.workload);
+        self.numbers.some_expire = false;
+        for client in self.clients.iter_mut().filter(|client| !client.is_producer()) {
+            client.kind = Kind::Reader(Box::new(Reader::new(&mut self.random)));
+        }
+    }
+
     fn add_client(&mut self, kind: Kind) {
         let index = self.clients.len();
         self.clients.push(Client { id: ClientId(index as u32), broker: None, kind });
@@ -204,7 +215,12 @@ impl World {
         if self.checker.waiting() > 0 {
             return Some(format!("{} messages are not settled", self.checker.waiting()));
         }
-        if let Some(client) = self.clients.iter().find(|client| !client.is_done()) {
+        if let Some(what) = self.checker.stream.unsettled() {
+            return Some(what);
+        }
+        if let Some(client) =
+            self.clients.iter().find(|client| !client.is_done(&self.checker.stream))
+        {
             return Some(format!("client {} waits for an answer", client.id.0));
         }
         let state = self.ensemble.state();

@@ -36,6 +36,10 @@ pub(super) struct Retention {
     seek: Option<Seek>,
     age_check_at: Option<Instant>,
     size_check_at: Option<Instant>,
+    /// The stored bytes of the retained messages below the log offset `counted_to`. The journal's
+    /// live bytes are only an estimate, which can be too high after a compaction.
+    bytes: u64,
+    counted_to: Offset,
     /// The stream was within its size limit when it ended at this stream offset.
     size_checked_to: Offset,
 }
@@ -57,7 +61,9 @@ impl Retention {
             true => end_within(log, ctx, TRIM_BYTES_MAX).map(|end| end.min(self.expired_below)),
             false => self.check_size(log, ctx),
         };
-        if let Some(below) = below {
+        if let Some((first, below)) = log.machine().oldest().zip(below) {
+            let counted = OffsetRange::new(first, below.min(self.counted_to).max(first));
+            self.bytes -= ctx.logs.stored_bytes(log.id(), counted);
             self.trim_end = log.append(ctx, &Record::Trim { below });
         }
         Ok(())
@@ -109,17 +115,17 @@ impl Retention {
             return None;
         }
         // Uncommitted messages may be lost, so they must not displace any.
-        let uncommitted = OffsetRange::new(log.machine().applied(), ctx.logs.end(log.id()));
-        let committed = ctx
-            .logs
-            .live_bytes(log.id())
-            .saturating_sub(ctx.logs.stored_bytes(log.id(), uncommitted));
-        let excess = committed.saturating_sub(max);
-        let oldest = log.machine().retained_in(OffsetRange::new(Offset(0), uncommitted.first), 1);
-        if excess > 0 && ctx.logs.stored_bytes(log.id(), *oldest.first()?) <= excess {
+        let first = log.machine().oldest()?;
+        let from = self.counted_to.max(first);
+        self.counted_to = log.machine().applied().min(ctx.logs.durable(log.id())).max(from);
+        self.bytes += ctx.logs.stored_bytes(log.id(), OffsetRange::new(from, self.counted_to));
+        let excess = self.bytes.saturating_sub(max);
+        let oldest = ctx.logs.stored_bytes(log.id(), OffsetRange::new(first, first.plus(1)));
+        if excess > 0 && oldest <= excess {
             return end_within(log, ctx, excess.min(TRIM_BYTES_MAX));
         }
-        (self.size_checked_to, self.size_check_at) = (end, Some(ctx.now + SIZE_INTERVAL));
+        self.size_checked_to = log.machine().to_stream_offset(self.counted_to);
+        self.size_check_at = Some(ctx.now + SIZE_INTERVAL);
         None
     }
 }

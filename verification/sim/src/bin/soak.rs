@@ -30,6 +30,10 @@ struct Arguments {
     /// have none, and are skipped.
     #[arg(long, requires = "whole")]
     schedules_and_groups: bool,
+    /// Run only the seeds whose histories use a stream. Seeds below 200,000,000 have none, and are
+    /// skipped.
+    #[arg(long, requires = "whole", conflicts_with = "schedules_and_groups")]
+    streams: bool,
     /// Simulate queue deletions instead: tombstones, with disks that are swapped, restored and
     /// lost.
     #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover"])]
@@ -62,10 +66,18 @@ impl Arguments {
     /// The seeds from `first` on, limited by `--seconds` and `--histories`.
     fn seeds(&self, first: u64) -> impl Iterator<Item = u64> {
         let (begun, limit) = (Instant::now(), Duration::from_secs(self.seconds));
-        let is_filtered = self.schedules_and_groups;
-        let first = if is_filtered { first.max(workload::FIRST_SEED) } else { first };
+        let (lowest, is_wanted): (u64, fn(Workload) -> bool) = match self {
+            Arguments { schedules_and_groups: true, .. } => {
+                (workload::FIRST_SEED, |workload| !workload.is_basic())
+            }
+            Arguments { streams: true, .. } => {
+                (workload::FIRST_STREAM_SEED, |workload| workload.is_stream)
+            }
+            _ => (0, |_| true),
+        };
+        let first = first.max(lowest);
         let seeds = (first..u64::MAX)
-            .filter(move |seed| !is_filtered || !Workload::of(*seed).is_basic())
+            .filter(move |seed| is_wanted(Workload::of(*seed)))
             .take(self.histories.map_or(usize::MAX, |histories| histories as usize));
         println!("simulating from seed {first} on");
         seeds.take_while(move |_| begun.elapsed() < limit)

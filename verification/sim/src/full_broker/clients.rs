@@ -15,6 +15,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::{ExchangeName, QueueName};
+use bellwether_protocol::stream::ReaderAttached;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
@@ -22,7 +23,6 @@ use super::ports::{Requests, locked};
 use super::process::FullBroker;
 use crate::client_protocol::{ClientId, Publish, Reply, Request, encode, ids_in, priority_of};
 use crate::ports::{Fact, Output};
-use crate::process::QUEUE;
 use crate::takeover_rule::ConsumerFact;
 
 /// Where the outcomes of a client's publishes go.
@@ -50,9 +50,15 @@ pub(super) struct Sink {
     waiting: Mutex<Waiting>,
 }
 
+enum Outgoing {
+    Run(Epoch, Lease, DeliveredRun),
+    /// Retention has overtaken a stream's reader.
+    Missed(OffsetRange),
+}
+
 #[derive(Default)]
 struct Waiting {
-    runs: VecDeque<(Epoch, Lease, DeliveredRun)>,
+    runs: VecDeque<Outgoing>,
     /// Unanswered settles.
     settling: BTreeSet<u64>,
     closed: bool,
@@ -68,14 +74,19 @@ impl Sink {
     /// Writes the deliveries whose lease is valid, and drops those whose lease has ended.
     fn write(&self, now: Instant) {
         let mut waiting = locked(&self.waiting);
-        while let Some((_, lease, _)) = waiting.runs.front() {
-            if !waiting.closed && !lease.has_ended() && (waiting.busy || !lease.is_valid(now)) {
-                return;
-            }
-            let Some((epoch, lease, run)) = waiting.runs.pop_front() else { return };
-            if waiting.closed || lease.has_ended() {
-                continue;
-            }
+        while let Some(next) = waiting.runs.pop_front() {
+            let (epoch, run) = match next {
+                _ if waiting.closed => continue,
+                Outgoing::Missed(range) => {
+                    self.reply(Reply::Missed { consumer: self.consumer, range });
+                    continue;
+                }
+                Outgoing::Run(_, lease, _) if lease.has_ended() => continue,
+                Outgoing::Run(_, ref lease, _) if waiting.busy || !lease.is_valid(now) => {
+                    return waiting.runs.push_front(next);
+                }
+                Outgoing::Run(epoch, _, run) => (epoch, run),
+            };
             let DeliveredRun { first, redelivered, messages, .. } = run;
             let end = first.plus(u64::from(messages.count()));
             let ids = ids_in(&messages).into_iter();
@@ -105,10 +116,19 @@ impl ConsumerSink for Sink {
         self.reply(Reply::Attached { consumer: self.consumer, epoch, held, settled });
     }
 
+    fn reader_attached(&self, attached: ReaderAttached) {
+        self.reply(Reply::ReaderAttached { consumer: self.consumer, attached });
+    }
+
+    /// The notice keeps its place among the deliveries, as in a connection's outbox.
+    fn revoked(&self, ranges: Vec<OffsetRange>) {
+        locked(&self.waiting).runs.extend(ranges.into_iter().map(Outgoing::Missed));
+    }
+
     fn deliver(&self, epoch: Epoch, lease: Lease, runs: Vec<DeliveredRun>) -> bool {
         let mut waiting = locked(&self.waiting);
         let first = runs.first().map_or(Offset(0), |run| run.first);
-        waiting.runs.extend(runs.into_iter().map(|run| (epoch, lease.clone(), run)));
+        waiting.runs.extend(runs.into_iter().map(|run| Outgoing::Run(epoch, lease.clone(), run)));
         // Some deliveries find the socket slow, and some fill the outbox.
         waiting.busy |= first.0.is_multiple_of(3);
         let has_capacity = !first.0.is_multiple_of(5);
@@ -166,18 +186,23 @@ impl FullBroker {
                 ShardInput::Publish(vec![publish])
             }
             Request::Attach { consumer, prefetch, epoch, claim } => {
-                self.attach_of(client, consumer, prefetch, epoch, claim)
+                ShardInput::Attach(self.attach_of(client, consumer, prefetch, epoch, claim))
+            }
+            Request::Read { consumer, prefetch, terms, claim } => {
+                let epoch = terms.progress.map_or(Epoch(0), |progress| progress.epoch);
+                let attach = self.attach_of(client, consumer, prefetch, epoch, claim);
+                ShardInput::AttachReader { attach, terms, flow: None }
             }
             Request::Detach { consumer } => {
                 self.consumers.remove(&consumer);
                 self.report_left(consumer);
-                ShardInput::Detach { queue: QUEUE, consumer: ConsumerKey(consumer) }
+                ShardInput::Detach { queue: self.queue, consumer: ConsumerKey(consumer) }
             }
             Request::Settle { consumer, number, epoch, settlement, ranges } => {
                 let Some(known) = self.consumers.get(&consumer) else { return };
                 locked(&known.sink.waiting).settling.insert(number);
                 let consumer = ConsumerKey(consumer);
-                let queue = QUEUE;
+                let queue = self.queue;
                 let settle = ConsumerSettle {
                     queue,
                     consumer,
@@ -192,13 +217,14 @@ impl FullBroker {
                 ShardInput::Settle(vec![settle])
             }
             // Nobody waits for the count.
-            Request::Purge => ShardInput::Purge { queue: QUEUE, reply: oneshot::channel().0 },
+            Request::Purge => ShardInput::Purge { queue: self.queue, reply: oneshot::channel().0 },
             Request::ChangeScheduled { cancel, range } => {
                 let (queue, ranges) =
                     (QueueName::new("q").expect("the name is valid"), vec![range]);
-                let request = BacklogRequest::ChangeScheduled { queue, id: QUEUE, cancel, ranges };
+                let request =
+                    BacklogRequest::ChangeScheduled { queue, id: self.queue, cancel, ranges };
                 let (request, reply) = (Box::new(request), oneshot::channel().0);
-                ShardInput::Backlog { queue: QUEUE, request, reply }
+                ShardInput::Backlog { queue: self.queue, request, reply }
             }
         };
         self.mailbox.push_back(input);
@@ -212,7 +238,7 @@ impl FullBroker {
         let origin =
             origin.or_insert_with(|| Arc::new(Origin { client, asked: Arc::clone(asked) }));
         QueuePublish {
-            queue: QUEUE,
+            queue: self.queue,
             token,
             origin: Arc::clone(origin) as Arc<dyn PublishOrigin>,
             producer,
@@ -236,15 +262,15 @@ impl FullBroker {
         prefetch: u32,
         epoch: Epoch,
         claim: Vec<OffsetRange>,
-    ) -> ShardInput {
+    ) -> AttachConsumer {
         let asked = Arc::clone(&self.asked);
         let sink = Arc::new(Sink { client, consumer, asked, waiting: Mutex::default() });
         let (reply, attaching) = oneshot::channel();
         let place = Consumer { client, sink: Arc::clone(&sink), attaching: Some(attaching) };
         self.consumers.insert(consumer, place);
-        let claim = Claim { queue: QUEUE, epoch, ranges: claim };
-        ShardInput::Attach(AttachConsumer {
-            queue: QUEUE,
+        let claim = Claim { queue: self.queue, epoch, ranges: claim };
+        AttachConsumer {
+            queue: self.queue,
             consumer: ConsumerKey(consumer),
             prefetch,
             prefetch_bytes: 0,
@@ -257,7 +283,7 @@ impl FullBroker {
             terms: bellwether_protocol::client::ConsumerTerms::default(),
             sink,
             reply,
-        })
+        }
     }
 
     pub(super) fn client_lost(&mut self, client: ClientId) {
@@ -269,7 +295,7 @@ impl FullBroker {
             }
             self.report_left(key);
             let consumer = ConsumerKey(key);
-            self.mailbox.push_back(ShardInput::Detach { queue: QUEUE, consumer });
+            self.mailbox.push_back(ShardInput::Detach { queue: self.queue, consumer });
         }
     }
 
@@ -304,7 +330,7 @@ impl FullBroker {
         let drained = std::mem::take(&mut self.asked.lock().held_back);
         for key in drained {
             let consumer = ConsumerKey(key);
-            self.mailbox.push_back(ShardInput::Drained { queue: QUEUE, consumer });
+            self.mailbox.push_back(ShardInput::Drained { queue: self.queue, consumer });
         }
     }
 }

@@ -12,7 +12,7 @@ use super::shadow::read;
 use crate::disk::Disk;
 use crate::guards::Guard;
 use crate::ports::{Fact, Output};
-use crate::process::{QUEUE, STORE_FAILED};
+use crate::process::STORE_FAILED;
 use crate::stalling::{POLLS_PER_LIMIT, limit};
 
 /// What has been reported to the checker about this replica.
@@ -43,10 +43,15 @@ impl FullBroker {
     /// log, after which they are unreadable.
     pub(super) fn unapplied_of_corrupt(&self, disk: &Disk) -> Vec<Batch> {
         let logs = self.shard.logs();
-        if !disk.is_known_corrupt() || logs.condition(QUEUE) != Some(&LogCondition::Ok) {
+        if !disk.is_known_corrupt() || logs.condition(self.queue) != Some(&LogCondition::Ok) {
             return Vec::new();
         }
-        read(logs, self.reported.applied.max(logs.start(QUEUE)), logs.end(QUEUE))
+        read(
+            logs,
+            self.queue,
+            self.reported.applied.max(logs.start(self.queue)),
+            logs.end(self.queue),
+        )
     }
 
     /// The observations from one turn, in the order that the checker needs.
@@ -57,8 +62,9 @@ impl FullBroker {
         confirmed: bool,
     ) -> Vec<Output> {
         let mut facts = Vec::new();
-        let leads = self.shard.leads(QUEUE);
-        let Some((replica, machine)) = self.shard.replica(QUEUE).zip(self.shard.machine(QUEUE))
+        let leads = self.shard.leads(self.queue);
+        let Some((replica, machine)) =
+            self.shard.replica(self.queue).zip(self.shard.machine(self.queue))
         else {
             self.reported = Reported::default();
             return Vec::new();
@@ -66,9 +72,9 @@ impl FullBroker {
         let applied = machine.applied();
         if applied > self.reported.applied {
             let logs = self.shard.logs();
-            let from = self.reported.applied.max(logs.start(QUEUE));
-            let batches = match logs.condition(QUEUE) {
-                Some(LogCondition::Ok) => read(logs, from, applied),
+            let from = self.reported.applied.max(logs.start(self.queue));
+            let batches = match logs.condition(self.queue) {
+                Some(LogCondition::Ok) => read(logs, self.queue, from, applied),
                 // The log was discarded in the turn that committed its last batches.
                 _ => at_risk.into_iter().filter(|batch| batch.end() <= applied).collect(),
             };
@@ -79,7 +85,7 @@ impl FullBroker {
             facts.push(Fact::Leads { epoch });
         }
         self.reported.leads = leads;
-        let serves = self.shard.serves(QUEUE);
+        let serves = self.shard.serves(self.queue);
         if let Some(epoch) = serves.filter(|_| serves != self.reported.serves) {
             facts.push(Fact::Serves { epoch, applied });
         }
@@ -96,7 +102,7 @@ impl FullBroker {
             facts.push(Fact::Stopped { why: why.to_owned() });
         }
         self.reported.stopped = stopped.is_some();
-        if let Some(epoch) = began {
+        if let Some(epoch) = began.filter(|_| !self.workload.is_stream) {
             self.probe(epoch);
         }
         facts.into_iter().map(Output::Fact).collect()

@@ -13,7 +13,7 @@
 //!   to their last sync.
 //! - On a full disk, appends use up the reserve and then wait. A process always starts with free
 //!   space.
-//! - Some histories use scheduled messages and groups: see [`crate::workload`].
+//! - Some histories use scheduled messages and groups, or a stream: see [`crate::workload`].
 //! - A bit flip makes a read report corruption, so the first read finds it, not the startup.
 //!
 //! After a restart, the broker must still hold every batch that its journal reported durable. The
@@ -71,6 +71,9 @@ fn world_of(seed: u64, keep_trace: bool) -> World {
     world.numbers.workload = Workload::of(seed);
     world.numbers.some_expire |= world.numbers.workload.some_expire;
     world.checker.groups.is_grouped = world.numbers.workload.has_groups();
+    if world.numbers.workload.is_stream {
+        world.use_stream();
+    }
     world
 }
 

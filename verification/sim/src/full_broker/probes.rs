@@ -9,7 +9,6 @@ use tokio::sync::oneshot::{Receiver, channel};
 
 use super::process::FullBroker;
 use crate::ports::{Fact, Output};
-use crate::process::QUEUE;
 use crate::takeover_rule::ConsumerFact;
 
 type Answer<T> = Receiver<Result<T, ErrorBody>>;
@@ -24,7 +23,7 @@ pub(super) enum Probe {
 impl FullBroker {
     /// Sends one kind of probe, chosen by the epoch.
     pub(super) fn probe(&mut self, epoch: Epoch) {
-        let queue = QUEUE;
+        let queue = self.queue;
         let (input, probe) = match epoch.0 % 3 {
             0 => {
                 let (reply, answer) = channel();
@@ -52,7 +51,7 @@ impl FullBroker {
                 Probe::Purge(answer) => answer.try_recv().map(|done| done.map(|_| "a purge")),
                 Probe::Count(answer) => answer.try_recv().map(|done| done.map(|_| "a count")),
                 Probe::DeleteIfUnused(answer) => answer.try_recv().map(|done| {
-                    let (queue, epoch, deleted) = (QUEUE, done?.epoch, false);
+                    let (queue, epoch, deleted) = (self.queue, done?.epoch, false);
                     self.mailbox.push_back(ShardInput::DeleteDecided { queue, epoch, deleted });
                     Ok("a conditional delete")
                 }),
@@ -69,7 +68,7 @@ impl FullBroker {
     }
 
     pub(super) fn report_left(&self, consumer: u64) {
-        if let Some(epoch) = self.shard.leads(QUEUE) {
+        if let Some(epoch) = self.shard.leads(self.queue) {
             let fact = ConsumerFact::Left(consumer);
             self.asked.emit(Output::Fact(Fact::Consumers { epoch, fact }));
         }

@@ -20,7 +20,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_journal::{DiskLevel, ReadError, SteppedJournal};
 use bellwether_protocol::client::{DeadLetters, Lifetime, QueueClass, QueueLimits};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, QueueId, StoreId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_queue as queue;
 use bellwether_queue::Queue;
@@ -37,7 +37,6 @@ use super::snapshots::OutgoingSnapshot;
 use crate::client_protocol::ClientId;
 use crate::disk::{Disk, FreeSpace};
 use crate::ports::{Fact, Input, Output};
-use crate::process::QUEUE;
 use crate::random::Random;
 use crate::serving::DELAYS;
 use crate::workload::Workload;
@@ -80,6 +79,8 @@ pub struct FullBroker {
     /// A snapshot was being installed at the end of the last turn.
     pub(super) installing: bool,
     pub(super) now: Instant,
+    /// The one queue of the history.
+    pub(super) queue: QueueId,
     pub(super) workload: Workload,
 }
 
@@ -89,14 +90,14 @@ impl FullBroker {
     /// died.
     pub(crate) fn start(
         (wall_origin, now): (Instant, Instant),
-        broker: BrokerId,
+        (broker, workload): (BrokerId, &Workload),
         timing: Timing,
         store: Store,
         stores: u128,
         disk: &mut Disk,
         installed: bool,
     ) -> FullBroker {
-        let asked = Arc::new(Requests::default());
+        let (queue, asked) = (workload.queue(), Arc::new(Requests::default()));
         let clock = Arc::new(SimClockAndIds::new(wall_origin, now, stores));
         let (logs, recovered, journal) = store.open(broker, now, Arc::clone(&asked));
         let metrics = Arc::new(Metrics::default());
@@ -119,9 +120,9 @@ impl FullBroker {
         for log in recovered {
             shard.recover(log);
         }
-        let has_log = shard.logs().contains(QUEUE);
+        let has_log = shard.logs().contains(queue);
         let store_was = disk.coming_store().filter(|_| disk.has_log());
-        let known_corrupt = (has_log && disk.is_known_corrupt()).then(|| shard.logs().store(QUEUE));
+        let known_corrupt = (has_log && disk.is_known_corrupt()).then(|| shard.logs().store(queue));
         let mut full_broker = FullBroker {
             incarnation: None,
             shard,
@@ -150,9 +151,10 @@ impl FullBroker {
             shadowed: known_corrupt.or(store_was),
             installing: installed,
             now,
-            workload: Workload::default(),
+            queue,
+            workload: workload.clone(),
         };
-        if let Some(machine) = full_broker.shard.machine(QUEUE) {
+        if let Some(machine) = full_broker.shard.machine(queue) {
             full_broker.reported.applied = machine.applied();
         }
         if let Some(what) = full_broker.lost_by_the_journal(disk).filter(|_| !installed) {
@@ -173,14 +175,9 @@ impl FullBroker {
         self.shard.set_wave_threshold(WaveThreshold { publishes, queues: 1 });
     }
 
-    /// Sets the queue's options.
-    pub(crate) fn set_workload(&mut self, workload: &Workload) {
-        self.workload = workload.clone();
-    }
-
     /// Crashes the process. Returns its store, and whether it was installing a snapshot.
     pub(crate) fn crash(mut self, random: &mut Random) -> (Store, bool) {
-        let installs = self.shard.installs(QUEUE);
+        let installs = self.shard.installs(self.queue);
         if random.chance(50) {
             // The crash interrupts the write of the submitted entries.
             self.journal.begin_sync(self.now);
@@ -197,15 +194,15 @@ impl FullBroker {
     }
 
     pub(crate) fn replica(&self) -> Option<&Replica> {
-        self.shard.replica(QUEUE)
+        self.shard.replica(self.queue)
     }
 
     pub(crate) fn machine(&self) -> Option<&Queue> {
-        self.shard.machine(QUEUE)
+        self.shard.machine(self.queue)
     }
 
     pub(crate) fn take_guards(&mut self) -> Option<(replication::Guards, queue::Guards)> {
-        self.shard.take_guards(QUEUE)
+        self.shard.take_guards(self.queue)
     }
 
     pub(crate) fn take_shell_guards(&mut self) -> Guards {
@@ -222,7 +219,7 @@ impl FullBroker {
     }
 
     pub(crate) fn installs(&self) -> bool {
-        self.shard.installs(QUEUE)
+        self.shard.installs(self.queue)
     }
 
     /// Handles one input.
@@ -269,14 +266,14 @@ impl FullBroker {
                     self.known = self.known.max(Some(version));
                 }
                 self.named.extend(state.leader);
-                self.answers.push(IoCompletion::Cas { queue: QUEUE, version, state, outcome });
+                self.answers.push(IoCompletion::Cas { queue: self.queue, version, state, outcome });
             }
             Input::LogLost(_) => {
                 let what = "bits have turned".to_owned();
                 let error = ReadError::Damaged { segment: 0, position: 0, what };
                 let (purpose, result) = (ReadPurpose::Browse, Err(error));
                 let held = Default::default();
-                self.answers.push(IoCompletion::Read { queue: QUEUE, purpose, result, held });
+                self.answers.push(IoCompletion::Read { queue: self.queue, purpose, result, held });
             }
             Input::State { state, version, synced } => self.state_read(state, version, synced),
             Input::Gone(incarnation) => self.is_gone(incarnation),
@@ -307,7 +304,7 @@ impl FullBroker {
             Input::Force { state, version, gone, order } => {
                 self.known = self.known.max(Some(version));
                 self.named.extend(state.leader);
-                let (queue, reply) = (QUEUE, oneshot::channel().0);
+                let (queue, reply) = (self.queue, oneshot::channel().0);
                 let order = ForceLeaderRequest { queue, state, version, gone, order, reply };
                 self.mailbox.push_back(ShardInput::Force(Box::new(order)));
             }
@@ -326,11 +323,11 @@ impl FullBroker {
         let unsent = std::mem::take(&mut self.asked.lock().unsent);
         for (version, state) in unsent {
             let outcome = CasOutcome::NotSent;
-            self.answers.push(IoCompletion::Cas { queue: QUEUE, version, state, outcome });
+            self.answers.push(IoCompletion::Cas { queue: self.queue, version, state, outcome });
         }
         for (broker, epoch) in std::mem::take(&mut self.asked.lock().awaited) {
             let answer =
-                ShardInput::ConsumersAwaited { queue: QUEUE, epoch, broker, answered: true };
+                ShardInput::ConsumersAwaited { queue: self.queue, epoch, broker, answered: true };
             self.mailbox.push_back(answer);
         }
         let woken = self.asked.woken.load(Relaxed);
@@ -352,7 +349,7 @@ impl FullBroker {
     /// Runs one turn of the shard. Ticks get their own turns, as in the production shard task.
     fn turn(&mut self, disk: &mut Disk, woken: WakeReason) {
         self.asked.woken.store(false, Relaxed);
-        let led = self.shard.leads(QUEUE);
+        let led = self.shard.leads(self.queue);
         let before = std::mem::take(&mut self.asked.lock().out);
         let answers = std::mem::take(&mut self.answers);
         let inputs = match woken {
@@ -426,17 +423,17 @@ impl FullBroker {
 
     /// The epoch that this broker serves as leader.
     pub(crate) fn serves(&self) -> Option<Epoch> {
-        self.shard.serves(QUEUE)
+        self.shard.serves(self.queue)
     }
 }
 
 fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
     // Queues with three or more replicas use retry delays.
     let retries = (state.replicas.len() > 2).then_some(DELAYS);
-    let Workload { max_length, max_bytes, .. } = *workload;
+    let Workload { max_length, max_bytes, max_age_ms, .. } = *workload;
     let limits = QueueLimits { retries, max_length, max_bytes, ..QueueLimits::default() };
     QueueDefinition {
-        queue: QUEUE,
+        queue: workload.queue(),
         virtual_host: VirtualHost::default(),
         name: QueueName::new("q").expect("the name is valid"),
         replicas_wanted: state.replicas.len() as u8,
@@ -451,7 +448,11 @@ fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
-        behavior: QueueBehavior { group_by: workload.group_by.clone(), ..Default::default() },
+        behavior: QueueBehavior {
+            group_by: workload.group_by.clone(),
+            max_age_ms,
+            ..Default::default()
+        },
         unknown: UnknownFields::new(),
     }
 }

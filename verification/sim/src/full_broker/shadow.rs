@@ -6,21 +6,20 @@ use std::collections::BTreeMap;
 
 use bellwether_journal::{LogCondition, Logs, ReadResult};
 use bellwether_log::Batch;
-use bellwether_protocol::ids::{Offset, StoreId};
+use bellwether_protocol::ids::{Offset, QueueId, StoreId};
 
 use super::process::FullBroker;
 use crate::disk::{Disk, Image, Write};
-use crate::process::QUEUE;
 
 /// Bytes per read.
 const READ_BYTES: usize = 1024 * 1024;
 
 /// The batches from `from` to `end`, from the cache or the disk.
-pub(super) fn read(logs: &Logs, from: Offset, end: Offset) -> Vec<Batch> {
+pub(super) fn read(logs: &Logs, queue: QueueId, from: Offset, end: Offset) -> Vec<Batch> {
     let mut batches: Vec<Batch> = Vec::new();
     let mut next = from;
     while next < end {
-        let some = match logs.read(QUEUE, next, READ_BYTES) {
+        let some = match logs.read(queue, next, READ_BYTES) {
             ReadResult::Ready(some) => some,
             ReadResult::OnDisk(request) => request.run().expect("the log is readable"),
             ReadResult::Gone => break,
@@ -37,36 +36,39 @@ impl FullBroker {
     /// The log as this process sees it, including unsynced writes.
     pub(crate) fn log(&self) -> Image {
         let logs = self.shard.logs();
-        if !logs.contains(QUEUE) || logs.condition(QUEUE) != Some(&LogCondition::Ok) {
+        if !logs.contains(self.queue) || logs.condition(self.queue) != Some(&LogCondition::Ok) {
             return Image::default();
         }
-        image_of(logs, logs.end(QUEUE))
+        image_of(logs, self.queue, logs.end(self.queue))
     }
 
     /// Mirrors newly durable batches and truncations to the shadow disk.
     pub(super) fn note_durable(&mut self, disk: &mut Disk) {
         let logs = self.shard.logs();
-        if !logs.contains(QUEUE) {
+        if !logs.contains(self.queue) {
             if self.shadowed.take().is_some() {
                 // The next store id is not known yet, so use one that no state names.
                 disk.record_durable(&Write::Drop(StoreId(uuid::Uuid::nil())));
             }
             return;
         }
-        let is_used = logs.condition(QUEUE) == Some(&LogCondition::Ok);
+        let is_used = logs.condition(self.queue) == Some(&LogCondition::Ok);
         // The corruption was only reported to the shard, so the data is intact while the log is in
         // use.
         disk.keep_corrupt(is_used);
         if !is_used {
             return;
         }
-        let (store, durable) = (logs.store(QUEUE), logs.durable(QUEUE));
-        let installs = self.shard.installs(QUEUE);
+        let (store, durable) = (logs.store(self.queue), logs.durable(self.queue));
+        let installs = self.shard.installs(self.queue);
         let installed = std::mem::replace(&mut self.installing, installs) && !installs;
         if self.shadowed != Some(store) || installed {
             // A snapshot replaced the log, or a new log was created.
             self.shadowed = Some(store);
-            return disk.record_durable(&Write::Replace(Box::new(image_of(logs, durable)), store));
+            return disk.record_durable(&Write::Replace(
+                Box::new(image_of(logs, self.queue, durable)),
+                store,
+            ));
         }
         if !disk.holds() {
             return;
@@ -75,7 +77,7 @@ impl FullBroker {
         if durable < known {
             disk.record_durable(&Write::Truncate(durable));
         } else if durable > known {
-            for batch in read(logs, known, durable) {
+            for batch in read(logs, self.queue, known, durable) {
                 disk.record_durable(&Write::Append(batch));
             }
         }
@@ -89,17 +91,17 @@ impl FullBroker {
             return None;
         }
         let logs = self.shard.logs();
-        if !logs.contains(QUEUE) {
+        if !logs.contains(self.queue) {
             return Some(format!("the log is gone; it was durable up to {}", known.end));
         }
-        if let Some(LogCondition::Corrupt(what)) = logs.condition(QUEUE) {
+        if let Some(LogCondition::Corrupt(what)) = logs.condition(self.queue) {
             return Some(format!("the log was recovered as corrupt: {what}"));
         }
-        let (start, end) = (logs.start(QUEUE), logs.end(QUEUE));
+        let (start, end) = (logs.start(self.queue), logs.end(self.queue));
         if end < known.end {
             return Some(format!("the log ends at {end}; it was durable up to {}", known.end));
         }
-        let here = read(logs, start.max(known.start), known.end);
+        let here = read(logs, self.queue, start.max(known.start), known.end);
         let other = here.iter().find(|batch| known.batches.get(&batch.base()) != Some(*batch));
         other.map(|batch| {
             let was = known.batches.get(&batch.base());
@@ -108,14 +110,17 @@ impl FullBroker {
     }
 }
 
-fn image_of(logs: &Logs, end: Offset) -> Image {
-    let start = logs.start(QUEUE);
-    let mut epochs = logs.epochs(QUEUE).clone();
+fn image_of(logs: &Logs, queue: QueueId, end: Offset) -> Image {
+    let start = logs.start(queue);
+    let mut epochs = logs.epochs(queue).clone();
     epochs.truncate(end);
     Image {
         start,
         end,
-        batches: read(logs, start, end).into_iter().map(|batch| (batch.base(), batch)).collect(),
+        batches: read(logs, queue, start, end)
+            .into_iter()
+            .map(|batch| (batch.base(), batch))
+            .collect(),
         live: BTreeMap::new(),
         epochs,
         checkpoint: None,

@@ -14,7 +14,6 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use super::process::FullBroker;
 use crate::disk::{Checkpoint, Image};
 use crate::ports::Output;
-use crate::process::QUEUE;
 
 /// Ranges per request.
 const RANGES_PER_READ: usize = 4;
@@ -52,7 +51,7 @@ enum SnapshotProgress {
 impl FullBroker {
     pub(super) fn snapshot_asked(&mut self, to: BrokerLife, epoch: Epoch, fetch: u64) {
         let (reply, head) = oneshot::channel();
-        self.mailbox.push_back(ShardInput::SnapshotRequested { queue: QUEUE, epoch, reply });
+        self.mailbox.push_back(ShardInput::SnapshotRequested { queue: self.queue, epoch, reply });
         self.outgoing.push(OutgoingSnapshot { to, epoch, fetch, waits_for: WaitsFor::Head(head) });
     }
 
@@ -133,7 +132,7 @@ impl FullBroker {
         }
         let asked = ranges.len();
         let (reply, more) = oneshot::channel();
-        self.mailbox.push_back(ShardInput::SnapshotMore { queue: QUEUE, ranges, reply });
+        self.mailbox.push_back(ShardInput::SnapshotMore { queue: self.queue, ranges, reply });
         let sending = Sending { head, left, asked, live, reply: more };
         SnapshotProgress::NotYet(OutgoingSnapshot {
             to,
@@ -150,7 +149,7 @@ impl FullBroker {
             None => vec![SnapshotPart::Failed("the connection broke".to_owned())],
         };
         for part in parts {
-            let update = PeerEvent::Snapshot { queue: QUEUE, fetch, part };
+            let update = PeerEvent::Snapshot { queue: self.queue, fetch, part };
             self.mailbox.push_back(ShardInput::Peer(update));
         }
     }

@@ -1,0 +1,240 @@
+//! A simulated reader of a stream. It resumes as the bundled client does, and checks that it sees no
+//! gap and no repeat.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellwether_protocol::client::Settlement;
+use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
+use bellwether_protocol::names::CursorName;
+use bellwether_protocol::stream::{ReadProgress, ReadTerms, ReaderAttached, StreamPosition};
+use bellwether_queue::merged;
+
+use crate::checker::Violation;
+use crate::client_protocol::{MessageId, Reply, Request};
+use crate::clients::Numbers;
+use crate::counts::Feature;
+use crate::random::Random;
+use crate::stream_rule::{StreamRule, require};
+
+#[derive(Default)]
+pub struct Reader {
+    prefetch: u32,
+    terms: ReadTerms,
+    /// The key of the current attachment. 0 if there is none.
+    key: u64,
+    attached: Option<Epoch>,
+    held: BTreeSet<Offset>,
+    /// The unconfirmed settles by number, each with the offset that the cursor has reached once it
+    /// is confirmed.
+    settling: BTreeMap<u64, Offset>,
+    next_number: u64,
+    /// The last message received.
+    last: Option<(Offset, MessageId)>,
+}
+
+impl Reader {
+    /// Most readers share one of two cursors.
+    pub fn new(random: &mut Random) -> Reader {
+        let cursor = random.pick(&[None, None, Some("a"), Some("a"), Some("a"), Some("b")]);
+        let cursor = cursor.copied().flatten();
+        let cursor = cursor.map(|name| CursorName::new(name).expect("the name is valid"));
+        let terms = ReadTerms { cursor, ..ReadTerms::default() };
+        Reader { prefetch: random.between(1, 60) as u32, terms, ..Reader::default() }
+    }
+
+    pub fn take_turn(
+        &mut self,
+        random: &mut Random,
+        numbers: &mut Numbers,
+        stream: &mut StreamRule,
+        quiet: bool,
+    ) -> Option<Request> {
+        let Some(epoch) = self.attached else {
+            return (self.key == 0).then(|| self.attach(random, numbers, stream));
+        };
+        let consumer = self.key;
+        // Only a new reader gets a requeued message again.
+        let has_requeued = self.terms.progress.is_some_and(|progress| progress.requeued.is_some());
+        let leaves = if quiet { has_requeued } else { random.one_in(150) };
+        if leaves {
+            self.lost();
+            if quiet || random.chance(50) {
+                (self.terms.progress, self.last) = (None, None);
+                self.held.clear();
+            }
+            return Some(Request::Detach { consumer });
+        }
+        let some: Vec<_> =
+            self.held.iter().copied().filter(|_| quiet || random.chance(60)).collect();
+        let settlement = match random.between(0, 299) {
+            0 if !quiet => Settlement::Return,
+            1..20 => Settlement::Reject,
+            _ => Settlement::Ack,
+        };
+        for offset in &some {
+            self.held.remove(offset);
+            match &self.terms.cursor {
+                _ if settlement == Settlement::Return => self.terms.on_requeued(*offset),
+                Some(cursor) => stream.finishes(cursor, *offset),
+                None => {}
+            }
+        }
+        let progress = self.terms.progress.filter(|_| !some.is_empty())?;
+        let unfinished = self.held.first().copied().into_iter().chain(progress.requeued);
+        self.next_number += 1;
+        let (number, ranges) = (self.next_number, ranges_of(some));
+        self.settling.insert(number, unfinished.fold(progress.next, Offset::min));
+        Some(Request::Settle { consumer, number, epoch, settlement, ranges })
+    }
+
+    fn attach(
+        &mut self,
+        random: &mut Random,
+        numbers: &mut Numbers,
+        stream: &mut StreamRule,
+    ) -> Request {
+        self.key = numbers.new_consumer();
+        if self.terms.progress.is_none() {
+            let offset = Offset(random.between(stream.first.0.saturating_sub(20), stream.end().0));
+            self.terms.reader = self.key;
+            self.terms.start = match (random.between(0, 3), stream.message(offset)) {
+                (0, _) => StreamPosition::First,
+                (1, Some(_)) => StreamPosition::Offset(offset.0),
+                (2, Some((_, time_ms))) => StreamPosition::Time(time_ms),
+                _ => StreamPosition::Next,
+            };
+        }
+        stream.attaches(self.key, &self.terms);
+        let (terms, claim) = (Box::new(self.terms.clone()), ranges_of(self.held.iter().copied()));
+        Request::Read { consumer: self.key, prefetch: self.prefetch, terms, claim }
+    }
+
+    /// Handles a reply. Returns `false` if the client must find another broker.
+    ///
+    /// # Errors
+    /// The reply violates a guarantee.
+    pub fn handle_reply(
+        &mut self,
+        reply: Reply,
+        stream: &mut StreamRule,
+    ) -> Result<bool, Violation> {
+        match reply {
+            Reply::ReaderAttached { consumer, attached } if consumer == self.key => {
+                self.check_position(attached, stream)?;
+                (self.attached, self.terms.progress) =
+                    (Some(attached.progress.epoch), Some(attached.progress));
+                self.held.retain(|_| attached.has_resumed);
+            }
+            Reply::Deliver { consumer, messages, .. } if consumer == self.key => {
+                for (offset, id) in messages {
+                    self.advance(OffsetRange::new(offset, offset.plus(1)), stream)?;
+                    self.held.insert(offset);
+                    self.last = Some((offset, id));
+                }
+                require("G6", self.held.len() <= self.prefetch as usize, || {
+                    format!("a reader holds {:?} with a prefetch of {}", self.held, self.prefetch)
+                })?;
+            }
+            Reply::Missed { consumer, range } if consumer == self.key => {
+                stream.used.insert(Feature::Overtaken);
+                require("G16", range.end <= stream.first || !self.is_current(stream), || {
+                    format!("a reader missed {range:?}, but {} is retained", stream.first)
+                })?;
+                self.advance(range, stream)?;
+            }
+            Reply::Settled { consumer, number } if consumer == self.key => {
+                let reached = self.settling.remove(&number).filter(|_| self.is_current(stream));
+                if let Some(name) = &self.terms.cursor {
+                    let committed = stream.cursor(name);
+                    require("G17", committed >= reached, || {
+                        format!("acks below {reached:?} are confirmed; {name} is at {committed:?}")
+                    })?;
+                }
+            }
+            Reply::SettleFailed { consumer, .. } | Reply::Closed { consumer }
+                if consumer == self.key =>
+            {
+                self.lost();
+                return Ok(false);
+            }
+            _ => {}
+        }
+        Ok(true)
+    }
+
+    /// Checks that `range` follows what the reader has. A standby starts at its cursor, which the
+    /// stream rule keeps from passing an unacked message.
+    fn advance(&mut self, range: OffsetRange, stream: &StreamRule) -> Result<(), Violation> {
+        let ReadProgress { next, is_active, .. } =
+            self.terms.progress.expect("a delivery follows the attach");
+        self.terms.on_delivered(range.end);
+        if is_active {
+            return require("G16", range.first == next, || {
+                format!("a reader at {next} receives {range:?}")
+            });
+        }
+        let cursor = self.terms.cursor.as_ref().and_then(|name| stream.cursor(name));
+        let is_behind = cursor > Some(range.first.max(stream.first));
+        require("G17", !is_behind || !self.is_current(stream), || {
+            format!("a standby starts with {range:?}, before its cursor at {cursor:?}")
+        })
+    }
+
+    /// Checks where a reader without a cursor starts or continues.
+    fn check_position(
+        &self,
+        ReaderAttached { progress, has_resumed }: ReaderAttached,
+        stream: &mut StreamRule,
+    ) -> Result<(), Violation> {
+        let next = progress.next;
+        if has_resumed && self.terms.progress.is_some_and(|was| was.epoch < progress.epoch) {
+            stream.used.insert(Feature::ReaderResumed);
+        }
+        if self.terms.cursor.is_some() || !stream.is_current(progress.epoch) {
+            return Ok(());
+        }
+        // Retention may have removed more since the broker answered.
+        let is_at = |wanted: Offset| (wanted..=wanted.max(stream.first)).contains(&next);
+        let is_right = match (self.terms.progress, self.terms.start) {
+            (Some(was), _) if stream.is_current(was.epoch) => has_resumed && next == was.next,
+            // After an unclean election, it must not continue behind a message that was replaced.
+            (Some(_), _) => self.last.is_none_or(|(offset, id)| {
+                let is_kept = stream.message(offset).is_some_and(|(kept, _)| kept == id);
+                is_kept || next <= offset.max(stream.first)
+            }),
+            (None, StreamPosition::First) => is_at(Offset(0)),
+            (None, StreamPosition::Offset(offset)) => is_at(Offset(offset)),
+            (None, StreamPosition::Time(time_ms)) => {
+                stream.used.insert(Feature::SoughtByTime);
+                is_at(stream.offset_at(time_ms))
+            }
+            (None, _) => next <= stream.end(),
+        };
+        require("G16", is_right, || format!("a reader is put at {next}: {:?}", self.terms))
+    }
+
+    fn is_current(&self, stream: &StreamRule) -> bool {
+        self.attached.is_some_and(|epoch| stream.is_current(epoch))
+    }
+
+    /// Whether the reader, or its cursor, has finished with every retained message.
+    #[must_use]
+    pub fn is_done(&self, stream: &StreamRule) -> bool {
+        let next = match &self.terms.cursor {
+            Some(name) => stream.cursor(name),
+            None => self.terms.progress.map(|progress| progress.next),
+        };
+        self.attached.is_some() && self.held.is_empty() && next >= Some(stream.end())
+    }
+
+    /// Handles a lost connection. The reader claims what it holds at the next leader, and its
+    /// position there stands for the unconfirmed settles.
+    pub fn lost(&mut self) {
+        (self.key, self.attached) = (0, None);
+        self.settling.clear();
+    }
+}
+
+fn ranges_of(offsets: impl IntoIterator<Item = Offset>) -> Vec<OffsetRange> {
+    merged(offsets.into_iter().map(|offset| OffsetRange::new(offset, offset.plus(1))).collect())
+}

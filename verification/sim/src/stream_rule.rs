@@ -1,0 +1,204 @@
+//! The reference model of a stream: its offsets and retention (guarantee G16) and its cursors
+//! (G17). It follows the committed records and what the readers did, and uses no broker's state.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bellwether_log::{Batch, Cursor, Record};
+use bellwether_protocol::ids::{Epoch, Offset};
+use bellwether_protocol::names::CursorName;
+use bellwether_protocol::stream::ReadTerms;
+
+use crate::checker::Violation;
+use crate::client_protocol::{MessageId, ids_in};
+use crate::counts::Feature;
+use crate::workload::Workload;
+
+/// Fails with a violation of `guarantee` unless the condition `holds`.
+pub(crate) fn require(
+    guarantee: &'static str,
+    holds: bool,
+    what: impl FnOnce() -> String,
+) -> Result<(), Violation> {
+    if holds { Ok(()) } else { Err(Violation { guarantee, what: what() }) }
+}
+
+/// A committed batch of messages that retention has not removed.
+struct Retained {
+    log_end: Offset,
+    stream_end: Offset,
+    bytes: u64,
+    time_ms: u64,
+}
+
+#[derive(Default)]
+pub struct StreamRule {
+    /// Whether the history's queue is a stream.
+    pub is_used: bool,
+    pub used: BTreeSet<Feature>,
+    max_bytes: Option<u64>,
+    max_age_ms: Option<u64>,
+    /// Each committed message and its time, by stream offset.
+    messages: Vec<(MessageId, u64)>,
+    retained: VecDeque<Retained>,
+    retained_bytes: u64,
+    /// The stream offset of the oldest retained message.
+    pub first: Offset,
+    /// The log time that the leader of an epoch must have reached to remove what it did. A `Trim`
+    /// record has no time, so the leader's next message is checked instead.
+    trimmed_at: Option<(Epoch, u64)>,
+    cursors: BTreeMap<CursorName, Cursor>,
+    /// The offsets that the readers of each cursor have acked or rejected.
+    finished: BTreeSet<(CursorName, Offset)>,
+    /// The cursor and the reader behind each attachment that has a cursor.
+    attachments: BTreeMap<u64, (CursorName, u64)>,
+    /// The epoch of the last unclean election. What earlier leaders said no longer holds.
+    forced: Epoch,
+}
+
+impl StreamRule {
+    #[must_use]
+    pub fn new(workload: &Workload) -> StreamRule {
+        let Workload { max_bytes, max_age_ms, .. } = *workload;
+        StreamRule { is_used: true, max_bytes, max_age_ms, ..StreamRule::default() }
+    }
+
+    /// The stream offset of the next message.
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        Offset(self.messages.len() as u64)
+    }
+
+    /// The message at a stream offset, with its time.
+    #[must_use]
+    pub fn message(&self, offset: Offset) -> Option<(MessageId, u64)> {
+        self.messages.get(offset.0 as usize).copied()
+    }
+
+    /// The stream offset of the first message that was stored at or after `time_ms`.
+    #[must_use]
+    pub fn offset_at(&self, time_ms: u64) -> Offset {
+        Offset(self.messages.partition_point(|(_, at_ms)| *at_ms < time_ms) as u64)
+    }
+
+    /// The committed offset of a cursor.
+    #[must_use]
+    pub fn cursor(&self, name: &CursorName) -> Option<Offset> {
+        self.cursors.get(name).map(|cursor| cursor.offset)
+    }
+
+    /// Whether no unclean election has followed the leader of `epoch`.
+    #[must_use]
+    pub fn is_current(&self, epoch: Epoch) -> bool {
+        epoch >= self.forced
+    }
+
+    pub fn attaches(&mut self, consumer: u64, terms: &ReadTerms) {
+        self.attachments.extend(terms.cursor.clone().map(|name| (consumer, (name, terms.reader))));
+    }
+
+    pub fn finishes(&mut self, cursor: &CursorName, offset: Offset) {
+        self.finished.insert((cursor.clone(), offset));
+    }
+
+    /// Starts over after an unclean election. The surviving records are committed again.
+    pub fn forget_log(&mut self, forced: Epoch) {
+        self.messages.clear();
+        self.retained.clear();
+        self.cursors.clear();
+        (self.retained_bytes, self.first, self.trimmed_at) = (0, Offset(0), None);
+        self.forced = forced;
+    }
+
+    /// Checks the next committed record.
+    ///
+    /// # Errors
+    /// The record violates a guarantee.
+    pub fn committed(&mut self, batch: &Batch, record: &Record) -> Result<(), Violation> {
+        match record {
+            Record::Enqueue(enqueue) if self.is_used => {
+                let (time_ms, bytes) = (enqueue.time_ms, batch.bytes().len() as u64);
+                let trimmed = self.trimmed_at.take().filter(|(epoch, _)| *epoch == batch.epoch());
+                let last_ms = self.messages.last().map_or(0, |(_, at_ms)| *at_ms);
+                self.messages.extend(ids_in(&enqueue.messages).into_iter().map(|id| (id, time_ms)));
+                let (log_end, stream_end) = (batch.end(), self.end());
+                self.retained.push_back(Retained { log_end, stream_end, bytes, time_ms });
+                self.retained_bytes += bytes;
+                require("G16", time_ms >= last_ms, || {
+                    format!("the time of {batch:?} is {time_ms} ms, after one of {last_ms} ms")
+                })?;
+                require("G16", trimmed.is_none_or(|(_, due_ms)| due_ms <= time_ms), || {
+                    format!("messages were removed by {time_ms} ms, before their age: {trimmed:?}")
+                })
+            }
+            Record::Trim { below } => self.trim(batch.epoch(), *below),
+            Record::Cursors(changes) => changes.iter().try_for_each(|(name, cursor)| {
+                self.move_cursor(name, cursor.expect("no simulated operator deletes a cursor"))
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    fn trim(&mut self, epoch: Epoch, below: Offset) -> Result<(), Violation> {
+        while self.retained.front().is_some_and(|oldest| oldest.log_end <= below)
+            && let Some(oldest) = self.retained.pop_front()
+        {
+            (self.first, self.retained_bytes) =
+                (oldest.stream_end, self.retained_bytes - oldest.bytes);
+            if self.max_bytes.is_some_and(|max| self.retained_bytes >= max) {
+                self.used.insert(Feature::TrimmedBySize);
+                continue;
+            }
+            self.trimmed_at = self.max_age_ms.map(|age_ms| (epoch, oldest.time_ms + age_ms));
+            self.used.insert(Feature::TrimmedByAge);
+            require("G16", self.trimmed_at.is_some(), || {
+                format!("retention left {} bytes, less than the limit", self.retained_bytes)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn move_cursor(&mut self, name: &CursorName, cursor: Cursor) -> Result<(), Violation> {
+        let Some(before) = self.cursors.insert(name.clone(), cursor) else { return Ok(()) };
+        if before.reader != cursor.reader {
+            self.used.insert(Feature::CursorPassedOn);
+        }
+        require("G17", before.offset <= cursor.offset, || {
+            format!("cursor {name} moved back from {} to {}", before.offset, cursor.offset)
+        })?;
+        let mut passed = (before.offset.max(self.first).0..cursor.offset.0).map(Offset);
+        let unacked = passed.find(|offset| !self.finished.contains(&(name.clone(), *offset)));
+        require("G17", unacked.is_none(), || {
+            format!("cursor {name} moved to {}, past the unacked {unacked:?}", cursor.offset)
+        })
+    }
+
+    /// Checks messages that a broker writes to the reader attached as `consumer`.
+    ///
+    /// # Errors
+    /// A message has another offset in the committed log, or the reader's cursor has another reader.
+    pub fn check_delivery(
+        &self,
+        consumer: u64,
+        messages: &[(Offset, MessageId)],
+    ) -> Result<(), Violation> {
+        for (offset, id) in messages {
+            let committed = self.message(*offset).map(|(id, _)| id);
+            require("G16", committed == Some(*id), || {
+                format!("{id:?} is delivered at {offset}, where {committed:?} is committed")
+            })?;
+        }
+        let Some((name, reader)) = self.attachments.get(&consumer) else { return Ok(()) };
+        let active = self.cursors.get(name).and_then(|cursor| cursor.reader);
+        require("G17", active == Some(*reader), || {
+            format!("reader {reader} receives messages, but cursor {name} belongs to {active:?}")
+        })
+    }
+
+    /// What retention has yet to remove once nothing more is published.
+    #[must_use]
+    pub fn unsettled(&self) -> Option<String> {
+        let others = self.retained_bytes - self.retained.front()?.bytes;
+        (self.max_age_ms.is_some() || self.max_bytes.is_some_and(|max| others >= max))
+            .then(|| format!("the stream still retains {} bytes", self.retained_bytes))
+    }
+}
