@@ -14,12 +14,15 @@ use futures::FutureExt;
 use crate::system::{self, Queue};
 use crate::workload::{Exchange, Workload, topic_key};
 
-/// Declares a quorum queue with three replicas. On RabbitMQ, the node at `endpoint` leads it.
-pub async fn declare(endpoint: &Endpoint, queue: &str) -> Result<()> {
-    let arguments = Table::from_iter([
-        ("x-queue-type", Field::text("quorum")),
-        ("x-quorum-initial-group-size", Field::I32(3)),
-    ]);
+/// The type of a queue with three replicas.
+pub const QUORUM: &str = "quorum";
+
+/// Declares a queue of `queue_type`, with three replicas unless it is a classic queue. On RabbitMQ,
+/// the node at `endpoint` leads it.
+pub async fn declare(endpoint: &Endpoint, queue: &str, queue_type: &str) -> Result<()> {
+    let replicas = (queue_type == QUORUM).then_some(("x-quorum-initial-group-size", Field::I32(3)));
+    let arguments =
+        [("x-queue-type", Field::text(queue_type))].into_iter().chain(replicas).collect();
     let mut connection = Connection::open(endpoint).await?;
     connection.declare_queue(queue, arguments).await?;
     connection.close().await
@@ -118,7 +121,8 @@ impl Consumer {
     ) -> Result<Consumer> {
         let prefetch = prefetch.context("an AMQP consumer needs a prefetch")?;
         let mut connection = Connection::open(endpoint).await?;
-        connection.consume(&queue.name, u16::try_from(prefetch)?).await?;
+        let terms = queue.is_stream.then(|| ("x-stream-offset", Field::text("first")));
+        connection.consume_with(&queue.name, prefetch.try_into()?, Table::from_iter(terms)).await?;
         Ok(Consumer { connection, last_tag: 0, acked_tag: 0 })
     }
 }

@@ -92,7 +92,7 @@ impl Servers {
     /// Cycles per second of all clients together. Fails if a published message was not stored.
     pub async fn rate(&self, cycle: Cycle, clients: usize, limit: Limit) -> Result<f64> {
         let queue = format!("churn-{:08x}", rand::random::<u32>());
-        amqp::declare(&self.endpoints[0], &queue).await?;
+        amqp::declare(&self.endpoints[0], &queue, amqp::QUORUM).await?;
         let started = Instant::now();
         let running = (0..clients).map(|client| self.repeat(cycle, client, &queue, limit));
         let cycles: u64 = try_join_all(running).await.context(cycle.name())?.into_iter().sum();

@@ -114,10 +114,13 @@ fn times(workload: &Workload, ours: &Medians, theirs: &Medians) -> Vec<Times> {
     let ratio = |at, a: Option<f64>, b: Option<f64>| Some(Times { at, times: a? / b? });
     match workload.course {
         // With one message at a time, throughput is the inverse of latency.
-        Course::TopSpeed if workload.window == 1 => {
+        Course::TopSpeed if workload.window == 1 && workload.producers == 1 => {
             vec![Times { at: "p50", times: theirs.confirm_p50_ms / ours.confirm_p50_ms }]
         }
-        Course::TopSpeed | Course::Drain | Course::ColdStart { .. } => {
+        Course::Probe { .. } | Course::Rpc => {
+            vec![Times { at: "p50", times: theirs.arrival_p50_ms / ours.arrival_p50_ms }]
+        }
+        Course::TopSpeed | Course::Drain | Course::Poll | Course::ColdStart { .. } => {
             vec![Times {
                 at: "speed",
                 times: ours.messages_per_second / theirs.messages_per_second,

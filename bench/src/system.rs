@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Result, bail};
+use bellwether_integration_tests::amqp::Endpoint;
 use bytes::Bytes;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,10 @@ pub enum System {
     #[value(name = "rabbitmq")]
     #[serde(rename = "rabbitmq")]
     RabbitMq,
+    /// RabbitMQ, classic queues, which have one replica
+    #[value(name = "rabbitmq-classic")]
+    #[serde(rename = "rabbitmq-classic")]
+    RabbitMqClassic,
     /// NATS JetStream with `sync_interval: always`
     NatsSyncing,
     /// NATS JetStream with default settings
@@ -42,6 +47,7 @@ impl System {
             System::Bellwether => "Bellwether",
             System::BellwetherAmqp => "Bellwether, AMQP",
             System::RabbitMq => "RabbitMQ",
+            System::RabbitMqClassic => "RabbitMQ, classic",
             System::NatsSyncing => "NATS, syncing",
             System::Nats => "NATS, default",
             System::Files => "Three plain files",
@@ -54,7 +60,10 @@ impl System {
             System::Bellwether | System::BellwetherAmqp => {
                 "synced (fdatasync) by every in-sync replica, of which there are at least two; here three"
             }
-            System::RabbitMq => "synced (fsync of the log) by a majority of the replicas",
+            System::RabbitMq => {
+                "synced (fsync of the log) by a majority of the replicas; in a stream, written by a majority and not synced"
+            }
+            System::RabbitMqClassic => "written by the one node that has the queue, not synced",
             System::NatsSyncing => "written and synced by a majority of the replicas",
             System::Nats => {
                 "written by a majority of the replicas, not synced: files are synced every two minutes"
@@ -92,6 +101,11 @@ pub trait Cluster: Sized {
     /// The process IDs of all servers and their supporting processes.
     fn processes(&self) -> &[u32];
 
+    /// The servers' AMQP ports, if workloads use them.
+    fn amqp_endpoints(&self) -> &[Endpoint] {
+        &[]
+    }
+
     /// Declares a durable queue with three replicas.
     async fn declare(&self, queue: &Queue) -> Result<()>;
 
@@ -118,6 +132,15 @@ pub struct Queue {
     pub name: String,
     /// The zero-based index. It spreads the leaders on systems where the client chooses them.
     pub number: usize,
+    pub is_stream: bool,
+}
+
+impl Queue {
+    /// The AMQP type: a stream, or else `usual`.
+    #[must_use]
+    pub fn queue_type(&self, usual: &'static str) -> &'static str {
+        if self.is_stream { "stream" } else { usual }
+    }
 }
 
 /// The server that a producer connects to if its client does not find the leader itself: the leader

@@ -14,7 +14,7 @@ type Row = (String, Vec<Option<String>>);
 /// All figure tables. Rows, columns and tables without a value are left out.
 #[must_use]
 pub fn tables(measured: &Measured<'_>) -> String {
-    let tables = [rates, latencies, bindings, cpu, churn_rates];
+    let tables = [rates, latencies, arrivals, bindings, cpu, churn_rates];
     tables.iter().map(|table| table(measured)).collect()
 }
 
@@ -36,7 +36,7 @@ fn rates(measured: &Measured<'_>) -> String {
             rows.push(row(measured, workload, suffix, |it| rate(it).map(grouped)));
         };
         match workload.course {
-            Course::TopSpeed | Course::HalfSpeed | Course::Drain => {
+            Course::TopSpeed | Course::HalfSpeed | Course::Drain | Course::Poll => {
                 add("", |it| Some(it.messages_per_second));
             }
             Course::ColdStart { .. } => {
@@ -47,7 +47,7 @@ fn rates(measured: &Measured<'_>) -> String {
                 add(": filling", |it| it.in_per_second);
                 add(": draining", |it| it.out_per_second);
             }
-            Course::Bind => {}
+            Course::Bind | Course::Probe { .. } | Course::Rpc => {}
         }
     }
     table("Messages per second", rows)
@@ -60,6 +60,16 @@ fn latencies(measured: &Measured<'_>) -> String {
     table("Confirm latency, ms: p50, p99", shown.map(|it| row(measured, it, "", cell)).collect())
 }
 
+fn arrivals(measured: &Measured<'_>) -> String {
+    let shown = WORKLOADS.iter().filter(|it| it.course.times_arrivals());
+    let cell =
+        |it: &Medians| Some(format!("{}, {}", short(it.arrival_p50_ms), short(it.arrival_p99_ms)));
+    table(
+        "Publish to delivery, ms: p50, p99",
+        shown.map(|it| row(measured, it, "", cell)).collect(),
+    )
+}
+
 fn bindings(measured: &Measured<'_>) -> String {
     let shown = WORKLOADS.iter().filter(|it| it.course == Course::Bind);
     let cell = |it: &Medians| it.bind_total_seconds.map(short);
@@ -67,7 +77,8 @@ fn bindings(measured: &Measured<'_>) -> String {
 }
 
 fn cpu(measured: &Measured<'_>) -> String {
-    let shown = WORKLOADS.iter().filter(|it| it.course != Course::Bind);
+    let shown =
+        WORKLOADS.iter().filter(|it| it.course != Course::Bind && !it.course.times_arrivals());
     let cell = |it: &Medians| {
         // The CPU time of plain files is not measured.
         (it.cores_busy > 0.0)

@@ -33,6 +33,8 @@ pub enum Trial {
     Scheduled,
     /// 1,000 active groups, and ten million messages in a million groups
     Groups,
+    /// Streams of 500 MiB and 5 GiB: rates, write amplification, memory, restart and seek time
+    Streams,
 }
 
 impl Trial {
@@ -57,6 +59,7 @@ impl Trial {
             Trial::Prices => "prices --rounds 3",
             Trial::Scheduled => "scheduled --messages 10000000",
             Trial::Groups => "groups --messages 10000000 --groups 1000000",
+            Trial::Streams => "streams --mib 500",
         };
         command.split(' ').collect()
     }

@@ -23,6 +23,8 @@ pub struct Workload {
     pub payload: usize,
     pub producers: usize,
     pub queues: usize,
+    /// The queues are streams, which their consumers read from the start.
+    pub is_stream: bool,
     pub routing: Routing,
     /// The most unconfirmed messages per producer.
     pub window: usize,
@@ -78,6 +80,21 @@ pub enum Course {
     ColdStart { bytes: usize, idle: Duration },
     /// Add one binding per routing key, one after another. Then check each with a message.
     Bind,
+    /// One message every 10 ms, timed from its publish to its delivery, while the workload `beside`
+    /// runs at top speed on other queues and threads.
+    Probe { beside: Option<&'static str> },
+    /// One transient request at a time, answered by direct reply-to.
+    Rpc,
+    /// Drain a backlog with `basic.get` and one ack per message.
+    Poll,
+}
+
+impl Course {
+    /// Whether its main figure is the time from a publish to a delivery.
+    #[must_use]
+    pub fn times_arrivals(self) -> bool {
+        matches!(self, Course::Probe { .. } | Course::Rpc)
+    }
 }
 
 /// An exchange that workloads share. Deleting a queue removes its bindings.
@@ -121,8 +138,12 @@ impl Workload {
         let is_basic = self.routing == Routing::RoundRobin && self.acks == Acks::Batched;
         let is_timed = matches!(self.course, Course::TopSpeed | Course::HalfSpeed);
         match system {
-            System::Bellwether => true,
+            // The trial `streams` measures native readers.
+            System::Bellwether => {
+                !self.is_stream && !matches!(self.course, Course::Rpc | Course::Poll)
+            }
             System::BellwetherAmqp | System::RabbitMq => self.acks != Acks::Worker,
+            System::RabbitMqClassic => self.acks != Acks::Worker && !self.is_stream,
             System::NatsSyncing | System::Nats => {
                 is_basic && (is_timed || self.course == Course::FillThenDrain)
             }

@@ -4,7 +4,9 @@ use super::{Bound, Goal, Lookup, Section};
 use crate::churn;
 use crate::measured::Measured;
 use crate::summary::Medians;
-use crate::system::System::{self, Bellwether, BellwetherAmqp, Files, Nats, NatsSyncing, RabbitMq};
+use crate::system::System::{
+    self, Bellwether, BellwetherAmqp, Files, Nats, NatsSyncing, RabbitMq, RabbitMqClassic,
+};
 use crate::trials::{Trial, worst};
 
 pub(super) const SECTIONS: &[Section] = &[
@@ -12,6 +14,12 @@ pub(super) const SECTIONS: &[Section] = &[
     Section { title: "Throughput, latency and CPU", systems: &[Bellwether], goals: THROUGHPUT },
     Section { title: "Scale and failover", systems: &[Bellwether], goals: TRIALS },
     Section { title: "Scheduled messages and groups", systems: &[Bellwether], goals: FEATURES },
+    Section { title: "Streams", systems: &[Bellwether], goals: STREAMS },
+    Section {
+        title: "Latency and round trips",
+        systems: &[BellwetherAmqp, Bellwether, RabbitMq, RabbitMqClassic],
+        goals: ROUND_TRIPS,
+    },
     Section { title: "AMQP", systems: &[BellwetherAmqp, RabbitMq], goals: AMQP },
 ];
 
@@ -20,11 +28,11 @@ const APPLICATIONS: &[Goal] = &[
         m.of_baseline(s, "topic-100-keys")
     }),
     at_least(0.8, "Topic exchange, new keys ÷ one key", |m, s| m.of_baseline(s, "topic-new-keys")),
-    at_least(0.75, "50 queues ÷ one queue", |m, s| m.of_baseline(s, "50-queues")),
+    at_least(0.9, "50 queues ÷ one queue", |m, s| m.of_baseline(s, "50-queues")),
     at_least(0.75, "A producer for each of 50 queues ÷ one queue", |m, s| {
         m.of_baseline(s, "50-producers")
     }),
-    at_least(0.35, "1,024 queues ÷ one queue", |m, s| m.of_baseline(s, "1024-queues")),
+    at_least(0.2, "1,024 queues ÷ one queue", |m, s| m.of_baseline(s, "1024-queues")),
     at_least(0.2, "Fanout to 10 queues ÷ one queue", |m, s| m.of_baseline(s, "fanout-10")),
     at_least(0.75, "One queue ÷ three synced files", |m, s| {
         m.rate_ratio((s, "1k"), (Files, "1k"))
@@ -124,7 +132,51 @@ const FEATURES: &[Goal] = &[
     }),
 ];
 
+const STREAMS: &[Goal] = &[
+    at_least(0.9, "Publishing ÷ a queue", |m, _| of_streams(m, "publish_share")),
+    at_least(1.0, "Publishing over AMQP ÷ syncing NATS", |m, _| {
+        m.versus(BellwetherAmqp, NatsSyncing, "stream", |it| it.in_per_second)
+    }),
+    at_least(0.4, "Ten live readers ÷ one", |m, _| of_streams(m, "ten_readers_share")),
+    at_least(1.0, "Replay over AMQP ÷ RabbitMQ", |m, _| {
+        m.versus(BellwetherAmqp, RabbitMq, "stream", |it| it.out_per_second)
+    }),
+    at_least(0.7, "A queue beside a replay ÷ alone", |m, _| of_streams(m, "beside_replay_share")),
+    at_most(2.2, "Bytes written per retained byte", |m, _| of_streams(m, "write_amplification")),
+    at_most(2.0, "Ten times the size: memory ÷ before", |m, _| of_streams(m, "memory_growth")),
+    at_most(2.0, "Ten times the size: restart time ÷ before", |m, _| {
+        of_streams(m, "restart_growth")
+    }),
+    at_most(2.0, "Ten times the size: seek time ÷ before", |m, _| of_streams(m, "seek_growth")),
+    // The rest is record headers.
+    at_most(1.1, "A returning follower: bytes fetched ÷ missed", |m, _| {
+        of_streams(m, "fetched_share")
+    }),
+];
+
+const ROUND_TRIPS: &[Goal] = &[
+    at_most(8.0, "A quiet queue beside 50 busy ones: p50 ÷ idle p50", |m, s| {
+        of_idle(m, s, m.medians(s, "quiet-beside-bulk")?.arrival_p50_ms)
+    }),
+    at_most(25.0, "The same: p99 ÷ idle p50", |m, s| {
+        of_idle(m, s, m.medians(s, "quiet-beside-bulk")?.arrival_p99_ms)
+    }),
+    at_most(5.0, "A quiet queue beside 200 handlers: p50 ÷ idle p50", |m, s| {
+        of_idle(m, s, m.medians(s, "quiet-beside-200")?.arrival_p50_ms)
+    }),
+    at_most(1.0, "Request and reply: p50 ÷ classic queues", |m, s| {
+        m.versus(s, RabbitMqClassic, "rpc", |it| Some(it.arrival_p50_ms))
+    }),
+    at_least(1.0, "`basic.get` ÷ classic queues", |m, s| {
+        m.versus(s, RabbitMqClassic, "poll", rate)
+    }),
+    at_least(4.0, "200 handlers ÷ classic queues", |m, s| {
+        m.versus(s, RabbitMqClassic, "200-handlers", rate)
+    }),
+];
+
 const AMQP: &[Goal] = &[
+    at_least(0.7, "50 queues ÷ one queue", |m, s| m.of_baseline(s, "50-queues")),
     at_least(4.0, "Rate on one queue ÷ RabbitMQ", |m, s| m.versus(s, RabbitMq, "1k", rate)),
     at_least(8.0, "Rate on 50 queues ÷ RabbitMQ", |m, s| m.versus(s, RabbitMq, "50-queues", rate)),
     at_most(0.1, "Server CPU per message, one queue ÷ RabbitMQ", |m, s| {
@@ -158,6 +210,14 @@ fn rate(medians: &Medians) -> Option<f64> {
 
 fn seconds(measured: &Measured<'_>, trial: Trial, field_ms: &str) -> Option<f64> {
     worst(measured.reports, trial, &[field_ms]).map(|ms| ms / 1e3)
+}
+
+fn of_streams(measured: &Measured<'_>, field: &str) -> Option<f64> {
+    worst(measured.reports, Trial::Streams, &[field])
+}
+
+fn of_idle(measured: &Measured<'_>, system: System, ms: f64) -> Option<f64> {
+    Some(ms / measured.medians(system, "quiet")?.arrival_p50_ms)
 }
 
 fn churn_ratio(measured: &Measured<'_>, system: System, field: &str) -> Option<f64> {

@@ -4,8 +4,10 @@
 mod body;
 mod consume;
 pub mod cpu;
+mod probe;
 mod produce;
 mod queues;
+mod round_trips;
 mod task_group;
 
 use std::time::{Duration, Instant};
@@ -71,6 +73,9 @@ pub async fn run<C: Cluster>(cluster: &C, workload: Workload, amount: Amount) ->
             let warm = flow(cluster, workload, count(cold.messages)).await?;
             Ok(Figures { warm_per_second: Some(warm.messages_per_second), ..cold })
         }
+        Course::Probe { beside } => probe::run(cluster, workload, beside, amount.time).await,
+        Course::Rpc => round_trips::rpc(cluster, workload, amount.time).await,
+        Course::Poll => round_trips::poll(cluster, workload, amount.time).await,
         Course::Bind => {
             let queues = Queues::declare(cluster, workload).await?;
             let (keys, bind_seconds) = queues.bind_each_key().await?;

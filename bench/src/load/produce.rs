@@ -29,6 +29,9 @@ pub enum Pace {
     Count { messages: u64, until: Instant },
     /// At `per_second` until `until`, regardless of earlier messages' confirms.
     Rate { per_second: f64, until: Instant },
+    /// One message per `interval` until `until`. Latency counts from its send, because the timer's
+    /// error would be as large as the latency of an idle queue.
+    Every { interval: Duration, until: Instant },
 }
 
 /// A producer's result.
@@ -53,7 +56,11 @@ impl Pace {
         match self {
             Pace::Until(until) if now < until => Due::Since(now),
             Pace::Count { messages, until } if sent < messages && now < until => Due::Since(now),
-            Pace::Until(_) | Pace::Count { .. } => Due::Never,
+            Pace::Every { interval, until } if now < until => {
+                let due = begun + interval * sent as u32;
+                if due <= now { Due::Since(now) } else { Due::At(due) }
+            }
+            Pace::Until(_) | Pace::Count { .. } | Pace::Every { .. } => Due::Never,
             Pace::Rate { per_second, until } => {
                 let exactly = Duration::from_secs_f64(sent as f64 / per_second);
                 let ticks = exactly.as_micros().div_ceil(TICK.as_micros());

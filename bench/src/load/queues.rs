@@ -38,7 +38,11 @@ pub struct Queues<'a, C> {
 impl<'a, C: Cluster> Queues<'a, C> {
     pub async fn declare(cluster: &'a C, workload: Workload) -> Result<Queues<'a, C>> {
         let run = rand::random::<u32>();
-        let queue = |number| Queue { name: format!("bench-{run:08x}-{number}"), number };
+        let queue = |number| Queue {
+            name: format!("bench-{run:08x}-{number}"),
+            number,
+            is_stream: workload.is_stream,
+        };
         let queues: Vec<Queue> = (0..workload.queues).map(queue).collect();
         let declaring = queues.iter().map(|queue| async move {
             let declared = cluster.declare(queue).await;
@@ -46,6 +50,16 @@ impl<'a, C: Cluster> Queues<'a, C> {
         });
         run_concurrently(declaring).await?;
         Ok(Queues { cluster, workload, queues })
+    }
+
+    pub fn first(&self) -> &Queue {
+        &self.queues[0]
+    }
+
+    /// Publishes without a consumer, and returns the number of messages.
+    pub async fn fill(&self, pace: impl Fn(Instant) -> Pace) -> Result<u64> {
+        let (producers, begun) = (self.connect_producers().await?, Instant::now());
+        Ok(total(&self.start_producing(producers, pace(begun), begun).all().await?))
     }
 
     /// Gives each queue one binding that matches every routing key, if there is an exchange.
@@ -211,7 +225,7 @@ impl<'a, C: Cluster> Queues<'a, C> {
         })
     }
 
-    async fn delete(&self) -> Result<()> {
+    pub async fn delete(&self) -> Result<()> {
         let deleting = self.queues.iter().map(|queue| async move {
             let deleted = self.cluster.delete(queue).await;
             deleted.with_context(|| format!("deleting {}", queue.name))

@@ -14,6 +14,7 @@ pub const ONE_KIB: Workload = Workload {
     payload: KIB,
     producers: 1,
     queues: 1,
+    is_stream: false,
     routing: Routing::RoundRobin,
     window: 1000,
     prefetch: Some(2000),
@@ -21,6 +22,16 @@ pub const ONE_KIB: Workload = Workload {
     course: Course::TopSpeed,
     baseline: None,
     skipped_on: &[],
+};
+
+const QUIET: Workload = Workload {
+    name: "quiet",
+    what: "A quiet queue on an idle cluster",
+    window: 100,
+    prefetch: Some(10),
+    acks: Acks::Each,
+    course: Course::Probe { beside: None },
+    ..ONE_KIB
 };
 
 /// All workloads, in the order in which they run.
@@ -66,6 +77,31 @@ pub const WORKLOADS: &[Workload] = &[
         // The rate is the limit. A smaller window would hide how long messages wait.
         window: 100_000,
         course: Course::HalfSpeed,
+        ..ONE_KIB
+    },
+    QUIET,
+    Workload {
+        name: "quiet-beside-bulk",
+        what: "The same beside 50 queues in rotation",
+        course: Course::Probe { beside: Some("50-queues") },
+        ..QUIET
+    },
+    Workload {
+        name: "quiet-beside-200",
+        what: "The same beside 200 producers with window 1",
+        course: Course::Probe { beside: Some("200-handlers") },
+        ..QUIET
+    },
+    Workload { name: "rpc", what: "A request and its direct reply", course: Course::Rpc, ..QUIET },
+    Workload { name: "poll", what: "Draining with `basic.get`", course: Course::Poll, ..ONE_KIB },
+    Workload {
+        name: "200-handlers",
+        what: "200 producers with window 1, 20 queues, one ack per message",
+        producers: 200,
+        queues: 20,
+        window: 1,
+        prefetch: Some(20),
+        acks: Acks::Each,
         ..ONE_KIB
     },
     Workload {
@@ -157,6 +193,13 @@ pub const WORKLOADS: &[Workload] = &[
     Workload {
         name: "backlog",
         what: "A backlog of a million messages (at most 20 s of filling)",
+        course: Course::FillThenDrain,
+        ..ONE_KIB
+    },
+    Workload {
+        name: "stream",
+        what: "The same in a stream",
+        is_stream: true,
         course: Course::FillThenDrain,
         ..ONE_KIB
     },

@@ -92,14 +92,19 @@ impl Connection {
 
     /// Starts a consumer with manual acks.
     pub async fn consume(&mut self, queue: &str, prefetch: u16) -> Result<()> {
+        self.consume_with(queue, prefetch, Table::default()).await
+    }
+
+    /// The same with consumer arguments.
+    pub async fn consume_with(&mut self, queue: &str, prefetch: u16, terms: Table) -> Result<()> {
         self.call(&Method::BasicQos { prefetch_size: 0, prefetch_count: prefetch, global: false })
             .await?;
-        self.start_consumer(queue, false).await
+        self.start_consumer(queue, false, terms).await
     }
 
     /// Starts a consumer with automatic acks.
     pub async fn consume_without_acks(&mut self, queue: &str) -> Result<()> {
-        self.start_consumer(queue, true).await
+        self.start_consumer(queue, true, Table::default()).await
     }
 
     /// Takes one message with an automatic ack.
@@ -153,7 +158,7 @@ impl Connection {
         }
     }
 
-    async fn start_consumer(&mut self, queue: &str, no_ack: bool) -> Result<()> {
+    async fn start_consumer(&mut self, queue: &str, no_ack: bool, arguments: Table) -> Result<()> {
         let consume = Method::BasicConsume {
             queue: queue.to_owned(),
             consumer_tag: String::new(),
@@ -161,7 +166,7 @@ impl Connection {
             no_ack,
             exclusive: false,
             nowait: false,
-            arguments: Table::default(),
+            arguments,
         };
         self.call(&consume).await.map(drop)
     }

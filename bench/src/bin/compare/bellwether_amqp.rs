@@ -46,8 +46,13 @@ impl system::Cluster for BellwetherAmqp {
         &self.processes
     }
 
+    fn amqp_endpoints(&self) -> &[Endpoint] {
+        &self.servers.endpoints
+    }
+
     async fn declare(&self, queue: &Queue) -> Result<()> {
-        amqp::declare(&self.servers.endpoints[queue.number % 3], &queue.name).await
+        let endpoint = &self.servers.endpoints[queue.number % 3];
+        amqp::declare(endpoint, &queue.name, queue.queue_type(amqp::QUORUM)).await
     }
 
     async fn delete(&self, queue: &Queue) -> Result<()> {

@@ -161,6 +161,7 @@ fn colour(system: System) -> RGBColor {
         System::Bellwether => RGBColor(0, 90, 160),
         System::BellwetherAmqp => RGBColor(85, 180, 235),
         System::RabbitMq => RGBColor(220, 110, 0),
+        System::RabbitMqClassic => RGBColor(240, 180, 90),
         System::NatsSyncing => RGBColor(0, 150, 110),
         System::Nats => RGBColor(190, 90, 160),
         System::Files => RGBColor(120, 120, 120),

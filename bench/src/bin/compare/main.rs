@@ -46,7 +46,7 @@ struct Options {
         value_enum,
         value_delimiter = ',',
         value_name = "NAMES",
-        default_value = "bellwether,bellwether-amqp,rabbitmq,nats-syncing,nats,files"
+        default_value = "bellwether,bellwether-amqp,rabbitmq,rabbitmq-classic,nats-syncing,nats,files"
     )]
     systems: Vec<System>,
     /// Workloads, separated by commas. They run in this order and may repeat. A system skips those

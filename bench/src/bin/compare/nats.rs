@@ -94,7 +94,10 @@ impl system::Cluster for Nats {
             subjects: vec![queue.name.clone()],
             // Acked messages are removed, as from a queue. Unlike work-queue retention, interest
             // retention allows cumulative acks.
-            retention: RetentionPolicy::Interest,
+            retention: match queue.is_stream {
+                true => RetentionPolicy::Limits,
+                false => RetentionPolicy::Interest,
+            },
             storage: StorageType::File,
             num_replicas: REPLICAS,
             ..Config::default()

@@ -1,4 +1,4 @@
-//! RabbitMQ: three nodes clustered from a static list, with quorum queues.
+//! RabbitMQ: three nodes clustered from a static list, with quorum or classic queues.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bellwether_bench::amqp;
 use bellwether_bench::churn::Servers;
-use bellwether_bench::system::{self, Launch, Queue};
+use bellwether_bench::system::{self, Launch, Queue, System};
 use bellwether_bench::workload::{Exchange, Workload};
 use bellwether_integration_tests::amqp::{Connection, Endpoint};
 use bellwether_integration_tests::eventually::eventually;
@@ -23,6 +23,7 @@ const READY_WITHIN: Duration = Duration::from_secs(180);
 pub struct RabbitMq {
     pub servers: Servers,
     version: String,
+    queue_type: &'static str,
     // Dropped last, in this order.
     _running: Vec<Process>,
     _nodes: Vec<Node>,
@@ -50,7 +51,7 @@ impl system::Cluster for RabbitMq {
     type Producer = amqp::Producer;
     type Consumer = amqp::Consumer;
 
-    async fn start(Launch { programs, .. }: Launch<'_>) -> Result<RabbitMq> {
+    async fn start(Launch { system, programs, .. }: Launch<'_>) -> Result<RabbitMq> {
         let dir = tempfile::Builder::new().prefix("bellwether-bench-rabbitmq-").tempdir()?;
         let installation = Installation::of(&programs.join("rabbitmq"), dir.path())?;
         let node = |number| {
@@ -71,19 +72,24 @@ impl system::Cluster for RabbitMq {
         let version =
             installation.run_tool(&nodes[0], "rabbitmq-diagnostics", &["server_version"]).await?;
         let servers = Servers { endpoints: nodes.iter().map(Node::endpoint).collect(), processes };
-        Ok(RabbitMq { servers, version, _running: running, _nodes: nodes, _dir: dir })
+        let queue_type = if system == System::RabbitMqClassic { "classic" } else { amqp::QUORUM };
+        Ok(RabbitMq { servers, version, queue_type, _running: running, _nodes: nodes, _dir: dir })
     }
 
     fn version(&self) -> String {
-        format!("RabbitMQ {}, quorum queues, default settings", self.version)
+        format!("RabbitMQ {}, {} queues, default settings", self.version, self.queue_type)
     }
 
     fn processes(&self) -> &[u32] {
         &self.servers.processes
     }
 
+    fn amqp_endpoints(&self) -> &[Endpoint] {
+        &self.servers.endpoints
+    }
+
     async fn declare(&self, queue: &Queue) -> Result<()> {
-        amqp::declare(self.leader_of(queue), &queue.name).await
+        amqp::declare(self.leader_of(queue), &queue.name, queue.queue_type(self.queue_type)).await
     }
 
     async fn delete(&self, queue: &Queue) -> Result<()> {

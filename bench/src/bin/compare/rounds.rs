@@ -21,7 +21,7 @@ use super::rabbitmq::RabbitMq;
 pub fn install(system: System, programs: &Path) -> Result<()> {
     let name = match system {
         System::Bellwether | System::BellwetherAmqp => "bellwether",
-        System::RabbitMq => "rabbitmq",
+        System::RabbitMq | System::RabbitMqClassic => "rabbitmq",
         System::NatsSyncing | System::Nats => "nats",
         System::Files => return Ok(()),
     };
@@ -49,12 +49,12 @@ pub async fn turn(
         // Plain files never start a cluster, so its type does not matter.
         System::Bellwether | System::Files => turn.run::<Bellwether>(record).await,
         System::BellwetherAmqp => turn.run::<BellwetherAmqp>(record).await,
-        System::RabbitMq => turn.run::<RabbitMq>(record).await,
+        System::RabbitMq | System::RabbitMqClassic => turn.run::<RabbitMq>(record).await,
         System::NatsSyncing | System::Nats => turn.run::<Nats>(record).await,
     }
 }
 
-/// Measures churn on a fresh cluster. Returns `None` for a system that does not speak AMQP.
+/// Measures churn on a fresh cluster. Returns `None` for a system without replicated AMQP queues.
 pub async fn churn(system: System, amount: Amount, programs: &Path) -> Result<Option<Value>> {
     let launch = Launch { system, programs, is_cold: false };
     match system {
@@ -66,7 +66,11 @@ pub async fn churn(system: System, amount: Amount, programs: &Path) -> Result<Op
             let cluster = RabbitMq::start(launch).await?;
             churn::measure(system, &cluster.servers, amount).await.map(Some)
         }
-        System::Bellwether | System::NatsSyncing | System::Nats | System::Files => Ok(None),
+        System::Bellwether
+        | System::RabbitMqClassic
+        | System::NatsSyncing
+        | System::Nats
+        | System::Files => Ok(None),
     }
 }
 

@@ -48,14 +48,17 @@ fn describe(figures: &Figures) -> String {
     if let Some(total) = figures.bind_total_seconds() {
         return format!("{total:>9.2} s, in blocks of {:.2?}", figures.bind_seconds);
     }
+    let arrival = &figures.arrival_ms;
     let warm = figures.warm_per_second.map(|rate| format!(" (warm: {rate:.0})"));
     format!(
-        "{:>9.0} messages/s{}, confirm p50 {:.2} ms, p99 {:.2} ms, \
+        "{:>9.0} messages/s{}, confirm p50 {:.2} ms, p99 {:.2} ms, delivery p50 {:.2} ms, p99 {:.2} ms, \
          CPU {:.1} µs in servers + {:.1} µs in clients, {:.1} cores busy",
         figures.messages_per_second,
         warm.unwrap_or_default(),
         figures.confirm_ms.p50,
         figures.confirm_ms.p99,
+        arrival.p50,
+        arrival.p99,
         figures.servers_cpu_us,
         figures.load_cpu_us,
         figures.cores_busy,

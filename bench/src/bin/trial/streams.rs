@@ -7,7 +7,8 @@ use bellwether_client::{Message, Reader, StreamOptions, StreamPosition};
 use bellwether_integration_tests::cluster::Cluster;
 use bytes::Bytes;
 use clap::{Args, value_parser};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::phases::{self, Limit};
@@ -18,6 +19,23 @@ const BODY_BYTES: usize = 1_024;
 
 /// The size of the streams and queues whose publish rates are compared.
 const RATE_MESSAGES: u64 = 300_000;
+
+/// The messages that a follower misses while it is down.
+const MISSED_MESSAGES: u64 = 20_000;
+
+/// Seeks and restarts per size; the median counts.
+const SEEKS: u32 = 21;
+const RESTARTS: usize = 3;
+
+/// What a stream of one size costs.
+#[derive(Serialize)]
+struct Costs {
+    resident_mib: u64,
+    seek_ms: f64,
+    restart_ms: f64,
+    /// The bytes that a returning follower fetched, relative to the bodies that it missed.
+    fetched_share: f64,
+}
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -49,17 +67,22 @@ pub async fn run(mut cluster: Cluster, options: &Options) -> Result<bool> {
 
     let driver = cluster.driver().await?;
     driver.declare_queue(QUEUE, 3, None).await?;
+    let write_amplification = write_amplification(&mut cluster).await?;
     driver.client().declare_stream(STREAM, StreamOptions::default()).await?;
     let messages = (options.mib << 20) / BODY_BYTES as u64;
     let small = grow(&mut cluster, messages).await?;
     let large = grow(&mut cluster, 9 * messages).await?;
 
     let time = Duration::from_secs(options.seconds);
-    let alone = phases::delivery_rate(&mut cluster, QUEUE, time, message).await?;
-    let replay = tokio::spawn(read(reader(&cluster, STREAM).await?, 10 * messages));
-    let beside = phases::delivery_rate(&mut cluster, QUEUE, time, message).await?;
-    ensure!(!replay.is_finished(), "the replay ended too early; raise --mib");
-    replay.await??;
+    let (mut alone, mut beside) = (Vec::new(), Vec::new());
+    for _ in 0..options.rounds {
+        alone.push(phases::delivery_rate(&mut cluster, QUEUE, time, message).await?);
+        let replay = tokio::spawn(read(reader(&cluster, STREAM).await?, 10 * messages));
+        beside.push(phases::delivery_rate(&mut cluster, QUEUE, time, message).await?);
+        ensure!(!replay.is_finished(), "the replay ended too early: {:?}", replay.await?);
+        replay.abort();
+    }
+    let (alone, beside) = (phases::median(alone)?, phases::median(beside)?);
     println!("a queue alone: {alone}\nbeside a replay: {beside}");
     let began = Instant::now();
     read(reader(&cluster, STREAM).await?, 10 * messages).await?;
@@ -71,6 +94,11 @@ pub async fn run(mut cluster: Cluster, options: &Options) -> Result<bool> {
         "ten_readers_share": ten / one,
         "replay_per_second": ((10 * messages) as f64 / began.elapsed().as_secs_f64()).round(),
         "beside_replay_share": beside.per_second / alone.per_second,
+        "write_amplification": write_amplification,
+        "memory_growth": large.resident_mib as f64 / small.resident_mib as f64,
+        "restart_growth": large.restart_ms / small.restart_ms,
+        "seek_growth": large.seek_ms / small.seek_ms,
+        "fetched_share": large.fetched_share.max(small.fetched_share),
         "small": small,
         "large": large,
         "ok": true,
@@ -99,29 +127,77 @@ async fn publish_rate(cluster: &mut Cluster, readers: Option<usize>) -> Result<p
     Ok(rate)
 }
 
-/// Adds messages to the stream, and measures a seek, a follower's restart and the memory.
-async fn grow(cluster: &mut Cluster, messages: u64) -> Result<Value> {
+/// The bytes that the worst broker writes per byte of a stream that grows slowly beside a busy queue.
+/// Compaction's copies of the queue's messages count against the stream.
+async fn write_amplification(cluster: &mut Cluster) -> Result<f64> {
+    const ROUNDS: u64 = 60;
+    const MESSAGES: u64 = 2_000;
+    const COPIED: &str = "bellwether_journal_relocated_bytes_total";
+    let (driver, name) = (cluster.driver().await?, "kept");
+    driver.client().declare_stream(name, StreamOptions::default()).await?;
+    cluster.whole(&[name, QUEUE]).await?;
+    let mut before = Vec::new();
+    for broker in cluster.brokers() {
+        before.push(broker.metric(COPIED).await?);
+    }
+    for round in 0..ROUNDS {
+        // The last third only keeps the messages.
+        if round < ROUNDS * 2 / 3 {
+            phases::publish_rate(cluster, name, Limit::Messages(MESSAGES), message).await?;
+        }
+        phases::delivery_rate(cluster, QUEUE, Duration::from_millis(400), message).await?;
+    }
+    let mut copied = 0.0;
+    for (broker, before) in cluster.brokers().iter().zip(before) {
+        copied = f64::max(copied, broker.metric(COPIED).await? - before);
+    }
+    let retained = driver.client().describe_stream(name).await?.bytes as f64;
+    driver.client().delete(name).await?;
+    Ok(1.0 + copied / retained)
+}
+
+/// Adds `messages` to the stream, and measures what it then costs.
+async fn grow(cluster: &mut Cluster, messages: u64) -> Result<Costs> {
     cluster.whole(&[STREAM]).await?;
     let began = Instant::now();
-    phases::publish_rate(cluster, STREAM, Limit::Messages(messages), message).await?;
-    let middle = StreamPosition::Ago(began.elapsed().as_millis() as u64 / 2);
-    let resident_mib = phases::resident_mib(cluster)?;
+    let first = Limit::Messages(messages.saturating_sub(MISSED_MESSAGES));
+    phases::publish_rate(cluster, STREAM, first, message).await?;
+    let resident_mib = phases::resident_mib(cluster)?.into_iter().max().context("no broker")?;
 
-    let driver = cluster.driver().await?;
-    let began = Instant::now();
-    driver.client().reader(STREAM).from(middle).prefetch(1).start().await?.next().await?;
-    let seek_ms = began.elapsed().as_secs_f64() * 1e3;
+    let (driver, mut seeks) = (cluster.driver().await?, Vec::new());
+    for part in 1..=SEEKS {
+        let ago = StreamPosition::Ago((began.elapsed() * part / SEEKS).as_millis() as u64);
+        let began = Instant::now();
+        driver.client().reader(STREAM).from(ago).prefetch(1).start().await?.next().await?;
+        seeks.push(began.elapsed());
+    }
 
-    let leader = cluster.leader_of(STREAM).await?;
-    let follower =
-        cluster.brokers().iter_mut().find(|broker| broker.id() != leader).context("no follower")?;
-    follower.kill()?;
-    let began = Instant::now();
-    follower.start()?;
-    follower.ready().await?;
-    let restart_ms = began.elapsed().as_millis() as u64;
-    cluster.whole(&[STREAM, QUEUE]).await?;
-    Ok(json!({ "resident_mib": resident_mib, "seek_ms": seek_ms, "restart_ms": restart_ms }))
+    let follower = cluster.leader_of(STREAM).await? % 3 + 1;
+    let (mut restarts, mut fetched) = (Vec::new(), 0.0);
+    for restart in 0..RESTARTS {
+        cluster.broker(follower).kill()?;
+        if restart == 0 {
+            phases::publish_rate(cluster, STREAM, Limit::Messages(MISSED_MESSAGES), message)
+                .await?;
+        }
+        let began = Instant::now();
+        cluster.broker(follower).start()?;
+        cluster.broker(follower).ready().await?;
+        restarts.push(began.elapsed());
+        cluster.whole(&[STREAM, QUEUE]).await?;
+        let follower = cluster.broker(follower);
+        let snapshots = follower.metric("bellwether_snapshots_received_total").await? as u64;
+        ensure!(snapshots == 0, "the returning follower needed a snapshot");
+        fetched += follower.metric("bellwether_replication_bytes_received_total").await?;
+    }
+    let fetched_share = fetched / (MISSED_MESSAGES * BODY_BYTES as u64) as f64;
+    let (seek_ms, restart_ms) = (median_ms(seeks), median_ms(restarts));
+    Ok(Costs { resident_mib, seek_ms, restart_ms, fetched_share })
+}
+
+fn median_ms(mut times: Vec<Duration>) -> f64 {
+    times.sort_unstable();
+    times[times.len() / 2].as_secs_f64() * 1e3
 }
 
 fn message(_: u64) -> Result<Message> {
