@@ -94,7 +94,8 @@ impl Attaches {
     }
 
     /// Attaches the readers whose position is known. Until a deposed leader's lease has ended, that
-    /// leader could still send to a cursor's previous reader.
+    /// leader could still send to a cursor's previous reader. And without a lease of its own, this
+    /// leader may be deposed, and lack the messages that a position refers to.
     pub fn process(
         &mut self,
         log: &mut ReplicatedLog,
@@ -102,7 +103,11 @@ impl Attaches {
         readers: &mut Readers,
         cursors: &mut Cursors,
     ) -> Result<(), Fault> {
-        if self.is_empty() || !log.may_dispatch(ctx.now) || !log.may_append() {
+        if self.is_empty()
+            || !log.may_dispatch(ctx.now)
+            || !log.may_append()
+            || !log.term().lease().is_valid(ctx.now)
+        {
             return Ok(());
         }
         for (key, mut attach) in std::mem::take(&mut self.0) {

@@ -100,6 +100,36 @@ fn scheduled_messages_and_groups_keep_their_guarantees() {
     }
 }
 
+/// Seeds whose histories use a stream. `sim-soak --whole --streams --cover` finds new ones.
+const STREAMS: [u64; 8] =
+    [200000009, 200000025, 200000027, 200000037, 200000040, 200000043, 200000050, 200000051];
+
+#[test]
+fn streams_keep_their_offsets_retention_and_cursors() {
+    let mut counts = Counts::default();
+    for seed in STREAMS {
+        counts.add(&run_and_check(seed, Mode::of(seed)).counts);
+    }
+    for feature in [
+        Feature::TrimmedByAge,
+        Feature::TrimmedBySize,
+        Feature::Overtaken,
+        Feature::ReaderResumed,
+        Feature::CursorPassedOn,
+        Feature::SoughtByTime,
+    ] {
+        assert!(counts.features.contains_key(&feature), "no history has {feature:?}");
+    }
+}
+
+#[test]
+fn stream_regression_seeds_violate_no_guarantee() {
+    // Retention removes messages while compaction copies them, which inflates the live bytes.
+    run_and_check(200_000_007, Safety);
+    // A reader asks a deposed leader for a time that only its successor has reached.
+    run_and_check(200_102_214, Liveness);
+}
+
 #[test]
 fn same_seed_gives_the_same_history() {
     for (seed, mode) in [(3, Liveness), (4, Safety)] {
