@@ -9,6 +9,7 @@
 //! *Invariant:* a turn never blocks, reads the clock only through [`crate::shard::ports::ClockAndIds`], and
 //! never lets hash order affect its output.
 
+mod activity;
 mod background_io;
 pub(crate) mod batch_slicer;
 mod context;

@@ -5,6 +5,9 @@
 //! starts in its queue. In a wave, everything for one queue shares that round, and a producer's
 //! publishes share a record. A held publish is merely late, as if it were still in the mailbox, and
 //! a held ack is unconfirmed, so no guarantee is at stake.
+//!
+//! Busy queues pay for their own batching: a publish is not held if both its queue and its producer
+//! are [quiet](Activity).
 
 use std::time::{Duration, Instant};
 
@@ -12,6 +15,7 @@ use bellwether_protocol::ids::{Offset, QueueId};
 use indexmap::IndexMap;
 use rustc_hash::FxBuildHasher;
 
+use super::activity::Activity;
 use super::input::{PeerEvent, QueuePublish, ShardInput};
 use super::turn::{QueueSet, Shard};
 
@@ -39,12 +43,14 @@ const HELD_PUBLISHES_PER_QUEUE: usize = 32;
 pub struct WaveThreshold {
     pub publishes: usize,
     pub queues: usize,
+    /// The most recent publishes that a quiet queue or producer may have; see [`Activity`].
+    pub quiet_publishes: u32,
 }
 
 impl Default for WaveThreshold {
     /// Below this, the shard has time for every round, and holding would only add latency.
     fn default() -> WaveThreshold {
-        WaveThreshold { publishes: 64, queues: 3 }
+        WaveThreshold { publishes: 64, queues: 3, quiet_publishes: 25 }
     }
 }
 
@@ -93,6 +99,7 @@ pub(super) struct Waves {
     held_bytes: usize,
     /// The queues whose acks are held.
     acked: QueueSet,
+    activity: Activity,
 }
 
 impl Waves {
@@ -104,13 +111,20 @@ impl Waves {
         self.acked.insert(queue);
     }
 
-    fn hold(&mut self, now: Instant, publish: QueuePublish) {
+    /// Holds a publish for the next wave, or returns it if it need not wait.
+    fn hold(&mut self, now: Instant, publish: QueuePublish) -> Option<QueuePublish> {
+        let recent = self.activity.record(now, &publish);
+        // It must not overtake an earlier publish to its queue (guarantee G5).
+        if recent <= self.threshold.quiet_publishes && !self.held.contains_key(&publish.queue) {
+            return Some(publish);
+        }
         if let Some(gathering) = &mut self.gathering {
             gathering.last_arrival = now;
         }
         self.held_publishes += 1;
         self.held_bytes += publish.messages.len();
         self.held.entry(publish.queue).or_default().push(publish);
+        None
     }
 
     /// Records that `publishes` were appended up to `end`. `waiting` counts all uncommitted requests
@@ -178,8 +192,10 @@ impl Shard {
         }
         match input {
             ShardInput::Publish(publishes) => {
-                let now = self.context.now;
-                publishes.into_iter().for_each(|publish| self.context.waves.hold(now, publish));
+                let (now, waves) = (self.context.now, &mut self.context.waves);
+                let quiet = publishes.into_iter().filter_map(|publish| waves.hold(now, publish));
+                let quiet = quiet.collect();
+                self.handle_input(ShardInput::Publish(quiet));
             }
             input if may_overtake_publishes(&input) => self.handle_input(input),
             input => {
@@ -191,8 +207,9 @@ impl Shard {
 
     /// Appends everything that is held, and stops holding for the rest of the turn.
     pub(super) fn start_wave(&mut self) {
-        let fresh = Waves { threshold: self.context.waves.threshold, ..Waves::default() };
-        let Waves { held, acked, .. } = std::mem::replace(&mut self.context.waves, fresh);
+        let Waves { threshold, activity, held, acked, .. } =
+            std::mem::take(&mut self.context.waves);
+        self.context.waves = Waves { threshold, activity, ..Waves::default() };
         for queue in acked {
             self.context.touch(queue);
         }

@@ -1,5 +1,7 @@
 //! Fetches single messages for a pull subscription.
 
+use std::pin::pin;
+
 use bellwether_protocol::client::{Request, Response};
 use bellwether_protocol::error::ErrorBody;
 use tokio::time::timeout;
@@ -33,15 +35,29 @@ impl Subscription {
             let Some(route) = shared.route().filter(|route| route.attachment == attachment) else {
                 continue;
             };
+            let mut counts =
+                pin!(shared.relay.request_counts(&shared.host, shared.queue, false, false));
+            let mut counted = None;
             if !shared.read(SubscriptionState::has_messages) {
-                match self.pull(&route).await {
+                // The count follows the pull on the link, so that both take one round trip.
+                let mut pull = pin!(self.pull(&route));
+                let pulled = loop {
+                    tokio::select! {
+                        biased;
+                        pulled = &mut pull => break pulled,
+                        early = &mut counts, if counted.is_none() => counted = Some(early),
+                    }
+                };
+                match pulled {
                     Some(true) => {}
                     Some(false) => return Ok(None),
                     None => continue,
                 }
             }
-            let counts = shared.relay.request_counts(&shared.host, shared.queue, false, false);
-            let ready = counts.await?.ready;
+            let ready = match counted {
+                Some(counted) => counted?.ready,
+                None => counts.await?.ready,
+            };
             // A failover since the pull may have lost the message's claim.
             if let Some(taken) = self.take(1) {
                 return Ok(Some((taken, ready)));

@@ -32,7 +32,7 @@ impl Leading {
             queue.log().lease_grants(incarnation(2)).extend(now + TIMEOUT);
             queue.log().renew_lease(ctx);
         });
-        world.shard.set_wave_threshold(WaveThreshold { publishes, queues: 1 });
+        world.shard.set_wave_threshold(WaveThreshold { publishes, queues: 1, quiet_publishes: 0 });
         Leading { world, now, follower, producer: Arc::default() }
     }
 
@@ -119,6 +119,26 @@ async fn publishes_beyond_the_threshold_wait_for_the_commit_and_then_share_a_rec
 
     leader.publish(message(50));
     assert_eq!(leader.world.numbers_by_record().len(), 4, "an idle shard holds nothing back");
+}
+
+#[tokio::test]
+async fn quiet_publishes_are_not_held_and_never_overtake_held_ones() {
+    let mut leader = Leading::new(1).await;
+    leader.world.shard.set_wave_threshold(WaveThreshold {
+        publishes: 1,
+        queues: 1,
+        quiet_publishes: 2,
+    });
+    [10, 20, 30, 40].into_iter().for_each(|number| leader.publish(message(number)));
+    assert_eq!(leader.world.numbers_by_record(), [[10], [20], [30]]);
+    // The queue is quiet again, but 40 is still held (guarantee G5).
+    leader.now += Duration::from_millis(200);
+    leader.publish(message(50));
+    assert_eq!(leader.world.numbers_by_record().len(), 3);
+    leader.commit().await;
+    leader.now += Duration::from_millis(50);
+    leader.turn(None);
+    assert_eq!(leader.world.numbers_by_record()[3..], [[40, 50]]);
 }
 
 /// G5 and G7.
