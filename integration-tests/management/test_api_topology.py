@@ -72,7 +72,7 @@ class Topology(ClusterTest):
         self.assertIn("exclusive", self.expect(400, self.http.put(f"{QUEUES}/mine"))["reason"])
 
     def test_bad_declarations_create_nothing(self):
-        for body in (b"{", b"[1]", {"durable": "x"}, {"arguments": {"x-queue-type": "stream"}}):
+        for body in (b"{", b"[1]", {"durable": "x"}, {"arguments": {"x-queue-type": "ring"}}):
             self.expect(400, self.http.put(f"{QUEUES}/bad", body))
         self.expect(404, self.http.get(f"{QUEUES}/bad"))
         self.expect(400, self.http.put(f"{QUEUES}/{'x' * 256}"))

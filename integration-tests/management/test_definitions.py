@@ -91,7 +91,7 @@ class ImportedFile(DefinitionsTest):
     def test_a_second_import_changes_nothing_and_names_what_it_skips(self):
         output = self.restore(FIXTURE)
         self.assertIn("nothing to change", output)
-        self.assertIn('skipped queue "history" in vhost "shop": streams are not supported', output)
+        self.assertEqual(self.http.get("/api/queues/shop/history").json["type"], "stream")
         self.assertIn('skipped binding "later -> orders.new (retry)"', output)
         report = self.http.post("/api/definitions?report=true", FIXTURE.read_bytes())
         self.assertEqual(self.expect(200, report)["changes"], [])

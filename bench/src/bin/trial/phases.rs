@@ -44,7 +44,7 @@ pub struct Meter {
 impl Meter {
     pub fn start(cluster: &mut Cluster) -> Result<Meter> {
         let mut brokers = Vec::new();
-        for broker in cluster.brokers() {
+        for broker in cluster.brokers().iter().filter(|broker| broker.is_running()) {
             let process = broker.process_id()?;
             brokers.push((process, CpuTime::read(&[process])?.servers));
         }
