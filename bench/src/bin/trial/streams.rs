@@ -175,7 +175,9 @@ async fn grow(cluster: &mut Cluster, messages: u64) -> Result<Costs> {
     let follower = cluster.leader_of(STREAM).await? % 3 + 1;
     let (mut restarts, mut fetched) = (Vec::new(), 0.0);
     for restart in 0..RESTARTS {
-        cluster.broker(follower).kill()?;
+        // After a kill, the wait for the old session to expire would hide the recovery time.
+        cluster.broker(follower).terminate()?;
+        cluster.broker(follower).end(phases::CATCH_UP_TIMEOUT).await?;
         if restart == 0 {
             phases::publish_rate(cluster, STREAM, Limit::Messages(MISSED_MESSAGES), message)
                 .await?;

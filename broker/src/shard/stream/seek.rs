@@ -1,5 +1,5 @@
 //! Finds the first message that was stored at or after a time. Record times never decrease, so a
-//! binary search over the log serves, and a stream needs no index of times.
+//! search over the log serves, and a stream needs no index of times.
 
 use bellwether_journal::ReadResult;
 use bellwether_log::{Batch, Record};
@@ -18,6 +18,11 @@ pub(super) struct Seek {
     high: Offset,
     /// The next probe is at most this far from `low`. It doubles.
     stride: u64,
+    /// The time of the latest probed message that is too early.
+    early_ms: Option<u64>,
+    /// Whether the last probe has halved the range. Only then does the next one interpolate, so
+    /// that uneven times take at most twice the reads of a binary search.
+    has_halved: bool,
     /// The time of the earliest probed message that is not too early.
     found_ms: Option<u64>,
     /// The ticket of the pending disk read.
@@ -28,7 +33,16 @@ impl Seek {
     pub fn new(log: &ReplicatedLog, time_ms: u64) -> Seek {
         let high = log.machine().applied();
         let low = log.machine().oldest().unwrap_or(high);
-        Seek { time_ms, low, high, stride: u64::MAX, found_ms: None, reading: None }
+        Seek {
+            time_ms,
+            low,
+            high,
+            stride: u64::MAX,
+            early_ms: None,
+            has_halved: false,
+            found_ms: None,
+            reading: None,
+        }
     }
 
     /// A search that takes fewer reads if the message is among the oldest.
@@ -45,10 +59,11 @@ impl Seek {
         purpose: impl Fn(u64) -> ReadPurpose,
     ) -> Result<Option<Offset>, Fault> {
         while self.reading.is_none() && self.low < self.high {
-            let middle = self.low.plus(self.stride.min((self.high.0 - self.low.0) / 2));
+            let middle =
+                self.low.plus(self.stride.min(self.next_distance(log.machine().time_ms())));
             let probe = log.machine().retained_in(OffsetRange::new(middle, self.high), 1);
             if probe.is_empty() {
-                self.high = middle;
+                (self.high, self.has_halved) = (middle, false);
                 continue;
             }
             match ctx.logs.read_live(log.id(), &probe, 1) {
@@ -67,6 +82,15 @@ impl Seek {
         Ok(self.reading.is_none().then_some(self.low))
     }
 
+    /// How far from `low` to probe. `end_ms` is the time of the log's last record.
+    fn next_distance(&self, end_ms: u64) -> u64 {
+        let length = self.high.0 - self.low.0;
+        let Some(early_ms) = self.early_ms.filter(|_| self.has_halved) else { return length / 2 };
+        let span_ms = self.found_ms.unwrap_or(end_ms).max(self.time_ms) - early_ms;
+        let share = u128::from(length) * u128::from(self.time_ms - early_ms) / u128::from(span_ms);
+        (share as u64).min(length - 1)
+    }
+
     /// After the search, when the message that it found was stored.
     pub fn found_ms(&self) -> Option<u64> {
         self.found_ms
@@ -83,12 +107,14 @@ impl Seek {
         let Some((batch, Ok(Record::Enqueue(enqueue)))) = record else {
             return Err(Fault(format!("a retained message after {} cannot be read", self.low)));
         };
+        let length = self.high.0 - self.low.0;
         if enqueue.time_ms < self.time_ms {
-            self.low = batch.end();
+            (self.low, self.early_ms) = (batch.end(), Some(enqueue.time_ms));
             self.stride = self.stride.saturating_add(batch.count().into()).saturating_mul(2);
         } else {
             (self.high, self.found_ms) = (batch.base(), Some(enqueue.time_ms));
         }
+        self.has_halved = self.high.0.saturating_sub(self.low.0) <= length / 2;
         Ok(())
     }
 }
