@@ -44,7 +44,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 reply,
             };
             let terms = Box::new(terms);
-            service.send_to(queue, ShardInput::AttachReader { attach, terms, flow: None }).await;
+            service
+                .send_to(
+                    queue,
+                    ShardInput::AttachReader { attach: Box::new(attach), terms, flow: None },
+                )
+                .await;
             await_attach(&service, &outlet, queue, attached).await;
             Finished::Other
         });

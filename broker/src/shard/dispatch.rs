@@ -24,7 +24,7 @@ impl Shard {
             }
             ShardInput::AttachReader { attach, terms, flow } => {
                 let relayed = flow.map(|flow| Relayed::new(flow, attach.terms, false));
-                self.request(attach.queue, Request::AttachReader(attach, relayed, terms));
+                self.request(attach.queue, Request::AttachReader(*attach, relayed, terms));
             }
             ShardInput::Regulate { queue, consumer, flow, reply } => {
                 self.request(queue, Request::Regulate { consumer, flow, reply });

@@ -39,7 +39,7 @@ pub enum ShardInput {
     /// Fails with `InUse` if the consumer or an attached one is exclusive and would not be alone.
     AttachRelayed { attach: AttachConsumer, exclusive: bool, flow: Flow },
     /// Attaches a reader of a stream. `flow` is set for a relayed one.
-    AttachReader { attach: AttachConsumer, terms: Box<ReadTerms>, flow: Option<Flow> },
+    AttachReader { attach: Box<AttachConsumer>, terms: Box<ReadTerms>, flow: Option<Flow> },
     /// Changes a relayed consumer's flow control. The reply follows every earlier delivery.
     Regulate {
         queue: QueueId,

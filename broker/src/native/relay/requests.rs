@@ -142,7 +142,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         };
         let service = Arc::clone(&self.service);
         let input = match read {
-            Some(terms) => ShardInput::AttachReader { attach, terms, flow: Some(flow) },
+            Some(terms) => {
+                ShardInput::AttachReader { attach: Box::new(attach), terms, flow: Some(flow) }
+            }
             None => ShardInput::AttachRelayed { attach, exclusive, flow },
         };
         service.send_to(queue, input).await;

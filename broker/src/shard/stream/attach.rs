@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_log::Batch;
+use bellwether_log::{Batch, Record};
 use bellwether_protocol::client::Flow;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX};
@@ -33,6 +33,8 @@ struct Attach {
     relayed: Option<Relayed>,
     terms: ReadTerms,
     seek: Option<Seek>,
+    /// The end of the record that must be committed before the seek is repeated.
+    barrier: Option<Offset>,
 }
 
 impl Attaches {
@@ -64,7 +66,10 @@ impl Attaches {
         };
         match admitted {
             Ok(()) => {
-                _ = self.0.insert(request.consumer, Attach { request, relayed, terms, seek: None })
+                _ = self.0.insert(
+                    request.consumer,
+                    Attach { request, relayed, terms, seek: None, barrier: None },
+                )
             }
             Err(error) => send_reply(request.reply, Err(error)),
         }
@@ -94,8 +99,7 @@ impl Attaches {
     }
 
     /// Attaches the readers whose position is known. Until a deposed leader's lease has ended, that
-    /// leader could still send to a cursor's previous reader. And without a lease of its own, this
-    /// leader may be deposed, and lack the messages that a position refers to.
+    /// leader could still send to a cursor's previous reader.
     pub fn process(
         &mut self,
         log: &mut ReplicatedLog,
@@ -103,11 +107,7 @@ impl Attaches {
         readers: &mut Readers,
         cursors: &mut Cursors,
     ) -> Result<(), Fault> {
-        if self.is_empty()
-            || !log.may_dispatch(ctx.now)
-            || !log.may_append()
-            || !log.term().lease().is_valid(ctx.now)
-        {
+        if self.is_empty() || !log.may_dispatch(ctx.now) || !log.may_append() {
             return Ok(());
         }
         for (key, mut attach) in std::mem::take(&mut self.0) {
@@ -151,9 +151,18 @@ impl Attach {
             StreamPosition::Ago(ms) => log.next_time(ctx).saturating_sub(ms),
             _ => return Ok(Some(end)),
         };
+        if self.barrier.is_some_and(|end| log.machine().applied() < end) {
+            return Ok(None);
+        }
         let consumer = self.request.consumer;
         let seek = self.seek.get_or_insert_with(|| Seek::new(log, time_ms));
         let found = seek.advance(log, ctx, |ticket| ReadPurpose::Deliver { consumer, ticket })?;
+        // Earlier messages may still be uncommitted, or known only to a leader that has replaced
+        // this one. The commit of an empty record rules out both.
+        if found.is_some() && seek.found_ms().is_none() && self.barrier.is_none() {
+            (self.seek, self.barrier) = (None, Some(log.append(ctx, &Record::Cursors(Vec::new()))));
+            return Ok(None);
+        }
         Ok(found.map(|log_offset| log.machine().to_stream_offset(log_offset)))
     }
 

@@ -191,7 +191,7 @@ impl FullBroker {
             Request::Read { consumer, prefetch, terms, claim } => {
                 let epoch = terms.progress.map_or(Epoch(0), |progress| progress.epoch);
                 let attach = self.attach_of(client, consumer, prefetch, epoch, claim);
-                ShardInput::AttachReader { attach, terms, flow: None }
+                ShardInput::AttachReader { attach: Box::new(attach), terms, flow: None }
             }
             Request::Detach { consumer } => {
                 self.consumers.remove(&consumer);

@@ -128,6 +128,7 @@ fn stream_regression_seeds_violate_no_guarantee() {
     run_and_check(200_000_007, Safety);
     // A reader asks a deposed leader for a time that only its successor has reached.
     run_and_check(200_102_214, Liveness);
+    run_and_check(200_210_088, Liveness);
 }
 
 #[test]
