@@ -5,6 +5,7 @@ use bellwether_protocol::client::{
     Account, AccountRequest, AccountResponse, PolicyDetails, Put, PutOutcome, Request, Response,
     VirtualHostSummary,
 };
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::{Credentials, Password};
 use bellwether_protocol::secret::Secret;
@@ -19,7 +20,19 @@ impl Client {
     /// # Errors
     /// Returns [`ManageError`].
     pub async fn put(&self, put: Put) -> Result<PutOutcome, ManageError> {
-        self.put_with(put, false).await
+        let restricted = match &put {
+            Put::Account(update) if !update.set_topics.is_empty() => Some(update.user.clone()),
+            _ => None,
+        };
+        let outcome = self.put_with(put, false).await?;
+        // An older broker skips the fields that it does not know.
+        if let Some(user) = restricted
+            && self.account(&user, false).await?.is_some_and(|stored| stored.topics.is_empty())
+        {
+            let text = "this broker does not support topic permissions; upgrade all brokers first";
+            return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text).into());
+        }
+        Ok(outcome)
     }
 
     /// Reports what [`Client::put`] would do, and changes nothing. The user of a grant need not

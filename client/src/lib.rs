@@ -83,8 +83,8 @@ pub use bellwether_protocol::client::{
     StuckQueues, TaintCleared, TaintNote, Troubled, UserSummary, UserTag, Withheld,
 };
 pub use bellwether_protocol::client::{
-    Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, Put, PutOutcome, VirtualHostOptions,
-    VirtualHostSummary, tag,
+    Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, Put, PutOutcome, TopicPermission,
+    VirtualHostOptions, VirtualHostSummary, tag,
 };
 pub use bellwether_protocol::client::{
     CursorSummary, ScheduledMessage, ScheduledPage, StreamReport,

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import amqpstorm
-from harness import TIMEOUT_SECONDS, Cluster, ClusterTest, binary
+from harness import TIMEOUT_SECONDS, Cluster, ClusterTest, binary, eventually
 
 FIXTURE = Path(__file__).parents[2] / "management/definitions/fixtures/hand-edited.json"
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
@@ -75,10 +75,18 @@ class ImportedFile(DefinitionsTest):
         with self.assertRaisesRegex(amqpstorm.AMQPChannelError, "may not read"):
             self.channel("shop", "tulip", "shop").basic.get("my.orders")
 
-    def test_a_topic_permission_withholds_its_exchange(self):
-        self.assertTrue(self.channel("sensor", "aster", "plant").basic.publish("1", "readings"))
-        with self.assertRaisesRegex(amqpstorm.AMQPError, "may not write"):
-            self.channel("sensor", "aster", "plant").basic.publish("1", "sensor.8", "amq.topic")
+    def test_a_topic_permission_limits_the_routing_keys(self):
+        channel = self.channel("sensor", "aster", "plant")
+        self.assertTrue(channel.basic.publish("1", "readings"))
+        self.assertTrue(channel.basic.publish("1", "sensor.7.heat", "amq.topic"))
+        with self.assertRaisesRegex(amqpstorm.AMQPError, 'may not write topic "sensor.8.heat"'):
+            channel.basic.publish("1", "sensor.8.heat", "amq.topic")
+
+    def test_the_cluster_has_its_old_name(self):
+        def name():
+            return self.http.get("/api/overview").json["cluster_name"]
+
+        eventually("the name is in effect", lambda: name() == "rabbit@old")
 
     def test_a_policy_without_effect_still_hides_a_lower_one(self):
         found = self.expect(200, self.http.get("/api/queues/shop/orders.dead?allow_unknown=true"))

@@ -95,6 +95,7 @@ impl Gateway for NativeGateway {
         let listeners = vec![Listener { protocol: "http", address: self.listen }];
         Node {
             cluster: self.cluster,
+            cluster_name: None,
             is_full: false,
             broker: BrokerId(1),
             listeners,

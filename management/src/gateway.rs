@@ -82,6 +82,8 @@ pub enum LoginError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
     pub cluster: ClusterId,
+    /// The name that an operator has given the cluster.
+    pub cluster_name: Option<String>,
     pub broker: BrokerId,
     /// Whether it refuses new clients because it has `connections-max` of them.
     pub is_full: bool,

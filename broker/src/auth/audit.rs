@@ -173,6 +173,8 @@ fn put_event(put: &Put) -> AuditEvent {
                 update.secret.as_ref().map(|_| "password".to_owned()),
                 update.tags.as_ref().map(|tags| format!("tags {tags:?}")),
                 update.loopback_only.map(|only| format!("loopback only {only}")),
+                (update.set_topics.len() + update.clear_topics.len() > 0)
+                    .then(|| "topic permissions".to_owned()),
             ];
             ("put user", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
         }
@@ -292,6 +294,7 @@ fn changes(before: &Users, now: &Users) -> Vec<(UserName, String)> {
                 (before.loopback_only != now.loopback_only, "loopback only"),
                 (before.tags != now.tags, "tags"),
                 (before.grants != now.grants, "permissions"),
+                (before.topics != now.topics, "topic permissions"),
             ];
             let parts: Vec<&str> =
                 parts.into_iter().filter(|(other, _)| *other).map(|(_, part)| part).collect();

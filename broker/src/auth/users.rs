@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellwether_coordinator::users::{Pattern, UserRecord};
 use bellwether_protocol::client::{Account, Permissions, UserSummary, UserTag};
-use bellwether_protocol::names::{UserName, VirtualHost};
+use bellwether_protocol::names::{ExchangeName, UserName, VirtualHost};
 use bellwether_protocol::scram::Credentials;
 use tokio::sync::mpsc;
 use tracing::warn;
@@ -20,6 +20,8 @@ pub struct User {
     pub name: UserName,
     pub record: UserRecord,
     permitted: HashMap<VirtualHost, PermissionPatterns>,
+    /// The patterns of routing keys, of which `configure` is unused.
+    topics: HashMap<VirtualHost, HashMap<ExchangeName, PermissionPatterns>>,
     /// Whether a login has passed the password on, so that SCRAM keys are derived from it.
     password_offered: AtomicBool,
 }
@@ -55,11 +57,27 @@ impl User {
             (host.clone(), permitted)
         });
         let permitted = permitted.collect();
-        User { name, record, permitted, password_offered: AtomicBool::new(false) }
+        let mut topics: HashMap<_, HashMap<_, _>> = HashMap::new();
+        for ((host, exchange), topic) in &record.topics {
+            let write = compile("topic write", host, &topic.write);
+            let read = compile("topic read", host, &topic.read);
+            let keys = PermissionPatterns { configure: None, write, read, from_rabbitmq: true };
+            topics.entry(host.clone()).or_default().insert(exchange.clone(), keys);
+        }
+        User { name, record, permitted, topics, password_offered: AtomicBool::new(false) }
     }
 
     pub(super) fn permitted(&self, host: &VirtualHost) -> Option<&PermissionPatterns> {
         self.permitted.get(host)
+    }
+
+    /// The routing keys that the user may use with an exchange, if they are restricted.
+    pub(super) fn topics(
+        &self,
+        host: &VirtualHost,
+        exchange: &ExchangeName,
+    ) -> Option<&PermissionPatterns> {
+        self.topics.get(host)?.get(exchange)
     }
 
     pub(super) fn has_tag(&self, tag: UserTag) -> bool {

@@ -53,6 +53,8 @@ pub struct BrokerConfig {
     /// The expected cluster id, used to create a new cluster or checked against an existing one.
     /// Needed when certificates are issued before the first start. Default: any.
     pub cluster: Option<ClusterId>,
+    /// The name under which the HTTP API and the web UI show the cluster. Default: from its id.
+    pub cluster_name: Option<String>,
     /// Advertised addresses.
     pub addresses: Addresses,
     /// Timeouts and intervals.
@@ -271,6 +273,7 @@ impl BrokerConfig {
         BrokerConfig {
             id,
             rack: None,
+            cluster_name: None,
             data,
             cluster: None,
             addresses,
@@ -294,6 +297,16 @@ impl BrokerConfig {
         self.check_limits()?;
         self.check_storage()?;
         self.telemetry.check()?;
+        let is_valid =
+            |name: &str| (1..=255).contains(&name.len()) && !name.contains(char::is_control);
+        if let Some(name) = self.cluster_name.as_deref().filter(|name| !is_valid(name)) {
+            let allowed = "1 to 255 bytes without control characters".to_owned();
+            return Err(InvalidSetting {
+                key: "cluster-name",
+                given: format!("{name:.300?}"),
+                allowed,
+            });
+        }
         check_range("shards", self.shards as u64, 1, SHARDS_MAX as u64)
     }
 

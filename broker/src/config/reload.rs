@@ -79,6 +79,7 @@ macro_rules! reloadable {
 /// restart, because they are agreed with other brokers (`promise`), registered with the ensemble
 /// (`session-timeout-ms`, the addresses) or fixed by the data on disk.
 pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
+    "cluster-name" Immediately cluster_name;
     "lag-limit" Immediately timing.lag_limit;
     "leader-settle" Immediately timing.leader_settle;
     "drain-timeout" Immediately timing.drain_timeout;

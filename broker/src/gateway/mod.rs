@@ -68,6 +68,7 @@ pub struct Gateway {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) admits_guest: bool,
+    pub(crate) config: tokio::sync::watch::Receiver<Arc<crate::config::BrokerConfig>>,
 }
 
 impl HttpPeer {
@@ -92,6 +93,12 @@ impl Gateway {
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.catalog.cluster()
+    }
+
+    /// The setting `cluster-name`.
+    #[must_use]
+    pub fn cluster_name(&self) -> Option<String> {
+        self.config.borrow().cluster_name.clone()
     }
 
     /// Whether the client ports have reached `connections-max`.

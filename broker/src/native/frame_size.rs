@@ -2,7 +2,7 @@
 
 use bellwether_protocol::client::{
     Account, AccountResponse, BacklogResponse, BrokerFrame, Permissions, QueueSummary, Response,
-    UserSummary,
+    TopicPermission, UserSummary,
 };
 use bellwether_protocol::error::ErrorBody;
 
@@ -55,7 +55,19 @@ pub(super) fn account_size(account: &Account) -> usize {
             + patterns(&grant.permissions)
             + grant.rabbitmq.as_ref().map_or(0, patterns)
     });
-    ENTRY + entry_size([account.user.as_str()]) + tags_size(&account.tags) + grants.sum::<usize>()
+    let topics = account.topics.iter().map(|topic| {
+        let TopicPermission { virtual_host, exchange, write, read, rabbitmq } = topic;
+        entry_size([
+            virtual_host.as_str(),
+            exchange.as_str(),
+            write,
+            read,
+            &rabbitmq.0,
+            &rabbitmq.1,
+        ])
+    });
+    let permissions: usize = grants.chain(topics).sum();
+    ENTRY + entry_size([account.user.as_str()]) + tags_size(&account.tags) + permissions
 }
 
 fn tags_size(tags: &[String]) -> usize {

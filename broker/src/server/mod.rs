@@ -322,6 +322,7 @@ async fn serve(
             metrics: service.metrics.clone(),
             admission: admission.clone(),
             admits_guest: config.amqp.guest,
+            config: live.config.clone(),
         };
         let (http, transport) = (start_http(gateway.clone()), service.transport());
         tracker.spawn(gateway::serve(listeners.http, transport, gateway, http, stop.clone()));

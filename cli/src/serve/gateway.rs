@@ -94,6 +94,7 @@ impl Gateway for BrokerGateway {
     fn node(&self) -> Node {
         Node {
             cluster: self.broker.cluster(),
+            cluster_name: self.broker.cluster_name(),
             broker: self.broker.broker(),
             is_full: self.broker.is_full(),
             listeners: self.listeners.clone(),

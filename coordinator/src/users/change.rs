@@ -3,7 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use bellwether_protocol::client::{AccountUpdate, Grant, Permissions, PutOutcome, UserTag};
+use bellwether_protocol::client::{
+    AccountUpdate, Grant, Permissions, PutOutcome, TopicPermission, UserTag,
+};
 use bellwether_protocol::names::{NAME_BYTES_MAX, UserName, VirtualHost};
 use bellwether_protocol::scram::Credentials;
 use bellwether_protocol::secret::PasswordHash;
@@ -15,6 +17,9 @@ use crate::records::RecordError;
 
 /// Maximum virtual hosts in one user's permissions.
 const HOSTS_MAX: usize = 1_000;
+
+/// Maximum topic permissions of one user.
+const TOPICS_MAX: usize = 1_000;
 
 /// Maximum size of a user's document, well below the coordinator's limit.
 const RECORD_BYTES_MAX: usize = 700_000;
@@ -38,6 +43,8 @@ pub enum UserChange {
     Delete,
     /// `None` revokes all permissions in the virtual host.
     SetPermissions(VirtualHost, Option<Permissions>),
+    /// Removes the permissions and topic permissions in a virtual host that is being deleted.
+    ForgetHost(VirtualHost),
     /// Creates or updates the user.
     Put(AccountUpdate),
     /// Replaces the permissions in one virtual host.
@@ -90,12 +97,17 @@ impl UserChange {
                 check_patterns(&grant.permissions)
             }
             UserChange::Put(update) => {
+                if update.set_topics.len().max(update.clear_topics.len()) > TOPICS_MAX {
+                    return Err(too_many_topics());
+                }
+                update.set_topics.iter().try_for_each(check_topic)?;
                 check_tags(update.tags.as_deref().unwrap_or_default()).map_err(UserError::Invalid)
             }
             UserChange::Add { .. }
             | UserChange::SetPassword(_)
             | UserChange::AddScramKeys { .. }
             | UserChange::SetPermissions(_, None)
+            | UserChange::ForgetHost(_)
             | UserChange::SetTags(_)
             | UserChange::Delete => Ok(()),
         }
@@ -111,6 +123,7 @@ impl UserChange {
             UserChange::Put(update) => update.secret.as_ref()?.scram.as_ref(),
             UserChange::SetPermissions(..)
             | UserChange::Grant(_)
+            | UserChange::ForgetHost(_)
             | UserChange::SetTags(_)
             | UserChange::Delete => None,
         }
@@ -187,6 +200,9 @@ impl UserChange {
         let record = self.applied_to(before.clone());
         let bytes = record.to_bytes();
         let grows = bytes.len() > document.bytes.len();
+        if grows && record.topics.len() > TOPICS_MAX {
+            return Err(too_many_topics());
+        }
         if record.grants.len() > HOSTS_MAX || (grows && bytes.len() > RECORD_BYTES_MAX) {
             return Err(UserError::Invalid(format!(
                 "a user may have permissions in at most {HOSTS_MAX} virtual hosts, with at most \
@@ -208,6 +224,10 @@ impl UserChange {
                 record.grants.insert(host.clone(), Grant::new(host.clone(), permissions.clone()));
             }
             UserChange::SetPermissions(host, None) => drop(record.grants.remove(host)),
+            UserChange::ForgetHost(host) => {
+                record.grants.remove(host);
+                record.topics.retain(|(of, _), _| of != host);
+            }
             UserChange::Grant(grant) => {
                 record.grants.insert(grant.virtual_host.clone(), grant.clone());
             }
@@ -234,6 +254,19 @@ fn update_account(record: &mut UserRecord, update: &AccountUpdate) {
         record.tags = tags.iter().filter(|tag| seen.insert(*tag)).cloned().collect();
     }
     record.loopback_only = update.loopback_only.unwrap_or(record.loopback_only);
+    record.topics.retain(|key, _| !update.clear_topics.contains(key));
+    record.topics.extend(update.set_topics.iter().map(|topic| (topic.key(), topic.clone())));
+}
+
+fn too_many_topics() -> UserError {
+    UserError::Invalid(format!("a user may have at most {TOPICS_MAX} topic permissions"))
+}
+
+fn check_topic(topic: &TopicPermission) -> Result<(), UserError> {
+    if topic.exchange.is_default() {
+        return Err(UserError::Invalid("the default exchange has no topics".to_owned()));
+    }
+    Ok([&topic.write, &topic.read].into_iter().try_for_each(|text| Pattern::new(text).map(drop))?)
 }
 
 fn patterns(permissions: &Permissions) -> [&String; 3] {

@@ -2,14 +2,15 @@
 //!
 //! `mechanism` doubles as the format version. A user that release 0.1.0 can represent is written as
 //! that release writes it. Any other gets [`EXTENDED`], for which 0.1.0 denies the user all access.
-//! It would otherwise ignore restrictions such as `loopback_only`.
+//! It would otherwise ignore restrictions such as `loopback_only`. [`WITH_TOPICS`] does the same for
+//! topic permissions and release 0.1.1.
 
 use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bellwether_protocol::client::{Grant, Permissions, UserTag};
-use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::client::{Grant, Permissions, TopicPermission, UserTag};
+use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bellwether_protocol::scram::{self, Credentials};
 use bellwether_protocol::secret::{HashAlgorithm, PasswordHash, Secret};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,7 @@ use super::UserRecord;
 use crate::records::{UnknownEntryFields, UnknownFields};
 
 const EXTENDED: &str = "extended-1";
+const WITH_TOPICS: &str = "extended-2";
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct UserJson {
@@ -40,6 +42,8 @@ pub(super) struct UserJson {
     tags: Vec<String>,
     #[serde(default)]
     permissions: BTreeMap<String, GrantJson>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    topics: Vec<TopicJson>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -62,6 +66,15 @@ struct PatternsJson {
     read: String,
 }
 
+#[derive(Serialize, Deserialize)]
+struct TopicJson {
+    virtual_host: String,
+    exchange: String,
+    write: String,
+    read: String,
+    rabbitmq: (String, String),
+}
+
 impl From<&UserRecord> for UserJson {
     fn from(record: &UserRecord) -> UserJson {
         let permissions = record.grants.iter().map(|(host, grant)| {
@@ -74,8 +87,18 @@ impl From<&UserRecord> for UserJson {
             (host.to_string(), GrantJson { configure, write, read, rabbitmq, unknown })
         });
         let (keys, hash) = (record.secret.scram.as_ref(), record.secret.hash.as_ref());
+        let topics = record.topics.values().cloned().map(|topic| {
+            let TopicPermission { virtual_host, exchange, write, read, rabbitmq } = topic;
+            let (virtual_host, exchange) = (virtual_host.to_string(), exchange.to_string());
+            TopicJson { virtual_host, exchange, write, read, rabbitmq }
+        });
+        let mechanism = match record.topics.is_empty() {
+            false => WITH_TOPICS,
+            true if record.is_extended() => EXTENDED,
+            true => scram::MECHANISM,
+        };
         UserJson {
-            mechanism: if record.is_extended() { EXTENDED } else { scram::MECHANISM }.to_owned(),
+            mechanism: mechanism.to_owned(),
             salt: keys.map(|keys| STANDARD.encode(&keys.salt)),
             iterations: keys.map(|keys| keys.iterations),
             stored_key: keys.map(|keys| STANDARD.encode(keys.stored_key)),
@@ -85,6 +108,7 @@ impl From<&UserRecord> for UserJson {
             loopback_only: record.loopback_only,
             tags: record.tags.clone(),
             permissions: permissions.collect(),
+            topics: topics.collect(),
             unknown: record.unknown.clone(),
         }
     }
@@ -107,8 +131,16 @@ impl TryFrom<UserJson> for UserRecord {
             entry_fields.insert(grant.clone(), unknown);
             grants.insert(host, grant);
         }
+        let mut topics = BTreeMap::new();
+        for TopicJson { virtual_host, exchange, write, read, rabbitmq } in json.topics {
+            let virtual_host = VirtualHost::new(virtual_host).map_err(|error| error.to_string())?;
+            let exchange = ExchangeName::new(exchange).map_err(|error| error.to_string())?;
+            let topic = TopicPermission { virtual_host, exchange, write, read, rabbitmq };
+            topics.insert(topic.key(), topic);
+        }
         let UserJson { mechanism, loopback_only, tags, unknown, .. } = json;
-        let record = UserRecord { secret, tags, loopback_only, grants, entry_fields, unknown };
+        let record =
+            UserRecord { secret, tags, loopback_only, grants, topics, entry_fields, unknown };
         check_mechanism(&mechanism, &record)?;
         Ok(record)
     }
@@ -118,6 +150,10 @@ impl TryFrom<UserJson> for UserRecord {
 fn check_mechanism(mechanism: &str, record: &UserRecord) -> Result<(), String> {
     let is_unknown = |name: &&String| UserTag::ALL.iter().all(|tag| tag.name() != *name);
     match mechanism {
+        WITH_TOPICS => Ok(()),
+        EXTENDED | scram::MECHANISM if !record.topics.is_empty() => {
+            Err(format!("topic permissions need the mechanism {WITH_TOPICS:?}"))
+        }
         EXTENDED => Ok(()),
         scram::MECHANISM if !record.is_extended() => Ok(()),
         scram::MECHANISM => Err(match record.tags.iter().find(is_unknown) {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bellwether_protocol::client::{Account, Grant, UserTag, tag};
-use bellwether_protocol::names::{UserName, VirtualHost};
+use bellwether_protocol::client::{Account, Grant, TopicPermission, UserTag, tag};
+use bellwether_protocol::names::{ExchangeName, UserName, VirtualHost};
 use bellwether_protocol::secret::Secret;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,7 @@ pub struct UserRecord {
     pub loopback_only: bool,
     /// Permissions per virtual host. The user has none in unlisted hosts.
     pub grants: BTreeMap<VirtualHost, Grant>,
+    pub topics: BTreeMap<(VirtualHost, ExchangeName), TopicPermission>,
     /// Unknown fields inside individual permissions.
     pub entry_fields: UnknownEntryFields<Grant>,
     pub unknown: UnknownFields,
@@ -66,6 +67,7 @@ impl UserRecord {
         self.secret.scram.is_none()
             || self.secret.hash.is_some()
             || self.loopback_only
+            || !self.topics.is_empty()
             || self.tags.iter().any(is_new)
             || self.grants.values().any(|grant| grant.rabbitmq.is_some())
     }
@@ -87,6 +89,7 @@ impl UserRecord {
         account.tags.clone_from(&self.tags);
         account.loopback_only = self.loopback_only;
         account.grants = self.grants.values().cloned().collect();
+        account.topics = self.topics.values().cloned().collect();
         account.has_password = self.secret != Secret::default();
         account.secret = secret.then(|| self.secret.clone());
         account
@@ -101,6 +104,7 @@ impl From<Account> for UserRecord {
             tags: account.tags,
             loopback_only: account.loopback_only,
             grants: grants.collect(),
+            topics: account.topics.into_iter().map(|topic| (topic.key(), topic)).collect(),
             ..UserRecord::default()
         }
     }
@@ -230,6 +234,16 @@ mod tests {
             assert!(UserRecord::parse(mislabelled.as_bytes()).is_err(), "{mislabelled}");
             assert_eq!(UserRecord::parse(&user.to_bytes()), Ok(user));
         }
+    }
+
+    /// Earlier releases would ignore the restriction, so they must not be able to read the user.
+    #[test]
+    fn a_user_with_topic_permissions_has_its_own_mechanism() {
+        const STORED: &str = include_str!("../../fixtures/user-extended-2.json");
+        let user = UserRecord::parse(STORED.as_bytes()).unwrap();
+        assert_eq!(user.topics.values().next().unwrap().rabbitmq.0, "^eu");
+        assert_eq!(user.to_bytes(), STORED.trim_end());
+        assert!(UserRecord::parse(STORED.replace("extended-2", "extended-1").as_bytes()).is_err());
     }
 
     #[test]

@@ -85,3 +85,12 @@ impl Snapshot {
         Ok(snapshot)
     }
 }
+
+/// The name that was set for the whole cluster, if any.
+pub(crate) async fn name(client: &Client) -> Result<Option<String>, Error> {
+    let settings = client.settings().await.map_err(|why| Error::Unreadable(why.to_string()))?;
+    Ok(settings
+        .into_iter()
+        .find(|(key, _)| key == crate::CLUSTER_NAME_SETTING)
+        .map(|(_, name)| name))
+}

@@ -38,8 +38,14 @@ pub async fn export_cluster(cluster: &impl Cluster) -> Result<Value, Error> {
     document["vhosts"] =
         hosts.iter().map(|host| vhost::to_json(&host.name, &host.options)).collect();
     document["permissions"] = accounts.iter().flat_map(permissions).collect();
-    document["topic_permissions"] = json!([]);
-    document["global_parameters"] = json!([]);
+    document["topic_permissions"] = (accounts.iter())
+        .flat_map(|account| {
+            account.topics.iter().map(|one| crate::topic::to_json(&account.user, one))
+        })
+        .collect();
+    let name = crate::cluster::name(&client).await?.into_iter();
+    document["global_parameters"] =
+        name.map(|name| json!({ "name": "cluster_name", "value": name })).collect();
     Ok(document)
 }
 

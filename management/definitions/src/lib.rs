@@ -17,11 +17,12 @@ pub mod policy;
 mod queue;
 mod report;
 pub mod text;
+pub mod topic;
 pub mod user;
 pub mod vhost;
 
 pub use cluster::{Cluster, Error};
-pub use document::Document;
+pub use document::{CLUSTER_NAME_SETTING, Document};
 pub use exchange::Exchange;
 pub use export::{export_cluster, export_virtual_host};
 pub use import::{Existing, Import, Login};

@@ -8,16 +8,13 @@ use super::listing::Listing;
 use super::{Answer, Route, scope};
 use crate::{ApiError, Caller};
 
-const LISTS: [&str; 21] = [
+const LISTS: [&str; 18] = [
     "/api/parameters",
     "/api/parameters/{component}",
     "/api/parameters/{component}/{vhost}",
     "/api/global-parameters",
     "/api/operator-policies",
     "/api/operator-policies/{vhost}",
-    "/api/topic-permissions",
-    "/api/users/{name}/topic-permissions",
-    "/api/vhosts/{vhost}/topic-permissions",
     "/api/vhost-limits",
     "/api/vhost-limits/{vhost}",
     "/api/user-limits",
@@ -33,7 +30,7 @@ const LISTS: [&str; 21] = [
 ];
 
 /// The paths of single objects, and why none can be created.
-const OBJECTS: [(&str, &str); 6] = [
+const OBJECTS: [(&str, &str); 5] = [
     (
         "/api/parameters/{component}/{vhost}/{name}",
         "runtime parameters, shovels and federation are not supported; `bellwether migrate` moves \
@@ -41,10 +38,6 @@ const OBJECTS: [(&str, &str); 6] = [
     ),
     ("/api/global-parameters/{name}", "global parameters are not supported"),
     ("/api/operator-policies/{vhost}/{name}", "operator policies are not supported; use a policy"),
-    (
-        "/api/topic-permissions/{vhost}/{name}",
-        "topic permissions are not supported; use permissions on separate exchanges",
-    ),
     (
         "/api/vhost-limits/{vhost}/{name}",
         "limits on one virtual host are not supported; use the cluster's quotas",
@@ -65,10 +58,7 @@ pub(super) fn routes() -> Vec<Route> {
             Route::delete(path, async || ApiError::not_found(), summary).status(404, "Always"),
         ]
     });
-    let others = [
-        refusal("/api/cluster-name", "the cluster's name is derived from its id and cannot be set"),
-        refusal("/api/feature-flags/{name}/enable", "there are no feature flags"),
-    ];
+    let others = [refusal("/api/feature-flags/{name}/enable", "there are no feature flags")];
     lists.into_iter().chain(objects).chain(others).collect()
 }
 

@@ -21,6 +21,7 @@ mod policies;
 mod queues;
 mod route;
 mod scope;
+mod topics;
 mod users;
 mod vhosts;
 
@@ -52,6 +53,7 @@ fn all_routes() -> Vec<Route> {
         messages::routes(),
         policies::routes(),
         users::routes(),
+        topics::routes(),
         clients::routes(),
         bellwether::routes(),
         definitions::routes(),

@@ -2,17 +2,19 @@
 
 use std::net::SocketAddr;
 
+use axum::http::StatusCode;
 use bellwether_client::stats::{Overview, Totals};
 use bellwether_client::{BrokerId, ClusterId, ExchangeKind};
+use bellwether_definitions::CLUSTER_NAME_SETTING;
 use bellwether_protocol::delayed_exchange::DELAYED_TYPE;
 use bellwether_protocol::hash_exchange::HashExchange;
 use serde_json::{Value, json};
 
 use super::figures::History;
-use super::input::Parameters;
+use super::input::{Fields, Parameters, missing};
 use super::listing::Listing;
 use super::nodes::{churn_json, node_name, node_names};
-use super::{Answer, Route, merge, scope};
+use super::{Answer, Route, Status, merge, scope};
 use crate::{Caller, Node, Tag};
 
 /// The release of RabbitMQ whose API this one follows. Tools compare it to choose their requests.
@@ -21,6 +23,7 @@ const RABBITMQ_VERSION: &str = "4.2.0";
 pub(super) fn routes() -> Vec<Route> {
     let example = Overview::new(ClusterId(Default::default()), BrokerId(1));
     let example = merge(to_json(&example, History::default()), for_monitoring(&example, None));
+    let example = merge(example, json!({ "cluster_name": "bellwether-6f1c" }));
     let version = async || axum::Json(RABBITMQ_VERSION);
     vec![
         Route::get("/api/overview", show, "Versions, totals and rates")
@@ -28,6 +31,9 @@ pub(super) fn routes() -> Vec<Route> {
             .with_samples(),
         Route::get("/api/cluster-name", cluster_name, "The cluster's name")
             .returns(json!({ "name": "bellwether-6f1c" })),
+        Route::put("/api/cluster-name", rename, "Name the cluster")
+            .body(json!({ "name": "shop" }), &["name"])
+            .done(),
         Route::get("/api/version", version, "The RabbitMQ release whose API is followed")
             .returns(json!(RABBITMQ_VERSION)),
         Route::get("/api/whoami", whoami, "The user who is logged in")
@@ -41,6 +47,7 @@ async fn show(caller: Caller, parameters: Parameters, listing: Listing) -> Answe
         None => empty_overview(&caller.node()),
     };
     let shown = to_json(&overview, History::new(&overview.history, &parameters)?);
+    let shown = merge(shown, json!({ "cluster_name": name_of(&caller.node()) }));
     let is_monitoring = caller.identity().has(Tag::Monitoring);
     let more = is_monitoring.then(|| for_monitoring(&overview, Some(&caller)));
     listing.one(merge(shown, more.unwrap_or_default()))
@@ -54,7 +61,14 @@ fn empty_overview(node: &Node) -> Overview {
 }
 
 async fn cluster_name(caller: Caller) -> Answer {
-    Ok(json!({ "name": name_of(caller.node().cluster) }).into())
+    Ok(json!({ "name": name_of(&caller.node()) }).into())
+}
+
+async fn rename(caller: Caller, body: Fields) -> Status {
+    caller.require(Tag::Administrator)?;
+    let name = body.json()["name"].as_str().ok_or_else(|| missing("name"))?;
+    caller.any_client().await?.change_setting(CLUSTER_NAME_SETTING, Some(name)).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 async fn whoami(caller: Caller) -> Answer {
@@ -63,8 +77,8 @@ async fn whoami(caller: Caller) -> Answer {
     Ok(json!({ "name": identity.name.as_str(), "tags": tags, "is_internal_user": true }).into())
 }
 
-fn name_of(cluster: ClusterId) -> String {
-    format!("bellwether-{cluster}")
+fn name_of(node: &Node) -> String {
+    node.cluster_name.clone().unwrap_or_else(|| format!("bellwether-{}", node.cluster))
 }
 
 fn to_json(overview: &Overview, history: History<'_>) -> Value {
@@ -84,7 +98,6 @@ fn to_json(overview: &Overview, history: History<'_>) -> Value {
         "erlang_version": "none",
         "erlang_full_version": "none",
         "statistics_db_event_queue": 0,
-        "cluster_name": name_of(overview.cluster),
         "cluster_tags": {},
         "node_tags": {},
         "node": node_name(overview.broker),

@@ -52,7 +52,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn administrator(caller: &Caller) -> Result<Client, ApiError> {
+pub(super) async fn administrator(caller: &Caller) -> Result<Client, ApiError> {
     caller.require(Tag::Administrator)?;
     caller.any_client().await
 }
@@ -137,14 +137,22 @@ async fn delete_many(caller: Caller, body: Fields) -> Status {
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// The permissions of the user and in the virtual host that the path names, if it does.
-async fn grants(caller: &Caller, path: &Segments) -> Result<Vec<Value>, ApiError> {
+/// The account that the path names, or else all, and the virtual host that it names.
+pub(super) async fn named_accounts(
+    caller: &Caller,
+    path: &Segments,
+) -> Result<(Vec<Account>, Option<VirtualHost>), ApiError> {
     let (client, host) = (administrator(caller).await?, scope::optional_host(caller, path).await?);
     let accounts = match path.optional("name").map(UserName::new).transpose()? {
         Some(name) => vec![client.account(&name, false).await?.ok_or_else(ApiError::not_found)?],
         None => client.accounts(false).await?,
     };
-    let mut all = Vec::new();
+    Ok((accounts, host))
+}
+
+/// The permissions of the user and in the virtual host that the path names, if it does.
+async fn grants(caller: &Caller, path: &Segments) -> Result<Vec<Value>, ApiError> {
+    let ((accounts, host), mut all) = (named_accounts(caller, path).await?, Vec::new());
     for Account { user, grants, .. } in &accounts {
         let wanted = grants.iter().filter(|one| host.iter().all(|host| one.virtual_host == *host));
         all.extend(wanted.map(|one| grant::to_json(user, one)));

@@ -35,6 +35,7 @@ impl Gateway for Throttling {
     fn node(&self) -> Node {
         Node {
             cluster: ClusterId(uuid::Uuid::nil()),
+            cluster_name: None,
             is_full: false,
             broker: BrokerId(1),
             listeners: Vec::new(),

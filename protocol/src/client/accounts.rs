@@ -2,7 +2,7 @@
 //! stores about them.
 
 use super::{Permissions, Policy};
-use crate::names::{UserName, VirtualHost};
+use crate::names::{ExchangeName, UserName, VirtualHost};
 use crate::secret::Secret;
 use crate::wire::{wire_enum, wire_struct};
 
@@ -41,14 +41,24 @@ pub struct Account {
     pub has_password: bool,
     /// The stored password verifiers, if they were requested.
     pub secret: Option<Secret>,
+    /// The topic permissions, sorted by virtual host and exchange.
+    pub topics: Vec<TopicPermission>,
 }
 
 impl Account {
     /// An account without tags, permissions or password.
     #[must_use]
     pub fn new(user: UserName) -> Account {
-        let (tags, grants) = (Vec::new(), Vec::new());
-        Account { user, tags, loopback_only: false, grants, has_password: false, secret: None }
+        let (tags, grants, topics) = Default::default();
+        Account {
+            user,
+            tags,
+            loopback_only: false,
+            grants,
+            has_password: false,
+            secret: None,
+            topics,
+        }
     }
 
     /// Whether the user has at least one of `tags`.
@@ -65,7 +75,7 @@ impl Account {
 }
 
 /// Creates or updates a user. A field that is `None` keeps its value, or for a new user has its
-/// default: no password, no tags, and logins from anywhere. Permissions are never changed.
+/// default: no password, no tags, and logins from anywhere. Its grants are never changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AccountUpdate {
@@ -81,14 +91,27 @@ pub struct AccountUpdate {
     pub force: bool,
     /// Fails with `NoSuchUser` instead of creating the user.
     pub must_exist: bool,
+    /// Adds these topic permissions, or replaces those for the same exchanges.
+    pub set_topics: Vec<TopicPermission>,
+    /// Removes the topic permissions for these exchanges.
+    pub clear_topics: Vec<(VirtualHost, ExchangeName)>,
 }
 
 impl AccountUpdate {
     /// An update that changes nothing in an existing user.
     #[must_use]
     pub fn new(user: UserName) -> AccountUpdate {
-        let (secret, tags, loopback_only) = (None, None, None);
-        AccountUpdate { user, secret, tags, loopback_only, force: false, must_exist: false }
+        let (secret, tags, loopback_only, set_topics, clear_topics) = Default::default();
+        AccountUpdate {
+            user,
+            secret,
+            tags,
+            loopback_only,
+            force: false,
+            must_exist: false,
+            set_topics,
+            clear_topics,
+        }
     }
 }
 
@@ -117,6 +140,30 @@ impl Grant {
     #[must_use]
     pub fn converted(host: VirtualHost, permissions: Permissions, original: Permissions) -> Grant {
         Grant { virtual_host: host, permissions, rabbitmq: Some(original) }
+    }
+}
+
+/// Limits the routing keys that a user may use with one exchange. It adds to the checks of the
+/// user's [`Grant`], and permits nothing by itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TopicPermission {
+    /// The exchange's virtual host.
+    pub virtual_host: VirtualHost,
+    /// The exchange.
+    pub exchange: ExchangeName,
+    /// The keys with which the user may publish. The pattern matches whole keys.
+    pub write: String,
+    /// The keys with which the user may bind and unbind.
+    pub read: String,
+    /// The write and read patterns in RabbitMQ's syntax, from which the others were converted.
+    pub rabbitmq: (String, String),
+}
+
+impl TopicPermission {
+    /// What identifies it among a user's topic permissions.
+    #[must_use]
+    pub fn key(&self) -> (VirtualHost, ExchangeName) {
+        (self.virtual_host.clone(), self.exchange.clone())
     }
 }
 
@@ -228,8 +275,9 @@ pub enum PutOutcome {
     Unchanged,
 }
 
-wire_struct!(Account { user, tags, loopback_only, grants, has_password, secret });
-wire_struct!(AccountUpdate { user, secret, tags, loopback_only, force, must_exist });
+wire_struct!(Account { user, tags, loopback_only, grants, has_password, secret; topics });
+wire_struct!(AccountUpdate { user, secret, tags, loopback_only, force, must_exist; set_topics, clear_topics });
+wire_struct!(TopicPermission { virtual_host, exchange, write, read, rabbitmq });
 wire_struct!(Grant { virtual_host, permissions, rabbitmq });
 wire_struct!(VirtualHostOptions { description, tags, default_queue_type });
 wire_struct!(VirtualHostSummary { name, options, queues, deleting });

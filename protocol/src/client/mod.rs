@@ -26,8 +26,8 @@ mod wire;
 
 pub use account_requests::{AccountRequest, AccountResponse, Put};
 pub use accounts::{
-    Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, PutOutcome, VirtualHostOptions,
-    VirtualHostSummary, tag,
+    Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, PutOutcome, TopicPermission,
+    VirtualHostOptions, VirtualHostSummary, tag,
 };
 pub use amqp::{AmqpDeclaration, AmqpRequest};
 pub use backlog::{

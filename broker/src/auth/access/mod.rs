@@ -6,6 +6,7 @@ mod dry_run;
 mod rabbitmq;
 mod statistics;
 mod tags;
+mod topics;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -160,7 +161,8 @@ impl Rights {
                     Destination::Exchange(exchange) => Resource::Exchange(exchange.as_str()),
                 };
                 self.check_permission(Write, end)?;
-                self.check_permission(Read, Resource::Exchange(binding.exchange.as_str()))
+                self.check_permission(Read, Resource::Exchange(binding.exchange.as_str()))?;
+                self.check_topic(Read, &binding.exchange, &binding.routing_key)
             }
             // Counting reads the replica's whole log.
             Request::ReplicaStatus { count: true, .. } => self.require_tag(
@@ -323,10 +325,11 @@ impl Rights {
     }
 
     fn may_publish(&self, exchange: &ExchangeName, key: &RoutingKey) -> Result<(), ErrorBody> {
-        match exchange.is_default() {
-            true => self.may_publish_to_queue(key.as_str()),
-            false => self.may_write(ResourceKind::Exchange, exchange.as_str()),
+        if exchange.is_default() {
+            return self.may_publish_to_queue(key.as_str());
         }
+        self.may_write(ResourceKind::Exchange, exchange.as_str())?;
+        self.check_topic(Operation::Write, exchange, key)
     }
 
     fn check_permission(
@@ -463,8 +466,7 @@ impl Access {
         if self.rights.user.is_none() {
             return Ok(());
         }
-        // On any exchange but the default one, the permission does not depend on the routing key.
-        let key = if exchange.is_default() { key } else { &self.any_key };
+        let key = if self.rights.depends_on_key(exchange) { key } else { &self.any_key };
         let address = (exchange.clone(), key.clone());
         if self.permitted.contains(&address) {
             return Ok(());

@@ -93,7 +93,10 @@ impl UserEntries {
 
     /// The users that have permissions in the virtual host.
     pub fn with_permissions(&self, host: &VirtualHost) -> impl Iterator<Item = &UserName> {
-        let users = self.by_name.values().filter(|user| user.record.grants.contains_key(host));
+        let users = self.by_name.values().filter(|user| {
+            user.record.grants.contains_key(host)
+                || user.record.topics.keys().any(|(of, _)| of == host)
+        });
         users.map(|user| &user.name)
     }
 

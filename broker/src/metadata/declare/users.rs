@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{Coordinator, Write};
 use bellwether_coordinator::paths;
+use bellwether_coordinator::records::FEATURE_LEVEL_SCHEDULES;
 use bellwether_coordinator::users::{UserChange, UserError, UserRecord};
 use bellwether_protocol::client::PutOutcome;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -72,6 +73,13 @@ impl Declarations {
             if is_extended(&write) || change.has_extended_pattern() {
                 let what = "users with RabbitMQ's password hashes, tags or patterns";
                 self.allow_rabbitmq_metadata(what, dry_run, deadline).await?;
+            }
+            if matches!(change, UserChange::Put(update) if !update.set_topics.is_empty()) {
+                let (level, what) = (FEATURE_LEVEL_SCHEDULES, "topic permissions");
+                match dry_run {
+                    true => self.catalog.check_live_feature_level(level, what)?,
+                    false => self.require_feature_level(level, what, deadline).await?,
+                }
             }
             let mut writes = vec![write];
             if keep_administrator && change.removes_administrator(present.as_ref()) {

@@ -173,7 +173,7 @@ impl Declarations {
         let all: &[Path] = &users.iter().map(paths::user).collect::<Vec<_>>();
         let read = |session: Arc<dyn Coordinator>| async move { session.read_many(all).await };
         let documents = self.catalog.read_with_retry(deadline, read).await?;
-        let revoke = UserChange::SetPermissions(host.clone(), None);
+        let revoke = UserChange::ForgetHost(host.clone());
         let mut writes = Vec::new();
         for (user, document) in users.iter().zip(&documents).filter(|(_, found)| found.is_some()) {
             writes.extend(revoke.step(user, document.as_ref()).map_err(super::users::refused)?);

@@ -33,11 +33,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
     }
 
-    /// Whether every broker can read keyed blocks, and only routing can refuse these messages. The
-    /// permission depends on the routing key only for the default exchange.
+    /// Whether every broker can read keyed blocks, and only routing can refuse these messages.
     fn may_stay_keyed(&mut self, frame: &Publish) -> bool {
         let (exchange, routing_key) = self.publisher.address_of(frame);
-        !exchange.is_default()
+        !self.access.rights().depends_on_key(exchange)
             && self.service.catalog.allows_keyed_records()
             && self.service.declarations.option_to_enable(&frame.messages).is_none()
             && self.access.may_publish(exchange, routing_key).is_ok()

@@ -50,7 +50,11 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     if args.users {
         let users = users::read(&client).await?;
         let is_extended = users.values().any(|user| user.is_extended());
-        let format = if is_extended { FORMAT_WITH_ACCOUNTS } else { FORMAT_WITH_USERS };
+        let format = match is_extended {
+            true if users.values().any(|user| !user.topics.is_empty()) => FORMAT_WITH_EXTENSIONS,
+            true => FORMAT_WITH_ACCOUNTS,
+            false => FORMAT_WITH_USERS,
+        };
         found.users = Some(users::to_json(&users)?);
         found.format = found.format.max(format);
     }

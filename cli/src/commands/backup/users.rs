@@ -77,7 +77,8 @@ fn check_record(name: &UserName, record: &UserRecord) -> Result<(), String> {
         return Err("its salt length or iteration count is not one that brokers accept".to_owned());
     }
     let grants = record.grants.values().cloned().map(UserChange::Grant);
-    let mut changes = grants.chain([UserChange::Put(update(name, record))]);
+    let puts = [update(name, record), topics_update(name, record, record)];
+    let mut changes = grants.chain(puts.map(UserChange::Put));
     changes.try_for_each(|change| change.check()).map_err(|error| error.to_string())
 }
 
@@ -86,6 +87,14 @@ fn update(name: &UserName, record: &UserRecord) -> AccountUpdate {
     update.secret = Some(record.secret.clone());
     update.tags = Some(record.tags.clone());
     update.loopback_only = Some(record.loopback_only);
+    update
+}
+
+/// The update that replaces the topic permissions of `there` with those of `wanted`.
+fn topics_update(name: &UserName, there: &UserRecord, wanted: &UserRecord) -> AccountUpdate {
+    let mut update = AccountUpdate::new(name.clone());
+    update.clear_topics = there.topics.keys().cloned().collect();
+    update.set_topics = wanted.topics.values().cloned().collect();
     update
 }
 
@@ -126,7 +135,7 @@ pub fn order(
 }
 
 fn is_same(one: &UserRecord, other: &UserRecord) -> bool {
-    only_lacks_permissions(one, other) && one.grants == other.grants
+    only_lacks_permissions(one, other) && one.grants == other.grants && one.topics == other.topics
 }
 
 /// Whether `there` equals `wanted` except for permissions that it lacks.
@@ -135,6 +144,7 @@ fn only_lacks_permissions(there: &UserRecord, wanted: &UserRecord) -> bool {
         && has_same_tags(there, wanted)
         && there.loopback_only == wanted.loopback_only
         && there.grants.iter().all(|(host, grant)| wanted.grants.get(host) == Some(grant))
+        && (there.topics == wanted.topics || there.topics.is_empty() && there.grants.is_empty())
 }
 
 fn has_same_tags(one: &UserRecord, other: &UserRecord) -> bool {
@@ -150,6 +160,7 @@ impl UserAction {
             (!has_same_tags(there, wanted), "different tags"),
             (there.loopback_only != wanted.loopback_only, "a different loopback restriction"),
             (there.grants != wanted.grants, "different permissions"),
+            (there.topics != wanted.topics, "different topic permissions"),
         ];
         let what: Vec<&str> = parts.iter().filter(|part| part.0).map(|part| part.1).collect();
         Some(format!("user {name} has {} here than in the backup", what.join(", ")))
@@ -194,6 +205,11 @@ impl UserAction {
                 (name, wanted)
             }
         };
+        // Restrictions come before the permissions that they restrict.
+        let there = if let UserAction::Replace(_, there, _) = self { there } else { wanted };
+        if !there.topics.is_empty() || !wanted.topics.is_empty() {
+            client.put(Put::Account(topics_update(name, there, wanted))).await?;
+        }
         for (host, grant) in &wanted.grants {
             if grant.rabbitmq.is_some() {
                 client.put(Put::Grant(name.clone(), grant.clone())).await?;

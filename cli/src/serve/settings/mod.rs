@@ -42,6 +42,11 @@ pub struct Settings {
     /// across them.
     #[arg(long, value_name = "NAME", env = "BELLWETHER_RACK")]
     pub rack: Option<String>,
+    /// Name of the cluster in the HTTP API and the web UI
+    ///
+    /// Set it for the whole cluster, as an import of RabbitMQ's definitions does.
+    #[arg(long, value_name = "NAME", env = "BELLWETHER_CLUSTER_NAME")]
+    pub cluster_name: Option<String>,
     /// Data directory, which holds the journal
     ///
     /// Put it on a dedicated disk.
@@ -377,6 +382,7 @@ impl Settings {
     pub fn broker(&self, id: BrokerId, addresses: Addresses) -> BrokerConfig {
         let mut config = BrokerConfig::new(id, self.data.clone(), addresses);
         config.rack.clone_from(&self.rack);
+        config.cluster_name.clone_from(&self.cluster_name);
         config.timing = self.timing.to_timing();
         config.storage = self.storage.to_storage();
         config.limits = self.limits.to_limits();

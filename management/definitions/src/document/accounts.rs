@@ -1,17 +1,13 @@
 //! The sections with users, permissions and topic permissions.
 
-use bellwether_client::{Grant, Secret, UserName};
-use bellwether_coordinator::users::Pattern;
+use bellwether_client::{Secret, UserName};
 use bellwether_protocol::secret::InvalidSecret;
 use serde_json::Value;
 
 use super::{Reader, Row, insert_once};
-use crate::grant;
 use crate::json::Invalid;
 use crate::user::{Password, User};
-
-/// Topic patterns that restrict nothing.
-const ANY_KEY: [&str; 4] = [".*", "^.*", ".*$", "^.*$"];
+use crate::{grant, topic};
 
 impl Reader {
     pub(super) fn read_user(&mut self, row: Row<'_>) -> Result<(), Invalid> {
@@ -41,67 +37,13 @@ impl Reader {
         insert_once(&mut self.document.grants, (UserName::new(&row.object.name)?, row.host), grant)
     }
 
-    /// Routing keys are not checked here, so access to the exchange would become access to all of
-    /// its keys. The user loses that access instead.
     pub(super) fn read_topic_permission(&mut self, row: Row<'_>) -> Result<(), Invalid> {
-        let exchange = row.fields.required("exchange")?;
-        let restricts = |name| row.fields.required(name).map(|keys| !ANY_KEY.contains(&keys));
-        let restricted = (restricts("write")?, restricts("read")?);
-        let key = (UserName::new(&row.object.name)?, row.host);
-        let instead = match self.document.grants.get_mut(&key) {
-            None => "the file grants the user nothing there, and whatever it has covers all keys"
-                .to_owned(),
-            Some(grant) => match withhold(grant, exchange, restricted)?.join(" and ") {
-                lost if lost.is_empty() => "it restricted nothing that the user may do".to_owned(),
-                lost => format!("the user gets no {lost} permission on that exchange instead"),
-            },
-        };
-        let text = format!("routing keys on exchange {exchange:?} cannot be restricted; {instead}");
-        self.note(row.object.skipped(text));
-        Ok(())
-    }
-}
-
-/// Takes write and read permission on `exchange` out of a grant. Returns which it had.
-fn withhold(
-    grant: &mut Grant,
-    exchange: &str,
-    (write, read): (bool, bool),
-) -> Result<Vec<&'static str>, Invalid> {
-    let (mut original, mut lost) = (grant::shown(grant), Vec::new());
-    for (name, is_restricted, native, text) in [
-        ("write", write, &grant.permissions.write, &mut original.write),
-        ("read", read, &grant.permissions.read, &mut original.read),
-    ] {
-        let pattern = Pattern::new(native).map_err(|error| Invalid(error.to_string()))?;
-        // The default exchange has no topics. Its empty name also matches the empty pattern, which
-        // would match every name once it is part of a larger one.
-        if is_restricted && !exchange.is_empty() && pattern.permits(exchange) {
-            *text = excluding(text, exchange);
-            lost.push(name);
+        let user = UserName::new(&row.object.name)?;
+        let topic = topic::parse(&user, row.host, row.value)?;
+        if topic.exchange.is_default() {
+            self.note(row.object.skipped("the default exchange has no topics"));
+            return Ok(());
         }
+        insert_once(&mut self.document.topics, (user, topic.key()), topic)
     }
-    if !lost.is_empty() {
-        *grant = grant::convert(grant.virtual_host.clone(), original)?;
-    }
-    Ok(lost)
-}
-
-/// The RabbitMQ pattern that matches what `pattern` does, except `name`.
-fn excluding(pattern: &str, name: &str) -> String {
-    let name = Pattern::escape(name);
-    // Further names join the same lookahead, because a pattern may have only a few.
-    match pattern.strip_prefix("^(?!(?:").filter(|rest| is_exclusion(rest)) {
-        Some(rest) => format!("^(?!(?:{name}|{rest}"),
-        None => format!("^(?!(?:{name})$).*(?:{pattern})"),
-    }
-}
-
-/// Whether the text after `^(?!(?:` has the form that [`excluding`] writes, and nothing after it.
-fn is_exclusion(rest: &str) -> bool {
-    let is_whole = |part: &str| Pattern::syntax(part).is_ok();
-    let parts = rest
-        .split_once(")$).*(?:")
-        .and_then(|(names, tail)| Some((names, tail.strip_suffix(')')?)));
-    parts.is_some_and(|(names, inner)| is_whole(names) && is_whole(inner))
 }

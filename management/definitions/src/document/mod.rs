@@ -11,8 +11,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{
-    Destination, ExchangeName, Grant, PolicyDetails, PolicyName, QueueName, UserName, VirtualHost,
-    VirtualHostOptions,
+    Destination, ExchangeName, Grant, PolicyDetails, PolicyName, QueueName, TopicPermission,
+    UserName, VirtualHost, VirtualHostOptions,
 };
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -43,8 +43,16 @@ pub struct Document {
     pub(crate) hosts: BTreeMap<VirtualHost, Host>,
     pub(crate) users: BTreeMap<UserName, User>,
     pub(crate) grants: BTreeMap<(UserName, VirtualHost), Grant>,
+    pub(crate) topics: Topics,
+    pub(crate) cluster_name: Option<String>,
     pub(crate) notes: Vec<Note>,
 }
+
+/// Topic permissions by user and exchange.
+pub(crate) type Topics = BTreeMap<(UserName, (VirtualHost, ExchangeName)), TopicPermission>;
+
+/// The cluster-wide setting that holds RabbitMQ's global parameter `cluster_name`.
+pub const CLUSTER_NAME_SETTING: &str = "cluster-name";
 
 /// What a file defines in one virtual host.
 #[derive(Default)]

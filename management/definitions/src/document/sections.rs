@@ -32,7 +32,7 @@ enum Scope {
     Cluster,
 }
 
-/// In the order of reading: topic permissions come after the permissions that they restrict.
+/// In the order of reading.
 pub(super) const SECTIONS: [Section; 10] = [
     Section {
         name: "vhosts",
@@ -60,7 +60,7 @@ pub(super) const SECTIONS: [Section; 10] = [
     },
     Section {
         name: "topic_permissions",
-        kind: Kind::Other("topic permission"),
+        kind: Kind::TopicPermission,
         name_field: "user",
         scope: Scope::Access,
         fields: "vhost exchange write read",

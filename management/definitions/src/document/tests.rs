@@ -49,13 +49,7 @@ fn what_has_no_equivalent_is_named_without_its_passwords() {
         let notes = notes.iter().filter(|note| note.skipped == skipped);
         notes.map(|note| format!("{} {}", note.object.kind.name(), note.object.name)).collect()
     };
-    let skipped = [
-        "topic permission sensor",
-        "global parameter cluster_name",
-        "shovel to-archive",
-        "operator policy cap",
-        "exchange later",
-    ];
+    let skipped = ["shovel to-archive", "operator policy cap", "exchange later"];
     assert_eq!(named(true), skipped);
     assert_eq!(named(false), ["user ops", "policy short", "policy mirrored"]);
     assert!(!format!("{notes:?}").contains("iris"));
@@ -149,26 +143,16 @@ fn choosing_a_virtual_host_imports_neither_users_nor_other_hosts() {
 }
 
 #[test]
-fn topic_permissions_take_their_exchanges_out_of_the_grant() {
-    let topic = |exchange: String, write| json!({"user": "u", "vhost": "/", "exchange": exchange, "write": write, "read": ".*"});
-    let mut topics: Vec<Value> = (0..20).map(|n| topic(format!("app.{n}"), "^a")).collect();
-    topics.push(topic("app.open".to_owned(), ".*"));
-    let grant = json!({"user": "u", "vhost": "/", "configure": "", "write": "^x|pp", "read": ".*"});
+fn topic_patterns_keep_their_meaning_and_expand_variables() {
+    let topic = |exchange| json!({"user": "a.b", "vhost": "/", "exchange": exchange, "write": r"^{username}\.|{client_id}", "read": ""});
     let document =
-        parse(&json!({"permissions": [grant], "topic_permissions": topics}), None).unwrap();
-    assert!(["app.0", "app.19", "other"].iter().all(|name| !may_write(&document, name)));
-    assert!(["app.open", "app.20", "appx0", "x"].iter().all(|name| may_write(&document, name)));
-    assert_eq!(document.grants.values().next().unwrap().permissions.read, ".*");
-}
-
-#[test]
-fn a_topic_permission_on_the_default_exchange_grants_nothing() {
-    let grant = json!({"user": "u", "vhost": "/", "configure": "", "write": "", "read": ""});
-    let topic = json!({"user": "u", "vhost": "/", "exchange": "", "write": "^a", "read": "^a"});
-    let file = json!({"permissions": [grant], "topic_permissions": [topic]});
-    let document = parse(&file, None).unwrap();
-    assert!(!may_write(&document, "orders"));
-    assert_eq!(document.grants.values().next().unwrap().permissions.read, "");
+        parse(&json!({"topic_permissions": [topic("events"), topic("")]}), None).unwrap();
+    assert_eq!((document.topics.len(), document.notes.len()), (1, 1));
+    let topic = document.topics.values().next().unwrap();
+    let permits =
+        |text, key| bellwether_coordinator::users::Pattern::new(text).unwrap().permits(key);
+    assert!(permits(&topic.write, "a.b.created") && !permits(&topic.write, "axb.created"));
+    assert!(permits(&topic.read, "") && !permits(&topic.read, "#"));
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! What has no equivalent: parameters and limits. Only names are reported, because the values of
 //! shovels and upstreams contain passwords.
 
+use bellwether_protocol::names::NAME_BYTES_MAX;
 use serde_json::Value;
 
 use super::{Reader, Row};
@@ -34,7 +35,13 @@ impl Reader {
         // Every export has RabbitMQ's own bookkeeping.
         let is_internal =
             ["internal_cluster_id", "imported_definition_hash_value"].contains(&&*row.object.name);
-        if !is_internal && !row.fields.get("value").is_none_or(is_empty) {
+        if let ("cluster_name", Some(Value::String(name))) =
+            (&*row.object.name, row.fields.get("value"))
+            && (1..=NAME_BYTES_MAX).contains(&name.len())
+            && !name.contains(char::is_control)
+        {
+            self.document.cluster_name = Some(name.clone());
+        } else if !is_internal && !row.fields.get("value").is_none_or(is_empty) {
             self.note(row.object.skipped("global parameters are not supported"));
         }
         Ok(())

@@ -3,12 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{
-    Account, AccountUpdate, Client, Grant, ManageError, Put, Secret, UserName, VirtualHost, tag,
+    Account, AccountUpdate, Client, Grant, ManageError, Put, Secret, TopicPermission, UserName,
+    VirtualHost, tag,
 };
 use futures::future::join_all;
 
 use super::{Existing, Login, Operation, Planner, Stage, Step, flagged};
 use crate::cluster::Error;
+use crate::document::Topics;
 use crate::grant;
 use crate::report::{Kind, Object};
 use crate::user::{GUEST, User};
@@ -23,8 +25,9 @@ impl Planner {
         client: &Client,
         users: BTreeMap<UserName, User>,
         grants: BTreeMap<(UserName, VirtualHost), Grant>,
+        topics: Topics,
     ) -> Result<Vec<Stage>, Error> {
-        if users.is_empty() && grants.is_empty() {
+        if users.is_empty() && grants.is_empty() && topics.is_empty() {
             return Ok(Vec::new());
         }
         let found = read_accounts(client, !users.is_empty()).await?;
@@ -40,6 +43,11 @@ impl Planner {
                 let step = self.plan_user(&user.name, update, found.get(&user.name));
                 chains.entry(user.name.clone()).or_default().extend(step);
             }
+        }
+        // Restrictions come before the permissions that they restrict.
+        for ((user, _), wanted) in topics {
+            let step = self.plan_topic(&user, wanted, found.get(&user), users.contains_key(&user));
+            chains.entry(user).or_default().extend(step);
         }
         for ((user, _), wanted) in grants {
             let step = self.plan_grant(&user, wanted, found.get(&user), users.contains_key(&user));
@@ -112,11 +120,7 @@ impl Planner {
         is_in_file: bool,
     ) -> Option<Step> {
         let object = Object::new(Kind::Permission, Some(&wanted.virtual_host), user);
-        if account.is_none() && !is_in_file {
-            self.problems
-                .push(format!("{object}: the user is in neither the file nor the cluster"));
-            return None;
-        }
+        self.require_user(&object, account.is_some() || is_in_file)?;
         let put = Put::Grant(user.clone(), wanted.clone());
         let Some(current) = account.and_then(|account| account.grant(&wanted.virtual_host)) else {
             return Some(self.create(object, Operation::Put(put)));
@@ -134,6 +138,37 @@ impl Planner {
             ),
         ]);
         self.replace(object, &differences, put)
+    }
+
+    fn plan_topic(
+        &mut self,
+        user: &UserName,
+        wanted: TopicPermission,
+        account: Option<&Account>,
+        is_in_file: bool,
+    ) -> Option<Step> {
+        let name = format!("{user} on {}", wanted.exchange);
+        let object = Object::new(Kind::TopicPermission, Some(&wanted.virtual_host), name);
+        self.require_user(&object, account.is_some() || is_in_file)?;
+        let mut present = account.into_iter().flat_map(|account| &account.topics);
+        let differences = present.find(|one| one.key() == wanted.key()).map(|current| {
+            let (new, old) = (&wanted.rabbitmq, &current.rabbitmq);
+            flagged([("write", new.0 != old.0), ("read", new.1 != old.1)])
+        });
+        let mut update = AccountUpdate::new(user.clone());
+        update.set_topics.push(wanted);
+        match differences {
+            None => Some(self.create(object, Operation::Put(Put::Account(update)))),
+            Some(differences) => self.replace(object, &differences, Put::Account(update)),
+        }
+    }
+
+    fn require_user(&mut self, object: &Object, exists: bool) -> Option<()> {
+        if !exists {
+            self.problems
+                .push(format!("{object}: the user is in neither the file nor the cluster"));
+        }
+        exists.then_some(())
     }
 
     fn is_importer(&self, name: &UserName) -> bool {

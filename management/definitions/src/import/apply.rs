@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellwether_client::{
     Account, BindError, Client, DeclareError, ErrorCode, Grant, ManageError, Outcome, Permissions,
-    Put, UserError, VirtualHost,
+    Put, SettingError, UserError, VirtualHost,
 };
 use futures::future::join_all;
 use tokio::time::Instant;
@@ -169,6 +169,9 @@ async fn execute(client: &Client, operation: &Operation) -> Result<(), Failed> {
         Operation::Exchange(exchange) => exchange.declare(client).await?,
         Operation::Queue(queue) => queue.declare(client).await?,
         Operation::Bind(binding) => client.bind_with(binding.clone()).await?,
+        Operation::NameCluster(name) => {
+            client.change_setting(crate::CLUSTER_NAME_SETTING, Some(name)).await?;
+        }
     }
     Ok(())
 }
@@ -200,4 +203,4 @@ macro_rules! failures {
     )*};
 }
 
-failures!(BindError, DeclareError, ManageError, UserError);
+failures!(BindError, DeclareError, ManageError, SettingError, UserError);

@@ -71,7 +71,10 @@ impl Planner {
     fn check_binding_sizes(&mut self, plan: &HostPlan, found: &Snapshot) {
         let planned = plan.bindings.iter().flatten().filter_map(|step| match &step.operation {
             Operation::Bind(binding) => Some(binding),
-            Operation::Put(_) | Operation::Exchange(_) | Operation::Queue(_) => None,
+            Operation::Put(_)
+            | Operation::Exchange(_)
+            | Operation::Queue(_)
+            | Operation::NameCluster(_) => None,
         });
         let mut by_destination: BTreeMap<&Destination, Vec<records::Binding>> = BTreeMap::new();
         for binding in planned {
@@ -128,6 +131,7 @@ async fn dry_run(client: &Client, operation: &Operation) -> Result<Option<Number
         Operation::Exchange(exchange) => exchange.dry_run(),
         Operation::Queue(queue) => queue.dry_run(),
         Operation::Bind(binding) => DryRun::Bind(binding.clone()),
+        Operation::NameCluster(_) => return Ok(None),
     };
     match client.dry_run(operation).await? {
         DryRunAnswer::Accepted(quotas) => {

@@ -7,6 +7,7 @@
 mod accounts;
 mod apply;
 mod check;
+mod cluster_name;
 mod host;
 
 use std::collections::BTreeMap;
@@ -45,7 +46,7 @@ pub enum Login {
 pub struct Import {
     report: Report,
     hosts: Vec<HostPlan>,
-    /// Stages of users and their permissions.
+    /// Stages of the cluster's name, the users and their permissions.
     accounts: Vec<Stage>,
     /// The importing user, unless the client is anonymous.
     importer: Option<Account>,
@@ -66,6 +67,7 @@ enum Operation {
     Exchange(Exchange),
     Queue(Queue),
     Bind(Binding),
+    NameCluster(String),
 }
 
 struct HostPlan {
@@ -95,7 +97,7 @@ impl Import {
         if importer.as_ref().is_some_and(|account| !account.has_any_tag(&[tag::ADMINISTRATOR])) {
             return Err(Error::Refused("an import requires the administrator tag".to_owned()));
         }
-        let Document { hosts, users, grants, notes } = document;
+        let Document { hosts, users, grants, topics, cluster_name, notes } = document;
         let report = Report { notes, ..Report::default() };
         let (problems, usage) = Default::default();
         let mut planner = Planner { existing, login, importer, report, problems, usage };
@@ -108,7 +110,9 @@ impl Import {
             let present = found.get(&name).copied();
             plans.push(planner.plan_checked_host(cluster, name, host, present).await?);
         }
-        let accounts = planner.plan_accounts(&client, users, grants).await?;
+        let mut accounts = planner.plan_accounts(&client, users, grants, topics).await?;
+        let naming = planner.plan_cluster_name(&client, cluster_name).await?;
+        accounts.insert(0, vec![Vec::from_iter(naming)]);
         planner.check_quotas(&client).await?;
         if !planner.problems.is_empty() {
             return Err(Error::Refused(bulleted("nothing was imported:", &planner.problems)));
