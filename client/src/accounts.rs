@@ -30,7 +30,7 @@ impl Client {
             && self.account(&user, false).await?.is_some_and(|stored| stored.topics.is_empty())
         {
             let text = "this broker does not support topic permissions; upgrade all brokers first";
-            return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text).into());
+            return Err(CallError::Refused(ErrorBody::not_done(ErrorCode::NotAllowed, text)).into());
         }
         Ok(outcome)
     }

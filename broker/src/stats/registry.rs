@@ -255,6 +255,7 @@ impl Registration {
         let mut row = ConsumerStats::new(of.broker, of.name.clone(), queue);
         (row.user, row.virtual_host) = (of.user.clone(), of.virtual_host.clone());
         row.peer.clone_from(&of.peer);
+        row.client_name.clone_from(&of.client_name);
         (row.protocol, row.tag, row.active, row.ack_required) = (of.protocol, tag, true, true);
         row
     }

@@ -82,7 +82,10 @@ impl Size for ChannelStats {
 
 impl Size for ConsumerStats {
     fn size(&self) -> usize {
-        size_of::<Self>() + NAMES + self.tag.len()
+        size_of::<Self>()
+            + NAMES
+            + self.tag.len()
+            + self.client_name.as_ref().map_or(0, String::len)
     }
 }
 

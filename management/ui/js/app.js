@@ -22,6 +22,9 @@ import { focusMain, scrollToStart, shell } from "./shell.js";
 /** How often tags, permissions and the list of virtual hosts are read again. */
 const SESSION_REFRESH_MS = 60_000;
 
+/** A refresh that takes longer marks the data on the screen as stale. */
+const STALE_AFTER_MS = 3000;
+
 export class App {
   #root;
   #poller = new Poller((signal) => this.#load(signal));
@@ -82,6 +85,11 @@ export class App {
   async #load(signal) {
     const page = this.#page;
     if (!page) return;
+    const overdue = setTimeout(() => {
+      if (signal.aborted || !this.#loaded) return;
+      this.#error ??= new ApiError(504, "The broker has not answered yet");
+      this.#draw();
+    }, STALE_AFTER_MS);
     try {
       if (Date.now() - this.#sessionReadAt > SESSION_REFRESH_MS) {
         await refreshSession();
@@ -96,6 +104,8 @@ export class App {
       this.#error = error instanceof ApiError ? error : new ApiError(500, String(error));
       // The object was deleted, or the permission was withdrawn.
       if ([403, 404].includes(this.#error.status)) this.#loaded = null;
+    } finally {
+      clearTimeout(overdue);
     }
     this.#isBehind = false;
     this.#draw();

@@ -43,7 +43,7 @@
  * @property {{ queues: number, consumers: Figure, connections: Figure }} [object_totals]
  * @property {string[]} [unanswered_nodes]
  *
- * @typedef {Totals & { queue_totals?: Lengths }} Overview
+ * @typedef {Totals & { queue_totals?: Lengths, cluster_name?: string }} Overview
  * @typedef {Totals & Lengths & { name: string, description?: string }} VirtualHost
  */
 
@@ -73,7 +73,8 @@
  * @typedef {object} Consumer
  * @property {string} consumer_tag
  * @property {Named} queue
- * @property {{ connection_name: string, number?: Figure, user?: string }} channel_details
+ * @property {{ connection_name: string, number?: Figure, user?: string,
+ *   user_provided_name?: string | null }} channel_details
  * @property {number} prefetch_count
  * @property {boolean} ack_required
  * @property {boolean} active

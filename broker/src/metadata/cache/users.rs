@@ -93,7 +93,7 @@ impl UserEntries {
 
     /// The users that have permissions in the virtual host.
     pub fn with_permissions(&self, host: &VirtualHost) -> impl Iterator<Item = &UserName> {
-        let users = self.by_name.values().filter(|user| {
+        let users = self.by_name.values().filter(move |user| {
             user.record.grants.contains_key(host)
                 || user.record.topics.keys().any(|(of, _)| of == host)
         });

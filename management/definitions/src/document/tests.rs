@@ -19,11 +19,6 @@ fn queues(document: &Document) -> Vec<String> {
     all.flat_map(|(host, it)| it.queues.keys().map(move |name| format!("{host} {name}"))).collect()
 }
 
-fn may_write(document: &Document, name: &str) -> bool {
-    let grant = document.grants.values().next().unwrap();
-    bellwether_coordinator::users::Pattern::new(&grant.permissions.write).unwrap().permits(name)
-}
-
 #[test]
 fn a_hand_edited_file_is_read_with_defaults_and_loose_types() {
     let file = format!("\u{FEFF}{}", FILE.replace('\n', "\r\n"));

@@ -73,6 +73,7 @@ pub(super) fn consumer(one: ConsumerStats) -> Value {
             "name": format!("{} ({number})", one.connection),
             "number": number,
             "connection_name": one.connection,
+            "user_provided_name": one.client_name,
             "node": node_name(one.broker),
             "peer_host": peer_host,
             "peer_port": peer_port,

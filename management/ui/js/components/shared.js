@@ -86,7 +86,12 @@ export function consumerTable(consumers, differing) {
         ? { title: "Queue", cell: ({ queue }) => queueLink(queue.vhost, queue.name) }
         : {
             title: "Connection",
-            cell: ({ channel_details }) => connectionLink(channel_details.connection_name),
+            cell: ({ channel_details: channel }) =>
+              chips(
+                channel.user_provided_name && name(channel.user_provided_name),
+                connectionLink(channel.connection_name),
+                channel.user && muted("as ", name(channel.user)),
+              ),
           },
       {
         title: "Tag",

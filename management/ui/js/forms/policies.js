@@ -53,7 +53,7 @@ function definitionFields(policy) {
   const others = Object.entries(policy?.definition ?? {}).filter(
     ([key, value]) => value === "" || OPTIONS.every(([known]) => known !== key),
   );
-  const kinds = ["queues", "classic_queues", "quorum_queues", "exchanges", "all"];
+  const kinds = ["queues", "classic_queues", "quorum_queues", "streams", "exchanges", "all"];
   const targets = new Set([...kinds, policy?.["apply-to"] ?? "all"]);
   return [
     textField(

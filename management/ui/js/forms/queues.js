@@ -40,13 +40,21 @@ export const OPTIONS = [
   ["expires", "Delete if unused for (ms)", "number"],
 ];
 
+/**
+ * A delivery limit of -1 means none.
+ * @param {string} key
+ */
+function lowest(key) {
+  return key === "delivery-limit" ? -1 : 0;
+}
+
 /** @param {Arguments} [values] */
 export function optionFields(values = {}) {
   return fields(
     OPTIONS.map(([key, label, type]) => {
       const current = String(values[key] ?? "");
       if (key !== "overflow")
-        return textField(label, key, { type, min: type === "number" && 0, current });
+        return textField(label, key, { type, min: type === "number" && lowest(key), current });
       /** @type {[string, string][]} */
       const choices = [
         ["", "Default"],

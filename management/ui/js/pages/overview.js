@@ -79,7 +79,7 @@ function view({ totals, queues, issues }) {
   );
   return [
     heading("Overview", {
-      below: vhost && ["Virtual host ", name(vhost)],
+      below: vhost ? ["Virtual host ", name(vhost)] : ["Cluster ", name(totals.cluster_name ?? "")],
       actions: rangeSelector(),
     }),
     attention(issues, queues),
@@ -136,6 +136,7 @@ function issueRow({ severity, text, count: total, queues }) {
   const links = queues.map((queue, index) => [
     index === 0 ? muted(" — ") : ", ",
     queueLink(queue.vhost, queue.name),
+    queue.vhost !== scope() && muted(" in ", name(queue.vhost)),
   ]);
   const rest = total > queues.length && muted(" and more");
   return h(

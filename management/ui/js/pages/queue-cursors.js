@@ -51,7 +51,11 @@ function offsets({ first_offset, next_offset, messages }) {
  */
 function cursorTable(queue, cursors) {
   if (cursors.length === 0) {
-    return empty("queue", "No cursors", ["A reader creates one with ", code("x-stream-cursor"), "."]);
+    return empty("queue", "No cursors", [
+      "A reader creates one with ",
+      code("x-stream-cursor"),
+      ".",
+    ]);
   }
   /** @param {Cursor} cursor */
   const actions = (cursor) =>

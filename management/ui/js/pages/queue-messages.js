@@ -198,7 +198,7 @@ function about(queue, message) {
       ["Dead letter from", death && [queueLink(queue.vhost, death.queue), ` (${death.reason})`]],
       ...rows(properties),
     ]),
-    Object.keys(headers).length > 0 && [h("h3", null, "Headers"), facts(rows(headers))],
+    Object.keys(headers).length > 0 && [h("h3", null, "Headers"), facts(rows(withDates(headers)))],
     h(
       "div.row",
       null,
@@ -206,4 +206,17 @@ function about(queue, message) {
       button("Move this message", () => openMove(queue, message), "small"),
     ),
   );
+}
+
+/**
+ * The headers, with the times in `x-death` as dates. AMQP stores them in Unix seconds.
+ * @param {Record<string, unknown>} headers
+ */
+function withDates(headers) {
+  const deaths = headers["x-death"];
+  if (!Array.isArray(deaths)) return headers;
+  const dated = deaths.map((death) =>
+    typeof death?.time === "number" ? { ...death, time: dateTime(death.time * 1000) } : death,
+  );
+  return { ...headers, "x-death": dated };
 }

@@ -156,4 +156,8 @@ record! {
         /// Messages that it holds; `None` if unknown.
         unacked: Option<u64>,
     }
+    added {
+        /// The name that the client gave its connection.
+        client_name: Option<String>,
+    }
 }
