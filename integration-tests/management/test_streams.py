@@ -50,6 +50,7 @@ class WebUiStreams(BrowserTest, QueueTest):
         self.log_in()
         self.visit("queues")
         self.browser.click("New queue")
+        self.browser.click("Limits, dead letters and other options")
         self.browser.type("[name=type]", "stream")
         self.browser.fill(name="events", max_age="7D")
         self.browser.submit()

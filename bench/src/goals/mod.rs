@@ -114,11 +114,11 @@ mod tests {
     fn a_ratio_is_shown_for_each_system_and_judged_for_the_native_port() {
         let runs = [
             run(Bellwether, "1k", 1000.0),
-            run(Bellwether, "50-queues", 749.0),
+            run(Bellwether, "50-queues", 899.0),
             run(RabbitMq, "1k", 100.0),
             run(RabbitMq, "50-queues", 90.0),
         ];
-        assert_eq!(cells(&runs, &[], "50 queues"), ["≥ 0.75", "0.7490", "", "0.90", "NO"]);
+        assert_eq!(cells(&runs, &[], "50 queues"), ["≥ 0.9", "0.8990", "", "0.90", "NO"]);
         assert_eq!(cells(&runs, &[], "Fanout"), ["≥ 0.2", "", "", "", "not measured"]);
     }
 

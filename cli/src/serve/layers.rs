@@ -282,7 +282,10 @@ mod tests {
             refused("peer_listen = \"a:1\""),
             "b.toml: unknown key \"peer_listen\"; did you mean \"peer-listen\"?"
         );
-        assert!(refused("wibble = 1").contains("known keys are id, rack, data, zookeeper"));
+        assert!(
+            refused("wibble = 1")
+                .contains("known keys are id, rack, cluster-name, data, zookeeper")
+        );
     }
 
     #[test]

@@ -54,6 +54,11 @@ impl Entry {
         Entry { cursor, stored, active: None, standbys: BTreeSet::new() }
     }
 
+    /// A reader resumes behind its cursor if it has not heard that retention overtook it.
+    fn advance_to(&mut self, offset: Offset) {
+        self.cursor.offset = self.cursor.offset.max(offset);
+    }
+
     fn readers(&self) -> u32 {
         self.standbys.len() as u32 + u32::from(self.active.is_some())
     }
@@ -120,7 +125,8 @@ impl Cursors {
         let Some(entry) = self.all.get_mut(name) else { return };
         entry.standbys.remove(&key);
         if entry.active.take_if(|active| *active == key).is_some() {
-            entry.cursor = Cursor { offset: reader.unfinished(), is_held: false, ..entry.cursor };
+            entry.advance_to(reader.unfinished());
+            entry.cursor.is_held = false;
             self.note_change(name, true);
         }
     }
@@ -178,7 +184,7 @@ impl Cursors {
             if let Some((key, reader)) =
                 entry.active.and_then(|key| Some((key, readers.get_mut(&key)?)))
             {
-                entry.cursor.offset = reader.unfinished();
+                entry.advance_to(reader.unfinished());
                 settles.extend(reader.take_unconfirmed().map(|number| (key, number)));
             }
             if entry.stored.replace(entry.cursor) != Some(entry.cursor) {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bellwether_broker::names::QueueKind;
 use bellwether_client::{Client, Described, Producer, QueryError};
 use serde_json::{Value, json};
 
@@ -102,9 +103,11 @@ async fn run(args: &RestoreArgs, found: BackupContents) -> Result<(), Failure> {
         return print_report(args, &found, &BTreeMap::new(), resumed, &[]);
     }
     for (name, Described { queue, counts }) in &there {
+        // A stream's offsets count only its messages.
+        let is_stream = QueueKind::of(queue.id).is_stream();
         let fresh = || QueueProgress {
             id: queue.id.to_string(),
-            from: counts.high_watermark.0,
+            from: if is_stream { counts.enqueued } else { counts.high_watermark.0 },
             enqueued_before: counts.enqueued,
             gone_before: counts.gone(),
             confirmed: 0,

@@ -59,7 +59,9 @@ const USER: Shape = Fields(&[
     (&["mechanism", "salt", "iterations", "stored_key", "server_key", "tags"], &Any),
     (&["hashing_algorithm", "password_hash", "loopback_only"], &Any),
     (&["permissions"], &Each(&GRANT)),
+    (&["topics"], &Each(&TOPIC)),
 ]);
+const TOPIC: Shape = Fields(&[(&["virtual_host", "exchange", "write", "read", "rabbitmq"], &Any)]);
 const GRANT: Shape =
     Fields(&[(PATTERN_KEYS, &Any), (&["rabbitmq"], &Fields(&[(PATTERN_KEYS, &Any)]))]);
 const PATTERN_KEYS: &[&str] = &["configure", "write", "read"];
