@@ -2,7 +2,7 @@
 # A rolling upgrade from an earlier version to this one, broker by broker, and back again: under load, with TLS on every port, with logins.
 # To be run before a release, from the one before. Try:
 #
-#   integration-tests/upgrade.sh --from v0.1.0
+#   integration-tests/upgrade.sh --from 9d8518f
 #   integration-tests/upgrade.sh --binary /usr/bin/bellwether
 #
 # --from REV     builds the earlier version from this revision, once: the binary is kept in target/upgrade, by its commit

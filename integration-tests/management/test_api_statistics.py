@@ -48,6 +48,38 @@ class Statistics(ClusterTest):
         eventually("the list has the lengths", listed)
         eventually("the rates show", has_rates)
 
+    def test_rates_show_who_publishes_to_which_exchange(self):
+        channel, idle = self.connect().channel(), self.connect().channel()
+        channel.exchange.declare("metered", "fanout")
+        for queue in ("metered-a", "metered-b"):
+            channel.queue.declare(queue)
+            channel.queue.bind(queue, "metered")
+        channel.confirm_deliveries()
+        for _ in range(3):
+            channel.basic.publish("x", "", "metered")
+        self.assertIsNotNone(idle.basic.get("metered-a"))
+        busiest = "sort=message_stats.publish_details.rate&sort_reverse=true"
+
+        def totals(kind):
+            rows = [one["message_stats"] for one in self.http.get(f"/api/{kind}").json]
+            return {(stats["publish"], stats["deliver_get"]) for stats in rows}
+
+        def exchange():
+            return self.http.get("/api/exchanges/%2F/metered").json["message_stats"]
+
+        def has_rates():
+            channel.basic.publish("x", "", "metered")
+            paths = [f"/api/{kind}?{busiest}" for kind in ("connections", "channels")]
+            first = [self.http.get(path).json[0]["message_stats"] for path in paths]
+            rates = [stats["publish_details"]["rate"] for stats in first]
+            return min(*rates, exchange()["publish_in_details"]["rate"]) > 0
+
+        for kind in ("connections", "channels"):
+            self.assertLessEqual({(3, 0), (0, 1)}, totals(kind))
+        eventually("the exchange has counted", lambda: exchange()["publish_in"] == 3)
+        self.assertEqual(exchange()["publish_out"], 6)
+        eventually("the publisher comes first", has_rates)
+
     def test_queues_are_filtered_sorted_and_paged(self):
         for name, count in (("page-a", 2), ("page-b", 3), ("page-c", 1)):
             self.expect(201, self.http.put(f"{QUEUES}/{name}", {"durable": name == "page-a"}))

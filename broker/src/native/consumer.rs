@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Instant;
 
 use bellwether_protocol::client::{
     BrokerFrame, ConsumerAttached, ConsumerTerms, DeliveredRun, Response,
@@ -178,6 +179,8 @@ impl ConsumerSink for ClientConsumer {
             OffsetRange::new(run.first, run.first.plus(run.messages.count().into()))
         };
         self.unwritten_runs().extend(runs.iter().map(offsets));
+        let messages = runs.iter().map(|run| u64::from(run.messages.count())).sum();
+        self.outbox.delivery_meter().add(Instant::now(), messages);
         self.outbox.deliver(Delivery { outlet, epoch, lease, runs })
     }
 

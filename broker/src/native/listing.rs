@@ -13,7 +13,7 @@ use super::handshake::Handshake;
 use super::inbox::Inbox;
 use super::session::Session;
 use crate::names::QueueKind;
-use crate::stats::{Command, Inspection, ListedConnection, Registration};
+use crate::stats::{ClientMeters, Command, Inspection, ListedConnection, Registration};
 
 /// The characters of a client's name that are kept.
 const CLIENT_NAME_CHARS_MAX: usize = 255;
@@ -78,7 +78,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 
     fn inspect(&self, registration: &Registration, kind: ClientKind) -> Inspection {
         let blocked = self.publisher.withheld() > 0;
-        let mut inspection = Inspection { blocked, ..Inspection::default() };
+        let (published, delivered) = (self.publish_meter(), *self.outbox.delivery_meter());
+        let meters = Some(ClientMeters { published, delivered });
+        let mut inspection = Inspection { blocked, meters, ..Inspection::default() };
         // In-memory reply queues are not listed, and neither are their consumers.
         let is_listed = |queue| !QueueKind::of(queue).is_reply();
         let open = self.consumers.values().filter(|one| !one.is_closed());

@@ -17,14 +17,17 @@ use super::turn::Shard;
 use crate::names::QueueKind;
 use crate::telemetry::metrics::queues::QueueCounters;
 
+/// The offsets that [`OldestBatches`] covers at most.
+const OLDEST_OFFSETS_MAX: u64 = 4_096;
+
 /// A question about the queues that a shard serves as leader.
 pub enum StatisticsQuery {
     /// Samples all of them.
     Queues(oneshot::Sender<Vec<LeaderSample>>),
     /// Samples one, with the lag of its followers.
     Queue(QueueId, oneshot::Sender<Option<(LeaderSample, Vec<ReplicaLag>)>>),
-    /// Locates the batch of each queue's oldest message. A disk read is left to the caller.
-    OldestBatches(Vec<QueueId>, oneshot::Sender<Vec<(QueueId, ReadResult)>>),
+    /// Locates the batches of each queue's oldest messages, up to the given number of bytes.
+    OldestBatches(Vec<(QueueId, usize)>, oneshot::Sender<Vec<OldestBatches>>),
     /// Samples the native consumers, and the relayed ones that wait for their turn.
     Consumers(oneshot::Sender<Vec<ConsumerSample>>),
 }
@@ -40,6 +43,16 @@ pub struct LeaderSample {
     pub activity: QueueActivity,
     /// The offset of the oldest message.
     pub oldest: Option<Offset>,
+    /// `activity.bytes` is the messages' disk space, because the sizes of their bodies are unknown.
+    pub lacks_sizes: bool,
+}
+
+/// The batches at the front of a queue. A disk read is left to the caller.
+pub struct OldestBatches {
+    pub queue: QueueId,
+    /// The messages to look at, in order. The batches may end earlier.
+    pub unsettled: Vec<OffsetRange>,
+    pub batches: ReadResult,
 }
 
 impl Shard {
@@ -55,7 +68,7 @@ impl Shard {
                 send_reply(reply, self.queues.get(&id).and_then(|queue| sample(queue)));
             }
             StatisticsQuery::OldestBatches(ids, reply) => {
-                let locate = |id| Some((id, oldest_batch(self.queues.get(&id)?.log(), ctx)?));
+                let locate = |(id, bytes)| oldest_batches(self.queues.get(&id)?.log(), bytes, ctx);
                 send_reply(reply, ids.into_iter().filter_map(locate).collect());
             }
             StatisticsQuery::Consumers(reply) => {
@@ -76,13 +89,12 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
     activity.consumers = queue.consumer_count();
     // The state machine knows the sizes only if a work queue has a byte limit.
     let is_stream = QueueKind::of(log.id()).is_stream();
-    activity.bytes = match (oldest, log.definition().limits.max_bytes.filter(|_| !is_stream)) {
-        (Some(_), None) => ctx.logs.live_bytes(log.id()),
-        (None, _) | (_, Some(_)) => counts.bytes,
-    };
+    let on_disk = oldest.is_some() && (is_stream || log.definition().limits.max_bytes.is_none());
+    activity.bytes = if on_disk { ctx.logs.live_bytes(log.id()) } else { counts.bytes };
     activity.traffic = traffic(log.counters()).since(traffic(term.counters_before()));
     let host = log.definition().virtual_host.clone();
-    Some(LeaderSample { queue: log.id(), host, term: term.since(), activity, oldest })
+    let lacks_sizes = on_disk && !is_stream;
+    Some(LeaderSample { queue: log.id(), host, term: term.since(), activity, oldest, lacks_sizes })
 }
 
 fn lags(log: &ReplicatedLog, ctx: &ShardContext) -> Vec<ReplicaLag> {
@@ -95,9 +107,12 @@ fn lags(log: &ReplicatedLog, ctx: &ShardContext) -> Vec<ReplicaLag> {
     lags.collect()
 }
 
-fn oldest_batch(log: &ReplicatedLog, ctx: &ShardContext) -> Option<ReadResult> {
+fn oldest_batches(log: &ReplicatedLog, bytes: usize, ctx: &ShardContext) -> Option<OldestBatches> {
     let oldest = log.machine().oldest().filter(|_| log.knows_consumers())?;
-    Some(ctx.logs.read_live(log.id(), &[OffsetRange::new(oldest, oldest.plus(1))], 1))
+    let window = OffsetRange::new(oldest, oldest.plus(OLDEST_OFFSETS_MAX));
+    let unsettled = log.machine().unsettled_in(window);
+    let batches = ctx.logs.read_live(log.id(), &unsettled, bytes);
+    Some(OldestBatches { queue: log.id(), unsettled, batches })
 }
 
 fn consumer_samples(queue: &LocalQueue) -> Vec<ConsumerSample> {

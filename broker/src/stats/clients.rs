@@ -59,7 +59,10 @@ impl Statistics {
             query.user = rights.user_name().cloned();
         }
         let brokers: Vec<BrokerId> = self.sources.catalog.members().into_keys().collect();
-        let answers = join_all(brokers.iter().map(|id| self.reports(*id, T::KIND, &query))).await;
+        // The others do not sort, and an older one may not know the column.
+        let mut filters = query.clone();
+        filters.sort = ClientSort::default();
+        let answers = join_all(brokers.iter().map(|id| self.reports(*id, T::KIND, &filters))).await;
         let mut reports = Vec::new();
         for (id, answer) in brokers.into_iter().zip(answers) {
             match answer {
@@ -163,6 +166,8 @@ impl ClientRow for ConnectionStats {
         match column {
             ClientSort::ConnectedAt => Some(Key::Number(self.connected_at_ms)),
             ClientSort::Channels => Some(Key::Number(self.channels.into())),
+            ClientSort::PublishRate => self.published.map(|meter| Key::Rate(meter.rate)),
+            ClientSort::DeliverRate => self.delivered.map(|meter| Key::Rate(meter.rate)),
             ClientSort::Consumers => Some(Key::Number(self.consumers.into())),
             _ => common_key(column, (&self.user, &self.virtual_host, self.broker)),
         }
@@ -184,6 +189,8 @@ impl ClientRow for ChannelStats {
         match column {
             ClientSort::Consumers => Some(Key::Number(self.consumers.into())),
             ClientSort::Unacked => Some(Key::Number(self.unacked)),
+            ClientSort::PublishRate => self.published.map(|meter| Key::Rate(meter.rate)),
+            ClientSort::DeliverRate => self.delivered.map(|meter| Key::Rate(meter.rate)),
             _ => common_key(column, (&self.user, &self.virtual_host, self.broker)),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use bellwether_protocol::client::stats::NameFilter;
+use bellwether_protocol::client::stats::{NameFilter, Rate};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use regex::{Regex, RegexBuilder};
 
@@ -49,6 +49,7 @@ impl Matcher {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key<'a> {
     Number(u64),
+    Rate(Rate),
     Text(&'a str),
 }
 

@@ -40,6 +40,8 @@ impl Statistics {
                 self.tracker().tick(Instant::now(), at_ms, &samples, churn);
             }
             self.snapshots.drop_expired();
+            let Sources { registry, catalog, .. } = &self.sources;
+            registry.exchanges.prune(Instant::now(), |host, name| catalog.has_exchange(host, name));
         }
     }
 
@@ -102,9 +104,10 @@ impl Statistics {
         let shards = self.ask_shards(StatisticsQuery::Queues).await;
         let now = Instant::now();
         let samples: Vec<LeaderSample> = shards.into_iter().flatten().flatten().collect();
-        self.find_arrivals(&samples).await;
+        self.read_heads(&samples).await;
         let Census { clients, owners } = self.sources.registry.census();
         let (mut facts, churn) = (self.facts(), self.churn_totals());
+        facts.exchanges = self.sources.registry.exchanges.read(now);
         let mut hosts: BTreeMap<VirtualHost, HostReport> = BTreeMap::new();
         for ((host, user), (connections, channels)) in clients {
             facts.connections += connections;
@@ -131,7 +134,7 @@ impl Statistics {
             return Ok(None);
         };
         let now = Instant::now();
-        self.find_arrivals(std::slice::from_ref(&sample)).await;
+        self.read_heads(std::slice::from_ref(&sample)).await;
         let owners =
             QueueKind::of(queue).is_ephemeral().then(|| self.sources.registry.census().owners);
         let owner = owners.into_iter().flatten().find(|(owned, ..)| *owned == queue);

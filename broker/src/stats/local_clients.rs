@@ -124,6 +124,8 @@ impl Builder<'_> {
             let mut row = entry.stats.clone();
             (row.channels, row.blocked) = (entry.channels(), inspection.blocked);
             row.consumers = inspection.consumer_count;
+            let meters = inspection.meters.map(|meters| meters.read(std::time::Instant::now()));
+            (row.published, row.delivered) = meters.unwrap_or_default();
             report.total += 1;
             push_if(matches, &mut report.connections, row, bytes);
         }

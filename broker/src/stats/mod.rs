@@ -7,15 +7,16 @@
 //! connections ─▶ registry                         └─▶ clients
 //! ```
 //!
-//! *Invariants:* nothing here runs per message. Every wait for a shard, a connection or a broker
-//! has a time limit, after which that part is unknown.
+//! *Invariants:* only the meters run per message. Every wait for a shard, a connection or a
+//! broker has a time limit, after which that part is unknown.
 
-mod arrivals;
 mod clients;
 mod filter;
+mod heads;
 mod history;
 mod local;
 mod local_clients;
+mod meters;
 mod overview;
 mod peers;
 mod queues;
@@ -32,6 +33,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{Semaphore, watch};
 
+pub use meters::{ClientMeters, ExchangeCounts, RateMeter};
 pub use registry::{Command, Inspection, ListedConnection, Registration, Registry};
 pub use size::response_size;
 

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_protocol::client::stats::{BrokerStats, Overview, Totals, VirtualHostStats};
+use bellwether_protocol::client::stats::{
+    BrokerStats, ExchangeStats, Overview, Totals, VirtualHostStats,
+};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::VirtualHost;
 
+use super::meters::EXCHANGES_MAX;
 use super::snapshot::{BrokerPart, Row, Snapshot};
 use super::{Statistics, history};
 use crate::auth::Rights;
@@ -31,6 +34,8 @@ impl Statistics {
         let parts = snapshot.answered().chain(&snapshot.former);
         overview.history =
             history::sum(&parts.map(BrokerPart::history).collect::<Vec<_>>(), is_shown);
+        overview.exchanges =
+            only.map(|host| exchanges(&snapshot, rights, host)).unwrap_or_default();
         if rights.sees_cluster() {
             snapshot.answered().for_each(|part| overview.churn += part.facts.churn);
             overview.brokers = self.brokers(&snapshot);
@@ -79,6 +84,21 @@ impl Statistics {
         });
         brokers.collect()
     }
+}
+
+/// The sums over the brokers, for the exchanges of `host` that the user may see.
+fn exchanges(snapshot: &Snapshot, rights: &Rights, host: &VirtualHost) -> Vec<ExchangeStats> {
+    let Some(rights) = rights.in_host(host) else { return Vec::new() };
+    let mut sums = BTreeMap::new();
+    for part in snapshot.exchanges.iter().filter(|part| part.virtual_host == *host) {
+        if part.name.is_default() || rights.can_see(part.name.as_str()) {
+            let zero = || ExchangeStats::new(host.clone(), part.name.clone());
+            let sum = sums.entry(&part.name).or_insert_with(zero);
+            sum.published += part.published;
+            sum.routed += part.routed;
+        }
+    }
+    sums.into_values().take(EXCHANGES_MAX).collect()
 }
 
 fn add_queue(totals: &mut Totals, row: &Row) {

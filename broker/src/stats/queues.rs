@@ -135,10 +135,7 @@ impl Row {
         let summary = &self.record.summary;
         let number =
             |of: fn(&QueueActivity) -> u64| self.activity.as_ref().map(of).map(Key::Number);
-        // The bits of floats that are not negative are in the order of their values.
-        let rate = |of: fn(&QueueActivity) -> Rate| {
-            Some(Key::Number(of(self.activity.as_ref()?).per_second().to_bits()))
-        };
+        let rate = |of: fn(&QueueActivity) -> Rate| self.activity.as_ref().map(of).map(Key::Rate);
         match column {
             QueueSort::Name => Some(Key::Text(summary.name.as_str())),
             QueueSort::State => Some(Key::Number(self.state() as u64)),

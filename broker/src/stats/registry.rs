@@ -13,6 +13,7 @@ use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{QueueName, UserName, VirtualHost};
 use tokio::sync::oneshot;
 
+use super::meters::{ClientMeters, ExchangeMeters};
 use super::{lock, now_ms};
 use crate::auth::Origin;
 use crate::shard::input::ConsumerKey;
@@ -40,6 +41,8 @@ pub enum Command {
 pub struct Inspection {
     pub blocked: bool,
     pub consumer_count: u32,
+    /// `None` if the connection did not answer.
+    pub meters: Option<ClientMeters>,
     pub channels: Vec<ChannelStats>,
     /// A native consumer has its key, because only its shard knows the rest.
     pub consumers: Vec<(ConsumerStats, Option<ConsumerKey>)>,
@@ -51,6 +54,8 @@ pub struct Registry {
     /// Whether all brokers run on this host, so that a loopback address identifies one of them.
     shares_host: bool,
     table: Mutex<Table>,
+    /// What all connections, listed or not, have published.
+    pub exchanges: ExchangeMeters,
     connections_closed: Counter,
     channels_opened: Counter,
     channels_closed: Counter,
@@ -103,6 +108,7 @@ impl Registry {
             broker,
             shares_host,
             table,
+            exchanges: ExchangeMeters::default(),
             connections_closed,
             channels_opened,
             channels_closed,

@@ -100,6 +100,7 @@ impl Size for Overview {
         size_of_val(&*self.history)
             + size_of_val(&*self.virtual_hosts)
             + size_of_val(&*self.brokers)
+            + self.exchanges.len() * NAMES
     }
 }
 
@@ -107,7 +108,8 @@ impl Size for BrokerReport {
     fn size(&self) -> usize {
         let hosts = self.hosts.iter();
         let hosts = hosts.map(|host| size_of_val(&*host.history) + size_of_val(&*host.clients));
-        size_of_val(&*self.queues) + hosts.sum::<usize>() + self.owners.len() * NAMES
+        let named = self.owners.len() + self.facts.exchanges.len();
+        size_of_val(&*self.queues) + hosts.sum::<usize>() + named * NAMES
     }
 }
 

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::stats::{
-    BrokerFacts, BrokerReport, HostReport, QueueActivity, ReportRequest, StatsRequest,
-    StatsResponse,
+    BrokerFacts, BrokerReport, ExchangeStats, HostReport, QueueActivity, ReportRequest,
+    StatsRequest, StatsResponse,
 };
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::UserName;
@@ -30,6 +30,8 @@ pub(super) struct Snapshot {
     /// Sorted by virtual host and name.
     pub queues: Vec<Row>,
     pub owners: FxHashMap<QueueId, Owner>,
+    /// Each broker's part of each exchange.
+    pub exchanges: Vec<ExchangeStats>,
     /// `None` for a broker that did not answer.
     pub brokers: BTreeMap<BrokerId, Option<BrokerPart>>,
     /// The last histories of processes that no longer answer, so that the past does not shrink.
@@ -148,8 +150,10 @@ impl Snapshot {
     ) -> Snapshot {
         let mut led: HashMap<BrokerId, FxHashMap<QueueId, QueueActivity>> = HashMap::new();
         let (mut brokers, mut owners) = (BTreeMap::new(), FxHashMap::default());
+        let mut exchanges = Vec::new();
         for (id, report) in reports {
-            let part = report.map(|BrokerReport { facts, queues, hosts, owners: owned }| {
+            let part = report.map(|BrokerReport { mut facts, queues, hosts, owners: owned }| {
+                exchanges.extend(std::mem::take(&mut facts.exchanges));
                 led.insert(id, queues.into_iter().collect());
                 owners.extend(owned.into_iter().map(|(queue, name, user)| (queue, (name, user))));
                 BrokerPart { id, facts, hosts: hosts.into(), replaced_at_ms: None }
@@ -161,7 +165,7 @@ impl Snapshot {
             Row { activity: queues.and_then(|all| all.get(&record.summary.id)).copied(), record }
         };
         let queues = records.into_iter().map(row).collect();
-        Snapshot { at_ms, queues, owners, brokers, former: Vec::new() }
+        Snapshot { at_ms, queues, owners, exchanges, brokers, former: Vec::new() }
     }
 
     pub fn answered(&self) -> impl Iterator<Item = &BrokerPart> {

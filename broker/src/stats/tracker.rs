@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use bellwether_protocol::client::stats::{
     Churn, HISTORY_STEP_MS, HistoryPoint, Meter, QueueActivity, Rate, Traffic,
 };
-use bellwether_protocol::ids::{Offset, QueueId};
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::VirtualHost;
 use rustc_hash::FxHashMap;
 
+use super::heads::Head;
 use super::history::{SPAN_MS, Series, add, zero};
 use crate::shard::statistics::LeaderSample;
 
@@ -41,8 +42,7 @@ struct Tracked {
     /// The time of the first tick and of the last, or `None` before the first.
     ticks: Option<(u64, u64)>,
     series: Series,
-    /// The end of the batch that held the oldest message when it was last read, and its time.
-    arrival: Option<(Offset, u64)>,
+    head: Option<Head>,
 }
 
 impl Tracker {
@@ -82,25 +82,28 @@ impl Tracker {
         (self.ticked_at, self.churn) = ([self.ticked_at[1], now], [self.churn[1], churn]);
     }
 
-    /// A sample's figures, with the rates and the time of the oldest message.
+    /// A sample's figures, with the rates and what the queue's head tells.
     pub fn activity(&self, now: Instant, sample: &LeaderSample) -> QueueActivity {
         let (tick, elapsed) = self.window(now);
         let before = self.tracked(sample).map(|queue| queue.traffic[tick]).unwrap_or_default();
         let mut activity = sample.activity;
         activity.rates = activity.traffic.since(before).rates(elapsed);
-        activity.oldest_at_ms = self.arrival(sample);
+        if let Some(head) = self.head(sample) {
+            activity.oldest_at_ms = head.oldest_at_ms(sample);
+            if sample.lacks_sizes {
+                activity.bytes = head.body_bytes(sample);
+            }
+        }
         activity
     }
 
-    /// When the sample's oldest message arrived, if its batch has been read.
-    pub fn arrival(&self, sample: &LeaderSample) -> Option<u64> {
-        let (end, at_ms) = self.tracked(sample)?.arrival?;
-        (sample.oldest? < end).then_some(at_ms)
+    /// The last head that was read in the sample's leader term.
+    pub fn head(&self, sample: &LeaderSample) -> Option<&Head> {
+        self.tracked(sample)?.head.as_ref()
     }
 
-    /// Remembers the time of the batch that ends at `end` and holds the oldest message.
-    pub fn set_arrival(&mut self, sample: &LeaderSample, end: Offset, at_ms: u64) {
-        self.track(sample).arrival = Some((end, at_ms));
+    pub fn set_head(&mut self, sample: &LeaderSample, head: Head) {
+        self.track(sample).head = Some(head);
     }
 
     /// The history of the sample's leader term.
@@ -163,7 +166,7 @@ impl Tracker {
 impl Tracked {
     fn new(term: Instant) -> Tracked {
         let (traffic, series) = Default::default();
-        Tracked { term, traffic, ticks: None, series, arrival: None }
+        Tracked { term, traffic, ticks: None, series, head: None }
     }
 
     fn tick(&mut self, at_ms: u64, elapsed: Duration, activity: &QueueActivity) -> HistoryPoint {
@@ -190,6 +193,8 @@ fn meters(churn: &mut Churn) -> [&mut Meter; 6] {
 
 #[cfg(test)]
 mod tests {
+    use bellwether_protocol::ids::Offset;
+
     use super::*;
 
     struct Clocked {
@@ -211,7 +216,8 @@ mod tests {
             let mut activity = QueueActivity::default();
             (activity.traffic.published, activity.ready) = (published, published);
             let (queue, host) = (QueueId(uuid::Uuid::nil()), VirtualHost::default());
-            LeaderSample { queue, host, term: self.at(term), activity, oldest: Some(Offset(3)) }
+            let (term, oldest) = (self.at(term), Some(Offset(3)));
+            LeaderSample { queue, host, term, activity, oldest, lacks_sizes: false }
         }
 
         fn tick(&mut self, second: u64, term: u64, published: u64) {
@@ -274,8 +280,13 @@ mod tests {
     fn an_arrival_time_holds_only_while_the_oldest_message_is_in_its_batch() {
         let mut clocked = Clocked::new();
         let sample = clocked.sample(0, 9);
-        clocked.tracker.set_arrival(&sample, Offset(5), 1_234);
-        let arrival = |oldest| clocked.tracker.arrival(&LeaderSample { oldest, ..sample.clone() });
+        let mut head = Head::default();
+        head.arrival = (Offset(5), 1_234);
+        clocked.tracker.set_head(&sample, head);
+        let arrival = |oldest| {
+            let sample = LeaderSample { oldest, ..sample.clone() };
+            clocked.tracker.activity(clocked.at(1), &sample).oldest_at_ms
+        };
         assert_eq!(
             [Some(Offset(4)), Some(Offset(5)), None].map(arrival),
             [Some(1_234), None, None]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
+use bellwether_client::stats::{ExchangeStats, Meter};
 use bellwether_client::{
     Client, DeclareError, ErrorCode, ExchangeKind, ExchangeName, PolicyName, QueryError,
 };
@@ -10,6 +11,7 @@ use bellwether_definitions::Exchange;
 use futures::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
+use super::figures::meters;
 use super::input::{Fields, Parameters, Segments};
 use super::listing::Listing;
 use super::{Answer, RESERVED_PREFIX, Route, Status, merge, put_status, reserved, scope};
@@ -25,7 +27,8 @@ pub(super) fn routes() -> Vec<Route> {
         "type": "topic", "durable": true, "auto_delete": false, "internal": false, "arguments": {},
     });
     let shown = json!({ "name": "events", "vhost": "/", "policy": "ae", "messages_delayed": 0 });
-    let example = merge(body.clone(), shown);
+    let mut example = merge(body.clone(), shown);
+    example["message_stats"] = message_stats(Default::default());
     vec![
         Route::get("/api/exchanges", list, "The exchanges of all virtual hosts")
             .lists(example.clone()),
@@ -72,8 +75,16 @@ struct Found {
 }
 
 impl Found {
-    async fn into_json(self, client: &Client) -> Result<Value, ApiError> {
+    /// `traffic` is sorted by name.
+    async fn into_json(
+        self,
+        client: &Client,
+        traffic: &[ExchangeStats],
+    ) -> Result<Value, ApiError> {
         let mut shown = self.exchange.to_json(client.virtual_host());
+        let found = traffic.binary_search_by(|one| one.name.cmp(&self.exchange.name));
+        let counted = found.ok().map(|at| (traffic[at].published, traffic[at].routed));
+        shown["message_stats"] = message_stats(counted.unwrap_or_default());
         if let Some(policy) = &self.policy {
             shown["policy"] = policy.as_str().into();
         }
@@ -116,12 +127,21 @@ async fn load(client: &Client) -> Result<BTreeMap<ExchangeName, Found>, ApiError
     Ok(all)
 }
 
+fn message_stats((published, routed): (Meter, Meter)) -> Value {
+    meters(&[("publish_in", Some(published)), ("publish_out", Some(routed))])
+}
+
+async fn traffic(client: &Client) -> Result<Vec<ExchangeStats>, ApiError> {
+    Ok(client.overview(Some(client.virtual_host())).await?.exchanges)
+}
+
 async fn list(caller: Caller, path: Segments, listing: Listing) -> Answer {
     let mut all = Vec::new();
     for host in scope::hosts(&caller, &path).await? {
         let client = caller.client(&host).await?;
+        let (found, traffic) = (load(&client).await?, traffic(&client).await?);
         let rows: Vec<_> =
-            load(&client).await?.into_values().map(|found| found.into_json(&client)).collect();
+            found.into_values().map(|one| one.into_json(&client, &traffic)).collect();
         let rows = futures::stream::iter(rows).buffered(CONCURRENT_COUNTS);
         all.extend(rows.try_collect::<Vec<_>>().await?);
     }
@@ -131,7 +151,7 @@ async fn list(caller: Caller, path: Segments, listing: Listing) -> Answer {
 async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
     let (client, name) = (scope::client(&caller, &path).await?, exchange_name(path.get("name"))?);
     let found = load(&client).await?.remove(&name).ok_or_else(ApiError::not_found)?;
-    listing.one(found.into_json(&client).await?)
+    listing.one(found.into_json(&client, &traffic(&client).await?).await?)
 }
 
 async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {

@@ -1,7 +1,7 @@
 //! Message counts and rates in RabbitMQ's form: each figure `X` has an `X_details` object with its
 //! rate and, on request, its samples.
 
-use bellwether_client::stats::{HistoryPoint, Rate, Rates, Totals, Traffic};
+use bellwether_client::stats::{HistoryPoint, Meter, Rate, Rates, Totals, Traffic};
 use serde_json::{Value, json};
 
 use super::input::Parameters;
@@ -111,6 +111,16 @@ pub(super) fn counts(ready: u64, unacked: u64) -> Value {
         "messages_ready": ready,
         "messages_unacknowledged": unacked,
     })
+}
+
+/// The `message_stats` of a connection, channel or exchange, without the figures that are unknown.
+pub(super) fn meters(all: &[(&str, Option<Meter>)]) -> Value {
+    let mut stats = json!({});
+    for (name, meter) in all.iter().filter_map(|(name, meter)| Some((*name, (*meter)?))) {
+        stats[name] = meter.total.into();
+        stats[format!("{name}_details")] = json!({ "rate": meter.rate.per_second() });
+    }
+    stats
 }
 
 impl Route {

@@ -27,6 +27,8 @@
 /**
  * @typedef {object} MessageStats
  * @property {Details} [publish_details]
+ * @property {Details} [publish_in_details] Of an exchange.
+ * @property {Details} [publish_out_details] Of an exchange.
  * @property {Details} [deliver_get_details]
  * @property {Details} [ack_details]
  *
@@ -87,6 +89,7 @@
  * @property {string} name
  * @property {string} type
  * @property {Figure} [messages_delayed] Of a delayed exchange.
+ * @property {MessageStats} [message_stats]
  * @property {boolean} internal
  * @property {boolean} auto_delete
  * @property {Arguments} arguments
@@ -123,6 +126,7 @@
  * @property {string | null} [user_provided_name]
  * @property {Figure} [recv_oct]
  * @property {Figure} [send_oct]
+ * @property {MessageStats} [message_stats]
  * @property {Arguments} client_properties
  *
  * @typedef {object} Channel
@@ -133,6 +137,7 @@
  * @property {number} consumer_count
  * @property {Figure} messages_unacknowledged
  * @property {Figure} messages_unconfirmed
+ * @property {MessageStats} [message_stats]
  */
 
 /**

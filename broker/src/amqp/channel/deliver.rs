@@ -50,7 +50,7 @@ impl Channel {
         let Some(taken) = (max > 0).then(|| subscription.take(max)).flatten() else { return false };
         let (consumer_tag, no_ack, channel) = (tag.clone(), *no_ack, self.id.number);
         let is_stream = QueueKind::of(consumer.queue).is_stream();
-        let first_tag = self.consumers.delivered(slot, ids(&taken), no_ack, cx.now);
+        let first_tag = self.record_delivery(slot, &taken, no_ack, cx);
         let DeliveredRun { redelivered, exchange, routing_key, .. } = &taken.run;
         let (exchange, key) = (exchange.as_str(), routing_key.as_str());
         write_run(
@@ -70,6 +70,20 @@ impl Channel {
             },
         );
         true
+    }
+
+    /// Returns the delivery tag of the first message.
+    fn record_delivery(
+        &mut self,
+        slot: Slot,
+        taken: &Taken,
+        no_ack: bool,
+        cx: &mut Context,
+    ) -> u64 {
+        let count = taken.run.messages.count().into();
+        self.meters.delivered.add(cx.now, count);
+        cx.meters.delivered.add(cx.now, count);
+        self.consumers.delivered(slot, ids(taken), no_ack, cx.now)
     }
 
     /// Tells the client that a consumer's queue was deleted. A change of leader ends no consumer.
@@ -111,7 +125,7 @@ impl Channel {
         let slot = known.map(|(slot, _)| slot).unwrap_or_else(|| self.consumers.add(puller));
         let Some((taken, left)) = message else { return cx.send(self.id, &Method::BasicGetEmpty) };
         let no_ack = no_ack && cx.delivers;
-        let delivery_tag = self.consumers.delivered(slot, ids(&taken), no_ack, cx.now);
+        let delivery_tag = self.record_delivery(slot, &taken, no_ack, cx);
         let reply = Method::BasicGetOk {
             delivery_tag,
             redelivered: taken.run.redelivered,

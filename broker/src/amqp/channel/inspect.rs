@@ -1,5 +1,7 @@
 //! Describes a channel and its consumers for the statistics.
 
+use std::time::Instant;
+
 use bellwether_protocol::client::stats::{ChannelStats, ClientKind, ConsumerStats};
 
 use super::consumers::{Consumer, Role};
@@ -36,6 +38,7 @@ impl Channel {
         row.unacked = self.consumers.by_slot.values().map(|one| one.held).sum();
         row.unconfirmed = self.confirms.unconfirmed();
         row.uncommitted = self.transaction.as_ref().map_or(0, Transaction::publish_count);
+        (row.published, row.delivered) = self.meters.read(Instant::now());
         row
     }
 

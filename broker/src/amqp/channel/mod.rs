@@ -32,6 +32,7 @@ use super::connection::Context;
 use super::errors::Failure;
 use super::outbound::{ChannelId, Receipt};
 use crate::relay::Taken;
+use crate::stats::ClientMeters;
 
 /// Approximate memory of a frame in the backlog, beyond its payload.
 const BACKLOG_FRAME_BYTES: usize = 96;
@@ -99,6 +100,7 @@ pub(super) struct Channel {
     confirms: Confirms,
     transaction: Option<Transaction>,
     consumers: Consumers,
+    meters: ClientMeters,
 }
 
 impl Channel {
@@ -119,6 +121,7 @@ impl Channel {
             confirms: Confirms::default(),
             transaction: None,
             consumers: Consumers::default(),
+            meters: ClientMeters::default(),
         }
     }
 

@@ -325,6 +325,8 @@ impl Channel {
         let tag = self.confirms.add();
         cx.published.0 += 1;
         cx.published.1 += body.len() as u64;
+        cx.exchange_counts.add(&publish.route.exchange, 1, publish.route.queues.len());
+        self.meters.published.add(cx.now, 1);
         if publish.route.queues.is_empty() {
             return self.drop_unroutable(publish, body, tag, cx);
         }

@@ -20,6 +20,7 @@ use crate::amqp::topology::Client;
 use crate::auth::Access;
 use crate::config::{BrokerConfig, Limits};
 use crate::shard::input::PublishOrigin;
+use crate::stats::{ClientMeters, ExchangeCounts};
 use crate::telemetry::memory::Pool;
 
 /// Unwritten bytes at which deliveries pause. One run may cross the limit.
@@ -54,6 +55,8 @@ pub(in crate::amqp) struct Context {
     pub outbound: Outbound,
     /// Messages and bytes published since the metrics were last updated.
     pub published: (u64, u64),
+    pub exchange_counts: ExchangeCounts,
+    pub meters: ClientMeters,
     /// A publish is waiting for the memory alarm to clear.
     pub blocked_by_memory: bool,
     /// Each body that is partly received holds a reference.

@@ -78,8 +78,8 @@ impl Connection {
         for command in registration.take_commands() {
             match command {
                 Command::Inspect(kind, reply) => {
-                    let blocked = self.is_blocked;
-                    let mut inspection = Inspection { blocked, ..Inspection::default() };
+                    let (blocked, meters) = (self.is_blocked, Some(self.cx.meters));
+                    let mut inspection = Inspection { blocked, meters, ..Inspection::default() };
                     for channel in self.channels.values() {
                         channel.inspect(registration, kind, &mut inspection);
                     }

@@ -112,6 +112,8 @@ impl Connection {
             routes: Routes::default(),
             outbound: Outbound::new(Arc::clone(&service.producers)),
             published: (0, 0),
+            exchange_counts: Default::default(),
+            meters: Default::default(),
             blocked_by_memory: false,
             partial_bodies: Arc::default(),
             operations: Default::default(),

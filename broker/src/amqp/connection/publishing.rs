@@ -68,6 +68,9 @@ impl Connection {
         for finished in cx.outbound.take_finished() {
             self.finish_publishes(finished);
         }
+        let cx = &mut self.cx;
+        cx.client.service.registry.exchanges.add(&cx.client.host, &mut cx.exchange_counts);
+        cx.meters.published.add(cx.now, cx.published.0);
         let (metrics, published) =
             (&self.cx.client.service.metrics, std::mem::take(&mut self.cx.published));
         metrics.published_messages.add(published.0);

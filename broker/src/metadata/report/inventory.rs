@@ -7,7 +7,7 @@ use bellwether_coordinator::records::{BrokerRecord, QueueDefinition};
 use bellwether_protocol::client::QueueSummary;
 use bellwether_protocol::client::stats::BrokerStats;
 use bellwether_protocol::ids::{BrokerId, QueueId};
-use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::names::{ExchangeName, VirtualHost};
 
 use super::listings::{SCAN_CHUNK_MAX, current_summary};
 use crate::metadata::cache::Catalog;
@@ -63,6 +63,12 @@ impl Catalog {
             *counts.entry(host.clone()).or_default() += 1;
         }
         counts
+    }
+
+    /// Whether an exchange exists. The default exchange always does.
+    #[must_use]
+    pub fn has_exchange(&self, host: &VirtualHost, name: &ExchangeName) -> bool {
+        name.is_default() || self.tree().exchanges.contains_key(&(host.clone(), name.clone()))
     }
 
     /// This broker, the live ones and the expected ones, each with its newest registration.

@@ -20,6 +20,7 @@ use super::{
     UNREAD_BYTES_MAX_UNDER_PRESSURE,
 };
 use crate::shard::input::Lease;
+use crate::stats::RateMeter;
 use crate::telemetry::memory::Pool;
 use crate::telemetry::metrics::{Gauge, Metrics};
 
@@ -91,6 +92,8 @@ pub(super) struct Outbox {
     /// Bytes of unwritten non-delivery frames. Updated under the lock and read without it.
     unread: AtomicUsize,
     arrived: Notify,
+    /// The messages that shards have delivered to the connection's consumers.
+    delivered: Mutex<RateMeter>,
     delivery_bytes_max: usize,
     /// Multiplies the limits on non-delivery frames.
     factor: usize,
@@ -119,6 +122,7 @@ impl Outbox {
             writing: Mutex::default(),
             unread: AtomicUsize::new(0),
             arrived: Notify::new(),
+            delivered: Mutex::default(),
             delivery_bytes_max,
             factor: 1,
             metrics,
@@ -128,6 +132,10 @@ impl Outbox {
     /// Raises the limits on unread frames for a relay connection.
     pub fn for_relay(self) -> Outbox {
         Outbox { factor: RELAY_OUTBOX_FACTOR, ..self }
+    }
+
+    pub fn delivery_meter(&self) -> MutexGuard<'_, RateMeter> {
+        self.delivered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The memory pool for deliveries in all outboxes.

@@ -18,6 +18,7 @@ use crate::native::Service;
 use crate::publish::{
     CachedRoute, CreditPolicy, Dispatch, Dispatcher, RouteCache, Stalled, TracedPublish,
 };
+use crate::stats::{ExchangeCounts, RateMeter};
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::{Parent, Step};
 
@@ -46,6 +47,8 @@ pub(super) struct PublishState {
     enabling: Option<MessageOption>,
     bytes_open: u64,
     frames: Vec<BrokerFrame>,
+    meter: RateMeter,
+    exchange_counts: ExchangeCounts,
 }
 
 impl PublishState {
@@ -64,6 +67,8 @@ impl PublishState {
             enabling: None,
             bytes_open: 0,
             frames: Vec::new(),
+            meter: RateMeter::default(),
+            exchange_counts: ExchangeCounts::default(),
         }
     }
 
@@ -139,6 +144,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let traced = traced(&self.service, &publish);
         let now = Instant::now();
         let route = self.service.declarations.check_message_options(&publish.messages).and(route);
+        let (counts, messages) = (&mut self.publishing.exchange_counts, publish.messages.count());
+        if let Ok(CachedRoute::To(targets) | CachedRoute::InRuns(targets, _)) = &route {
+            counts.add(self.publisher.address_of(&publish).0, messages, targets.queues.len());
+        }
+        self.publishing.meter.add(now, messages.into());
         match route {
             Ok(CachedRoute::To(targets)) => {
                 self.publisher.publish_traced(now, publish, Ok(&targets), traced);
@@ -156,6 +166,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     let producer = name.as_ref().map(|name| (name, *first));
                     let runs =
                         catalog.route_each(host, exchange, routing_key, messages, producer)?;
+                    runs.iter()
+                        .for_each(|(count, to)| counts.add(exchange, *count, to.queues.len()));
                     let cut = |(count, targets)| match catalog.run_limit(&targets) {
                         Some(most) => most.split(publish, count, &targets),
                         None => vec![(count, targets)],
@@ -166,6 +178,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }
             Err(error) => self.publisher.publish_traced(now, publish, Err(error), traced),
         }
+    }
+
+    pub(in crate::native) fn publish_meter(&self) -> RateMeter {
+        self.publishing.meter
     }
 
     /// Whether enough is parked that reading must pause.
@@ -266,6 +282,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         self.publishing.credit_owed = stopped && self.publisher.attached() > 0;
         if !self.publishing.frames.is_empty() {
             self.outbox.push_all(self.publishing.frames.drain(..));
+        }
+        let counts = &mut self.publishing.exchange_counts;
+        match &self.service.statistics {
+            Some(statistics) => statistics.registry().exchanges.add(&self.host, counts),
+            None => *counts = ExchangeCounts::default(),
         }
         let metrics = &self.service.metrics;
         let tally = self.publisher.counters();

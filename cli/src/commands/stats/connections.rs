@@ -8,7 +8,7 @@ use bellwether_client::{Client, Outcome, UserName};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::figures::{age, ms_since, or_none};
+use super::figures::{age, ms_since, or_none, or_unknown, rate};
 use super::grid::{Column, WIDE};
 use super::{ListingArgs, Order, warn_if_unanswered};
 use crate::commands::ClientArgs;
@@ -20,7 +20,7 @@ use crate::suggestions;
 /// The longest reason that a broker passes on to the client.
 const REASON_BYTES_MAX: usize = 200;
 
-pub const ORDERS: [Order<ClientSort>; 7] = [
+pub const ORDERS: [Order<ClientSort>; 9] = [
     Order::ascending("address", "ADDRESS", ClientSort::Name),
     Order::ascending("user", "USER", ClientSort::User),
     Order::ascending("vhost", "VHOST", ClientSort::VirtualHost),
@@ -28,11 +28,13 @@ pub const ORDERS: [Order<ClientSort>; 7] = [
     Order::descending("channels", "CHANNELS", ClientSort::Channels),
     Order::descending("consumers", "CONS", ClientSort::Consumers),
     Order::ascending("opened", "OPENED", ClientSort::ConnectedAt),
+    Order::descending("in", "IN/S", ClientSort::PublishRate),
+    Order::descending("out", "OUT/S", ClientSort::DeliverRate),
 ];
 
 type ConnectionColumn = Column<ConnectionStats>;
 
-pub const COLUMNS: [ConnectionColumn; 11] = [
+pub const COLUMNS: [ConnectionColumn; 13] = [
     ConnectionColumn::text("ADDRESS", 0, |one| one.peer.clone()),
     ConnectionColumn::text("CLIENT", 3, |one| or_none(one.client_name.as_ref())).unless_all("-"),
     ConnectionColumn::text("USER", 2, |one| or_none(one.user.as_ref())).unless_all("-"),
@@ -45,6 +47,8 @@ pub const COLUMNS: [ConnectionColumn; 11] = [
         or_none((one.protocol == ClientProtocol::Amqp).then(|| grouped(one.channels.into())))
     }),
     ConnectionColumn::figure("CONS", 6, |one| grouped(one.consumers.into())),
+    ConnectionColumn::figure("IN/S", 4, |one| or_unknown(one.published.map(|all| rate(all.rate)))),
+    ConnectionColumn::figure("OUT/S", 4, |one| or_unknown(one.delivered.map(|all| rate(all.rate)))),
     ConnectionColumn::figure("OPENED", 5, |one| {
         format!("{} ago", age(ms_since(one.connected_at_ms)))
     }),
@@ -177,6 +181,8 @@ fn to_json(one: &ConnectionStats) -> Value {
         "heartbeat_ms": one.heartbeat_ms,
         "received_bytes": one.received_bytes,
         "sent_bytes": one.sent_bytes,
+        "publish_rate": one.published.map(|all| all.rate.per_second()),
+        "deliver_rate": one.delivered.map(|all| all.rate.per_second()),
         "state": state(one),
     })
 }

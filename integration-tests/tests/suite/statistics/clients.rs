@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bellwether_amqp::Table;
-use bellwether_client::stats::{ClientProtocol, ClientQuery, ConnectionStats, ConsumerStats, Page};
+use bellwether_client::stats::{
+    ClientProtocol, ClientQuery, ConnectionStats, ConsumerStats, Meter, Page,
+};
 use bellwether_client::{BrokerId, Client, ErrorCode, QueueOptions, UserTag};
 use bellwether_integration_tests::amqp::{Closed, Connection, Endpoint, Scope, USER};
 use bellwether_integration_tests::cluster::Cluster;
@@ -162,5 +164,32 @@ async fn a_user_sees_its_own_part_and_only_an_administrator_closes_others() -> R
     until("every consumer", async || shop.consumers(&all).await, |page| page.total == 1).await?;
     assert_eq!(refusal(shop.close_connection(&foreign, "no").await), ErrorCode::AccessRefused);
     assert_eq!(connection_of(&admin, USER).await?.name, foreign);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn native_traffic_is_metered_by_connection_and_by_exchange() -> Result<()> {
+    let mut cluster = start(SESSION_TIMEOUT).await?;
+    let (client, other) = (connect(&mut cluster, 1).await?, connect(&mut cluster, 2).await?);
+    fill(&client, "q", 3).await?;
+    fill(&other, "q", 2).await?;
+    let _consumer = other.consumer("q").prefetch(4).start().await?;
+
+    let sum = |page: &Page<ConnectionStats>, of: fn(&ConnectionStats) -> Option<Meter>| {
+        page.items.iter().map(|one| of(one).unwrap().total).sum::<u64>()
+    };
+    let counted = |page: &Page<ConnectionStats>| {
+        (sum(page, |one| one.published), sum(page, |one| one.delivered)) == (5, 4)
+    };
+    let list = async || client.connections(&ClientQuery::default()).await;
+    until("the connections' totals", list, counted).await?;
+    let host = Default::default();
+    let overview = async || client.overview(Some(&host)).await;
+    let summed = until("the sum over the brokers", overview, |all| {
+        all.exchanges.iter().map(|one| (one.published.total, one.routed.total)).eq([(5, 5)])
+    });
+    assert!(
+        summed.await?.brokers.iter().all(|one| one.facts.as_ref().unwrap().exchanges.is_empty())
+    );
     Ok(())
 }

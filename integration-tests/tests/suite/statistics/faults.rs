@@ -100,7 +100,7 @@ async fn a_failover_keeps_the_counts_and_does_not_repeat_the_traffic() -> Result
     .await?;
     let counters = seen.stats.activity.context("unknown")?;
     assert_eq!((counters.ready, counters.rates), (50, Default::default()));
-    assert!((50_000..60_000).contains(&counters.bytes), "{counters:?}");
+    assert_eq!(counters.bytes, 50_000);
     assert!(
         seen.history.iter().all(|point| (point.ready, point.rates) == (50, Default::default()))
     );

@@ -3,7 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
-use bellwether_client::stats::{NameFilter, Overview, QueueQuery, QueueSort, QueueState};
+use bellwether_client::stats::{
+    NameFilter, Overview, QueueDetail, QueueQuery, QueueSort, QueueState,
+};
 use bellwether_client::{AmqpDeclaration, Client, ErrorCode, QueryError, QueueOptions};
 
 use super::{activity, all_queues, connect, fill, names, ready, refusal, start, until};
@@ -76,7 +78,7 @@ async fn one_queue_is_fresh_and_counts_every_kind_of_traffic() -> Result<()> {
         assert_eq!(activity(&client, "q").await?.ready, count);
     }
     let filled = activity(&client, "q").await?;
-    assert!((4_000..5_000).contains(&filled.bytes), "{filled:?}");
+    assert_eq!(filled.bytes, 4_000);
     assert!(filled.rates.publish.per_second() > 0.0, "{filled:?}");
 
     let mut consumer = client.consumer("q").prefetch(1).start().await?;
@@ -115,5 +117,30 @@ async fn a_listing_too_large_for_one_response_arrives_complete() -> Result<()> {
     let page = page.await?;
     assert_eq!(names(&page), expected);
     assert!(page.items.iter().all(|queue| queue.amqp.as_ref() == Some(&declaration)));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bytes_count_bodies_exactly_in_a_short_queue_and_closely_in_a_long_one() -> Result<()> {
+    let mut cluster = start(SESSION_TIMEOUT).await?;
+    let client = connect(&mut cluster, 1).await?;
+    client.declare("q").await?;
+    let producer = client.producer().to_queue("q").start().await?;
+    for size in [1, 20, 300] {
+        producer.send_and_confirm(vec![b'x'; size]).await?;
+    }
+    let bytes = async || client.queue_detail("q").await;
+    let is = |bytes| move |queue: &QueueDetail| queue.stats.activity.unwrap().bytes == bytes;
+    until("three bodies", bytes, is(321)).await?;
+    let mut consumer = client.consumer("q").prefetch(3).start().await?;
+    let _held = consumer.next().await.context("ended")??;
+    consumer.next().await.context("ended")??.ack().await?;
+    until("the first and the last body", bytes, is(301)).await?;
+
+    fill(&client, "long", 400).await?;
+    let long = async || client.queue_detail("long").await;
+    let is_close =
+        |queue: &QueueDetail| queue.stats.activity.unwrap().bytes.abs_diff(400_000) < 2_000;
+    until("an estimate without the records' overhead", long, is_close).await?;
     Ok(())
 }

@@ -3,9 +3,10 @@
 use std::net::SocketAddr;
 
 use bellwether_client::UserName;
-use bellwether_client::stats::{ChannelStats, ConnectionStats, ConsumerStats};
+use bellwether_client::stats::{ChannelStats, ConnectionStats, ConsumerStats, Meter};
 use serde_json::{Value, json};
 
+use crate::api::figures::meters;
 use crate::api::nodes::node_name;
 
 pub(super) fn connection(one: ConnectionStats) -> Value {
@@ -35,6 +36,7 @@ pub(super) fn connection(one: ConnectionStats) -> Value {
         "consumers": one.consumers,
         "recv_oct": one.received_bytes,
         "send_oct": one.sent_bytes,
+        "message_stats": message_stats(one.published, one.delivered),
     })
 }
 
@@ -56,6 +58,7 @@ pub(super) fn channel(one: ChannelStats) -> Value {
         "messages_unacknowledged": one.unacked,
         "messages_unconfirmed": one.unconfirmed,
         "messages_uncommitted": one.uncommitted,
+        "message_stats": message_stats(one.published, one.delivered),
     })
 }
 
@@ -90,6 +93,10 @@ pub(super) fn consumer(one: ConsumerStats) -> Value {
         "consumer_timeout": 0,
         "messages_unacknowledged": one.unacked,
     })
+}
+
+fn message_stats(published: Option<Meter>, delivered: Option<Meter>) -> Value {
+    meters(&[("publish", published), ("deliver", delivered), ("deliver_get", delivered)])
 }
 
 /// Strict clients require a string, so a connection without a login has the empty name.

@@ -94,6 +94,8 @@ fn shared_sort(field: &str) -> Option<ClientSort> {
         "user" => Some(ClientSort::User),
         "vhost" => Some(ClientSort::VirtualHost),
         "node" => Some(ClientSort::Broker),
+        "message_stats.publish_details.rate" => Some(ClientSort::PublishRate),
+        "message_stats.deliver_get_details.rate" => Some(ClientSort::DeliverRate),
         _ => None,
     }
 }

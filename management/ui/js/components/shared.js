@@ -1,7 +1,7 @@
 // Cells, columns and tables that several pages show.
 
 import { h } from "../core/dom.js";
-import { count, counted, duration } from "../core/format.js";
+import { count, counted, duration, rate } from "../core/format.js";
 import { href, scope } from "../core/router.js";
 import { visibleVhosts } from "../core/session.js";
 import { notice } from "./blocks.js";
@@ -10,7 +10,7 @@ import { badge, brokerName, chips, muted, name, queueLink } from "./text.js";
 
 /**
  * @import { Figure } from "../core/format.js"
- * @import { Consumer, Queue } from "../types.js"
+ * @import { Consumer, MessageStats, Queue } from "../types.js"
  * @import { Tone } from "./text.js"
  */
 
@@ -23,6 +23,17 @@ const HEALTH = {
   "below-min-isr": ["Cannot confirm", "critical"],
   "no-leader": ["No leader", "critical"],
 };
+
+/**
+ * @param {string} title
+ * @param {keyof MessageStats} field
+ * @param {string} [width]
+ */
+export function rateColumn(title, field, width = "") {
+  /** @param {{ message_stats?: MessageStats }} row */
+  const cell = (row) => figure(row.message_stats?.[field]?.rate, rate);
+  return { title, sort: `message_stats.${field}.rate`, style: `number ${width}`.trim(), cell };
+}
 
 /** @param {Queue} queue */
 export function healthBadge({ health }) {

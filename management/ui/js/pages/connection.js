@@ -2,12 +2,21 @@
 
 import { button, card, cardBody, empty, facts, heading } from "../components/blocks.js";
 import { openDialog } from "../components/dialog.js";
-import { consumerTable, figure } from "../components/shared.js";
+import { consumerTable, figure, rateColumn } from "../components/shared.js";
 import { table } from "../components/table.js";
 import { badge, brokerName, chips, code, muted, name } from "../components/text.js";
 import { api, get, send } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes, count, counted, dateTime, duration, plain, sentence } from "../core/format.js";
+import {
+  bytes,
+  count,
+  counted,
+  dateTime,
+  duration,
+  plain,
+  rate,
+  sentence,
+} from "../core/format.js";
 import { page } from "../core/page.js";
 import { href, navigate } from "../core/router.js";
 import { has, userName } from "../core/session.js";
@@ -86,6 +95,8 @@ function details(connection) {
     ["Connected to", brokerName(connection.node)],
     ["Opened", dateTime(connection.connected_at)],
     ["Heartbeat", connection.timeout ? duration(connection.timeout * 1000) : "None"],
+    ["Publish rate", rate(connection.message_stats?.publish_details?.rate)],
+    ["Delivery rate", rate(connection.message_stats?.deliver_get_details?.rate)],
     ["Received", connection.recv_oct && bytes(connection.recv_oct)],
     ["Sent", connection.send_oct && bytes(connection.send_oct)],
   ]);
@@ -103,6 +114,8 @@ function channelTable(channels) {
           one.transactional && badge("transactions"),
         ),
     },
+    { ...rateColumn("Publish", "publish_details"), sort: undefined },
+    { ...rateColumn("Deliver", "deliver_get_details", "roomy"), sort: undefined },
     { title: "Consumers", style: "number", cell: (one) => figure(one.consumer_count) },
     {
       title: "Prefetch",

@@ -1,7 +1,13 @@
 // The list of client connections.
 
 import { empty, heading } from "../components/blocks.js";
-import { connectionLink, figure, unansweredNotice, vhostColumn } from "../components/shared.js";
+import {
+  connectionLink,
+  figure,
+  rateColumn,
+  unansweredNotice,
+  vhostColumn,
+} from "../components/shared.js";
 import { loadPage, pagedCard, table } from "../components/table.js";
 import { badge, brokerName, chips, muted, name } from "../components/text.js";
 import { api } from "../core/api.js";
@@ -53,6 +59,8 @@ function view(connections) {
           style: "number roomy",
           cell: (one) => figure(one.channels),
         },
+        rateColumn("Publish", "publish_details", "roomy"),
+        rateColumn("Deliver", "deliver_get_details", "roomy"),
         {
           title: "Opened",
           sort: "connected_at",

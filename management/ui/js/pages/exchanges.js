@@ -1,7 +1,7 @@
 // The list of exchanges.
 
 import { addButton, empty, heading } from "../components/blocks.js";
-import { vhostColumn } from "../components/shared.js";
+import { rateColumn, vhostColumn } from "../components/shared.js";
 import { loadPage, pagedCard, table } from "../components/table.js";
 import { badge, chips, exchangeLink, name, pairs } from "../components/text.js";
 import { api } from "../core/api.js";
@@ -37,6 +37,8 @@ function view(exchanges) {
           cell: (one) => chips(exchangeFlags(one), pairs(one.arguments)),
         },
         { title: "Policy", style: "roomy", cell: (one) => one.policy && name(one.policy) },
+        rateColumn("Publish", "publish_in_details"),
+        rateColumn("To queues", "publish_out_details", "roomy"),
       ]),
     ),
   ];

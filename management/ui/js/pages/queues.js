@@ -1,12 +1,12 @@
 // The list of queues.
 
 import { addButton, button, empty, heading, segments } from "../components/blocks.js";
-import { figure, healthBadge, oldest, vhostColumn } from "../components/shared.js";
+import { figure, healthBadge, oldest, rateColumn, vhostColumn } from "../components/shared.js";
 import { loadPage, pagedCard, table } from "../components/table.js";
 import { badge, brokerName, chips, name, queueLink } from "../components/text.js";
 import { api } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes, rate } from "../core/format.js";
+import { bytes } from "../core/format.js";
 import { page } from "../core/page.js";
 import { parameter, scope, setQuery } from "../core/router.js";
 import { permittedVhosts } from "../core/session.js";
@@ -110,15 +110,4 @@ function nameCell(queue) {
     queue.exclusive && badge("exclusive"),
     !vhostColumn().hidden && queue.vhost !== "/" && h("span.hint.phone", null, name(queue.vhost)),
   );
-}
-
-/**
- * @param {string} title
- * @param {keyof MessageStats} field
- * @param {string} width
- * @returns {Column<Queue>}
- */
-function rateColumn(title, field, width) {
-  const cell = (/** @type {Queue} */ queue) => figure(queue.message_stats?.[field]?.rate, rate);
-  return { title, sort: `message_stats.${field}.rate`, style: `number ${width}`, cell };
 }

@@ -1,5 +1,6 @@
 //! Client connections, AMQP channels and consumers.
 
+use super::Meter;
 use crate::ids::{BrokerId, ConsumerHandle};
 use crate::names::{QueueName, UserName, VirtualHost};
 use crate::wire::wire_enum;
@@ -74,6 +75,12 @@ record! {
         /// Bytes sent to the client, if they are counted.
         sent_bytes: Option<u64>,
     }
+    added {
+        /// Messages that the client published; `None` if unknown.
+        published: Option<Meter>,
+        /// Messages sent to the client, including pulls and redeliveries; `None` if unknown.
+        delivered: Option<Meter>,
+    }
 }
 
 record! {
@@ -107,6 +114,12 @@ record! {
         unconfirmed: u64,
         /// Publishes in the open transaction.
         uncommitted: u64,
+    }
+    added {
+        /// Messages that the client published; `None` if unknown.
+        published: Option<Meter>,
+        /// Messages sent to the client, including pulls and redeliveries; `None` if unknown.
+        delivered: Option<Meter>,
     }
 }
 

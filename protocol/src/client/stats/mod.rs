@@ -59,7 +59,9 @@ mod traffic;
 pub use clients::{ChannelStats, ClientProtocol, ConnectionStats, ConsumerStats};
 pub(super) use codec::{put_stats_request, put_stats_response};
 pub(super) use codec::{take_stats_request, take_stats_response};
-pub use overview::{BrokerFacts, BrokerStats, Churn, Meter, Overview, Totals, VirtualHostStats};
+pub use overview::{
+    BrokerFacts, BrokerStats, Churn, ExchangeStats, Meter, Overview, Totals, VirtualHostStats,
+};
 pub use query::{ClientQuery, ClientSort, NameFilter, Page, QueueQuery, QueueSort};
 pub use queues::{IgnoredOption, QueueActivity, QueueDetail, QueueState, QueueStats, ReplicaLag};
 pub use reports::{BrokerReport, ClientKind, ClientReport, HostReport, QueueReport, ReportRequest};

@@ -5,7 +5,7 @@ use std::ops::AddAssign;
 use super::{HistoryPoint, Rate, Rates, Traffic};
 use crate::client::Drain;
 use crate::ids::{BrokerId, ClusterId};
-use crate::names::VirtualHost;
+use crate::names::{ExchangeName, VirtualHost};
 
 record! {
     /// The cluster, as far as the user may see it.
@@ -34,6 +34,27 @@ record! {
         brokers: Vec<BrokerStats>,
         /// Brokers whose part is missing because they are dead, silent or too old.
         unanswered: Vec<BrokerId>,
+    }
+    added {
+        /// The exchanges that have been published to, sorted by name. Only an overview of one
+        /// virtual host has them.
+        exchanges: Vec<ExchangeStats>,
+    }
+}
+
+record! {
+    /// The messages that clients have published to one exchange.
+    ExchangeStats {
+        /// The exchange's virtual host.
+        virtual_host: VirtualHost,
+        /// The exchange.
+        name: ExchangeName,
+    }
+    with_defaults {
+        /// Messages published to it.
+        published: Meter,
+        /// Those messages, counted once for each queue that they were routed to.
+        routed: Meter,
     }
 }
 
@@ -95,7 +116,7 @@ impl AddAssign for Totals {
 }
 
 record! {
-    /// A counter since the broker started, with its current rate.
+    /// A counter with its current rate.
     #[derive(Copy, Default)]
     Meter {
         /// The count.
@@ -205,5 +226,9 @@ record! {
         issues: Vec<String>,
         /// Objects opened and closed on this broker.
         churn: Churn,
+    }
+    added {
+        /// Its part of [`Overview::exchanges`], in all virtual hosts. Only brokers receive it.
+        exchanges: Vec<ExchangeStats>,
     }
 }

@@ -145,11 +145,15 @@ pub enum ClientSort {
     Unacked,
     /// A consumer's queue.
     Queue,
+    /// The publish rate of a connection or channel. Brokers before 0.1.2 reject it.
+    PublishRate,
+    /// The delivery rate of a connection or channel. Brokers before 0.1.2 reject it.
+    DeliverRate,
 }
 
 wire_enum!(ClientSort "sort column" {
     Name = 1, User = 2, VirtualHost = 3, Broker = 4, ConnectedAt = 5, Channels = 6, Consumers = 7,
-    Unacked = 8, Queue = 9,
+    Unacked = 8, Queue = 9, PublishRate = 10, DeliverRate = 11,
 });
 
 /// Part of a listing. One response may hold fewer rows than were asked for, to bound its size.

@@ -97,8 +97,8 @@ record! {
         dead_letters_waiting: u64,
         /// Attached consumers.
         consumers: u32,
-        /// The size of the ready and unacked messages. It is an estimate unless the queue has a
-        /// byte limit.
+        /// The size of the bodies of the ready and unacked messages. It is an estimate for a long
+        /// queue without a byte limit. For a stream, it is the disk space of a replica.
         bytes: u64,
         /// When the oldest ready or unacked message arrived, in Unix milliseconds. `None` if the
         /// queue is empty or the time is not known yet.

@@ -1,0 +1,182 @@
+//! Message meters of connections, channels and exchanges. The publish and delivery paths update
+//! them, so they take no samples and need no timer.
+
+use std::collections::HashMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::client::stats::{ExchangeStats, HISTORY_STEP_MS, Meter, Rate};
+use bellwether_protocol::names::{ExchangeName, VirtualHost};
+
+use super::lock;
+
+/// A rate is the average over the last complete bucket and the current one.
+const BUCKET: Duration = Duration::from_millis(HISTORY_STEP_MS / 2);
+
+/// The exchanges in a broker's table or in an overview, which keeps reports below the frame limit.
+pub(super) const EXCHANGES_MAX: usize = 10_000;
+
+/// How many of a connection's latest exchanges are searched before a publish gets a new entry.
+const RECENT_EXCHANGES: usize = 8;
+
+/// Counts events, and knows their recent rate.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RateMeter {
+    total: u64,
+    /// The totals at the start of the previous bucket and of the current one.
+    starts: [u64; 2],
+    /// `None` before the first event.
+    bucket_end: Option<Instant>,
+}
+
+impl RateMeter {
+    pub fn add(&mut self, now: Instant, events: u64) {
+        self.advance(now);
+        self.total += events;
+    }
+
+    #[must_use]
+    pub fn read(mut self, now: Instant) -> Meter {
+        let left = self.advance(now).saturating_duration_since(now).min(BUCKET);
+        let mut meter = Meter::default();
+        meter.total = self.total;
+        meter.rate = Rate::of(self.total - self.starts[0], 2 * BUCKET - left);
+        meter
+    }
+
+    /// Moves on to the bucket that holds `now`, and returns its end.
+    fn advance(&mut self, now: Instant) -> Instant {
+        let (previous_start, end) = match self.bucket_end {
+            Some(end) if now < end => return end,
+            Some(end) if now < end + BUCKET => (self.starts[1], end + BUCKET),
+            Some(_) | None => (self.total, now + BUCKET),
+        };
+        self.starts = [previous_start, self.total];
+        *self.bucket_end.insert(end)
+    }
+}
+
+/// The meters of a connection or a channel.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ClientMeters {
+    pub published: RateMeter,
+    pub delivered: RateMeter,
+}
+
+impl ClientMeters {
+    /// The published and the delivered messages, as a row of a listing has them.
+    #[must_use]
+    pub fn read(&self, now: Instant) -> (Option<Meter>, Option<Meter>) {
+        (Some(self.published.read(now)), Some(self.delivered.read(now)))
+    }
+}
+
+/// A connection's publishes by exchange, until [`ExchangeMeters::add`] takes them after each read.
+#[derive(Debug, Default)]
+pub struct ExchangeCounts(Vec<(ExchangeName, u64, u64)>);
+
+impl ExchangeCounts {
+    /// Counts `messages` that were each routed to `queues` queues.
+    pub fn add(&mut self, exchange: &ExchangeName, messages: u32, queues: usize) {
+        let (published, routed) = (u64::from(messages), u64::from(messages) * queues as u64);
+        match self.0.iter_mut().rev().take(RECENT_EXCHANGES).find(|one| one.0 == *exchange) {
+            Some(one) => (one.1, one.2) = (one.1 + published, one.2 + routed),
+            None => self.0.push((exchange.clone(), published, routed)),
+        }
+    }
+}
+
+/// The published and the routed messages of each exchange, for all connections of this broker.
+#[derive(Debug, Default)]
+pub struct ExchangeMeters(Mutex<HashMap<(VirtualHost, ExchangeName), [RateMeter; 2]>>);
+
+impl ExchangeMeters {
+    /// Takes a connection's counts.
+    pub fn add(&self, host: &VirtualHost, counts: &mut ExchangeCounts) {
+        if counts.0.is_empty() {
+            return;
+        }
+        let (now, mut table) = (Instant::now(), lock(&self.0));
+        for (exchange, published, routed) in counts.0.drain(..) {
+            let key = (host.clone(), exchange);
+            if table.len() < EXCHANGES_MAX || table.contains_key(&key) {
+                let meters = table.entry(key).or_default();
+                meters[0].add(now, published);
+                meters[1].add(now, routed);
+            }
+        }
+        counts.0.shrink_to(RECENT_EXCHANGES);
+    }
+
+    pub(super) fn read(&self, now: Instant) -> Vec<ExchangeStats> {
+        let table = lock(&self.0);
+        let rows = table.iter().map(|((host, name), meters)| {
+            let mut row = ExchangeStats::new(host.clone(), name.clone());
+            [row.published, row.routed] = meters.map(|meter| meter.read(now));
+            row
+        });
+        rows.collect()
+    }
+
+    /// Forgets deleted exchanges, and idle ones if the table is full.
+    pub(super) fn prune(&self, now: Instant, exists: impl Fn(&VirtualHost, &ExchangeName) -> bool) {
+        let rows = self.read(now);
+        let is_full = rows.len() >= EXCHANGES_MAX;
+        for row in rows {
+            let is_idle = row.published.rate == Rate::default();
+            if is_full && is_idle || !exists(&row.virtual_host, &row.name) {
+                lock(&self.0).remove(&(row.virtual_host, row.name));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_follows_a_steady_flow_falls_to_zero_and_ignores_idle_time() {
+        let (start, mut meter) = (Instant::now(), RateMeter::default());
+        let at = |tenths: u64| start + Duration::from_millis(tenths * 100);
+        for flow_start in [0, 36_000] {
+            for tenth in flow_start..flow_start + 200 {
+                meter.add(at(tenth), 10);
+                let rate = meter.read(at(tenth + 1)).rate.per_second();
+                assert!(
+                    rate == 100.0 || tenth < flow_start + 24 && rate < 100.0,
+                    "{tenth}: {rate}"
+                );
+            }
+            assert_eq!(meter.read(at(flow_start + 250)).rate, Rate::default());
+        }
+        assert_eq!(meter.read(at(50_000)).total, 4_000);
+    }
+
+    fn publish(meters: &ExchangeMeters, names: impl IntoIterator<Item = usize>) {
+        let mut counts = ExchangeCounts::default();
+        for name in names {
+            counts.add(&ExchangeName::new(name.to_string()).unwrap(), 2, 3);
+        }
+        meters.add(&VirtualHost::default(), &mut counts);
+    }
+
+    #[test]
+    fn an_exchange_is_metered_until_it_is_deleted() {
+        let meters = ExchangeMeters::default();
+        publish(&meters, (0..20).chain([0, 0]));
+        meters.prune(Instant::now(), |_, name| name.as_str() == "0");
+        let [row] = &meters.read(Instant::now())[..] else { panic!("not one exchange") };
+        assert_eq!((row.published.total, row.routed.total), (6, 18));
+    }
+
+    #[test]
+    fn a_full_table_drops_idle_exchanges() {
+        let meters = ExchangeMeters::default();
+        publish(&meters, 0..EXCHANGES_MAX + 5);
+        assert_eq!(meters.read(Instant::now()).len(), EXCHANGES_MAX);
+        meters.prune(Instant::now() + 2 * BUCKET, |_, _| true);
+        publish(&meters, [EXCHANGES_MAX]);
+        assert_eq!(meters.read(Instant::now()).len(), 1);
+    }
+}
