@@ -45,6 +45,7 @@ impl system::Cluster for Bellwether {
     async fn start(launch: Launch<'_>) -> Result<Bellwether> {
         let mut setup = Setup::default();
         setup.options.prepare_segments = launch.is_cold;
+        setup.options.binary = launch.binary.map(Into::into);
         let mut cluster = Cluster::start_with(setup).await?;
         let ensemble = cluster.ensemble().whereabouts()?;
         let mut processes: Vec<u32> = ensemble.iter().map(|server| server.process_id).collect();

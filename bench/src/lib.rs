@@ -6,6 +6,7 @@
 pub mod amqp;
 pub mod bellwether;
 pub mod churn;
+pub mod earlier;
 pub mod files;
 pub mod goals;
 pub mod load;

@@ -84,6 +84,8 @@ pub struct Launch<'a> {
     /// Whether a cold start is measured. Only then do Bellwether brokers prepare journal segments
     /// while idle, as they do by default. Otherwise those writes could fall into a measurement.
     pub is_cold: bool,
+    /// The Bellwether binary, if it is not the one under test.
+    pub binary: Option<&'a Path>,
 }
 
 /// Three running servers. Dropping the value stops them.

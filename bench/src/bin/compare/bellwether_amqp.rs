@@ -30,6 +30,7 @@ impl system::Cluster for BellwetherAmqp {
     async fn start(launch: Launch<'_>) -> Result<BellwetherAmqp> {
         let mut setup = Setup::default().with_amqp();
         setup.options.prepare_segments = launch.is_cold;
+        setup.options.binary = launch.binary.map(Into::into);
         let mut cluster = Cluster::start_with(setup).await?;
         let servers = Servers::of(&mut cluster)?;
         let ensemble = cluster.ensemble().whereabouts()?;

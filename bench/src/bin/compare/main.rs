@@ -56,6 +56,10 @@ struct Options {
     /// Runs each workload's baseline directly before or after it, for more precise ratios
     #[arg(long)]
     baselines: bool,
+    /// An earlier build of `bellwether`, on which each workload also runs, directly before or after
+    /// the current build
+    #[arg(long, value_name = "FILE")]
+    earlier: Option<PathBuf>,
     /// Rounds, in each of which every system has a turn. 0 reports the stored results, and adds any
     /// trials to them
     #[arg(long, value_name = "N", default_value_t = 3)]
@@ -162,16 +166,28 @@ async fn compare(options: &Options) -> Result<bool> {
     for round in 1..=options.rounds {
         for system in &options.systems {
             eprintln!("Round {round} of {}: {}", options.rounds, system.name());
-            let mut record = |mut run: Run, took: Duration| {
+            let mut record = |mut run: Run, took: Duration, pair: Option<Value>| {
                 if options.in_memory {
                     run.version += IN_MEMORY;
                 }
                 eprintln!("  {} [{} s]", show::progress(&run), took.as_secs());
                 clean &= run.figures().is_some();
+                if let Some(pair) = pair {
+                    eprintln!("  {:17} speed ÷ the earlier build: {}", "", pair["speedup"]);
+                    clean &= !pair["speedup"].is_null();
+                    reports.add(pair)?;
+                }
                 runs.add(run)
             };
-            let schedule = options.selection().turn(*system);
-            rounds::turn(*system, &schedule, options.amount(), &programs, &mut record).await?;
+            let turn = rounds::Turn {
+                system: *system,
+                round,
+                schedule: &options.selection().turn(*system),
+                amount: options.amount(),
+                programs: &programs,
+                earlier: options.earlier.as_deref(),
+            };
+            rounds::turn(turn, &mut record).await?;
         }
     }
     for trial in &options.trials {
