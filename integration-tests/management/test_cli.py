@@ -169,6 +169,17 @@ class Listings(CommandTest):
         eventually("the failure is logged", lambda: "alice:***" in log.read_text())
         self.assertNotIn("hunter2", log.read_text())
 
+    def test_a_body_is_escaped_on_a_terminal_and_unchanged_in_a_pipe(self):
+        body = "\x1b]0;title\x07\u009b"
+        self.cluster.cli("queue", "declare", "escapes")
+        self.cluster.cli("publish", "--queue", "escapes", stdin=f"{body}\n" * 3)
+        consume = ("consume", "escapes", "--count", "1")
+        self.assertEqual(self.cluster.cli(*consume), f"{body}\n")
+        for flags in ([], ["--json"]):
+            terminal = self.terminal(*consume, *flags)
+            self.assertEqual(terminal.wait(), 0)
+            self.assertRegex(terminal.output.decode(), r"\A[^\x07\x9b]*title[^\x07\x9b]*\Z")
+
     def test_top_needs_a_terminal(self):
         self.assert_fails(2, "needs an interactive terminal", "top")
 

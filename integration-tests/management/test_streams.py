@@ -68,3 +68,9 @@ class WebUiStreams(BrowserTest, QueueTest):
         self.browser.click("Delete", "td button")
         self.browser.submit()
         self.browser.see(".empty", "No cursors")
+
+        self.declare("waiting")
+        self.publish("waiting", "a")
+        self.visit()
+        self.browser.see(".issue a", "waiting")
+        self.assertFalse(self.browser.has(".issue a", "events"))

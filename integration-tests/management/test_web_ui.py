@@ -44,6 +44,8 @@ class WebUi(BrowserTest, QueueTest):
         self.log_in()
         self.visit("queues", "/", "dead", query="?tab=messages")
         self.browser.click("second", "summary")
+        self.browser.see("dd", '"time": "')
+        self.browser.see("dd", '"last-time": "')
         self.browser.click("Redrive this message")
         self.browser.submit()
         self.wait_for("jobs", ["second"])
@@ -213,7 +215,9 @@ class WebUi(BrowserTest, QueueTest):
         connection = consumer["channel_details"]["connection_name"]
         self.log_in()
         self.visit("queues", "/", queue)
+        self.browser.see("td", consumer["channel_details"]["user_provided_name"])
         self.browser.click(connection)
+        self.browser.see("dt", "Delivery rate")
         self.browser.see("td a", queue)
         self.browser.click("Close connection")
         self.browser.see("strong", "1 consumer")
@@ -228,10 +232,10 @@ class WebUi(BrowserTest, QueueTest):
         self.log_in()
         self.visit("policies", query="?q=limits")
         self.browser.click("Edit")
-        self.browser.fill(max__length="7")
+        self.browser.fill(max__length="7", delivery__limit="-1")
         self.browser.submit()
         saved = self.expect(200, self.http.get("/api/policies/%2F/limits"))
-        self.assertEqual(saved["definition"], {**definition, "max-length": 7})
+        self.assertEqual(saved["definition"], {**definition, "max-length": 7, "delivery-limit": -1})
         self.assertEqual(saved["pattern"], "^limited")
 
     def test_an_import_is_previewed_and_can_be_exported(self):

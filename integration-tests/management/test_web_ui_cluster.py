@@ -51,6 +51,7 @@ class WebUiCluster(BrowserTest, QueueTest):
         self.browser.see(".tile", "Ready\n–")
         self.browser.click("Overview", ".menu a")
         self.browser.see(".issue.critical a", "solo")
+        self.browser.see(".issue.critical", "solo in /")
 
     def test_drain_a_broker_and_end_the_drain(self):
         leader = self.declare_and_watch_from_another_broker("drained")
@@ -62,6 +63,17 @@ class WebUiCluster(BrowserTest, QueueTest):
         self.browser.click("End drain")
         self.browser.submit()
         self.browser.see(f".brokers .card:nth-child({leader}) button", "Drain")
+
+    def test_a_frozen_broker_makes_the_page_stale_until_it_answers(self):
+        self.log_in()
+        pid = self.cluster.broker(1).pid
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            self.browser.see("[role=alert]", "The broker has not answered yet")
+            self.browser.see(".stale h1", "Overview")
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        self.browser.see(".page:not(.stale) h1", "Overview")
 
     def test_losing_the_connection_keeps_the_page_and_recovers(self):
         self.log_in()

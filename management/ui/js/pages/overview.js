@@ -109,8 +109,11 @@ function attention(issues, queues) {
 
 /** @param {Queue[]} queues */
 function backlogIssues(queues) {
-  // No consumer could take a delayed message yet, and it may be the oldest one.
-  const waiting = queues.filter((one) => (one.messages_ready ?? 0) > (one.messages_delayed ?? 0));
+  // No consumer could take a delayed message yet, and it may be the oldest one. A stream keeps the
+  // messages that have been read.
+  const waiting = queues.filter(
+    (one) => one.type !== "stream" && (one.messages_ready ?? 0) > (one.messages_delayed ?? 0),
+  );
   const idle = waiting.filter((queue) => queue.consumers === 0);
   const isOld = (/** @type {Queue} */ queue) => (queue.head_message_age ?? 0) > OLD_SECONDS;
   const slow = waiting.filter(

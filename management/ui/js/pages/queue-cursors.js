@@ -3,7 +3,7 @@
 import { button, card, cardBody, empty, facts, loaded } from "../components/blocks.js";
 import { openDialog } from "../components/dialog.js";
 import { read, textField } from "../components/fields.js";
-import { table } from "../components/table.js";
+import { actionColumn, table } from "../components/table.js";
 import { code, muted, name } from "../components/text.js";
 import { api, attempt, get, send } from "../core/api.js";
 import { h } from "../core/dom.js";
@@ -59,19 +59,16 @@ function cursorTable(queue, cursors) {
   }
   /** @param {Cursor} cursor */
   const actions = (cursor) =>
-    cursor.readers === 0 &&
-    h(
-      "span.row",
-      null,
-      button("Reset", () => openReset(queue, cursor)),
-      button("Delete", () => confirmDelete(queue, cursor), "danger"),
-    );
+    cursor.readers === 0 && [
+      button("Reset", () => openReset(queue, cursor), "small"),
+      button("Delete", () => confirmDelete(queue, cursor), "small danger"),
+    ];
   return table(cursors, (one) => [one.name], [
     { title: "Name", cell: (one) => name(one.name) },
     { title: "Offset", style: "number", cell: (one) => muted(`#${one.offset}`) },
     { title: "Lag", style: "number", cell: (one) => count(one.lag) },
     { title: "Readers", style: "number roomy", cell: (one) => count(one.readers) },
-    { title: "Actions", cell: actions },
+    actionColumn(actions),
   ]);
 }
 

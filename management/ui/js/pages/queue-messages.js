@@ -209,14 +209,13 @@ function about(queue, message) {
 }
 
 /**
- * The headers, with the times in `x-death` as dates. AMQP stores them in Unix seconds.
- * @param {Record<string, unknown>} headers
+ * The headers, with the Unix milliseconds in `x-death` as dates. Each value is JSON text.
+ * @param {Record<string, string>} headers
  */
 function withDates(headers) {
-  const deaths = headers["x-death"];
-  if (!Array.isArray(deaths)) return headers;
-  const dated = deaths.map((death) =>
-    typeof death?.time === "number" ? { ...death, time: dateTime(death.time * 1000) } : death,
+  const dated = headers["x-death"]?.replace(
+    /([{,]"(?:last-)?time":)(\d{1,15})(?=[,}])/g,
+    (_, key, ms) => key + JSON.stringify(dateTime(Number(ms))),
   );
-  return { ...headers, "x-death": dated };
+  return dated === undefined ? headers : { ...headers, "x-death": dated };
 }

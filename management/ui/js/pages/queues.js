@@ -107,6 +107,7 @@ function nameCell(queue) {
     queueLink(queue.vhost, queue.name),
     queue.health !== "running" && healthBadge(queue),
     queue.tainted && badge("Tainted", "critical"),
+    queue.type === "stream" && badge("stream"),
     queue.exclusive && badge("exclusive"),
     !vhostColumn().hidden && queue.vhost !== "/" && h("span.hint.phone", null, name(queue.vhost)),
   );

@@ -1,0 +1,97 @@
+"""Runs the commands of docs/migrating.md as written. A second cluster stands in for RabbitMQ."""
+
+import base64
+import hashlib
+import os
+import re
+import signal
+import subprocess
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pika
+from harness import TIMEOUT_SECONDS, Cluster, ClusterTest, binary, eventually, stop
+
+GUIDE = Path(__file__).parents[2] / "docs/migrating.md"
+PASSWORD = "crocus"
+HASH = base64.b64encode(b"salt" + hashlib.sha256(b"salt" + PASSWORD.encode()).digest()).decode()
+DEFINITIONS = {
+    "vhosts": [{"name": "shop"}],
+    "users": [{"name": "admin", "password_hash": HASH, "tags": ["administrator"]}],
+    "permissions": [
+        {"user": "admin", "vhost": "shop", "configure": ".*", "write": ".*", "read": ".*"}
+    ],
+    "queues": [{"name": name, "vhost": "shop", "durable": True} for name in ("jobs", "kept")],
+}
+RABBITMQCTL = 'rabbitmqctl() { [ "$1" = export_definitions ] && cp exported.json "$2"; }\n'
+
+
+def amqp_address(cluster):
+    return urlsplit(cluster.broker(1).amqp_url).netloc.rpartition("@")[2]
+
+
+class MigrationGuide(ClusterTest):
+    def channel(self, cluster):
+        url = f"amqp://admin:{PASSWORD}@{amqp_address(cluster)}/shop"
+        connection = pika.BlockingConnection(pika.URLParameters(url))
+        self.addCleanup(connection.close)
+        channel = connection.channel()
+        channel.confirm_delivery()
+        return channel
+
+    def start(self, script):
+        environment = {**os.environ, "BELLWETHER_CONNECT": self.cluster.broker(1).address}
+        environment["PATH"] = f"{Path(binary()).parent}:{environment['PATH']}"
+        process = subprocess.Popen(
+            ["bash", "-e", "-c", script],
+            cwd=self.cluster.path,
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+        )
+        self.addCleanup(lambda: process.returncode is None and stop(process))
+        return process
+
+    def finish(self, process):
+        output, _ = process.communicate(timeout=TIMEOUT_SECONDS)
+        self.assertEqual(process.returncode, 0, output)
+        return output
+
+    def test_the_guide_moves_definitions_and_messages(self):
+        source = Cluster(1)
+        self.addCleanup(source.close)
+        self.expect(204, source.broker(1).http.post("/api/definitions", DEFINITIONS))
+        exported = source.broker(1).http.as_user("admin", PASSWORD).get("/api/definitions")
+        (self.cluster.path / "exported.json").write_bytes(exported.body)
+        old = self.channel(source)
+        old.basic_publish("", "jobs", "waiting")
+
+        text = GUIDE.read_text().replace("rabbit-1", amqp_address(source))
+        blocks = re.findall(r"```sh\n(.*?)\s*```", text.replace("=...", f"={PASSWORD}"), re.DOTALL)
+        copy, check, follow = (block.strip() for block in blocks)
+        passwords = check.splitlines()[0]
+        self.finish(self.start(RABBITMQCTL + copy))
+        self.assertIn("jobs", self.finish(self.start(check)))
+
+        new = self.channel(self.cluster)
+
+        def received():
+            return eventually("a message arrives", lambda: new.basic_get("jobs", True)[2])
+
+        following = self.start(f"{passwords}\nexec {follow}")
+        self.assertEqual(received(), b"waiting")
+        old.basic_publish("", "jobs", "forwarded")
+        self.assertEqual(received(), b"forwarded")
+        following.send_signal(signal.SIGINT)
+        following.communicate(timeout=TIMEOUT_SECONDS)
+
+        once = f"{passwords}\n{follow.removesuffix('--follow')}"
+        old.basic_publish("", "jobs", "last")
+        old.basic_publish("", "kept", "excluded")
+        self.assertIn("kept", self.finish(self.start(f"{once} --exclude 'ke*'")))
+        self.assertEqual(received(), b"last")
+        self.assertIsNone(new.basic_get("kept")[0])
+        self.finish(self.start(once))
+        self.assertEqual(new.basic_get("kept")[2], b"excluded")
