@@ -142,6 +142,10 @@ const STREAMS: &[Goal] = &[
         m.versus(BellwetherAmqp, RabbitMq, "stream", |it| it.out_per_second)
     }),
     at_least(0.7, "A queue beside a replay ÷ alone", |m, _| of_streams(m, "beside_replay_share")),
+    // A queue that missed the cache would add its own reads.
+    at_most(1.1, "Beside that queue: bytes read ÷ replayed", |m, _| {
+        of_streams(m, "read_per_replayed_byte")
+    }),
     at_most(2.2, "Bytes written per retained byte", |m, _| of_streams(m, "write_amplification")),
     at_most(2.0, "Ten times the size: memory ÷ before", |m, _| of_streams(m, "memory_growth")),
     at_most(2.0, "Ten times the size: restart time ÷ before", |m, _| {

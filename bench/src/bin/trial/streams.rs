@@ -10,6 +10,7 @@ use clap::{Args, value_parser};
 use serde::Serialize;
 use serde_json::json;
 use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
 
 use super::phases::{self, Limit};
 
@@ -32,6 +33,9 @@ const RESTARTS: usize = 3;
 struct Costs {
     resident_mib: u64,
     seek_ms: f64,
+    /// The read calls per seek, and the bytes that the page cache did not have.
+    seek_reads: f64,
+    seek_disk_bytes: f64,
     restart_ms: f64,
     /// The bytes that a returning follower fetched, relative to the bodies that it missed.
     fetched_share: f64,
@@ -74,13 +78,19 @@ pub async fn run(mut cluster: Cluster, options: &Options) -> Result<bool> {
     let large = grow(&mut cluster, 9 * messages).await?;
 
     let time = Duration::from_secs(options.seconds);
-    let (mut alone, mut beside) = (Vec::new(), Vec::new());
+    let (mut alone, mut beside, mut reads, mut replayed) = (Vec::new(), Vec::new(), 0.0, 0.0);
     for _ in 0..options.rounds {
+        let start = io_counter(&mut cluster, "rchar")?;
         alone.push(phases::delivery_rate(&mut cluster, QUEUE, time, message).await?);
-        let replay = tokio::spawn(read(reader(&cluster, STREAM).await?, 10 * messages));
+        let (middle, stop) = (io_counter(&mut cluster, "rchar")?, CancellationToken::new());
+        let replay = tokio::spawn(read_until(reader(&cluster, STREAM).await?, stop.clone()));
         beside.push(phases::delivery_rate(&mut cluster, QUEUE, time, message).await?);
-        ensure!(!replay.is_finished(), "the replay ended too early: {:?}", replay.await?);
-        replay.abort();
+        stop.cancel();
+        let count = replay.await??;
+        ensure!(count < 10 * messages, "the replay ended too early");
+        replayed += (count * BODY_BYTES as u64) as f64;
+        // The scrub and compaction read as much without the replay.
+        reads += io_counter(&mut cluster, "rchar")? - middle - (middle - start);
     }
     let (alone, beside) = (phases::median(alone)?, phases::median(beside)?);
     println!("a queue alone: {alone}\nbeside a replay: {beside}");
@@ -94,6 +104,7 @@ pub async fn run(mut cluster: Cluster, options: &Options) -> Result<bool> {
         "ten_readers_share": ten / one,
         "replay_per_second": ((10 * messages) as f64 / began.elapsed().as_secs_f64()).round(),
         "beside_replay_share": beside.per_second / alone.per_second,
+        "read_per_replayed_byte": reads / replayed,
         "write_amplification": write_amplification,
         "memory_growth": large.resident_mib as f64 / small.resident_mib as f64,
         "restart_growth": large.restart_ms / small.restart_ms,
@@ -165,12 +176,15 @@ async fn grow(cluster: &mut Cluster, messages: u64) -> Result<Costs> {
     let resident_mib = phases::resident_mib(cluster)?.into_iter().max().context("no broker")?;
 
     let (driver, mut seeks) = (cluster.driver().await?, Vec::new());
+    let before = (io_counter(cluster, "syscr")?, io_counter(cluster, "read_bytes")?);
     for part in 1..=SEEKS {
         let ago = StreamPosition::Ago((began.elapsed() * part / SEEKS).as_millis() as u64);
         let began = Instant::now();
         driver.client().reader(STREAM).from(ago).prefetch(1).start().await?.next().await?;
         seeks.push(began.elapsed());
     }
+    let seek_reads = (io_counter(cluster, "syscr")? - before.0) / f64::from(SEEKS);
+    let seek_disk_bytes = (io_counter(cluster, "read_bytes")? - before.1) / f64::from(SEEKS);
 
     let follower = cluster.leader_of(STREAM).await? % 3 + 1;
     let (mut restarts, mut fetched) = (Vec::new(), 0.0);
@@ -194,7 +208,18 @@ async fn grow(cluster: &mut Cluster, messages: u64) -> Result<Costs> {
     }
     let fetched_share = fetched / (MISSED_MESSAGES * BODY_BYTES as u64) as f64;
     let (seek_ms, restart_ms) = (median_ms(seeks), median_ms(restarts));
-    Ok(Costs { resident_mib, seek_ms, restart_ms, fetched_share })
+    Ok(Costs { resident_mib, seek_ms, seek_reads, seek_disk_bytes, restart_ms, fetched_share })
+}
+
+/// The sum over the brokers of a counter in `/proc/PID/io`. Sockets do not count there.
+fn io_counter(cluster: &mut Cluster, name: &str) -> Result<f64> {
+    let mut sum = 0.0;
+    for broker in cluster.brokers() {
+        let text = std::fs::read_to_string(format!("/proc/{}/io", broker.process_id()?))?;
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+        sum += value.with_context(|| format!("no counter {name}"))?.parse::<f64>()?;
+    }
+    Ok(sum)
 }
 
 fn median_ms(mut times: Vec<Duration>) -> f64 {
@@ -218,4 +243,13 @@ async fn read(mut reader: Reader, messages: u64) -> Result<()> {
         ensure!(offset == expected, "a reader expected offset {expected} and got {offset}");
     }
     Ok(())
+}
+
+/// Returns how many messages were read.
+async fn read_until(mut reader: Reader, stop: CancellationToken) -> Result<u64> {
+    let mut count = 0;
+    while let Some(next) = stop.run_until_cancelled(reader.next()).await {
+        count = next?.offset() + 1;
+    }
+    Ok(count)
 }
