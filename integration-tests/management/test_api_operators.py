@@ -30,6 +30,7 @@ class Operators(QueueTest):
         memory = self.expect(200, self.http.get(f"/api/nodes/{node['name']}/memory"))["memory"]
         self.assertGreater(memory["total"]["rss"], 0)
         self.assertIsInstance(node["sockets_used"], int)
+        self.assertEqual(self.http.get("/api/nodes/rabbit@1").json["name"], node["name"])
         self.declare("sized")
         self.publish("sized", "abc", "defgh", content_type="text/plain")
         expected = {"message_bytes": 8, "message_bytes_ready": 8, "consumer_utilisation": 0}

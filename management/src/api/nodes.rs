@@ -57,7 +57,10 @@ fn memory_json(resident: Option<u64>) -> Value {
 
 pub(super) async fn find(caller: &Caller, path: &Segments) -> Result<BrokerStats, ApiError> {
     let mut all = brokers(caller).await?.into_iter();
-    all.find(|broker| node_name(broker.id) == path.get("name")).ok_or_else(ApiError::not_found)
+    // The Nagios checks put `rabbit@` before the name that they are given.
+    let names = |id: BrokerId| [node_name(id), format!("rabbit@{id}")];
+    let found = all.find(|broker| names(broker.id).iter().any(|name| name == path.get("name")));
+    found.ok_or_else(ApiError::not_found)
 }
 
 fn to_json(broker: &BrokerStats) -> Value {
