@@ -6,6 +6,10 @@
 use crate::system::System;
 use crate::workload::{ONE_KIB, WORKLOADS, Workload};
 
+/// What classic queues run by default: the workloads in which one request waits for another.
+const CLASSIC_WORKLOADS: [&str; 6] =
+    ["quiet", "quiet-beside-bulk", "quiet-beside-200", "rpc", "poll", "200-handlers"];
+
 /// What the command line selects.
 #[derive(Clone, Copy, Debug)]
 pub struct Selection<'a> {
@@ -24,6 +28,9 @@ impl Selection<'_> {
         let mut workloads = if is_default { WORKLOADS } else { self.workloads }.to_vec();
         workloads
             .retain(|it| it.runs_on(system) && !(is_default && it.skipped_on.contains(&system)));
+        if is_default && system == System::RabbitMqClassic {
+            workloads.retain(|it| CLASSIC_WORKLOADS.contains(&it.name));
+        }
         let has_ratios = System::WITH_GOALS.contains(&system) && (is_default || self.baselines);
         if has_ratios {
             workloads = with_baselines(&workloads);
@@ -97,6 +104,7 @@ mod tests {
         let named = ["handler", "fanout-10", "cold-start", "1024-queues"];
         assert_eq!(names(System::RabbitMq, &named, false), named[1..]);
         assert_eq!(names(System::Nats, &named, false), named[3..]);
+        assert_eq!(names(System::RabbitMqClassic, &[], false), CLASSIC_WORKLOADS);
         assert_eq!(names(System::Files, &[], false), ["1k", "64k", "single", "half-speed"]);
     }
 }

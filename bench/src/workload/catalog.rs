@@ -41,6 +41,7 @@ pub const WORKLOADS: &[Workload] = &[
         what: "A new cluster's first 500 MB (at most 20 s), after 12 s idle",
         // A new Bellwether broker prepares journal segments while it is idle.
         course: Course::ColdStart { bytes: 500_000_000, idle: Duration::from_secs(12) },
+        skipped_on: &[System::RabbitMq],
         ..ONE_KIB
     },
     ONE_KIB,
@@ -180,7 +181,7 @@ pub const WORKLOADS: &[Workload] = &[
         queues: 1024,
         producers: 4,
         baseline: Some("1k"),
-        skipped_on: &[System::NatsSyncing, System::Nats],
+        skipped_on: &[System::RabbitMq, System::NatsSyncing, System::Nats],
         ..ONE_KIB
     },
     Workload {
