@@ -14,7 +14,7 @@ import { openNewQueue } from "../forms/queues.js";
 
 /**
  * @import { Column } from "../components/table.js"
- * @import { MessageStats, Paged, Queue } from "../types.js"
+ * @import { Paged, Queue } from "../types.js"
  */
 
 export function queuesPage() {
