@@ -34,7 +34,7 @@ pub struct Workload {
     pub course: Course,
     /// The workload whose rate this one's is compared with.
     pub baseline: Option<&'static str>,
-    /// Systems that are too slow to run it unless it is requested by name.
+    /// Systems that run it only if it is requested by name, because it takes long.
     pub skipped_on: &'static [System],
 }
 

@@ -30,6 +30,9 @@ const PUBLISH_MAX: Duration = Duration::from_secs(20);
 /// The number of messages in the short drain that estimates a system's drain rate.
 const PROBE_MESSAGES: u64 = 1000;
 
+/// A window's round trip over 1,024 queues takes 0.4 s, so a short sample would hold only a few.
+const TIME_PER_QUEUE_MIN: Duration = Duration::from_millis(6);
+
 /// The size of a load.
 #[derive(Clone, Copy, Debug)]
 pub struct Amount {
@@ -49,7 +52,8 @@ pub async fn warm_up<C: Cluster>(cluster: &C, amount: Amount) -> Result<()> {
 
 /// Runs a workload on its own queues. [`Course::ColdStart`] needs a new cluster, and warms it up.
 pub async fn run<C: Cluster>(cluster: &C, workload: Workload, amount: Amount) -> Result<Figures> {
-    let top_speed = |begun| Pace::Until(begun + amount.time);
+    let time = amount.time.max(TIME_PER_QUEUE_MIN * workload.queues as u32);
+    let top_speed = |begun| Pace::Until(begun + time);
     match workload.course {
         Course::TopSpeed => flow(cluster, workload, top_speed).await,
         Course::HalfSpeed => {

@@ -41,7 +41,7 @@ pub const WORKLOADS: &[Workload] = &[
         what: "A new cluster's first 500 MB (at most 20 s), after 12 s idle",
         // A new Bellwether broker prepares journal segments while it is idle.
         course: Course::ColdStart { bytes: 500_000_000, idle: Duration::from_secs(12) },
-        skipped_on: &[System::RabbitMq],
+        skipped_on: &[System::BellwetherAmqp, System::RabbitMq],
         ..ONE_KIB
     },
     ONE_KIB,
