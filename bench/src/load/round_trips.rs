@@ -3,9 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bellwether_amqp::{BasicProperties, Method};
 use bellwether_integration_tests::amqp::{Connection, Event, Message, Route};
+use tokio::time::timeout;
 
 use super::queues::Queues;
 use super::{count, histogram, micros};
@@ -17,6 +18,9 @@ const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
 /// The backlog that a worker polls, for at most the time of a run.
 const POLL_MESSAGES: u64 = 20_000;
+
+/// A server that has lost a request must fail the run instead of blocking it.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(20);
 
 pub async fn rpc<C: Cluster>(cluster: &C, workload: Workload, time: Duration) -> Result<Figures> {
     let queues = Queues::declare(cluster, workload).await?;
@@ -85,7 +89,7 @@ async fn repeat(
     let (begun, mut latency) = (Instant::now(), histogram());
     while latency.len() < times && begun.elapsed() < time {
         let sent = Instant::now();
-        round_trip().await?;
+        timeout(ROUND_TRIP_MAX, round_trip()).await.context("a request got no answer")??;
         latency.record(micros(sent.elapsed()))?;
     }
     let (messages, seconds) = (latency.len(), begun.elapsed().as_secs_f64());
