@@ -14,7 +14,7 @@ use crate::listener::accept::Acceptor;
 use crate::listener::admission::Admission;
 use crate::listener::transport::Transport;
 
-/// Serves a port that shares its connection limits with no other. See [`Service::accept_clients`].
+/// Serves a port that shares its connection limits with no other. See `Service::accept_clients`.
 pub async fn serve(
     listener: TcpListener,
     service: Service,

@@ -43,7 +43,7 @@ const HELD_PUBLISHES_PER_QUEUE: usize = 32;
 pub struct WaveThreshold {
     pub publishes: usize,
     pub queues: usize,
-    /// The most recent publishes that a quiet queue or producer may have; see [`Activity`].
+    /// The most recent publishes that a quiet queue or producer may have; see `Activity`.
     pub quiet_publishes: u32,
 }
 

@@ -71,7 +71,7 @@ impl ClientMeters {
     }
 }
 
-/// A connection's publishes by exchange, until [`ExchangeMeters::add`] takes them after each read.
+/// A connection's publishes by exchange, until `ExchangeMeters::add` takes them after each read.
 #[derive(Debug, Default)]
 pub struct ExchangeCounts(Vec<(ExchangeName, u64, u64)>);
 
