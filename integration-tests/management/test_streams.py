@@ -72,5 +72,8 @@ class WebUiStreams(BrowserTest, QueueTest):
         self.declare("waiting")
         self.publish("waiting", "a")
         self.visit()
-        self.browser.see(".issue a", "waiting")
-        self.assertFalse(self.browser.has(".issue a", "events"))
+        # On one broker, another warning names both as under-replicated.
+        self.browser.see(".issue", "no consumer is attached — waiting")
+        script = "return [...document.querySelectorAll('.issue')].map((row) => row.innerText)"
+        rows = self.browser.run(script)
+        self.assertFalse([row for row in rows if "no consumer" in row and "events" in row], rows)
