@@ -8,6 +8,7 @@ use bellwether_protocol::client::RetryDelays;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, Seq};
 use bellwether_protocol::names::ProducerName;
+use rustc_hash::FxHashMap;
 
 use crate::ack_timeout::AckTimeouts;
 use crate::consumer_log::ConsumerLog;
@@ -56,7 +57,8 @@ pub(crate) struct LeaderState {
     pub epoch: Epoch,
     pub window: Window,
     pub consumer_log: ConsumerLog,
-    pub consumers: HashMap<u64, Consumer>,
+    /// The broker assigns the keys, so they need no collision-resistant hash.
+    pub consumers: FxHashMap<u64, Consumer>,
     round_robin: RoundRobin,
     /// The total capacity of the consumers in the round robin.
     pub capacity: u64,
@@ -157,7 +159,7 @@ impl LeaderState {
             epoch,
             window: Window::new(state, options.is_grouped),
             consumer_log: ConsumerLog::new(state),
-            consumers: HashMap::new(),
+            consumers: FxHashMap::default(),
             round_robin: RoundRobin::default(),
             capacity: 0,
             attach_count: 0,
