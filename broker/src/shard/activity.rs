@@ -1,4 +1,4 @@
-//! Tells quiet publishers from busy ones while a shard forms waves.
+//! Tells quiet publishers from busy ones, which a shard holds for its waves.
 //!
 //! The queue alone does not tell: a producer that rotates over a thousand queues leaves each nearly
 //! idle. Nor does the producer: hundreds of slow ones make a busy queue.
@@ -13,32 +13,45 @@ use super::input::QueuePublish;
 /// The time over which publishes are counted. It also bounds the number of counters.
 const PERIOD: Duration = Duration::from_millis(100);
 
+/// How long a busy queue or producer stays busy. A producer with a full window is silent until its
+/// wave commits, and must not count as quiet when it resumes.
+const BUSY_FOR: Duration = Duration::from_secs(1);
+
 /// Recent publishes, by the hash of their queue and of their producer. A collision only makes a quiet
 /// publish wait.
 #[derive(Default)]
 pub(super) struct Activity {
     period_end: Option<Instant>,
-    /// The counts of the current period and of the previous one.
-    counts: FxHashMap<u64, [u32; 2]>,
+    counters: FxHashMap<u64, Counter>,
+}
+
+struct Counter {
+    /// The publishes of the current period.
+    publishes: u32,
+    busy_until: Instant,
 }
 
 impl Activity {
-    /// Counts a publish. Returns the most publishes that its queue or its producer has had in the
-    /// current period or the previous one.
-    pub fn record(&mut self, now: Instant, publish: &QueuePublish) -> u32 {
-        if let Some(end) = self.period_end.take_if(|end| now >= *end) {
-            self.counts.retain(|_, counts| {
-                *counts = [0, counts[0]];
-                counts[1] > 0 && now < end + PERIOD
+    /// Counts a publish, and returns whether its queue or its producer is busy: whether it has
+    /// recently had more than `quiet_publishes` in one period.
+    pub fn record(&mut self, now: Instant, publish: &QueuePublish, quiet_publishes: u32) -> bool {
+        if self.period_end.take_if(|end| now >= *end).is_some() {
+            self.counters.retain(|_, counter| {
+                counter.publishes = 0;
+                now < counter.busy_until
             });
         }
         self.period_end.get_or_insert(now + PERIOD);
-        let mut count = |key| {
-            let counts = self.counts.entry(key).or_default();
-            counts[0] += 1;
-            counts[0].max(counts[1])
+        let mut is_busy = |key| {
+            let counter =
+                self.counters.entry(key).or_insert(Counter { publishes: 0, busy_until: now });
+            counter.publishes += 1;
+            if counter.publishes > quiet_publishes {
+                counter.busy_until = now + BUSY_FOR;
+            }
+            now < counter.busy_until
         };
-        let producer = publish.producer.as_ref().map(|name| count(FxBuildHasher.hash_one(name)));
-        count(FxBuildHasher.hash_one(publish.queue)).max(producer.unwrap_or(0))
+        let producer = publish.producer.as_ref().map(|name| is_busy(FxBuildHasher.hash_one(name)));
+        is_busy(FxBuildHasher.hash_one(publish.queue)) || producer == Some(true)
     }
 }

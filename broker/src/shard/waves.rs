@@ -26,7 +26,7 @@ const HOLD_TIME_MAX: Duration = Duration::from_millis(250);
 const SLOW_COMMIT: Duration = Duration::from_millis(5);
 
 /// The longest gathering, as a multiple of the time that the wave took to commit.
-const GATHERING_COMMIT_TIMES_MAX: u32 = 4;
+const GATHERING_COMMIT_TIMES_MAX: u32 = 2;
 
 /// The held message bytes that start the next wave at once.
 const HELD_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -43,14 +43,14 @@ const HELD_PUBLISHES_PER_QUEUE: usize = 32;
 pub struct WaveThreshold {
     pub publishes: usize,
     pub queues: usize,
-    /// The most recent publishes that a quiet queue or producer may have; see `Activity`.
+    /// The most publishes that a quiet queue or producer may have in a period; see `Activity`.
     pub quiet_publishes: u32,
 }
 
 impl Default for WaveThreshold {
     /// Below this, the shard has time for every round, and holding would only add latency.
     fn default() -> WaveThreshold {
-        WaveThreshold { publishes: 64, queues: 3, quiet_publishes: 25 }
+        WaveThreshold { publishes: 32, queues: 3, quiet_publishes: 25 }
     }
 }
 
@@ -113,9 +113,10 @@ impl Waves {
 
     /// Holds a publish for the next wave, or returns it if it need not wait.
     fn hold(&mut self, now: Instant, publish: QueuePublish) -> Option<QueuePublish> {
-        let recent = self.activity.record(now, &publish);
+        let is_busy = self.activity.record(now, &publish, self.threshold.quiet_publishes);
         // It must not overtake an earlier publish to its queue (guarantee G5).
-        if recent <= self.threshold.quiet_publishes && !self.held.contains_key(&publish.queue) {
+        let is_quiet = !is_busy && !self.held.contains_key(&publish.queue);
+        if is_quiet || !self.is_holding() {
             return Some(publish);
         }
         if let Some(gathering) = &mut self.gathering {
@@ -187,17 +188,16 @@ impl Shard {
 
     /// Handles an input, or holds it for the next wave.
     pub(super) fn accept_input(&mut self, input: ShardInput) {
-        if !self.context.waves.is_holding() {
-            return self.handle_input(input);
-        }
         match input {
             ShardInput::Publish(publishes) => {
                 let (now, waves) = (self.context.now, &mut self.context.waves);
-                let quiet = publishes.into_iter().filter_map(|publish| waves.hold(now, publish));
-                let quiet = quiet.collect();
-                self.handle_input(ShardInput::Publish(quiet));
+                let due = publishes.into_iter().filter_map(|publish| waves.hold(now, publish));
+                let due = due.collect();
+                self.handle_input(ShardInput::Publish(due));
             }
-            input if may_overtake_publishes(&input) => self.handle_input(input),
+            input if !self.context.waves.is_holding() || may_overtake_publishes(&input) => {
+                self.handle_input(input);
+            }
             input => {
                 self.start_wave();
                 self.handle_input(input);

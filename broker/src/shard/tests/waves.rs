@@ -130,15 +130,23 @@ async fn quiet_publishes_are_not_held_and_never_overtake_held_ones() {
         quiet_publishes: 2,
     });
     [10, 20, 30, 40].into_iter().for_each(|number| leader.publish(message(number)));
-    assert_eq!(leader.world.numbers_by_record(), [[10], [20], [30]]);
-    // The queue is quiet again, but 40 is still held (guarantee G5).
-    leader.now += Duration::from_millis(200);
+    // The first publish counts too, although nothing was held when it arrived.
+    assert_eq!(leader.world.numbers_by_record(), [[10], [20]]);
+    leader.now += Duration::from_millis(900);
+    leader.turn(None);
+    assert_eq!(leader.world.numbers_by_record()[2..], [[30, 40]]);
+    // A pause does not make a busy producer quiet at once.
     leader.publish(message(50));
     assert_eq!(leader.world.numbers_by_record().len(), 3);
-    leader.commit().await;
+    // The producer is quiet again, but 50 is still held (guarantee G5).
+    leader.now += Duration::from_millis(200);
+    leader.publish(message(60));
+    assert_eq!(leader.world.numbers_by_record().len(), 3);
     leader.now += Duration::from_millis(50);
     leader.turn(None);
-    assert_eq!(leader.world.numbers_by_record()[3..], [[40, 50]]);
+    assert_eq!(leader.world.numbers_by_record()[3..], [[50, 60]]);
+    leader.publish(message(70));
+    assert_eq!(leader.world.numbers_by_record()[4..], [[70]]);
 }
 
 /// G5 and G7.
