@@ -1,10 +1,10 @@
 //! Compares this build with an earlier one. Each workload runs on both, back to back, so that the
-//! machine's drift cancels out.
+//! machine's drift cancels out. One such pair can still be off by a quarter, even between two
+//! clusters of the same build, so a comparison may take many.
 
 use serde_json::{Value, json};
 
-use crate::result::Run;
-use crate::summary::median;
+use crate::result::{Outcome, Run};
 use crate::system::System;
 use crate::table::{markdown, short};
 use crate::workload::{WORKLOADS, Workload};
@@ -14,37 +14,100 @@ pub const SYSTEMS: [System; 2] = [System::Bellwether, System::BellwetherAmqp];
 
 const REPORT_NAME: &str = "earlier";
 
-/// The report on a pair of runs. Its `speedup` is null if either failed.
-#[must_use]
-pub fn report(workload: Workload, current: &Run, earlier: &Run) -> Value {
-    let speed = |run: &Run| {
-        let figures = run.figures()?;
-        Some(match figures.bind_total_seconds() {
-            Some(seconds) => 1.0 / seconds,
-            None if workload.course.times_arrivals() => 1.0 / figures.arrival_ms.p50,
-            None => figures.messages_per_second,
-        })
-    };
-    json!({
-        "trial": REPORT_NAME,
-        "system": current.system,
-        "workload": workload.name,
-        "speedup": speed(current).zip(speed(earlier)).map(|(current, earlier)| current / earlier),
-        "earlier": earlier.outcome,
-    })
+/// The fewest pairs from which a standard error is estimated.
+const PAIRS_MIN: usize = 4;
+
+/// The relative standard error at which one round has enough pairs. Three rounds then reach 4%.
+const ROUND_ERROR_MAX: f64 = 0.07;
+
+/// The pairs of one workload in one round.
+#[derive(Debug, Default)]
+pub struct Pairs {
+    speedups: Vec<f64>,
+    failures: Vec<String>,
 }
 
-/// The median speedup of each workload, in Markdown. Empty if nothing was compared.
+impl Pairs {
+    pub fn add(&mut self, workload: Workload, current: &Run, earlier: &Run) {
+        let mut speed = |build, run: &Run| match &run.outcome {
+            Outcome::Figures(figures) => Some(match figures.bind_total_seconds() {
+                Some(seconds) => 1.0 / seconds,
+                None if workload.course.times_arrivals() => 1.0 / figures.arrival_ms.p50,
+                None => figures.messages_per_second,
+            }),
+            Outcome::Failed(reason) => {
+                self.failures.push(format!("{build} build: {reason}"));
+                None
+            }
+        };
+        let speeds = speed("current", current).zip(speed("earlier", earlier));
+        self.speedups.extend(speeds.map(|(current, earlier)| current / earlier));
+    }
+
+    /// Whether more pairs are needless. That depends on their spread alone, not on who is faster.
+    #[must_use]
+    pub fn is_precise(&self) -> bool {
+        self.speedups.len() >= PAIRS_MIN && standard_error(&self.speedups) <= ROUND_ERROR_MAX
+    }
+
+    #[must_use]
+    pub fn failures(&self) -> &[String] {
+        &self.failures
+    }
+
+    #[must_use]
+    pub fn report(&self, system: System, workload: &str) -> Value {
+        json!({
+            "trial": REPORT_NAME,
+            "system": system,
+            "workload": workload,
+            "speedup": (!self.speedups.is_empty()).then(|| trimmed_mean(&self.speedups)),
+            "speedups": self.speedups,
+            "failures": self.failures,
+        })
+    }
+}
+
+fn mean(values: &[f64]) -> f64 {
+    values.iter().sum::<f64>() / values.len() as f64
+}
+
+fn logarithms(ratios: &[f64]) -> Vec<f64> {
+    ratios.iter().map(|ratio| ratio.ln()).collect()
+}
+
+/// The geometric mean without the lowest and the highest fifth, which hold the machine's stalls.
+fn trimmed_mean(ratios: &[f64]) -> f64 {
+    let mut logs = logarithms(ratios);
+    logs.sort_by(f64::total_cmp);
+    let trimmed = logs.len() / 5;
+    mean(&logs[trimmed..logs.len() - trimmed]).exp()
+}
+
+/// The relative standard error of the geometric mean of two or more ratios.
+fn standard_error(ratios: &[f64]) -> f64 {
+    let logs = logarithms(ratios);
+    let centre = mean(&logs);
+    let squares: Vec<f64> = logs.iter().map(|log| (log - centre).powi(2)).collect();
+    (mean(&squares) / (logs.len() - 1) as f64).sqrt()
+}
+
+/// The speedup of each workload over all rounds, in Markdown. Empty if nothing was compared.
 #[must_use]
 pub fn table(reports: &[Value]) -> String {
     let cell = |workload: &Workload, system: System| {
-        let pairs = reports.iter().filter(|report| {
+        let rounds = reports.iter().filter(|report| {
             report["trial"] == REPORT_NAME
                 && report["workload"] == workload.name
                 && report["system"] == json!(system)
         });
-        let all: Vec<f64> = pairs.filter_map(|report| report["speedup"].as_f64()).collect();
-        if all.is_empty() { String::new() } else { short(median(all)) }
+        let pairs = rounds.filter_map(|report| report["speedups"].as_array()).flatten();
+        let all: Vec<f64> = pairs.filter_map(Value::as_f64).collect();
+        match all.len() {
+            0 => String::new(),
+            1 => short(all[0]),
+            _ => format!("{} ± {:.0}%", short(trimmed_mean(&all)), 100.0 * standard_error(&all)),
+        }
     };
     let row = |workload: &Workload| {
         let cells = SYSTEMS.map(|system| cell(workload, system));
@@ -55,7 +118,8 @@ pub fn table(reports: &[Value]) -> String {
             .then(|| [label].into_iter().chain(cells).collect())
     };
     let rows: Vec<Vec<String>> = WORKLOADS.iter().filter_map(row).collect();
-    let header = ["Speed ÷ the earlier build"].into_iter().chain(SYSTEMS.map(System::name));
+    let title = "Speed ÷ the earlier build, ± the standard error";
+    let header = [title].into_iter().chain(SYSTEMS.map(System::name));
     if rows.is_empty() { String::new() } else { markdown(header, rows) }
 }
 
@@ -64,25 +128,56 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::result::{Figures, Outcome};
+    use crate::result::Figures;
 
-    /// A pair in which the current build has `figure`, and the earlier one 1, as rate and latency.
-    fn pair(workload: &str, figure: f64) -> Value {
-        let workload = Workload::named(workload).unwrap();
-        let run = |figure| {
-            let mut figures = Figures { messages_per_second: figure, ..Figures::default() };
-            figures.arrival_ms.p50 = figure;
-            let (system, outcome) = (System::BellwetherAmqp, Outcome::Figures(figures));
-            Run::new(workload, Duration::ZERO, system, String::new(), outcome)
-        };
-        report(workload, &run(figure), &run(1.0))
+    const SYSTEM: System = System::BellwetherAmqp;
+
+    fn run(workload: Workload, outcome: Outcome) -> Run {
+        Run::new(workload, Duration::ZERO, SYSTEM, String::new(), outcome)
+    }
+
+    /// A sample with `figure` as its rate and its latency.
+    fn sample(workload: Workload, figure: f64) -> Run {
+        let mut figures = Figures { messages_per_second: figure, ..Figures::default() };
+        figures.arrival_ms.p50 = figure;
+        run(workload, Outcome::Figures(figures))
+    }
+
+    /// Pairs in which the current build has each of `figures`, and the earlier one 1.
+    fn pairs(workload: &str, figures: &[f64]) -> Pairs {
+        let (workload, mut pairs) = (Workload::named(workload).unwrap(), Pairs::default());
+        for &figure in figures {
+            pairs.add(workload, &sample(workload, figure), &sample(workload, 1.0));
+        }
+        pairs
     }
 
     #[test]
-    fn the_speedup_is_the_median_of_the_pairs_and_a_higher_latency_is_slower() {
-        let table = table(&[pair("1k", 9.0), pair("1k", 2.0), pair("1k", 1.0), pair("rpc", 2.0)]);
+    fn the_speedup_pools_the_rounds_without_outliers_and_a_higher_latency_is_slower() {
+        let report = |name, figures| pairs(name, figures).report(SYSTEM, name);
+        let table = table(&[
+            report("1k", &[1.0, 2.0, 0.25]),
+            report("1k", &[4.0, 64.0]),
+            report("rpc", &[2.0]),
+        ]);
         let last_cell = |row: &str| row.rsplit('|').nth(1).map(|cell| cell.trim().to_owned());
         let speedups: Vec<String> = table.lines().skip(2).filter_map(last_cell).collect();
-        assert_eq!(speedups, ["2.00", "0.50"]);
+        assert_eq!(speedups, ["2.00 ± 92%", "0.50"]);
+    }
+
+    #[test]
+    fn precision_depends_on_the_spread_and_not_on_the_winner() {
+        assert!(pairs("1k", &[0.5, 0.52, 0.48, 0.5]).is_precise());
+        assert!(pairs("1k", &[2.0, 2.08, 1.92, 2.0]).is_precise());
+        assert!(!pairs("1k", &[1.0, 1.0, 1.0]).is_precise());
+        assert!(!pairs("1k", &[0.7, 1.3, 0.8, 1.2]).is_precise());
+    }
+
+    #[test]
+    fn a_failed_sample_is_reported_and_gives_no_speedup() {
+        let (workload, mut pairs) = (Workload::named("1k").unwrap(), Pairs::default());
+        pairs.add(workload, &sample(workload, 1.0), &run(workload, Outcome::Failed("lost".into())));
+        assert_eq!(pairs.failures(), ["earlier build: lost"]);
+        assert!(pairs.report(SYSTEM, "1k")["speedup"].is_null());
     }
 }

@@ -15,6 +15,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use bellwether_bench::earlier::Pairs;
 use bellwether_bench::load::Amount;
 use bellwether_bench::result::Run;
 use bellwether_bench::schedule::Selection;
@@ -60,6 +61,10 @@ struct Options {
     /// the current build
     #[arg(long, value_name = "FILE")]
     earlier: Option<PathBuf>,
+    /// Repeats each workload on both builds, with samples of half the length, until their ratio is
+    /// precise or N seconds of a round have passed
+    #[arg(long, value_name = "N", default_value_t = 0, requires = "earlier")]
+    pair_seconds: u64,
     /// Rounds, in each of which every system has a turn. 0 reports the stored results, and adds any
     /// trials to them
     #[arg(long, value_name = "N", default_value_t = 3)]
@@ -166,16 +171,20 @@ async fn compare(options: &Options) -> Result<bool> {
     for round in 1..=options.rounds {
         for system in &options.systems {
             eprintln!("Round {round} of {}: {}", options.rounds, system.name());
-            let mut record = |mut run: Run, took: Duration, pair: Option<Value>| {
+            let mut record = |mut run: Run, took: Duration, pairs: Option<Pairs>| {
                 if options.in_memory {
                     run.version += IN_MEMORY;
                 }
                 eprintln!("  {} [{} s]", show::progress(&run), took.as_secs());
                 clean &= run.figures().is_some();
-                if let Some(pair) = pair {
-                    eprintln!("  {:17} speed ÷ the earlier build: {}", "", pair["speedup"]);
-                    clean &= !pair["speedup"].is_null();
-                    reports.add(pair)?;
+                if let Some(pairs) = pairs {
+                    let report = pairs.report(run.system, &run.workload);
+                    eprintln!("  {:17} speed ÷ the earlier build: {}", "", report["speedup"]);
+                    for failure in pairs.failures() {
+                        eprintln!("  {:17} FAILED on the {failure}", "");
+                        clean = false;
+                    }
+                    reports.add(report)?;
                 }
                 runs.add(run)
             };
@@ -186,6 +195,7 @@ async fn compare(options: &Options) -> Result<bool> {
                 amount: options.amount(),
                 programs: &programs,
                 earlier: options.earlier.as_deref(),
+                pair_time: Duration::from_secs(options.pair_seconds),
             };
             rounds::turn(turn, &mut record).await?;
         }

@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bellwether_bench::bellwether::Bellwether;
+use bellwether_bench::earlier::{self, Pairs};
 use bellwether_bench::load::{self, Amount};
 use bellwether_bench::result::{Figures, Outcome, Run};
 use bellwether_bench::system::{Cluster, Launch, System};
 use bellwether_bench::workload::{Course, Workload};
-use bellwether_bench::{churn, earlier, files};
+use bellwether_bench::{churn, files};
 use serde_json::Value;
 
 use super::bellwether_amqp::BellwetherAmqp;
@@ -40,7 +41,7 @@ pub fn install(system: System, programs: &Path) -> Result<()> {
 /// the turn.
 pub async fn turn(
     turn: Turn<'_>,
-    record: &mut impl FnMut(Run, Duration, Option<Value>) -> Result<()>,
+    record: &mut impl FnMut(Run, Duration, Option<Pairs>) -> Result<()>,
 ) -> Result<()> {
     match turn.system {
         // Plain files never start a cluster, so its type does not matter.
@@ -79,6 +80,18 @@ pub struct Turn<'a> {
     pub programs: &'a Path,
     /// The binary of an earlier Bellwether to compare with.
     pub earlier: Option<&'a Path>,
+    /// The time after which a comparison with it starts no further pair.
+    pub pair_time: Duration,
+}
+
+/// One run of a workload.
+#[derive(Clone, Copy)]
+struct Sample<'a> {
+    system: System,
+    workload: Workload,
+    amount: Amount,
+    /// Replaces the current build.
+    binary: Option<&'a Path>,
 }
 
 /// The cluster of a turn.
@@ -92,50 +105,79 @@ enum Servers<C> {
 impl Turn<'_> {
     async fn run<C: Cluster>(
         &self,
-        record: &mut impl FnMut(Run, Duration, Option<Value>) -> Result<()>,
+        record: &mut impl FnMut(Run, Duration, Option<Pairs>) -> Result<()>,
     ) -> Result<()> {
         let (mut servers, mut earlier_servers) = (Servers::<C>::Stopped, Servers::<C>::Stopped);
         for (at, &(system, workload)) in self.schedule.iter().enumerate() {
             let begun = Instant::now();
-            let is_repeat = self.schedule[..at].iter().any(|(_, done)| done.name == workload.name);
             // No earlier release has streams.
-            let is_compared =
-                earlier::SYSTEMS.contains(&system) && !is_repeat && !workload.is_stream;
-            let mut binaries = vec![None];
-            binaries.extend(self.earlier.filter(|_| is_compared).map(Some));
-            // The second run of a pair may meet the first one's cleanup, so the order alternates.
-            if (at + self.round as usize).is_multiple_of(2) {
-                binaries.reverse();
-            }
-            let (mut run, mut earlier_run) = (None, None);
-            for binary in binaries {
-                let (servers, run) = match binary {
-                    None => (&mut servers, &mut run),
-                    Some(_) => (&mut earlier_servers, &mut earlier_run),
-                };
-                let (version, figures) = match system {
-                    System::Files => (String::new(), files::write(workload, self.amount.time)),
-                    _ => self.measure(servers, workload, binary).await,
-                };
-                let outcome = match figures {
-                    Ok(figures) => Outcome::Figures(figures),
-                    Err(error) => Outcome::Failed(format!("{error:#}")),
-                };
-                *run = Some(Run::new(workload, self.amount.warm_up, system, version, outcome));
-            }
-            let run = run.context("the current build did not run")?;
-            let pair = earlier_run.map(|before| earlier::report(workload, &run, &before));
-            record(run, begun.elapsed(), pair)?;
+            let is_compared = earlier::SYSTEMS.contains(&system) && !workload.is_stream;
+            let sample = Sample { system, workload, amount: self.amount, binary: None };
+            let (run, pairs) = if is_compared && self.earlier.is_some() {
+                let (run, pairs) =
+                    self.compare(at, sample, &mut servers, &mut earlier_servers).await;
+                (run, Some(pairs))
+            } else {
+                (self.sample(&mut servers, sample).await, None)
+            };
+            record(run, begun.elapsed(), pairs)?;
         }
         Ok(())
+    }
+
+    /// Takes the sample at position `at` of the schedule on both builds, and then pairs of shorter
+    /// ones. Returns the current build's first. Both clusters get the same history, because the
+    /// state of their journals affects their speed.
+    async fn compare<C: Cluster>(
+        &self,
+        at: usize,
+        first: Sample<'_>,
+        servers: &mut Servers<C>,
+        earlier_servers: &mut Servers<C>,
+    ) -> (Run, Pairs) {
+        let (begun, mut pairs) = (Instant::now(), Pairs::default());
+        let mut is_current_first = (at + self.round as usize).is_multiple_of(2);
+        let mut add_pair = async |pairs: &mut Pairs, sample: Sample<'_>| {
+            // The second sample may meet the first one's cleanup, so the order alternates.
+            is_current_first = !is_current_first;
+            let earlier = Sample { binary: self.earlier, ..sample };
+            let (run, earlier_run) = if is_current_first {
+                (self.sample(servers, sample).await, self.sample(earlier_servers, earlier).await)
+            } else {
+                let earlier_run = self.sample(earlier_servers, earlier).await;
+                (self.sample(servers, sample).await, earlier_run)
+            };
+            pairs.add(sample.workload, &run, &earlier_run);
+            run
+        };
+        let run = add_pair(&mut pairs, first).await;
+        let is_repeat = self.schedule[..at].iter().any(|(_, it)| it.name == first.workload.name);
+        let pair_time = if is_repeat { Duration::ZERO } else { self.pair_time };
+        let amount = Amount { time: first.amount.time / 2, ..first.amount };
+        while begun.elapsed() < pair_time && !pairs.is_precise() && pairs.failures().is_empty() {
+            add_pair(&mut pairs, Sample { amount, ..first }).await;
+        }
+        (run, pairs)
+    }
+
+    async fn sample<C: Cluster>(&self, servers: &mut Servers<C>, sample: Sample<'_>) -> Run {
+        let Sample { system, workload, amount, .. } = sample;
+        let (version, figures) = match system {
+            System::Files => (String::new(), files::write(workload, amount.time)),
+            _ => self.measure(servers, sample).await,
+        };
+        let outcome = match figures {
+            Ok(figures) => Outcome::Figures(figures),
+            Err(error) => Outcome::Failed(format!("{error:#}")),
+        };
+        Run::new(workload, amount.warm_up, system, version, outcome)
     }
 
     /// Runs a workload, after starting a cluster if necessary. Also returns the server version.
     async fn measure<C: Cluster>(
         &self,
         servers: &mut Servers<C>,
-        workload: Workload,
-        binary: Option<&Path>,
+        Sample { workload, amount, binary, .. }: Sample<'_>,
     ) -> (String, Result<Figures>) {
         let is_cold = matches!(workload.course, Course::ColdStart { .. });
         let started = match std::mem::replace(servers, Servers::Stopped) {
@@ -154,8 +196,7 @@ impl Turn<'_> {
                 return (String::new(), Err(error));
             }
         };
-        let (version, figures) =
-            (cluster.version(), load::run(&cluster, workload, self.amount).await);
+        let (version, figures) = (cluster.version(), load::run(&cluster, workload, amount).await);
         // The leftovers of a failed run must not disturb the next one.
         if figures.is_ok() {
             *servers = Servers::Running(cluster);
