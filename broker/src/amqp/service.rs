@@ -178,6 +178,11 @@ impl Service {
         self.closing_token().is_cancelled()
     }
 
+    /// Whether connections are closed because this broker reaches none of its peers.
+    pub(super) fn is_isolated(&self) -> bool {
+        self.is_closing_connections() && !self.shutdown.is_cancelled()
+    }
+
     pub(super) fn closing_reason(&self) -> Exception {
         let text = match self.shutdown.is_cancelled() {
             true => "broker forced connection closure with reason 'shutdown'",

@@ -5,7 +5,9 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use bellwether_amqp::{Exception, Frame, Method, ReplyCode, decode_frame};
-use futures::future::join_all;
+use futures::StreamExt;
+use futures::future::{BoxFuture, FutureExt, join_all};
+use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Connection;
@@ -17,6 +19,8 @@ use crate::publish::RETRY_TIMEOUT;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a client may take to close its socket after `connection.close-ok`.
 const LINGER: Duration = Duration::from_secs(1);
+/// How long `connection.close` waits for the requeue of the connection's messages.
+const REQUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a broker that is stopping or isolated goes on with a closed connection's work.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -46,8 +50,12 @@ impl Connection {
     pub(super) async fn close(mut self: Box<Self>, ending: Ending) {
         self.cx.delivers = false;
         self.pump_publishes(Vec::new());
+        let mut releases = FuturesUnordered::new();
         if let Ending::Failed(failure) = &ending {
             self.cx.client.service.connection_failed(&failure.exception, &self.cx.client);
+            if timeout(REQUEUE_TIMEOUT, self.requeue_early(&mut releases)).await.is_err() {
+                tracing::debug!("an AMQP connection closes before its messages are requeued");
+            }
             failure.connection_close().encode(0, &mut self.cx.output);
             self.say_goodbye(CLOSE_TIMEOUT).await;
         }
@@ -58,7 +66,7 @@ impl Connection {
             tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
         };
         tokio::select! {
-            () = self.finish_work() => {}
+            _ = futures::future::join(self.finish_work(), releases.count()) => {}
             () = give_up => {}
         }
         client.delete_owned_queues().await;
@@ -85,6 +93,30 @@ impl Connection {
             // Some clients report an error if the socket closes before they have closed it.
             self.say_goodbye(LINGER).await;
         }
+    }
+
+    /// Requeues what the idle channels hold. The client may reconnect as soon as it reads
+    /// `connection.close`, and later messages must not overtake these (guarantee G5). If this is
+    /// cancelled, the caller must finish `releases`.
+    async fn requeue_early(&mut self, releases: &mut FuturesUnordered<BoxFuture<'static, ()>>) {
+        let service = &self.cx.client.service;
+        let consumed = self.channels.values().flat_map(|channel| channel.consumed_queues());
+        // The client should move to another broker without delay.
+        if service.is_isolated() || service.check_leaders_reachable(consumed).is_err() {
+            return;
+        }
+        // Only a delivery that was written counts as requeued.
+        while !self.cx.unwritten.is_empty() {
+            poll_fn(|task| self.socket.poll_transfer(task, &mut self.cx.output, false)).await;
+            if self.socket.is_broken {
+                return;
+            }
+            self.cx.unwritten.advance(self.socket.written);
+        }
+        // The backlog of a busy channel may hold acks.
+        let idle = self.channels.values_mut().filter(|channel| channel.is_idle());
+        releases.extend(idle.map(|channel| channel.release(&self.cx).boxed()));
+        releases.count().await;
     }
 
     /// Writes the last frames, waits for the client to answer or close, and closes the socket.
@@ -139,7 +171,7 @@ impl Connection {
         let stored = self.run_until(deadline, |this| this.cx.outbound.bytes() == 0);
         tokio::join!(join_all(releases), stored);
         // A declaration that is still running may add an exclusive queue.
-        while futures::StreamExt::next(&mut self.cx.operations).await.is_some() {}
+        while self.cx.operations.next().await.is_some() {}
     }
 
     /// Runs the loop without reading. Returns whether `is_done` held before the deadline.

@@ -32,6 +32,10 @@ impl Unwritten {
         self.deliveries.iter().find(|(_, channel, _)| *channel == of).map(|(.., tag)| *tag)
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.deliveries.is_empty()
+    }
+
     pub fn shrink(&mut self) {
         self.deliveries.shrink_to_fit();
     }

@@ -63,6 +63,27 @@ async fn delivery_tags_stay_valid_across_a_failover() -> Result<()> {
     Ok(())
 }
 
+/// G5: a client may reconnect as soon as it reads `connection.close`, without answering it.
+#[tokio::test(flavor = "multi_thread")]
+async fn stopping_broker_requeues_before_it_closes_a_connection() -> Result<()> {
+    let mut cluster = start().await?;
+    let (leader, follower) = declare(&mut cluster, QUEUE).await?;
+    let mut other = connect(&mut cluster, leader).await?;
+    let mut consumer = connect(&mut cluster, follower).await?;
+    consumer.consume(QUEUE, 1).await?;
+    for body in ["held", "later"] {
+        publish(&mut other, "", QUEUE, body).await?;
+    }
+    assert_eq!(consumer.expect_message().await?.body, "held");
+
+    cluster.broker(follower).terminate()?;
+    let error = consumer.expect_event().await.expect_err("the connection must end");
+    assert_eq!(error.downcast::<Closed>()?.code, 320);
+    assert_eq!(get(&mut other, QUEUE).await?.as_deref(), Some("held"));
+    assert_eq!(get(&mut other, QUEUE).await?.as_deref(), Some("later"));
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_broker_closes_its_connections() -> Result<()> {
     let mut cluster = Cluster::start_with(Setup { network: true, ..setup() }).await?;
