@@ -78,6 +78,9 @@ struct PendingBatch {
 struct SegmentUsage {
     segment: Arc<Segment>,
     live_bytes: u64,
+    /// Set while the segment is being compacted: the messages that were settled since the plan. The
+    /// segment's messages bound its length.
+    settled_since_plan: Option<Vec<OffsetRange>>,
 }
 
 impl SegmentUsage {
@@ -195,7 +198,11 @@ impl Log {
     }
 
     fn usage_mut(&mut self, segment: &Arc<Segment>) -> &mut SegmentUsage {
-        let new = || SegmentUsage { segment: Arc::clone(segment), live_bytes: 0 };
+        let new = || SegmentUsage {
+            segment: Arc::clone(segment),
+            live_bytes: 0,
+            settled_since_plan: None,
+        };
         self.usage.entry(segment.seq).or_insert_with(new)
     }
 
@@ -254,6 +261,9 @@ impl Log {
                 let bytes = portion(length, count, end.0 - first.0);
                 if let Some(share) = self.usage.get_mut(&segment) {
                     share.subtract(bytes);
+                    if let Some(settled) = &mut share.settled_since_plan {
+                        settled.push(OffsetRange::new(first, end));
+                    }
                 }
             }
             next = end;
@@ -311,11 +321,19 @@ impl Log {
         if self.usage.contains_key(&seq) { self.index.in_segment(seq) } else { Vec::new() }
     }
 
-    /// Releases a segment that is about to be freed. Its live data has been copied.
-    pub fn release_segment(&mut self, seq: SegmentSeq) {
-        if self.usage.remove(&seq).is_some() {
-            self.index.remove_segment(seq);
+    /// Records that the segment's live data is about to be copied.
+    pub fn plan_compaction(&mut self, seq: SegmentSeq) {
+        if let Some(share) = self.usage.get_mut(&seq) {
+            share.settled_since_plan = Some(Vec::new());
         }
+    }
+
+    /// Releases a segment that is about to be freed. Its live data has been copied. Returns the
+    /// copied messages that were settled meanwhile.
+    pub fn release_segment(&mut self, seq: SegmentSeq) -> Vec<OffsetRange> {
+        let Some(mut share) = self.usage.remove(&seq) else { return Vec::new() };
+        self.index.remove_segment(seq);
+        share.settled_since_plan.take().unwrap_or_default()
     }
 
     /// Records a batch's new location. Its messages count as live until they are settled.

@@ -57,6 +57,7 @@ impl Logs {
             let live = live.iter().find(|live| live.queue == *queue);
             let unsettled = live.map(|live| live.unsettled.as_slice());
             let from = unsettled.filter(|_| has_space).and_then(|live| retain(log, segment, live));
+            log.plan_compaction(segment);
             let planned = items.len();
             leaving.extend(plan(*queue, log, segment, unsettled, from, &mut items));
             let is_cold = live.is_some_and(|live| live.is_long_lived);
@@ -80,14 +81,17 @@ impl Logs {
         targets: &[Arc<Segment>],
         copies: &[Copied],
     ) {
-        for log in self.logs.values_mut() {
-            log.release_segment(segment);
-        }
+        let released =
+            self.logs.iter_mut().map(|(queue, log)| (*queue, log.release_segment(segment)));
+        let settled: Vec<_> = released.filter(|(_, settled)| !settled.is_empty()).collect();
         for staging in self.staging.values_mut() {
             staging.log.release_segment(segment);
         }
         for copy in copies {
             self.apply_copy(copy, targets);
+        }
+        for (queue, runs) in settled {
+            runs.into_iter().for_each(|run| self.mark_settled(queue, run));
         }
         for PendingTrim { queue, root, start, settled } in
             self.pending_trims.remove(&segment).unwrap_or_default()

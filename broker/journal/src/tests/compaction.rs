@@ -71,15 +71,15 @@ fn disk_usage_stays_bounded_while_messages_are_published_and_settled() {
     assert!(fixture.logs.start(busy) > Offset(1000));
 }
 
-/// Thousands of ephemeral queues are created and deleted, far below the limit on dead bytes. The
-/// early compaction must keep the live log (G1) and bring no removed log back (G8).
-#[test]
-fn short_lived_logs_are_compacted_early() {
+/// Creates and deletes thousands of logs, far below the limit on dead bytes, while `kept` has the
+/// given messages. Returns when the compaction that this causes has been planned.
+fn compact_short_lived_logs(kept: QueueId, bodies: &[&str]) -> Fixture {
     let large = JournalConfig { segment_bytes: 16 << 20, dead_bytes_max: 1 << 30, ..config() };
     let mut fixture = Fixture::on(CrashDisk::default(), large);
-    let kept = queue(1);
     fixture.logs.create(kept);
-    fixture.publish(kept, 1, "kept");
+    for body in bodies {
+        fixture.publish(kept, 1, body);
+    }
     for number in 0..SHORT_LIVED_LOGS_MAX as u128 {
         let brief = QueueId(uuid::Uuid::from_u128(1 << 64 | number));
         fixture.logs.create(brief);
@@ -96,12 +96,34 @@ fn short_lived_logs_are_compacted_early() {
             None => fixture.buffer_more_events(),
         }
     };
-    answer_compaction(&mut fixture, request, &[(kept, vec![range(0, 1)])]);
+    answer_compaction(&mut fixture, request, &[(kept, vec![range(0, bodies.len() as u64)])]);
+    fixture
+}
+
+fn wait_until_a_segment_is_freed(fixture: &mut Fixture) {
     let metrics = fixture.metrics();
     fixture.eventually("the segment is freed", |_| metrics.segments_freed.load(Relaxed) > 0);
+}
+
+/// The early compaction must keep the live log (G1) and bring no removed log back (G8).
+#[test]
+fn short_lived_logs_are_compacted_early() {
+    let kept = queue(1);
+    let mut fixture = compact_short_lived_logs(kept, &["kept"]);
+    wait_until_a_segment_is_freed(&mut fixture);
     let fixture = fixture.restart();
     assert_eq!(fixture.recovered.iter().map(|log| log.queue).collect::<Vec<_>>(), [kept]);
     assert_eq!(fixture.bodies(kept, range(0, 1)), ["kept"]);
+}
+
+#[test]
+fn a_message_that_is_settled_while_it_is_copied_does_not_count_as_live() {
+    let kept = queue(1);
+    let mut fixture = compact_short_lived_logs(kept, &["settled", "kept"]);
+    fixture.logs.mark_settled(kept, range(0, 1));
+    wait_until_a_segment_is_freed(&mut fixture);
+    assert_eq!(fixture.logs.live_bytes(kept), fixture.logs.stored_bytes(kept, range(1, 2)));
+    assert_eq!(fixture.bodies(kept, range(1, 2)), ["kept"]);
 }
 
 /// A consumer acks only a part of a batch. The loop that counts settled messages must terminate,
