@@ -101,6 +101,12 @@ impl Ledger {
         }
     }
 
+    /// The number of confirmed messages that were not acked yet.
+    #[must_use]
+    pub fn backlog(&self) -> usize {
+        self.outstanding.len()
+    }
+
     /// The confirmed messages that were never acked. Once the queue is drained, they are lost.
     #[must_use]
     pub fn lost(&self) -> Vec<Violation> {
@@ -171,7 +177,9 @@ mod tests {
         assert_eq!(ledger.lost(), []);
         ledger.confirmed(MESSAGE);
         assert_eq!(ledger.lost()[0].kind(), "lost");
+        assert_eq!(ledger.backlog(), 1);
         ledger.ack(MESSAGE);
         assert_eq!(ledger.lost(), []);
+        assert_eq!(ledger.backlog(), 0);
     }
 }

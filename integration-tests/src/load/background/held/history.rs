@@ -83,6 +83,10 @@ impl History {
         }
     }
 
+    pub fn backlog(&self) -> usize {
+        self.checks().ledger.backlog()
+    }
+
     /// Reports the number of checked messages and, if the queue is drained, the lost ones.
     pub fn finish(&self, is_drained: bool) {
         let checks = self.checks();

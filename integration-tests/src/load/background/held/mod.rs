@@ -28,6 +28,9 @@ pub const GROUP_HEADER: &str = "group";
 
 const PER_SECOND: u32 = 50;
 const WINDOW: usize = 500;
+/// The producer pauses at this backlog. A group passes one message per commit, so slow commits
+/// would otherwise let the backlog, and the time to drain it, grow with the length of the run.
+const BACKLOG_MAX: usize = 500;
 /// About as long as a fault, so that many messages wait through one.
 const DELAYS_MS: RangeInclusive<u64> = 1..=5_000;
 const CONSUMERS_PER_QUEUE: usize = 3;
@@ -128,6 +131,9 @@ impl Runner {
                 (Pace::new(PER_SECOND), MessageId { producer: index.0, number: 0 });
             while !self.stop.is_cancelled() {
                 pace.next().await;
+                if histories.iter().any(|history| history.backlog() >= BACKLOG_MAX) {
+                    continue;
+                }
                 id.number += 1;
                 let (message, delay) = held.message(id, &mut self.random)?;
                 histories.iter().for_each(|history| history.publish(id, delay));
