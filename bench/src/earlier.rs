@@ -17,17 +17,28 @@ const REPORT_NAME: &str = "earlier";
 /// The fewest pairs from which a standard error is estimated.
 const PAIRS_MIN: usize = 4;
 
-/// The relative standard error at which one round has enough pairs. Three rounds then reach 4%.
-const ROUND_ERROR_MAX: f64 = 0.07;
+/// A comparison decides whether the speedup is above or below this.
+const SPEEDUP_FLOOR: f64 = 0.9;
+
+/// The distance from the floor, in standard errors, that decides a comparison after all rounds.
+const DECISIVE_ERRORS: f64 = 2.0;
 
 /// The pairs of one workload in one round.
 #[derive(Debug, Default)]
 pub struct Pairs {
     speedups: Vec<f64>,
+    /// The speedups that the run has already reported for this workload.
+    prior: Vec<f64>,
     failures: Vec<String>,
 }
 
 impl Pairs {
+    /// Continues the comparison that `reports` have begun, if any.
+    #[must_use]
+    pub fn after(reports: &[Value], system: System, workload: &str) -> Pairs {
+        Pairs { prior: speedups(reports, system, workload), ..Pairs::default() }
+    }
+
     pub fn add(&mut self, workload: Workload, current: &Run, earlier: &Run) {
         let mut speed = |build, run: &Run| match &run.outcome {
             Outcome::Figures(figures) => Some(match figures.bind_total_seconds() {
@@ -44,10 +55,16 @@ impl Pairs {
         self.speedups.extend(speeds.map(|(current, earlier)| current / earlier));
     }
 
-    /// Whether more pairs are needless. That depends on their spread alone, not on who is faster.
+    /// Whether a round needs no more pairs: it has one in each order, and all pairs so far are
+    /// clearly on one side of the floor, whichever that is. `progress` is the share of the rounds
+    /// that have begun. Early rounds need less distance, so that each takes a part of the pairs.
     #[must_use]
-    pub fn is_precise(&self) -> bool {
-        self.speedups.len() >= PAIRS_MIN && standard_error(&self.speedups) <= ROUND_ERROR_MAX
+    pub fn is_decided(&self, progress: f64) -> bool {
+        let all = [&self.prior[..], &self.speedups].concat();
+        self.speedups.len() >= 2
+            && all.len() >= PAIRS_MIN
+            && (trimmed_mean(&all) / SPEEDUP_FLOOR).ln().abs()
+                >= progress * DECISIVE_ERRORS * standard_error(&all)
     }
 
     #[must_use]
@@ -66,6 +83,17 @@ impl Pairs {
             "failures": self.failures,
         })
     }
+}
+
+/// The speedups of all reported pairs of a workload.
+fn speedups(reports: &[Value], system: System, workload: &str) -> Vec<f64> {
+    let rounds = reports.iter().filter(|report| {
+        report["trial"] == REPORT_NAME
+            && report["workload"] == workload
+            && report["system"] == json!(system)
+    });
+    let pairs = rounds.filter_map(|report| report["speedups"].as_array()).flatten();
+    pairs.filter_map(Value::as_f64).collect()
 }
 
 fn mean(values: &[f64]) -> f64 {
@@ -96,13 +124,7 @@ fn standard_error(ratios: &[f64]) -> f64 {
 #[must_use]
 pub fn table(reports: &[Value]) -> String {
     let cell = |workload: &Workload, system: System| {
-        let rounds = reports.iter().filter(|report| {
-            report["trial"] == REPORT_NAME
-                && report["workload"] == workload.name
-                && report["system"] == json!(system)
-        });
-        let pairs = rounds.filter_map(|report| report["speedups"].as_array()).flatten();
-        let all: Vec<f64> = pairs.filter_map(Value::as_f64).collect();
+        let all = speedups(reports, system, workload.name);
         match all.len() {
             0 => String::new(),
             1 => short(all[0]),
@@ -166,11 +188,24 @@ mod tests {
     }
 
     #[test]
-    fn precision_depends_on_the_spread_and_not_on_the_winner() {
-        assert!(pairs("1k", &[0.5, 0.52, 0.48, 0.5]).is_precise());
-        assert!(pairs("1k", &[2.0, 2.08, 1.92, 2.0]).is_precise());
-        assert!(!pairs("1k", &[1.0, 1.0, 1.0]).is_precise());
-        assert!(!pairs("1k", &[0.7, 1.3, 0.8, 1.2]).is_precise());
+    fn a_comparison_is_decided_at_the_same_distance_on_either_side_of_the_floor() {
+        let around = |centre: f64| pairs("1k", &[0.9, 1.1, 0.9, 1.1].map(|noise| noise * centre));
+        let decided = |progress| [0.75, 0.85, 0.96, 1.09].map(|at| around(at).is_decided(progress));
+        assert_eq!(decided(1.0), [true, false, false, true]);
+        assert_eq!(decided(1.0 / 3.0), [true; 4]);
+        assert!(!pairs("1k", &[2.0, 2.0, 2.0]).is_decided(1.0));
+    }
+
+    #[test]
+    fn a_round_counts_prior_pairs_and_adds_at_least_two() {
+        let reports = [pairs("1k", &[2.0; 4]).report(SYSTEM, "1k")];
+        let is_decided = |name, figures| {
+            let prior = Pairs::after(&reports, SYSTEM, name).prior;
+            Pairs { prior, ..pairs(name, figures) }.is_decided(1.0)
+        };
+        assert!(is_decided("1k", &[2.0, 2.0]));
+        assert!(!is_decided("1k", &[2.0]));
+        assert!(!is_decided("64k", &[2.0, 2.0]));
     }
 
     #[test]

@@ -62,7 +62,7 @@ struct Options {
     #[arg(long, value_name = "FILE")]
     earlier: Option<PathBuf>,
     /// Repeats each workload on both builds, with samples of half the length, until their ratio is
-    /// precise or N seconds of a round have passed
+    /// clearly above or below 0.9, or N seconds of a round have passed
     #[arg(long, value_name = "N", default_value_t = 0, requires = "earlier")]
     pair_seconds: u64,
     /// Rounds, in each of which every system has a turn. 0 reports the stored results, and adds any
@@ -171,6 +171,7 @@ async fn compare(options: &Options) -> Result<bool> {
     for round in 1..=options.rounds {
         for system in &options.systems {
             eprintln!("Round {round} of {}: {}", options.rounds, system.name());
+            let prior_reports = reports.all().to_vec();
             let mut record = |mut run: Run, took: Duration, pairs: Option<Pairs>| {
                 if options.in_memory {
                     run.version += IN_MEMORY;
@@ -191,6 +192,8 @@ async fn compare(options: &Options) -> Result<bool> {
             let turn = rounds::Turn {
                 system: *system,
                 round,
+                rounds: options.rounds,
+                reports: &prior_reports,
                 schedule: &options.selection().turn(*system),
                 amount: options.amount(),
                 programs: &programs,

@@ -75,6 +75,9 @@ pub async fn churn(system: System, amount: Amount, programs: &Path) -> Result<Op
 pub struct Turn<'a> {
     pub system: System,
     pub round: u32,
+    pub rounds: u32,
+    /// The reports of the previous turns.
+    pub reports: &'a [Value],
     pub schedule: &'a [(System, Workload)],
     pub amount: Amount,
     pub programs: &'a Path,
@@ -135,7 +138,8 @@ impl Turn<'_> {
         servers: &mut Servers<C>,
         earlier_servers: &mut Servers<C>,
     ) -> (Run, Pairs) {
-        let (begun, mut pairs) = (Instant::now(), Pairs::default());
+        let begun = Instant::now();
+        let mut pairs = Pairs::after(self.reports, first.system, first.workload.name);
         let mut is_current_first = (at + self.round as usize).is_multiple_of(2);
         let mut add_pair = async |pairs: &mut Pairs, sample: Sample<'_>| {
             // The second sample may meet the first one's cleanup, so the order alternates.
@@ -154,7 +158,11 @@ impl Turn<'_> {
         let is_repeat = self.schedule[..at].iter().any(|(_, it)| it.name == first.workload.name);
         let pair_time = if is_repeat { Duration::ZERO } else { self.pair_time };
         let amount = Amount { time: first.amount.time / 2, ..first.amount };
-        while begun.elapsed() < pair_time && !pairs.is_precise() && pairs.failures().is_empty() {
+        let progress = f64::from(self.round) / f64::from(self.rounds);
+        while begun.elapsed() < pair_time
+            && !pairs.is_decided(progress)
+            && pairs.failures().is_empty()
+        {
             add_pair(&mut pairs, Sample { amount, ..first }).await;
         }
         (run, pairs)
