@@ -153,7 +153,7 @@ spec:
                   app.kubernetes.io/name: bellwether
       containers:
         - name: broker
-          image: bellwether:0.1.2
+          image: bellwether:0.1.3
           # A pod's number counts from 0, a broker's from 1; its name is what clients and brokers are told.
           command: ["/bin/sh", "-c"]
           args:
