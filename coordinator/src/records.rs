@@ -75,6 +75,15 @@ pub struct BrokerRecord {
     /// Its disk is so full that it refuses publishes, so no leadership should move there. Older
     /// versions omit this.
     pub disk_full: bool,
+    /// The evidence, while its peers judge it slow or it is on probation (G18). Older versions omit
+    /// this.
+    pub slow: Option<String>,
+    /// How far its wall clock is ahead of (positive) or behind the cluster's time, in milliseconds,
+    /// while that exceeds the tolerance. Older versions omit this.
+    pub clock_skew_ms: Option<i64>,
+    /// Whether clocks disagree so that no majority of the brokers shares a time. Older versions
+    /// omit this.
+    pub clock_disputed: bool,
     /// The [`FEATURE_LEVEL`] of its version. Older versions omit this: they support only direct and
     /// fanout exchanges, bindings by routing key, and delivery to all consumers.
     pub feature_level: u32,

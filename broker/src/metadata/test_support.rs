@@ -223,6 +223,9 @@ pub fn record(incarnation: BrokerLife) -> BrokerRecord {
         peer_tls: false,
         disk_stalls: false,
         disk_full: false,
+        slow: None,
+        clock_skew_ms: None,
+        clock_disputed: false,
         feature_level: FEATURE_LEVEL,
         unknown: UnknownFields::new(),
     }

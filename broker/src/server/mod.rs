@@ -465,6 +465,9 @@ fn record(
         peer_tls,
         disk_stalls: false,
         disk_full: false,
+        slow: None,
+        clock_skew_ms: None,
+        clock_disputed: false,
         feature_level: FEATURE_LEVEL,
         unknown: UnknownFields::new(),
     }

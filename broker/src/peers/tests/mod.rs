@@ -247,6 +247,9 @@ fn record(broker: u32, address: SocketAddr) -> BrokerRecord {
         peer_tls: false,
         disk_stalls: false,
         disk_full: false,
+        slow: None,
+        clock_skew_ms: None,
+        clock_disputed: false,
         feature_level: FEATURE_LEVEL,
         unknown: UnknownFields::new(),
     }

@@ -39,6 +39,12 @@ struct BrokerJson {
     disk_stalls: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     disk_full: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slow: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    clock_skew_ms: Option<i64>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    clock_disputed: bool,
     #[serde(default, skip_serializing_if = "says_nothing")]
     model: u32,
     #[serde(flatten)]
@@ -105,6 +111,9 @@ impl From<&BrokerRecord> for BrokerJson {
             peer_tls: record.peer_tls,
             disk_stalls: record.disk_stalls,
             disk_full: record.disk_full,
+            slow: record.slow.clone(),
+            clock_skew_ms: record.clock_skew_ms,
+            clock_disputed: record.clock_disputed,
             model: record.feature_level,
             unknown: record.unknown.clone(),
         }
@@ -131,6 +140,9 @@ impl TryFrom<BrokerJson> for BrokerRecord {
             peer_tls: json.peer_tls,
             disk_stalls: json.disk_stalls,
             disk_full: json.disk_full,
+            slow: json.slow,
+            clock_skew_ms: json.clock_skew_ms,
+            clock_disputed: json.clock_disputed,
             feature_level: json.model,
             unknown: json.unknown,
         })

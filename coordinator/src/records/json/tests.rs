@@ -118,6 +118,9 @@ fn every_record_round_trips() {
         peer_tls: true,
         disk_stalls: true,
         disk_full: true,
+        slow: Some("its syncs take 200 ms".to_owned()),
+        clock_skew_ms: Some(-90_000),
+        clock_disputed: true,
         feature_level: 1,
         unknown: unknown.clone(),
     };

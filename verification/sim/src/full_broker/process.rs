@@ -472,6 +472,9 @@ fn record_of(incarnation: BrokerLife, disk_stalls: bool) -> BrokerRecord {
         peer_tls: false,
         disk_stalls,
         disk_full: false,
+        slow: None,
+        clock_skew_ms: None,
+        clock_disputed: false,
         feature_level: FEATURE_LEVEL,
         unknown: UnknownFields::new(),
     }
