@@ -1,4 +1,4 @@
-//! docs/protocol.md matches the code: its examples are the golden frames, its numbers are those on
+//! docs/protocol.md matches the code: its examples are golden frames, its numbers are those on
 //! the wire, and the table of errors is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,8 +19,12 @@ fn vectors(text: &str) -> BTreeMap<&str, &str> {
 }
 
 #[test]
-fn every_frame_is_shown_with_its_golden_bytes() {
-    assert_eq!(vectors(DOCUMENT), vectors(GOLDEN));
+fn every_example_frame_has_its_golden_bytes() {
+    let (examples, golden) = (vectors(DOCUMENT), vectors(GOLDEN));
+    assert!(!examples.is_empty(), "no example frames found; has their format changed?");
+    for (name, bytes) in examples {
+        assert_eq!(Some(&bytes), golden.get(name), "{name}");
+    }
 }
 
 #[test]
@@ -66,15 +70,14 @@ fn golden(direction: &str, within: Option<u8>) -> Vec<(u8, &'static str)> {
     frames.collect()
 }
 
-/// The numbers and names in the first two columns of every table that begins with `head`.
-fn table(head: &str) -> Vec<(u8, &'static str)> {
-    let tables = DOCUMENT.split("\n\n").filter(|block| block.starts_with(head));
-    let rows = tables.flat_map(|table| table.lines().skip(2));
-    let row = |line: &'static str| {
-        let mut columns = line.split('|').skip(1).map(str::trim);
-        (columns.next().unwrap().parse().unwrap(), columns.next().unwrap())
+/// The numbers and names in list items such as `- **Request 9, Bind**`, where `label` is `Request`.
+fn entries(label: &str) -> Vec<(u8, &'static str)> {
+    let entry = |line: &'static str| {
+        let (title, _) = line.strip_prefix("- **")?.strip_prefix(label)?.split_once("**")?;
+        let (number, name) = title.trim_start().split_once(", ")?;
+        Some((number.parse().unwrap(), name))
     };
-    rows.map(row).collect()
+    DOCUMENT.lines().filter_map(entry).collect()
 }
 
 /// The kinds and names in headings such as `### Hello — kind 1, client`.
@@ -88,13 +91,13 @@ fn headings(direction: &str) -> Vec<(u8, &'static str)> {
 }
 
 #[test]
-fn every_number_in_the_tables_matches_the_wire() {
+fn every_documented_number_matches_the_wire() {
     for (shown, golden) in [
         (headings("client"), golden("client", None)),
         (headings("broker"), golden("broker", None)),
-        (table("| kind | frame |"), golden("peer", None)),
-        (table("| number | request |"), golden("client", Some(2))),
-        (table("| number | response |"), golden("broker", Some(33))),
+        (entries("Peer frame"), golden("peer", None)),
+        (entries("Request"), golden("client", Some(2))),
+        (entries("Response"), golden("broker", Some(33))),
     ] {
         let numbers =
             |of: &[(u8, &str)]| of.iter().map(|(number, _)| *number).collect::<BTreeSet<_>>();

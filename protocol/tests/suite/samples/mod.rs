@@ -1,4 +1,4 @@
-//! One frame of each kind, request and answer, by the name under which golden.txt and docs/protocol.md show it.
+//! One frame of each kind, request and answer, by the name under which golden.txt shows it.
 
 mod accounts;
 mod broker;
