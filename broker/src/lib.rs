@@ -4,6 +4,7 @@
 pub mod amqp;
 pub mod auth;
 pub mod cluster;
+pub mod cluster_time;
 pub mod config;
 pub mod dead_letter;
 pub mod gateway;

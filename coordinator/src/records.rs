@@ -131,8 +131,11 @@ pub const FEATURE_LEVEL_SCHEDULES: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
 /// Adds streams, which belong to the same release.
 pub const FEATURE_LEVEL_STREAMS: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
 
+/// Adds probes between brokers, which report the wall clock, and the clock offset in a queue's log.
+pub const FEATURE_LEVEL_CLUSTER_TIME: u32 = 10;
+
 /// The feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
+pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_CLUSTER_TIME;
 
 impl BrokerRecord {
     /// The address advertised to clients.
