@@ -13,6 +13,9 @@ use crate::partition::is_unreachable;
 use crate::progress::FollowerProgress;
 use crate::{Effect, Guard, Replica, Role};
 
+/// How many lag limits a slow leader may take to hand over. Its commits alone can exceed one.
+const SLOW_MOVE_LAG_LIMITS: u32 = 5;
+
 impl Replica {
     pub(crate) fn hand_over(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if let Role::Leader(leading) = &mut self.role {
@@ -34,6 +37,7 @@ impl Replica {
     pub fn set_unready_brokers(&mut self, brokers: &[BrokerId]) {
         if self.unready != brokers {
             self.unready = brokers.to_vec();
+            self.slow_changed |= !self.slow.is_empty();
         }
     }
 
@@ -49,7 +53,7 @@ impl Replica {
     }
 
     /// The broker to which leadership should and can move now: the preferred leader (first in the
-    /// replica set), or the first eligible replica if this broker is unready or has left the set.
+    /// replica set), or the first eligible replica if this broker is unready, slow or outside it.
     /// The caller sends [`crate::Event::MoveLeadership`], a few queues at a time.
     #[must_use]
     pub fn leadership_move_target(&self, now: Instant) -> Option<BrokerId> {
@@ -66,11 +70,11 @@ impl Replica {
             |since: Instant| now.saturating_duration_since(since) >= self.timing.rebalance_delay;
         let replicas = &seen.state.replicas;
         let me = self.identity.member.broker;
-        let is_unready = self.unready.contains(&me);
+        let is_unready = self.should_not_lead(me);
         let can_lead = |broker: &BrokerId| {
             leading.followers.iter().any(|follower| {
                 follower.member.broker == *broker
-                    && !self.unready.contains(broker)
+                    && !self.should_not_lead(*broker)
                     && !is_unreachable(&self.unreachable, *broker, now)
                     && leading.is_eligible_successor(follower)
                     && !follower.has_failed(now, &self.timing, self.log.end)
@@ -94,7 +98,7 @@ impl Replica {
     pub fn is_non_preferred_leader(&self) -> bool {
         let (Role::Leader(_), Some(seen)) = (&self.role, &self.metadata) else { return false };
         let me = self.identity.member.broker;
-        self.unready.contains(&me) || seen.state.replicas.first().is_some_and(|first| *first != me)
+        self.should_not_lead(me) || seen.state.replicas.first().is_some_and(|first| *first != me)
     }
 
     /// Whether a leadership move is in progress. Client requests are held back until it is decided.
@@ -107,7 +111,9 @@ impl Replica {
     pub(crate) fn start_leadership_move(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Some(to) = self.leadership_move_target(now) else { return };
         if let Role::Leader(leading) = &mut self.role {
-            leading.handover = Handover::Moving { to, until: now + self.timing.lag_limit };
+            let is_slow = self.slow.contains(&self.identity.member.broker);
+            let limit = self.timing.lag_limit * if is_slow { SLOW_MOVE_LAG_LIMITS } else { 1 };
+            leading.handover = Handover::Moving { to, until: now + limit };
             leading.handover_since = now;
             self.maybe_complete_handover(now, effects);
         }
@@ -148,7 +154,11 @@ impl Replica {
         }
         let rank = |broker: BrokerId| {
             let position = seen.state.replicas.iter().position(|b| *b == broker);
-            (is_unreachable(&self.unreachable, broker, now), position.unwrap_or(usize::MAX))
+            (
+                is_unreachable(&self.unreachable, broker, now),
+                self.slow.contains(&broker),
+                position.unwrap_or(usize::MAX),
+            )
         };
         let successor = leading
             .followers

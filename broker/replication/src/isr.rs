@@ -25,7 +25,7 @@ pub struct MemberHealth {
 }
 
 impl MemberHealth {
-    fn is_healthy(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         self.in_sync && !self.failed
     }
 }

@@ -14,8 +14,9 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset};
 
-use crate::isr::{MemberHealth, next_isr, triggered_guards};
+use crate::isr::{MemberHealth, triggered_guards};
 use crate::progress::{FollowerProgress, Lag};
+use crate::slow_members::next_isr_avoiding;
 use crate::{CasOutcome, Effect, Guard, LogState, Replica, Role, Timing};
 
 /// The leader's state for one epoch.
@@ -341,10 +342,11 @@ impl Replica {
     pub(crate) fn maybe_change_isr(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         self.maybe_complete_handover(now, effects);
         // Fast path: this runs on every follower report, and usually nothing changes.
-        if self.is_fully_replicated(now) {
+        if self.slow.is_empty() && self.is_fully_replicated(now) {
             return;
         }
         let members = self.members(now);
+        let slow = self.avoided_brokers().to_vec();
         self.count_blocked_joins();
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(seen) = &self.metadata else { return };
@@ -361,7 +363,8 @@ impl Replica {
             return;
         }
         let replicas = &seen.state.replicas;
-        let next = next_isr(self.identity.member, &members, leading.min_isr, replicas);
+        let next =
+            next_isr_avoiding(&slow, self.identity.member, &members, leading.min_isr, replicas);
         for guard in triggered_guards(&members, next.as_deref(), replicas).into_iter().flatten() {
             self.guards.held(guard);
         }

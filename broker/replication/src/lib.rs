@@ -25,6 +25,8 @@ mod partition;
 mod progress;
 mod rebuild;
 mod removal;
+mod slow_members;
+mod slowness;
 mod stall_detector;
 mod stop;
 mod subscriptions;
@@ -44,6 +46,7 @@ pub use guard::{Guard, Guards};
 pub use isr::MemberHealth;
 pub use partition::UNREACHABLE_REPORT_INTERVAL;
 pub use progress::Lag;
+pub use slowness::{Judge, Observer, SlownessLimits};
 pub use stall_detector::{StallDetector, StallStatus};
 pub use unclean_election::{ForceError, ForceRequest};
 
@@ -170,6 +173,10 @@ pub struct Replica {
     role: Role,
     /// Brokers that would decline to lead.
     unready: Vec<BrokerId>,
+    /// Brokers that are judged slow or are on probation.
+    slow: Vec<BrokerId>,
+    /// Whether the next tick must reconsider which slow brokers belong in the ISR.
+    slow_changed: bool,
     /// Brokers that this one fails to dial, each with the time of the latest report.
     unreachable: Vec<(BrokerId, Instant)>,
     /// Extra wait per election rank, because many queues lost this leader at once.
@@ -230,6 +237,8 @@ impl Replica {
             log,
             role: Role::Idle,
             unready: Vec::new(),
+            slow: Vec::new(),
+            slow_changed: false,
             unreachable: Vec::new(),
             election_stagger: None,
             candidacy: None,
@@ -348,6 +357,7 @@ impl Replica {
             return self.is_resignation_pending();
         }
         if self.candidacy.is_some()
+            || self.slow_changed
             || self.reread_after.is_some()
             || self.pending_force.is_some()
             || self.disk.is_deferring_campaign()
@@ -572,6 +582,7 @@ impl Replica {
     }
 
     fn tick(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        self.slow_changed = false;
         if self.reread_after.is_some_and(|at| now >= at) {
             self.reread_after = Some(now + self.timing.retry * 8);
             effects.push(Effect::ReadState);

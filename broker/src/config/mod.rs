@@ -120,6 +120,11 @@ pub struct Timing {
     pub lag_limit: Duration,
     /// How long a queue's preferred leader must be in sync before the leadership moves to it.
     pub leader_settle: Duration,
+    /// A broker whose delay persistently exceeds its peers' by this much, and threefold, is slow
+    /// (G18). Zero: no broker is.
+    pub slow_broker_threshold: Duration,
+    /// How long a slow broker must be fast before it returns. Each relapse doubles it.
+    pub slow_broker_probation: Duration,
     /// Duration T of the delivery lease. A new leader waits T before its first delivery, and an
     /// isolated leader stops delivering within T. A longer lease tolerates longer delays between
     /// brokers. At most 500 ms. Default: 300 ms.
@@ -142,6 +147,8 @@ impl Default for Timing {
             session_timeout: Duration::from_secs(6),
             lag_limit: Duration::from_secs(1),
             leader_settle: Duration::from_secs(5),
+            slow_broker_threshold: Duration::from_millis(20),
+            slow_broker_probation: Duration::from_secs(10),
             lease: Duration::from_millis(300),
             drain_timeout: Duration::from_secs(30),
             replace_after: Some(Duration::from_secs(600)),
@@ -315,6 +322,8 @@ impl BrokerConfig {
             session_timeout,
             lag_limit,
             leader_settle,
+            slow_broker_threshold,
+            slow_broker_probation,
             lease,
             heartbeat,
             handshake_timeout,
@@ -325,6 +334,8 @@ impl BrokerConfig {
         check_duration("promise", lease, LEASE_MIN, LEASE_MAX)?;
         check_duration("lag-limit", lag_limit, ms(100), ms(60_000))?;
         check_duration("leader-settle", leader_settle, ms(100), ms(86_400_000))?;
+        check_duration("slow-broker-threshold", slow_broker_threshold, ms(0), ms(60_000))?;
+        check_duration("slow-broker-probation", slow_broker_probation, ms(100), ms(3_600_000))?;
         check_duration("heartbeat", heartbeat, ms(100), ms(600_000))?;
         check_duration("handshake-timeout", handshake_timeout, ms(100), ms(60_000))
     }

@@ -82,6 +82,8 @@ pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
     "cluster-name" Immediately cluster_name;
     "lag-limit" Immediately timing.lag_limit;
     "leader-settle" Immediately timing.leader_settle;
+    "slow-broker-threshold" Immediately timing.slow_broker_threshold;
+    "slow-broker-probation" Immediately timing.slow_broker_probation;
     "drain-timeout" Immediately timing.drain_timeout;
     "replace-after" Immediately timing.replace_after;
     "heartbeat" OnNewConnections timing.heartbeat;

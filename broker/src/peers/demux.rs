@@ -94,6 +94,8 @@ impl Demux {
             | PeerFrame::Heartbeat
             | PeerFrame::AppendPart { .. }
             | PeerFrame::PromiseAsk { .. }
+            | PeerFrame::Probe { .. }
+            | PeerFrame::ProbeReply { .. }
             | PeerFrame::Promise { .. }
             | PeerFrame::Forward(_)
             | PeerFrame::ForwardPart { .. }

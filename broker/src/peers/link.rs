@@ -29,8 +29,7 @@ use crate::telemetry::metrics::Metrics;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest idle timeout. A link that receives nothing for the timeout is closed, because the
-/// peer is frozen or partitioned. That is not evidence of its death. Forwarded publishes wait just
-/// as long, so a shorter session timeout shortens it.
+/// peer is frozen or partitioned. That is not evidence of its death.
 const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// The shortest idle timeout, which allows for one late heartbeat.
@@ -145,10 +144,12 @@ impl Link {
             forward_origin: Arc::new(ForwardOrigin(self.outbox.clone())),
         };
         let mut is_mid_write = false;
+        let is_acceptor = self.side == Side::Accepted;
         let end = tokio::select! {
             end = reader.run(inbox) => end,
             end = self.write(shared, &mut write_half, &mut is_mid_write) => end,
             () = self.request_lease_grants(shared) => LinkEnd::Closed,
+            () = shared.probes.keep_probing(self.peer, &self.outbox), if is_acceptor => LinkEnd::Closed,
             () = shared.incarnation_ended(self.local) => LinkEnd::Closed,
             () = self.cancel.cancelled() => LinkEnd::Closed,
             () = shared.shutdown.cancelled() => LinkEnd::Closed,
@@ -162,6 +163,9 @@ impl Link {
         }
         drop((reader, write_half));
         self.forwards.abandon();
+        if is_acceptor {
+            shared.probes.forget(self.peer.broker);
+        }
         if hand_on.await.is_err() {
             tracing::error!(peer = %self.peer, "the task that dispatches a peer's frames panicked");
         }
@@ -339,7 +343,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             if self.read_buffer.capacity() - self.read_buffer.len() < READ_BYTES_MIN {
                 self.read_buffer.reserve(READ_BYTES);
             }
-            let silence = self.shared.config.idle_timeout;
+            let silence = self.shared.idle_timeout(self.link.side);
             match tokio::time::timeout(silence, self.stream.read_buf(&mut self.read_buffer)).await {
                 Ok(Ok(0)) => return LinkEnd::Reset,
                 Ok(Ok(_)) => {}
@@ -367,6 +371,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 }
             }
             PeerFrame::Promise { number } => self.link.handle_lease_grant(&self.shared, number),
+            PeerFrame::Probe { token, comparison } => {
+                let reply = self.shared.probes.answer(self.link.peer.broker, token, comparison);
+                self.link.outbox.push(reply);
+            }
+            PeerFrame::ProbeReply { token, wall_ms, sync_us } => {
+                self.shared.probes.handle_reply(self.link.peer.broker, token, wall_ms, sync_us);
+            }
             PeerFrame::Forward(forward) => self.demux.publish(forward, self.forward_origin.clone()),
             PeerFrame::Forwarded(results) => self.link.forwards.complete(results),
             PeerFrame::ForwardPart { last, bytes } => {
@@ -418,6 +429,7 @@ fn check_direction(side: Side, frame: &PeerFrame) -> Result<(), ErrorBody> {
         | PeerFrame::Unsubscribe(_)
         | PeerFrame::Durable(_)
         | PeerFrame::Promise { .. }
+        | PeerFrame::ProbeReply { .. }
         | PeerFrame::Forward(_)
         | PeerFrame::ForwardPart { .. } => Some(true),
         PeerFrame::NotLeading { .. }
@@ -427,6 +439,7 @@ fn check_direction(side: Side, frame: &PeerFrame) -> Result<(), ErrorBody> {
         | PeerFrame::AppendPart { .. }
         | PeerFrame::Committed(_)
         | PeerFrame::PromiseAsk { .. }
+        | PeerFrame::Probe { .. }
         | PeerFrame::Forwarded(_) => Some(false),
         PeerFrame::Goodbye(_)
         | PeerFrame::Heartbeat
@@ -465,6 +478,9 @@ async fn dispatch_to_shards(
         shards.send(shard, ShardInput::Peer(up)).await;
     }
     while let Some(sorted) = arrived.recv().await {
+        if side == Side::Dialed {
+            shared.wait_for_journal(|| arrived.is_closed()).await;
+        }
         for (shard, for_shard) in sorted.into_iter().enumerate() {
             let ForShard { frames, publishes } = for_shard;
             if !frames.is_empty() {

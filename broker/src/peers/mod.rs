@@ -13,6 +13,7 @@ mod lease;
 mod link;
 mod outbox;
 mod pending_handshakes;
+mod probes;
 mod reachability;
 mod relay;
 mod snapshot_fetch;
@@ -24,9 +25,11 @@ mod transport;
 mod unreachable;
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
+use bellwether_journal::JournalMetrics;
 use bellwether_net::Resolver;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, QueueId, StoreId};
 use bellwether_protocol::peer::PeerFrame;
@@ -50,6 +53,7 @@ pub use link::idle_timeout;
 use link::{Link, LinkEnd};
 use outbox::PushResult;
 use pending_handshakes::PendingHandshakes;
+pub use probes::{Probes, Verdict};
 use reachability::Outages;
 use relay::RelayHandler;
 pub use relay::RelayStream;
@@ -57,6 +61,14 @@ use transport::Stream;
 
 /// Concurrent snapshot fetches by this broker. Further ones wait.
 const FETCHES_MAX: usize = 4;
+
+/// The shortest silence after which followers give up a leader. They replace it 0.4 s later.
+const LEADER_SILENCE_MIN: Duration = Duration::from_millis(1_200);
+
+/// Bytes that may wait for the journal before this broker stops reading replicated data. Confirms do
+/// not wait for a replica outside the ISR, so nothing else bounds its memory if its disk is slow.
+const JOURNAL_BACKLOG_MAX: u64 = 48 * 1024 * 1024;
+const JOURNAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Peer settings, fixed at startup.
 #[derive(Clone, Debug)]
@@ -89,6 +101,8 @@ pub(crate) struct LocalBroker {
 
 /// What this module needs from the rest of the broker.
 struct Dependencies {
+    probes: Arc<Probes>,
+    journal: Arc<JournalMetrics>,
     me: watch::Receiver<Option<LocalBroker>>,
     shards: Arc<dyn ShardPort>,
     leases: Arc<Leases>,
@@ -105,6 +119,10 @@ pub struct Peers {
 /// State shared by all peer tasks.
 pub(crate) struct Shared {
     config: PeersConfig,
+    /// The lag limit in milliseconds, which sets [`Shared::idle_timeout`].
+    lag_limit_ms: AtomicU64,
+    probes: Arc<Probes>,
+    journal: Arc<JournalMetrics>,
     me: watch::Receiver<Option<LocalBroker>>,
     shards: Arc<dyn ShardPort>,
     leases: Arc<Leases>,
@@ -146,6 +164,8 @@ impl Peers {
         shards: Arc<dyn ShardPort>,
         leases: Arc<Leases>,
         metrics: Arc<Metrics>,
+        probes: Arc<Probes>,
+        journal: Arc<JournalMetrics>,
         tracker: &TaskTracker,
         shutdown: CancellationToken,
     ) -> Arc<Peers> {
@@ -155,7 +175,7 @@ impl Peers {
         Peers::start_with(
             config,
             listener,
-            Dependencies { me, shards, leases, metrics, tracker, shutdown },
+            Dependencies { probes, journal, me, shards, leases, metrics, tracker, shutdown },
         )
     }
 
@@ -164,10 +184,14 @@ impl Peers {
         listener: TcpListener,
         dependencies: Dependencies,
     ) -> Arc<Peers> {
-        let Dependencies { me, shards, leases, metrics, tracker, shutdown } = dependencies;
+        let Dependencies { probes, journal, me, shards, leases, metrics, tracker, shutdown } =
+            dependencies;
         let pacer = Arc::new(Pacer::new(config.snapshot_bytes_per_second));
         let shared = Arc::new(Shared {
             config,
+            lag_limit_ms: AtomicU64::new(u64::MAX),
+            probes,
+            journal,
             me,
             shards,
             leases,
@@ -195,6 +219,12 @@ impl Peers {
     /// Changes the snapshot rate limit. See [`PeersConfig::snapshot_bytes_per_second`].
     pub fn set_snapshot_rate(&self, bytes_per_second: u64) {
         self.shared.pacer.set(bytes_per_second);
+    }
+
+    /// Changes the lag limit, from which follows how long a leader may be silent.
+    pub fn set_lag_limit(&self, lag_limit: Duration) {
+        let ms = u64::try_from(lag_limit.as_millis()).unwrap_or(u64::MAX);
+        self.shared.lag_limit_ms.store(ms, Relaxed);
     }
 
     /// Whether any peer link is up. A link closes itself after the idle timeout, so a silent peer
@@ -296,6 +326,8 @@ impl PeerPort for Peers {
     }
 
     fn brokers(&self, live: &LiveBrokers) {
+        let others = live.brokers.iter().filter(|record| record.store != self.shared.config.store);
+        self.shared.probes.set_peers(others);
         self.update_targets(live);
     }
 }
@@ -342,6 +374,27 @@ impl PeerLinks for Peers {
 }
 
 impl Shared {
+    /// The silence after which a link closes. An acceptor requests a lease grant at least twelve
+    /// times per second, so its silence shows much sooner than a dialer's.
+    fn idle_timeout(&self, side: Side) -> Duration {
+        let lag_limit = Duration::from_millis(self.lag_limit_ms.load(Relaxed));
+        match side {
+            Side::Dialed => lag_limit.max(LEADER_SILENCE_MIN).min(self.config.idle_timeout),
+            Side::Accepted => self.config.idle_timeout,
+        }
+    }
+
+    /// Waits while the journal works through a backlog, unless `is_abandoned`. A full or failed
+    /// journal is idle, and its shards must still hear from their leaders.
+    async fn wait_for_journal(&self, is_abandoned: impl Fn() -> bool) {
+        while self.journal.waiting_bytes.load(Relaxed) > JOURNAL_BACKLOG_MAX
+            && self.journal.busy_for().is_some()
+            && !is_abandoned()
+        {
+            tokio::time::sleep(JOURNAL_POLL_INTERVAL).await;
+        }
+    }
+
     fn link_of(&self, broker: BrokerId, side: Side) -> Option<Arc<Link>> {
         self.links.read().unwrap_or_else(PoisonError::into_inner).get(&(broker, side)).cloned()
     }

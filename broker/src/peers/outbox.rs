@@ -312,6 +312,8 @@ fn weight(frame: &PeerFrame) -> usize {
             | PeerFrame::EpochEnd { .. }
             | PeerFrame::SnapshotNeeded { .. }
             | PeerFrame::PromiseAsk { .. }
+            | PeerFrame::Probe { .. }
+            | PeerFrame::ProbeReply { .. }
             | PeerFrame::Promise { .. }
             | PeerFrame::SnapshotAsk { .. }
             | PeerFrame::SnapshotResume { .. }

@@ -93,7 +93,7 @@ impl Peers {
     pub fn partitioned(&self, session_timeout: Duration) -> Vec<BrokerLife> {
         // ZooKeeper rounds an expiry up to its next tick, which is at most half a session timeout.
         let limit = session_timeout * 3 / 2 + EXPIRY_NOTICE;
-        self.shared.outages.silent_for(limit, self.shared.config.idle_timeout)
+        self.shared.outages.silent_for(limit, self.shared.idle_timeout(Side::Dialed))
     }
 }
 

@@ -190,6 +190,7 @@ async fn receive_batches(
             let last = Batch::decode(&mut batches.slice(last)).map_err(|_| FetchError::NotBatch)?;
             *received_to = last.end();
             send_to_shard(shared, queue, fetch, SnapshotPart::Live(batches)).await;
+            shared.wait_for_journal(|| false).await;
         }
     }
 }

@@ -79,6 +79,10 @@ pub(super) async fn serve(shared: &Arc<Shared>, mut framed: Framed<Stream>, to: 
                 tracing::debug!(%error, "could not send the refusal to the fetching broker");
             }
         }
+        // A broker with a full disk takes only the head. Any other receiver logs its own failure.
+        Err(ServeError::Codec(CodecError::Io(error))) => {
+            tracing::debug!(%to, %error, "the fetching broker closed the snapshot connection");
+        }
         Err(error) => tracing::warn!(%to, %error, "snapshot transfer failed"),
     }
 }

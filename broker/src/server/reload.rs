@@ -42,6 +42,7 @@ pub(crate) async fn apply_reloads(
         targets.journal.set_scrub_rate(now.storage.scrub_bytes_per_second);
         targets.peers.set_snapshot_rate(now.storage.snapshot_bytes_per_second);
         let (lag_limit, settle) = (now.timing.lag_limit, now.timing.leader_settle);
+        targets.peers.set_lag_limit(lag_limit);
         for shard in targets.shards.all() {
             shard.send(ShardInput::UpdateTiming { lag_limit, settle }).await;
         }

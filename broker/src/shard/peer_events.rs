@@ -160,6 +160,8 @@ impl Shard {
             | PeerFrame::Heartbeat
             | PeerFrame::AppendPart { .. }
             | PeerFrame::PromiseAsk { .. }
+            | PeerFrame::Probe { .. }
+            | PeerFrame::ProbeReply { .. }
             | PeerFrame::Promise { .. }
             | PeerFrame::Forward(_)
             | PeerFrame::ForwardPart { .. }

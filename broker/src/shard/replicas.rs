@@ -106,6 +106,13 @@ impl Shard {
             });
             self.unready = unready;
         }
+        let slow = live.slow();
+        if slow != before.slow() {
+            self.for_each_queue(|queue, ctx| {
+                queue.log_mut().set_slow_brokers(&slow);
+                ctx.touch(queue.log().id());
+            });
+        }
         let is_gone = |leader| live.brokers.iter().all(|broker| broker.incarnation != leader);
         // Every metadata refresh ends with this list, so each declaration would scan all queues.
         let has_lost_broker = before.brokers.iter().any(|broker| is_gone(broker.incarnation));
@@ -201,6 +208,7 @@ impl Shard {
         };
         let mut replica = Replica::new(identity, self.context.timing, facts);
         replica.set_unready_brokers(&self.unready);
+        replica.set_slow_brokers(&self.context.brokers.slow());
         let id = definition.queue;
         let queue = LocalQueue::new(&self.context, definition, replica, machine);
         self.queues.insert(id, Box::new(queue));

@@ -130,6 +130,23 @@ pub enum PeerFrame {
         number: u64,
     },
 
+    /// A→D: measures the dialer's delay and clock. Sent only to brokers of feature level 10 or more.
+    Probe {
+        /// Echoed in the reply.
+        token: u64,
+        /// What earlier probes have shown.
+        comparison: Option<DelayComparison>,
+    },
+    /// D→A: the immediate reply to a probe.
+    ProbeReply {
+        /// The token of the probe.
+        token: u64,
+        /// The sender's wall clock, in milliseconds since the Unix epoch.
+        wall_ms: u64,
+        /// How long the sender's latest syncs took, in microseconds.
+        sync_us: u32,
+    },
+
     /// Both ways: requests the log end positions of these queues.
     PositionAsk(Vec<QueueId>),
     /// Both ways: log end positions, and the reasons for queues that have none (yet). Older
@@ -185,6 +202,24 @@ pub enum PeerFrame {
     SnapshotPart(Bytes),
     /// A→D: the snapshot is complete.
     SnapshotEnd,
+}
+
+/// What a broker adds to the latency of a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerDelay {
+    /// The round trip of a probe, in microseconds.
+    pub round_trip_us: u32,
+    /// The duration of a write and its sync, in microseconds.
+    pub sync_us: u32,
+}
+
+/// How the receiver of a probe compares with the sender's other peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DelayComparison {
+    /// The receiver's delay.
+    pub yours: PeerDelay,
+    /// The median delay of the other peers.
+    pub others: PeerDelay,
 }
 
 /// A follower's subscription to a queue, with its log position.

@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    AppendRun, Forward, ForwardResult, NoPosition, PeerFrame, PeerHello, Position, Purpose,
-    Subscription,
+    AppendRun, DelayComparison, Forward, ForwardResult, NoPosition, PeerDelay, PeerFrame,
+    PeerHello, Position, Purpose, Subscription,
 };
 use crate::error::ErrorBody;
 use crate::frame::{Frame, FrameError, Limits, Problem, decode_frame, encode_frame};
@@ -25,6 +25,8 @@ wire_struct!(PeerHello {
     ready,
     promise_ms
 });
+wire_struct!(PeerDelay { round_trip_us, sync_us });
+wire_struct!(DelayComparison { yours, others });
 wire_struct!(Subscription { queue, epoch, member, last_epoch, log_end, number });
 wire_struct!(AppendRun { queue, epoch, high_watermark, batches });
 wire_struct!(Position { queue, member, seen, last_epoch, log_end });
@@ -71,6 +73,8 @@ mod kind {
     pub(super) const SNAPSHOT_PART: u8 = 86;
     pub(super) const SNAPSHOT_END: u8 = 87;
     pub(super) const SNAPSHOT_RESUME: u8 = 88;
+    pub(super) const PROBE: u8 = 89;
+    pub(super) const PROBE_REPLY: u8 = 90;
 }
 
 impl Frame for PeerFrame {
@@ -82,7 +86,9 @@ impl Frame for PeerFrame {
         decode_frame(frame, limits, |reader| {
             let mut items = Items::begin(reader)?;
             let frame = match items.next("kind")? {
-                kind @ kind::SNAPSHOT_ASK.. => take_snapshot_frame(&mut items, kind)?,
+                kind @ kind::SNAPSHOT_ASK..=kind::SNAPSHOT_RESUME => {
+                    take_snapshot_frame(&mut items, kind)?
+                }
                 kind => take_stream_frame(&mut items, kind)?,
             };
             items.end()?;
@@ -115,6 +121,12 @@ fn put_frame(frame: &PeerFrame, out: &mut BytesMut) {
         PeerFrame::Durable(ends) => put_variant(out, kind::DURABLE, &[ends]),
         PeerFrame::PromiseAsk { number } => put_variant(out, kind::PROMISE_ASK, &[number]),
         PeerFrame::Promise { number } => put_variant(out, kind::PROMISE, &[number]),
+        PeerFrame::Probe { token, comparison } => {
+            put_variant(out, kind::PROBE, &[token, comparison])
+        }
+        PeerFrame::ProbeReply { token, wall_ms, sync_us } => {
+            put_variant(out, kind::PROBE_REPLY, &[token, wall_ms, sync_us]);
+        }
         PeerFrame::PositionAsk(queues) => put_variant(out, kind::POSITION_ASK, &[queues]),
         PeerFrame::Positions(positions, without) => {
             let fields: [&dyn Wire; 2] = [positions, without];
@@ -175,6 +187,15 @@ fn take_stream_frame(items: &mut Items<'_>, kind: u8) -> Result<PeerFrame, Frame
         kind::DURABLE => PeerFrame::Durable(items.next("Durable.ends")?),
         kind::PROMISE_ASK => PeerFrame::PromiseAsk { number: items.next("PromiseAsk.number")? },
         kind::PROMISE => PeerFrame::Promise { number: items.next("Promise.number")? },
+        kind::PROBE => PeerFrame::Probe {
+            token: items.next("Probe.token")?,
+            comparison: items.next("Probe.comparison")?,
+        },
+        kind::PROBE_REPLY => PeerFrame::ProbeReply {
+            token: items.next("ProbeReply.token")?,
+            wall_ms: items.next("ProbeReply.wall_ms")?,
+            sync_us: items.next("ProbeReply.sync_us")?,
+        },
         kind::POSITION_ASK => PeerFrame::PositionAsk(items.next("PositionAsk.queues")?),
         kind::POSITIONS => PeerFrame::Positions(
             items.next("Positions.positions")?,

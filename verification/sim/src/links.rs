@@ -147,7 +147,8 @@ impl World {
         frame: PeerFrame,
     ) {
         let now = self.schedule.now_us();
-        let delay = self.random.delay(200);
+        let delay =
+            self.random.delay(200) + self.degraded_frame_us(node, peer.broker.0 as usize - 1);
         let open = self.connections.iter_mut().find(|(_, c)| {
             !c.cut && c.is_open(side) && c.end(side).0 == node && c.end(other(side)).1 == peer
         });
@@ -198,7 +199,9 @@ impl World {
             self.counts.mishap(Mishap::FramesOvertaken);
         }
         *last = number.max(*last);
-        self.feed(node, Input::Frame { peer, side: to, connection, frame });
+        if !self.handle_probe(node, peer, &frame) {
+            self.feed(node, Input::Frame { peer, side: to, connection, frame });
+        }
     }
 
     pub(crate) fn is_linked(&self, node: usize, generation: u64, link: u64) -> bool {

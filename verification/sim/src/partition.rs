@@ -51,20 +51,22 @@ impl World {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::mode::Mode;
 
-    const SECOND_US: u64 = 1_000_000;
+    pub(crate) const SECOND_US: u64 = 1_000_000;
     const STEP_US: u64 = 50_000;
 
     /// Clusters of three replicas with `min_isr` 2, each with its leader, both plain and full
     /// brokers. Disks and coordinator are reliable, so that only a partition causes an election.
-    fn clusters() -> impl Iterator<Item = (World, usize)> {
+    pub(crate) fn clusters_of(
+        seeds: impl Iterator<Item = u64>,
+    ) -> impl Iterator<Item = (World, usize)> {
         let fits = |world: &World| {
             (world.shape.brokers, world.shape.min_isr) == (3, 2) && !world.ensemble.is_embedded()
         };
-        let worlds = (0..).map(|seed| World::new(seed, false)).filter(fits);
+        let worlds = seeds.map(|seed| World::new(seed, false)).filter(fits);
         worlds.zip([false, true, false, true]).map(|(mut world, full_broker)| {
             (world.full_broker, world.slow_syncs_percent) = (full_broker, 0);
             world.longest_stall_us(2 * SECOND_US);
@@ -75,7 +77,7 @@ mod tests {
 
     impl World {
         /// Runs without random faults, and returns the longest time without a confirm.
-        fn longest_stall_us(&mut self, duration_us: u64) -> u64 {
+        pub(crate) fn longest_stall_us(&mut self, duration_us: u64) -> u64 {
             let (mut stall, mut longest) = (0, 0);
             for _ in 0..duration_us / STEP_US {
                 let (until, before) = (self.schedule.now_us() + STEP_US, self.checker.confirmed());
@@ -96,7 +98,7 @@ mod tests {
             self.longest_stall_us(duration_us - STEP_US)
         }
 
-        fn assert_recovers(mut self) {
+        pub(crate) fn assert_recovers(mut self) {
             self.heal();
             self.longest_stall_us(5 * SECOND_US);
             self.run_final_checks(Mode::Liveness);
@@ -106,7 +108,7 @@ mod tests {
 
     #[test]
     fn majority_replaces_a_partitioned_leader_once_and_within_four_seconds() {
-        for (mut world, leader) in clusters() {
+        for (mut world, leader) in clusters_of(0..) {
             let epoch = world.epoch();
             let links = [(leader, (leader + 1) % 3), (leader, (leader + 2) % 3)];
             let stall = world.cut_links(&links, 8 * SECOND_US);
@@ -118,7 +120,7 @@ mod tests {
 
     #[test]
     fn follower_replaces_a_leader_that_had_removed_the_other_follower_from_the_isr() {
-        for (mut world, leader) in clusters() {
+        for (mut world, leader) in clusters_of(0..) {
             let epoch = world.epoch();
             world.partition(leader, (leader + 1) % 3, 13 * SECOND_US);
             assert!(world.longest_stall_us(4 * SECOND_US) < 3 * SECOND_US);
@@ -132,7 +134,7 @@ mod tests {
 
     #[test]
     fn leadership_stays_without_a_connected_majority() {
-        for (mut world, _) in clusters() {
+        for (mut world, _) in clusters_of(0..) {
             let epoch = world.epoch();
             world.cut_links(&[(0, 1), (1, 2), (0, 2)], 8 * SECOND_US);
             assert_eq!(world.epoch(), epoch, "seed {}", world.seed);

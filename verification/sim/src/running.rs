@@ -99,6 +99,17 @@ impl Running {
         }
     }
 
+    /// Sets the brokers whose records call them slow.
+    pub(crate) fn set_slow_brokers(&mut self, slow: &[BrokerLife]) {
+        match self {
+            Running::Plain(process) => {
+                let brokers: Vec<_> = slow.iter().map(|incarnation| incarnation.broker).collect();
+                process.replica.set_slow_brokers(&brokers);
+            }
+            Running::FullBroker(process) => process.set_slow_brokers(slow),
+        }
+    }
+
     /// Sets the free space of a full broker's store. A plain broker reads it from its `Disk`.
     pub(crate) fn set_free_space(&self, free_space: FreeSpace) {
         match self {

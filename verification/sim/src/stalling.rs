@@ -163,7 +163,7 @@ impl World {
         let is_slow = it.disk_slow_until_us > self.schedule.now_us();
         let takes =
             if is_slow || self.random.chance(self.slow_syncs_percent) { 100_000 } else { 300 };
-        self.later(node, takes, Input::Synced);
+        self.later(node, self.degraded_sync_us(node).unwrap_or(takes), Input::Synced);
     }
 
     pub(crate) fn stall_ends(&mut self, node: usize) {

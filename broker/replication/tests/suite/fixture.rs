@@ -212,6 +212,13 @@ impl Fixture {
         self.replica.set_unready_brokers(&brokers);
     }
 
+    /// Marks exactly these brokers as slow.
+    pub fn set_slow(&mut self, brokers: &[u32]) {
+        let brokers: Vec<BrokerId> = brokers.iter().copied().map(BrokerId).collect();
+        self.replica.set_slow_brokers(&brokers);
+        self.handle(Event::Tick);
+    }
+
     /// Tells the replica that `queues` queues lose `leader` at once.
     pub fn set_election_stagger(&mut self, leader: u32, queues: usize) {
         self.replica.set_election_stagger(incarnation(leader), queues);

@@ -10,6 +10,8 @@ mod liveness;
 mod moves;
 mod partitions;
 mod safety;
+mod slow_members;
+mod slowness;
 mod stalls;
 mod streams;
 mod unclean_election;

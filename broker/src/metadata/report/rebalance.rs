@@ -52,7 +52,11 @@ impl Catalog {
         let tree = self.tree();
         let (_, state, _) = tree.queue(queue)?;
         let in_sync = |broker: &BrokerId| state.isr.iter().any(|member| member.broker == *broker);
-        Some(state.isr.len() == state.replicas.len() && state.replicas.iter().all(in_sync))
+        // A slow broker stays outside the ISR, and must not hold up the repair of other queues.
+        let is_slow = |broker: &BrokerId| is_slow(&tree, *broker);
+        let has_left =
+            state.isr.len() == state.replicas.len() || state.replicas.iter().any(is_slow);
+        Some(has_left && state.replicas.iter().all(|one| in_sync(one) || is_slow(one)))
     }
 
     /// The queue's name for logging, or an empty string if it no longer exists.
@@ -224,11 +228,17 @@ fn stuck_queues(tree: &Tree, brokers: &[BrokerView], limit: usize) -> Stuck {
     Stuck { takers: active_brokers(brokers).into_iter().collect(), queues: queues.collect() }
 }
 
+fn is_slow(tree: &Tree, broker: BrokerId) -> bool {
+    tree.broker_by_id(broker).is_some_and(|record| record.slow.is_some())
+}
+
 /// Every broker that is live, has replicas or is being drained.
 fn broker_views(tree: &Tree, given_up: impl Fn(BrokerId) -> bool) -> Vec<BrokerView> {
     let standing = |broker: BrokerId, live: bool| match tree.drained.get(&broker) {
         Some(Drain::Copies) => BrokerAvailability::Leaving,
         Some(Drain::Leaderships) => BrokerAvailability::FollowerOnly,
+        // A slow broker keeps its replicas, and gets no more.
+        None if is_slow(tree, broker) => BrokerAvailability::Offline,
         None if live => BrokerAvailability::Active,
         None if given_up(broker) => BrokerAvailability::Leaving,
         None => BrokerAvailability::Offline,
@@ -268,7 +278,7 @@ fn pending_leader_moves(tree: &Tree) -> impl Iterator<Item = (QueueId, Move)> {
     let takes = |broker: BrokerId| {
         let record = tree.broker_by_id(broker);
         let able = record.is_some_and(|record| !record.disk_stalls && !record.disk_full);
-        able && !tree.drained.contains_key(&broker)
+        able && !is_slow(tree, broker) && !tree.drained.contains_key(&broker)
     };
     queue_views(tree).into_iter().filter_map(move |view| {
         let (leader, first) = (view.state.leader?.broker, *view.state.replicas.first()?);

@@ -140,6 +140,8 @@ impl Broker {
             idle_timeout: idle_timeout(Duration::from_secs(6)),
         };
         let dependencies = Dependencies {
+            probes: Arc::new(super::Probes::new(Arc::default())),
+            journal: Arc::default(),
             me: mine,
             shards: Arc::new(FakeShards { inputs: sender, shards }),
             leases: leases.clone(),
@@ -156,6 +158,7 @@ impl Broker {
             brokers: vec![record(broker, address)],
             keyed_records: false,
             consumer_records: false,
+            clock_records: Some(false),
         });
     }
 
@@ -166,6 +169,7 @@ impl Broker {
             brokers: vec![record],
             keyed_records: false,
             consumer_records: false,
+            clock_records: Some(false),
         });
     }
 

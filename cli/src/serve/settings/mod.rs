@@ -189,7 +189,7 @@ pub struct TimingSettings {
     /// How long a follower may lag before it is removed from the in-sync replicas (ISR)
     ///
     /// Confirms wait for the follower until then. A lower value shortens that stall, but removes a
-    /// busy follower sooner.
+    /// busy follower sooner. A higher value also makes followers wait longer for a frozen leader.
     #[arg(long, value_name = "TIME", env = "BELLWETHER_LAG_LIMIT", default_value_t = DurationArg(Timing::default().lag_limit))]
     pub lag_limit: DurationArg,
     /// How long a queue's preferred leader must be in sync before leadership moves to it
@@ -197,6 +197,19 @@ pub struct TimingSettings {
     /// A higher value keeps leadership from bouncing when a broker is flapping.
     #[arg(long, value_name = "TIME", env = "BELLWETHER_LEADER_SETTLE", default_value_t = DurationArg(Timing::default().leader_settle))]
     pub leader_settle: DurationArg,
+    /// How much slower than its peers a broker may be before it gives up its leaderships and leaves
+    /// the ISRs; `0s` turns this off
+    ///
+    /// A broker's delay is a round trip to it plus one sync. A slow broker's delay is also more than
+    /// three times its peers'. Raise it if one broker is far away or has a slower disk on purpose.
+    #[arg(long, value_name = "TIME", env = "BELLWETHER_SLOW_BROKER_THRESHOLD", default_value_t = DurationArg(Timing::default().slow_broker_threshold))]
+    pub slow_broker_threshold: DurationArg,
+    /// How long a slow broker must be fast again before it rejoins the ISRs
+    ///
+    /// Each relapse doubles the probation, up to 60 times this value. A lower value restores
+    /// redundancy sooner, but lets an unsteady broker slow the cluster more often.
+    #[arg(long, value_name = "TIME", env = "BELLWETHER_SLOW_BROKER_PROBATION", default_value_t = DurationArg(Timing::default().slow_broker_probation))]
+    pub slow_broker_probation: DurationArg,
     /// Leader lease duration: how long an isolated leader may keep delivering, and how long its
     /// successor waits before delivering
     ///
@@ -405,6 +418,8 @@ impl TimingSettings {
             session_timeout: std::time::Duration::from_millis(self.session_timeout_ms),
             lag_limit: self.lag_limit.0,
             leader_settle: self.leader_settle.0,
+            slow_broker_threshold: self.slow_broker_threshold.0,
+            slow_broker_probation: self.slow_broker_probation.0,
             lease: self.promise.0,
             drain_timeout: self.drain_timeout.0,
             replace_after: self.replace_after.0,

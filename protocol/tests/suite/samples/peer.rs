@@ -70,6 +70,17 @@ pub fn peer_frames() -> Vec<(&'static str, PeerFrame)> {
         ),
         ("Committed", PeerFrame::Committed(vec![(queue, epoch, at)])),
         ("Durable", PeerFrame::Durable(vec![(queue, epoch, end)])),
+        (
+            "Probe",
+            PeerFrame::Probe {
+                token: 9,
+                comparison: Some(DelayComparison {
+                    yours: PeerDelay { round_trip_us: 90, sync_us: 120 },
+                    others: PeerDelay { round_trip_us: 80, sync_us: 7 },
+                }),
+            },
+        ),
+        ("ProbeReply", PeerFrame::ProbeReply { token: 9, wall_ms: 100, sync_us: 120 }),
         ("PromiseAsk", PeerFrame::PromiseAsk { number: 9 }),
         ("Promise", PeerFrame::Promise { number: 9 }),
         ("PositionAsk", PeerFrame::PositionAsk(vec![queue])),

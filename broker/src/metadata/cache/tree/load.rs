@@ -92,7 +92,7 @@ impl Tree {
                 rack: record.rack.clone(),
                 replicas: load.replicas,
                 leaders: load.leaders,
-                may_lead: drain.is_none(),
+                may_lead: drain.is_none() && record.slow.is_none(),
             });
         }
         candidates

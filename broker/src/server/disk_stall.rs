@@ -2,8 +2,6 @@
 //! for a third of the session timeout, the broker resigns its leaderships while it still can. It
 //! accepts none until the disk has been healthy for three times that long.
 
-mod announce;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,12 +11,11 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::announce::Condition;
 use crate::http::{Health, HealthIssue};
 use crate::shard::Shards;
 use crate::shard::input::ShardInput;
 use crate::telemetry::metrics::Metrics;
-
-pub(crate) use announce::{DiskStatus, announce};
 
 /// The stall timeout is the session timeout divided by this: short enough for elections to finish
 /// before the session would expire, and long enough to tolerate a slow sync on a busy disk.
@@ -37,7 +34,7 @@ pub(crate) struct StallContext {
     pub metrics: Arc<Metrics>,
     pub health: Arc<Health>,
     /// Published to other brokers: stalled from detection until recovery, and full while it is.
-    pub disk_status: watch::Sender<DiskStatus>,
+    pub disk_status: watch::Sender<Condition>,
 }
 
 /// Runs the stall detector until `stop`.

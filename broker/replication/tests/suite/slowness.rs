@@ -1,0 +1,128 @@
+//! Slow-broker detection, in a cluster of observers and judges that exchange probes.
+
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::peer::PeerDelay;
+use bellwether_replication::{Judge, Observer, SlownessLimits};
+
+/// A broker's share of each round trip, and its sync, in milliseconds.
+type Speed = (u32, u32);
+
+const FAST: Speed = (0, 1);
+const SLOW_DISK: Speed = (0, 200);
+const NOBODY: [usize; 0] = [];
+
+struct Cluster {
+    now: Instant,
+    limits: SlownessLimits,
+    brokers: [(Observer, Judge); 5],
+}
+
+impl Cluster {
+    fn new() -> Cluster {
+        let (threshold, probation) = (Duration::from_millis(20), Duration::from_secs(10));
+        let limits = SlownessLimits { threshold, probation };
+        Cluster { now: Instant::now(), limits, brokers: Default::default() }
+    }
+
+    /// Runs the first `speeds.len()` brokers, and returns those that are then judged slow.
+    fn run(&mut self, seconds: f64, speeds: &[Speed]) -> Vec<usize> {
+        for _ in 0..(seconds * 10.0) as u32 {
+            self.now += Duration::from_millis(100);
+            for from in 0..speeds.len() {
+                for to in (0..speeds.len()).filter(|to| *to != from) {
+                    self.probe(from, to, speeds);
+                }
+                let other_is_slow = self.slow().iter().any(|slow| *slow != from);
+                self.brokers[from].1.poll(self.now, self.limits, speeds.len() - 1, other_is_slow);
+            }
+        }
+        self.slow()
+    }
+
+    fn probe(&mut self, from: usize, to: usize, speeds: &[Speed]) {
+        let round_trip_us = 100 + (speeds[from].0 + speeds[to].0) * 1_000;
+        let (observer, peer) = (&mut self.brokers[from].0, BrokerId(to as u32));
+        observer.record(self.now, peer, PeerDelay { round_trip_us, sync_us: speeds[to].1 * 1_000 });
+        if let Some(comparison) = observer.compare(self.now, peer, speeds[from].1 * 1_000) {
+            self.brokers[to].1.record(self.now, BrokerId(from as u32), comparison);
+        }
+    }
+
+    fn slow(&self) -> Vec<usize> {
+        (0..5).filter(|broker| self.brokers[*broker].1.evidence().is_some()).collect()
+    }
+}
+
+#[test]
+fn slow_disk_and_slow_links_are_named_with_their_evidence() {
+    let mut cluster = Cluster::new();
+    cluster.run(2.0, &[FAST; 5]);
+    assert_eq!(cluster.run(3.0, &[SLOW_DISK, FAST, FAST, FAST, FAST]), [0]);
+    let evidence = cluster.brokers[0].1.evidence();
+    assert_eq!(evidence, Some("its syncs take 200 ms, against 1 ms on its peers"));
+    assert_eq!(cluster.brokers[0].1.excess_delay(), Duration::from_millis(199));
+    assert_eq!(cluster.run(3.0, &[SLOW_DISK, (50, 1), FAST, FAST, FAST]), [0, 1]);
+    assert!(cluster.brokers[1].1.evidence().unwrap().contains("delays replies by 51 ms"));
+}
+
+#[test]
+fn only_a_much_slower_minority_is_judged_slow() {
+    for speeds in [
+        &[SLOW_DISK; 3][..],
+        &[(100, 1); 3],
+        &[SLOW_DISK, SLOW_DISK, FAST],
+        &[SLOW_DISK, SLOW_DISK, SLOW_DISK, FAST, FAST],
+        &[SLOW_DISK, FAST],
+        &[(10, 1), FAST, FAST],
+        &[SLOW_DISK, (0, 100), (0, 100)],
+    ] {
+        assert_eq!(Cluster::new().run(30.0, speeds), NOBODY, "{speeds:?}");
+    }
+}
+
+#[test]
+fn occasional_pauses_cause_no_verdict() {
+    let mut cluster = Cluster::new();
+    for _ in 0..10 {
+        cluster.run(0.3, &[(900, 900), FAST, FAST]);
+        assert_eq!(cluster.run(3.0, &[FAST; 3]), NOBODY);
+    }
+}
+
+#[test]
+fn probation_doubles_with_each_relapse_up_to_a_limit_and_resets_after_long_service() {
+    let mut cluster = Cluster::new();
+    let probations = [10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 600.0, 600.0, 10.0];
+    for (relapse, probation) in probations.into_iter().enumerate() {
+        cluster.run(if relapse == 8 { 601.0 } else { 1.0 }, &[FAST; 3]);
+        cluster.run(30.0, &[SLOW_DISK, FAST, FAST]);
+        assert_eq!(cluster.run(probation, &[FAST; 3]), [0], "relapse {relapse}");
+        assert_eq!(cluster.run(1.5, &[FAST; 3]), NOBODY, "relapse {relapse}");
+    }
+}
+
+#[test]
+fn recovered_broker_returns_early_when_another_becomes_slow() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.run(3.0, &[SLOW_DISK, FAST, FAST]), [0]);
+    assert_eq!(cluster.run(3.5, &[FAST, SLOW_DISK, FAST]), [1]);
+}
+
+#[test]
+fn verdict_follows_the_brokers_speed_after_a_peer_has_died() {
+    let mut cluster = Cluster::new();
+    cluster.run(3.0, &[SLOW_DISK, FAST, FAST]);
+    assert_eq!(cluster.run(30.0, &[SLOW_DISK, FAST]), [0]);
+    assert_eq!(cluster.run(12.0, &[FAST; 2]), NOBODY);
+}
+
+#[test]
+fn zero_threshold_ends_a_verdict_and_prevents_the_next() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.run(3.0, &[SLOW_DISK, FAST, FAST]), [0]);
+    cluster.limits.threshold = Duration::ZERO;
+    assert_eq!(cluster.run(0.1, &[SLOW_DISK, FAST, FAST]), NOBODY);
+    assert_eq!(cluster.run(30.0, &[SLOW_DISK, FAST, FAST]), NOBODY);
+}
