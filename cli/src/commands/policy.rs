@@ -1,11 +1,15 @@
 //! `bellwether policy`: manages policies, which apply options to queues and exchanges by name
 //! pattern.
 
+use bellwether_broker::names::QueueKind;
 use bellwether_client::{
-    Client, ExchangeName, ManageError, Policy, PolicyDetails, PolicyName, PolicyOptions, RoutingKey,
+    Client, ExchangeName, ManageError, Policy, PolicyDetails, PolicyName, PolicyOptions, Put,
+    RoutingKey,
 };
 use bellwether_coordinator::users::Pattern;
-use bellwether_definitions::policy::definition;
+use bellwether_definitions::pattern;
+use bellwether_definitions::policy::{definition, parse};
+use bellwether_protocol::stream::interval_text;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
@@ -42,7 +46,7 @@ enum PolicyCommand {
 #[command(
     after_help = "If several policies match a name, only the one with the highest priority applies.\n\
          A queue's declared options override its policy; if both set a limit, the smaller one \
-         applies."
+         applies. A policy for streams overrides their declared retention."
 )]
 struct SetArgs {
     /// Policy name
@@ -57,17 +61,57 @@ struct SetArgs {
     /// For exchanges: the alternate exchange, which receives the messages that match no binding
     #[arg(long, value_name = "EXCHANGE")]
     alternate: Option<ExchangeName>,
+    /// Set the retention of streams, with --max-age and --max-bytes, and leave queues alone. Implied
+    /// by --max-age, and by --max-bytes alone if the pattern is a stream's name
+    #[arg(long)]
+    streams: bool,
+    /// For streams: remove messages that are older than this, such as 7d
+    #[arg(long, value_name = "TIME")]
+    max_age: Option<DurationArg>,
 }
 
 impl SetArgs {
-    fn policy(self) -> Policy {
+    /// The policy for streams, if one is meant. A broad pattern never implies it, because a length
+    /// limit for queues must not cut the history of a stream.
+    fn stream_policy(&self, streams: &[&str]) -> Result<Option<PolicyDetails>, Failure> {
+        let mut others = self.policy().options;
+        let max_bytes = others.limits.max_bytes.take();
+        let is_retention =
+            others == PolicyOptions::default() && (max_bytes.is_some() || self.max_age.is_some());
+        let is_named = is_retention && streams.contains(&self.pattern.as_str());
+        if !self.streams && self.max_age.is_none() && !is_named {
+            return Ok(None);
+        }
+        if !is_retention || max_bytes == Some(0) || self.max_age.is_some_and(|age| age.0.is_zero())
+        {
+            return Err(Failure::usage(
+                "a policy for streams takes a positive --max-age, --max-bytes or both, and no other option",
+            ));
+        }
+        let max_age = self.max_age.map(|age| interval_text(age.as_millis().div_ceil(1_000)));
+        let keys = [("max-age", json!(max_age)), ("max-length-bytes", json!(max_bytes))];
+        let body = json!({
+            "pattern": pattern::from_native(&self.pattern),
+            "apply-to": "streams",
+            "priority": self.priority,
+            "definition": keys.into_iter().filter(|(_, value)| !value.is_null()).collect::<Value>(),
+        });
+        Ok(Some(parse(self.name.as_str(), &body).map_err(Failure::usage)?.details))
+    }
+
+    fn policy(&self) -> Policy {
         let options = PolicyOptions {
             limits: self.limits.limits(),
             dead_letters: self.limits.dead_letters(),
             expires_ms: self.limits.expires_ms(),
-            alternate: self.alternate,
+            alternate: self.alternate.clone(),
         };
-        Policy { name: self.name, pattern: self.pattern, priority: self.priority, options }
+        Policy {
+            name: self.name.clone(),
+            pattern: self.pattern.clone(),
+            priority: self.priority,
+            options,
+        }
     }
 }
 
@@ -76,17 +120,30 @@ pub async fn run(args: PolicyArgs) -> Result<(), Failure> {
     let client = args.client.client().await?;
     let json = args.client.json;
     match args.command {
-        PolicyCommand::Set(args) => set(&client, args.policy(), json).await,
+        PolicyCommand::Set(args) => set(&client, &args, json).await,
         PolicyCommand::Delete { name } => delete(&client, &name, json).await,
         PolicyCommand::List => list(&read_details(&client).await?, json),
     }
 }
 
 /// Sets the policy and reports how many names its pattern matches.
-async fn set(client: &Client, policy: Policy, json: bool) -> Result<(), Failure> {
+async fn set(client: &Client, args: &SetArgs, json: bool) -> Result<(), Failure> {
+    let policy = args.policy();
     let pattern = Pattern::new(&policy.pattern).map_err(Failure::usage)?;
-    let queues = client.queues().await?;
-    let queues: Vec<&str> = queues.iter().map(|queue| queue.name.as_str()).collect();
+    let all = client.queues().await?;
+    let names = |is_stream: bool| -> Vec<&str> {
+        let kind = all.iter().filter(|queue| QueueKind::of(queue.id).is_stream() == is_stream);
+        kind.map(|queue| queue.name.as_str()).collect()
+    };
+    let stream_policy = args.stream_policy(&names(true))?;
+    let for_streams = stream_policy.is_some();
+    let queues = names(for_streams);
+    if !for_streams
+        && policy.options.limits.max_bytes.is_some()
+        && names(true).iter().any(|name| pattern.permits(name))
+    {
+        print_warning("this policy does not apply to streams; set their retention with --streams");
+    }
     // Only a policy with an alternate exchange applies to exchanges.
     let has_alternate = policy.options.alternate.is_some();
     let exchanges = if has_alternate { client.exchanges().await? } else { Vec::new() };
@@ -95,11 +152,16 @@ async fn set(client: &Client, policy: Policy, json: bool) -> Result<(), Failure>
     if let Some(warning) = warn_if_misread(&policy.pattern, &[&queues[..], &exchanges].concat()) {
         print_warning(&warning);
     }
-    client.set_policy(policy.clone()).await?;
+    match stream_policy {
+        Some(details) => client.put(Put::Policy(details)).await.map(drop)?,
+        None => client.set_policy(policy.clone()).await?,
+    }
     let matching =
         |names: &[&str]| names.iter().filter(|name| pattern.permits(name)).count() as u64;
     if json {
         let mut value = policy_json(&policy);
+        value["streams"] = for_streams.into();
+        value["max_age_ms"] = args.max_age.map(DurationArg::as_millis).into();
         value["matching_queues"] = matching(&queues).into();
         value["matching_exchanges"] = matching(&exchanges).into();
         return print_json(&value);
@@ -107,7 +169,8 @@ async fn set(client: &Client, policy: Policy, json: bool) -> Result<(), Failure>
     let share = |names: &[&str], one, many| {
         format!("{} of {}", grouped(matching(names)), counted(names.len() as u64, one, many))
     };
-    let mut matches = share(&queues, "queue", "queues");
+    let (one, many) = if for_streams { ("stream", "streams") } else { ("queue", "queues") };
+    let mut matches = share(&queues, one, many);
     if has_alternate {
         matches = format!("{matches} and {}", share(&exchanges, "exchange", "exchanges"));
     }

@@ -130,6 +130,11 @@ pub(crate) fn exported_policy(details: &PolicyDetails, host: &VirtualHost) -> Va
         definition.insert("queue-leader-locator".to_owned(), "client-local".into());
     }
     let mut row = policy::to_json(details, host);
+    let mut others = row["definition"].as_object().cloned().unwrap_or_default();
+    others.retain(|key, _| policy::is_known_key(key) && !definition.contains_key(key));
+    if !others.is_empty() {
+        row[policy::OTHER_KEYS] = others.into();
+    }
     row["definition"] = definition.into();
     row
 }

@@ -2,8 +2,10 @@
 
 use bellwether_amqp::options::{Kind, PolicySettings, Spec, integer};
 use bellwether_client::{
-    ApplyTo, ExchangeName, Policy, PolicyDetails, PolicyName, PolicyOptions, VirtualHost,
+    ApplyTo, ExchangeName, Policy, PolicyDetails, PolicyName, PolicyOptions, QueueLimits,
+    VirtualHost,
 };
+use bellwether_coordinator::records::LimitsJson;
 use serde_json::{Map, Value, json};
 
 use crate::json::{Fields, Invalid, present};
@@ -11,6 +13,14 @@ use crate::pattern;
 
 /// The only policy key for exchanges.
 const ALTERNATE: &str = "alternate-exchange";
+
+/// The field that marks a native policy, which does not apply to streams. It holds the limits that
+/// RabbitMQ's policies lack. RabbitMQ ignores the field.
+const NATIVE: &str = "bellwether_native";
+
+/// The field of an export with the keys that have no effect. They still decide to which queue types
+/// the policy applies.
+pub(crate) const OTHER_KEYS: &str = "bellwether_definition";
 
 /// A converted policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +40,8 @@ pub fn parse(name: &str, body: &Value) -> Result<ParsedPolicy, Invalid> {
     let fields = Fields::of(body)?;
     let pattern = pattern::to_native(fields.required("pattern")?)?;
     let apply_to = apply_to(fields)?;
-    let definition = fields.object("definition")?;
+    let mut definition = fields.object(OTHER_KEYS)?;
+    definition.extend(fields.object("definition")?);
     let read = options(&definition, apply_to);
     let (options, mut remarks) = read.map_err(|error| error.at("\"definition\""))?;
     let asked = fields.integer("priority")?.unwrap_or(0);
@@ -44,21 +55,41 @@ pub fn parse(name: &str, body: &Value) -> Result<ParsedPolicy, Invalid> {
     let source =
         json!({ "pattern": fields.get("pattern"), "definition": definition, "priority": asked });
     details.source = Some(source.to_string());
-    Ok(ParsedPolicy { details, remarks })
+    let native = fields.get(NATIVE).map(|limits| as_native(&details, limits)).transpose()?;
+    Ok(ParsedPolicy { details: native.flatten().unwrap_or(details), remarks })
 }
 
-/// The policy as in a definitions file. A converted policy is shown as it was given. Of a native
-/// one, the options that RabbitMQ's policies lack (priorities and retry delays) are left out.
+/// The native policy that was shown as `details`. `None` if it has been edited into something that
+/// a native policy cannot express.
+fn as_native(details: &PolicyDetails, limits: &Value) -> Result<Option<PolicyDetails>, Invalid> {
+    let limits: LimitsJson = serde_json::from_value(limits.clone())
+        .map_err(|error| Invalid(format!("{NATIVE:?} is invalid: {error}")))?;
+    let QueueLimits { max_priority, retries, .. } = limits.into();
+    let mut native = PolicyDetails::from(details.policy.clone());
+    let options = &mut native.policy.options;
+    options.limits = QueueLimits { max_priority, retries, ..options.limits };
+    let is_same = *options != PolicyOptions::default()
+        && details.apply_to == Some(implied_apply_to(options))
+        && definition(&native) == definition(details);
+    Ok(is_same.then_some(native))
+}
+
+fn implied_apply_to(options: &PolicyOptions) -> ApplyTo {
+    match (options.concerns_queues(), options.concerns_exchanges()) {
+        (true, true) => ApplyTo::All,
+        (false, true) => ApplyTo::Exchanges,
+        (_, false) => ApplyTo::Queues,
+    }
+}
+
+/// The policy as in a definitions file. A converted policy is shown as it was given.
 #[must_use]
 pub fn to_json(details: &PolicyDetails, host: &VirtualHost) -> Value {
     let PolicyDetails { policy, apply_to, source, .. } = details;
-    let options = &policy.options;
-    let apply_to =
-        apply_to.unwrap_or(match (options.concerns_queues(), options.concerns_exchanges()) {
-            (true, true) => ApplyTo::All,
-            (false, true) => ApplyTo::Exchanges,
-            (_, false) => ApplyTo::Queues,
-        });
+    let QueueLimits { max_priority, retries, .. } = policy.options.limits;
+    let own_limits = LimitsJson::from(QueueLimits { max_priority, retries, ..Default::default() });
+    let native = json!(apply_to.is_none().then_some(own_limits));
+    let apply_to = apply_to.unwrap_or(implied_apply_to(&policy.options));
     let source = source.as_deref().and_then(|source| serde_json::from_str(source).ok());
     let mut shown: Map<String, Value> = source.unwrap_or_else(|| {
         present([
@@ -71,6 +102,7 @@ pub fn to_json(details: &PolicyDetails, host: &VirtualHost) -> Value {
         ("vhost", host.as_str().into()),
         ("name", policy.name.as_str().into()),
         ("apply-to", apply_to.name().into()),
+        (NATIVE, native),
     ]));
     shown.into()
 }
@@ -153,6 +185,23 @@ mod tests {
         assert_eq!(json!(definition(&details)), json!({"message-ttl": 0, "max-length": 5}));
         let keys: Vec<_> = remarks.iter().filter_map(|remark| remark.split(' ').next()).collect();
         assert_eq!(keys, ["alternate-exchange", "ha-mode", "priority"]);
+    }
+
+    #[test]
+    fn export_and_import_keep_the_queue_types_to_which_a_policy_applies() {
+        let export = |details: &_| crate::export::exported_policy(details, &VirtualHost::default());
+        let keys = json!({"ha-mode": "all", "max-length-bytes": 5});
+        let for_classic =
+            parse("p", &json!({"pattern": "^a", "definition": keys})).unwrap().details;
+        assert_eq!(export(&for_classic)["definition"], json!({"max-length-bytes": 5}));
+        let mut native = PolicyDetails::from(for_classic.policy.clone());
+        native.policy.options.limits.max_priority = Some(3);
+        for details in [&for_classic, &native] {
+            assert_eq!(&parse("p", &export(details)).unwrap().details, details);
+        }
+        let mut edited = export(&native);
+        edited["apply-to"] = "streams".into();
+        assert_eq!(parse("p", &edited).unwrap().details.apply_to, Some(ApplyTo::Streams));
     }
 
     #[test]

@@ -1,6 +1,5 @@
 //! Combines a declaration and a policy into the options in effect.
 
-use bellwether_protocol::stream::interval_ms;
 use serde_json::Value;
 
 use super::spec::Rule;
@@ -18,7 +17,8 @@ pub fn resolve(kind: QueueType, declared: &Settings, policy: &PolicySettings) ->
         let policy_wins = match (declared.values.get(key), Spec::of_key(key).map(|spec| spec.rule))
         {
             (None, _) => !(key == key::DEAD_LETTER_KEY && keeps_own_key),
-            (Some(own), Some(Rule::Smaller)) => size(given) < size(own),
+            (Some(_), Some(Rule::PolicyOnStream)) if kind == QueueType::Stream => true,
+            (Some(own), Some(Rule::Smaller | Rule::PolicyOnStream)) => size(given) < size(own),
             (Some(_), Some(Rule::PolicyOnQuorum)) => kind == QueueType::Quorum,
             (Some(_), Some(Rule::Declared) | None) => false,
         };
@@ -42,7 +42,7 @@ pub fn default_delivery_limit(kind: QueueType, effective: &Settings) -> Option<u
 
 /// A negative limit is no limit.
 fn size(limit: &Value) -> u64 {
-    limit.as_u64().or_else(|| interval_ms(limit.as_str()?)).unwrap_or(u64::MAX)
+    limit.as_u64().unwrap_or(u64::MAX)
 }
 
 /// Disables the options that depend on a missing one, or that conflict with the queue's type.

@@ -96,6 +96,8 @@ pub(super) enum Rule {
     Declared,
     /// The policy's on a quorum queue, and otherwise the declared one.
     PolicyOnQuorum,
+    /// The policy's on a stream, and otherwise the smaller one.
+    PolicyOnStream,
 }
 
 /// One option.
@@ -149,7 +151,7 @@ pub const SPECS: &[Spec] = &[
     spec(key::MESSAGE_TTL, Kind::Count(0, TTL_MS_MAX), Rule::Smaller, Types::Queues),
     spec(key::EXPIRES, DURATION, Rule::Smaller, Types::Queues),
     spec(key::MAX_LENGTH, LENGTH, Rule::Smaller, Types::Queues),
-    spec(key::MAX_BYTES, LENGTH, Rule::Smaller, Types::All),
+    spec(key::MAX_BYTES, LENGTH, Rule::PolicyOnStream, Types::All),
     spec(key::OVERFLOW, OVERFLOWS, Rule::PolicyOnQuorum, Types::Queues),
     spec(key::DELIVERY_LIMIT, Kind::Limit, Rule::Smaller, Types::Quorum),
     spec(key::DEAD_LETTER_EXCHANGE, Kind::Exchange, Rule::Declared, Types::Queues),
@@ -159,7 +161,7 @@ pub const SPECS: &[Spec] = &[
     lenient(key::RETRY_TYPE, RETRY_TYPES, Rule::Declared, Types::Quorum),
     lenient(key::RETRY_MIN, DURATION, Rule::Declared, Types::Quorum),
     lenient(key::RETRY_MAX, DURATION, Rule::Declared, Types::Quorum),
-    lenient(key::MAX_AGE, Kind::Interval, Rule::Smaller, Types::Stream),
+    lenient(key::MAX_AGE, Kind::Interval, Rule::PolicyOnStream, Types::Stream),
     ignored("ha-mode", REPLICATED, Types::Classic),
     ignored("ha-params", REPLICATED, Types::Classic),
     ignored("ha-promote-on-failure", REPLICATED, Types::Classic),

@@ -140,6 +140,15 @@ fn stored_declarations_and_policies_resolve_as_the_table_of_rules_says() {
 }
 
 #[test]
+fn policy_lowers_and_extends_the_retention_of_a_stream() {
+    let short = object(&json!({"max-age": "1h", "max-length-bytes": 10}));
+    let long = object(&json!({"max-age": "7D", "max-length-bytes": 99}));
+    for (own, given) in [(&short, &long), (&long, &short)] {
+        assert_eq!(&resolve(QueueType::Stream, &declare(own), &put(given)).to_json(), given);
+    }
+}
+
+#[test]
 fn native_declarations_and_policies_keep_reject_publish_and_their_own_dead_letter_address() {
     let own = object(&json!({"overflow": "reject-publish", "dead-letter-exchange": "mine"}));
     let given = object(&json!({

@@ -24,7 +24,7 @@ pub struct StreamArgs {
 
 #[derive(Subcommand, Debug)]
 enum StreamCommand {
-    /// Create a stream; succeeds if it exists with the same retention
+    /// Create a stream; succeeds if it exists with the same retention. `policy set --streams` changes that
     Declare(DeclareArgs),
     /// Show the offsets that a stream retains, and each cursor with its lag
     Describe {

@@ -1,8 +1,10 @@
 //! Policies that are set and deleted through the CLI while queues are in use.
 
+use anyhow::ensure;
 use bellwether_integration_tests::driver::QueueView;
+use bellwether_integration_tests::eventually::eventually;
 
-use super::scenario::Scenario;
+use super::scenario::{Scenario, TIMEOUT};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn policy_limits_existing_queues_and_survives_a_failover() {
@@ -35,6 +37,30 @@ async fn policy_limits_existing_queues_and_survives_a_failover() {
         .await
         .expect_failure(2);
     assert!(wrong.contains("is not a valid pattern") && wrong.contains("orders-.*"), "{wrong}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_policy_for_streams_changes_their_retention() {
+    let scenario = Scenario::start().await;
+    let run = async |line: &str| scenario.run_cli(&line.split(' ').collect::<Vec<_>>()).await;
+    let limit_becomes = async |bytes: u64| {
+        let has_limit = async || {
+            let described = scenario.driver.client().queues().await?;
+            ensure!(described[0].limits.max_bytes == Some(bytes), "{described:?}");
+            Ok(())
+        };
+        eventually("the stream has its limit", TIMEOUT, has_limit).await.unwrap();
+    };
+    run("stream declare events --max-bytes 2KiB").await.expect_success();
+    run("policy set cap .* --max-bytes 1 --priority 9").await.expect_success();
+    run("policy set keep ev.* --streams --max-bytes 1MiB").await.expect_success();
+    limit_becomes(1 << 20).await;
+    run("policy set keep events --max-bytes 1KiB").await.expect_success();
+    limit_becomes(1 << 10).await;
+    run("policy delete keep").await.expect_success();
+    limit_becomes(2 << 10).await;
+    let refused = run("policy set keep events --max-age 1d --max-length 5").await.expect_failure(2);
+    assert!(refused.contains("no other option"), "{refused}");
 }
 
 impl Scenario {

@@ -41,6 +41,7 @@ export function openPolicy(policy) {
         "apply-to": read(form, "apply-to"),
         priority: Number(read(form, "priority")),
         definition: { ...readOptions(form, ""), ...readPairs(read(form, "other")) },
+        bellwether_native: policy?.bellwether_native,
       });
       return ["Saved policy ", name(title), "."];
     },
