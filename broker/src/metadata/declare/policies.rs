@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::queues::{RACES_MAX, create, raced};
+use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
 use super::{Declarations, auto_delete, exchanges, queue_limits};
 use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
@@ -146,7 +147,7 @@ impl Declarations {
         details: PolicyDetails,
         dry_run: bool,
     ) -> Result<PutOutcome, ErrorBody> {
-        let details = checked(details)?;
+        let (details, at_start) = (checked(details)?, self.host_at_start(host));
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let is_extended = Pattern::new(&details.policy.pattern).is_ok_and(|it| it.is_extended());
         if is_extended || details.apply_to.is_some() || details.source.is_some() {
@@ -160,7 +161,7 @@ impl Declarations {
             let policy = &details.policy;
             info!(policy = %policy.name, virtual_host = %host, pattern = policy.pattern, "setting a policy");
         }
-        self.change_policies(host, &Change::Set(Box::new(details)), dry_run, deadline).await
+        self.change_policies(at_start, &Change::Set(Box::new(details)), dry_run, deadline).await
     }
 
     /// Removes a policy. Idempotent.
@@ -174,17 +175,24 @@ impl Declarations {
     ) -> Result<(), ErrorBody> {
         info!(%policy, virtual_host = %host, "deleting a policy");
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        self.change_policies(host, &Change::Delete(policy.clone()), false, deadline).await.map(drop)
+        self.change_policies(
+            self.host_at_start(host),
+            &Change::Delete(policy.clone()),
+            false,
+            deadline,
+        )
+        .await
+        .map(drop)
     }
 
     async fn change_policies(
         &self,
-        host: &VirtualHost,
+        at_start: HostAtStart<'_>,
         change: &Change,
         dry_run: bool,
         deadline: Instant,
     ) -> Result<PutOutcome, ErrorBody> {
-        let path = &paths::policies(host);
+        let path = &paths::policies(at_start.host);
         let next = |session: Arc<dyn Coordinator>| async move {
             // Another broker may have just changed the policies.
             session.sync().await?;
@@ -197,8 +205,10 @@ impl Declarations {
                 None => (None, PutOutcome::Unchanged),
             };
             if let Some(write) = write.filter(|_| !dry_run)
-                && self.decide(vec![write], deadline, done).await? != Decision::Done
+                && self.decide([vec![write], at_start.checks()].concat(), deadline, done).await?
+                    != Decision::Done
             {
+                self.prepare_host_checks(at_start, deadline).await?;
                 self.create_parents(std::slice::from_ref(path)).await?;
                 continue;
             }

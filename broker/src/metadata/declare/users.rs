@@ -1,5 +1,6 @@
 //! Administrators' changes to users and their permissions.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{Coordinator, Write};
@@ -8,7 +9,7 @@ use bellwether_coordinator::records::FEATURE_LEVEL_SCHEDULES;
 use bellwether_coordinator::users::{UserChange, UserError, UserRecord};
 use bellwether_protocol::client::PutOutcome;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::names::UserName;
+use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::{ITERATIONS, RANDOM_BYTES};
 use tokio::time::Instant;
 
@@ -45,6 +46,8 @@ impl Declarations {
         dry_run: bool,
     ) -> Result<PutOutcome, ErrorBody> {
         self.check_user_change(change)?;
+        let hosts: Vec<_> =
+            granted_hosts(change).into_iter().map(|host| self.host_at_start(host)).collect();
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let path = &paths::user(user);
         let read = |session: Arc<dyn Coordinator>| async move {
@@ -82,6 +85,7 @@ impl Declarations {
                 }
             }
             let mut writes = vec![write];
+            writes.extend(hosts.iter().flat_map(|host| host.checks()));
             if keep_administrator && change.removes_administrator(present.as_ref()) {
                 // Check in the same write, so that two administrators cannot remove each other
                 // concurrently.
@@ -93,6 +97,9 @@ impl Declarations {
             };
             if dry_run || self.decide(writes, deadline, done).await? == Decision::Done {
                 break change.outcome(present.as_ref());
+            }
+            for host in &hosts {
+                self.prepare_host_checks(*host, deadline).await?;
             }
             self.create_parents(std::slice::from_ref(path)).await?;
             sent = true;
@@ -113,12 +120,7 @@ impl Declarations {
             );
             return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
         }
-        let granted = match change {
-            UserChange::SetPermissions(host, Some(_)) => Some(host),
-            UserChange::Grant(grant) => Some(&grant.virtual_host),
-            _ => None,
-        };
-        match granted.filter(|host| self.catalog.is_being_deleted(host)) {
+        match granted_hosts(change).into_iter().find(|host| self.catalog.is_being_deleted(host)) {
             Some(host) => Err(being_deleted(host, ErrorCode::NotAllowed)),
             None => Ok(()),
         }
@@ -148,6 +150,22 @@ impl Declarations {
             }
         }
         Err(refused(UserError::LastAdministrator(user.clone())))
+    }
+}
+
+/// The virtual hosts in which the change stores permissions.
+fn granted_hosts(change: &UserChange) -> BTreeSet<&VirtualHost> {
+    match change {
+        UserChange::SetPermissions(host, Some(_)) => [host].into(),
+        UserChange::Grant(grant) => [&grant.virtual_host].into(),
+        UserChange::Put(update) => update.set_topics.iter().map(|one| &one.virtual_host).collect(),
+        UserChange::Add { .. }
+        | UserChange::SetPassword(_)
+        | UserChange::SetTags(_)
+        | UserChange::Delete
+        | UserChange::SetPermissions(_, None)
+        | UserChange::ForgetHost(_)
+        | UserChange::AddScramKeys { .. } => BTreeSet::new(),
     }
 }
 

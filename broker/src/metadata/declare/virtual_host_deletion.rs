@@ -8,6 +8,7 @@
 //! - The last write also removes the directories of queue names and exchanges, and fails unless
 //!   they are empty. A declaration that was in flight is therefore deleted too, or finds them
 //!   missing and fails in [`Declarations::create_parents_in`].
+//! - Policies and permissions are stored elsewhere, so their writes include [`HostAtStart::checks`].
 
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ use tracing::info;
 use super::Declarations;
 use super::queues::{RACES_MAX, create, raced};
 use super::writes::Decision;
+use crate::auth::being_deleted;
 use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
 
 /// What a deletion has to do next.
@@ -41,10 +43,25 @@ pub enum DeletionStep {
 /// A virtual host as the cache showed it when a declaration began.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::metadata) struct HostAtStart<'a> {
-    host: &'a VirtualHost,
+    pub host: &'a VirtualHost,
     users_version: u64,
     /// It had a document or a marker. A paused broker may see them vanish, and nothing in between.
     was_added: bool,
+}
+
+impl HostAtStart<'_> {
+    /// The steps that make a write fail during and after a deletion of the virtual host. After a
+    /// refusal, call [`Declarations::prepare_host_checks`].
+    pub fn checks(&self) -> Vec<Write> {
+        if *self.host == VirtualHost::default() {
+            return Vec::new();
+        }
+        let remains = Write::Check { path: paths::names_in(self.host), version: Version(0) };
+        [remains]
+            .into_iter()
+            .chain(Write::absent(paths::virtual_host_deletion(self.host)))
+            .collect()
+    }
 }
 
 impl Declarations {
@@ -66,6 +83,25 @@ impl Declarations {
         self.check_host_remains(at_start, deadline).await?;
         self.create_parents(paths).await?;
         self.check_host_remains(at_start, deadline).await
+    }
+
+    /// Creates the directories that [`HostAtStart::checks`] needs, unless the virtual host is being
+    /// deleted or was deleted since the request began.
+    pub(in crate::metadata) async fn prepare_host_checks(
+        &self,
+        at_start: HostAtStart<'_>,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        let host = at_start.host;
+        if *host == VirtualHost::default() {
+            return Ok(());
+        }
+        self.catalog.catch_up(deadline).await?;
+        if self.catalog.is_being_deleted(host) {
+            return Err(being_deleted(host, ErrorCode::NotAllowed));
+        }
+        let children = [paths::names_in(host).child("any"), paths::virtual_host_deletion(host)];
+        self.create_parents_in(at_start, &children, deadline).await
     }
 
     async fn check_host_remains(

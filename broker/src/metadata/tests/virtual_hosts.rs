@@ -152,3 +152,28 @@ async fn slow_declaration_does_not_recreate_a_deleted_host() {
     assert_eq!(refused.code, ErrorCode::NotAllowed);
     assert!(!catalog.virtual_host_exists(&host));
 }
+
+/// G8: each request has begun when the deletion runs from start to end.
+#[tokio::test]
+async fn slow_policy_or_grant_does_not_recreate_a_deleted_host() {
+    let (world, host, user) = (TestBroker::new().await, shop(), ann());
+    let declarations = &world.declarations;
+    declarations.put_virtual_host(&host, None, false).await.unwrap();
+    let added = UserChange::Put(AccountUpdate::new(ann()));
+    declarations.change_user(&user, &added, true).await.unwrap();
+    let options = PolicyOptions { expires_ms: Some(60_000), ..PolicyOptions::default() };
+    let name = PolicyName::new("p").unwrap();
+    let policy = Policy { name, pattern: "x".into(), priority: 0, options };
+    let grant = grant(shop());
+    let mut setting = std::pin::pin!(declarations.set_policy(&host, policy));
+    let mut granting = std::pin::pin!(declarations.change_user(&user, &grant, true));
+    assert!(
+        futures::poll!(&mut setting).is_pending() && futures::poll!(&mut granting).is_pending()
+    );
+
+    assert_eq!(declarations.begin_virtual_host_deletion(&host).await, Ok(true));
+    assert_eq!(step(&world).await, DeletionStep::Finished);
+    assert_eq!(setting.await.unwrap_err().code, ErrorCode::NotAllowed);
+    assert_eq!(granting.await.unwrap_err().code, ErrorCode::NotAllowed);
+    assert!(!world.catalog.virtual_host_exists(&host));
+}
