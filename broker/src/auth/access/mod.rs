@@ -17,6 +17,7 @@ use bellwether_protocol::client::{
     AmqpRequest, AttachConsumerWith, Browse, DeadLetters, Destination, ExchangeKind,
     ExchangeOptions, Request, UserTag, tag,
 };
+use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, UserName, VirtualHost};
 
@@ -174,6 +175,7 @@ impl Rights {
             Request::QueueCondition { queue }
             | Request::Stats(StatsRequest::Queue { queue })
             | Request::ReplicaStatus { queue, count: false, .. }
+            | Request::BrokerConditions { queue: Some(queue), .. }
             | Request::Elections { queue: Some(queue), .. } => match self.can_see(queue.as_str()) {
                 true => Ok(()),
                 false => self.may_read(queue),
@@ -191,6 +193,7 @@ impl Rights {
             Request::ClusterStatus
             | Request::Plan
             | Request::MoveProgress
+            | Request::BrokerConditions { queue: None, .. }
             | Request::Stuck { .. }
             | Request::Elections { queue: None, .. }
             | Request::CountObjects
@@ -247,12 +250,20 @@ impl Rights {
         }
     }
 
-    /// Checks that the user may consume from a queue.
+    /// Checks that the user may consume from a queue, or manage a delayed exchange's messages.
     ///
     /// # Errors
     /// [`ErrorCode::AccessRefused`], naming the missing permission.
     pub fn may_read(&self, queue: &QueueName) -> Result<(), ErrorBody> {
-        self.check_permission(Operation::Read, Resource::Queue(queue.as_str()))
+        let own = self.check_permission(Operation::Read, Resource::Queue(queue.as_str()));
+        let Some(exchange) = exchange_of_delay_queue(queue.as_str()) else { return own };
+        // Topic permissions cover only some of a delayed exchange's messages.
+        if own.is_ok() || self.depends_on_key(&exchange) {
+            return own;
+        }
+        // Every subscriber may read the exchange, so cancelling its messages takes more than that.
+        self.may_read_named(ResourceKind::Exchange, exchange.as_str())?;
+        self.may_write(ResourceKind::Exchange, exchange.as_str())
     }
 
     /// Checks that the user may declare a queue with this dead-letter routing.

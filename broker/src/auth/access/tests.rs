@@ -85,6 +85,7 @@ fn needs(request: &Request) -> Needs {
         | Request::QueueCondition { .. }
         | Request::Stats(StatsRequest::Queue { .. })
         | Request::ReplicaStatus { count: false, .. }
+        | Request::BrokerConditions { queue: Some(_), .. }
         | Request::Elections { queue: Some(_), .. } => PatternsOrTag(["", "", "q"]),
         Request::Drain { .. }
         | Request::Retire { .. }
@@ -105,6 +106,7 @@ fn needs(request: &Request) -> Needs {
         Request::ClusterStatus
         | Request::Plan
         | Request::MoveProgress
+        | Request::BrokerConditions { queue: None, .. }
         | Request::Stuck { .. }
         | Request::ListDefinitions { .. }
         | Request::Amqp(AmqpRequest::ListDeclarations { .. })
@@ -275,6 +277,8 @@ fn requests() -> Vec<Request> {
         Request::DetachConsumer { consumer },
         Request::Plan,
         Request::MoveProgress,
+        Request::BrokerConditions { queue: None, limit: 1 },
+        Request::BrokerConditions { queue: Some(q()), limit: 1 },
         Request::Stuck { suppose: None, limit: 1 },
         Request::Browse(Browse {
             queue: q(),
@@ -294,7 +298,7 @@ fn requests() -> Vec<Request> {
 fn each_request_is_denied_by_default_and_allowed_by_exactly_its_permissions() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 59, "add new request kinds to `requests()` and update this count");
+    assert_eq!(kinds.len(), 60, "add new request kinds to `requests()` and update this count");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()
@@ -454,4 +458,19 @@ fn the_suggested_permit_command_adds_the_name_and_keeps_the_other_permissions() 
     let text = access.may_publish(&exchange(""), &key("b.c")).unwrap_err().message;
     let words = shlex::split(text.split('`').nth(1).unwrap()).unwrap();
     assert_eq!(words, ["bellwether", "user", "permit", "--write", r"b\.c|a.*", "--read", "r", "u"]);
+}
+
+#[test]
+fn reading_and_writing_a_delayed_exchange_suffices_to_manage_its_messages() {
+    let waiting = queue("amq.bellwether.delayed.app.later");
+    for (write, read, is_allowed) in [
+        ("app.*", "app.*", true),
+        ("", "app.*", false),
+        ("app.*", "", false),
+        ("other", "other", false),
+        ("", "amq.bellwether.*", true),
+    ] {
+        let access = access(user(&[], Some(["", write, read])));
+        assert_eq!(access.rights().may_read(&waiting).is_ok(), is_allowed, "{write:?}, {read:?}");
+    }
 }

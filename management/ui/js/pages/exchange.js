@@ -69,7 +69,8 @@ async function load(vhost, name, signal) {
   ]);
   const showsScheduled =
     exchange.type === DELAYED_TYPE &&
-    (await loadAccess(vhost, DELAY_QUEUE_PREFIX + name, signal)).read;
+    ((access.read && access.write) ||
+      (await loadAccess(vhost, DELAY_QUEUE_PREFIX + name, signal)).read);
   const scheduled =
     showsScheduled && (await loadScheduled({ kind: "exchanges", vhost, name }, signal));
   return { exchange: { ...exchange, name }, access, outgoing, incoming, scheduled };
