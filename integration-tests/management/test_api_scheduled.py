@@ -28,6 +28,22 @@ class ScheduledApi(ScheduleTest):
         self.assertIsNone(last["next"])
         self.assert_due(self.browse("paged")["items"][0], now_ms + 3 * HOUR_MS)
 
+    def test_messages_that_are_not_due_are_counted_apart(self):
+        self.declare("reminders")
+        self.schedule("reminders", "later", delay_ms=HOUR_MS)
+        self.schedule("reminders", "much later", delay_ms=2 * HOUR_MS)
+        self.publish("reminders", "now")
+
+        def counts():
+            queue = self.http.get("/api/queues/%2F/reminders").json
+            return [queue.get(key) for key in ["messages", "messages_ready", "messages_delayed"]]
+
+        def totals():
+            return self.http.get("/api/overview").json["queue_totals"]
+
+        eventually("only the due message is ready", lambda: counts() == [1, 1, 2])
+        eventually("the totals agree", lambda: totals().get("messages_delayed", 0) >= 2)
+
     def test_only_released_messages_are_delivered(self):
         self.declare("changed")
         for body in ["a", "b", "c", "d"]:

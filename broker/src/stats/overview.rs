@@ -12,6 +12,7 @@ use super::meters::EXCHANGES_MAX;
 use super::snapshot::{BrokerPart, Row, Snapshot};
 use super::{Statistics, history};
 use crate::auth::Rights;
+use crate::names::QueueKind;
 
 impl Statistics {
     pub(super) async fn overview(&self, rights: &Rights, only: Option<&VirtualHost>) -> Overview {
@@ -108,7 +109,11 @@ fn add_queue(totals: &mut Totals, row: &Row) {
         return;
     };
     totals.consumers += u64::from(activity.consumers);
-    totals.ready += activity.ready;
+    match QueueKind::of(row.record.summary.id).is_stream() {
+        true => totals.retained += activity.ready,
+        false => totals.ready += activity.due(),
+    }
+    totals.delayed += activity.delayed;
     totals.unacked += activity.unacked;
     totals.bytes += activity.bytes;
     totals.traffic += activity.traffic;

@@ -142,7 +142,7 @@ impl Row {
             QueueSort::Leader => summary.leader.map(|leader| Key::Number(leader.0.into())),
             QueueSort::Policy => summary.policy.as_ref().map(|policy| Key::Text(policy.as_str())),
             QueueSort::Messages => number(QueueActivity::messages),
-            QueueSort::Ready => number(|queue| queue.ready),
+            QueueSort::Ready => number(|queue| queue.due()),
             QueueSort::Unacked => number(|queue| queue.unacked),
             QueueSort::Consumers => number(|queue| queue.consumers.into()),
             QueueSort::Bytes => number(|queue| queue.bytes),

@@ -16,6 +16,7 @@ use rustc_hash::FxHashMap;
 
 use super::heads::Head;
 use super::history::{SPAN_MS, Series, add, zero};
+use crate::names::QueueKind;
 use crate::shard::statistics::LeaderSample;
 
 /// The shortest time that a rate is averaged over.
@@ -69,7 +70,11 @@ impl Tracker {
         let mut sums: BTreeMap<VirtualHost, HistoryPoint> =
             self.hosts.keys().map(|host| (host.clone(), zero(at_ms))).collect();
         for sample in samples {
-            let point = self.track(sample).tick(at_ms, elapsed, &sample.activity);
+            let mut point = self.track(sample).tick(at_ms, elapsed, &sample.activity);
+            // What a stream retains is no backlog.
+            if QueueKind::of(sample.queue).is_stream() {
+                point.ready = 0;
+            }
             if point != zero(at_ms) {
                 add(sums.entry(sample.host.clone()).or_insert_with(|| zero(at_ms)), &point);
             }
@@ -171,7 +176,7 @@ impl Tracked {
 
     fn tick(&mut self, at_ms: u64, elapsed: Duration, activity: &QueueActivity) -> HistoryPoint {
         let mut point = zero(at_ms);
-        (point.ready, point.unacked) = (activity.ready, activity.unacked);
+        (point.ready, point.unacked) = (activity.due(), activity.unacked);
         point.rates = activity.traffic.since(self.traffic[1]).rates(elapsed);
         self.traffic = [self.traffic[1], activity.traffic];
         self.ticks = Some((self.ticks.map_or(at_ms, |(first, _)| first), at_ms));
@@ -217,7 +222,15 @@ mod tests {
             (activity.traffic.published, activity.ready) = (published, published);
             let (queue, host) = (QueueId(uuid::Uuid::nil()), VirtualHost::default());
             let (term, oldest) = (self.at(term), Some(Offset(3)));
-            LeaderSample { queue, host, term, activity, oldest, lacks_sizes: false }
+            LeaderSample {
+                queue,
+                host,
+                term,
+                activity,
+                oldest,
+                lacks_sizes: false,
+                clock_offset_ms: 0,
+            }
         }
 
         fn tick(&mut self, second: u64, term: u64, published: u64) {

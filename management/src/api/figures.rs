@@ -86,7 +86,9 @@ impl<'a> History<'a> {
         if totals.queues_unknown > 0 && totals.ready == 0 && totals.unacked == 0 {
             return unknown;
         }
-        merge(self.lengths(totals.ready, totals.unacked), unknown)
+        let apart =
+            json!({ "messages_delayed": totals.delayed, "messages_retained": totals.retained });
+        merge(merge(self.lengths(totals.ready, totals.unacked), apart), unknown)
     }
 
     /// RabbitMQ samples counters, and Bellwether samples rates, so this counts back from the

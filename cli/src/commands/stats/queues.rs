@@ -33,7 +33,7 @@ type QueueColumn = Column<QueueStats>;
 
 pub const COLUMNS: [QueueColumn; 17] = [
     QueueColumn::text("QUEUE", 0, |queue| queue.summary.name.to_string()),
-    QueueColumn::figure("READY", 1, |queue| figure(queue, |now| grouped(now.ready))),
+    QueueColumn::figure("READY", 1, |queue| figure(queue, |now| grouped(now.due()))),
     QueueColumn::figure("UNACKED", 3, |queue| figure(queue, |now| grouped(now.unacked))),
     QueueColumn::figure("CONS", 3, |queue| figure(queue, |now| grouped(now.consumers.into()))),
     QueueColumn::figure("BYTES", 6, |queue| figure(queue, |now| size(now.bytes))),

@@ -183,7 +183,10 @@ async fn get(
         }
         "ack_requeue_false" | "reject_requeue_false" => {
             let rejects = mode.starts_with("reject");
-            (consume((&caller, &client), queue, count, rejects, &format).await?, counts.ready)
+            (
+                consume((&caller, &client), queue, count, rejects, &format).await?,
+                counts.ready.saturating_sub(counts.delayed),
+            )
         }
         _ => {
             let reason = "'ackmode' must be ack_requeue_true, reject_requeue_true, \

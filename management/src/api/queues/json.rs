@@ -95,14 +95,18 @@ impl Presenter {
         }
         let figures = match queue.activity {
             Some(activity) if self.has_stats => self.figures(&activity, history),
-            Some(activity) if self.has_lengths => counts(activity.ready, activity.unacked),
+            Some(activity) if self.has_lengths => merge(
+                counts(activity.due(), activity.unacked),
+                json!({ "messages_delayed": activity.delayed }),
+            ),
             _ => Value::Null,
         };
         merge(merge(shown, declaration(queue).to_json(host)), figures)
     }
 
     fn figures(&self, activity: &QueueActivity, history: Option<History<'_>>) -> Value {
-        let QueueActivity { ready, unacked, traffic, rates, oldest_at_ms, .. } = *activity;
+        let QueueActivity { unacked, traffic, rates, oldest_at_ms, .. } = *activity;
+        let ready = activity.due();
         let lengths = history.map_or(counts(ready, unacked), |one| one.lengths(ready, unacked));
         let (ready_bytes, utilisation) = (ready_bytes(activity), utilisation(activity));
         let mut figures = json!({
@@ -131,7 +135,7 @@ fn ready_bytes(activity: &QueueActivity) -> u64 {
 /// The share of the deliverable messages that consumers hold. As in RabbitMQ, it is 0 without
 /// consumers and 1 while they keep up.
 fn utilisation(activity: &QueueActivity) -> f64 {
-    match activity.ready.saturating_sub(activity.delayed) {
+    match activity.due() {
         _ if activity.consumers == 0 => 0.0,
         0 => 1.0,
         waiting => activity.unacked as f64 / activity.unacked.saturating_add(waiting) as f64,

@@ -169,7 +169,8 @@ export function confirmPurge(queue) {
         null,
         "This permanently removes ",
         amount(queue.messages_ready, "ready message"),
-        ", and any that arrive before you confirm. Scheduled messages count as ready. Messages that consumers hold stay.",
+        queue.messages_delayed ? [", ", amount(queue.messages_delayed, "delayed message")] : null,
+        ", and any that arrive before you confirm. Messages that consumers hold stay.",
       ),
     action: "Purge messages",
     danger: true,
@@ -180,10 +181,19 @@ export function confirmPurge(queue) {
   });
 }
 
+/**
+ * All the messages that a deletion removes, if their number is known.
+ * @param {import("../types.js").Lengths} lengths
+ */
+export function storedMessages({ messages, messages_delayed, messages_retained }) {
+  if (typeof messages !== "number") return null;
+  return messages + (messages_delayed ?? 0) + (messages_retained ?? 0);
+}
+
 /** @param {Queue} queue */
 export function confirmDeleteQueue(queue) {
   // If the user was told that nothing would be lost, the broker makes sure of it.
-  const guard = queue.messages === 0 ? "?if-empty=true" : "";
+  const guard = storedMessages(queue) === 0 ? "?if-empty=true" : "";
   openDialog({
     title: ["Delete queue ", name(queue.name), "?"],
     body: () =>
@@ -193,7 +203,7 @@ export function confirmDeleteQueue(queue) {
         "This permanently deletes the queue in virtual host ",
         name(queue.vhost),
         " with its bindings and ",
-        amount(queue.messages, "message"),
+        amount(storedMessages(queue), "message"),
         ", and cancels ",
         amount(queue.consumers, "consumer"),
         ".",

@@ -7,6 +7,7 @@ import { api, refuseExisting, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { scope, setQuery } from "../core/router.js";
 import { amount } from "./queues.js";
+import { storedMessages } from "./queues.js";
 
 /** @import { VirtualHost } from "../types.js" */
 
@@ -29,7 +30,7 @@ export function openNewVhost() {
 
 /** @param {VirtualHost} vhost */
 export function confirmDeleteVhost(vhost) {
-  const messages = vhost.queues_unknown ? null : vhost.messages;
+  const messages = vhost.queues_unknown ? null : storedMessages(vhost);
   openDialog({
     title: ["Delete virtual host ", name(vhost.name), "?"],
     body: () => [

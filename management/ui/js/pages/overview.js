@@ -109,11 +109,8 @@ function attention(issues, queues) {
 
 /** @param {Queue[]} queues */
 function backlogIssues(queues) {
-  // No consumer could take a delayed message yet, and it may be the oldest one. A stream keeps the
-  // messages that have been read.
-  const waiting = queues.filter(
-    (one) => one.type !== "stream" && (one.messages_ready ?? 0) > (one.messages_delayed ?? 0),
-  );
+  // A stream keeps the messages that have been read, and a delayed message may be the oldest one.
+  const waiting = queues.filter((one) => one.type !== "stream" && one.messages_ready);
   const idle = waiting.filter((queue) => queue.consumers === 0);
   const isOld = (/** @type {Queue} */ queue) => (queue.head_message_age ?? 0) > OLD_SECONDS;
   const slow = waiting.filter(
@@ -187,7 +184,8 @@ function longestQueues({ items }) {
       start,
     );
   }
-  return table(items.slice(0, LISTED), (one) => [one.vhost, one.name], [
+  const queues = items.filter((one) => one.type !== "stream");
+  return table(queues.slice(0, LISTED), (one) => [one.vhost, one.name], [
     { title: "Queue", cell: (one) => queueLink(one.vhost, one.name) },
     vhostColumn(),
     { title: "Ready", style: "number", cell: (one) => figure(one.messages_ready) },

@@ -127,9 +127,7 @@ function figures(queue) {
     ]);
   }
   /** @type {[string, string][]} */
-  const delayed = queue.messages_delayed
-    ? [["Of which delayed", count(queue.messages_delayed)]]
-    : [];
+  const delayed = queue.messages_delayed ? [["Delayed", count(queue.messages_delayed)]] : [];
   return tiles([
     ["Ready", count(queue.messages_ready)],
     ...delayed,

@@ -91,7 +91,7 @@ record! {
         ready: u64,
         /// Messages held by consumers.
         unacked: u64,
-        /// Requeued messages that wait for their retry delay.
+        /// Messages that are scheduled or wait for a retry.
         delayed: u64,
         /// Dead letters that their target queues have not stored yet.
         dead_letters_waiting: u64,
@@ -111,6 +111,12 @@ record! {
 }
 
 impl QueueActivity {
+    /// The ready messages that a consumer could take now.
+    #[must_use]
+    pub fn due(&self) -> u64 {
+        self.ready.saturating_sub(self.delayed)
+    }
+
     /// Ready plus unacked messages.
     #[must_use]
     pub fn messages(&self) -> u64 {

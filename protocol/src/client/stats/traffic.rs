@@ -122,7 +122,7 @@ record! {
     HistoryPoint {
         /// Unix milliseconds, a multiple of [`HISTORY_STEP_MS`](super::HISTORY_STEP_MS).
         at_ms: u64,
-        /// Messages waiting for a consumer.
+        /// Messages that a consumer could take. A sum leaves out streams.
         ready: u64,
         /// Messages held by consumers.
         unacked: u64,
