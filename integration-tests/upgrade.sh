@@ -8,13 +8,14 @@
 # --from REV     builds the earlier version from this revision, once: the binary is kept in target/upgrade, by its commit
 # --binary FILE  an earlier version that is built already
 # --runs N       so many times (1)
+# --build-only   prints the path of the earlier version's binary and runs no test
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 root="$here/.."
 
-from="" binary="" runs=1
+from="" binary="" runs=1 build_only=no
 usage() {
-    sed -n '2,10s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
+    sed -n '2,11s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"
 }
 while [ $# -gt 0 ]; do
     case "$1" in
@@ -27,6 +28,7 @@ while [ $# -gt 0 ]; do
         esac
         shift 2
         ;;
+    --build-only) build_only=yes; shift ;;
     --help) usage; exit 0 ;;
     *) echo "upgrade.sh: unknown argument $1" >&2; usage >&2; exit 2 ;;
     esac
@@ -60,11 +62,18 @@ if [ -n "$from" ]; then
     fi
 fi
 [ -x "$binary" ] || { echo "upgrade.sh: $binary is not a program" >&2; exit 2; }
+[ "$build_only" = no ] || { realpath "$binary"; exit 0; }
+
+selection=(--include-ignored guarantees::upgrade::)
+if [[ "$("$binary" serve --help)" != *amqp* ]]; then
+    echo "Skipping the AMQP test: the earlier version has no AMQP port"
+    selection+=(--skip amqp_clients)
+fi
 
 echo "Building this version"
 cargo build --quiet --release --locked --manifest-path "$root/Cargo.toml" -p bellwether-cli
 export BELLWETHER_OLD_BIN="$binary" BELLWETHER_BIN="$target/release/bellwether"
 echo "From $("$binary" --version) to $("$BELLWETHER_BIN" --version), and back"
 for ((run = 1; run <= runs; run++)); do
-    cargo test --quiet --manifest-path "$root/Cargo.toml" -p bellwether-integration-tests --test suite guarantees::upgrade::
+    cargo test --quiet --manifest-path "$root/Cargo.toml" -p bellwether-integration-tests --test suite -- "${selection[@]}"
 done

@@ -211,11 +211,8 @@ fn the_unit_starts_the_packaged_binary_and_waits_for_a_handover() {
 }
 
 #[test]
+#[ignore = "needs systemd-analyze; ./test.sh runs it where that is installed"]
 fn systemd_finds_nothing_wrong_with_the_unit() {
-    if Process::new("systemd-analyze").arg("--version").output().is_err() {
-        eprintln!("systemd-analyze is not installed: skipping unit verification");
-        return;
-    }
     let dir = tempfile::tempdir().unwrap();
     // The unit's executable must exist, so substitute the test binary.
     let program = std::env::current_exe().unwrap();
@@ -228,6 +225,7 @@ fn systemd_finds_nothing_wrong_with_the_unit() {
     let about_it: Vec<&str> =
         stderr.lines().filter(|line| line.contains("bellwether.service")).collect();
     assert!(about_it.is_empty(), "{about_it:#?}");
+    assert!(verified.status.success(), "{stderr}");
 }
 
 #[test]

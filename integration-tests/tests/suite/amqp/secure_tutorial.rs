@@ -72,6 +72,8 @@ async fn secure_cluster_of_the_tutorial_survives_a_killed_leader() -> Result<()>
     let documented = [2281, 7400, 7401, 7402, 7410, 7411, 7412, 5672, 5673, 5674];
     let ports: Vec<Port> = documented.iter().map(|_| Port::take()).collect::<Result<_>>()?;
     let mut shell = Command::new("bash");
+    // Preparing segments would write 640 MiB per broker, and delay the syncs of other tests.
+    shell.env("BELLWETHER_PREPARE_BYTES", "0");
     for (documented, port) in documented.iter().zip(&ports) {
         shell.env(format!("PORT_{documented}"), port.number().to_string());
         script = script.replace(&format!(":{documented}"), &format!(":$PORT_{documented}"));

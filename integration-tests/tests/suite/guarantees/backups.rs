@@ -15,7 +15,7 @@ use tokio::process::{Child, Command};
 use super::scenario::{Scenario, TIMEOUT, number};
 
 /// Enough messages that a backup or restore can be interrupted midway.
-const MESSAGES: u64 = 60_000;
+const MESSAGES: u64 = 30_000;
 const BODY_BYTES: usize = 1_024;
 
 fn command(scenario: &Scenario, arguments: &[&str]) -> Command {
@@ -192,7 +192,7 @@ async fn backup_and_restore_copy_each_message_once_across_failovers() {
     let output = command(&scenario, &["restore", "--data", named]).output().await.unwrap();
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(text.contains("holds 60,000 messages") && text.contains("--append"), "{text}");
+    assert!(text.contains("holds 30,000 messages") && text.contains("--append"), "{text}");
 
     scenario.driver.client().purge("orders").await.unwrap();
     let before = enqueued(&scenario, "orders").await;

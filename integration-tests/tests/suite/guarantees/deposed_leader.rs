@@ -8,7 +8,7 @@ use bellwether_protocol::client::{BrokerFrame, ClientFrame, Request, Settle, Set
 use bellwether_protocol::ids::ConsumerHandle;
 use bellwether_protocol::names::QueueName;
 
-use super::scenario::Scenario;
+use super::scenario::{Scenario, TIMEOUT};
 
 const CONSUMER: ConsumerHandle = ConsumerHandle(1);
 /// Longer than a loaded broker needs to answer a settle.
@@ -32,9 +32,13 @@ async fn deposed_leader_delivers_nothing_and_confirms_no_settle_when_it_resumes(
         priority: 0,
     };
     let mut frames = wire.ask(attach).await.unwrap();
-    frames.extend(wire.until_quiet(Duration::from_millis(500)).await);
+    let count = |frames: &[BrokerFrame]| -> u64 {
+        delivered(frames).iter().map(|range| range.count()).sum()
+    };
+    let early = count(&frames);
+    frames.extend(wire.until(TIMEOUT, |more| early + count(more) >= 10).await.unwrap());
     let held = delivered(&frames);
-    assert_eq!(held.iter().map(|range| range.count()).sum::<u64>(), 10, "{frames:?}");
+    assert_eq!(count(&frames), 10, "{frames:?}");
     let epoch = frames.iter().find_map(|frame| match frame {
         BrokerFrame::Deliver(deliver) => Some(deliver.epoch),
         _ => None,

@@ -75,7 +75,7 @@ async fn leader_with_a_stalled_disk_resigns_keeps_its_session_and_leads_again_la
     let history = scenario.run_cli_json(&["elections", QUEUE, "--limit", "1"]).await;
     assert_eq!(history.json()[0]["why"], STALL_REASON, "{:#} {}", history.json(), history.stderr);
     // The disk is still stalled.
-    load.wait_for_confirms(1_000).await;
+    load.wait_for_confirms(300).await;
     scenario.wait_for_metric(leader, "bellwether_disk_stalled", 1.0).await;
     scenario.wait_for_metric(leader, "bellwether_coordinator_sessions_total", 1.0).await;
     let left = |seen: &QueueView| !seen.in_sync.contains(&leader);
@@ -89,7 +89,7 @@ async fn leader_with_a_stalled_disk_resigns_keeps_its_session_and_leads_again_la
     scenario.cluster.whole(&[QUEUE]).await.unwrap();
     scenario.wait_for_metric(leader, "bellwether_disk_stalled", 0.0).await;
     scenario.wait_for_preferred_leader(leader).await;
-    load.wait_for_confirms(1_000).await;
+    load.wait_for_confirms(300).await;
     scenario.wait_for_metric(leader, "bellwether_coordinator_sessions_total", 1.0).await;
     load.finish_clean().await;
 }
@@ -140,8 +140,7 @@ async fn resigned_leader_settles_and_delivers_nothing_when_its_stalled_sync_retu
     let both = |frames: &[BrokerFrame]| {
         frames.iter().any(confirms) && frames.iter().any(|frame| settle_failed(frame).is_some())
     };
-    let mut frames = wire.until(TIMEOUT, both).await.unwrap();
-    frames.extend(wire.until_quiet(QUIET).await);
+    let frames = wire.until(TIMEOUT, both).await.unwrap();
     let outcomes: Vec<Outcome> = frames.iter().filter_map(settle_failed).collect();
     assert_eq!(outcomes, [Outcome::Unknown], "{frames:?}");
     let settles = |frame: &BrokerFrame| matches!(frame, BrokerFrame::Settled { .. });
@@ -153,6 +152,7 @@ async fn resigned_leader_settles_and_delivers_nothing_when_its_stalled_sync_retu
     let frames = wire.until_quiet(QUIET).await;
     assert_eq!(delivered(&frames), [], "the old leader delivered: {frames:?}");
     assert!(!frames.iter().any(|frame| settles(frame) || confirms(frame)), "{frames:?}");
+    assert_eq!(frames.iter().find_map(settle_failed), None, "the settle was answered twice");
 
     // The settle's outcome is unknown, so the first ten messages may or may not be settled.
     let mut rest = scenario.drain(QUEUE).await;

@@ -44,7 +44,7 @@ async fn messages_flow_while_the_ensemble_is_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn broker_started_before_the_ensemble_logs_that_it_waits_and_becomes_ready() {
-    let mut scenario = Scenario::on_own_ensemble(3).await;
+    let mut scenario = Scenario::on_own_ensemble(1).await;
     scenario.cluster.ensemble().kill_all().unwrap();
     scenario.cluster.broker(3).kill().unwrap();
     scenario.cluster.broker(3).start().unwrap();

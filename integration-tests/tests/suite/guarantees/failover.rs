@@ -1,5 +1,5 @@
 //! Failover when a leader or follower is killed, frozen or shut down. Tests share two cores, so the
-//! limits on gaps only distinguish a failover from an outage. They are far above the goals for a
+//! limits on gaps only distinguish a failover from an outage. They are far above the pauses of a
 //! release build on an idle machine (see `trial.sh`).
 
 use std::time::Duration;
@@ -65,7 +65,7 @@ async fn killed_follower_leaves_the_isr_and_rejoins() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_leader_is_replaced_when_its_session_ends() {
+async fn frozen_leader_is_replaced_and_rejoins() {
     let mut scenario = Scenario::on_ensemble().await;
     let load = scenario.start_load("orders", 500).await;
     let leader = scenario.cluster.leader_of("orders").await.unwrap();

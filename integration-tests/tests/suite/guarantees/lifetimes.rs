@@ -30,7 +30,7 @@ impl Scenario {
 /// A new leader restarts the expiry timer, because it does not know when the queue was last used.
 #[tokio::test(flavor = "multi_thread")]
 async fn unused_queue_expires_and_never_early_after_a_failover() {
-    const EXPIRES: Duration = Duration::from_secs(8);
+    const EXPIRES: Duration = Duration::from_secs(6);
     let mut scenario = Scenario::start().await;
     let lifetime = Lifetime { expires_ms: Some(EXPIRES.as_millis() as u64), auto_delete: false };
     scenario.declare_with_lifetime("short", lifetime).await;
@@ -40,8 +40,9 @@ async fn unused_queue_expires_and_never_early_after_a_failover() {
     let leader = scenario.cluster.kill_leader_of("short").await.unwrap();
     let lost = Instant::now();
     scenario.wait_for_new_leader("short", leader).await;
-    // A redeclare on any broker restarts the timer.
     tokio::time::sleep(EXPIRES / 2).await;
+    assert!(scenario.queue_exists("short").await || lost.elapsed() >= EXPIRES, "it expired early");
+    // A redeclare on any broker restarts the timer.
     let declared = Instant::now();
     scenario.declare_with_lifetime("short", lifetime).await;
     scenario.wait_for_deletion("short").await;

@@ -49,7 +49,7 @@ impl AuthCluster {
     /// Starts brokers from `binary`, or from the binary under test if it is `None`.
     pub async fn with_binary(binary: Option<std::path::PathBuf>) -> AuthCluster {
         let options = BrokerOptions { binary, ..BrokerOptions::default() };
-        AuthCluster::set_up(Setup { options, ..Setup::default() }).await
+        AuthCluster::set_up(Setup { options, ..Setup::shared(3) }).await
     }
 
     /// Starts the cluster that `setup` describes, with the login flags added.

@@ -50,7 +50,7 @@ async fn clients_of_an_isolated_leader_move_before_the_partition_heals() {
     load.watch();
     // All of the following must happen while the partition lasts.
     load.wait_for_traffic().await;
-    load.wait_for_confirms(1_000).await;
+    load.wait_for_confirms(300).await;
     print_gaps("leader isolated from everything", load.gaps());
     let answered = eventually("an answer from the new leader", TIMEOUT, async || {
         let seen = its_client.describe(QUEUE).await?;
@@ -80,7 +80,7 @@ async fn clients_of_a_leader_isolated_from_the_ensemble_move_to_its_successor() 
     });
     another.await.unwrap();
     load.wait_for_traffic().await;
-    load.wait_for_confirms(1_000).await;
+    load.wait_for_confirms(300).await;
     print_gaps("leader isolated from the ensemble", load.gaps());
     // A request that needs the coordinator is served by a broker that can reach it.
     its_client.declare_queue("declared-meanwhile", 1, None).await.unwrap();

@@ -75,11 +75,12 @@ async fn requeued_message_waits_for_its_retry_delay_across_a_failover() {
         assert!(n > 0 || Instant::now() >= not_before, "redelivered before the retry delay");
         if n > 0 || requeues == 2 {
             delivery.ack().await.unwrap();
-            continue;
+        } else {
+            not_before = Instant::now() + delay * (1 + requeues);
+            delivery.requeue().await.unwrap();
         }
-        not_before = Instant::now() + delay * (1 + requeues);
-        delivery.requeue().await.unwrap();
-        if requeues == 0 {
+        // Only the delayed message is left, so the order does not depend on the failover's speed.
+        if n == 2 {
             let leader = scenario.cluster.kill_leader_of("mails").await.unwrap();
             scenario.wait_for_new_leader("mails", leader).await;
         }

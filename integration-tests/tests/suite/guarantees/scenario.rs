@@ -13,6 +13,7 @@ use bellwether_integration_tests::load::{ConsumerSpec, Load, ProducerSpec, Queue
 use bellwether_integration_tests::preload::Syncs;
 use bellwether_integration_tests::recorder::{Gaps, Recorder};
 use bytes::Bytes;
+use futures::future::try_join_all;
 
 /// The timeout of every wait in a scenario.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -101,18 +102,24 @@ impl Scenario {
     /// Consumes and acks messages until it has `max` of them or the queue is empty.
     pub async fn take(&self, queue: &str, max: u64) -> Vec<u64> {
         let mut inbox = self.driver.consumer(queue, 100).await.unwrap();
-        let mut taken = Vec::new();
+        // Awaiting each ack in turn would cost one disk sync per message.
+        let (mut taken, mut acks) = (Vec::new(), Vec::new());
         while (taken.len() as u64) < max {
             match tokio::time::timeout(Duration::from_millis(500), inbox.next()).await {
                 Ok(parcel) => {
                     let parcel = parcel.expect("the consumer stays attached");
                     taken.push(number(parcel.body()));
-                    parcel.ack().await.unwrap();
+                    acks.push(parcel.ack());
                 }
-                Err(_) if self.queue_depth(queue).await == 0 => break,
-                Err(_) => {}
+                Err(_) => {
+                    try_join_all(acks.drain(..)).await.unwrap();
+                    if self.queue_depth(queue).await == 0 {
+                        break;
+                    }
+                }
             }
         }
+        try_join_all(acks).await.unwrap();
         inbox.close().await;
         taken
     }

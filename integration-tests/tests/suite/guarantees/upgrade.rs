@@ -4,7 +4,8 @@
 
 use std::path::PathBuf;
 
-use bellwether_client::{Client, QueueLimits, QueueOptions};
+use bellwether_client::Client;
+use bellwether_coordinator::records::FORMAT;
 use bellwether_integration_tests::binary;
 use bellwether_integration_tests::broker::{Broker, READY_WITHIN};
 use bellwether_integration_tests::certificates::Certificates;
@@ -84,11 +85,6 @@ async fn rolling_upgrade_and_rollback_under_load_lose_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn amqp_clients_lose_nothing_in_a_rollback_an_upgrade_and_the_failover_after_it() {
     let old = binary::older().unwrap();
-    let help = |old| std::process::Command::new(old).args(["serve", "--help"]).output().unwrap();
-    if old.as_ref().is_some_and(|old| !String::from_utf8_lossy(&help(old).stdout).contains("amqp"))
-    {
-        return eprintln!("skipped, because the earlier version has no AMQP port");
-    }
     let mut setup = Setup::shared(1).with_amqp();
     setup.options.binary = old.clone();
     let mut scenario = Scenario::set_up(setup).await;
@@ -153,27 +149,12 @@ async fn users_created_by_either_version_can_log_in_to_the_other() {
 /// Rollback becomes impossible once the metadata holds something that the earlier version would
 /// misread. That version must then refuse to start and log why.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the previous release's binary; ./test.sh --full runs it"]
 async fn earlier_version_refuses_to_start_on_metadata_that_it_would_misread() {
-    let Some(old) = binary::older().unwrap() else {
-        return eprintln!(
-            "BELLWETHER_OLD_BIN is not set: skipped, because there is no earlier version"
-        );
-    };
+    let old = binary::older().unwrap().expect("BELLWETHER_OLD_BIN names the earlier version");
+    // A new cluster has the newest metadata format.
     let mut scenario = Scenario::start().await;
-    let limits = QueueLimits { message_ttl_ms: Some(3_600_000), ..QueueLimits::default() };
-    let options = QueueOptions { limits, ..QueueOptions::default() };
-    scenario.driver.client().declare_with(QUEUE, options).await.unwrap();
-    // A binding of an exchange to itself needs the newest feature level.
-    let (client, name) =
-        (scenario.driver.client(), bellwether_client::ExchangeName::new("loop").unwrap());
-    client.declare_exchange(&name, bellwether_client::ExchangeKind::Fanout).await.unwrap();
-    let destination = bellwether_client::Destination::Exchange(name.clone());
-    let (routing_key, arguments) =
-        (bellwether_client::RoutingKey::new("").unwrap(), Default::default());
-    let binding =
-        bellwether_client::Binding { exchange: name, destination, routing_key, arguments };
-    client.bind_with(binding).await.unwrap();
-    scenario.cluster.whole(&[QUEUE]).await.unwrap();
+    scenario.queue(QUEUE).await;
     let waiting = scenario.publish(QUEUE, 10).await;
 
     let broker = scenario.cluster.broker(3);
@@ -184,8 +165,7 @@ async fn earlier_version_refuses_to_start_on_metadata_that_it_would_misread() {
     assert!(!broker.end(READY_WITHIN).await.unwrap().success());
     let output = broker.logged().unwrap();
     assert!(
-        output.contains(&format!("format {}", bellwether_coordinator::records::FORMAT))
-            && output.contains("upgrade this broker"),
+        output.contains(&format!("format {FORMAT}")) && output.contains("upgrade this broker"),
         "{output}"
     );
 
@@ -216,7 +196,7 @@ async fn upgrade_is_finalized_under_load_once_no_older_broker_is_live() {
 
     let operator = scenario.operator_at(1);
     let result = operator.run_cli(&FINALIZE).await.json();
-    assert_eq!((&result["format"], &result["changed"]), (&json!(10), &json!(old.is_some())));
+    assert_eq!((&result["format"], &result["changed"]), (&json!(FORMAT), &json!(old.is_some())));
     let output = operator.run_cli(&FINALIZE[..2]).await.expect_success();
     assert!(
         output.contains("nothing changed") && output.contains("no longer possible"),

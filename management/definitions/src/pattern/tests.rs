@@ -155,7 +155,9 @@ proptest! {
     #[test]
     fn an_exported_pattern_finds_the_names_that_match_as_a_whole(model in models(), names in names()) {
         let native = model.text();
-        let Ok(compiled) = Pattern::new(&native) else { return Ok(()) };
+        let Ok(compiled) = Pattern::new(&native) else {
+            return Err(TestCaseError::reject("not a valid native pattern"));
+        };
         let exported = from_native(&native);
         let imported = Pattern::new(&to_native(&exported).unwrap()).unwrap();
         // The `regex` crate has no look-around, so it can stand in for PCRE only without any.
