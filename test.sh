@@ -4,7 +4,8 @@
 #
 #   ./test.sh --quick      formatting, clippy and the changed tests that need no ZooKeeper
 #   ./test.sh              adds script lints, tests on real brokers and ZooKeeper, chaos and the demo
-#   ./test.sh --full       adds rustdoc, doc tests, packages, instruction counts and the mutant check
+#   ./test.sh --full       adds the upgrade from the previous release, model searches, benchmarks,
+#                          rustdoc, doc tests, packages and the mutant check
 #   ./test.sh PATTERN      only the tests whose names contain PATTERN
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
@@ -13,6 +14,9 @@ if ! command -v cargo >/dev/null; then
     echo "test.sh: there is no cargo on the PATH. Install Rust first (rustup, stable), with the components rustfmt and clippy." >&2
     exit 1
 fi
+
+# Release 0.1.2.
+previous_release=4d416e03
 
 durations=()
 step() {
@@ -25,6 +29,10 @@ step() {
         exit 1
     fi
     durations+=("$(printf '%6d s  %s' "$((SECONDS - began))" "$what")")
+}
+
+skip() {
+    durations+=(" skipped  $1")
 }
 
 summary() {
@@ -44,6 +52,7 @@ zookeeper_is_there() {
 }
 
 # Each build has long stretches with one busy core, so the release build runs beside the others.
+# Its stretches are the longest, so the others run under `nice`.
 start_release_build() {
     mkdir -p "$target"
     cargo build --release --locked -p bellwether-cli >"$target/release-build.log" 2>&1 &
@@ -57,6 +66,12 @@ finish_release_build() {
     trap - EXIT
     cat "$target/release-build.log"
     return "$status"
+}
+
+upgrade_from_previous_release() {
+    local old
+    old="$(integration-tests/upgrade.sh --from "$previous_release" --build-only | tail -n 1)" || return
+    BELLWETHER_OLD_BIN="$old" "${tests[@]}" --quiet -- --include-ignored guarantees::upgrade::
 }
 
 tier=default
@@ -75,12 +90,25 @@ for name in $(compgen -e | grep '^BELLWETHER_' || true); do
     [ "$name" = BELLWETHER_BIN ] || unset "$name"
 done
 
-# Every call selects the workspace, so that cargo builds each library with one set of features.
-tests=(cargo test --workspace --locked --no-fail-fast --lib --bins --tests)
+# Process tests spend most of their time waiting, so more tests run at once than there are cores.
+export RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(getconf _NPROCESSORS_ONLN) + 2))}"
+
+# Calls select the workspace, so that cargo builds each library with one set of features. The only
+# default feature is jemalloc, which only the release binary needs.
+workspace=(--workspace --locked --no-default-features)
+# The model checker and the mutant tool share no code with the broker, and have their own step.
+packages=("${workspace[@]}" --exclude bellwether-model --exclude bellwether-weave)
+tools=(cargo test --locked --no-fail-fast -p bellwether-model -p bellwether-weave)
+[ "$tier" = full ] || packages+=(--exclude bellwether-bench --exclude bellwether-instructions)
+tests=(cargo test "${packages[@]}" --no-fail-fast --tests)
 if [ "$tier" = quick ]; then
-    tests+=(--exclude bellwether-integration-tests --exclude bellwether-bench)
+    tests+=(--exclude bellwether-integration-tests)
     [ $# -gt 0 ] || tests+=(--config "target.'cfg(all())'.runner=['$PWD/verification/skip-passed.sh']")
 else
+    # Incremental state and line tables slow a first build, and a later one waits for the release
+    # build anyway. A panic still names its file and line.
+    export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
+    export CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}"
     step "Install what the tests need" integration-tests/install.sh
     step "ZooKeeper is installed" zookeeper_is_there
     start_release_build
@@ -88,23 +116,35 @@ fi
 if [ $# -eq 0 ]; then
     step "Formatting" cargo fmt --all --check
     [ "$tier" = quick ] || step "Script lints" verification/lint-scripts.sh
-    step "Clippy" cargo clippy --workspace --all-targets --locked -- -D warnings
+    step "Clippy" nice cargo clippy "${workspace[@]}" --all-targets -- -D warnings
 fi
-step "Test build" "${tests[@]}" --no-run --quiet
+step "Test build" nice "${tests[@]}" --no-run --quiet
 [ "$tier" = quick ] || step "Rest of the release build" finish_release_build
 step "Tests" "${tests[@]}" -- "$@"
+[ "$tier" != full ] || step "Model searches and the mutant tool" "${tools[@]}" -- "$@"
 if [ $# -eq 0 ] && [ "$tier" != quick ]; then
+    if command -v systemd-analyze >/dev/null; then
+        step "The systemd unit" "${tests[@]}" --quiet -- --ignored deployment::systemd_
+    else
+        skip "The systemd unit: systemd-analyze is not installed"
+    fi
+    if [ "$tier" = full ]; then
+        step "Upgrade from the previous release" upgrade_from_previous_release
+    else
+        skip "Upgrade from the previous release: only with --full"
+    fi
     step "HTTP API and web UI" integration-tests/management/run.sh
     step "Chaos" "$target/debug/chaos" --seed 1 --minutes 0.3 --faults kill,pause,term,zk-kill
     step "Demo" "$BELLWETHER_BIN" demo --json
 fi
 if [ $# -eq 0 ] && [ "$tier" = full ]; then
-    step "Rustdoc" env RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked --quiet
-    step "Doc tests" cargo test --workspace --locked --doc
+    step "Rustdoc" env RUSTDOCFLAGS="-D warnings" cargo doc "${workspace[@]}" --no-deps --quiet
+    step "Doc tests" cargo test "${packages[@]}" --doc
     step "Packaged client" verification/packaged-client.sh
     step "Debian package" deploy/package.sh --no-build --fast
     step "Instruction counts" bench/instructions.sh
     step "Mutant headers and guards" verification/mutants/run.sh --check
     step "Every mutant compiles" verification/mutants/run.sh --compile
+    step "Clippy on optional features" cargo clippy "${workspace[@]}" --all-features -- -D warnings
 fi
 summary

@@ -16,4 +16,16 @@ if ! cmp --silent requirements.txt "$tools/requirements.txt"; then
     "$tools/bin/pip" install --quiet --disable-pip-version-check --requirement requirements.txt
     cp requirements.txt "$tools/"
 fi
-PATH="$tools/bin:$PATH" exec python3 -m unittest "$@"
+export PATH="$tools/bin:$PATH"
+[ $# -eq 0 ] || exec python3 -m unittest "$@"
+
+# Prints a module's output in one piece, so that concurrent modules do not mix their lines.
+run_module() {
+    local output status=0
+    output="$(python3 -m unittest "$1" 2>&1)" || status=1
+    printf '%s\n%s\n\n' "$1" "$output"
+    return "$status"
+}
+export -f run_module
+# Each test class has its own cluster, so one module runs on each core.
+printf '%s\n' test_*.py | xargs --max-procs="$(nproc)" -I MODULE bash -c 'run_module MODULE'
