@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bellwether_protocol::client::stats::BrokerConditions;
 use bellwether_protocol::client::{
     Attention, ClusterStatus, Drain, ElectionReport, MoveProgress, Number, PlannedMove,
     QueueCondition, QueueSummary, Recover, ReplicaStatus, Request, Response, Stuck,
@@ -22,6 +23,23 @@ impl Client {
     pub async fn cluster_status(&self) -> Result<ClusterStatus, QueryError> {
         match self.call(Request::ClusterStatus).await? {
             Response::Cluster(status) => Ok(status),
+            other => Err(unexpected(&other).into()),
+        }
+    }
+
+    /// Returns each live broker's rack and degradation, and the racks whose loss would stop `queue`,
+    /// or any queue. Each rack names up to `limit` queues.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`]. A broker older than 0.1.3 refuses the request.
+    pub async fn broker_conditions(
+        &self,
+        queue: Option<&str>,
+        limit: u32,
+    ) -> Result<BrokerConditions, QueryError> {
+        let queue = queue.map(QueueName::new).transpose()?;
+        match self.call(Request::BrokerConditions { queue, limit }).await? {
+            Response::BrokerConditions(conditions) => Ok(conditions),
             other => Err(unexpected(&other).into()),
         }
     }

@@ -17,10 +17,11 @@
 //! ```
 
 pub use bellwether_protocol::client::stats::{
-    BrokerFacts, BrokerStats, ChannelStats, Churn, ClientProtocol, ClientQuery, ClientSort,
-    ConnectionStats, ConsumerStats, ExchangeStats, HISTORY_POINTS_MAX, HISTORY_STEP_MS,
-    HistoryPoint, Meter, NameFilter, Overview, Page, QueueActivity, QueueDetail, QueueQuery,
-    QueueSort, QueueState, QueueStats, Rate, Rates, ReplicaLag, Totals, Traffic, VirtualHostStats,
+    BrokerCondition, BrokerConditions, BrokerFacts, BrokerStats, ChannelStats, Churn,
+    ClientProtocol, ClientQuery, ClientSort, ConnectionStats, ConsumerStats, ExchangeStats,
+    HISTORY_POINTS_MAX, HISTORY_STEP_MS, HistoryPoint, Meter, NameFilter, Overview, Page,
+    QueueActivity, QueueDetail, QueueQuery, QueueSort, QueueState, QueueStats, Rate, Rates,
+    ReplicaLag, Totals, Traffic, VirtualHostStats,
 };
 use bellwether_protocol::client::stats::{StatsRequest, StatsResponse};
 use bellwether_protocol::client::{Request, Response};

@@ -139,6 +139,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::DetachConsumer { .. }
         | Request::Plan
         | Request::MoveProgress
+        | Request::BrokerConditions { .. }
         | Request::Stuck { .. } => None,
     }
 }

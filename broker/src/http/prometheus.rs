@@ -6,7 +6,8 @@ use crate::telemetry::memory::{Memory, Pool};
 use crate::telemetry::metrics::memory::{LIMIT, POOL_METRICS};
 use crate::telemetry::metrics::process;
 use crate::telemetry::metrics::queues::{
-    CURSOR_METRICS, Column, FOLLOWER_METRICS, QUEUE_METRICS, ShardSample, TOTAL_METRICS,
+    CURSOR_METRICS, Column, FOLLOWER_METRICS, QUEUE_METRICS, QueueSample, STREAM_METRICS,
+    ShardSample, TOTAL_METRICS,
 };
 use crate::telemetry::metrics::{BUCKETS_MICROS, Family, Histogram, Kind, Metric, Metrics};
 
@@ -50,9 +51,12 @@ impl Page {
             self.family(family);
             self.line(family.name, &[], value(sample));
         }
-        self.table(QUEUE_METRICS, &sample.queues, |queue| {
+        let labels = |queue: &QueueSample| {
             [("virtual_host", queue.virtual_host.to_string()), ("queue", queue.queue.to_string())]
-        });
+        };
+        self.table(QUEUE_METRICS, &sample.queues, labels);
+        let streams = sample.queues.iter().filter(|queue| queue.stream_bytes.is_some());
+        self.table(STREAM_METRICS, &streams.cloned().collect::<Vec<_>>(), labels);
         self.table(CURSOR_METRICS, &sample.cursors, |row| {
             let (host, queue) = (row.virtual_host.to_string(), row.queue.to_string());
             [("virtual_host", host), ("queue", queue), ("cursor", row.cursor.to_string())]

@@ -148,7 +148,9 @@ pub(super) async fn execute(
             // An incomplete catalog would report unloaded objects as missing.
             Err(catalog_not_loaded())
         }
-        Request::Plan | Request::Stuck { .. } if !catalog.is_complete() => {
+        Request::Plan | Request::Stuck { .. } | Request::BrokerConditions { queue: None, .. }
+            if !catalog.is_complete() =>
+        {
             Err(catalog_not_loaded())
         }
         Request::MoveProgress => Ok(Response::MoveProgress(declarations.move_progress())),
@@ -169,6 +171,7 @@ pub(super) async fn execute(
         Request::QueueCondition { .. }
         | Request::ReplicaStatus { .. }
         | Request::Elections { .. }
+        | Request::BrokerConditions { .. }
         | Request::Recover(_)
         | Request::Attention { .. } => operator_requests::execute(service, host, request).await,
         Request::AttachProducer { .. }

@@ -1,5 +1,6 @@
 //! Frame size estimation: the approximate memory of a frame that is queued for a client.
 
+use bellwether_protocol::client::stats::BrokerConditions;
 use bellwether_protocol::client::{
     Account, AccountResponse, BacklogResponse, BrokerFrame, Permissions, QueueSummary, Response,
     TopicPermission, UserSummary,
@@ -25,6 +26,16 @@ pub(super) fn estimated_size(frame: &BrokerFrame) -> usize {
             BrokerFrame::TakenBack { ranges, .. } => size_of_val(ranges.as_slice()),
             _ => 0,
         }
+}
+
+fn conditions_size(conditions: &BrokerConditions) -> usize {
+    let brokers = conditions.brokers.iter().map(|(_, one)| {
+        entry_size([&one.rack, &one.slow].map(|text| text.as_deref().unwrap_or_default()))
+    });
+    let racks = conditions.critical_racks.iter();
+    let queues = racks.clone().flat_map(|(_, queues)| &queues.first);
+    let queues = queues.map(|(host, queue)| entry_size([host.as_str(), queue.as_str()]));
+    brokers.chain(queues).chain(racks.map(|(rack, _)| entry_size([rack.as_str()]))).sum()
 }
 
 fn accounts_size(response: &AccountResponse) -> usize {
@@ -178,6 +189,7 @@ fn response_size(response: &Response) -> usize {
             });
             queues.sum::<usize>() + stopped.sum::<usize>()
         }
+        Response::BrokerConditions(conditions) => conditions_size(conditions),
         Response::Counted(list) => list.len() * ENTRY,
         Response::Credentials(list) => {
             list.iter().map(|(user, _)| entry_size([user.as_str()])).sum()

@@ -231,6 +231,7 @@ fn source(request: &Request) -> Option<Source> {
         )
         | Request::ListPolicies
         | Request::Elections { .. }
+        | Request::BrokerConditions { .. }
         | Request::ClusterStatus => Some(Source::Memory),
         // A close is audited, which lookups are not.
         Request::Stats(StatsRequest::CloseConnection { .. }) => None,

@@ -8,6 +8,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
+use bellwether_queue::ClockOffsets;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -42,6 +43,12 @@ pub(super) async fn execute(
         Request::Elections { queue, limit } => {
             let elections = catalog.elections(host, queue.as_ref(), limit)?;
             Ok(Response::Elections(elections))
+        }
+        Request::BrokerConditions { queue, limit } => {
+            if let Some(queue) = &queue {
+                refresh_if_unknown(service, host, queue).await;
+            }
+            catalog.broker_conditions(host, queue.as_ref(), limit).map(Response::BrokerConditions)
         }
         Request::Recover(recover) => {
             let queue = declarations.recover(host, recover).await?;
@@ -80,7 +87,9 @@ async fn replica_status(
     };
     let deadline = Instant::now() + SHARD_REPLY_TIMEOUT;
     let ask = |reply| ShardInput::ReplicaStatus { queue, reply };
-    let Some((mut status, applied)) = ask_shard(service, name, queue, deadline, ask).await? else {
+    let Some((mut status, applied, offsets)) =
+        ask_shard(service, name, queue, deadline, ask).await?
+    else {
         return Ok(None);
     };
     let is_read = !matches!(status.role, CopyRole::Stopped | CopyRole::Fetches);
@@ -90,7 +99,8 @@ async fn replica_status(
     status.enqueued_below = below.filter(|_| count && is_read).map(|_| status.enqueued);
     if count && is_read && !status.counted {
         let part = OffsetRange::new(applied, status.log_end);
-        let tail = count_tail(service, name, queue, part, below, deadline).await?;
+        let tail = UnappliedTail { offsets, ..UnappliedTail::default() };
+        let tail = count_tail(service, name, queue, part, below, deadline, tail).await?;
         status.enqueued += tail.messages;
         status.enqueued_below = status.enqueued_below.map(|counted| counted + tail.below);
         status.counted = true;
@@ -106,18 +116,22 @@ struct UnappliedTail {
     /// How many of those messages are below the requested offset.
     below: u64,
     last_ms: Option<u64>,
+    offsets: ClockOffsets,
 }
 
 impl UnappliedTail {
     fn add(&mut self, batch: &Batch, below: Option<Offset>) {
         if !batch.kind().holds_messages() {
+            if let Ok(Record::Clock(offset)) = batch.record() {
+                self.offsets.apply(offset);
+            }
             return;
         }
         self.messages += u64::from(batch.count());
         let cut = below.unwrap_or_default().clamp(batch.base(), batch.end());
         self.below += OffsetRange::new(batch.base(), cut).count();
         if let Ok(Record::Enqueue(enqueue)) = batch.record() {
-            self.last_ms = Some(enqueue.time_ms);
+            self.last_ms = Some(self.offsets.timestamp_ms(enqueue.time_ms));
         }
     }
 }
@@ -129,8 +143,8 @@ async fn count_tail(
     part: OffsetRange,
     below: Option<Offset>,
     deadline: Instant,
+    mut tail: UnappliedTail,
 ) -> Result<UnappliedTail, ErrorBody> {
-    let mut tail = UnappliedTail::default();
     let (mut next, end) = (part.first, part.end);
     while next < end {
         let ranges = vec![OffsetRange::new(next, end)];

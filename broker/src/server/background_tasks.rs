@@ -216,6 +216,7 @@ pub(super) async fn update_queue_metrics(
         ] {
             gauge.set(troubled.count);
         }
+        metrics.queues_rack_dependent.set(catalog.rack_dependent_queues());
         update_quota_metrics(&catalog, refused_by_quota(), &metrics);
     }
 }

@@ -5,6 +5,7 @@ use std::time::Instant;
 use super::log::ReplicatedLog;
 use super::queue::LocalQueue;
 use super::turn::Shard;
+use crate::names::QueueKind;
 use crate::telemetry::metrics::queues::{CursorSample, QueueSample, QueueSelection, ShardSample};
 
 impl Shard {
@@ -35,7 +36,11 @@ impl Shard {
             selected.truncate(wanted.max);
         }
         sample.cursors = selected.iter().flat_map(|queue| cursor_rows(queue.log())).collect();
-        sample.queues = selected.into_iter().map(row).collect();
+        let rows = selected.into_iter().map(|queue| {
+            let id = queue.log().id();
+            row(queue, QueueKind::of(id).is_stream().then(|| self.context.logs.live_bytes(id)))
+        });
+        sample.queues = rows.collect();
         sample.keep_first(wanted.max);
         sample
     }
@@ -44,6 +49,7 @@ impl Shard {
 fn add_to(sample: &mut ShardSample, log: &ReplicatedLog, now: Instant) {
     let (counts, state) = (log.machine().counts(), log.replica().log());
     sample.ready += counts.ready;
+    sample.delayed += counts.delayed;
     sample.unsettled += counts.delivered;
     sample.dead_letters += counts.dead_letters_waiting;
     sample.uncommitted += state.end.0.saturating_sub(state.high_watermark.0);
@@ -62,7 +68,7 @@ fn cursor_rows(log: &ReplicatedLog) -> impl Iterator<Item = CursorSample> {
     })
 }
 
-fn row(queue: &LocalQueue) -> QueueSample {
+fn row(queue: &LocalQueue, stream_bytes: Option<u64>) -> QueueSample {
     let log = queue.log();
     let state = log.replica().state().map(|(state, _)| state);
     QueueSample {
@@ -72,5 +78,6 @@ fn row(queue: &LocalQueue) -> QueueSample {
         counters: *log.counters(),
         replicas: state.map_or(0, |state| state.replicas.len() as u64),
         in_sync: state.map_or(0, |state| state.isr.len() as u64),
+        stream_bytes,
     }
 }

@@ -13,9 +13,12 @@ pub async fn run(client: &Client, json: bool, check: bool) -> Result<(), Failure
     let status = client.cluster_status().await?;
     // JSON output can list more queue names than is readable in a terminal.
     let named = if json { health::NAMED_JSON_MAX } else { health::NAMED_MAX };
-    let answers = health::query_brokers(client, &status, named).await;
+    let (answers, conditions) = tokio::join!(
+        health::query_brokers(client, &status, named),
+        health::Conditions::query(client, None, named),
+    );
     let stuck = blocked_moves::lines(&blocked_moves::query(client, None).await?, &status, None);
-    let view = health::HealthView::new(&status, &answers, stuck);
+    let view = health::HealthView::new(&status, &answers, stuck).with_conditions(conditions?);
     let moves = replica_moves::query(client, &status).await;
     if json {
         print_json(&as_json(&status, &view, moves))?
@@ -44,7 +47,7 @@ fn as_json(
     moves: Option<MoveProgress>,
 ) -> serde_json::Value {
     let brokers = status.brokers.iter().map(|broker| {
-        json!({
+        let shown = json!({
             "id": broker.address.broker.0,
             "address": broker.address.address,
             "incarnation": broker.incarnation,
@@ -52,7 +55,8 @@ fn as_json(
             "leads": broker.leads,
             "copies": broker.copies,
             "drain": drain_name(broker.drain),
-        })
+        });
+        view.conditions.annotate(broker.address.broker, shown)
     });
     let absent = status.absent.iter().map(|broker| {
         json!({
@@ -61,11 +65,14 @@ fn as_json(
             "drain": drain_name(broker.drain),
         })
     });
+    let racks = view.conditions.registered.critical_racks.iter();
+    let racks = racks.map(|(rack, queues)| json!({ "rack": rack, "queues": queues.count }));
     json!({
         "cluster": status.cluster.to_string(),
         "attention": health::lines(view),
         "brokers": brokers.collect::<Vec<_>>(),
         "absent": absent.collect::<Vec<_>>(),
+        "critical_racks": racks.collect::<Vec<_>>(),
         "controller": status.controller.map(|broker| broker.0),
         "coordinator_connected": status.coordinator_connected,
         "session_timeout_ms": status.session_timeout_ms,
@@ -147,12 +154,18 @@ fn print(
         print_line(&line)?;
     }
     print_line("")?;
-    let mut rows =
-        table(&["broker", "address", "leads", "replicas", "drain", "version", "incarnation"]);
+    print_brokers(status, &view.conditions)
+}
+
+fn print_brokers(status: &ClusterStatus, conditions: &health::Conditions) -> Result<(), Failure> {
+    let mut headers =
+        vec!["broker", "address", "leads", "replicas", "drain", "version", "incarnation"];
+    headers.extend(health::condition_headers(conditions));
+    let mut rows = table(&headers);
     let drain = |drain| drain_name(drain).unwrap_or("-").to_owned();
     // List offline brokers first, since they matter most during an incident.
     for broker in &status.absent {
-        rows.add_row([
+        let cells = [
             broker.broker.to_string(),
             "NOT LIVE".to_owned(),
             "-".to_owned(),
@@ -160,10 +173,11 @@ fn print(
             drain(broker.drain),
             "-".to_owned(),
             "-".to_owned(),
-        ]);
+        ];
+        rows.add_row(cells.into_iter().chain(health::condition_cells(conditions, broker.broker)));
     }
     for broker in &status.brokers {
-        rows.add_row([
+        let cells = [
             broker.address.broker.to_string(),
             broker.address.address.clone(),
             grouped(broker.leads),
@@ -171,7 +185,9 @@ fn print(
             drain(broker.drain),
             broker.version.clone(),
             broker.incarnation.clone(),
-        ]);
+        ];
+        let id = broker.address.broker;
+        rows.add_row(cells.into_iter().chain(health::condition_cells(conditions, id)));
     }
     print_table(&rows)
 }

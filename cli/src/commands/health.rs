@@ -1,11 +1,14 @@
 //! Formats the cluster's health issues for the top of `cluster status`.
 
 use bellwether_broker::names::shell_quote::quote_for_shell;
+pub use bellwether_management::operations::conditions::Conditions;
 pub use bellwether_management::operations::health::{HealthView, query_brokers};
 use bellwether_management::operations::health::{Issue, Subject};
+use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::VirtualHost;
 
 use super::blocked_moves::in_command;
+use super::table::listed;
 
 /// Maximum number of queues named per issue. The rest are only counted.
 pub const NAMED_MAX: u32 = 5;
@@ -15,6 +18,24 @@ pub const NAMED_JSON_MAX: u32 = 1_000;
 /// One line per issue, most severe first. Empty when the cluster is healthy.
 pub fn lines(view: &HealthView<'_>) -> Vec<String> {
     view.issues().iter().map(line).collect()
+}
+
+/// The headers of the columns that tables of brokers gain once a broker has a rack or is degraded.
+pub fn condition_headers(conditions: &Conditions) -> Vec<&'static str> {
+    shown_columns(conditions, ["rack", "degraded"])
+}
+
+/// One broker's cells under [`condition_headers`].
+pub fn condition_cells(conditions: &Conditions, broker: BrokerId) -> Vec<String> {
+    let kinds = conditions.degradations(broker).into_iter().map(|one| one.kind());
+    shown_columns(conditions, [listed(conditions.rack(broker)), listed(kinds)])
+}
+
+fn shown_columns<T>(conditions: &Conditions, [rack, degraded]: [T; 2]) -> Vec<T> {
+    let mut brokers = conditions.registered.brokers.iter();
+    let any_is_degraded = brokers.any(|(id, _)| !conditions.degradations(*id).is_empty());
+    let rack = conditions.has_racks().then_some(rack);
+    rack.into_iter().chain(any_is_degraded.then_some(degraded)).collect()
 }
 
 fn line(Issue { text, subject, .. }: &Issue) -> String {
@@ -54,6 +75,7 @@ fn list(named: Vec<String>, count: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bellwether_client::stats::BrokerCondition;
     use bellwether_client::{
         AbsentBroker, Attention, BrokerAddress, BrokerId, BrokerStatus, ClusterStatus, ErrorCode,
         QueryError, QueueName, StoppedCopy, Troubled,
@@ -209,6 +231,61 @@ mod tests {
         let one = [(BrokerId(1), login_refused), (BrokerId(2), Ok(no_issues(2)))];
         let lines = super::lines(&HealthView::new(&status, &one, Vec::new()));
         assert_eq!(lines, ["Broker 1 is live but refused the health query: no."]);
+    }
+
+    fn conditions(change: impl Fn(u32, &mut BrokerCondition)) -> Conditions {
+        let mut conditions = Conditions::default();
+        for id in [1, 2] {
+            let mut condition = BrokerCondition::default();
+            change(id, &mut condition);
+            conditions.registered.brokers.push((BrokerId(id), condition));
+        }
+        conditions
+    }
+
+    fn lines_with(second: Result<Attention, ReportError>, conditions: Conditions) -> Vec<String> {
+        let answers = [(BrokerId(1), Ok(no_issues(1))), (BrokerId(2), second)];
+        let status = status(Vec::new());
+        super::lines(&HealthView::new(&status, &answers, Vec::new()).with_conditions(conditions))
+    }
+
+    #[test]
+    fn a_degraded_broker_is_named_with_the_evidence_although_it_does_not_answer() {
+        let conditions = conditions(|id, one| {
+            one.slow = (id == 2).then(|| "its syncs take 201 ms".to_owned());
+            one.clock_skew_ms = (id == 2).then_some(-600_000);
+            (one.clock_disputed, one.disk_full) = (id == 1, id == 2);
+        });
+        let lines = lines_with(Err(ReportError::NoResponse("timeout".into())), conditions);
+        let expected = [
+            "Broker 2 is slow: its syncs take 201 ms. On purpose, ",
+            "Broker 1 finds no majority of brokers whose clocks agree.",
+            "Broker 2 has a clock that is 10 minutes behind the cluster's time.",
+            "Broker 2 is live but did not respond",
+            "Broker 2 has a disk that is nearly full: ",
+        ];
+        assert_eq!(lines.len(), expected.len(), "{lines:#?}");
+        for (line, start) in lines.iter().zip(expected) {
+            assert!(line.starts_with(start), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_full_disk_is_listed_once_with_its_free_space() {
+        let mut conditions = conditions(|id, one| one.disk_full = id == 2);
+        conditions.disk_free.insert(BrokerId(2), 12 << 20);
+        let lines = lines_with(Ok(Attention { disk_full: true, ..no_issues(2) }), conditions);
+        assert!(matches!(&lines[..], [line] if line.contains("full (12MiB free)")), "{lines:?}");
+    }
+
+    #[test]
+    fn a_rack_is_an_issue_only_if_a_queue_depends_on_it() {
+        let mut conditions = conditions(|_, one| one.rack = Some("east".to_owned()));
+        assert_eq!(lines_with(Ok(no_issues(2)), conditions.clone()), [""; 0]);
+        conditions.registered.critical_racks.push(("east".to_owned(), troubled("a")));
+        let expected = "Queues that would stop if rack east (brokers 1 and 2) were lost: 1 (a) — \
+                        `bellwether queue explain a`";
+        assert_eq!(lines_with(Ok(no_issues(2)), conditions), [expected]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::input::Segments;
 use super::listing::Listing;
 use super::{Answer, Route, merge};
+use crate::operations::conditions::with_condition;
 use crate::{ApiError, Caller, Tag};
 
 pub(super) fn routes() -> Vec<Route> {
@@ -82,6 +83,8 @@ fn to_json(broker: &BrokerStats) -> Value {
         "leaderships": broker.leaderships,
         "replicas": broker.replicas,
     });
+    let free = broker.facts.as_ref().map(|facts| facts.disk_free);
+    let shown = with_condition(shown, &broker.condition, free);
     merge(shown, broker.facts.as_ref().map(facts_json).unwrap_or_default())
 }
 

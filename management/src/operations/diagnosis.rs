@@ -13,6 +13,8 @@ pub enum Verdict {
     Healthy,
     /// Healthy, with replicas or the leadership being moved.
     Moving,
+    /// Fully replicated, with a replica on a degraded broker.
+    Degraded,
     /// Confirming publishes, but under-replicated.
     ReplicaMissing,
     /// The leader does not respond.
@@ -41,6 +43,7 @@ impl Verdict {
         match self {
             Verdict::Healthy => "healthy",
             Verdict::Moving => "moving",
+            Verdict::Degraded => "degraded",
             Verdict::ReplicaMissing => "copy missing",
             Verdict::LeaderUnresponsive => "leader silent",
             Verdict::BelowMinIsr => "below min-isr",
@@ -85,7 +88,52 @@ pub fn explain(facts: &Facts) -> Explanation {
             quote_for_shell(facts.condition.queue.name.as_str())
         ));
     }
+    add_degraded_brokers(facts, &mut explanation);
+    add_critical_racks(facts, &mut explanation);
     explanation
+}
+
+/// Lists the degraded brokers first, because they cause the other problems.
+fn add_degraded_brokers(facts: &Facts, explanation: &mut Explanation) {
+    let mut degraded: Vec<BrokerId> = facts.hosts.iter().map(|host| host.broker).collect();
+    degraded.retain(|broker| !facts.brokers.degradations(*broker).is_empty());
+    let lines = degraded.iter().flat_map(|broker| {
+        facts.brokers.degradations(*broker).into_iter().map(|one| one.describe(*broker))
+    });
+    explanation.missing.splice(..0, lines);
+    if explanation.verdict == Verdict::Healthy && !degraded.is_empty() {
+        explanation.verdict = Verdict::Degraded;
+        explanation.sentence = format!(
+            "Queue {} has a leader and all its replicas in sync, but {} {} degraded.",
+            facts.condition.queue.name,
+            brokers(&degraded),
+            if degraded.len() == 1 { "is" } else { "are" },
+        );
+    }
+}
+
+fn add_critical_racks(facts: &Facts, explanation: &mut Explanation) {
+    let (queue, racks) = (&facts.condition.queue, &facts.brokers.registered.critical_racks);
+    for (rack, _) in racks {
+        let outside = queue.replicas.iter().filter(|id| facts.brokers.rack(**id) != Some(rack));
+        explanation.missing.push(format!(
+            "Losing {} would stop the queue: {} outside it, and min-isr is {}.",
+            facts.brokers.describe_rack(rack),
+            replicas_are(outside.count()),
+            queue.min_isr
+        ));
+    }
+    if racks.is_empty() {
+        return;
+    }
+    let all = queue.replicas.len();
+    explanation.advice.push(match all.saturating_sub(queue.min_isr.into()) {
+        0 => "To survive the loss of a rack, a queue needs more replicas than min-isr.".to_owned(),
+        spare => format!(
+            "To survive the loss of a rack, no rack may hold more than {spare} of the {all} \
+             replicas. Add a broker in another rack, and the controller moves a replica there."
+        ),
+    });
 }
 
 fn with_leader(facts: &Facts, leader: BrokerId) -> Explanation {
@@ -104,9 +152,8 @@ fn with_leader(facts: &Facts, leader: BrokerId) -> Explanation {
             ),
             missing,
             advice: vec![format!(
-                "If it is hung, its session expires within the session timeout and another \
-                 broker takes over, so check again. If that does not happen, restart broker \
-                 {leader}."
+                "If it is hung, another broker takes over within the session timeout, so check \
+                 again. If that does not happen, restart broker {leader}."
             )],
         };
     }
@@ -160,10 +207,12 @@ fn with_leader(facts: &Facts, leader: BrokerId) -> Explanation {
             }
             _ => "Nothing is at risk yet: publishes are still confirmed.",
         };
-        let mut advice = vec![format!(
-            "{risk} A lagging replica catches up automatically; a broker that is down must be \
-             started."
-        )];
+        let remedy = if !lacking.is_empty() && lacking.iter().all(|one| facts.is_slow(*one)) {
+            "If another replica fails, a slow one rejoins as soon as it has caught up."
+        } else {
+            "A lagging replica catches up automatically; a broker that is down must be started."
+        };
+        let mut advice = vec![format!("{risk} {remedy}")];
         if unplaced_replicas(facts) > 0 {
             advice.push(format!(
                 "The queue was declared with {} replicas but only {all} could be placed: start \
@@ -356,6 +405,11 @@ fn replica_problems(facts: &Facts) -> Vec<String> {
                 "The replica on broker {broker} ({place}) is being rebuilt{}.",
                 copy.why.as_deref().map(|why| format!(": {why}")).unwrap_or_default()
             ),
+            ReplicaReport::Replica(_) if counted.is_none() && wanted && facts.is_slow(broker) => {
+                format!(
+                    "The replica on broker {broker} is out of the ISR because the broker is slow."
+                )
+            }
             ReplicaReport::Replica(copy) if counted.is_none() && wanted => {
                 let why = copy.why.as_deref().map(|why| format!(" ({why})")).unwrap_or_default();
                 let behind = behind(facts, copy);

@@ -9,6 +9,8 @@ use bellwether_client::{
 };
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
+use super::conditions::Conditions;
+
 /// Per-broker timeout, so that one frozen broker cannot block the whole report.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout when the broker may have to read its log to count messages.
@@ -50,6 +52,8 @@ pub struct Facts {
     pub hosts: Vec<ReplicaHost>,
     /// The leader's disk usage, if it reported any.
     pub disk: Disk,
+    /// The brokers' racks and degradations, and the racks that this queue depends on.
+    pub brokers: Conditions,
 }
 
 /// Disk usage level.
@@ -76,6 +80,10 @@ impl Facts {
     pub fn leader(&self) -> Option<BrokerId> {
         let leader = self.condition.leader?;
         self.condition.live.iter().any(|live| live.life == leader).then_some(leader.broker)
+    }
+
+    pub fn is_slow(&self, broker: BrokerId) -> bool {
+        self.brokers.registered.of(broker).is_some_and(|one| one.slow.is_some())
     }
 
     pub fn in_sync(&self, member: Member) -> bool {
@@ -122,6 +130,7 @@ pub async fn recount_below(client: &Client, facts: &mut Facts, broker: BrokerId,
 /// `count`, brokers also count the messages in their replicas.
 pub async fn gather(client: &Client, queue: &str, count: bool) -> Result<Facts, QueryError> {
     let condition = client.queue_condition(queue).await?;
+    let brokers = Conditions::query(client, Some(queue), 0).await?;
     let timeout = if count { COUNT_TIMEOUT } else { STATUS_TIMEOUT };
     let mut asked: FuturesUnordered<_> = condition
         .live
@@ -161,7 +170,7 @@ pub async fn gather(client: &Client, queue: &str, count: bool) -> Result<Facts, 
         }
     }
     hosts.sort_by_key(|holder| holder.broker);
-    let mut facts = Facts { condition, hosts, disk: Disk::default() };
+    let mut facts = Facts { condition, hosts, disk: Disk::default(), brokers };
     if let Some(address) = facts.leader().and_then(|leader| facts.address(leader)) {
         facts.disk = disk_of(client, &address).await;
     }

@@ -1,14 +1,16 @@
 //! Cluster health: collects a report from every live broker and lists the issues by severity.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use bellwether_client::stats::BrokerCondition;
 use bellwether_client::{
     Attention, BrokerAddress, BrokerId, Client, ClusterStatus, ErrorCode, QueryError, QueueName,
     Troubled, VirtualHost,
 };
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
+use super::conditions::{Conditions, Degradation};
 use super::text::{brokers, grouped};
 
 /// Per-broker timeout, so that one frozen broker cannot block the whole report.
@@ -17,15 +19,10 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const COORDINATOR: &str = "The coordinator cannot be reached: elections and declarations are \
     blocked, and the status below may be stale.";
 const FAILED_DISK: &str = "has a failed disk: replace it and restart the broker";
-const STALLED_DISK: &str = "has a stalled disk: writes or syncs are hanging, or were a moment ago. \
-    It gives up leadership wherever another broker can lead, and its replicas do not count as in \
-    sync; check the disk";
 const CORRUPTION: &str = "has detected data corruption since it started: the affected data was \
     recovered elsewhere or is being fetched again; see its log for the location, and check the disk";
 const NO_DESCRIPTOR: &str = "has no file descriptor left for its journal and refuses publishes: \
     raise the open file limit (LimitNOFILE), or lower connections-max";
-const FULL_DISK: &str =
-    "has a disk that is nearly full: it refuses publishes, to queues of class vital last";
 const LOW_DISK: &str =
     "is low on disk space: it throttles producers and refuses publishes to queues of class bulk";
 const MEMORY: &str = "has reached its memory-limit: producers are blocked until consumers catch \
@@ -125,6 +122,7 @@ pub struct HealthView<'a> {
     pub under_replicated: Troubled,
     /// Blocked replica and leadership moves, one line each.
     stuck: Vec<String>,
+    pub conditions: Conditions,
 }
 
 impl<'a> HealthView<'a> {
@@ -148,11 +146,19 @@ impl<'a> HealthView<'a> {
             below_min_isr: worst(0, |said| &said.below_min_isr),
             under_replicated: worst(status.queues_under_replicated, |said| &said.under_replicated),
             stuck,
+            conditions: Conditions::default(),
         }
+    }
+
+    /// Adds what the brokers have registered, which covers those that did not answer.
+    #[must_use]
+    pub fn with_conditions(self, conditions: Conditions) -> HealthView<'a> {
+        HealthView { conditions, ..self }
     }
 
     /// The issues, most severe first. Empty when the cluster is healthy.
     pub fn issues(&self) -> Vec<Issue> {
+        use Degradation::{ClockDisputed, ClockSkewed, DiskFull, DiskStalled, Slow};
         use Severity::{Critical, Warning};
         let heard: Vec<&Attention> =
             self.answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()).collect();
@@ -162,6 +168,11 @@ impl<'a> HealthView<'a> {
         };
         let warning = |text| issue(Warning, text);
         let absent: Vec<BrokerId> = self.status.absent.iter().map(|absent| absent.broker).collect();
+        let degraded = self.degradations(&heard);
+        let degraded = |severity, is_so: fn(&Degradation) -> bool| {
+            let those = degraded.iter().filter(move |(_, one)| is_so(one));
+            those.map(move |(broker, one)| issue(severity, one.describe(*broker)))
+        };
         let mut all = Vec::new();
         all.extend(
             (!self.status.coordinator_connected).then(|| issue(Critical, COORDINATOR.into())),
@@ -169,13 +180,15 @@ impl<'a> HealthView<'a> {
         all.extend(queues(Critical, "without a leader", &self.without_leader));
         all.extend(stopped(&heard));
         all.extend(on_brokers(Critical, |one| one.store_failed, FAILED_DISK));
-        all.extend(on_brokers(Critical, |one| one.disk_stalled, STALLED_DISK));
+        all.extend(degraded(Critical, |one| *one == DiskStalled));
         all.extend(queues(Critical, "tainted (by an unclean leader election)", &self.tainted));
         all.extend(queues(
             Critical,
             "below min-isr (cannot confirm publishes)",
             &self.below_min_isr,
         ));
+        all.extend(degraded(Warning, |one| matches!(one, Slow { .. })));
+        all.extend(degraded(Warning, |one| matches!(one, ClockSkewed { .. } | ClockDisputed)));
         all.extend(queues(Warning, "under-replicated", &self.under_replicated));
         all.extend(self.stuck.iter().cloned().map(warning));
         all.extend(
@@ -184,11 +197,36 @@ impl<'a> HealthView<'a> {
         all.extend(on_brokers(Warning, |one| one.damage > 0, CORRUPTION));
         all.extend(report_error_lines(self.answers).into_iter().map(warning));
         all.extend(on_brokers(Critical, |one| one.journal_starved, NO_DESCRIPTOR));
-        all.extend(on_brokers(Critical, |one| one.disk_full, FULL_DISK));
+        all.extend(degraded(Critical, |one| matches!(one, DiskFull { .. })));
         all.extend(on_brokers(Warning, |one| one.disk_low && !one.disk_full, LOW_DISK));
         all.extend(on_brokers(Critical, |one| one.memory_above_limit, MEMORY));
         all.extend(heard.iter().filter_map(|one| certificate_issue(one)).map(warning));
+        all.extend(self.critical_racks());
         all
+    }
+
+    /// A broker's own report counts as well as its registration, which it cannot update without
+    /// the coordinator.
+    fn degradations(&self, heard: &[&Attention]) -> Vec<(BrokerId, Degradation)> {
+        let mut merged: BTreeMap<BrokerId, BrokerCondition> =
+            self.conditions.registered.brokers.iter().cloned().collect();
+        for report in heard {
+            let condition = merged.entry(report.broker).or_default();
+            condition.disk_full |= report.disk_full;
+            condition.disk_stalled |= report.disk_stalled;
+        }
+        let each = merged.into_iter().flat_map(|(broker, condition)| {
+            let free = self.conditions.disk_free.get(&broker).copied();
+            Degradation::all(&condition, free).into_iter().map(move |one| (broker, one))
+        });
+        each.collect()
+    }
+
+    fn critical_racks(&self) -> impl Iterator<Item = Issue> {
+        self.conditions.registered.critical_racks.iter().filter_map(|(rack, affected)| {
+            let rack = self.conditions.describe_rack(rack);
+            queues(Severity::Warning, &format!("that would stop if {rack} were lost"), affected)
+        })
     }
 }
 

@@ -23,6 +23,19 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
+/// A size with at most four digits, such as `512B` or `1.5MiB`.
+pub fn size(bytes: u64) -> String {
+    let (mut value, mut unit) = (bytes as f64, "B");
+    for larger in ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"] {
+        if value < 1024.0 {
+            break;
+        }
+        (value, unit) = (value / 1024.0, larger);
+    }
+    let decimals = usize::from(unit != "B" && value < 9.95);
+    format!("{value:.decimals$}{unit}")
+}
+
 /// Formats ids as "broker 1", "brokers 1 and 2" or "brokers 1, 2 and 3".
 pub fn brokers(ids: &[BrokerId]) -> String {
     let names: Vec<String> = ids.iter().map(ToString::to_string).collect();

@@ -36,6 +36,8 @@
  * @property {number} [queues_unknown] Queues that a total lacks.
  * @property {Figure} [messages]
  * @property {Figure} [messages_ready]
+ * @property {Figure} [messages_delayed] Scheduled or waiting for a retry, and not in `messages`.
+ * @property {Figure} [messages_retained] In the streams of a total, and not in its `messages`.
  * @property {Figure} [messages_unacknowledged]
  * @property {Details} [messages_ready_details]
  * @property {Details} [messages_unacknowledged_details]
@@ -56,7 +58,6 @@
  * @property {string | null} [node]
  * @property {boolean} exclusive
  * @property {boolean} tainted An unclean leader election may have lost messages.
- * @property {Figure} [messages_delayed] Ready messages that are scheduled or wait for a retry.
  * @property {Figure} [messages_dlx] Dead letters and moved messages that have not arrived yet.
  * @property {boolean} auto_delete
  * @property {Arguments} arguments
@@ -107,7 +108,7 @@
  * @typedef {Destination & BindingFields} Binding
  * @typedef {{ exchange: string, matched: Destination[], alternate: string | null }} Routing
  * @typedef {{ queues: string[], steps: Routing[] }} RoutingTest
- * @typedef {Named & { pattern: string, "apply-to": string, priority: number, definition: Arguments, remarks?: string[] }} Policy
+ * @typedef {Named & { pattern: string, "apply-to": string, priority: number, definition: Arguments, remarks?: string[], bellwether_native?: object }} Policy
  */
 
 /**
@@ -147,6 +148,8 @@
  * @property {number} count
  * @property {Named[]} queues
  *
+ * @typedef {{ kind: string, evidence: string }} Degradation
+ *
  * @typedef {object} Broker
  * @property {number} id
  * @property {boolean} live
@@ -161,6 +164,8 @@
  * @property {Figure} memory_used
  * @property {Figure} memory_limit
  * @property {Figure} disk_free
+ * @property {string | null} rack
+ * @property {Degradation[]} degraded
  *
  * @typedef {{ coordinator_connected: boolean, serving: number, brokers: Broker[] }} Cluster
  *
@@ -184,6 +189,8 @@
  * @property {Figure} lag
  * @property {Figure} log_end
  * @property {Figure} committed
+ * @property {string | null} rack
+ * @property {Degradation[]} degraded
  *
  * @typedef {object} Explanation
  * @property {string} verdict

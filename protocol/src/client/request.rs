@@ -312,6 +312,13 @@ pub enum Request {
     FinalizeUpgrade,
     /// Asks the controller how far its replica moves have come.
     MoveProgress,
+    /// Returns the live brokers' racks and degradations, and the racks that queues depend on.
+    BrokerConditions {
+        /// The only queue to examine. `None` examines all queues of all virtual hosts.
+        queue: Option<QueueName>,
+        /// Maximum number of queues to name per rack.
+        limit: u32,
+    },
     /// Reads or changes a queue's scheduled messages or cursors, or reads its groups.
     Backlog(super::BacklogRequest),
     /// Starts a reader of a stream. Leader only. Older brokers reject this request.

@@ -65,6 +65,7 @@ mod request_kind {
     pub(super) const COUNT_OBJECTS: u8 = 52;
     pub(super) const PLAN: u8 = 37;
     pub(super) const STUCK: u8 = 56;
+    pub(super) const BROKER_CONDITIONS: u8 = 57;
     pub(super) const CLEAR_TAINT: u8 = 44;
     pub(super) const RETIRE: u8 = 45;
     pub(super) const FINALIZE_UPGRADE: u8 = 108;
@@ -207,6 +208,9 @@ impl Wire for Request {
             Request::DeletePolicy { policy } => put_variant(out, kind::DELETE_POLICY, &[policy]),
             Request::ListPolicies => put_variant(out, kind::LIST_POLICIES, &[]),
             Request::FinalizeUpgrade => put_variant(out, kind::FINALIZE_UPGRADE, &[]),
+            Request::BrokerConditions { queue, limit } => {
+                put_variant(out, kind::BROKER_CONDITIONS, &[queue, limit]);
+            }
             Request::MoveProgress => put_variant(out, kind::MOVE_PROGRESS, &[]),
             Request::Plan => put_variant(out, kind::PLAN, &[]),
             Request::Stuck { suppose, limit } => {
@@ -229,7 +233,7 @@ impl Wire for Request {
         let mut items = Items::begin(reader)?;
         let request = match items.next("request kind")? {
             kind @ 1..=8 => take_topology_request(&mut items, kind)?,
-            kind @ 18..=22 => take_diagnostic_request(&mut items, kind)?,
+            kind @ (18..=22 | 57) => take_diagnostic_request(&mut items, kind)?,
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
             kind @ 112..=121 => Request::Stats(take_stats_request(&mut items, kind)?),
@@ -504,6 +508,10 @@ fn take_diagnostic_request(items: &mut Items<'_>, kind: u8) -> Result<Request, F
             limit: items.next("Elections.limit")?,
         },
         kind::RECOVER => Request::Recover(items.fields()?),
+        kind::BROKER_CONDITIONS => Request::BrokerConditions {
+            queue: items.next("BrokerConditions.queue")?,
+            limit: items.next("BrokerConditions.limit")?,
+        },
         kind::ATTENTION => Request::Attention { limit: items.next("Attention.limit")? },
         kind => return Err(unknown("request", kind)),
     })

@@ -74,6 +74,8 @@ pub enum Response {
     Counted(Vec<Number>),
     /// The progress of replica moves.
     MoveProgress(super::MoveProgress),
+    /// The live brokers' racks and degradations.
+    BrokerConditions(super::stats::BrokerConditions),
     /// The cluster has the newest metadata format.
     UpgradeFinalized {
         /// The format before the request.

@@ -77,6 +77,7 @@ mod response_kind {
     pub(super) const PLAN: u8 = 40;
     pub(super) const MOVE_PROGRESS: u8 = 125;
     pub(super) const STUCK: u8 = 56;
+    pub(super) const BROKER_CONDITIONS: u8 = 57;
     pub(super) const EXCLUSIVE: u8 = 80;
     pub(super) const POLICIES: u8 = 83;
     pub(super) const SETTINGS: u8 = 30;
@@ -122,6 +123,9 @@ impl Wire for Response {
             Response::Counted(numbers) => put_variant(out, kind::COUNTED, &[numbers]),
             Response::UpgradeFinalized { previous, format } => {
                 put_variant(out, kind::UPGRADE_FINALIZED, &[previous, format]);
+            }
+            Response::BrokerConditions(conditions) => {
+                put_struct_variant(out, kind::BROKER_CONDITIONS, conditions);
             }
             Response::MoveProgress(moves) => put_struct_variant(out, kind::MOVE_PROGRESS, moves),
             Response::Browsed(browsed) => put_struct_variant(out, kind::BROWSED, browsed),
@@ -190,6 +194,7 @@ impl Wire for Response {
                 previous: items.next("UpgradeFinalized.previous")?,
                 format: items.next("UpgradeFinalized.format")?,
             },
+            kind::BROKER_CONDITIONS => Response::BrokerConditions(items.fields()?),
             kind::MOVE_PROGRESS => Response::MoveProgress(items.fields()?),
             kind::BROWSED => Response::Browsed(items.fields()?),
             kind::PRODUCER_ATTACHED => Response::ProducerAttached {

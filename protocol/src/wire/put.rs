@@ -33,7 +33,7 @@ pub(crate) fn put_uint(out: &mut BytesMut, value: u64) {
     }
 }
 
-pub(crate) fn put_int(out: &mut BytesMut, value: i16) {
+pub(crate) fn put_int(out: &mut BytesMut, value: i64) {
     match value {
         0.. => put_uint(out, value as u64),
         -32..0 => out.put_u8(Marker::FixNeg(value as i8).to_u8()),
@@ -41,9 +41,17 @@ pub(crate) fn put_int(out: &mut BytesMut, value: i16) {
             out.put_u8(Marker::I8.to_u8());
             out.put_i8(value as i8);
         }
-        _ => {
+        -0x8000..-128 => {
             out.put_u8(Marker::I16.to_u8());
-            out.put_i16(value);
+            out.put_i16(value as i16);
+        }
+        -0x8000_0000..-0x8000 => {
+            out.put_u8(Marker::I32.to_u8());
+            out.put_i32(value as i32);
+        }
+        _ => {
+            out.put_u8(Marker::I64.to_u8());
+            out.put_i64(value);
         }
     }
 }

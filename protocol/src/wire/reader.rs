@@ -234,13 +234,13 @@ impl Reader {
         }
     }
 
-    /// Reads a signed 16-bit integer.
-    pub(crate) fn int(&mut self) -> Result<i16, FrameError> {
+    /// A signed number from `min`, which is negative, to `max`, which is not.
+    pub(crate) fn int(&mut self, min: i64, max: i64) -> Result<i64, FrameError> {
         match self.head()? {
-            Head::UInt(value) => i16::try_from(value)
-                .map_err(|_| Problem::OutOfRange { value, max: i16::MAX as u64 }.into()),
-            Head::Int(value) => i16::try_from(value)
-                .map_err(|_| Problem::TooLow { value, min: i64::from(i16::MIN) }.into()),
+            Head::UInt(value) if value <= max as u64 => Ok(value as i64),
+            Head::UInt(value) => Err(Problem::OutOfRange { value, max: max as u64 }.into()),
+            Head::Int(value) if value >= min => Ok(value),
+            Head::Int(value) => Err(Problem::TooLow { value, min }.into()),
             other => Err(other.type_error("an integer")),
         }
     }

@@ -35,10 +35,19 @@ wire_uint!(u8, u16, u32, u64);
 
 impl Wire for i16 {
     fn put(&self, out: &mut BytesMut) {
+        put_int(out, i64::from(*self));
+    }
+    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
+        reader.int(i16::MIN.into(), i16::MAX.into()).map(|value| value as i16)
+    }
+}
+
+impl Wire for i64 {
+    fn put(&self, out: &mut BytesMut) {
         put_int(out, *self);
     }
     fn take(reader: &mut Reader) -> Result<Self, FrameError> {
-        reader.int()
+        reader.int(i64::MIN, i64::MAX)
     }
 }
 

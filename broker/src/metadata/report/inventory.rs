@@ -9,6 +9,7 @@ use bellwether_protocol::client::stats::BrokerStats;
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
 
+use super::conditions::condition_of;
 use super::listings::{SCAN_CHUNK_MAX, current_summary};
 use crate::metadata::cache::Catalog;
 use crate::metadata::cache::tree::Tree;
@@ -88,6 +89,7 @@ impl Catalog {
         broker.drain = tree.drained.get(&id).copied();
         if let Some(record) = tree.broker_by_id(id) {
             broker.live = true;
+            broker.condition = condition_of(record);
             broker.host.clone_from(&record.host);
             broker.address.clone_from(&record.client_address);
             broker.version.clone_from(&record.version);

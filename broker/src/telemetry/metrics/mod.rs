@@ -241,6 +241,7 @@ metrics! {
     Gauge queues "bellwether_queues" "Queues in the cluster, as seen by this broker.";
     Gauge queues_without_leader "bellwether_queues_without_leader" "Queues in the cluster without a live leader, as seen by this broker.";
     Gauge queues_below_min_isr "bellwether_queues_below_min_isr" "Queues in the cluster with fewer live in-sync replicas than min_isr, as seen by this broker. They refuse publishes.";
+    Gauge queues_rack_dependent "bellwether_queues_rack_dependent" "Queues in the cluster that have more than min_isr replicas, but would have fewer after the loss of one rack, as seen by this broker.";
     Gauge queues_tainted "bellwether_queues_tainted" "Queues in the cluster with an unclean leader election that no operator has cleared, as seen by this broker. Confirmed messages may be missing.";
     Gauge queues_under_replicated "bellwether_queues_under_replicated" "Queues in the cluster with fewer in-sync replicas than their declared replica count, as seen by this broker.";
     Gauge objects_queues "bellwether_objects" {kind: "queues"} "Objects in the cluster that count against a quota, as seen by this broker. Kinds: queues, deleted_queues (tombstones not yet acknowledged by every broker), exchanges, bindings.";
@@ -281,12 +282,19 @@ metrics! {
     Counter damage_found "bellwether_damage_found_total" "Corrupt locations in synced data found by the scrub or at startup. Check the disk.";
     Counter damaged_copies "bellwether_damaged_copies_total" "Replicas with corrupt live data, found by the scrub, a read or a restart, that were discarded and fetched again.";
     Gauge damaged_copies_kept "bellwether_damaged_copies_kept" "Corrupt replicas on this broker that remain in use, as far as they are readable, because no other in-sync replica is known to be available.";
+    Gauge slow "bellwether_slow" "1 while this broker is judged much slower than its peers, and during its probation afterwards.";
+    Counter slow_verdicts "bellwether_slow_verdicts_total" "Times that this broker was judged slow.";
+    Seconds peer_delay "bellwether_peer_delay_seconds" "How much longer a round trip and a sync take on this broker than on the others, as its peers observe.";
     Gauge disk_stalled "bellwether_disk_stalled" "1 while journal writes and syncs do not return, and during the recovery period afterwards.";
     Counter disk_stalls "bellwether_disk_stalls_total" "Disk stalls that made this broker resign its leaderships.";
     Gauge disk_free_bytes "bellwether_disk_free_bytes" "Free space on the journal's file system.";
     Gauge disk_low "bellwether_disk_low" "1 while free space is below disk-free-warn. Producers are throttled, and publishes to queues of class bulk are refused.";
     Gauge journal_starved "bellwether_journal_starved" "1 while publishes are refused because no file descriptor is free for the journal's next segment.";
+    Gauge replicas_awaiting_space "bellwether_replicas_awaiting_space" "Replicas on this broker that have stopped replicating until its disk has space for them.";
     Gauge disk_full "bellwether_disk_full" "1 while publishes are refused because free space is below disk-free-min. Queues of class vital accept publishes down to half of it.";
+    Gauge clock_skewed "bellwether_clock_skewed" "1 while this broker's wall clock is more than 1 s from the cluster time, which its queues use instead.";
+    Gauge clock_skew "bellwether_clock_skew_milliseconds" "How far this broker's wall clock is ahead of or behind the cluster time while it is skewed, and otherwise 0.";
+    Gauge clock_disputed "bellwether_clock_disputed" "1 while the clocks that this broker can compare disagree, and no majority of the brokers shares a time.";
     Gauge coordinator_connected "bellwether_coordinator_connected" "1 while the coordinator session is connected.";
     Seconds coordinator_session_timeout "bellwether_coordinator_session_timeout_seconds" "The session timeout granted by the coordinator.";
     Counter coordinator_sessions "bellwether_coordinator_sessions_total" "Coordinator sessions started, one per incarnation of this broker.";

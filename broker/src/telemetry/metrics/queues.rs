@@ -55,6 +55,8 @@ pub struct QueueSample {
     pub counters: QueueCounters,
     pub replicas: u64,
     pub in_sync: u64,
+    /// The bytes that a stream retains. `None` for any other queue.
+    pub stream_bytes: Option<u64>,
 }
 
 /// A sample of one cursor of a stream led by this broker.
@@ -108,6 +110,7 @@ pub struct ShardSample {
     /// The number of queues that match the patterns, including omitted ones.
     pub selected: u64,
     pub ready: u64,
+    pub delayed: u64,
     pub unsettled: u64,
     pub dead_letters: u64,
     pub uncommitted: u64,
@@ -123,6 +126,7 @@ impl ShardSample {
         self.cursors.extend(other.cursors);
         self.selected += other.selected;
         self.ready += other.ready;
+        self.delayed += other.delayed;
         self.unsettled += other.unsettled;
         self.dead_letters += other.dead_letters;
         self.uncommitted += other.uncommitted;
@@ -286,6 +290,26 @@ pub const QUEUE_METRICS: &[Column<QueueSample, u64>] = &[
     ),
 ];
 
+/// One series per selected stream.
+pub const STREAM_METRICS: &[Column<QueueSample, u64>] = &[
+    (
+        queue_family(
+            "bellwether_stream_messages",
+            Kind::Gauge,
+            "Messages that the stream retains.",
+        ),
+        |stream| stream.counts.ready + stream.counts.delivered,
+    ),
+    (
+        queue_family(
+            "bellwether_stream_bytes",
+            Kind::Gauge,
+            "Bytes that the stream retains in the leader's journal.",
+        ),
+        |stream| stream.stream_bytes.unwrap_or_default(),
+    ),
+];
+
 /// One series per cursor of a selected stream.
 pub const CURSOR_METRICS: &[Column<CursorSample, u64>] = &[(
     Family {
@@ -340,6 +364,13 @@ pub const TOTAL_METRICS: &[Column<ShardSample, u64>] = &[
             "Messages waiting for a consumer, in all queues led by this broker.",
         ),
         |sample| sample.ready,
+    ),
+    (
+        total_family(
+            "bellwether_delayed_messages",
+            "Ready messages that are scheduled or wait for a delayed retry, in all queues led by this broker.",
+        ),
+        |sample| sample.delayed,
     ),
     (
         total_family(
@@ -416,6 +447,7 @@ mod tests {
             counters: QueueCounters::default(),
             replicas: 3,
             in_sync: 3,
+            stream_bytes: None,
         }
     }
 

@@ -2,7 +2,9 @@
 
 use std::fmt::Write as _;
 
-use super::queues::{CURSOR_METRICS, FOLLOWER_METRICS, QUEUE_METRICS, TOTAL_METRICS};
+use super::queues::{
+    CURSOR_METRICS, FOLLOWER_METRICS, QUEUE_METRICS, STREAM_METRICS, TOTAL_METRICS,
+};
 use super::{Metric, Metrics, memory, process};
 
 /// The Prometheus type of a metric.
@@ -111,6 +113,11 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
              counter pauses while another broker leads and resumes when the leadership returns, so `sum without\n\
              (instance) (rate(…))` gives the queue's rate.",
             column_families(QUEUE_METRICS),
+        ),
+        (
+            "Streams",
+            "Reported for the streams among those queues.",
+            column_families(STREAM_METRICS),
         ),
         (
             "Cursors",

@@ -1,6 +1,7 @@
 //! Test fixture: a healthy queue on three brokers, led by broker 1, with builder methods that
 //! introduce faults.
 
+use bellwether_client::stats::BrokerCondition;
 use bellwether_client::{
     BrokerId, BrokerLife, CommittedNote, CopyHealth, CopyRole, CopyStatus, Epoch, Incarnation,
     LiveBroker, Member, Offset, QueueClass, QueueCondition, QueueId, QueueName, QueueSummary,
@@ -82,7 +83,8 @@ impl Fixture {
                 report: ReplicaReport::Replica(replica(id)),
             })
             .to_vec();
-        let mut given = Fixture(Facts { condition, hosts, disk: Disk::Normal });
+        let mut given =
+            Fixture(Facts { condition, hosts, disk: Disk::Normal, brokers: Default::default() });
         given.replica(1).role = CopyRole::Serves;
         let healthy = |id| CopyHealth {
             member: member(id),
@@ -111,6 +113,14 @@ impl Fixture {
     pub fn in_sync(mut self, brokers: &[u32]) -> Fixture {
         self.0.condition.isr = brokers.iter().map(|id| member(*id)).collect();
         self.0.condition.queue.in_sync = brokers.iter().copied().map(BrokerId).collect();
+        self
+    }
+
+    /// Gives `broker` a rack or a degradation.
+    pub fn registers(mut self, broker: u32, change: impl FnOnce(&mut BrokerCondition)) -> Fixture {
+        let mut condition = BrokerCondition::default();
+        change(&mut condition);
+        self.0.brokers.registered.brokers.push((BrokerId(broker), condition));
         self
     }
 

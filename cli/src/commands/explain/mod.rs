@@ -15,6 +15,7 @@ pub use bellwether_management::operations::{diagnosis, facts};
 
 use self::facts::{Facts, ReplicaReport, gather};
 use super::blocked_moves;
+use super::health::{condition_cells, condition_headers};
 use super::table::{Table, counted, grouped, listed, print_json, print_line, print_table, table};
 use crate::outcome::Failure;
 use crate::suggestions::with_flags;
@@ -102,8 +103,10 @@ fn print_state(facts: &Facts) -> Result<(), Failure> {
 
 /// Prints a table with one row per replica.
 pub fn print_replicas(facts: &Facts) -> Result<(), Failure> {
-    let mut rows =
-        table(&["broker", "replica", "in sync", "last epoch", "log end", "on disk", "committed"]);
+    let mut headers =
+        vec!["broker", "replica", "in sync", "last epoch", "log end", "on disk", "committed"];
+    headers.extend(condition_headers(&facts.brokers));
+    let mut rows = table(&headers);
     for holder in &facts.hosts {
         let counted = facts.condition.isr.iter().find(|member| member.broker == holder.broker);
         let in_sync = match (counted, holder.replica()) {
@@ -118,16 +121,8 @@ pub fn print_replicas(facts: &Facts) -> Result<(), Failure> {
             ReplicaReport::NoReplica => ("none", [dash(), dash(), dash(), dash()]),
             ReplicaReport::Replica(copy) => (role(copy), numbers(copy)),
         };
-        let [epoch, end, durable, committed] = rest;
-        rows.add_row([
-            holder.broker.to_string(),
-            what.to_owned(),
-            in_sync.to_owned(),
-            epoch,
-            end,
-            durable,
-            committed,
-        ]);
+        let cells = [holder.broker.to_string(), what.to_owned(), in_sync.to_owned()].into_iter();
+        rows.add_row(cells.chain(rest).chain(condition_cells(&facts.brokers, holder.broker)));
     }
     print_table(&rows)
 }
@@ -152,6 +147,7 @@ fn role(copy: &CopyStatus) -> &'static str {
 
 fn json(facts: &Facts, explanation: &Explanation) -> Value {
     let condition = &facts.condition;
+    let racks = facts.brokers.registered.critical_racks.iter();
     let runnable =
         |lines: &[String]| -> Value { lines.iter().map(|line| with_flags(line)).collect() };
     json!({
@@ -178,6 +174,7 @@ fn json(facts: &Facts, explanation: &Explanation) -> Value {
                 "lost": taint.lost, "more": taint.more, "cleared": cleared_json(taint),
             })),
         },
+        "critical_racks": racks.map(|(rack, _)| rack.as_str()).collect::<Vec<_>>(),
         "live": condition.live.iter().map(|live| live.life.broker.0).collect::<Vec<_>>(),
         "copies": facts.hosts.iter().map(|holder| replica_json(facts, holder)).collect::<Vec<_>>(),
     })
@@ -213,5 +210,5 @@ pub fn replica_json(facts: &Facts, holder: &facts::ReplicaHost) -> Value {
         value["enqueued"] = copy.enqueued.into();
         value["counted"] = copy.counted.into();
     }
-    value
+    facts.brokers.annotate(holder.broker, value)
 }

@@ -260,3 +260,39 @@ fn a_queue_whose_leader_has_a_full_disk_is_not_healthy() {
     fixture.0.condition.queue.class = QueueClass::Bulk;
     assert_eq!(explained(&fixture).verdict, Verdict::DiskFull);
 }
+
+#[test]
+fn a_slow_brokers_replica_is_explained_as_left_out_on_purpose() {
+    let fixture = Fixture::healthy().in_sync(&[1, 2]);
+    let fixture = fixture.registers(3, |one| one.slow = Some("its syncs take 201 ms".to_owned()));
+    let explanation = explained(&fixture);
+    assert_eq!(explanation.verdict, Verdict::ReplicaMissing);
+    assert_mentions(&explanation.missing, "Broker 3 is slow: its syncs take 201 ms. On purpose");
+    assert_mentions(&explanation.missing, "out of the ISR because the broker is slow");
+    assert!(!explanation.missing.concat().contains("about to join"));
+    assert_mentions(&explanation.advice, "If another replica fails");
+}
+
+#[test]
+fn a_queue_is_degraded_only_by_a_broker_that_holds_one_of_its_replicas() {
+    let skewed = |id| Fixture::healthy().registers(id, |one| one.clock_skew_ms = Some(90_000));
+    assert_eq!(explained(&skewed(4)), explained(&Fixture::healthy()));
+    let explanation = explained(&skewed(2));
+    assert_eq!(explanation.verdict, Verdict::Degraded);
+    assert!(explanation.sentence.ends_with("but broker 2 is degraded."));
+    assert_mentions(&explanation.missing, "Broker 2 has a clock that is 90 s ahead");
+}
+
+#[test]
+fn a_critical_rack_is_named_with_its_brokers_and_the_remedy() {
+    let mut fixture = Fixture::healthy();
+    for (broker, rack) in [(1, "east"), (2, "east"), (3, "west")] {
+        fixture = fixture.registers(broker, |one| one.rack = Some(rack.to_owned()));
+    }
+    fixture.0.brokers.registered.critical_racks.push(("east".to_owned(), Default::default()));
+    let explanation = explained(&fixture);
+    let expected = "Losing rack east (brokers 1 and 2) would stop the queue: 1 replica is outside \
+                    it, and min-isr is 2.";
+    assert_eq!(explanation.missing, [expected]);
+    assert_mentions(&explanation.advice, "no rack may hold more than 1 of the 3 replicas");
+}

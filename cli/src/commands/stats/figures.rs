@@ -3,6 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bellwether_client::stats::Rate;
+pub use bellwether_management::operations::text::size;
 
 use crate::commands::table::grouped;
 
@@ -26,19 +27,6 @@ pub fn rate(rate: Rate) -> String {
         slow if slow < 9.95 => format!("{:.1}", slow.max(0.1)),
         fast => grouped(fast.round() as u64),
     }
-}
-
-/// A size with at most four digits, such as `512B` or `1.5MiB`.
-pub fn size(bytes: u64) -> String {
-    let (mut value, mut unit) = (bytes as f64, "B");
-    for larger in ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"] {
-        if value < 1024.0 {
-            break;
-        }
-        (value, unit) = (value / 1024.0, larger);
-    }
-    let decimals = usize::from(unit != "B" && value < 9.95);
-    format!("{value:.decimals$}{unit}")
 }
 
 /// A duration in one unit, rounded down, such as `90s` or `3h`.

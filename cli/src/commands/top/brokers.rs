@@ -44,6 +44,8 @@ fn state(broker: &BrokerStats) -> &'static str {
         None => "NO ANSWER",
         Some(facts) if facts.disk_alarm => "DISK FULL",
         Some(facts) if facts.memory_alarm => "MEMORY FULL",
+        Some(_) if broker.condition.slow.is_some() => "SLOW",
+        Some(_) if broker.condition.clock_skew_ms.is_some() => "WRONG CLOCK",
         Some(_) if broker.drain.is_some() => "draining",
         Some(_) => UP,
     }

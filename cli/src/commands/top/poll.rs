@@ -65,12 +65,13 @@ impl Poller {
 
     async fn health(&self) -> Result<Vec<String>, QueryError> {
         let status = self.client.cluster_status().await?;
-        let (reports, moves) = tokio::join!(
+        let (reports, moves, conditions) = tokio::join!(
             health::query_brokers(&self.client, &status, health::NAMED_MAX),
-            self.client.stuck(None, health::NAMED_MAX)
+            self.client.stuck(None, health::NAMED_MAX),
+            health::Conditions::query(&self.client, None, health::NAMED_MAX),
         );
         let stuck = blocked_moves::lines(&moves?, &status, None);
-        Ok(health::lines(&HealthView::new(&status, &reports, stuck)))
+        Ok(health::lines(&HealthView::new(&status, &reports, stuck).with_conditions(conditions?)))
     }
 
     async fn rows(&self, window: &Window) -> Result<Rows, QueryError> {

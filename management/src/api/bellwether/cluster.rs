@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::parse;
 use crate::api::input::{Fields, Segments};
 use crate::api::{Answer, Route, Status};
+use crate::operations::conditions::with_condition;
 use crate::{ApiError, Caller};
 
 const DRAIN: &str = "/api/bellwether/brokers/{id}/drain";
@@ -26,7 +27,8 @@ pub(super) fn routes() -> Vec<Route> {
         "id": 1, "live": true, "responds": true, "address": "10.0.0.1:7400", "version": "0.1.0",
         "leaderships": 4, "replicas": 12, "drain": "leaderships", "uptime_ms": 60_000,
         "connections": 3, "memory_used": 50_000_000, "memory_limit": 1_000_000_000,
-        "disk_free": 2_000_000_000,
+        "disk_free": 2_000_000_000, "rack": "zone-a",
+        "degraded": [{ "kind": "slow", "evidence": "The broker is slow: its syncs take ..." }],
     });
     vec![
         Route::get("/api/bellwether/cluster", show, "Show the brokers and their leaderships")
@@ -55,7 +57,7 @@ fn as_json(broker: &BrokerStats) -> Value {
         Drain::Leaderships => "leaderships",
         Drain::Copies => "replicas",
     });
-    json!({
+    let shown = json!({
         "id": broker.id.0,
         "live": broker.live,
         "responds": facts.is_some(),
@@ -69,7 +71,8 @@ fn as_json(broker: &BrokerStats) -> Value {
         "memory_used": facts.and_then(|facts| facts.memory_used),
         "memory_limit": facts.map(|facts| facts.memory_limit),
         "disk_free": facts.map(|facts| facts.disk_free),
-    })
+    });
+    with_condition(shown, &broker.condition, facts.map(|facts| facts.disk_free))
 }
 
 async fn drain(caller: Caller, path: Segments, body: Fields) -> Status {

@@ -20,7 +20,8 @@ pub(super) fn routes() -> Vec<Route> {
         "leader": 1, "epoch": 4, "min_isr": 2,
         "replicas": [{
             "broker": 1, "role": "leader", "in_sync": true, "lag": 0, "log_end": 120,
-            "durable": 120, "committed": 120,
+            "durable": 120, "committed": 120, "rack": "zone-a",
+            "degraded": [{ "kind": "slow", "evidence": "The broker is slow: its syncs take ..." }],
         }],
     });
     let summary = "Explain a queue's health, and list its replicas";
@@ -52,7 +53,7 @@ async fn show(caller: Caller, path: Segments) -> Answer {
 fn replica(facts: &Facts, host: &ReplicaHost) -> Value {
     let status = host.replica();
     let member = facts.condition.isr.iter().find(|member| member.broker == host.broker);
-    json!({
+    let shown = json!({
         "broker": host.broker.0,
         "role": role(&host.report),
         "in_sync": member.is_some_and(|member| status.is_none_or(|it| it.member == *member)),
@@ -60,7 +61,8 @@ fn replica(facts: &Facts, host: &ReplicaHost) -> Value {
         "log_end": status.map(|status| status.log_end.0),
         "durable": status.map(|status| status.durable.0),
         "committed": status.map(|status| status.high_watermark.0),
-    })
+    });
+    facts.brokers.annotate(host.broker, shown)
 }
 
 /// The records that a replica lacks. The leader's view of its follower is preferred, because two

@@ -1,6 +1,7 @@
 // The cluster: what each broker leads, draining, and the timeline of elections.
 
 import { button, card, cardBody, facts, heading, loaded, notice } from "../components/blocks.js";
+import { degradedBadge, degradedTone } from "../components/degraded.js";
 import { openDialog } from "../components/dialog.js";
 import { timeline } from "../components/elections.js";
 import { checkbox } from "../components/fields.js";
@@ -92,7 +93,9 @@ function brokerCard(broker, all) {
           h("rect", { height: "100%", width: `${(100 * broker.leaderships) / (total || 1)}%` }),
         ),
       ),
+      broker.degraded.map((one) => notice(degradedTone(one), one.evidence)),
       facts([
+        ["Rack", broker.rack && name(broker.rack)],
         ["Address", broker.address ?? UNKNOWN],
         ["Connections", count(broker.connections)],
         ["Memory", memory || UNKNOWN],
@@ -113,12 +116,13 @@ function brokerCard(broker, all) {
 }
 
 /** @param {Broker} broker */
-function status({ live, responds, drain, leaderships, replicas }) {
+function status({ live, responds, drain, leaderships, replicas, degraded }) {
   const left = leaderships + (drain === "replicas" ? replicas : 0);
   const health = responds
-    ? badge("Live", "good")
+    ? degraded.length === 0 && badge("Live", "good")
     : badge(live ? "Not responding" : "Down", "critical");
-  return chips(drain && badge(left > 0 ? "Draining" : "Drained", "warning"), health);
+  const draining = drain && badge(left > 0 ? "Draining" : "Drained", "warning");
+  return chips(draining, ...degraded.map(degradedBadge), health);
 }
 
 /**

@@ -1,10 +1,11 @@
 // A queue's diagnosis, its replicas with their lag, and its elections.
 
 import { bullets, card, cardBody, loaded, notice } from "../components/blocks.js";
+import { degradedBadge } from "../components/degraded.js";
 import { timeline } from "../components/elections.js";
 import { figure } from "../components/shared.js";
 import { table } from "../components/table.js";
-import { badge, muted } from "../components/text.js";
+import { badge, chips, muted, name } from "../components/text.js";
 import { ApiError, api, get } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, counted, sentence } from "../core/format.js";
@@ -22,6 +23,7 @@ const VERDICTS = {
   healthy: "good",
   moving: "accent",
   "copy missing": "warning",
+  degraded: "warning",
   electing: "warning",
 };
 
@@ -82,9 +84,15 @@ export function replicasTab(explanation, elections) {
 
 /** @param {Replica[]} replicas */
 function replicaTable(replicas) {
+  const hasRacks = replicas.some((one) => one.rack);
   return table(replicas, (one) => [one.broker], [
     { title: "Broker", cell: (one) => `Broker ${one.broker}` },
-    { title: "Role", cell: (one) => badge(sentence(one.role), ROLES[one.role]) },
+    { title: "Rack", hidden: !hasRacks, cell: (one) => one.rack && name(one.rack) },
+    {
+      title: "Role",
+      cell: (one) =>
+        chips(badge(sentence(one.role), ROLES[one.role]), ...one.degraded.map(degradedBadge)),
+    },
     { title: "In sync", cell: (one) => (one.in_sync ? "Yes" : badge("No", "warning")) },
     { title: "Records behind", style: "number", cell: (one) => figure(one.lag) },
     { title: "Log end", style: "number roomy", cell: (one) => count(one.log_end) },

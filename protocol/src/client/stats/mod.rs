@@ -50,6 +50,7 @@ macro_rules! record {
 
 mod clients;
 mod codec;
+mod conditions;
 mod overview;
 mod query;
 mod queues;
@@ -59,6 +60,7 @@ mod traffic;
 pub use clients::{ChannelStats, ClientProtocol, ConnectionStats, ConsumerStats};
 pub(super) use codec::{put_stats_request, put_stats_response};
 pub(super) use codec::{take_stats_request, take_stats_response};
+pub use conditions::{BrokerCondition, BrokerConditions};
 pub use overview::{
     BrokerFacts, BrokerStats, Churn, ExchangeStats, Meter, Overview, Totals, VirtualHostStats,
 };

@@ -2,7 +2,7 @@
 
 use std::ops::AddAssign;
 
-use super::{HistoryPoint, Rate, Rates, Traffic};
+use super::{BrokerCondition, HistoryPoint, Rate, Rates, Traffic};
 use crate::client::Drain;
 use crate::ids::{BrokerId, ClusterId};
 use crate::names::{ExchangeName, VirtualHost};
@@ -86,7 +86,7 @@ record! {
         channels: u64,
         /// Consumers.
         consumers: u64,
-        /// Messages waiting for a consumer.
+        /// Messages that a consumer could take now.
         ready: u64,
         /// Messages held by consumers.
         unacked: u64,
@@ -96,6 +96,12 @@ record! {
         traffic: Traffic,
         /// The current rates.
         rates: Rates,
+    }
+    added {
+        /// Messages that are scheduled or wait for a retry. They are not in `ready`.
+        delayed: u64,
+        /// Messages that streams retain. They are not in `ready`.
+        retained: u64,
     }
 }
 
@@ -108,6 +114,8 @@ impl AddAssign for Totals {
         self.channels += other.channels;
         self.consumers += other.consumers;
         self.ready += other.ready;
+        self.delayed += other.delayed;
+        self.retained += other.retained;
         self.unacked += other.unacked;
         self.bytes += other.bytes;
         self.traffic += other.traffic;
@@ -186,6 +194,10 @@ record! {
         drain: Option<Drain>,
         /// What the broker itself reports; `None` if it did not answer.
         facts: Option<BrokerFacts>,
+    }
+    added {
+        /// Its rack and degradation, which are known even if it did not answer.
+        condition: BrokerCondition,
     }
 }
 

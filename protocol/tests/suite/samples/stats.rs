@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bellwether_protocol::client::stats::*;
-use bellwether_protocol::client::{Request, Response};
+use bellwether_protocol::client::{Request, Response, Troubled};
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle};
 
 use super::broker::summary;
@@ -89,4 +89,21 @@ fn history() -> Vec<HistoryPoint> {
     let mut point = HistoryPoint::default();
     (point.at_ms, point.ready) = (1_700_000_000_000, 12);
     vec![point]
+}
+
+/// The skews need 32 bits, 64 bits and no sign.
+pub fn broker_conditions() -> BrokerConditions {
+    let mut conditions = BrokerConditions::default();
+    for (id, skew_ms) in [(1, -90_000), (2, -2_592_000_000), (3, 90_000)] {
+        let mut condition = BrokerCondition::default();
+        condition.rack = (id < 3).then(|| "a".to_owned());
+        condition.slow = (id == 1).then(|| "syncs".to_owned());
+        condition.clock_skew_ms = Some(skew_ms);
+        (condition.clock_disputed, condition.disk_full) = (id == 1, id == 2);
+        condition.disk_stalled = id == 3;
+        conditions.brokers.push((BrokerId(id), condition));
+    }
+    let first = vec![(name("/"), name("orders"))];
+    conditions.critical_racks = vec![("a".to_owned(), Troubled { count: 2, first })];
+    conditions
 }

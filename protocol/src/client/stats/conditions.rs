@@ -1,0 +1,45 @@
+//! Broker conditions: each broker's rack and degradation (G18), and the racks that queues depend on.
+
+use crate::client::Troubled;
+use crate::ids::BrokerId;
+
+record! {
+    /// The conditions of the live brokers. They come from the brokers' registrations, so they
+    /// include a broker that does not answer.
+    #[derive(Default)]
+    BrokerConditions {
+        /// The live brokers, sorted by id.
+        brokers: Vec<(BrokerId, BrokerCondition)>,
+        /// The racks whose loss would leave queues with fewer than `min_isr` replicas, sorted by
+        /// name, each with those queues.
+        critical_racks: Vec<(String, Troubled)>,
+    }
+}
+
+record! {
+    /// What a live broker has registered about itself.
+    #[derive(Default)]
+    BrokerCondition {
+        /// Its rack, if it has one.
+        rack: Option<String>,
+        /// The evidence, while it is judged slow or is on probation.
+        slow: Option<String>,
+        /// How far its clock is ahead of (positive) or behind the cluster's time, in milliseconds,
+        /// while that exceeds the tolerance.
+        clock_skew_ms: Option<i64>,
+        /// It finds no majority of the brokers that agrees on the time.
+        clock_disputed: bool,
+        /// Its disk is so full that it refuses publishes.
+        disk_full: bool,
+        /// Its disk is stalled, or is recovering from a stall.
+        disk_stalled: bool,
+    }
+}
+
+impl BrokerConditions {
+    /// The condition of `broker`, if it is live.
+    #[must_use]
+    pub fn of(&self, broker: BrokerId) -> Option<&BrokerCondition> {
+        self.brokers.iter().find(|(id, _)| *id == broker).map(|(_, condition)| condition)
+    }
+}
