@@ -4,6 +4,7 @@
  *   BAD_DISK_FOLDER  the folder; nothing else is touched
  *   BAD_DISK_FILE    a file that says how; without it, or with another word in it, the disk is well:
  *                    "full"  nothing more is allocated (ENOSPC), and there is no free space; what was allocated can be written
+ *                    "full N"  the files directly in the folder may take N bytes together, so deleting one frees space
  *                    "sync"  the first fsync or fdatasync of each file fails with EIO. Later ones of that file return success and
  *                            carry nothing, as a kernel does that has dropped the pages it could not write.
  *
@@ -13,6 +14,7 @@
  * Before power_loss in LD_PRELOAD, what a failed sync did not carry is lost at the process's death.
  */
 #define _GNU_SOURCE
+#include <dirent.h>
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -49,8 +51,11 @@ __attribute__((constructor)) static void start(void) {
     folder_length = folder ? strlen(folder) : 0;
 }
 
+/* The N of "full N", or 0, as of this thread's last call of mood(). */
+static __thread off_t capacity;
+
 static enum mood mood(void) {
-    char word[8] = "";
+    char word[32] = "";
     int saved = errno;
     int fd = file && folder ? open(file, O_RDONLY | O_CLOEXEC) : -1;
     if (fd >= 0) {
@@ -58,6 +63,7 @@ static enum mood mood(void) {
         word[length > 0 ? length : 0] = 0;
         close(fd);
     }
+    capacity = strtoll(word + 4, NULL, 10);
     errno = saved;
     return !strncmp(word, "full", 4) ? FULL : !strncmp(word, "sync", 4) ? SYNC : WELL;
 }
@@ -75,11 +81,22 @@ static int below(int fd, char path[PATH_MAX]) {
 
 /* ---- a full disk ------------------------------------------------------------------------------------ */
 
+static off_t free_bytes(void) {
+    off_t left = capacity;
+    struct stat about;
+    DIR *files = left ? opendir(folder) : NULL;
+    if (!files) return 0;
+    for (struct dirent *entry; (entry = readdir(files));)
+        if (!fstatat(dirfd(files), entry->d_name, &about, 0) && S_ISREG(about.st_mode)) left -= about.st_size;
+    closedir(files);
+    return left > 0 ? left : 0;
+}
+
 static int no_room(int fd, off_t end) {
     char path[PATH_MAX];
     struct stat about;
     if (mood() != FULL || !below(fd, path) || fstat(fd, &about)) return 0;
-    if (!S_ISREG(about.st_mode) || end <= about.st_size) return 0;
+    if (!S_ISREG(about.st_mode) || end <= about.st_size || end - about.st_size <= free_bytes()) return 0;
     errno = ENOSPC;
     return 1;
 }
@@ -123,14 +140,14 @@ int ftruncate64(int fd, off64_t length) { return ftruncate(fd, length); }
 
 int statvfs(const char *path, struct statvfs *about) {
     int failed = NEXT(statvfs)(path, about);
-    if (!failed && mood() == FULL && !strncmp(path, folder, folder_length)) about->f_bfree = about->f_bavail = 0;
+    if (!failed && mood() == FULL && !strncmp(path, folder, folder_length)) about->f_bfree = about->f_bavail = free_bytes() / about->f_frsize;
     return failed;
 }
 int statvfs64(const char *path, struct statvfs64 *about) { return statvfs(path, (struct statvfs *)about); }
 int fstatvfs(int fd, struct statvfs *about) {
     char path[PATH_MAX];
     int failed = NEXT(fstatvfs)(fd, about);
-    if (!failed && mood() == FULL && below(fd, path)) about->f_bfree = about->f_bavail = 0;
+    if (!failed && mood() == FULL && below(fd, path)) about->f_bfree = about->f_bavail = free_bytes() / about->f_frsize;
     return failed;
 }
 int fstatvfs64(int fd, struct statvfs64 *about) { return fstatvfs(fd, (struct statvfs *)about); }

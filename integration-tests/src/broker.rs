@@ -48,6 +48,8 @@ pub struct BrokerOptions {
     pub control_group: Option<PathBuf>,
     /// Extra arguments for `serve`. `{id}` is replaced by the broker's id.
     pub arguments: Vec<String>,
+    /// Settings as environment variables. Unlike flags, an older release ignores unknown ones.
+    pub environment: Vec<(&'static str, &'static str)>,
     /// The log filter, as in `RUST_LOG`. The variable `BROKER_LOG` overrides the default.
     pub log: String,
 }
@@ -67,6 +69,7 @@ impl Default for BrokerOptions {
             binary: None,
             control_group: None,
             arguments: Vec::new(),
+            environment: Vec::new(),
             log: std::env::var("BROKER_LOG").unwrap_or_else(|_| "info".to_owned()),
         }
     }
@@ -249,6 +252,7 @@ impl Broker {
                     .iter()
                     .map(|argument| argument.replace("{id}", &self.id.to_string())),
             )
+            .envs(self.options.environment.iter().copied())
             .env("RUST_LOG", &self.options.log)
             // These are for the tests only. The broker would treat them as misspelt settings.
             .env_remove("BELLWETHER_BIN")
@@ -346,7 +350,13 @@ impl Broker {
         put(&self.bad_disk_file(), word)
     }
 
-    /// Undoes [`Broker::disk_fails`].
+    /// Makes the disk exactly as large as the broker's files, so it is full until some are deleted.
+    pub fn limit_disk_to_its_files(&mut self) -> Result<()> {
+        ensure!(self.options.bad_disk, "broker {} was started without bad_disk", self.id);
+        put(&self.bad_disk_file(), &format!("full {}", self.disk_bytes()?))
+    }
+
+    /// Undoes [`Broker::disk_fails`] and [`Broker::limit_disk_to_its_files`].
     pub fn disk_is_mended(&mut self) -> Result<()> {
         remove_if_present(&self.bad_disk_file())
     }

@@ -24,6 +24,7 @@ pub mod preload;
 pub mod process;
 pub mod recorder;
 pub mod stamp;
+pub mod throttle;
 pub mod timeline;
 pub mod users;
 pub mod wire;

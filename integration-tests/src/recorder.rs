@@ -18,8 +18,8 @@ use anyhow::Result;
 pub use amqp::AmqpFlow;
 
 use crate::checker::{
-    Checker, ClockJumps, Consumers, Counts, Delivered, MessageId, Outcome, ProducerIndex,
-    QueueIndex, Recipient, RemovalPolicy, Verdict, Violation,
+    Checker, Consumers, Counts, Delivered, MessageId, Outcome, ProducerIndex, QueueIndex,
+    Recipient, RemovalPolicy, Verdict, Violation,
 };
 use crate::gaps::Flow;
 use crate::timeline::Timeline;
@@ -51,7 +51,6 @@ struct State {
     /// The number of bundled-client consumers so far.
     consumers: u32,
     settles: u64,
-    clock_jumps: ClockJumps,
     /// See [`Verdict::checked`].
     checked: BTreeMap<String, u64>,
     timeline: Timeline,
@@ -99,7 +98,6 @@ impl Recorder {
                 partitioned_until: HashMap::new(),
                 consumers: 0,
                 settles: 0,
-                clock_jumps: ClockJumps::default(),
                 checked: BTreeMap::new(),
                 timeline: Timeline::default(),
             }),

@@ -6,38 +6,6 @@ use std::time::Duration;
 
 use super::{MessageId, Violation};
 
-/// After a clock jump, a queue's log clock may stay ahead of every wall clock. Its replicas then
-/// differ by their replication delay, and a failover can make a message that much early.
-const REPLICA_SKEW: Duration = Duration::from_millis(100);
-
-/// The injected clock jumps.
-#[derive(Clone, Debug, Default)]
-pub struct ClockJumps {
-    /// The size of each jump, and when it was undone.
-    jumps: Vec<(Duration, Option<Duration>)>,
-}
-
-impl ClockJumps {
-    pub fn begin(&mut self, size: Duration) {
-        self.jumps.push((size, None));
-    }
-
-    /// Ends the oldest jump that still lasts.
-    pub fn end(&mut self, now: Duration) {
-        if let Some((_, ended)) = self.jumps.iter_mut().find(|(_, ended)| ended.is_none()) {
-            *ended = Some(now);
-        }
-    }
-
-    /// How early the jumps so far can make a message that was sent at `sent`.
-    #[must_use]
-    pub fn tolerance(&self, sent: Duration) -> Duration {
-        let since = self.jumps.iter().filter(|(_, ended)| ended.is_none_or(|at| at >= sent));
-        let residual = if self.jumps.is_empty() { Duration::ZERO } else { REPLICA_SKEW };
-        residual + since.map(|(size, _)| *size).sum::<Duration>()
-    }
-}
-
 /// What was sent to one queue, and what arrived.
 #[derive(Debug)]
 pub struct Ledger {
@@ -78,7 +46,6 @@ impl Ledger {
         message: MessageId,
         offset: u64,
         now: Duration,
-        jumps: &ClockJumps,
     ) -> Option<Violation> {
         let queue = self.queue.clone();
         let Some(entry) = self.messages.get_mut(&message) else {
@@ -90,7 +57,7 @@ impl Ledger {
             return Some(Violation::Duplicated { queue, message, offsets: (Some(first), offset) });
         }
         let by = (entry.sent + entry.delay).saturating_sub(now);
-        (by > jumps.tolerance(entry.sent)).then_some(Violation::Early { queue, message, by })
+        (!by.is_zero()).then_some(Violation::Early { queue, message, by })
     }
 
     /// Call this before the ack is sent.
@@ -142,31 +109,20 @@ mod tests {
         ledger
     }
 
-    fn deliver(ledger: &mut Ledger, offset: u64, at_ms: u64, jumps: &ClockJumps) -> &'static str {
-        ledger.delivered(MESSAGE, offset, ms(at_ms), jumps).map_or("ok", |found| found.kind())
+    fn deliver(ledger: &mut Ledger, offset: u64, at_ms: u64) -> &'static str {
+        ledger.delivered(MESSAGE, offset, ms(at_ms)).map_or("ok", |found| found.kind())
     }
 
     #[test]
     fn early_delivery_is_reported() {
-        assert_eq!(deliver(&mut ledger(), 0, 2_999, &ClockJumps::default()), "early");
-        assert_eq!(deliver(&mut ledger(), 0, 3_000, &ClockJumps::default()), "ok");
-    }
-
-    #[test]
-    fn clock_jump_excuses_its_size_and_only_messages_that_it_overlaps() {
-        let mut jumps = ClockJumps::default();
-        jumps.begin(ms(60_000));
-        jumps.end(ms(900));
-        assert_eq!(deliver(&mut ledger(), 0, 2_800, &jumps), "early");
-        jumps.begin(ms(250));
-        assert_eq!(deliver(&mut ledger(), 0, 2_800, &jumps), "ok");
-        assert_eq!(deliver(&mut ledger(), 0, 2_600, &jumps), "early");
+        assert_eq!(deliver(&mut ledger(), 0, 2_999), "early");
+        assert_eq!(deliver(&mut ledger(), 0, 3_000), "ok");
     }
 
     #[test]
     fn second_offset_is_reported_but_a_redelivery_is_not() {
-        let (mut ledger, jumps) = (ledger(), ClockJumps::default());
-        let kinds = [4, 4, 9].map(|offset| deliver(&mut ledger, offset, 3_000, &jumps));
+        let mut ledger = ledger();
+        let kinds = [4, 4, 9].map(|offset| deliver(&mut ledger, offset, 3_000));
         assert_eq!(kinds, ["ok", "ok", "duplicated"]);
         assert_eq!(ledger.checked(), 1);
     }

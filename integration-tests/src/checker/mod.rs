@@ -3,6 +3,7 @@
 //! It is pure, with time as an argument. A message costs a few bits per queue, so days of history
 //! fit in memory.
 
+mod age_limit;
 mod amqp;
 mod auto_delete;
 mod bits;
@@ -24,6 +25,7 @@ mod violation;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+pub use age_limit::AgeLimit;
 use amqp::AmqpDeliveries;
 use auto_delete::Usage;
 pub use auto_delete::{AutoDeletion, DetachReason};
@@ -32,7 +34,7 @@ pub use finish::{Counts, Verdict};
 pub use groups::GroupOrder;
 use holds::Holds;
 pub use holds::{Answer, Attachment, Moment, Settling, Terms};
-pub use ledger::{ClockJumps, Ledger};
+pub use ledger::Ledger;
 use locations::Locations;
 pub use policies::ExpectedBacklog;
 use redelivery_log::{RedeliveryLog, RequeueCounts};

@@ -41,6 +41,8 @@ pub enum FaultKind {
     DiskSlow,
     /// A broker's disk is full for a while.
     DiskFull,
+    /// A backlog fills a broker's disk, and is purged or deleted. The broker must free the space.
+    DiskBacklog,
     /// A broker's syncs fail. It is killed and loses unsynced data, must refuse to start on that
     /// directory, and restarts with an empty one.
     FsyncError,
@@ -55,6 +57,14 @@ pub enum FaultKind {
     SlowLink,
     /// A broker's wall clock jumps forwards or backwards, and is then restored.
     ClockJump,
+    /// A broker is killed, and restarts with its wall clock far ahead or behind.
+    WrongClock,
+    /// A broker's syncs are slow for long enough that its peers exclude it.
+    DegradedDisk,
+    /// The same for its CPU.
+    DegradedCpu,
+    /// The same for all its links.
+    DegradedLinks,
     /// Busy threads take most of the machine's CPU time from every process.
     Starve,
     /// Two of the above at once, within the limits of the guarantees.
@@ -63,7 +73,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// Every kind there is.
-    pub const ALL: [FaultKind; 21] = [
+    pub const ALL: [FaultKind; 26] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Term,
@@ -77,12 +87,17 @@ impl FaultKind {
         FaultKind::Membership,
         FaultKind::DiskSlow,
         FaultKind::DiskFull,
+        FaultKind::DiskBacklog,
         FaultKind::FsyncError,
         FaultKind::Corrupt,
         FaultKind::CorruptLive,
         FaultKind::Partition,
         FaultKind::SlowLink,
         FaultKind::ClockJump,
+        FaultKind::WrongClock,
+        FaultKind::DegradedDisk,
+        FaultKind::DegradedCpu,
+        FaultKind::DegradedLinks,
         FaultKind::Starve,
         FaultKind::Combo,
     ];
@@ -104,12 +119,17 @@ impl FaultKind {
             FaultKind::Membership => "membership",
             FaultKind::DiskSlow => "disk-slow",
             FaultKind::DiskFull => "disk-full",
+            FaultKind::DiskBacklog => "disk-backlog",
             FaultKind::FsyncError => "fsync-error",
             FaultKind::Corrupt => "corrupt",
             FaultKind::CorruptLive => "corrupt-live",
             FaultKind::Partition => "partition",
             FaultKind::SlowLink => "slow-link",
             FaultKind::ClockJump => "clock-jump",
+            FaultKind::WrongClock => "wrong-clock",
+            FaultKind::DegradedDisk => "degraded-disk",
+            FaultKind::DegradedCpu => "degraded-cpu",
+            FaultKind::DegradedLinks => "degraded-links",
             FaultKind::Starve => "starve",
             FaultKind::Combo => "combo",
         }
@@ -132,6 +152,7 @@ impl FaultKind {
             | FaultKind::Wipe
             | FaultKind::Drain
             | FaultKind::Membership
+            | FaultKind::DiskBacklog
             | FaultKind::DiskSlow
             | FaultKind::DiskFull
             | FaultKind::FsyncError
@@ -139,7 +160,11 @@ impl FaultKind {
             | FaultKind::CorruptLive
             | FaultKind::Partition
             | FaultKind::SlowLink
-            | FaultKind::ClockJump => Target::Broker,
+            | FaultKind::ClockJump
+            | FaultKind::WrongClock
+            | FaultKind::DegradedDisk
+            | FaultKind::DegradedCpu
+            | FaultKind::DegradedLinks => Target::Broker,
         }
     }
 
@@ -152,6 +177,12 @@ impl FaultKind {
             self,
             FaultKind::Wipe | FaultKind::Corrupt | FaultKind::CorruptLive | FaultKind::FsyncError
         )
+    }
+
+    /// Whether this kind makes a wall clock wrong.
+    #[must_use]
+    pub fn sets_a_clock(self) -> bool {
+        matches!(self, FaultKind::ClockJump | FaultKind::WrongClock)
     }
 
     /// Whether this kind has a separate start and end, so that it can overlap another fault.
@@ -171,6 +202,10 @@ impl FaultKind {
             | FaultKind::Partition
             | FaultKind::SlowLink
             | FaultKind::ClockJump
+            | FaultKind::WrongClock
+            | FaultKind::DegradedDisk
+            | FaultKind::DegradedCpu
+            | FaultKind::DegradedLinks
             | FaultKind::Starve => true,
             FaultKind::Term
             | FaultKind::RestartAll
@@ -178,6 +213,7 @@ impl FaultKind {
             | FaultKind::PowerLoss
             | FaultKind::Drain
             | FaultKind::Membership
+            | FaultKind::DiskBacklog
             | FaultKind::Combo => false,
         }
     }

@@ -98,7 +98,7 @@ impl Plan {
             FaultKind::ZkKill => 500..=5_000,
             FaultKind::ZkAll => 2_000..=12_000,
             FaultKind::RestartAll | FaultKind::PowerLoss => 0..=1_500,
-            FaultKind::RollingRestart | FaultKind::Membership => 0..=3_000,
+            FaultKind::RollingRestart | FaultKind::Membership | FaultKind::DiskBacklog => 0..=3_000,
             FaultKind::Wipe | FaultKind::Corrupt | FaultKind::CorruptLive => 0..=3_000,
             // Some drains are cancelled before they finish.
             FaultKind::Drain => 500..=12_000,
@@ -112,6 +112,12 @@ impl Plan {
             FaultKind::Partition => 200..=12_000,
             FaultKind::SlowLink => 1_000..=8_000,
             FaultKind::ClockJump => 500..=6_000,
+            // The broker has time to regain its leaderships.
+            FaultKind::WrongClock => 4_000..=10_000,
+            // The peers need about 2.5 s for their verdict.
+            FaultKind::DegradedDisk | FaultKind::DegradedCpu | FaultKind::DegradedLinks => {
+                4_000..=12_000
+            }
             FaultKind::Starve => 2_000..=12_000,
             FaultKind::Combo => 500..=8_000,
         };
@@ -159,11 +165,16 @@ fn may_coincide(first: Injection, second: Injection) -> bool {
             || second.kind == FaultKind::ZkAll);
     let clash = same_process && occupies_a_process(first.kind) && occupies_a_process(second.kind);
     let two_disks = first.kind.loses_disk() && second.kind.loses_disk();
-    !(clash || two_disks)
+    // G18 covers only a minority of wrong clocks.
+    let two_clocks = first.kind.sets_a_clock() && second.kind.sets_a_clock();
+    !(clash || two_disks || two_clocks)
 }
 
 fn occupies_a_process(kind: FaultKind) -> bool {
-    !matches!(kind, FaultKind::Partition | FaultKind::SlowLink | FaultKind::Starve)
+    !matches!(
+        kind,
+        FaultKind::Partition | FaultKind::SlowLink | FaultKind::DegradedLinks | FaultKind::Starve
+    )
 }
 
 #[cfg(test)]
@@ -237,6 +248,14 @@ mod tests {
             "no disk fault was drawn together with another fault"
         );
         assert!(both.iter().all(|both| disks(both) < 2));
+    }
+
+    #[test]
+    fn two_clocks_are_never_wrong_at_once() {
+        let kinds =
+            [FaultKind::ClockJump, FaultKind::WrongClock, FaultKind::Kill, FaultKind::Combo];
+        let clocks = |fault: Fault| fault.injections().filter(|it| it.kind.sets_a_clock()).count();
+        assert_eq!(Plan::new(1, &kinds, 3, 3).take(500).map(clocks).max(), Some(1));
     }
 
     #[test]

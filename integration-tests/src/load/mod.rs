@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 pub use amqp::AmqpSpec;
-pub use background::{GROUP_HEADER, HeldBy, STREAM_BYTES, Workload};
+pub use background::{GROUP_HEADER, HeldBy, STREAM_AGE, STREAM_BYTES, Workload};
 pub use consume::ConsumerSpec;
 pub use produce::ProducerSpec;
 pub use redeclared::RedeclareSpec;

@@ -6,6 +6,7 @@ mod link;
 mod relay;
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 
@@ -92,6 +93,13 @@ impl Network {
                     Direction::In => change(&mut conditions.there),
                 });
             }
+        }
+    }
+
+    /// Sets the latency of all of a broker's links, in each direction.
+    pub fn delay(&self, broker: u32, delay: Duration) {
+        for direction in [Direction::Out, Direction::In] {
+            self.change(broker, |_| true, direction, |lane| lane.delay = delay);
         }
     }
 

@@ -85,7 +85,10 @@ async fn carry(
             };
             let bytes = match piece {
                 Piece::Bytes(sent, bytes) => {
-                    tokio::time::sleep_until((sent + now.delay).into()).await;
+                    // The timer would round no delay up to a millisecond.
+                    if !now.delay.is_zero() {
+                        tokio::time::sleep_until((sent + now.delay).into()).await;
+                    }
                     bytes
                 }
                 Piece::End(end) => {

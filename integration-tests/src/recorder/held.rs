@@ -1,9 +1,7 @@
-//! Reports about scheduled and grouped messages, and about the clock jumps that affect them.
-
-use std::time::Duration;
+//! Reports about scheduled and grouped messages, and about streams.
 
 use super::Recorder;
-use crate::checker::{ClockJumps, Violation};
+use crate::checker::Violation;
 
 impl Recorder {
     /// Writes an event of a queue that has its own checks to the history.
@@ -18,22 +16,6 @@ impl Recorder {
             let what = "no message was delivered, so nothing was checked".to_owned();
             self.broken(Violation::Stuck { queue: queue.to_owned(), what });
         }
-    }
-
-    /// Call this before a broker's wall clock jumps by `size`, in either direction.
-    pub fn clock_jump_begins(&self, size: Duration) {
-        self.state().clock_jumps.begin(size);
-    }
-
-    /// Call this after that clock is restored.
-    pub fn clock_jump_ended(&self) {
-        self.state().clock_jumps.end(self.begun.elapsed());
-    }
-
-    /// The clock jumps so far.
-    #[must_use]
-    pub fn clock_jumps(&self) -> ClockJumps {
-        self.state().clock_jumps.clone()
     }
 }
 

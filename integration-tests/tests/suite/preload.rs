@@ -165,6 +165,21 @@ fn full_disk_refuses_growth_but_allows_writes_to_allocated_space() {
 }
 
 #[test]
+fn limited_disk_allows_growth_into_freed_space_only() {
+    let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (file, old) = (dir.path().join("segment"), dir.path().join("old"));
+    let bad = elsewhere.path().join("bad");
+    std::fs::write(&old, "........").unwrap();
+    std::fs::write(&bad, "full 10").unwrap();
+    let fits = |step| {
+        run_under(&file, vec![bad_disk(dir.path(), &bad).unwrap()], &[step]).stdout == b"done\n"
+    };
+    assert_eq!(["try:allocate:3", "try:allocate:2"].map(fits), [false, true]);
+    std::fs::remove_file(&old).unwrap();
+    assert_eq!(["try:allocate:11", "try:allocate:10"].map(fits), [false, true]);
+}
+
+#[test]
 fn failed_sync_loses_its_data_even_if_a_later_sync_succeeds() {
     let dir = tempfile::tempdir().unwrap();
     let (file, bad) = (dir.path().join("segment"), dir.path().join("bad"));

@@ -27,8 +27,9 @@ pub struct Options {
     pub brokers: u32,
     /// Comma-separated faults: kill, pause, term, zk-kill, zk-all, restart-all, rolling-restart,
     /// power-loss, wipe, drain, membership, disk-slow, disk-full, fsync-error, corrupt,
-    /// corrupt-live, partition, slow-link, clock-jump, starve, combo; or all, or none [default:
-    /// all; with --attach none, and only drain is possible]
+    /// corrupt-live, partition, slow-link, clock-jump, wrong-clock, degraded-disk, degraded-cpu,
+    /// degraded-links, disk-backlog, starve, combo; or all, or none [default: all; with --attach
+    /// none, and only drain is possible]
     #[arg(long, value_parser = Kinds::parse)]
     pub faults: Option<Kinds>,
     /// Custom fault: a command for sh, called with the argument `begin` and later `heal`. Its
@@ -36,6 +37,9 @@ pub struct Options {
     /// May be repeated
     #[arg(long, value_name = "COMMAND")]
     pub fault_command: Vec<String>,
+    /// Busy processes that compete for the CPUs from the first fault until the queues are drained
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "attach")]
+    pub busy: u8,
     /// Messages per second for most producers
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=5_000))]
     pub rate: u32,

@@ -14,7 +14,7 @@ use bellwether_integration_tests::preload::Syncs;
 use bellwether_integration_tests::recorder::Recorder;
 
 use crate::command::Commands;
-use crate::inject::Injector;
+use crate::inject::{Injector, busy_processes};
 use crate::leaders::Leaders;
 use crate::options::Options;
 use crate::progress::{Faults, report_misses};
@@ -25,6 +25,8 @@ use crate::summary::{Summary, report_aborted};
 const STARTUP_SYNCS: u32 = 30;
 /// Replicas per queue.
 const REPLICAS: u8 = 3;
+/// Relapses make a probation up to 60 times as long, which must fit the minute allowed for recovery.
+const PROBATION: &str = "250ms";
 
 pub async fn run(options: &Options, seed: u64, dir: &Path) -> Result<bool> {
     let dir = make(dir)?;
@@ -59,12 +61,12 @@ async fn execute(
         replicas: REPLICAS,
         amqp: !options.without_amqp,
         held: Vec::new(),
-        stream: None,
+        streams: None,
     };
     let cluster = start_cluster(options, dir).await?;
     scenario.declare(&cluster.driver().await?).await?;
     scenario.add_held_messages(&cluster.driver().await?).await?;
-    scenario.add_stream(&cluster.driver().await?).await?;
+    scenario.add_streams(&cluster.driver().await?).await?;
     let reach = cluster.reach();
     let producers = scenario.producers(options.rate, options.size);
     let load = Load::start(&reach, Arc::clone(&recorder), &scenario.queues(), producers).await?;
@@ -78,6 +80,7 @@ async fn execute(
     let begun = Instant::now();
     let mut injector = Injector::new(cluster, Arc::clone(&recorder), &scenario).await?;
     let judged = async {
+        let _busy = busy_processes(options.busy, dir)?;
         let faults = inject_faults(&mut injector, options, seed, &recorder).await?;
 
         println!("{:6.1} s  healing and draining", begun.elapsed().as_secs_f64());
@@ -145,15 +148,20 @@ async fn start_cluster(options: &Options, dir: &Path) -> Result<Cluster> {
         options: BrokerOptions {
             power_loss,
             amqp: !options.without_amqp,
-            slow_disk: kinds.draw(&[FaultKind::DiskSlow]),
-            bad_disk: kinds.draw(&[FaultKind::DiskFull, FaultKind::FsyncError]),
-            wrong_clock: kinds.draw(&[FaultKind::ClockJump]),
+            slow_disk: kinds.draw(&[FaultKind::DiskSlow, FaultKind::DegradedDisk]),
+            bad_disk: kinds.draw(&[
+                FaultKind::DiskFull,
+                FaultKind::DiskBacklog,
+                FaultKind::FsyncError,
+            ]),
+            wrong_clock: kinds.draw(&[FaultKind::ClockJump, FaultKind::WrongClock]),
+            environment: vec![("BELLWETHER_SLOW_BROKER_PROBATION", PROBATION)],
             arguments: accelerated_flags(kinds.draw(&[FaultKind::CorruptLive])),
             ..BrokerOptions::default()
         },
         folder: Some(dir.to_owned()),
         disks: options.disks.clone(),
-        network: kinds.draw(&[FaultKind::Partition, FaultKind::SlowLink]),
+        network: kinds.draw(&[FaultKind::Partition, FaultKind::SlowLink, FaultKind::DegradedLinks]),
         ..Setup::default()
     };
     Cluster::start_with(setup).await
@@ -169,6 +177,8 @@ fn accelerated_flags(scrubs: bool) -> Vec<String> {
         "34MiB",
         "--dead-bytes-max",
         "34MiB",
+        "--disk-free-min",
+        "68MiB",
         "--cache-bytes",
         "1MiB",
         "--leader-settle",

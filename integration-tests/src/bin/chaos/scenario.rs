@@ -60,8 +60,8 @@ pub struct Scenario {
     pub amqp: bool,
     /// The workloads of scheduled and grouped messages: see [`Scenario::add_held_messages`].
     pub held: Vec<HeldBy>,
-    /// See [`Scenario::add_stream`].
-    pub stream: Option<String>,
+    /// The streams with a size limit and with an age limit: see [`Scenario::add_streams`].
+    pub streams: Option<[String; 2]>,
 }
 
 impl Scenario {
@@ -80,8 +80,9 @@ impl Scenario {
     /// The names of all queues.
     pub fn queue_names(&self) -> Vec<String> {
         let amqp = if self.amqp { self.amqp_queues().to_vec() } else { Vec::new() };
-        let held = self.held.iter().flat_map(HeldBy::queues).chain(self.stream.clone()).collect();
-        [self.permanent_queues(), vec![self.reborn()], amqp, held].concat()
+        let held = self.held.iter().flat_map(HeldBy::queues).collect();
+        let streams = self.streams.iter().flatten().cloned().collect();
+        [self.permanent_queues(), vec![self.reborn()], amqp, held, streams].concat()
     }
 
     /// The exchange that copies to the first three queues.

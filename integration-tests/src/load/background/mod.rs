@@ -1,6 +1,7 @@
-//! Background workloads: requests, moves, policy changes, scheduled and grouped messages, a
-//! stream, and reply, auto-delete and expiring queues. Each is seeded and runs until it is stopped.
+//! Background workloads: requests, moves, policy changes, scheduled and grouped messages,
+//! streams, and reply, auto-delete and expiring queues. Each is seeded and runs until it is stopped.
 
+mod aging_stream;
 mod auto_delete;
 mod held;
 mod moves;
@@ -19,6 +20,7 @@ use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub use aging_stream::STREAM_AGE;
 pub use held::{GROUP_HEADER, HeldBy};
 pub use stream::STREAM_BYTES;
 
@@ -49,6 +51,8 @@ pub enum Workload {
     Held(HeldBy),
     /// Publishes to this stream and reads it.
     Stream(String),
+    /// Publishes to this stream, which has an age limit, and watches its retention.
+    AgingStream(String),
     /// Creates reply queues, one after another.
     ReplyQueues { name: String, producer: ProducerSpec },
     /// Declares auto-delete and expiring queues, one after another.
@@ -90,6 +94,7 @@ impl Runner {
             Workload::Untouched { queue } => self.watch_untouched(queue).await,
             Workload::Held(held) => self.run_held(&held).await,
             Workload::Stream(stream) => self.run_stream(stream).await,
+            Workload::AgingStream(stream) => self.run_aging_stream(stream).await,
             Workload::ReplyQueues { name, producer } => {
                 self.use_reply_queues(&name, &producer).await
             }

@@ -1,11 +1,18 @@
 //! Faults with a separate start and end, which can overlap.
 
+use std::time::Duration;
+
 use anyhow::{Result, bail};
 use bellwether_client::Drain;
 use bellwether_integration_tests::faults::{Fault, FaultKind, Injection};
+use bellwether_integration_tests::throttle::CpuThrottle;
 
 use super::Injector;
+use super::clocks::READING_LASTS;
 use super::cpu::BusyThreads;
+
+/// The delays of a degraded disk or link: from near `slow-broker-threshold` to near `lag-limit`.
+const DELAYS_MS: [u64; 4] = [30, 100, 200, 400];
 
 impl Injector {
     /// Runs a fault and any overlapping one until both have ended.
@@ -40,6 +47,10 @@ impl Injector {
         self.cluster.ensemble().start_all().await?;
         self.start_corrupted().await?;
         self.cluster.start_brokers().await?;
+        if fault.injections().any(|injection| injection.kind.sets_a_clock()) {
+            // The next wrong clock must again be the only one.
+            tokio::time::sleep(READING_LASTS).await;
+        }
         self.check_corruption_reported().await?;
         self.check_corruption_repaired().await
     }
@@ -62,13 +73,32 @@ impl Injector {
             FaultKind::CorruptLive => self.corrupt_running(id, injection.draw),
             FaultKind::Partition => self.partition(injection),
             FaultKind::SlowLink => self.slow_down(injection),
-            FaultKind::ClockJump => self.set_the_clock(id, injection.draw),
+            FaultKind::ClockJump => self.jump_the_clock(id, injection.draw),
+            FaultKind::WrongClock => self.restart_with_a_wrong_clock(id, injection.draw),
+            FaultKind::DegradedDisk => {
+                let delay = self.draw_delay(injection);
+                self.cluster.broker(id).disk_takes(delay)
+            }
+            FaultKind::DegradedCpu => {
+                self.throttle = Some(CpuThrottle::start(self.cluster.broker(id))?);
+                Ok(())
+            }
+            FaultKind::DegradedLinks => {
+                self.cluster.network()?.delay(id, self.draw_delay(injection));
+                Ok(())
+            }
             FaultKind::Starve => {
                 self.busy_threads = Some(BusyThreads::start()?);
                 Ok(())
             }
             kind => bail!("{kind} is not a lasting fault"),
         }
+    }
+
+    fn draw_delay(&self, injection: Injection) -> Duration {
+        let delay = Duration::from_millis(DELAYS_MS[injection.draw as usize % DELAYS_MS.len()]);
+        self.recorder.note(&format!("{injection} adds {delay:?}"));
+        delay
     }
 
     async fn end(&mut self, injection: Injection) -> Result<()> {
@@ -82,12 +112,13 @@ impl Injector {
             FaultKind::Pause => self.cluster.broker(id).resume(),
             FaultKind::ZkKill => self.cluster.ensemble().launch(injection.victim),
             FaultKind::ZkAll => self.cluster.ensemble().start_all().await,
-            FaultKind::DiskSlow => self.cluster.broker(id).disk_is_well(),
+            FaultKind::DiskSlow | FaultKind::DegradedDisk => self.cluster.broker(id).disk_is_well(),
             FaultKind::DiskFull => self.empty_the_disk(id).await,
             FaultKind::FsyncError => self.recover_from_sync_errors(id).await,
             FaultKind::Partition => self.heal_partitions(),
-            FaultKind::SlowLink => self.speed_up(),
-            FaultKind::ClockJump => self.reset_the_clock(id),
+            FaultKind::SlowLink | FaultKind::DegradedLinks => self.speed_up(),
+            FaultKind::ClockJump | FaultKind::WrongClock => self.cluster.broker(id).reset_clock(),
+            FaultKind::DegradedCpu => self.throttle.take().map_or(Ok(()), CpuThrottle::lift),
             FaultKind::Starve => {
                 self.busy_threads = None;
                 Ok(())

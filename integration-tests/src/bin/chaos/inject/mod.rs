@@ -1,6 +1,8 @@
 //! Injects and heals faults, and measures the gaps that they cause. Each family of faults has its
 //! own file.
 
+mod backlog;
+mod clocks;
 mod commands;
 mod cpu;
 mod damage;
@@ -21,7 +23,9 @@ use bellwether_integration_tests::damage::Hit;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::faults::Fault;
 use bellwether_integration_tests::recorder::{Gaps, Recorder};
+use bellwether_integration_tests::throttle::CpuThrottle;
 
+pub use cpu::busy_processes;
 use damage::{Damaged, LiveDamage};
 
 use crate::scenario::Scenario;
@@ -45,6 +49,7 @@ pub struct Injector {
     /// The reasons why faults had no effect, since the last `take_misses`.
     misses: Vec<String>,
     busy_threads: Option<cpu::BusyThreads>,
+    throttle: Option<CpuThrottle>,
 }
 
 impl Injector {
@@ -69,6 +74,7 @@ impl Injector {
             identities: Vec::new(),
             misses: Vec::new(),
             busy_threads: None,
+            throttle: None,
         };
         eventually("confirms and deliveries to flow", FLOWING_WITHIN, async || injector.flowing())
             .await?;

@@ -1,4 +1,4 @@
-//! Partitions, slow links and clock jumps.
+//! Partitions and slow links.
 
 use std::time::Duration;
 
@@ -7,10 +7,6 @@ use bellwether_integration_tests::faults::{Injection, LinkSet, slow_lane};
 use bellwether_integration_tests::network::Lane;
 
 use super::Injector;
-
-/// The sizes of clock jumps in either direction, in milliseconds: less than a lease, a few seconds,
-/// an hour and a year.
-const JUMPS_MS: [i64; 4] = [250, 5_000, 3_600_000, 365 * 86_400_000];
 
 impl Injector {
     pub(super) fn partition(&mut self, injection: Injection) -> Result<()> {
@@ -36,20 +32,6 @@ impl Injector {
             lane.delay = Duration::ZERO;
             lane.bytes_per_second = None;
         });
-        Ok(())
-    }
-
-    pub(super) fn set_the_clock(&mut self, id: u32, draw: u64) -> Result<()> {
-        let jump = JUMPS_MS[draw as usize % JUMPS_MS.len()];
-        let ahead = if draw & (1 << 32) == 0 { jump } else { -jump };
-        self.recorder.note(&format!("the clock of broker {id} is ahead by {ahead} ms"));
-        self.recorder.clock_jump_begins(Duration::from_millis(jump.unsigned_abs()));
-        self.cluster.broker(id).set_clock_offset(ahead)
-    }
-
-    pub(super) fn reset_the_clock(&mut self, id: u32) -> Result<()> {
-        self.cluster.broker(id).reset_clock()?;
-        self.recorder.clock_jump_ended();
         Ok(())
     }
 

@@ -49,6 +49,7 @@ impl Injector {
                 self.cluster.start_brokers().await
             }
             FaultKind::Membership => self.swap_a_member(injection.victim, lasts).await,
+            FaultKind::DiskBacklog => self.overfill_a_disk(injection, lasts).await,
             kind => bail!("{kind} is not a one-step fault"),
         }
     }

@@ -55,7 +55,9 @@ impl Scenario {
             ]);
         }
         workloads.extend(self.held.iter().cloned().map(Workload::Held));
-        workloads.extend(self.stream.clone().map(Workload::Stream));
+        if let Some([sized, aging]) = self.streams.clone() {
+            workloads.extend([Workload::Stream(sized), Workload::AgingStream(aging)]);
+        }
         workloads
     }
 

@@ -67,7 +67,7 @@ impl History {
         };
         self.note(&format!("deliver {message} @{offset} e{epoch}"));
         let mut checks = self.checks();
-        self.report(checks.ledger.delivered(message, offset, now, &self.recorder.clock_jumps()));
+        self.report(checks.ledger.delivered(message, offset, now));
         if let Some(groups) = &mut checks.groups {
             self.report(groups.delivered(group_of(message), message, epoch));
         }

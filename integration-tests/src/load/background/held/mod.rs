@@ -84,7 +84,6 @@ impl HeldBy {
         let message = Message::new(stamp::body(id, stamp::BYTES_MIN));
         let delay = Duration::from_millis(random.random_range(DELAYS_MS));
         Ok(match self {
-            // A due time would depend on the leader's wall clock, which may be a year off.
             HeldBy::Delay { .. } => (message.with_delay(delay)?, delay),
             HeldBy::DelayedExchange { .. } => {
                 (message.with_header(DELAY_HEADER, delay.as_millis().to_string())?, delay)
