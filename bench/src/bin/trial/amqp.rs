@@ -96,7 +96,7 @@ pub async fn churn(mut cluster: Cluster, options: &ChurnOptions) -> Result<bool>
 }
 
 /// Returns whether no broker crashed.
-fn report_crashes(cluster: &mut Cluster) -> Result<bool> {
+pub fn report_crashes(cluster: &mut Cluster) -> Result<bool> {
     let crashes = cluster.crashes()?;
     for crash in &crashes {
         println!("VIOLATED {crash}");

@@ -4,10 +4,11 @@
 mod amqp;
 mod backlog;
 mod bit_flips;
+mod degraded;
+mod deprecated;
 mod expiry;
 mod failover;
 mod feature_costs;
-mod goal;
 mod groups;
 mod management;
 mod many_queues;
@@ -19,6 +20,7 @@ mod scale;
 mod scheduled;
 mod streams;
 mod throughput;
+mod top_rate;
 mod topology;
 
 use std::path::PathBuf;
@@ -54,6 +56,10 @@ enum Trial {
     FreezeLeader(failover::Options),
     /// Repeatedly freezes a follower (SIGSTOP) under load
     FreezeFollower(failover::Options),
+    /// Slows one broker's disk, CPU and links in turn, and freezes it, under clients of the others
+    Degraded(degraded::Options),
+    /// Counts slow verdicts and leader changes at the top rate without faults
+    TopRate(top_rate::Options),
     /// Flips bits in synced data, and checks that each flip is reported and repaired
     BitFlips(bit_flips::Options),
     /// Stops (SIGTERM) and starts one broker after the other under load
@@ -116,6 +122,9 @@ fn main() -> Result<ExitCode> {
 
 /// Returns `false` if a guarantee was violated.
 async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
+    if let Trial::Degraded(options) = &trial {
+        return degraded::run(options, dir.as_deref()).await;
+    }
     let mut setup = Setup { folder: dir.clone(), ..Setup::default() };
     if let Trial::BitFlips(_) = trial {
         setup.options.arguments.extend(bit_flips::BROKER_FLAGS.map(str::to_owned));
@@ -124,6 +133,10 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
     setup.options.http = matches!(trial, Trial::Management(_));
     if let Trial::Scale(options) = &trial {
         options.configure(&mut setup)?;
+    }
+    if let Trial::TopRate(_) = trial {
+        setup.options.session_timeout = degraded::DEFAULT_SESSION_TIMEOUT;
+        setup.options.prepare_segments = true;
     }
     let cluster = Cluster::start_with(setup).await?;
     let recorder =
@@ -141,6 +154,8 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::FreezeFollower(options) => {
             failover::run(cluster, recorder, failover::Case::FreezeFollower, &options).await
         }
+        Trial::Degraded(_) => unreachable!("it starts its own clusters"),
+        Trial::TopRate(options) => top_rate::run(cluster, &options).await,
         Trial::BitFlips(options) => bit_flips::run(cluster, &options).await,
         Trial::RollingRestart(options) => rolling::run(cluster, recorder, &options).await,
         Trial::CatchUp(options) => recovery::catch_up(cluster, &options).await,
