@@ -9,6 +9,21 @@ from queue_setup import QueueTest
 
 MARKUP = "<img src=x onerror=alert(1)>"
 
+# `bellwether dev` has no racks, so this overwrites the fields in the API's answers.
+DEGRADE_FIRST_BROKER = """
+const [text] = arguments;
+const original = window.fetch;
+window.fetch = async (...request) => {
+  const response = await original(...request);
+  if (!/bellwether.(cluster|.*explain)/.test(response.url)) return response;
+  const body = await response.json();
+  const [first] = body.brokers ?? body.replicas;
+  if (first.rack === null) first.rack = text;
+  first.degraded.push({ kind: "slow", evidence: text });
+  return Response.json(body);
+};
+"""
+
 
 class WebUiCluster(BrowserTest, QueueTest):
     brokers = 3
@@ -52,6 +67,19 @@ class WebUiCluster(BrowserTest, QueueTest):
         self.browser.click("Overview", ".menu a")
         self.browser.see(".issue.critical a", "solo")
         self.browser.see(".issue.critical", "solo in /")
+
+    def test_racks_and_the_evidence_against_a_broker_are_shown_as_text(self):
+        self.declare_and_watch_from_another_broker("racked")
+        self.browser.run(DEGRADE_FIRST_BROKER, MARKUP)
+        self.browser.click("Cluster")
+        self.browser.see(".brokers .badge.warning", "Slow")
+        self.browser.see(".brokers .notice", MARKUP)
+        self.browser.see(".brokers dd", MARKUP)
+        self.visit("queues", "/", "racked")
+        self.browser.click("Replicas")
+        self.browser.see("td .badge.warning", "Slow")
+        self.browser.see("td", MARKUP)
+        self.assertFalse(self.browser.has("main img"))
 
     def test_drain_a_broker_and_end_the_drain(self):
         leader = self.declare_and_watch_from_another_broker("drained")

@@ -6,8 +6,7 @@ import { name } from "../components/text.js";
 import { api, refuseExisting, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { scope, setQuery } from "../core/router.js";
-import { amount } from "./queues.js";
-import { storedMessages } from "./queues.js";
+import { amount, storedMessages } from "./queues.js";
 
 /** @import { VirtualHost } from "../types.js" */
 
