@@ -69,3 +69,8 @@ pub trait DiskFile: Send + Sync + Debug {
     /// Extends the file to `length` and reserves its blocks.
     fn allocate(&self, length: u64) -> io::Result<()>;
 }
+
+/// Whether the file system, or the user's quota on it, has no space left.
+pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}

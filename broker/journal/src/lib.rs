@@ -40,10 +40,11 @@ pub use events::{
     Checkpoint, CompactionRequest, CorruptionReport, DiskLevel, JournalEvent, LiveMessages,
     LogCondition, QueueExtent, ReadResult,
 };
-pub use logs::Logs;
+pub use logs::{Headroom, Logs};
 pub use metrics::{JournalMetrics, SYNC_BUCKETS_US};
 pub use read::{ReadError, ReadRequest};
 pub use recovery::NewerFormat;
+pub use shared::ENTRY_COST;
 #[cfg(any(test, feature = "simulation"))]
 pub use writer::SteppedJournal;
 
@@ -113,7 +114,10 @@ impl Journal {
         broker: BrokerId,
     ) -> Result<(Journal, Vec<RecoveredLog>), OpenError> {
         let dir = DataDir::open(Arc::clone(&disk), config.dir.clone(), broker)?;
-        let recovered = recovery::recover(&*disk, &dir.stores(), dir.first_segment());
+        let free = disk.free_bytes();
+        let free = free.map_err(|error| OpenError::io(&config.dir, "measuring it", error))?;
+        let is_full = free < 2 * config.segment_bytes;
+        let recovered = recovery::recover(&*disk, &dir.stores(), dir.first_segment(), is_full);
         let mut recovered = recovered.map_err(|error| OpenError::recovery(&config.dir, error))?;
         if recovered.unattributed_corruption {
             // A log that was lost entirely would look as if it had always been empty, yet take part
@@ -197,11 +201,13 @@ impl Journal {
         let Journal { config, disk, data_dir, metrics, recovered } = self;
         let Recovered { segments, spares, metadata, logs, next_stamp, next_seq, .. } = recovered;
         let bytes = config.segment_bytes;
-        let start = RecoveredSegments { sealed: segments, spares, next_seq };
+        let start =
+            RecoveredSegments { sealed: segments, spares, next_seq, reopened: recovered.reopened };
         let low = config.disk_low_bytes;
         let segments = Segments::start(disk, data_dir.id(), bytes, low, start)?;
         let shared =
             Shared::new(shards, Box::new(notify), data_dir.id(), next_stamp, &config, metrics);
+        shared.metrics.journal.get_or_init(|| Arc::downgrade(&shared));
 
         let mut by_shard: Vec<FxHashMap<_, _>> =
             (0..shards).map(|_| FxHashMap::default()).collect();

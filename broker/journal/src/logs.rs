@@ -8,6 +8,9 @@ mod corruption;
 mod memory;
 mod reading;
 mod snapshot;
+mod space;
+
+pub use space::Headroom;
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;

@@ -1,7 +1,10 @@
 //! Journal metrics, readable at any time from any thread.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
+
+use crate::shared::{Shared, locked};
 
 /// Upper bounds of the sync latency buckets, in microseconds; the last bucket has none.
 pub const SYNC_BUCKETS_US: [u64; 11] =
@@ -49,6 +52,10 @@ pub struct JournalMetrics {
     /// Free bytes on the file system, as last measured.
     pub disk_free_bytes: AtomicU64,
     busy: Busy,
+    /// One lock, so that a reader never sees a count without its time.
+    sync_totals: Mutex<(u64, Duration)>,
+    /// The journal, once it has started.
+    pub(crate) journal: OnceLock<Weak<Shared>>,
 }
 
 /// When the journal thread began its current operation.
@@ -73,6 +80,25 @@ impl JournalMetrics {
     pub fn busy_for(&self) -> Option<Duration> {
         let since = self.busy.since.load(Relaxed).checked_sub(1)?;
         Some(self.busy.base.elapsed().saturating_sub(Duration::from_micros(since)))
+    }
+
+    /// The number of group commits and probes, and the time that their writes and syncs took.
+    #[must_use]
+    pub fn sync_totals(&self) -> (u64, Duration) {
+        *locked(&self.sync_totals)
+    }
+
+    /// Makes the journal thread add one sample to [`JournalMetrics::sync_totals`]. If it has no group
+    /// to write, it rewrites and syncs its sync marker, which takes no space. Never blocks.
+    pub fn request_probe_sync(&self) {
+        if let Some(shared) = self.journal.get().and_then(Weak::upgrade) {
+            shared.request_probe();
+        }
+    }
+
+    pub(crate) fn add_to_sync_totals(&self, took: Duration) {
+        let mut totals = locked(&self.sync_totals);
+        *totals = (totals.0 + 1, totals.1 + took);
     }
 
     /// Records that the thread starts an operation, which covers at most one group.

@@ -1,7 +1,8 @@
 //! Crash recovery: finds the segments, rebuilds the logs from them, and decides which logs can be
 //! trusted.
 //!
-//! - Every restart begins a new segment, so nothing is appended after a torn group.
+//! - Every restart begins a new segment, so nothing is appended after a torn group. On a full disk
+//!   the torn group is erased instead, and the segment continues.
 //! - Only the newest segment and the newest cold segment can end in a torn group.
 //! - A log that ends below its last truncation is corrupt, because a segment must be missing.
 //! - A log of which only a bad metadata record remains is corrupt, not absent. A deleted log stays
@@ -12,7 +13,10 @@
 
 pub mod index_file;
 mod log_builder;
+mod reopen;
 pub mod scan;
+
+pub use reopen::ReopenedSegment;
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, IoSlice};
@@ -38,6 +42,8 @@ use log_builder::LogBuilder;
 /// The result of recovery.
 pub struct Recovered {
     pub segments: Vec<SealedSegment>,
+    /// The one of `segments` that was left open because the disk is full.
+    pub reopened: Option<ReopenedSegment>,
     /// Names of spare files that may become segments.
     pub spares: Vec<String>,
     pub metadata: MetadataIndex,
@@ -108,6 +114,8 @@ struct OpenedSegment {
     length: u64,
     /// A bit flip in its header was corrected.
     header_repaired: bool,
+    /// Its file continues after `length`, with zeros.
+    is_reopened: bool,
 }
 
 impl OpenedSegment {
@@ -125,11 +133,12 @@ impl OpenedSegment {
 /// rest, so that everything reported afterwards is durable.
 ///
 /// `stores` lists the store ids that segments may carry. The first is the current id, in use since
-/// segment `begun`.
+/// segment `begun`. If the disk `is_full`, the newest segment keeps its unused blocks.
 pub fn recover(
     disk: &dyn Disk,
     stores: &[StoreId],
     begun: SegmentSeq,
+    is_full: bool,
 ) -> Result<Recovered, RecoveryError> {
     let store = *stores.first().expect("the data directory has a store id");
     let (mut opened, spares) = open_files(disk, stores)?;
@@ -146,10 +155,11 @@ pub fn recover(
         opened.iter().rfind(|one| one.segment.is_cold() == is_cold).map(|last| last.segment.seq)
     });
     let mut used = Vec::new();
+    let mut reopened = None;
     let (mut unattributed_corruption, mut damage_found) = (false, 0);
     for mut one in opened {
         let is_newest = newest.contains(&Some(one.segment.seq));
-        let (scan, listed) = read_segment(disk, &mut one, is_newest)?;
+        let (scan, listed) = read_segment(disk, &mut one, is_newest, is_full)?;
         tally.metadata(&one.segment, &scan);
         damage_found += report_corruption(one.segment.seq, &scan) + u64::from(one.header_repaired);
         // Data written under a former store id is no longer vouched for.
@@ -157,6 +167,13 @@ pub fn recover(
             one.segment.seq >= begun && one.header().is_none_or(|header| header.store == store);
         unattributed_corruption |=
             counts && scan.corruptions.iter().any(|damage| damage.header.is_none());
+        if one.is_reopened {
+            reopened =
+                Some(ReopenedSegment { seq: one.segment.seq, entries: scan.entries.clone() });
+            kept.insert(one.segment.seq, scan.entries);
+            used.push(one);
+            continue;
+        }
         if scan.corruptions.is_empty() && scan.entries.is_empty() && one.header().is_some() {
             remove_empty(disk, one.segment.seq)?;
             continue;
@@ -197,6 +214,7 @@ pub fn recover(
     let stores = named;
     Ok(Recovered {
         segments,
+        reopened,
         spares,
         metadata,
         logs,
@@ -282,7 +300,12 @@ fn open_segment(
         Some(_) | None => {}
     }
     let header_repaired = as_it_is.is_none() && header.is_some();
-    Ok(OpenedSegment { segment: Segment::new(seq, file, header), length, header_repaired })
+    Ok(OpenedSegment {
+        segment: Segment::new(seq, file, header),
+        length,
+        header_repaired,
+        is_reopened: false,
+    })
 }
 
 /// Lists a segment's entries from its index file. Scans the segment instead if it is the newest or
@@ -291,6 +314,7 @@ fn read_segment(
     disk: &dyn Disk,
     one: &mut OpenedSegment,
     newest: bool,
+    is_full: bool,
 ) -> Result<(Scan, bool), RecoveryError> {
     // The newest cold segment is sealed if it has an index file, because it need have no successor.
     if (!newest || one.segment.is_cold())
@@ -304,9 +328,26 @@ fn read_segment(
     }
     let scan = scan_segment(one, 0)?;
     if let Some(nonce) = one.nonce() {
-        seal(disk, one, nonce, scan.end)?;
+        if is_full && scan.corruptions.is_empty() {
+            let reopened = reopen(disk, one, nonce, scan.end);
+            with_context(|| format!("reopening {}", segment_name(one.segment.seq)), reopened)?;
+        } else {
+            seal(disk, one, nonce, scan.end)?;
+        }
     }
     Ok((scan, false))
+}
+
+/// Like `seal`, but needs no free block. Only a cold segment releases its unused blocks.
+fn reopen(disk: &dyn Disk, one: &mut OpenedSegment, nonce: Nonce, end: u64) -> io::Result<()> {
+    let file = &*one.segment.file;
+    one.length = reopen::erase_tail(disk, file, nonce, end)?;
+    if one.segment.is_cold() {
+        file.truncate(one.length)?;
+        return mark_if_failed(disk, file.sync());
+    }
+    one.is_reopened = true;
+    Ok(())
 }
 
 fn read_index_file(disk: &dyn Disk, one: &OpenedSegment) -> Option<Vec<ScannedEntry>> {

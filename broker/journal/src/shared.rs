@@ -5,7 +5,7 @@
 //! shard has seen the completion, and [`crate::Logs::has_capacity`] limits those entries.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::segment::Segment;
 use crate::writer::entry_bytes_max;
 use crate::{DiskLevel, JournalConfig};
 
-/// Memory overhead of a waiting entry in bytes.
+/// Overhead of an entry in bytes: in memory while it waits, and at most in its group on disk.
 pub const ENTRY_COST: u64 = 128;
 
 /// An entry waiting to be written.
@@ -150,6 +150,11 @@ pub struct Shared {
     pub dead_bytes_max: AtomicU64,
     /// Largest payload of one entry.
     pub entry_bytes_max: u64,
+    pub segment_bytes: u64,
+    /// The bytes that the disk can still take, less those that the running compaction needs.
+    pub writable_bytes: AtomicU64,
+    /// A shard waits for space. Cleared when nothing is left to compact.
+    pub is_space_wanted: AtomicBool,
     pub metrics: Arc<JournalMetrics>,
     pub scrub: ScrubControl,
 }
@@ -158,6 +163,7 @@ pub struct Shared {
 struct Inbox {
     work: Vec<Work>,
     stopping: bool,
+    wants_probe: bool,
 }
 
 impl Shared {
@@ -183,6 +189,9 @@ impl Shared {
             disk_low_bytes: AtomicU64::new(config.disk_low_bytes),
             dead_bytes_max: AtomicU64::new(config.dead_bytes_max),
             entry_bytes_max: entry_bytes_max(config.segment_bytes),
+            segment_bytes: config.segment_bytes,
+            writable_bytes: AtomicU64::new(0),
+            is_space_wanted: AtomicBool::new(false),
             metrics,
             scrub: ScrubControl::default(),
         })
@@ -202,6 +211,16 @@ impl Shared {
         self.wake.notify_one();
     }
 
+    pub fn request_probe(&self) {
+        locked(&self.inbox).wants_probe = true;
+        self.wake.notify_one();
+    }
+
+    /// Whether a probe was requested since the last call. A request ends every wait for work.
+    pub fn take_probe_request(&self) -> bool {
+        std::mem::take(&mut locked(&self.inbox).wants_probe)
+    }
+
     pub fn stop(&self) {
         locked(&self.inbox).stopping = true;
         self.wake.notify_one();
@@ -211,7 +230,8 @@ impl Shared {
     /// thread must stop.
     pub fn take_work(&self, timeout: Duration) -> (Vec<Work>, bool) {
         let inbox = locked(&self.inbox);
-        let idle = |inbox: &mut Inbox| inbox.work.is_empty() && !inbox.stopping;
+        let idle =
+            |inbox: &mut Inbox| inbox.work.is_empty() && !inbox.stopping && !inbox.wants_probe;
         let waited = self.wake.wait_timeout_while(inbox, timeout, idle);
         let (mut inbox, _) = waited.unwrap_or_else(PoisonError::into_inner);
         (std::mem::take(&mut inbox.work), inbox.stopping)
@@ -277,6 +297,6 @@ impl Shared {
 
 /// Ignores poisoning: a thread can only have panicked between two pushes, so the contents are
 /// consistent.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

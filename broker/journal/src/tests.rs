@@ -6,6 +6,7 @@ mod compaction;
 mod corruption;
 mod crashes;
 mod fixture;
+mod full_disk;
 mod identity;
 mod limits;
 mod preparation;

@@ -75,6 +75,7 @@ struct Written {
     group: Group,
     positions: Vec<u32>,
     bytes: u64,
+    write_time: Duration,
 }
 
 impl Writer {
@@ -88,6 +89,7 @@ impl Writer {
         let compactor = Compactor::new(config.dead_bytes_max);
         let preparer = Preparer::new(config.prepare_bytes);
         let queue = VecDeque::new();
+        shared.writable_bytes.store(segments.writable_bytes(), Relaxed);
         Writer {
             shared,
             segments,
@@ -125,6 +127,7 @@ impl Writer {
         self.maintain()?;
         let mut linger = SettleLinger::default();
         let mut idle_wait = TICK;
+        let mut last_work = Instant::now();
         loop {
             let busy = !self.queue.is_empty() || self.compactor.has_copies();
             let (mut work, mut stopping) = self.shared.take_work(Duration::ZERO);
@@ -138,7 +141,10 @@ impl Writer {
                 linger.wait(&self.shared, &mut work);
             }
             self.shared.metrics.mark_busy();
-            let idle = work.is_empty() && !busy && !stopping;
+            if !work.is_empty() || busy || stopping {
+                last_work = Instant::now();
+            }
+            let idle = last_work.elapsed() >= TICK;
             idle_wait = if idle && self.prepare()? { Duration::ZERO } else { TICK };
             self.now = Instant::now();
             let written = self.write_some(work)?;
@@ -150,6 +156,9 @@ impl Writer {
                     linger.settles_synced(&self.shared);
                 }
             }
+            if self.shared.take_probe_request() && !wrote {
+                self.probe()?;
+            }
             if stopping && !wrote {
                 return self.segments.close();
             }
@@ -157,6 +166,15 @@ impl Writer {
                 self.maintain()?;
             }
         }
+    }
+
+    /// Measures the disk with one small write and its sync.
+    fn probe(&mut self) -> io::Result<()> {
+        let began = Instant::now();
+        self.segments.rewrite_sync_marker()?;
+        self.segments.sync()?;
+        self.shared.metrics.add_to_sync_totals(began.elapsed());
+        Ok(())
     }
 
     /// Runs one step of segment preparation. Returns whether to go on.
@@ -178,10 +196,11 @@ impl Writer {
 
     /// The second half of a round: syncs the group and notifies the shards.
     fn sync(&mut self, written: Written) -> io::Result<()> {
-        let Written { group, positions, bytes } = written;
+        let Written { group, positions, bytes, write_time } = written;
         let began = Instant::now();
         self.segments.sync()?;
         self.shared.metrics.record_sync(began.elapsed(), group.len() as u64, bytes);
+        self.shared.metrics.add_to_sync_totals(write_time + began.elapsed());
         // Write the sync marker before notifying anyone. If the broker were killed in between,
         // corruption of this group would look like a torn write.
         self.segments.write_sync_marker()?;
@@ -215,9 +234,11 @@ impl Writer {
     /// Writes one group of waiting entries, if there are any.
     fn write_group(&mut self) -> io::Result<Option<Written>> {
         let mut group = self.build_group();
-        if group.is_empty() && self.has_entries() {
+        if group.is_empty()
+            && let Some(payload) = self.next_payload_bytes()
+        {
             // The next entry does not fit, so roll to a new segment.
-            if !self.segments.roll()? {
+            if !self.segments.roll_for(payload)? {
                 return Ok(None);
             }
             group = self.build_group();
@@ -226,12 +247,23 @@ impl Writer {
             self.advance_compaction()?;
             return Ok(None);
         }
+        let began = Instant::now();
         let (positions, bytes) = self.segments.write(&group)?;
-        Ok(Some(Written { group, positions, bytes }))
+        Ok(Some(Written { group, positions, bytes, write_time: began.elapsed() }))
     }
 
-    fn has_entries(&self) -> bool {
-        !self.queue.is_empty() || self.compactor.has_ready()
+    /// The size of the entry that the last group had no space for.
+    fn next_payload_bytes(&self) -> Option<u64> {
+        match self.queue.front() {
+            Some(Queued::Entry(_, entry)) => Some(entry.payload.len() as u64),
+            Some(Queued::Plan { .. }) | None => self.compactor.next_ready_bytes(),
+        }
+    }
+
+    /// Tells the shards how much more they may append.
+    fn report_writable_bytes(&self) {
+        let bytes = self.segments.writable_bytes().saturating_sub(self.compactor.bytes_to_copy());
+        self.shared.writable_bytes.store(bytes, Relaxed);
     }
 
     fn build_group(&mut self) -> Group {
@@ -288,6 +320,7 @@ impl Writer {
                 self.metadata.insert(MetadataRef { header, segment: segment.seq, position });
             }
         }
+        self.report_writable_bytes();
         self.shared.metrics.waiting_bytes.fetch_sub(group.cost, Relaxed);
         let told = placed.into_iter().enumerate().filter(|(_, positions)| !positions.is_empty());
         let outcome = |positions| Completion::Durable { segment: Arc::clone(segment), positions };
@@ -330,6 +363,7 @@ impl Writer {
         self.compactor.dead_bytes_max = self.shared.dead_bytes_max.load(Relaxed);
         release_surplus(&mut self.segments, &self.shared)?;
         let level = self.segments.refill()?;
+        self.report_writable_bytes();
         if self.shared.set_level(level) {
             let free = self.segments.free_bytes;
             match level {
@@ -363,6 +397,14 @@ impl Writer {
         if self.shared.scrub.is_on() {
             self.shared.scrub.set_targets(self.segments.scrub_targets());
         }
+        self.start_compaction(level);
+        Ok(())
+    }
+
+    fn start_compaction(&mut self, mut level: DiskLevel) {
+        if self.shared.is_space_wanted.load(Relaxed) {
+            level = level.max(DiskLevel::Low);
+        }
         let has_corrupt_logs = self.shared.corrupt_logs.load(Relaxed) > 0;
         if matches!(self.compactor.state, CompactionState::Idle)
             && let Some(segment) = self
@@ -375,7 +417,9 @@ impl Writer {
             let outcome = |shard| (shard, Completion::Compact { segment: Arc::clone(&segment) });
             self.shared.notify_shards(shards.map(outcome));
         }
-        Ok(())
+        if matches!(self.compactor.state, CompactionState::Idle) {
+            self.shared.is_space_wanted.store(false, Relaxed);
+        }
     }
 
     fn discard_until_stopped(&mut self) {
@@ -386,6 +430,7 @@ impl Writer {
         let mut refused: u64 = costs.sum();
         loop {
             self.shared.metrics.waiting_bytes.fetch_sub(refused, Relaxed);
+            self.shared.take_probe_request();
             let (work, stopping) = self.shared.take_work(TICK);
             if stopping {
                 return;

@@ -84,7 +84,11 @@ async fn healthz(State(admin): State<HttpState>) -> impl IntoResponse {
 
 /// Readiness probe: whether clients should be sent to this broker.
 async fn readyz(State(admin): State<HttpState>) -> impl IntoResponse {
-    probe_response(admin.health.readiness_issues())
+    let (status, mut text) = probe_response(admin.health.readiness_issues());
+    if status == StatusCode::OK && admin.scraper.is_disk_full() {
+        text.push_str("the disk is nearly full: consumers are served, publishes may be refused\n");
+    }
+    (status, text)
 }
 
 /// Rolling-restart probe: the broker is ready and its replicas have been in sync since it started,

@@ -37,6 +37,10 @@ impl Scraper {
         }
     }
 
+    pub(super) fn is_disk_full(&self) -> bool {
+        self.metrics.disk_full.get() > 0
+    }
+
     /// Starts sampling `shards`. Only the first call has an effect.
     pub fn attach(&self, shards: Shards) {
         self.shards.get_or_init(|| shards);

@@ -24,8 +24,11 @@ const LEADER_MOVE_TICKS: u64 = 10;
 /// Maximum concurrent leadership moves per shard. Each is a coordinator write that clients wait
 /// for.
 const LEADER_MOVES_MAX: usize = 16;
+/// The same on a slow broker, whose clients are waiting anyway and whose moves each take long.
+const SLOW_LEADER_MOVES_MAX: usize = 1_024;
 
-/// How often the memory of the log indexes is measured. With many queues that takes milliseconds.
+/// How often the memory of the log indexes is measured, and paused followers are polled. With many
+/// queues that takes milliseconds.
 const INDEX_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Shard {
@@ -62,6 +65,7 @@ impl Shard {
             self.indexes_counted = Some(self.context.now);
             let messages = self.queues.values().map(|queue| queue.log().machine().index_bytes());
             self.context.logs.report_index_bytes(messages.sum());
+            self.poll_disk_space();
         }
         self.context.log_bursts.log_suppressed(self.context.now);
         self.context.removals.tick(self.context.now);
@@ -75,7 +79,9 @@ impl Shard {
         // A queue whose leadership is moving is in both the ticking and the misplaced set.
         let moving =
             |id: &QueueId| self.queues.get(id).is_some_and(|q| q.log().replica().is_moving());
-        let mut moves = LEADER_MOVES_MAX.saturating_sub(self.timers.count_moving(moving));
+        let is_slow = self.context.brokers.slow().contains(&self.context.environment.member.broker);
+        let moves_max = if is_slow { SLOW_LEADER_MOVES_MAX } else { LEADER_MOVES_MAX };
+        let mut moves = moves_max.saturating_sub(self.timers.count_moving(moving));
         for id in self.timers.misplaced() {
             if moves == 0 {
                 return;

@@ -12,8 +12,10 @@
 mod activity;
 mod background_io;
 pub(crate) mod batch_slicer;
+mod clock;
 mod context;
 pub mod dead_letter_port;
+mod disk_space;
 mod dispatch;
 mod feature_level;
 mod guard;

@@ -24,6 +24,8 @@ pub enum HealthIssue {
     /// Journal writes and syncs are not returning. The broker resigns its leaderships until they
     /// do.
     DiskStalls,
+    /// The disk is too full to replicate, and another broker has space.
+    DiskFull,
     /// A shard has stopped responding, so its queues serve no client.
     ShardHung,
     /// A write or sync failed. The store is unusable until the disk is replaced.
@@ -39,6 +41,7 @@ impl HealthIssue {
             | HealthIssue::NoSession
             | HealthIssue::CoordinatorStateLost
             | HealthIssue::CatchingUp
+            | HealthIssue::DiskFull
             | HealthIssue::DiskStalls => false,
             HealthIssue::ShardHung | HealthIssue::StoreFailed(_) => true,
         }
@@ -69,6 +72,10 @@ impl fmt::Display for HealthIssue {
             HealthIssue::DiskStalls => {
                 f.write_str("the disk is stalled: writes and syncs do not return; check the disk")
             }
+            HealthIssue::DiskFull => f.write_str(
+                "the disk is full: replicas on this broker wait for space; consume, purge or delete \
+                 queues, or grow the file system",
+            ),
             HealthIssue::ShardHung => f.write_str("a shard is not responding: restart the broker"),
             HealthIssue::StoreFailed(why) => {
                 write!(f, "the store has failed and must be replaced: {why}")
@@ -122,11 +129,13 @@ impl Health {
         self.issues().into_iter().filter(HealthIssue::is_permanent).collect()
     }
 
-    /// Waits until the broker is ready for clients.
+    /// Waits until the broker is ready for clients. A full disk does not count, or a service manager
+    /// would kill the broker before it can free space.
     pub async fn until_ready(&self) {
         let mut issues = self.0.subscribe();
+        let blocks =
+            |issue: &HealthIssue| issue.blocks_readiness() && *issue != HealthIssue::DiskFull;
         // The sender lives as long as `self`, so the wait ends only when the condition holds.
-        let _ready =
-            issues.wait_for(|issues| !issues.iter().any(HealthIssue::blocks_readiness)).await;
+        let _ready = issues.wait_for(|issues| !issues.iter().any(blocks)).await;
     }
 }

@@ -233,6 +233,12 @@ impl CrashDisk {
         state.crash_at = Some(state.syncs + syncs);
     }
 
+    /// Schedules a power loss during the `calls`-th modifying or syncing call from now.
+    pub fn crash_after_calls(&self, calls: u64) {
+        let mut state = self.locked();
+        state.crash_at_call = Some(state.calls + calls);
+    }
+
     /// Makes the next sync fail.
     pub fn fail_next_sync(&self) {
         let mut state = self.locked();
@@ -495,6 +501,12 @@ struct CrashFile {
 }
 
 impl CrashFile {
+    /// Fails if the file cannot grow to `length`.
+    fn check_space(&self, length: u64) -> io::Result<()> {
+        let fits = length.saturating_sub(self.length()?) <= self.disk.free_bytes()?;
+        if fits { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+    }
+
     fn change(&self, change: Change) -> io::Result<()> {
         let mut state = self.disk.locked();
         state.check_writable()?;
@@ -526,6 +538,7 @@ impl DiskFile for CrashFile {
 
     fn write_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         let bytes: Vec<u8> = parts.iter().flat_map(|part| part.iter().copied()).collect();
+        self.check_space(position + bytes.len() as u64)?;
         self.change(Change::Bytes { at: position as usize, bytes })
     }
 
@@ -545,14 +558,7 @@ impl DiskFile for CrashFile {
     }
 
     fn allocate(&self, length: u64) -> io::Result<()> {
-        let grows = length.saturating_sub(self.length()?);
-        let full = {
-            let state = self.disk.locked();
-            state.capacity.is_some_and(|capacity| state.used() + grows > capacity)
-        };
-        if full {
-            return Err(io::ErrorKind::StorageFull.into());
-        }
+        self.check_space(length)?;
         let longer = (length as usize).max(self.length()? as usize);
         self.change(Change::Length(longer))
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::Errno;
 
-use super::{Disk, DiskFile, Lock, LockError};
+use super::{Disk, DiskFile, Lock, LockError, is_out_of_space};
 
 /// Maximum buffers in one pwritev on Linux and macOS (IOV_MAX).
 const PARTS_MAX: usize = 1024;
@@ -106,7 +106,13 @@ impl Disk for RealDisk {
             Err(error) => return Err(LockError::Io(error.into())),
         }
         file.set_len(0).map_err(LockError::Io)?;
-        writeln!(file, "process {}", std::process::id()).map_err(LockError::Io)?;
+        match writeln!(file, "process {}", std::process::id()) {
+            // The text only improves an error message, and a broker must start on a full disk.
+            Err(error) if is_out_of_space(&error) => {
+                tracing::debug!(%error, "the lock file does not name this process");
+            }
+            written => written.map_err(LockError::Io)?,
+        }
         Ok(Box::new(HeldLock { _file: file }))
     }
 }

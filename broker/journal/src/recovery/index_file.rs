@@ -37,7 +37,10 @@ pub fn write(
     }
     let crc = crc32c::crc32c(&bytes[12..]);
     bytes[8..12].copy_from_slice(&crc.to_be_bytes());
-    disk.create(&index_file_name(seq))?.write_at(&[IoSlice::new(&bytes)], 0)
+    let name = index_file_name(seq);
+    let written = disk.create(&name)?.write_at(&[IoSlice::new(&bytes)], 0);
+    // The scrubber would report what a full disk has left of the file as corruption.
+    written.or_else(|error| disk.remove(&name).and(Err(error)))
 }
 
 /// Reads an index file. `None` unless it is valid and matches the segment's nonce and length.

@@ -49,6 +49,7 @@ impl Expected {
                 | Record::Release { .. }
                 | Record::Trim { .. }
                 | Record::Cursors(_)
+                | Record::Clock(_)
                 | Record::CompleteTransfer { .. } => {}
             }
         }

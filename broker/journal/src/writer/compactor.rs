@@ -8,6 +8,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bellwether_log::Batch;
@@ -25,7 +26,7 @@ use crate::metadata_index::{MetadataIndex, MetadataRef};
 use crate::read::{ReadError, read, read_batch};
 use crate::recovery::SealedSegment;
 use crate::segment::Segment;
-use crate::shared::{Completion, Copied, CopyItem, Entry, Keep, Shared};
+use crate::shared::{Completion, Copied, CopyItem, ENTRY_COST, Entry, Keep, Shared};
 
 /// Bytes copied per group, about one millisecond of work.
 const COPY_BYTES_MAX: u64 = 1024 * 1024;
@@ -112,9 +113,15 @@ impl Compactor {
         if !too_much && !many_small {
             return None;
         }
+        // A purged queue may have had a small share of every segment. The one segment that consumers
+        // are working through is no reason to copy that much.
+        let dead = |one: &SealedSegment| one.length.saturating_sub(one.segment.live_bytes());
+        let is_thorough = level != DiskLevel::Ok
+            && segments.sealed.values().map(dead).sum::<u64>() > segments.segment_bytes() / 2;
         let candidates = segments.sealed.values().filter(|one| {
             let seq = one.segment.seq;
-            let worth = one.segment.live_bytes() < one.length / 4 * 3 || small(one.length);
+            let worth =
+                one.segment.live_bytes() < copied_max(one.length, is_thorough) || small(one.length);
             !one.corrupt && worth && !tried(seq) && (too_much || small(one.length))
         });
         // Prefer the fewest live bytes, then the oldest segment: newer ones let returning followers
@@ -172,14 +179,16 @@ impl Compactor {
         matches!(self.state, CompactionState::Copying(_))
     }
 
-    /// Whether copies are waiting to be written.
-    pub fn has_ready(&self) -> bool {
-        match &self.state {
-            CompactionState::Copying(copying) => !copying.ready.is_empty(),
-            CompactionState::Idle
-            | CompactionState::Planning { .. }
-            | CompactionState::Releasing { .. } => false,
-        }
+    /// The size of the next copy that is waiting to be written, if there is one.
+    pub fn next_ready_bytes(&self) -> Option<u64> {
+        let CompactionState::Copying(copying) = &self.state else { return None };
+        copying.ready.front().map(|(_, entry)| entry.payload.len() as u64)
+    }
+
+    /// The disk space that the running compaction still needs.
+    pub fn bytes_to_copy(&self) -> u64 {
+        let CompactionState::Copying(copying) = &self.state else { return 0 };
+        copying.bytes_to_copy()
     }
 
     /// Reads the data to copy with the next group.
@@ -192,10 +201,14 @@ impl Compactor {
     ) {
         let CompactionState::Copying(copying) = &mut self.state else { return };
         let small = segments.segment_bytes() / 4;
+        let is_low = shared.level() != DiskLevel::Ok || shared.is_space_wanted.load(Relaxed);
+        // A compaction that ran out of space would block the entries that can free some.
+        let fits =
+            !is_low || copying.items.is_empty() || segments.can_copy(copying.bytes_to_copy());
         let Some(sealed) = segments.sealed.get_mut(&copying.segment) else { return };
         copying.shards = shared.shards();
         let wanted_gone = sealed.length < small || sealed.corrupt;
-        let gain = copying.is_worthwhile(sealed.length, wanted_gone);
+        let gain = fits && (wanted_gone || copying.is_worthwhile(sealed.length, is_low, metadata));
         let result = if gain { copying.read_some(&sealed.segment, metadata) } else { Err(None) };
         let Err(failed) = result else { return };
         let segment = copying.segment;
@@ -212,7 +225,10 @@ impl Compactor {
                 shared.notify_shards(shards.map(|one| outcome(one, shard.is_none())));
             }
         } else {
-            debug!(segment = segment.0, "segment not compacted: too little space to gain");
+            debug!(
+                segment = segment.0,
+                "segment not compacted: too little space to gain or to copy"
+            );
         }
         self.declined.insert(segment, now);
         self.state = CompactionState::Idle;
@@ -286,6 +302,11 @@ impl Compactor {
     }
 }
 
+/// The most that is worth copying to free a segment of `length` bytes.
+fn copied_max(length: u64, is_thorough: bool) -> u64 {
+    if is_thorough { length / 16 * 15 } else { length / 4 * 3 }
+}
+
 fn fill(group: &mut Group, ready: &mut VecDeque<(Origin, Entry)>) {
     while let Some((_, entry)) = ready.front()
         && group.fits(entry.payload.len() as u64)
@@ -302,12 +323,26 @@ impl Copying {
         self.ready.iter().chain(&self.ready_cold).map(|(_, entry)| entry)
     }
 
-    /// Whether to go on: copying has begun, the segment must go anyway, or at most three quarters
-    /// of it need copying.
-    fn is_worthwhile(&self, length: u64, wanted_gone: bool) -> bool {
-        let begun = !self.copied.is_empty() || self.unwritten().count() > 0;
-        let needed: u64 = self.items.iter().map(|(_, item)| item.bytes()).sum();
-        begun || wanted_gone || needed <= length / 4 * 3
+    /// The disk space for the batches that are not copied yet, with their directory entries.
+    fn bytes_to_copy(&self) -> u64 {
+        let unread = self.items.iter().map(|(_, item)| item.bytes() + item.copies() * ENTRY_COST);
+        unread.chain(self.unwritten().map(Entry::cost)).sum()
+    }
+
+    /// Whether to go on: copying has begun, or it frees enough of the segment's `length` bytes.
+    fn is_worthwhile(&self, length: u64, is_low: bool, metadata: &MetadataIndex) -> bool {
+        if !self.copied.is_empty() || self.unwritten().count() > 0 {
+            return true;
+        }
+        let needed = if is_low {
+            // Count every byte, or a low disk would copy the same data forever without a gain.
+            let records = metadata.needed_in(self.segment).into_iter();
+            let records = records.map(|one| u64::from(one.header.length) + ENTRY_COST);
+            self.bytes_to_copy() + records.sum::<u64>()
+        } else {
+            self.items.iter().map(|(_, item)| item.bytes()).sum()
+        };
+        needed <= copied_max(length, is_low)
     }
 
     fn read_some(&mut self, segment: &Segment, metadata: &MetadataIndex) -> Result<(), CopyError> {
@@ -338,6 +373,13 @@ impl Copying {
 }
 
 impl CopyItem {
+    fn copies(&self) -> u64 {
+        match &self.keep {
+            Keep::Whole => 1,
+            Keep::Parts(parts) => parts.len() as u64,
+        }
+    }
+
     fn bytes(&self) -> u64 {
         let length = u64::from(self.located.location.length);
         match &self.keep {

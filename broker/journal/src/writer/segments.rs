@@ -10,6 +10,7 @@
 
 mod cold;
 mod preparer;
+mod reserve;
 
 pub use preparer::{Preparer, release_surplus};
 
@@ -26,12 +27,12 @@ use tracing::{debug, error, info, warn};
 use super::group_commit::{Group, ZEROS_MAX};
 use crate::DiskLevel;
 use crate::data_dir::mark_sync_failed;
-use crate::disk::{Disk, DiskFile, is_media_error};
+use crate::disk::{Disk, DiskFile, is_media_error, is_out_of_space};
 use crate::format::{BLOCK, FORMAT, Nonce, SegmentHeader, SegmentSeq, frame_group};
 use crate::metrics::JournalMetrics;
-use crate::recovery::SealedSegment;
 use crate::recovery::index_file;
 use crate::recovery::scan::ScannedEntry;
+use crate::recovery::{ReopenedSegment, SealedSegment};
 use crate::scrub::ScrubTarget;
 use crate::segment::{Segment, index_file_name, number_in, segment_name, spare_name};
 
@@ -90,6 +91,8 @@ pub struct Segments {
 struct ActiveSegment {
     segment: Arc<Segment>,
     nonce: Nonce,
+    /// The length of the file, which is less than a whole segment only if the disk was full.
+    capacity: u64,
     /// Position of the next group. Everything before it is synced, except a group in progress.
     position: u64,
     /// Everything before this position has been written since the file was created, if only with
@@ -139,6 +142,7 @@ impl ActiveSegment {
 /// A preallocated file for a future segment.
 struct Spare {
     name: String,
+    length: u64,
     /// Everything before this position has been written at least once.
     written: u64,
 }
@@ -146,43 +150,43 @@ struct Spare {
 /// The files that recovery found.
 pub struct RecoveredSegments {
     pub sealed: Vec<SealedSegment>,
+    pub reopened: Option<ReopenedSegment>,
     pub spares: Vec<String>,
     pub next_seq: SegmentSeq,
 }
 
 impl Segments {
-    /// Starts a new segment after the existing ones.
+    /// Starts a new segment after the existing ones, or continues the one that recovery has reopened.
     pub fn start(
         disk: Arc<dyn Disk>,
         store: StoreId,
         segment_bytes: u64,
         disk_low_bytes: u64,
-        start: RecoveredSegments,
+        mut start: RecoveredSegments,
     ) -> io::Result<Segments> {
         let numbers = start.spares.iter().filter_map(|name| number_in(name, "spare"));
         let next_spare = numbers.max().map_or(0, |last| last.wrapping_add(1));
         let mut spares = VecDeque::new();
-        for name in start.spares {
-            if disk.open(&name)?.length()? == segment_bytes {
-                spares.push_back(Spare { name, written: 0 });
+        for name in std::mem::take(&mut start.spares) {
+            let length = disk.open(&name)?.length()?;
+            if Spare::is_usable(length, segment_bytes) {
+                spares.push_back(Spare { name, length, written: 0 });
             } else {
                 // Left by an interrupted allocation, or created with a different segment size.
                 disk.remove(&name)?;
             }
         }
         let mut made = next_spare;
-        if spares.is_empty() {
-            spares.push_back(make_spare(&*disk, &mut made, segment_bytes)?);
-        }
-        let spare = spares.pop_front().expect("a spare was created if there was none");
-        let file = disk.open(&spare.name)?;
-        let mut sync_failed = false;
-        let name = (FORMAT, store, start.next_seq);
-        let active = activate(&*disk, name, &spare, file, &mut sync_failed);
-        if let (Err(error), true) = (&active, sync_failed) {
-            mark_sync_failed(&*disk, &error.to_string());
-        }
-        let active = active?;
+        let active = match reserve::resume(&*disk, store, &mut start)? {
+            Some(resumed) => resumed,
+            None => {
+                let make = || make_spare(&*disk, &mut made, segment_bytes);
+                let spare = spares.pop_front().map_or_else(make, Ok)?;
+                activate_first(&*disk, store, start.next_seq, &spare)?
+            }
+        };
+        let next_seq = start.next_seq.max(SegmentSeq(active.segment.seq.0 + 1));
+        let free_bytes = disk.free_bytes()?;
         Ok(Segments {
             disk,
             store,
@@ -193,8 +197,8 @@ impl Segments {
             sealed: start.sealed.into_iter().map(|one| (one.segment.seq, one)).collect(),
             spares,
             next_spare: made,
-            next_seq: SegmentSeq(start.next_seq.0 + 1),
-            free_bytes: 0,
+            next_seq,
+            free_bytes,
             stalled: false,
             changed: true,
             sync_failed: false,
@@ -209,7 +213,7 @@ impl Segments {
 
     /// Bytes left in the active segment.
     pub fn remaining_bytes(&self) -> u64 {
-        self.segment_bytes - self.active.position
+        self.active.capacity - self.active.position
     }
 
     /// Writes a group, which is durable only after [`Segments::sync`]. Returns the positions of its
@@ -231,7 +235,7 @@ impl Segments {
             true => 0,
             false => (2 * self.active.zero_fill_bytes).clamp(ZEROS_MIN, ZEROS_MAX),
         };
-        self.active.zero_fill_bytes.min(self.segment_bytes - end)
+        self.active.zero_fill_bytes.min(self.active.capacity - end)
     }
 
     pub fn sync(&mut self) -> io::Result<()> {
@@ -260,6 +264,12 @@ impl Segments {
         self.active.write_sync_marker()
     }
 
+    /// Writes the sync marker even if it is there already, so that a sync has something to do.
+    pub fn rewrite_sync_marker(&mut self) -> io::Result<()> {
+        self.active.marked = false;
+        self.write_sync_marker()
+    }
+
     /// Writes and syncs a final sync marker.
     pub fn close(&mut self) -> io::Result<()> {
         self.seal_cold()?;
@@ -270,11 +280,12 @@ impl Segments {
     /// Seals the active segment and starts the next. Returns `false` if there is no disk space or
     /// file descriptor for it.
     pub fn roll(&mut self) -> io::Result<bool> {
-        if self.spares.is_empty() && self.refill()? >= DiskLevel::Full {
-            self.stalled = true;
-            return Ok(false);
-        }
-        let Some(spare) = self.spares.pop_front() else {
+        self.roll_for(0)
+    }
+
+    /// Like `roll`, to a segment that holds an entry of `payload` bytes.
+    pub fn roll_for(&mut self, payload: u64) -> io::Result<bool> {
+        let Some(spare) = self.take_spare(payload)? else {
             self.stalled = true;
             return Ok(false);
         };
@@ -387,7 +398,12 @@ impl Segments {
     /// when the file is needed.
     fn reuse(&mut self, segment: &Segment, name: String, written: u64) -> io::Result<()> {
         match segment.file.allocate(self.segment_bytes) {
-            Ok(()) => self.spares.push_back(Spare { name, written }),
+            Ok(()) => self.spares.push_back(Spare { name, length: self.segment_bytes, written }),
+            Err(error)
+                if is_out_of_space(&error) && Spare::is_usable(written, self.segment_bytes) =>
+            {
+                self.spares.push_back(Spare { name, length: written, written });
+            }
             Err(error) => {
                 debug!(name, %error, "freed segment file not recycled");
                 self.disk.remove(&name)?;
@@ -398,6 +414,7 @@ impl Segments {
 
     /// Creates spare files while there is space, and returns the disk level.
     pub fn refill(&mut self) -> io::Result<DiskLevel> {
+        self.grow_spares()?;
         let mut wanted = SPARES;
         while self.spares.len() < wanted {
             match make_spare(&*self.disk, &mut self.next_spare, self.segment_bytes) {
@@ -405,7 +422,7 @@ impl Segments {
                     self.starved = false;
                     self.spares.push_back(spare);
                 }
-                Err(error) if error.kind() == io::ErrorKind::StorageFull => break,
+                Err(error) if is_out_of_space(&error) => break,
                 // This is temporary and not a disk failure: anyone who can reach a port can exhaust
                 // the descriptors for a while.
                 Err(error) if is_starved(&error) => {
@@ -470,8 +487,9 @@ impl Segments {
     pub fn report(&self, metrics: &JournalMetrics) {
         let sealed: u64 = self.sealed.values().map(|one| one.length).sum();
         let open = self.open().count() as u64;
-        let whole = open + self.spares.len() as u64;
-        metrics.disk_bytes.store(sealed + whole * self.segment_bytes, Relaxed);
+        let spares = self.spares.iter().map(|spare| spare.length);
+        let unsealed: u64 = self.open().map(|one| one.capacity).chain(spares).sum();
+        metrics.disk_bytes.store(sealed + unsealed, Relaxed);
         metrics.live_bytes.store(self.live_bytes(), Relaxed);
         metrics.segments.store(self.sealed.len() as u64 + open, Relaxed);
         let damaged = self.sealed.values().filter(|one| one.corrupt).count() as u64;
@@ -490,7 +508,7 @@ fn make_spare(disk: &dyn Disk, next: &mut u32, bytes: u64) -> io::Result<Spare> 
     let name = spare_name(*next);
     *next = next.wrapping_add(1);
     match disk.create(&name).and_then(|file| file.allocate(bytes)) {
-        Ok(()) => Ok(Spare { name, written: 0 }),
+        Ok(()) => Ok(Spare { name, length: bytes, written: 0 }),
         Err(error) => {
             // Release the space allocated before the disk filled.
             if let Err(error) = disk.remove(&name) {
@@ -499,6 +517,22 @@ fn make_spare(disk: &dyn Disk, next: &mut u32, bytes: u64) -> io::Result<Spare> 
             Err(error)
         }
     }
+}
+
+/// Like `activate`, at startup, when nothing else would mark the directory after a failed sync.
+fn activate_first(
+    disk: &dyn Disk,
+    store: StoreId,
+    seq: SegmentSeq,
+    spare: &Spare,
+) -> io::Result<ActiveSegment> {
+    let file = disk.open(&spare.name)?;
+    let mut sync_failed = false;
+    let active = activate(disk, (FORMAT, store, seq), spare, file, &mut sync_failed);
+    if let (Err(error), true) = (&active, sync_failed) {
+        mark_sync_failed(disk, &error.to_string());
+    }
+    active
 }
 
 /// Turns a spare file into the active segment. Its new nonce is synced before the rename, so the
@@ -510,7 +544,7 @@ fn activate(
     file: Arc<dyn DiskFile>,
     sync_failed: &mut bool,
 ) -> io::Result<ActiveSegment> {
-    let Spare { name, written } = spare;
+    let Spare { name, length, written } = spare;
     let nonce = disk.nonce();
     let header = SegmentHeader { format, store, seq, nonce };
     file.write_at(&[IoSlice::new(&header.encode())], 0)?;
@@ -523,6 +557,7 @@ fn activate(
         segment,
         nonce,
         position,
+        capacity: *length,
         written: *written,
         entries,
         zero_fill_bytes,
@@ -547,8 +582,12 @@ mod tests {
     #[test]
     fn zero_fill_doubles_for_small_groups_and_is_skipped_for_large_ones() {
         let disk = Arc::new(CrashDisk::default());
-        let start =
-            RecoveredSegments { sealed: Vec::new(), spares: Vec::new(), next_seq: SegmentSeq(1) };
+        let start = RecoveredSegments {
+            sealed: Vec::new(),
+            reopened: None,
+            spares: Vec::new(),
+            next_seq: SegmentSeq(1),
+        };
         let mut segments = Segments::start(disk, StoreId(Uuid::nil()), 4 << 20, 0, start).unwrap();
         // Writes a group and returns the length of the zero fill after it.
         let mut writes = |payload: u64| {

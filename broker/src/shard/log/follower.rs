@@ -29,7 +29,7 @@ impl ReplicatedLog {
         }
         let mut bytes = run.batches;
         let mut starts: Vec<(Epoch, Offset)> = Vec::new();
-        while !bytes.is_empty() {
+        while !bytes.is_empty() && !self.is_paused_in(run.epoch) {
             let batch = match Batch::decode(&mut bytes) {
                 Ok(batch) => batch,
                 Err(error) => {
@@ -41,6 +41,7 @@ impl ReplicatedLog {
             };
             match self.replica.admit(ctx.now, from, run.epoch, batch.base()) {
                 Admit::From(end) if batch.end() <= end => {}
+                Admit::From(_) if !self.admit_by_space(ctx, run.epoch, &batch) => {}
                 Admit::From(end) => {
                     let (epoch, base) = (batch.epoch(), batch.base());
                     let epochs = ctx.logs.epochs(self.id);

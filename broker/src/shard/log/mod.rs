@@ -20,10 +20,12 @@ mod isolation;
 mod publish;
 mod reindex;
 mod snapshot;
+mod space;
 mod status;
 mod term;
 #[cfg(test)]
 mod test_hooks;
+mod time;
 mod trace;
 
 use std::sync::Arc;
@@ -41,7 +43,7 @@ use tokio::sync::oneshot;
 use super::background_io::ReadPurpose;
 use super::context::ShardContext;
 use crate::telemetry::metrics::queues::QueueCounters;
-pub(super) use clock::CATCH_UP_DIVISOR;
+pub(super) use clock::CORRECTION_MS_MIN;
 use clock::LogClock;
 pub(super) use confirm::{SettleId, UnknownSettle, Waiter};
 use corruption::Corruption;
@@ -49,6 +51,7 @@ pub(super) use delete::DeleteRequest;
 pub(super) use effects::FollowUp;
 pub(super) use publish::{Arrival, PublishRules, retried_for_amqp};
 use snapshot::SnapshotFetch;
+use space::SpaceShortage;
 use status::ElectionTrigger;
 use term::Term;
 
@@ -78,6 +81,7 @@ pub(crate) struct ReplicatedLog {
     /// Set while this broker leads.
     term: Option<Box<Term>>,
     snapshot: SnapshotFetch,
+    space: SpaceShortage,
     corruption: Corruption,
     /// Traffic counted while this process led the queue.
     counters: QueueCounters,
@@ -98,7 +102,8 @@ impl ReplicatedLog {
         replica: Replica,
         machine: Queue,
     ) -> ReplicatedLog {
-        let clock = &ctx.environment.clock_and_ids;
+        let mut clock = LogClock::default();
+        clock.observe(ctx.environment.clock_and_ids.now(), &machine, ctx.clock.agreed());
         ReplicatedLog {
             id: definition.queue,
             definition,
@@ -110,11 +115,12 @@ impl ReplicatedLog {
             indexing_from_disk: None,
             term: None,
             snapshot: SnapshotFetch::default(),
+            space: SpaceShortage::default(),
             corruption: Corruption::default(),
             counters: QueueCounters::default(),
             trigger: ElectionTrigger::default(),
             commit_recorded_at: None,
-            clock: LogClock::new(clock.now(), clock.time_ms()),
+            clock,
             force_reply: None,
         }
     }
@@ -170,6 +176,10 @@ impl ReplicatedLog {
 
     pub fn set_unready_brokers(&mut self, brokers: &[BrokerId]) {
         self.replica.set_unready_brokers(brokers);
+    }
+
+    pub fn set_slow_brokers(&mut self, brokers: &[BrokerId]) {
+        self.replica.set_slow_brokers(brokers);
     }
 
     pub fn set_election_stagger(&mut self, leader: BrokerLife, queues: usize) {

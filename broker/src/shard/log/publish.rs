@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bellwether_journal::DiskLevel;
+use bellwether_journal::{DiskLevel, Headroom};
 use bellwether_log::{Enqueue, MessageAttributes, ProducerSequence, Record};
 use bellwether_protocol::client::QueueClass;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -70,7 +70,7 @@ pub(crate) trait PublishRules: Sync {
 pub(crate) struct Arrival<'a> {
     /// The record's time, by the log clock.
     pub time_ms: u64,
-    /// The leader's wall clock.
+    /// The cluster time.
     pub wall_ms: u64,
     /// The time since the client accepted them.
     pub waited: Duration,
@@ -148,6 +148,11 @@ impl ReplicatedLog {
             count,
             publish.resent && self.machine.may_have_forgotten(publish.age_ms),
         );
+        if let Admission::Append { skip } = admission
+            && let Err(error) = self.check_due_times(ctx, &publish.messages, skip)
+        {
+            return ctx.outcome(&publish.origin, publish.token, Err(error));
+        }
         // Check the length limit only for new messages. A message that was, or may have been,
         // confirmed must not be rejected.
         let room = match admission {
@@ -219,7 +224,7 @@ impl ReplicatedLog {
         };
         self.counters.published_messages += u64::from(messages.count());
         self.counters.published_bytes += messages.len() as u64;
-        let time_ms = self.next_time(ctx);
+        let time_ms = self.enqueue_time(ctx);
         let waited = ctx.now.saturating_duration_since(publish.created_at);
         let arrival =
             Arrival { time_ms, wall_ms: ctx.time_ms, waited, routing_key: &publish.routing_key };
@@ -295,7 +300,7 @@ impl ReplicatedLog {
                 ),
             ));
         }
-        if self.is_disk_too_full(ctx) {
+        if self.is_disk_too_full(ctx) || !ctx.logs.has_space_for(0, Headroom::Ample) {
             let class = self.definition.class;
             return Err(ErrorBody::not_done(
                 ErrorCode::DiskFull,

@@ -4,6 +4,7 @@
 //! A follower installs a snapshot only while it is waiting for one. A late second snapshot could
 //! otherwise remove records that it has already reported durable (guarantee G1).
 
+use bellwether_journal::ENTRY_COST;
 use bellwether_log::{Batch, EpochHistory};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange};
@@ -37,6 +38,8 @@ struct IncomingSnapshot {
     machine: Queue,
     /// The end of the last staged batch. The next one must start at or after it.
     staged_to: Offset,
+    /// The disk space of the staged batches.
+    staged_bytes: u64,
     /// The number of unsettled messages not yet received.
     missing: u64,
     /// The snapshot is committed to the journal, and is installed once that is durable.
@@ -126,6 +129,17 @@ impl ReplicatedLog {
         }
     }
 
+    /// Ends the fetch, and drops its parts that are still under way.
+    pub(super) fn cancel_snapshot(&mut self, ctx: &mut ShardContext) {
+        self.abandon_snapshot(ctx);
+        (self.snapshot.guard, self.snapshot.ticket) = (None, ctx.next_ticket());
+    }
+
+    /// Whether a fetch was started and not cancelled since.
+    pub(super) fn has_snapshot_fetch(&self) -> bool {
+        self.snapshot.guard.is_some()
+    }
+
     #[must_use]
     pub fn snapshot_part(
         &mut self,
@@ -145,7 +159,10 @@ impl ReplicatedLog {
         };
         let taken = match part {
             SnapshotPart::Head { at, high_watermark, epochs, state } => {
-                self.stage_head(ctx, epoch, at, high_watermark, epochs, state)
+                match self.stage_head(ctx, epoch, at, high_watermark, epochs, state) {
+                    Ok(event) => return event,
+                    Err(why) => Err(why),
+                }
             }
             SnapshotPart::Live(batches) => self.stage_live(ctx, batches),
             SnapshotPart::End => self.commit(ctx),
@@ -166,7 +183,7 @@ impl ReplicatedLog {
         high_watermark: Offset,
         epochs: Vec<(Epoch, Offset)>,
         state: Bytes,
-    ) -> Result<(), String> {
+    ) -> Result<Option<Event>, String> {
         if at < self.replica.log().high_watermark {
             return Err(format!(
                 "the snapshot ends at {at}, below the local high watermark {}",
@@ -182,16 +199,29 @@ impl ReplicatedLog {
                 state.len()
             ));
         }
+        if !self.admit_snapshot(ctx, epoch, &machine) {
+            self.cancel_snapshot(ctx);
+            return Ok(self.discard_if_obsolete(ctx, &machine));
+        }
         let store = self.replica.member().store;
         ctx.logs.stage_snapshot(self.id, store, at, high_watermark, history, state);
         let missing = machine.retained();
-        let (staged_to, complete) = (Offset(0), false);
-        self.snapshot.incoming =
-            Some(IncomingSnapshot { epoch, at, epochs, machine, staged_to, missing, complete });
-        Ok(())
+        let (staged_to, staged_bytes, complete) = (Offset(0), 0, false);
+        self.snapshot.incoming = Some(IncomingSnapshot {
+            epoch,
+            at,
+            epochs,
+            machine,
+            staged_to,
+            staged_bytes,
+            missing,
+            complete,
+        });
+        Ok(None)
     }
 
     fn stage_live(&mut self, ctx: &mut ShardContext, mut batches: Bytes) -> Result<(), String> {
+        let headroom = self.snapshot_headroom(ctx);
         let Some(incoming) = &mut self.snapshot.incoming else {
             return Err("the snapshot has no head".to_owned());
         };
@@ -207,6 +237,15 @@ impl ReplicatedLog {
             let brought = incoming.machine.unsettled_in(batch.offsets()).into_iter();
             incoming.missing -= brought.map(OffsetRange::count).sum::<u64>();
             incoming.staged_to = batch.end();
+            let bytes = batch.bytes().len() as u64 + ENTRY_COST;
+            incoming.staged_bytes += bytes;
+            if !ctx.logs.has_space_for(bytes, headroom) {
+                let (epoch, messages) = (incoming.epoch, incoming.machine.retained());
+                let each = incoming.staged_bytes / (messages - incoming.missing).max(1);
+                self.cancel_snapshot(ctx);
+                self.pause_snapshot(ctx, epoch, messages, each);
+                return Ok(());
+            }
             ctx.logs.stage_live(batch);
         }
         Ok(())

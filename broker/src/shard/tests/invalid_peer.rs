@@ -54,7 +54,11 @@ impl World {
     }
 
     pub(super) fn follows_with(settings: impl FnOnce(&mut JournalConfig)) -> World {
-        let mut world = World::with(settings);
+        World::with(settings).following()
+    }
+
+    pub(super) fn following(self) -> World {
+        let mut world = self;
         let state = QueueState { epoch: EPOCH, ..state(Some(2), &[1, 2]) };
         world.reads(state, 0);
         let (peer, side, store) = (incarnation(2), Side::Dialed, StoreId(Uuid::nil()));

@@ -3,6 +3,7 @@
 
 mod auto_delete;
 mod backpressure;
+mod clocks;
 mod coalescing;
 mod compaction;
 mod corruption;
@@ -11,6 +12,7 @@ mod deduplication;
 mod deleting;
 mod delivery_window;
 mod expiring;
+mod full_disk;
 mod invalid_peer;
 pub(super) mod isolation;
 mod keyed;
@@ -40,7 +42,7 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{
     AmqpDeclaration, QueueDefinition, QueueState, UnknownFields,
 };
-use bellwether_journal::disk::RealDisk;
+use bellwether_journal::disk::{Disk, RealDisk};
 use bellwether_journal::{Journal, JournalConfig, JournalThread};
 use bellwether_protocol::client::{
     ConsumerAttached, DeadLetters, DeliveredRun, Lifetime, QueueLimits,
@@ -68,6 +70,7 @@ use super::ports::{
 use super::service::Service;
 use super::work_queue::service::WorkQueue;
 use super::*;
+use crate::cluster_time::ClusterTime;
 use crate::shard::pacer::Pacer;
 use crate::telemetry::health::Health;
 use crate::telemetry::metrics::Metrics;
@@ -228,13 +231,28 @@ impl World {
     }
 
     fn with(settings: impl FnOnce(&mut JournalConfig)) -> World {
+        World::on(None, settings)
+    }
+
+    /// Keeps the journal on `disk`, or else in a temporary directory.
+    fn on(disk: Option<Arc<dyn Disk>>, settings: impl FnOnce(&mut JournalConfig)) -> World {
+        let time = ClusterTime::default();
+        clocks::agree(&time, 0);
+        World::with_time(time, disk, settings)
+    }
+
+    fn with_time(
+        time: ClusterTime,
+        disk: Option<Arc<dyn Disk>>,
+        settings: impl FnOnce(&mut JournalConfig),
+    ) -> World {
         let dir = tempfile::tempdir().unwrap();
         let mut config = JournalConfig::new(dir.path());
         config.segment_bytes = 64 * 1024;
         config.waiting_bytes_max = 32 * 1024;
         config.disk_low_bytes = 0;
         settings(&mut config);
-        let disk = Arc::new(RealDisk::new(dir.path()).unwrap());
+        let disk = disk.unwrap_or_else(|| Arc::new(RealDisk::new(dir.path()).unwrap()));
         let (journal, recovered) = Journal::open_on(disk, config, BrokerId(1)).unwrap();
         assert!(recovered.is_empty());
         journal.data_dir().claim(ClusterId(Uuid::from_u128(0xc1))).unwrap();
@@ -251,6 +269,7 @@ impl World {
             timing: Timing::default(),
             started: Instant::now(),
             clock_and_ids: clock.clone(),
+            cluster_time: Arc::new(time),
             peers: sent.clone(),
             dead_letters: mail.clone(),
             leases: Arc::new(Leases::new(metrics.clone())),

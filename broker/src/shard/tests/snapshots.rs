@@ -15,7 +15,7 @@ use crate::shard::input::ForceLeaderRequest;
 use crate::shard::ports::SnapshotPart;
 
 /// The head of a snapshot of a queue with these records.
-fn head_of(records: &[Record]) -> SnapshotPart {
+pub(super) fn head_of(records: &[Record]) -> SnapshotPart {
     let mut queue = Queue::new();
     for record in records {
         queue.apply(queue.applied(), record, &mut Vec::new()).unwrap();

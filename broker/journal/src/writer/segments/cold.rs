@@ -20,7 +20,9 @@ impl Segments {
             return Ok(Some(group));
         }
         self.seal_cold()?;
-        if self.spares.len() < SPARES || self.free_bytes < self.disk_low_bytes {
+        // The spare must be replaceable, or the cold segment would take the reserve.
+        let free_min = self.disk_low_bytes.max(self.segment_bytes);
+        if self.spares.len() < SPARES || self.free_bytes < free_min {
             return Ok(None);
         }
         let spare = self.spares.pop_back().expect("there are spares");
@@ -34,7 +36,7 @@ impl Segments {
     }
 
     fn next_cold_group(&self) -> Option<Group> {
-        self.cold.as_ref().map(|cold| Group::new(self.segment_bytes - cold.position))
+        self.cold.as_ref().map(|cold| Group::new(cold.capacity - cold.position))
     }
 
     /// Writes and syncs a group from [`Segments::cold_group`]. Returns the segment, the positions of

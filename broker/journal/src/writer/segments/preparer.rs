@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use tracing::{debug, info};
 
-use super::{SPARES_MAX, Segments, is_starved, make_spare};
-use crate::disk::DiskFile;
+use super::{SPARES, SPARES_MAX, Segments, is_starved, make_spare};
+use crate::disk::{DiskFile, is_out_of_space};
 use crate::format::BLOCK;
 use crate::shared::Shared;
 use crate::writer::group_commit::{ZEROS, ZEROS_MAX};
@@ -59,13 +59,14 @@ impl Preparer {
     fn advance(&self, segments: &mut Segments) -> io::Result<bool> {
         let length = segments.segment_bytes;
         let from = segments.active.written.max(segments.active.position + BLOCK);
-        if from < length {
-            segments.active.written = write_zeros(&*segments.active.segment.file, from, length)?;
+        let end = segments.active.capacity;
+        if from < end {
+            segments.active.written = write_zeros(&*segments.active.segment.file, from, end)?;
             return segments.sync().map(|()| true);
         }
-        if let Some(spare) = segments.spares.iter_mut().find(|spare| spare.written < length) {
+        if let Some(spare) = segments.spares.iter_mut().find(|spare| spare.written < spare.length) {
             let file = segments.disk.open(&spare.name)?;
-            spare.written = write_zeros(&*file, spare.written, length)?;
+            spare.written = write_zeros(&*file, spare.written, spare.length)?;
             return segments.record_sync_result(file.sync()).map(|()| true);
         }
         if written_bytes(segments) + length > self.target_bytes {
@@ -73,7 +74,7 @@ impl Preparer {
         }
         match make_spare(&*segments.disk, &mut segments.next_spare, length) {
             Ok(spare) => segments.spares.push_back(spare),
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => return Ok(false),
+            Err(error) if is_out_of_space(&error) => return Ok(false),
             Err(error) => return Err(error),
         }
         segments.changed = true;
@@ -82,13 +83,15 @@ impl Preparer {
 }
 
 /// Deletes the spares that only preparation adds if the disk is filling, so that they never cause
-/// publishes to be throttled or refused.
+/// publishes to be throttled or refused. Recycled spares go too if that ends the refusals.
 pub fn release_surplus(segments: &mut Segments, shared: &Shared) -> io::Result<()> {
-    while segments.spares.len() > SPARES_MAX
-        && segments.disk.free_bytes()? < free_bytes_floor(shared)
+    while segments.spares.len() > SPARES
+        && let free = segments.disk.free_bytes()?
+        && (segments.spares.len() > SPARES_MAX && free < free_bytes_floor(shared)
+            || segments.is_low_because_of_spares(free))
         && let Some(spare) = segments.spares.pop_back()
     {
-        debug!(name = spare.name, "prepared spare file released");
+        debug!(name = spare.name, "surplus spare file released");
         segments.disk.remove(&spare.name)?;
     }
     Ok(())
