@@ -28,6 +28,8 @@ pub(super) struct Producer {
     pub notified_withheld: bool,
     /// The client receives `Routed` frames and includes the earlier route when it resends.
     pub wants_routes: bool,
+    /// This broker has become slow, so the next frame is answered with a redirect.
+    pub must_leave: bool,
     /// The last pass in which a frame did not have its expected route.
     pub rerouted_pass: Option<u64>,
     /// For an importer, the address of its queue. It routes every frame, whatever the frame says.
@@ -47,6 +49,7 @@ impl Producer {
             detaching: false,
             notified_withheld: false,
             wants_routes,
+            must_leave: false,
             rerouted_pass: None,
             import_address: None,
         }
@@ -71,6 +74,10 @@ impl Producer {
         }
         if let Some(broken) = self.gap.as_ref().filter(|broken| broken.invalidates(self.pass)) {
             return Err(broken.error());
+        }
+        if std::mem::take(&mut self.must_leave) {
+            let text = "this broker is slow; resend with the same sequence number, at another broker if possible";
+            return Err(ErrorBody::not_done(ErrorCode::NotLeader, text));
         }
         frame.messages.check_sizes_with_allowance(message_bytes_max)?;
         // A queue passes on the priorities that it holds, which AMQP allows up to 255.

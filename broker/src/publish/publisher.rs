@@ -70,6 +70,7 @@ pub enum CreditPolicy {
 /// One connection's producers and their frames in flight. It has no clock, socket or task.
 #[derive(Debug)]
 pub struct Publisher {
+    is_broker_slow: bool,
     limits: PublishLimits,
     /// See [`Publisher::to_fixed_queues`].
     queues_are_fixed: bool,
@@ -93,6 +94,7 @@ impl Publisher {
     #[must_use]
     pub fn new(limits: PublishLimits) -> Publisher {
         Publisher {
+            is_broker_slow: false,
             limits,
             queues_are_fixed: false,
             producers: BTreeMap::new(),
@@ -152,6 +154,16 @@ impl Publisher {
         let producer = Producer::new(name, credit, routes);
         self.producers.insert(handle, producer);
         Ok(())
+    }
+
+    /// Redirects the producers that can resend safely when this broker becomes slow (G18). Each is
+    /// redirected only once, because it may reach no other broker.
+    pub fn set_broker_slow(&mut self, is_slow: bool) {
+        if std::mem::replace(&mut self.is_broker_slow, is_slow) != is_slow {
+            for producer in self.producers.values_mut() {
+                producer.must_leave = is_slow && producer.name.is_some();
+            }
+        }
     }
 
     /// Makes an attached producer an importer, whose frames all go to the queue named `queue`.

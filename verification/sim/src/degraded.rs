@@ -216,7 +216,7 @@ mod tests {
                 world.degrade(leader, cause, 5 * SECOND_US);
                 world.longest_stall_us(4 * SECOND_US);
                 assert!(!is_in_sync(&world, leader), "seed {}, {cause:?}", world.seed);
-                world.longest_stall_us(4 * SECOND_US);
+                world.longest_stall_us(5 * SECOND_US);
                 assert!(is_in_sync(&world, leader), "seed {}, {cause:?}", world.seed);
                 world.assert_recovers();
             }

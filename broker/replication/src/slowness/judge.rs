@@ -123,13 +123,13 @@ impl Judge {
     fn count_fast(&mut self, step: Duration, first_probation: Duration, other_is_slow: bool) {
         self.suspicion = self.suspicion.saturating_sub(step);
         self.fast_for += step;
-        // The other broker could not leave the ISRs while this one stays outside.
-        let is_needed = other_is_slow && self.suspicion.is_zero();
+        // Another slow broker could not leave the ISRs while this one stays outside.
+        let may_return = other_is_slow || self.fast_for >= self.probation(first_probation);
         if self.evidence.is_none() {
             if self.fast_for >= first_probation.saturating_mul(PROBATION_FACTOR_MAX) {
                 self.probation_factor = 0;
             }
-        } else if is_needed || self.fast_for >= self.probation(first_probation) {
+        } else if may_return && self.suspicion.is_zero() {
             (self.evidence, self.fast_for) = (None, Duration::ZERO);
         }
     }

@@ -282,6 +282,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                         return CloseReason::Error(shutting_down());
                     }
                     self.publisher.recheck_leaders();
+                    self.publisher.set_broker_slow(self.service.metrics.slow.get() > 0);
                     is_expired = self.has_expired_origin(&mut beats_often);
                     if let Err(error) = self.apply_user_changes().await {
                         return CloseReason::LoggedOut(error);

@@ -26,6 +26,21 @@ fn isolated_broker_redirects_its_client_when_the_former_leader_fails_a_publish()
     );
 }
 
+/// G7: if message 2 were stored, the resend of message 1 would be confirmed as a duplicate.
+#[test]
+fn slow_broker_redirects_a_producer_once_and_stores_nothing_behind_the_refused_frame() {
+    let mut world = World::named();
+    world.publisher.set_broker_slow(true);
+    world.publish(1, 1, &[ORDERS]);
+    world.publish(2, 1, &[ORDERS]);
+    assert_eq!(world.dispatch(), []);
+    let codes: Vec<_> = world.failed().into_iter().map(|(_, code, _)| code).collect();
+    assert_eq!(codes, [ErrorCode::NotLeader, ErrorCode::OutOfSequence]);
+    world.publisher.set_broker_slow(true);
+    world.publish(1, 2, &[ORDERS]);
+    assert_eq!(world.dispatch().len(), 1, "the producer may stay");
+}
+
 #[test]
 fn connected_broker_waits_for_the_next_leader() {
     let mut world = World::named();
