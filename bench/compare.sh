@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
 # Measures Bellwether, RabbitMQ and NATS JetStream with the same loads on this machine, one after the other, and prints a table of
-# medians, a table of goals with what was seen of each, a line of JSON for each workload, and where it has drawn pictures. It installs what it
+# medians, tables of ratios, a line of JSON for each workload, and where it has drawn pictures. It installs what it
 # needs, and says so. Try:
 #
-#   bench/compare.sh --trials --churn                                          # every figure that there is a goal for
+#   bench/compare.sh --trials --churn                                          # every figure
 #   bench/compare.sh
 #   bench/compare.sh --systems bellwether,rabbitmq --workloads 1k,single --rounds 1
 #   bench/compare.sh --systems bellwether-amqp,rabbitmq --workloads 1k,50-queues --churn   # the same AMQP client on both

@@ -1,4 +1,4 @@
-//! Benchmarks: the same workloads on every system, their results and their goals.
+//! Benchmarks: the same workloads on every system, and the reports of their results.
 //!
 //! Each system implements [`system::Cluster`]. The drivers of other brokers are in the
 //! `bellwether-compare` binary, which is built only with the `peers` feature.
@@ -8,9 +8,9 @@ pub mod bellwether;
 pub mod churn;
 pub mod earlier;
 pub mod files;
-pub mod goals;
 pub mod load;
 pub mod measured;
+pub mod ratios;
 pub mod result;
 pub mod schedule;
 pub mod summary;

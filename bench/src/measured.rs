@@ -1,4 +1,4 @@
-//! Lookups in everything that a comparison measured, for the goal and figure tables.
+//! Lookups in everything that a comparison measured, for the ratio and figure tables.
 
 use serde_json::Value;
 

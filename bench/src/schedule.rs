@@ -31,7 +31,7 @@ impl Selection<'_> {
         if is_default && system == System::RabbitMqClassic {
             workloads.retain(|it| CLASSIC_WORKLOADS.contains(&it.name));
         }
-        let has_ratios = System::WITH_GOALS.contains(&system) && (is_default || self.baselines);
+        let has_ratios = System::WITH_RATIOS.contains(&system) && (is_default || self.baselines);
         if has_ratios {
             workloads = with_baselines(&workloads);
         }
@@ -76,7 +76,7 @@ mod tests {
 
     #[test]
     fn a_full_run_has_every_workload_next_to_its_baseline() {
-        for system in System::WITH_GOALS {
+        for system in System::WITH_RATIOS {
             let turn = Selection { systems: &[System::Files], workloads: &[], baselines: false };
             let turn = turn.turn(system);
             let runs: Vec<_> = turn.iter().map(|(system, it)| (*system, it.name)).collect();

@@ -38,8 +38,8 @@ pub enum System {
 }
 
 impl System {
-    /// The systems that have a column in the goal tables.
-    pub const WITH_GOALS: [System; 3] =
+    /// The systems that have a column in the ratio tables.
+    pub const WITH_RATIOS: [System; 3] =
         [System::Bellwether, System::BellwetherAmqp, System::RabbitMq];
 
     pub fn name(self) -> &'static str {

@@ -4,7 +4,7 @@
 use clap::ValueEnum;
 use serde_json::Value;
 
-/// A trial, with the arguments that the goals and the manual refer to.
+/// A trial, with the arguments that the report and the manual refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Trial {
     /// A backlog of ten million 100 B messages: memory, restart time and another queue's throughput

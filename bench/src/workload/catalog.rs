@@ -83,13 +83,13 @@ pub const WORKLOADS: &[Workload] = &[
     QUIET,
     Workload {
         name: "quiet-beside-bulk",
-        what: "The same beside 50 queues in rotation",
+        what: "A quiet queue beside 50 busy queues",
         course: Course::Probe { beside: Some("50-queues") },
         ..QUIET
     },
     Workload {
         name: "quiet-beside-200",
-        what: "The same beside 200 producers with window 1",
+        what: "A quiet queue beside 200 producers with window 1",
         course: Course::Probe { beside: Some("200-handlers") },
         ..QUIET
     },
@@ -199,7 +199,7 @@ pub const WORKLOADS: &[Workload] = &[
     },
     Workload {
         name: "stream",
-        what: "The same in a stream",
+        what: "A stream of a million messages (at most 20 s of filling)",
         is_stream: true,
         course: Course::FillThenDrain,
         ..ONE_KIB

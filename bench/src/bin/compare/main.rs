@@ -34,7 +34,7 @@ use records::Records;
 const IN_MEMORY: &str = " (DATA IN MEMORY: nothing reached a disk)";
 
 /// Runs the same workloads on Bellwether, RabbitMQ and NATS JetStream, one system at a time, and
-/// reports the medians and which goals are met.
+/// reports the medians and their ratios.
 ///
 /// Each system has three local servers and three replicas of every queue. Their data is stored in
 /// TMPDIR, which must be on a disk.

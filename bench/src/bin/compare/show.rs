@@ -8,7 +8,7 @@ use anyhow::Result;
 use bellwether_bench::measured::Measured;
 use bellwether_bench::result::{Figures, Outcome, Run};
 use bellwether_bench::system::System;
-use bellwether_bench::{earlier, goals, table};
+use bellwether_bench::{earlier, ratios, table};
 use clap::ValueEnum;
 use serde_json::Value;
 
@@ -27,9 +27,10 @@ pub fn progress(run: &Run) -> String {
 /// Prints the report, and writes it to `dir` with the summary and the charts.
 pub fn show(runs: &[Run], reports: &[Value], dir: &Path) -> Result<()> {
     let measured = Measured::new(runs, reports);
-    let (figures, goals) =
-        (table::tables(&measured), goals::tables(&measured) + &earlier::table(reports));
-    let report = format!("## Figures\n\n{figures}## Goals\n\n{goals}## Systems\n\n{}", notes(runs));
+    let (figures, ratios) =
+        (table::tables(&measured), ratios::tables(&measured) + &earlier::table(reports));
+    let report =
+        format!("## Figures\n\n{figures}## Ratios\n\n{ratios}## Systems\n\n{}", notes(runs));
     println!("\n{report}");
     let path = dir.join("report.md");
     std::fs::write(&path, report)?;

@@ -10,13 +10,11 @@ use bytes::Bytes;
 use clap::{Args, value_parser};
 use serde_json::json;
 
-use super::goal::Goal;
 use super::phases::{self, BODY_BYTES, Limit, Rate};
 
 const PLAIN: &str = "plain";
 const GROUPED: &str = "grouped";
 const HEADER: &str = "group";
-const FAILOVER_GOAL: Goal = Goal::at_most(Duration::from_secs(1));
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -62,8 +60,7 @@ pub async fn run(mut cluster: Cluster, options: &Options) -> Result<bool> {
     println!("filling the backlog: {fill}\nMiB over the empty brokers: {growth:?}");
     let failover = failover_time(&mut cluster, GROUPED).await?;
     let growth_after = phases::growth_mib(&mut cluster, &empty)?;
-    let verdict = FAILOVER_GOAL.describe(failover);
-    println!("the grouped queue delivers {failover:.0?} after the kill; {verdict}");
+    println!("the grouped queue delivers {failover:.0?} after the kill");
 
     let counts = driver.describe(GROUPED).await?.counts;
     let groups = driver.client().groups(GROUPED, 0).await?.count;

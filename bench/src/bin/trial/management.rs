@@ -14,12 +14,10 @@ use clap::Args;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::goal::Goal;
 use super::{many_queues, throughput};
 
 const USER: &str = "operator";
 const PASSWORD: &str = "only-for-the-trial";
-const PAGE_GOAL: Goal = Goal::at_most(Duration::from_millis(300));
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// As in `management/ui/js/core/poller.js`. It outlasts the brokers' cache of statistics.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
@@ -55,7 +53,7 @@ pub async fn run(mut cluster: Cluster, options: &Options) -> Result<bool> {
     let api = cluster.broker(1).http_address();
     let pages = time_pages(&api).await?;
     let slowest = pages.iter().copied().max().unwrap_or_default();
-    println!("the slowest page took {slowest:?}; {}", PAGE_GOAL.describe(slowest));
+    println!("the slowest page took {slowest:?}");
 
     let idle = cpu_percent(&mut cluster).await?;
     let polled = with_ui(&api, cpu_percent(&mut cluster)).await?;
@@ -65,7 +63,7 @@ pub async fn run(mut cluster: Cluster, options: &Options) -> Result<bool> {
         "queues": options.queues,
         "page_median_ms": median(pages.iter().map(|page| page.as_millis() as f64)),
         "page_worst_ms": slowest.as_millis() as u64,
-        "page_goal": PAGE_GOAL.as_json(slowest),
+        "page_goal": super::deprecated::goal(300, slowest),
         "ui_percent_of_one_core": polled - idle,
         "throughput_with_ui_median": median(ratios.iter().copied()),
         "throughput_with_ui": ratios,

@@ -18,8 +18,6 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::goal::Goal;
-
 /// Concurrent declarations.
 const CONCURRENCY: usize = 64;
 /// The interval between status requests during the failover. Each request visits every queue.
@@ -42,14 +40,6 @@ enum Share {
 }
 
 impl Share {
-    /// The failover goal for all of 5,000 queues, or half of 10,000.
-    fn led_again(self) -> Goal {
-        match self {
-            Share::All => Goal::at_most(Duration::from_secs(5)),
-            Share::Half => Goal::at_most(Duration::from_secs(3)),
-        }
-    }
-
     /// Whether the leaderships are in place. An even spread may be off by up to two.
     fn is_led(self, status: &ClusterStatus, all: u64) -> bool {
         let (killed, idle) = (led_by(status, KILLED), led_by(status, IDLE));
@@ -101,8 +91,7 @@ pub async fn run(mut cluster: Cluster, options: &Options, dir: Option<&Path>) ->
     cluster.broker(KILLED.0).kill()?;
     let begun = Instant::now();
     let led_again = led_again(&driver, all).await?;
-    let goal = options.led.led_again();
-    println!("every queue was led again after {led_again:?}; {}", goal.describe(led_again));
+    println!("every queue was led again after {led_again:?}");
     if let Some(dir) = dir {
         cluster.ensemble().keep_logs(dir)?;
     }
@@ -121,7 +110,10 @@ pub async fn run(mut cluster: Cluster, options: &Options, dir: Option<&Path>) ->
         "idle_cpu_percent": idle_cpu_percent,
         "led_by_killed": led_by_killed,
         "led_again_ms": led_again.as_millis() as u64,
-        "led_again_goal": goal.as_json(led_again),
+        "led_again_goal": match options.led {
+            Share::All => super::deprecated::goal(5_000, led_again),
+            Share::Half => super::deprecated::goal(3_000, led_again),
+        },
         "samples_confirmed_after_ms": begun.elapsed().as_millis() as u64,
         "ok": true,
     });

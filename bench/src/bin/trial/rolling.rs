@@ -13,15 +13,10 @@ use bellwether_integration_tests::recorder::{Gaps, Recorder};
 use clap::Args;
 use serde_json::json;
 
-use super::goal::Goal;
-
 /// The timeout for a graceful shutdown.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 /// The timeout for messages to flow again.
 const FLOWING_WITHIN: Duration = Duration::from_secs(60);
-
-/// The goal for the longest gap between confirms or between deliveries.
-const PAUSE: Goal = Goal::at_most(Duration::from_millis(300));
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -79,7 +74,7 @@ pub async fn run(mut cluster: Cluster, recorder: Arc<Recorder>, options: &Option
     };
     let (confirms, deliveries) = (of_all(|gaps| gaps.confirms), of_all(|gaps| gaps.deliveries));
     for (between, worst) in [("confirms", confirms.1), ("deliveries", deliveries.1)] {
-        println!("longest gap between {between}: {worst:?}; {}", PAUSE.describe(worst));
+        println!("longest gap between {between}: {worst:?}");
     }
     let millis = |time: Duration| time.as_millis() as u64;
     let errors = verdict.refused + verdict.unknown + verdict.settles_failed;
@@ -93,10 +88,10 @@ pub async fn run(mut cluster: Cluster, recorder: Arc<Recorder>, options: &Option
         "size": options.size,
         "confirm_gap_median_ms": millis(confirms.0),
         "confirm_gap_worst_ms": millis(confirms.1),
-        "confirm_gap_goal": PAUSE.as_json(confirms.1),
+        "confirm_gap_goal": super::deprecated::goal(300, confirms.1),
         "delivery_gap_median_ms": millis(deliveries.0),
         "delivery_gap_worst_ms": millis(deliveries.1),
-        "delivery_gap_goal": PAUSE.as_json(deliveries.1),
+        "delivery_gap_goal": super::deprecated::goal(300, deliveries.1),
         "errors_at_clients": errors,
         "ok": ok,
         "verdict": verdict,

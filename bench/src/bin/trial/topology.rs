@@ -14,13 +14,10 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::goal::Goal;
-
 /// Concurrent declarations.
 const CONCURRENCY: usize = 64;
 /// The timeout for the recovery.
 const TIMEOUT: Duration = Duration::from_secs(300);
-const DECLARED: Goal = Goal::at_most(Duration::from_secs(30));
 
 #[derive(Clone, Copy, Debug, Args)]
 pub struct Options {
@@ -66,10 +63,8 @@ pub async fn run(mut cluster: Cluster, options: Options) -> Result<bool> {
     let declared = begun.elapsed();
     let bindings = options.queues * options.bindings;
     println!(
-        "{} queues, {} exchanges and {bindings} bindings were declared in {declared:?}; {}",
-        options.queues,
-        options.exchanges,
-        DECLARED.describe(declared)
+        "{} queues, {} exchanges and {bindings} bindings were declared in {declared:?}",
+        options.queues, options.exchanges,
     );
 
     for id in cluster.brokers().iter().map(|broker| broker.id()).collect::<Vec<_>>() {
@@ -105,7 +100,7 @@ pub async fn run(mut cluster: Cluster, options: Options) -> Result<bool> {
         "exchanges": options.exchanges,
         "bindings": bindings,
         "declared_ms": declared.as_millis() as u64,
-        "declared_goal": DECLARED.as_json(declared),
+        "declared_goal": super::deprecated::goal(30_000, declared),
         "back_ms": back.as_millis() as u64,
         "ok": true,
     });
