@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-pub use amqp::AmqpFlow;
+pub use amqp::{AmqpFlow, Impairment};
 
 use crate::checker::{
     Checker, Consumers, Counts, Delivered, MessageId, Outcome, ProducerIndex, QueueIndex,
@@ -46,8 +46,8 @@ struct State {
     /// `None` for queues that currently have no consumers.
     deliveries: Vec<Option<Flow>>,
     amqp_flows: Vec<Flow>,
-    /// By AMQP address, when a broker's last partition ended. `None` while it lasts.
-    partitioned_until: HashMap<String, Option<Instant>>,
+    /// By AMQP address, when a broker's last impairment of each kind ended. `None` while it lasts.
+    impaired_until: HashMap<(String, Impairment), Option<Instant>>,
     /// The number of bundled-client consumers so far.
     consumers: u32,
     settles: u64,
@@ -95,7 +95,7 @@ impl Recorder {
                 confirms: Vec::new(),
                 deliveries: Vec::new(),
                 amqp_flows: Vec::new(),
-                partitioned_until: HashMap::new(),
+                impaired_until: HashMap::new(),
                 consumers: 0,
                 settles: 0,
                 checked: BTreeMap::new(),

@@ -56,7 +56,7 @@ impl Checker {
     /// neither takes the message from its holder (G6) nor undoes a settle (G3).
     fn timed_out_in_transit(&mut self, delivered: &Delivered) -> bool {
         let history = &mut self.queues[delivered.queue.0];
-        history.requeue_counts.is_overtaken(delivered)
+        history.requeue_counts.is_overtaken(delivered.offset, delivered.epoch, delivered.returns)
             && match delivered.to {
                 Recipient::Client(client) => history.timed_clients.contains(&client),
                 Recipient::Exact(by) => history.holds.is_next_delivery_overdue(by, delivered.at),

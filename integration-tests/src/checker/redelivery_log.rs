@@ -17,22 +17,23 @@ const DELIVERIES_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct RedeliveryLog(BTreeMap<(u64, MessageId), Vec<DeliveryFlags>>);
 
-/// The highest requeue count that each offset was delivered with, also after its settle. The lowest
-/// offsets are evicted.
+/// The epoch and requeue count of each requeued offset's latest delivery, also after its settle.
+/// The lowest offsets are evicted.
 #[derive(Debug, Default)]
-pub(super) struct RequeueCounts(BTreeMap<u64, u32>);
+pub(super) struct RequeueCounts(BTreeMap<u64, (u64, u32)>);
 
 impl RequeueCounts {
-    /// Records a delivery. Returns whether a later delivery of the message was reported before it.
-    pub fn is_overtaken(&mut self, Delivered { offset, returns, .. }: &Delivered) -> bool {
-        let highest = self.0.get(offset).copied().unwrap_or(0);
-        if *returns > highest
-            && self.0.insert(*offset, *returns).is_none()
-            && self.0.len() > MESSAGES_MAX
-        {
-            self.0.pop_first();
+    /// Records a delivery. Returns whether the message was requeued after it, and the redelivery
+    /// was reported first. A later leader's delivery is the later one, whatever its count.
+    pub fn is_overtaken(&mut self, offset: u64, epoch: u64, returns: u32) -> bool {
+        let (latest_epoch, latest_returns) = self.0.get(&offset).copied().unwrap_or_default();
+        if returns > 0 && (epoch, returns) > (latest_epoch, latest_returns) {
+            self.0.insert(offset, (epoch, returns));
+            if self.0.len() > MESSAGES_MAX {
+                self.0.pop_first();
+            }
         }
-        *returns < highest
+        epoch <= latest_epoch && returns < latest_returns
     }
 }
 
@@ -120,5 +121,30 @@ impl Checker {
                 delivered_in_epoch,
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a delivery is overtaken by one of epoch 2 with two requeues.
+    fn is_overtaken(epoch: u64, returns: u32) -> bool {
+        let mut counts = RequeueCounts::default();
+        assert!(!counts.is_overtaken(7, 2, 2));
+        counts.is_overtaken(7, epoch, returns)
+    }
+
+    #[test]
+    fn later_leaders_delivery_is_not_excused_by_a_lower_requeue_count() {
+        assert!(!is_overtaken(3, 0));
+        assert!(!is_overtaken(3, 1));
+    }
+
+    #[test]
+    fn earlier_delivery_is_overtaken_only_if_a_requeue_followed_it() {
+        assert!(is_overtaken(2, 1));
+        assert!(is_overtaken(1, 0));
+        assert!(!is_overtaken(1, 2));
     }
 }

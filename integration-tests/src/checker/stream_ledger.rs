@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{MessageId, Violation};
+use super::{CursorReaders, MessageId, Violation};
 
 /// What the stream's producer and all its readers have seen.
 #[derive(Debug, Default)]
@@ -14,6 +14,7 @@ pub struct StreamLedger {
     finished: u64,
     /// The cursor is known to be committed at or beyond this offset.
     committed: u64,
+    readers: CursorReaders,
 }
 
 impl StreamLedger {
@@ -75,8 +76,10 @@ impl StreamLedger {
         }
     }
 
-    pub fn commit(&mut self, offset: u64) {
-        self.committed = self.committed.max(offset);
+    /// Checks the confirm of a reader's acks up to and including `offset`.
+    pub fn commit(&mut self, reader: u64, offset: u64) -> Option<Violation> {
+        self.committed = self.committed.max(offset + 1);
+        self.readers.confirmed(reader, offset).map(|what| self.violation(what))
     }
 
     #[must_use]

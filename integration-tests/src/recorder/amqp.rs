@@ -11,23 +11,36 @@ use crate::gaps::Flow;
 #[derive(Clone, Copy, Debug)]
 pub struct AmqpFlow(usize);
 
+/// How a fault may keep a leader from reaching a running broker (G13).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Impairment {
+    /// The broker is the victim of a partition. It may answer its own clients all the while.
+    Partitioned,
+    /// The broker is frozen, starved or without ZooKeeper, or one of its links is slow or blocked.
+    Delayed,
+}
+
 impl Recorder {
-    /// Records that a partition begins for the broker with this AMQP address.
-    pub fn partitioned(&self, address: String) {
-        self.state().partitioned_until.insert(address, None);
+    /// Records that an impairment begins for the broker with this AMQP address.
+    pub fn impaired(&self, address: String, how: Impairment) {
+        self.state().impaired_until.insert((address, how), None);
     }
 
-    pub fn partitions_healed(&self) {
-        for until in self.state().partitioned_until.values_mut() {
+    /// Records that an impairment has ended for all brokers.
+    pub fn impairment_ended(&self, how: Impairment) {
+        for (_, until) in self.state().impaired_until.iter_mut().filter(|(key, _)| key.1 == how) {
             until.get_or_insert_with(Instant::now);
         }
     }
 
-    /// Whether the broker with this AMQP address was partitioned at any time from `since` on.
+    /// The worst impairment of the broker with this AMQP address at any time from `since` on.
     #[must_use]
-    pub fn was_partitioned(&self, address: &str, since: Instant) -> bool {
+    pub fn impairment(&self, address: &str, since: Instant) -> Option<Impairment> {
         let state = self.state();
-        state.partitioned_until.get(address).is_some_and(|until| until.is_none_or(|at| at >= since))
+        [Impairment::Partitioned, Impairment::Delayed].into_iter().find(|how| {
+            let until = state.impaired_until.get(&(address.to_owned(), *how));
+            until.is_some_and(|until| until.is_none_or(|at| at >= since))
+        })
     }
 
     pub fn amqp_flow(&self) -> AmqpFlow {

@@ -5,8 +5,8 @@
 //! consumes. In the other, the owner is the single active consumer and the rival its standby.
 //!
 //! A fault on the owner's own broker may cost the owner its place. The owner therefore keeps asking
-//! the queue's leader for its counts, and a finding stands only if none of these requests stalled.
-//! A partitioned broker that leads the queue answers them itself, so its partition is checked too.
+//! the queue's leader for its counts, and [`may_be_gone`] judges its longest wait. A slow failover
+//! alone excuses nothing.
 
 use std::time::Duration;
 
@@ -17,11 +17,14 @@ use tokio_util::sync::CancellationToken;
 
 use super::{Client, RECONNECT_DELAY};
 use crate::amqp::{Closed, Connection, Event, Route, Scope};
+use crate::recorder::Impairment;
 
 const CYCLE: Duration = Duration::from_secs(4);
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
-/// Longer than a failover, and shorter than a session timeout.
-const STALL: Duration = Duration::from_millis(1_500);
+/// A broker that is frozen or cut off for this long cannot be reached (G13).
+const UNREACHABLE_AFTER: Duration = Duration::from_millis(1_500);
+/// A new leader waits this long for any other broker (G13).
+const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The queue's length limit, and the number of messages that the exclusive owner holds.
 const HELD: u32 = 2;
 /// The queue of a cycle that a fault has ended expires after this time.
@@ -80,22 +83,36 @@ async fn cycle(client: &mut Client, queue: &str, has_standby: bool) -> Result<Fi
         let _done = done.clone().drop_guard();
         try_until(started + CYCLE, &mut rival, queue, has_standby).await
     };
-    let (finding, ()) = tokio::try_join!(attempts, keep_asking(&mut owner, queue, started, &done))?;
+    let asking = keep_asking(&mut owner, queue, started, &done);
+    let (finding, stall) = tokio::try_join!(attempts, asking)?;
+    let impairment = client.recorder.impairment(&owners_broker.address, started.into_std());
     if finding.is_none() {
         owner.delete_queue(queue).await?;
-    } else if client.recorder.was_partitioned(&owners_broker.address, started.into_std()) {
-        bail!("its consumer's broker was partitioned, so a new leader may have given it up");
+    } else if may_be_gone(impairment, stall) {
+        bail!("its consumer may count as gone: stall {stall:?}, impairment {impairment:?}");
     }
     Ok(finding)
 }
 
-/// Asks for the counts until one request has begun after `done`. Fails if a request stalls.
+/// Whether G13 lets a leader give up a consumer, given what was done to the consumer's broker and
+/// the longest time for which that broker did not reach the leader.
+fn may_be_gone(impairment: Option<Impairment>, stall: Duration) -> bool {
+    match impairment {
+        // A partitioned broker that leads the queue answers by itself, so no stall shows.
+        Some(Impairment::Partitioned) => true,
+        Some(Impairment::Delayed) => stall >= UNREACHABLE_AFTER,
+        None => stall >= SILENCE_MAX,
+    }
+}
+
+/// Asks for the counts until one request has begun after `done`. Returns the longest wait.
 async fn keep_asking(
     owner: &mut Connection,
     queue: &str,
     mut answered_at: Instant,
     done: &CancellationToken,
-) -> Result<()> {
+) -> Result<Duration> {
+    let mut stall = Duration::ZERO;
     loop {
         let is_last = done.is_cancelled();
         // A wrongly deleted queue is a finding of the rival's, so that error is an answer too.
@@ -103,11 +120,9 @@ async fn keep_asking(
             Err(error) if error.downcast_ref::<Closed>().is_some_and(|one| one.code == 404) => true,
             answer => answer.map(|_| false)?,
         };
-        if std::mem::replace(&mut answered_at, Instant::now()).elapsed() >= STALL {
-            bail!("its consumer's broker did not reach the leader for {STALL:?}");
-        }
+        stall = stall.max(std::mem::replace(&mut answered_at, Instant::now()).elapsed());
         if is_last || is_deleted {
-            return Ok(());
+            return Ok(stall);
         }
         sleep(STEP_INTERVAL).await;
     }
@@ -191,5 +206,32 @@ fn consume(queue: &str, exclusive: bool, no_ack: bool) -> Method {
         exclusive,
         nowait: false,
         arguments: Table::default(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::recorder::Recorder;
+
+    /// Judges a consumer on the broker `owner`, while the broker `frozen` is frozen.
+    fn is_excused(frozen: &str, stall_ms: u64) -> bool {
+        let (recorder, started) = (Recorder::new(None).unwrap(), Instant::now().into_std());
+        recorder.impaired(frozen.to_owned(), Impairment::Delayed);
+        recorder.impairment_ended(Impairment::Delayed);
+        may_be_gone(recorder.impairment("owner", started), Duration::from_millis(stall_ms))
+    }
+
+    #[test]
+    fn finding_stands_after_a_slow_failover_or_a_short_freeze() {
+        assert!(!is_excused("leader", 9_900));
+        assert!(!is_excused("owner", 1_000));
+    }
+
+    #[test]
+    fn consumer_may_be_gone_if_its_broker_is_unreachable_or_silent_for_ten_seconds() {
+        assert!(is_excused("owner", 1_500));
+        assert!(is_excused("leader", 10_000));
+        assert!(may_be_gone(Some(Impairment::Partitioned), Duration::ZERO));
     }
 }

@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::{RETRY_DELAY, Runner};
-use crate::checker::{MessageId, StreamLedger, Violation};
+use crate::checker::{CursorReaders, MessageId, StreamLedger, Violation};
 use crate::driver::{Driver, Reach};
 use crate::load::pace::Pace;
 use crate::recorder::Recorder;
@@ -24,7 +24,6 @@ const PER_SECOND: u32 = 100;
 const BODY_BYTES: usize = 1_000;
 const WINDOW: usize = 200;
 const CURSOR: &str = "checked";
-const FLUSH_PROBABILITY: f64 = 0.02;
 const CRASH_PROBABILITY: f64 = 0.003;
 
 /// Retention removes whole batches, and a batch holds at most the producer's window.
@@ -147,7 +146,7 @@ impl Checked {
     }
 
     async fn read_cursor_until_crash(&self, random: &mut StdRng) -> Result<()> {
-        let floor = self.ledger().committed();
+        let (id, floor) = (random.random::<u64>(), self.ledger().committed());
         let driver = Driver::connect(&self.reach, "reader").await?;
         let mut reader =
             driver.client().reader(&self.stream).cursor(CURSOR).prefetch(20).start().await?;
@@ -161,13 +160,17 @@ impl Checked {
                 Err(error) => return Err(error.into()),
             };
             self.check(&message, None);
-            self.note(&format!("the cursor's reader acks offset {}", message.offset()));
+            self.note(&format!("the cursor's reader {id:x} acks offset {}", message.offset()));
             let violation = self.ledger().ack(message.offset(), floor);
             self.report(violation);
             reader.ack(&message);
-            if random.random_bool(FLUSH_PROBABILITY) {
+            if CursorReaders::is_probe(message.offset()) {
                 reader.flush().await?;
-                self.ledger().commit(message.offset() + 1);
+                // A reader that lost the cursor just before its ack had nothing to flush.
+                if !reader.is_standby() {
+                    let violation = self.ledger().commit(id, message.offset());
+                    self.report(violation);
+                }
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Injects custom faults (`--fault-command`).
 
 use anyhow::Result;
-use bellwether_integration_tests::recorder::Gaps;
+use bellwether_integration_tests::recorder::{Gaps, Impairment};
 
 use super::Injector;
 use crate::command::{Drawn, Environment, HealGuard, call};
@@ -14,6 +14,8 @@ impl Injector {
         self.whole().await?;
         self.recorder.note(&format!("{line} begins, for {lasts:?}"));
         self.recorder.watch();
+        // The command may freeze or cut off any broker.
+        self.record_impaired(Impairment::Delayed, |_| true);
         let environment = self.environment(*draw)?;
         let begun = HealGuard::new(line, &environment);
         call(line, "begin", &environment).await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use bellwether_client::Drain;
 use bellwether_integration_tests::faults::{Fault, FaultKind, Injection};
+use bellwether_integration_tests::recorder::Impairment;
 use bellwether_integration_tests::throttle::CpuThrottle;
 
 use super::Injector;
@@ -57,6 +58,10 @@ impl Injector {
 
     fn begin(&mut self, injection: Injection) -> Result<()> {
         let id = self.id(injection.victim);
+        self.record_impaired(Impairment::Delayed, |broker| match injection.kind {
+            FaultKind::Pause | FaultKind::DegradedCpu => broker == id,
+            kind => matches!(kind, FaultKind::ZkAll | FaultKind::DegradedLinks | FaultKind::Starve),
+        });
         match injection.kind {
             FaultKind::Kill => self.cluster.broker(id).kill(),
             FaultKind::Pause => self.cluster.broker(id).pause(),

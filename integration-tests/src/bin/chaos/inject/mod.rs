@@ -22,7 +22,7 @@ use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::damage::Hit;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::faults::Fault;
-use bellwether_integration_tests::recorder::{Gaps, Recorder};
+use bellwether_integration_tests::recorder::{Gaps, Impairment, Recorder};
 use bellwether_integration_tests::throttle::CpuThrottle;
 
 pub use cpu::busy_processes;
@@ -113,6 +113,7 @@ impl Injector {
         if let Err(error) = flowing {
             self.stuck("all", &format!("after {what}: {error:#}"));
         }
+        self.recorder.impairment_ended(Impairment::Delayed);
         Ok(self.recorder.gaps())
     }
 
@@ -146,6 +147,13 @@ impl Injector {
             }
         }
         Ok(())
+    }
+
+    /// Records an impairment of the brokers whose ids `is_hit` selects.
+    fn record_impaired(&mut self, how: Impairment, is_hit: impl Fn(u32) -> bool) {
+        for broker in self.cluster.brokers().iter().filter(|broker| is_hit(broker.id())) {
+            self.recorder.impaired(broker.amqp_endpoint().address, how);
+        }
     }
 
     fn missed(&mut self, why: String) {

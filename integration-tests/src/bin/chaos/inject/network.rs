@@ -4,20 +4,21 @@ use std::time::Duration;
 
 use anyhow::Result;
 use bellwether_integration_tests::faults::{Injection, LinkSet, slow_lane};
-use bellwether_integration_tests::network::Lane;
+use bellwether_integration_tests::network::{Lane, Station};
+use bellwether_integration_tests::recorder::Impairment;
 
 use super::Injector;
 
 impl Injector {
     pub(super) fn partition(&mut self, injection: Injection) -> Result<()> {
         let id = self.id(injection.victim);
-        self.recorder.partitioned(self.cluster.broker(id).amqp_endpoint().address);
+        self.record_impaired(Impairment::Partitioned, |broker| broker == id);
         self.change(injection, |lane| lane.held = true)
     }
 
     pub(super) fn heal_partitions(&mut self) -> Result<()> {
         self.cluster.network()?.change_all(|lane| lane.held = false);
-        self.recorder.partitions_healed();
+        self.recorder.impairment_ended(Impairment::Partitioned);
         Ok(())
     }
 
@@ -39,6 +40,9 @@ impl Injector {
         let cut = LinkSet::drawn(injection.draw);
         let ids: Vec<u32> = self.cluster.brokers().iter().map(|broker| broker.id()).collect();
         let at = injection.victim % ids.len();
+        self.record_impaired(Impairment::Delayed, |broker| {
+            broker == ids[at] || cut.hits(&ids, at, Station::Broker(broker))
+        });
         for direction in cut.directions() {
             let hit = |other| cut.hits(&ids, at, other);
             self.cluster.network()?.change(ids[at], hit, direction, change);
