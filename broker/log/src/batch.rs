@@ -175,6 +175,7 @@ impl Batch {
             | RecordKind::Release
             | RecordKind::Trim
             | RecordKind::Cursors
+            | RecordKind::Clock
             | RecordKind::Move => {
                 if count != 1 {
                     return Err(BatchError::Count { kind: number, allowed: "one", count });
@@ -288,6 +289,7 @@ impl Batch {
             | Record::Release { .. }
             | Record::Trim { .. }
             | Record::Cursors(_)
+            | Record::Clock(_)
             | Record::DelayedRequeue { .. } => Err(self.error("only an enqueue can be sliced")),
         }
     }

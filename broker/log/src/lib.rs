@@ -15,7 +15,8 @@ pub use batch::{BATCH_BYTES_MAX, Batch, BatchError, HEADER_BYTES};
 pub use delivery_window::DeliveryWindow;
 pub use epochs::{EpochHistory, EpochOrderError};
 pub use record::{
-    Attached, Consumers, Cursor, DelayedRun, Enqueue, GroupId, MessageAttributes, ProducerSequence,
-    Record, RecordError, RecordKind, RemovalReason, SettleKind, Transfer, TransferRun,
+    Attached, ClockOffset, Consumers, Cursor, DelayedRun, Enqueue, GroupId, MessageAttributes,
+    ProducerSequence, Record, RecordError, RecordKind, RemovalReason, SettleKind, Transfer,
+    TransferRun,
 };
 pub use validation::InvalidBatch;

@@ -13,8 +13,8 @@ use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, ProducerName, Rou
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::record::{
-    Attached, Consumers, DelayedRun, Enqueue, MessageAttributes, ProducerSequence, Record,
-    RecordError, RecordKind, RemovalReason, SettleKind, Transfer, TransferRun,
+    Attached, ClockOffset, Consumers, DelayedRun, Enqueue, MessageAttributes, ProducerSequence,
+    Record, RecordError, RecordKind, RemovalReason, SettleKind, Transfer, TransferRun,
 };
 
 /// ```text
@@ -65,6 +65,11 @@ const PURGE_FIXED_BYTES: usize = 8;
 /// ```
 const TRIM_BYTES: usize = 8;
 
+/// ```text
+/// | from_ms: u64 | offset_ms: i64 | provisional: u8 = 0 or 1 |
+/// ```
+const CLOCK_BYTES: usize = 17;
+
 /// A dead-letter record has the same layout.
 /// ```text
 /// | why: u8 | ranges |
@@ -108,6 +113,7 @@ pub(crate) fn length(record: &Record) -> usize {
     match record {
         Record::EpochStart { .. } => EPOCH_START_BYTES,
         Record::Trim { .. } => TRIM_BYTES,
+        Record::Clock(_) => CLOCK_BYTES,
         Record::Cursors(changes) => cursors::length(changes),
         Record::Enqueue(enqueue) => {
             let producer = enqueue.producer.as_ref().map_or(0, |mark| mark.name.as_str().len());
@@ -169,6 +175,11 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
         }
         Record::Enqueue(enqueue) => encode_enqueue(enqueue, out),
         Record::Trim { below } => out.put_u64(below.0),
+        Record::Clock(ClockOffset { from_ms, offset_ms, is_provisional }) => {
+            out.put_u64(*from_ms);
+            out.put_i64(*offset_ms);
+            out.put_u8((*is_provisional).into());
+        }
         Record::Cursors(changes) => cursors::encode(changes, out),
         Record::Settle { kind, ranges } => {
             out.put_u8(*kind as u8);
@@ -315,6 +326,16 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
         RecordKind::Trim => {
             payload.require(TRIM_BYTES)?;
             Record::Trim { below: Offset(payload.rest.get_u64()) }
+        }
+        RecordKind::Clock => {
+            payload.require(CLOCK_BYTES)?;
+            let (from_ms, offset_ms) = (payload.rest.get_u64(), payload.rest.get_i64());
+            let is_provisional = match payload.rest.get_u8() {
+                0 => false,
+                1 => true,
+                _ => return Err(payload.error("unknown clock flag")),
+            };
+            Record::Clock(ClockOffset { from_ms, offset_ms, is_provisional })
         }
         RecordKind::Cursors => Record::Cursors(cursors::decode(&mut payload)?),
     };

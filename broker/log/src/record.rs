@@ -37,11 +37,13 @@ pub enum RecordKind {
     Trim = 18,
     /// Cursors of a stream have changed. Written only at metadata format 10.
     Cursors = 19,
+    /// The offset of log time from wall-clock time. Written only at metadata format 11.
+    Clock = 20,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::Cursors as u8;
+    pub const NEWEST: u8 = RecordKind::Clock as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -66,6 +68,7 @@ impl RecordKind {
             17 => Some(RecordKind::Release),
             18 => Some(RecordKind::Trim),
             19 => Some(RecordKind::Cursors),
+            20 => Some(RecordKind::Clock),
             _ => None,
         }
     }
@@ -92,6 +95,7 @@ impl RecordKind {
             | RecordKind::Release
             | RecordKind::Trim
             | RecordKind::Cursors
+            | RecordKind::Clock
             | RecordKind::Move => false,
         }
     }
@@ -182,7 +186,7 @@ pub struct Transfer {
     /// Sequence number of the first message; the rest are consecutive. Target queues use them to
     /// deduplicate a resent transfer.
     pub first: Seq,
-    /// The dead-letter time reported with the messages, by the leader's clock.
+    /// The dead-letter time reported with the messages, as a log time.
     pub time_ms: u64,
     /// The target queues of each route. An empty route discards messages caught in a dead-letter
     /// cycle.
@@ -222,11 +226,22 @@ pub struct ProducerSequence {
     pub first: Seq,
 }
 
+/// How log time relates to wall-clock time. A log without such a record has an offset of 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClockOffset {
+    /// The log time from which the offset applies.
+    pub from_ms: u64,
+    /// Unix time minus log time.
+    pub offset_ms: i64,
+    /// The leader had only its own clock, so no downtime may be derived from this offset.
+    pub is_provisional: bool,
+}
+
 /// Published messages that share an exchange, and a routing key unless the block is keyed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Enqueue {
     pub producer: Option<ProducerSequence>,
-    /// Unix time in milliseconds by the leader's clock. Never decreases within a queue.
+    /// The log time in milliseconds, which never decreases. Its [`ClockOffset`] gives the Unix time.
     pub time_ms: u64,
     pub exchange: ExchangeName,
     pub routing_key: RoutingKey,
@@ -384,6 +399,7 @@ pub enum Record {
     },
     /// Sets these cursors of a stream. `None` deletes one.
     Cursors(Vec<(CursorName, Option<Cursor>)>),
+    Clock(ClockOffset),
 }
 
 impl Record {
@@ -406,6 +422,7 @@ impl Record {
             Record::Release { .. } => RecordKind::Release,
             Record::Trim { .. } => RecordKind::Trim,
             Record::Cursors(_) => RecordKind::Cursors,
+            Record::Clock(_) => RecordKind::Clock,
         }
     }
 
@@ -426,6 +443,7 @@ impl Record {
             | Record::Release { .. }
             | Record::Trim { .. }
             | Record::Cursors(_)
+            | Record::Clock(_)
             | Record::DelayedRequeue { .. } => 1,
         }
     }

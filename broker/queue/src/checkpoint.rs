@@ -5,6 +5,7 @@
 //! In every version, a bounded delivery window follows the state as a big-endian `u16`. Release
 //! 0.1.0 ignores those bytes and writes none, which means an unbounded window.
 
+mod clock;
 mod cursors;
 
 use bellwether_log::{Attached, Consumers, DeliveryWindow, RemovalReason, Transfer, TransferRun};
@@ -26,7 +27,7 @@ use crate::sizes::Sizes;
 use crate::state::State;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 9;
+pub const CHECKPOINT_VERSION: u8 = 10;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -49,6 +50,9 @@ const VERSION_SCHEDULES: u8 = 8;
 
 /// Adds the cursors of a stream, in front of a checkpoint of an earlier version.
 const VERSION_CURSORS: u8 = 9;
+
+/// Adds the clock offsets, in front of a checkpoint of an earlier version.
+const VERSION_CLOCK: u8 = 10;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]
@@ -231,6 +235,7 @@ impl Queue {
             dropped,
             dead_lettered,
             time_ms,
+            clock_offsets,
             window,
             consumers,
             cursors,
@@ -302,6 +307,10 @@ impl Queue {
             let head = postcard::to_extend(&cursors::encode(cursors), vec![VERSION_CURSORS]);
             bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
         }
+        if !clock_offsets.changes().is_empty() {
+            let head = postcard::to_extend(&clock::encode(clock_offsets), vec![VERSION_CLOCK]);
+            bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
+        }
         bytes
     }
 
@@ -320,6 +329,13 @@ impl Queue {
     /// [`RestoreError`] if the bytes are not a valid checkpoint.
     pub fn restore(bytes: &[u8]) -> Result<Queue, RestoreError> {
         let malformed = |what: &str| RestoreError::Malformed(what.to_owned());
+        let (clock, bytes) = match bytes {
+            [VERSION_CLOCK, rest @ ..] => {
+                let mut rest = rest;
+                (take(&mut rest)?, rest)
+            }
+            _ => (Vec::new(), bytes),
+        };
         let (cursors, bytes) = match bytes {
             [VERSION_CURSORS, rest @ ..] => {
                 let mut rest = rest;
@@ -400,6 +416,7 @@ impl Queue {
             undeliverable,
             dropped,
             time_ms: read.time_ms,
+            clock_offsets: clock::decode(clock).ok_or_else(|| malformed("clock offsets"))?,
             window: DeliveryWindow(rest.try_into().map_or(0, u16::from_be_bytes)),
             consumers,
             cursors: cursors::decode(cursors).ok_or_else(|| malformed("cursors"))?,

@@ -23,6 +23,7 @@ impl LeaderState {
                 }
             }
             Record::EpochStart { time_ms, .. } => self.time_ms = self.time_ms.max(*time_ms),
+            Record::Clock(offset) => self.time_ms = self.time_ms.max(offset.from_ms),
             // Stop delivering the ready messages below `below`. Otherwise a consumer could receive
             // a message whose removal was confirmed to another client.
             Record::Purge { below, .. } => {
@@ -81,7 +82,10 @@ impl LeaderState {
         self.cancel_expiry(gone, state);
         self.window.on_removed(gone);
         match record {
-            Record::EpochStart { .. } | Record::Trim { .. } | Record::Cursors(_) => {}
+            Record::EpochStart { .. }
+            | Record::Trim { .. }
+            | Record::Cursors(_)
+            | Record::Clock(_) => {}
             Record::Release { ranges } => self.commit_release(ranges, state),
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),
             Record::Enqueue(enqueue) => {

@@ -13,6 +13,7 @@ mod ack_timeout;
 mod browse;
 mod checkpoint;
 mod claims;
+mod clock_offsets;
 mod consumer_log;
 mod dead_letter_transfer;
 mod dead_letters;
@@ -54,6 +55,7 @@ use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 pub use browse::{BROWSE_RUNS_MAX, BrowsedRun};
 pub use checkpoint::{CHECKPOINT_VERSION, RestoreError, checkpoint_version};
 pub use claims::{CLAIM_RUNS_MAX, Claimed};
+pub use clock_offsets::ClockOffsets;
 pub use dead_letters::TRANSFER_MESSAGES_MAX;
 pub use deduplication::Admission;
 pub use expiry::EXPIRE_RUNS_MAX;
@@ -281,6 +283,12 @@ impl Queue {
     #[must_use]
     pub fn time_ms(&self) -> u64 {
         self.serving.as_ref().map_or(self.state.time_ms, |serving| serving.time_ms)
+    }
+
+    /// How the committed log's time relates to wall-clock time.
+    #[must_use]
+    pub fn clock_offsets(&self) -> &ClockOffsets {
+        &self.state.clock_offsets
     }
 
     /// Attaches a consumer under a `key` that is unique within the epoch. It holds at most

@@ -10,6 +10,7 @@ use bellwether_protocol::error::BrokenInvariant;
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
 use bellwether_protocol::names::CursorName;
 
+use crate::clock_offsets::ClockOffsets;
 use crate::dead_letters::DeadLetters;
 use crate::expiry_index::ExpiryIndex;
 use crate::index::Index;
@@ -64,6 +65,7 @@ pub(crate) struct State {
     pub dead_lettered: u64,
     /// The latest timestamp in any record.
     pub time_ms: u64,
+    pub clock_offsets: ClockOffsets,
     /// The delivery window in force.
     pub window: DeliveryWindow,
     /// The last `Consumers` record. `None`: the log does not say who consumes.
@@ -123,6 +125,10 @@ impl State {
                 let trimmed = [OffsetRange::new(Offset(0), *below)];
                 expect_below(base, &trimmed)?;
                 self.expired += self.remove_messages(&trimmed, gone);
+            }
+            Record::Clock(offset) => {
+                self.clock_offsets.apply(*offset);
+                self.advance_time(offset.from_ms);
             }
             Record::Cursors(changes) => {
                 for (name, cursor) in changes {

@@ -17,6 +17,7 @@ use super::connection::Connection;
 use super::listener::{Opened, Sessions};
 use super::outbound::ProducerPool;
 use super::topology::Client;
+use crate::cluster_time::ClusterTime;
 use crate::listener::Duplex;
 use crate::metadata::session::IncarnationSession;
 use crate::metadata::{Catalog, Declarations};
@@ -44,6 +45,7 @@ pub struct Parts {
     pub relay: Relay,
     pub registry: Arc<Registry>,
     pub metrics: Arc<Metrics>,
+    pub cluster_time: Arc<ClusterTime>,
     pub incarnations: watch::Receiver<Option<IncarnationSession>>,
 }
 
@@ -56,6 +58,7 @@ pub struct Service {
     pub(super) relay: Relay,
     pub(super) registry: Arc<Registry>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) cluster_time: Arc<ClusterTime>,
     pub(super) producers: Arc<ProducerPool>,
     incarnations: watch::Receiver<Option<IncarnationSession>>,
     shutdown: CancellationToken,
@@ -72,7 +75,8 @@ impl Service {
     /// Connections are closed at `shutdown`.
     #[must_use]
     pub fn new(parts: Parts, shutdown: CancellationToken) -> Arc<Service> {
-        let Parts { declarations, shards, peers, relay, registry, metrics, incarnations } = parts;
+        let Parts { declarations, shards, peers, relay, registry, metrics, incarnations, .. } =
+            parts;
         Arc::new(Service {
             catalog: declarations.catalog().clone(),
             declarations,
@@ -81,6 +85,7 @@ impl Service {
             relay,
             registry,
             metrics,
+            cluster_time: parts.cluster_time,
             producers: Arc::default(),
             incarnations,
             closing: Mutex::new(shutdown.child_token()),

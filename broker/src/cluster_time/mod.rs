@@ -6,6 +6,8 @@
 //! time advances with the monotonic clock, and only a majority corrects it.
 
 mod agreement;
+#[cfg(test)]
+mod tests;
 mod timeline;
 
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -1,6 +1,8 @@
 //! Dead letters for publishes that a full queue has refused (`reject-publish-dlx`). The queue never
 //! stored them, so the publisher's connection sends them on.
 
+use std::time::Instant;
+
 use bellwether_log::RemovalReason;
 use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_protocol::message::MessageBlock;
@@ -8,6 +10,7 @@ use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use super::batches::with_deaths;
 use super::router::route;
+use crate::cluster_time::ClusterTime;
 use crate::metadata::{Catalog, now_ms};
 use crate::shard::dead_letter_port::{DeadLetterRoute, DeadMessages, SourceQueue};
 
@@ -23,6 +26,7 @@ pub struct Refused {
 /// Empty unless the queue dead-letters such messages.
 pub fn dead_letter_refused(
     catalog: &Catalog,
+    time: &ClusterTime,
     queue: QueueId,
     (exchange, first_key): (&ExchangeName, &RoutingKey),
     messages: &MessageBlock,
@@ -31,6 +35,7 @@ pub fn dead_letter_refused(
     let source =
         definition.and_then(|it| Some(SourceQueue::of(&it, it.dead_letters.exchange.clone()?)));
     let Some(source) = source else { return Vec::new() };
+    let time_ms = time.agreed().map_or_else(now_ms, |agreed| agreed.time_ms(Instant::now()));
     let (mut refused, mut rest) = (Vec::new(), messages.clone());
     while let Some((routing_key, messages)) = rest.split_by_key(first_key) {
         let mut dead = DeadMessages {
@@ -45,7 +50,7 @@ pub fn dead_letter_refused(
         for (count, route) in route(catalog, &source, &dead) {
             let run = DeadMessages { messages: dead.messages.split_to(count), ..dead.clone() };
             let DeadLetterRoute::To(queues) = route else { continue };
-            refused.extend(with_deaths(&source, &run, now_ms()).into_iter().map(|messages| {
+            refused.extend(with_deaths(&source, &run, time_ms).into_iter().map(|messages| {
                 Refused {
                     exchange: source.exchange.clone(),
                     routing_key: source.routing_key.as_ref().unwrap_or(&run.routing_key).clone(),

@@ -105,7 +105,13 @@ fn build_response(
         let mut behind = range.first;
         let mut slices = Vec::new();
         for batch in overlapping(&batches, range.first, range.end) {
-            slices.extend(slice_batch(batch, range, redelivered, returns)?);
+            slices.extend(slice_batch(
+                batch,
+                &browsing.clock_offsets,
+                range,
+                redelivered,
+                returns,
+            )?);
         }
         for mut run in slices {
             if run.first != behind {

@@ -1,7 +1,10 @@
 //! The broker server: starts every component, wires them together and shuts them down.
 
+mod announce;
 mod background_tasks;
 mod client_ports;
+mod clock_watch;
+mod degraded;
 pub(crate) mod disk_stall;
 #[cfg(test)]
 pub(crate) mod format_compatibility;
@@ -28,6 +31,7 @@ use crate::amqp;
 use crate::cluster::controller;
 use crate::cluster::session;
 use crate::cluster::session::{LossGuard, Registration, SessionError, Timed};
+use crate::cluster_time::ClusterTime;
 use crate::config::reload::LiveConfig;
 use crate::config::{BrokerConfig, Listeners};
 use crate::dead_letter;
@@ -145,7 +149,9 @@ async fn serve(
     let (lives_sender, incarnations) = watch::channel(None);
     let (coming_sender, coming) = watch::channel(None);
 
+    let cluster_time: Arc<ClusterTime> = Arc::default();
     let peer_tls = listeners.tls.peer().is_some();
+    let probes = Arc::new(peers::Probes::new(cluster_time.clone()));
     let peers = Peers::start(
         PeersConfig {
             cluster,
@@ -164,6 +170,8 @@ async fn serve(
         Arc::new(shards.clone()),
         leases.clone(),
         metrics.clone(),
+        probes.clone(),
+        journal.metrics(),
         &tracker,
         stop.clone(),
     );
@@ -183,6 +191,8 @@ async fn serve(
     );
     tracker.spawn(watcher);
     let catalog = declarations.catalog().clone();
+    let clock_watch = clock_watch::watch(cluster_time.clone(), catalog.clone(), metrics.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(clock_watch));
 
     let gate = Arc::new(shards.clone());
     let dead_letters = dead_letter::DeadLetterRouter::start(
@@ -205,6 +215,7 @@ async fn serve(
         timing: timing(&config),
         started,
         clock_and_ids: Arc::new(SystemClockAndIds),
+        cluster_time: cluster_time.clone(),
         peers: peers.clone(),
         dead_letters,
         relays,
@@ -216,7 +227,16 @@ async fn serve(
     let runtime = tokio::runtime::Handle::current();
     let keeper = Arc::new(declarations.clone());
     let means = Arc::new(IoHandles::new(keeper, runtime, metrics.clone(), peers.pacer()));
-    let (disk_status, disk_status_rx) = watch::channel(disk_stall::DiskStatus::default());
+    let (disk_status, disk_status_rx) = watch::channel(announce::Condition::default());
+    let monitor = degraded::Monitor {
+        config: live.config.clone(),
+        journal: journal.metrics(),
+        probes,
+        cluster_time: cluster_time.clone(),
+        metrics: metrics.clone(),
+        condition: disk_status.clone(),
+    };
+    tracker.spawn(stop.clone().run_until_cancelled_owned(monitor.run()));
     let watched = disk_stall::StallContext {
         journal: journal.metrics(),
         shards: shards.clone(),
@@ -224,7 +244,7 @@ async fn serve(
         health: health.clone(),
         disk_status,
     };
-    tracker.spawn(disk_stall::announce(disk_status_rx, incarnations.clone(), stop.clone()));
+    tracker.spawn(announce::announce(disk_status_rx, incarnations.clone(), stop.clone()));
     tracker.spawn(disk_stall::watch(watched, config.timing.session_timeout, stop.clone()));
     let (logs, thread) = start_journal(journal, &shards, &wakes)?;
     mailboxes.start(logs, recovered, &wakes, &shards, &environment, &means, &tracker, &stop);
@@ -285,6 +305,7 @@ async fn serve(
     let statistics = Statistics::new(sources, relay.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(statistics.clone().keep_history()));
     let parts = amqp::Parts {
+        cluster_time,
         registry: statistics.registry().clone(),
         declarations: declarations.clone(),
         shards: Arc::new(shards.clone()),
@@ -502,7 +523,7 @@ mod tests {
         let mut later = state;
         later[0] = CHECKPOINT_VERSION + 1;
         let error = check_checkpoints(&[recovered(later)]).unwrap_err().to_string();
-        assert!(error.contains("in format 10") && error.contains("up to 9"), "{error}");
+        assert!(error.contains("in format 11") && error.contains("up to 10"), "{error}");
         assert!(error.contains("checkpoint of queue"), "{error}");
     }
 }

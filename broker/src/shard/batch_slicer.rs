@@ -3,6 +3,7 @@
 use bellwether_log::{Batch, Enqueue, Record};
 use bellwether_protocol::client::DeliveredRun;
 use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_queue::ClockOffsets;
 
 /// A slice smaller than `1 / COPY_OUT_DIVISOR` of its batch is copied instead of shared.
 const COPY_OUT_DIVISOR: usize = 8;
@@ -11,14 +12,15 @@ const COPY_OUT_DIVISOR: usize = 8;
 /// priorities, every message may be its own run.
 pub(crate) struct BatchSlicer<'a> {
     batch: &'a Batch,
+    clock: &'a ClockOffsets,
     /// The messages from `at` on, decoded on first use.
     rest: Option<Enqueue>,
     at: Offset,
 }
 
-impl BatchSlicer<'_> {
-    pub fn new(batch: &Batch) -> BatchSlicer<'_> {
-        BatchSlicer { batch, rest: None, at: batch.base() }
+impl<'a> BatchSlicer<'a> {
+    pub fn new(batch: &'a Batch, clock: &'a ClockOffsets) -> BatchSlicer<'a> {
+        BatchSlicer { batch, clock, rest: None, at: batch.base() }
     }
 
     /// Returns the batch's messages in `range` with the given redelivery marks. Messages before the
@@ -76,8 +78,18 @@ impl BatchSlicer<'_> {
 
     fn read(&self, first: Offset) -> Result<Enqueue, String> {
         match self.batch.record().map_err(|error| error.to_string())? {
-            Record::Enqueue(enqueue) => Ok(enqueue),
+            Record::Enqueue(enqueue) => Ok(Enqueue { time_ms: self.unix_ms(&enqueue), ..enqueue }),
             _ => Err(format!("the record at {first} was dispatched but is not a message")),
+        }
+    }
+
+    /// Clients and backups add a scheduled message's delay to this time to get its due time, so it
+    /// moves with every correction of the clock.
+    fn unix_ms(&self, enqueue: &Enqueue) -> u64 {
+        let current = self.clock.current();
+        match enqueue.time_ms >= current.from_ms || enqueue.has_due_times() {
+            true => enqueue.time_ms.saturating_add_signed(current.offset_ms),
+            false => self.clock.timestamp_ms(enqueue.time_ms),
         }
     }
 
@@ -100,10 +112,11 @@ pub(crate) fn split_by_key(mut whole: DeliveredRun) -> impl Iterator<Item = Deli
 /// Returns the messages of `batch` in `range` with the given redelivery marks.
 pub(crate) fn slice_batch(
     batch: &Batch,
+    clock: &ClockOffsets,
     range: OffsetRange,
     redelivered: bool,
     returns: u32,
 ) -> Result<Vec<DeliveredRun>, String> {
-    let slice = BatchSlicer::new(batch).slice(range, redelivered, returns)?;
+    let slice = BatchSlicer::new(batch, clock).slice(range, redelivered, returns)?;
     Ok(slice.into_iter().flat_map(split_by_key).collect())
 }

@@ -15,6 +15,7 @@ use bellwether_replication::Timing;
 use indexmap::IndexMap;
 
 use super::background_io::{BackgroundIo, ReadPurpose};
+use super::clock::ShardClock;
 use super::dead_letter_port::DeadLetterPort;
 use super::guard::Guards;
 use super::input::{LeaseGrants, Leases, LiveBrokers, PublishOrigin};
@@ -23,6 +24,7 @@ use super::ports::{ClockAndIds, PeerLinks, RelayPort, SendOutcome};
 use super::removal_log::RemovalLog;
 use super::turn::QueueSet;
 use super::waves::Waves;
+use crate::cluster_time::ClusterTime;
 use crate::telemetry::log_rate_limit::LogRateLimiter;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Traces;
@@ -33,6 +35,7 @@ pub struct Environment {
     pub timing: Timing,
     pub started: Instant,
     pub clock_and_ids: Arc<dyn ClockAndIds>,
+    pub cluster_time: Arc<ClusterTime>,
     pub peers: Arc<dyn PeerLinks>,
     /// Routes and sends dead letters.
     pub dead_letters: Arc<dyn DeadLetterPort>,
@@ -50,8 +53,10 @@ pub(crate) type Outcome = (u64, Result<(), ErrorBody>);
 /// The state shared by the queues of one shard.
 pub(crate) struct ShardContext {
     pub now: Instant,
-    /// Unix time in milliseconds at the start of this turn.
+    /// Unix time in milliseconds at the start of this turn: the cluster time, or this broker's own
+    /// clock while there is none.
     pub time_ms: u64,
+    pub clock: ShardClock,
     pub logs: Logs,
     /// Starts as the environment's timing and follows settings changes.
     pub timing: Timing,
@@ -102,6 +107,7 @@ impl ShardContext {
         ShardContext {
             now: environment.clock_and_ids.now(),
             time_ms: 0,
+            clock: ShardClock::new(environment.cluster_time.agreed()),
             logs,
             timing: environment.timing,
             environment,
@@ -132,7 +138,10 @@ impl ShardContext {
     pub fn begin(&mut self, now: Instant) {
         self.now = now;
         self.has_more_work = false;
-        self.time_ms = self.environment.clock_and_ids.time_ms();
+        self.time_ms = match self.clock.agreed() {
+            Some(agreed) => agreed.time_ms(now),
+            None => self.environment.clock_and_ids.time_ms(),
+        };
     }
 
     /// Schedules the queue to act at the end of this turn.

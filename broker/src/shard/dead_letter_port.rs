@@ -49,6 +49,7 @@ pub struct TransferRequest {
     pub source: SourceQueue,
     /// The source leader's epoch.
     pub epoch: Epoch,
+    /// The transfer, with its time as a Unix time.
     pub transfer: Transfer,
     pub batches: Vec<Batch>,
     /// Accounts for the batches' memory until the transfer ends.

@@ -141,7 +141,9 @@ impl Shard {
             ShardInput::Sample { wanted, reply } => send_reply(reply, self.sample(&wanted)),
             ShardInput::ReplicaStatus { queue, reply } => {
                 let status = self.queues.get(&queue).map(|queue| {
-                    (queue.log().replica_status(&self.context), queue.log().machine().applied())
+                    let log = queue.log();
+                    let offsets = log.clock_offsets().clone();
+                    (log.replica_status(&self.context), log.machine().applied(), offsets)
                 });
                 send_reply(reply, status);
             }

@@ -19,6 +19,7 @@ use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
+use bellwether_queue::ClockOffsets;
 use bellwether_replication::{ForceError, ForceRequest};
 use tokio::sync::oneshot;
 
@@ -151,7 +152,10 @@ pub enum ShardInput {
     Statistics(StatisticsQuery),
     /// Replies with the local replica's status and the applied offset that its counts refer to, or
     /// `None` without a replica.
-    ReplicaStatus { queue: QueueId, reply: oneshot::Sender<Option<(CopyStatus, Offset)>> },
+    ReplicaStatus {
+        queue: QueueId,
+        reply: oneshot::Sender<Option<(CopyStatus, Offset, ClockOffsets)>>,
+    },
     /// Replies with the number of stopped replicas and the details of up to `limit` of them.
     StoppedReplicas { limit: usize, reply: oneshot::Sender<(u64, Vec<StoppedCopy>)> },
     /// An operator forces the local replica to lead (unclean leader election).
@@ -186,6 +190,8 @@ pub struct LiveBrokers {
     pub keyed_records: bool,
     /// Every present and future member can read `Consumers` records.
     pub consumer_records: bool,
+    /// The same for `Clock` records. `None` until the metadata format has been read.
+    pub clock_records: Option<bool>,
 }
 
 impl LiveBrokers {
@@ -197,6 +203,15 @@ impl LiveBrokers {
         let mut unready: Vec<BrokerId> = stalling.map(|record| record.incarnation.broker).collect();
         unready.sort_unstable();
         unready
+    }
+
+    /// The brokers that are judged slow or are on probation, sorted by id.
+    #[must_use]
+    pub fn slow(&self) -> Vec<BrokerId> {
+        let slow = self.brokers.iter().filter(|record| record.slow.is_some());
+        let mut slow: Vec<BrokerId> = slow.map(|record| record.incarnation.broker).collect();
+        slow.sort_unstable();
+        slow
     }
 }
 

@@ -116,6 +116,15 @@ impl LocalQueue {
         }
     }
 
+    /// Handles a new or corrected cluster time, or the end of the wait for it.
+    pub fn on_clock_changed(&mut self, ctx: &mut ShardContext) {
+        self.log.synchronize_clock(ctx);
+        if self.service.is_some() {
+            self.serve_after_replay(ctx);
+            ctx.touch(self.log.id());
+        }
+    }
+
     /// End-of-turn work: appends the turn's settles, applies committed records, streams to
     /// followers and delivers to consumers.
     pub fn finish_turn(&mut self, ctx: &mut ShardContext) {
@@ -127,6 +136,7 @@ impl LocalQueue {
             self.step(ctx, abandoned);
         }
         if let Some(service) = &mut self.service {
+            self.log.append_clock_offset(ctx);
             service.append_pending(&mut self.log, ctx);
         }
         self.apply_committed(ctx);

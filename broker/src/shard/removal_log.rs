@@ -52,6 +52,7 @@ impl Removal {
             | Record::Release { .. }
             | Record::Trim { .. }
             | Record::Cursors(_)
+            | Record::Clock(_)
             | Record::CompleteTransfer { .. } => None,
         }
     }

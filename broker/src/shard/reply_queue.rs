@@ -344,7 +344,9 @@ impl ReplyQueue {
         redelivered: bool,
         returns: u32,
     ) -> Result<(), ErrorBody> {
-        let runs = self.batches_of(run).map(|batch| slice_batch(batch, run, redelivered, returns));
+        let clock = self.machine.clock_offsets();
+        let runs =
+            self.batches_of(run).map(|batch| slice_batch(batch, clock, run, redelivered, returns));
         let runs = runs.collect::<Result<Vec<_>, _>>().map(|runs| runs.concat());
         let runs = runs.map_err(|why| ErrorBody::unknown(ErrorCode::Internal, why))?;
         let Some(consumer) = self.consumers.get_mut(&key) else { return Ok(()) };

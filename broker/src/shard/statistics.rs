@@ -45,6 +45,8 @@ pub struct LeaderSample {
     pub oldest: Option<Offset>,
     /// `activity.bytes` is the messages' disk space, because the sizes of their bodies are unknown.
     pub lacks_sizes: bool,
+    /// Unix time minus log time.
+    pub clock_offset_ms: i64,
 }
 
 /// The batches at the front of a queue. A disk read is left to the caller.
@@ -94,7 +96,15 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
     activity.traffic = traffic(log.counters()).since(traffic(term.counters_before()));
     let host = log.definition().virtual_host.clone();
     let lacks_sizes = on_disk && !is_stream;
-    Some(LeaderSample { queue: log.id(), host, term: term.since(), activity, oldest, lacks_sizes })
+    Some(LeaderSample {
+        queue: log.id(),
+        host,
+        term: term.since(),
+        activity,
+        oldest,
+        lacks_sizes,
+        clock_offset_ms: log.clock_offsets().current().offset_ms,
+    })
 }
 
 fn lags(log: &ReplicatedLog, ctx: &ShardContext) -> Vec<ReplicaLag> {

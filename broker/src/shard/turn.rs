@@ -98,7 +98,13 @@ impl Shard {
         completions: impl IntoIterator<Item = IoCompletion>,
         inputs: impl IntoIterator<Item = ShardInput>,
     ) {
+        let ShardContext { clock, environment, brokers, .. } = &mut self.context;
+        let agreed = environment.cluster_time.agreed();
+        let clock_changed = clock.update(now, agreed, brokers.clock_records);
         self.context.begin(now);
+        if clock_changed {
+            self.for_each_queue(LocalQueue::on_clock_changed);
+        }
         // Detect a pause first, whatever the wake reason. Otherwise peers would be blamed for a
         // silence that this process caused.
         let paused =

@@ -31,7 +31,7 @@ const WAIT_MAX: Duration = Duration::from_millis(200);
 /// What was read at the front of a queue.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Head {
-    /// The end of the batch with the oldest message, and that batch's time.
+    /// The end of the batch with the oldest message, and that batch's log time.
     pub arrival: (Offset, u64),
     /// The unsettled messages that were read, the size of their bodies, and their disk space.
     messages: u64,
@@ -51,7 +51,8 @@ fn contents(sample: &LeaderSample) -> Contents {
 impl Head {
     /// When the sample's oldest message arrived, if it is still in the first batch.
     pub fn oldest_at_ms(&self, sample: &LeaderSample) -> Option<u64> {
-        (sample.oldest? < self.arrival.0).then_some(self.arrival.1)
+        let unix_ms = self.arrival.1.saturating_add_signed(sample.clock_offset_ms);
+        (sample.oldest? < self.arrival.0).then_some(unix_ms)
     }
 
     /// The size of the sample's bodies: exact if all of them were read, and otherwise in proportion.

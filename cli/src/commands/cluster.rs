@@ -276,7 +276,7 @@ async fn drain_broker(
                 Ok(()) => print_result(
                     json,
                     broker,
-                    &format!("broker {broker} is already retired: nothing is left to move"),
+                    &format!("broker {broker} is retired: nothing is left to move"),
                 ),
                 Err(DrainError::NoSuchBroker { message }) => Err(Failure::NotDone(message)),
                 Err(error) => Err(error.into()),

@@ -101,6 +101,19 @@ fn format_10_documents_round_trip() {
     }
 }
 
+/// A slow broker with a wrong clock.
+const FORMAT_11: &str = include_str!("../../fixtures/tree-format-11.json");
+
+#[test]
+fn format_11_documents_round_trip() {
+    let documents = documents(FORMAT_11);
+    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_CLUSTER_TIME)), (2, 11));
+    for (kind, document) in documents {
+        let again = round_trip(&kind, document.to_string().as_bytes());
+        assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{kind:?}");
+    }
+}
+
 /// Imported users and policies, and added virtual hosts.
 const FORMAT_8_ACCOUNTS: &str = include_str!("../../fixtures/tree-format-8-accounts.json");
 

@@ -8,6 +8,7 @@ use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Offset, OffsetRange}
 use bellwether_queue::{Effect, Queue};
 
 use crate::client_protocol::{MessageId, messages_of};
+use crate::clock_rule::ClockRule;
 use crate::coordinator::Ensemble;
 use crate::counts::Feature;
 use crate::disk::Image;
@@ -62,6 +63,7 @@ pub struct InvariantChecker {
     pub schedules: ScheduleRule,
     pub groups: GroupRule,
     pub stream: StreamRule,
+    pub clocks: ClockRule,
     pub violation: Option<Violation>,
     pub deliveries: u64,
     pub redeliveries: u64,
@@ -95,6 +97,7 @@ impl InvariantChecker {
             .used
             .iter()
             .chain(&self.stream.used)
+            .chain(&self.clocks.used)
             .copied()
             .chain(more.into_iter().flatten())
     }
@@ -185,6 +188,11 @@ impl InvariantChecker {
         }
         let scheduled = self.schedules.committed(batch, &record);
         self.require("G15", scheduled);
+        let timed = self.clocks.committed(batch, &record, &self.reference);
+        self.require("G15", timed);
+        if let Some((offset, age_ms)) = self.stream.aged_out.take() {
+            self.require("G16", self.clocks.check_age(offset, age_ms, batch.epoch()));
+        }
         for effect in effects {
             let Effect::Removed { run } = effect else { continue };
             for offset in (run.first.0..run.end.0).map(Offset) {
@@ -226,6 +234,7 @@ impl InvariantChecker {
         self.unsettled.clear();
         self.purged.clear();
         self.schedules.forget_log();
+        self.clocks.forget_log();
         self.groups.forget_log();
         self.stream.forget_log(epoch);
         let before = self.confirmed.len();

@@ -36,6 +36,7 @@ impl World {
             if let Request::Publish(publish) = &request {
                 let broker = BrokerId(node as u32 + 1);
                 self.checker.schedules.sent(broker, &publish.ids, self.schedule.now_us());
+                self.checker.clocks.sent(&publish.ids, self.schedule.now_us());
             }
             let delay = self.random.delay(300);
             let lane = &mut self.client_links[client];

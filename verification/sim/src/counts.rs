@@ -101,6 +101,12 @@ counted! {
         ReaderResumed: "a reader that resumed under a new leader",
         CursorPassedOn: "a cursor that passed to another reader",
         SoughtByTime: "a reader that started at a time",
+        StartedAhead: "a start with the wall clock ahead",
+        StartedBehind: "a start with the wall clock behind",
+        SteppedAhead: "a wall clock that was set ahead",
+        SteppedBack: "a wall clock that was set back",
+        StoredWithoutClusterTime: "a leader that stored messages without a cluster time",
+        ClockCorrected: "a corrected clock offset",
     }
 }
 

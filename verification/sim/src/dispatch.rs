@@ -88,6 +88,7 @@ impl World {
     fn check_fact(&mut self, node: usize, fact: Fact) {
         let Some(incarnation) = self.nodes[node].incarnation else { return };
         self.checker.schedules.set_time(self.schedule.now_us());
+        self.checker.clocks.set_time(self.schedule.now_us());
         match fact {
             Fact::Leads { epoch } => self.checker.leads(incarnation, epoch),
             Fact::Serves { epoch, applied } => {

@@ -145,6 +145,8 @@ impl World {
                 self.deliver_delayed_notifications();
                 (0..self.nodes.len()).for_each(|node| self.gather_counts(node));
                 self.broadcast_unready_brokers();
+                self.probe_round();
+                self.clock_round();
                 self.schedule.after(50_000, SimEvent::Expiries);
             }
             SimEvent::Fault => self.fault(),

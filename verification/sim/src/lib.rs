@@ -14,8 +14,10 @@ pub mod checker;
 mod client_connections;
 pub mod client_protocol;
 pub mod clients;
+pub mod clock_rule;
 pub mod coordinator;
 pub mod counts;
+pub mod degraded;
 pub mod deletion;
 pub mod disk;
 mod dispatch;
@@ -47,6 +49,7 @@ mod streaming;
 pub mod takeover_rule;
 mod trace;
 mod unclean_election;
+pub mod wall_clocks;
 pub mod workload;
 pub mod world;
 

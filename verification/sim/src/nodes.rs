@@ -9,6 +9,7 @@ use bellwether_replication::{Identity, Timing};
 
 use crate::coordinator::Cas;
 use crate::counts::Mishap;
+use crate::degraded::Degradation;
 use crate::disk::Disk;
 use crate::events::SimEvent;
 use crate::full_broker::{FullBroker, Store};
@@ -34,6 +35,7 @@ pub struct Node {
     /// CASes that await a response.
     pub(crate) open_cas: Vec<Cas>,
     pub(crate) disk_slow_until_us: u64,
+    pub(crate) degradation: Degradation,
     pub(crate) stall: Option<Stall>,
     /// Identifies the latest disk-full fault.
     pub(crate) filling: u64,
@@ -98,15 +100,14 @@ impl World {
             let empty = || (Store::empty(broker, identity.member.store), false);
             let (store, installed) = it.store.take().unwrap_or_else(empty);
             let disk = &mut it.disk;
-            // With scheduled messages, the wall clocks differ only by their drift. Otherwise each
-            // process's wall clock starts at 0.
-            let origin =
-                if self.numbers.workload.has_schedules() { self.schedule.began() } else { now };
             let broker = (broker, &self.numbers.workload);
             let mut full_broker =
-                FullBroker::start((origin, now), broker, timing, store, stores, disk, installed);
+                FullBroker::start(now, broker, timing, store, stores, disk, installed);
             full_broker.set_free_space(disk.free_space());
             full_broker.choose_waves(self.seed);
+            // The other histories stand for a cluster whose upgrade is not final.
+            full_broker.clock_records =
+                self.wall_clocks.is_some() || self.numbers.workload.is_stream;
             Running::FullBroker(Box::new(full_broker))
         } else {
             let began = self.schedule.began();
@@ -122,6 +123,7 @@ impl World {
         it.open_cas.clear();
         let generation = it.generation;
         self.log_step(|| format!("b{} starts", node + 1));
+        self.start_wall_clock(node);
         self.report_corruption(node);
         let delay = self.random.delay(60_000);
         self.schedule.after(delay, SimEvent::Register { node, generation });
@@ -173,6 +175,7 @@ impl Node {
             link: 0,
             open_cas: Vec::new(),
             disk_slow_until_us: 0,
+            degradation: Degradation::default(),
             stall: None,
             filling: 0,
             store_failed: false,

@@ -27,6 +27,8 @@ pub struct Reader {
     /// The unconfirmed settles by number, each with the offset that the cursor has reached once it
     /// is confirmed.
     settling: BTreeMap<u64, Offset>,
+    /// The version of the stream's clock offsets when the reader last asked to attach.
+    clock_version: usize,
     next_number: u64,
     /// The last message received.
     last: Option<(Offset, MessageId)>,
@@ -94,13 +96,16 @@ impl Reader {
         stream: &mut StreamRule,
     ) -> Request {
         self.key = numbers.new_consumer();
+        self.clock_version = stream.clock_version();
         if self.terms.progress.is_none() {
             let offset = Offset(random.between(stream.first.0.saturating_sub(20), stream.end().0));
             self.terms.reader = self.key;
             self.terms.start = match (random.between(0, 3), stream.message(offset)) {
                 (0, _) => StreamPosition::First,
                 (1, Some(_)) => StreamPosition::Offset(offset.0),
-                (2, Some((_, time_ms))) => StreamPosition::Time(time_ms),
+                (2, Some((_, log_ms))) => {
+                    stream.timestamp_ms(log_ms).map_or(StreamPosition::Next, StreamPosition::Time)
+                }
                 _ => StreamPosition::Next,
             };
         }
@@ -206,7 +211,7 @@ impl Reader {
             (None, StreamPosition::Offset(offset)) => is_at(Offset(offset)),
             (None, StreamPosition::Time(time_ms)) => {
                 stream.used.insert(Feature::SoughtByTime);
-                is_at(stream.offset_at(time_ms))
+                stream.offsets_at(time_ms, self.clock_version).any(is_at)
             }
             (None, _) => next <= stream.end(),
         };

@@ -3,7 +3,8 @@
 //! Delays come from the message ids, and times from the simulator. The only error allowed is the
 //! drift that the simulator gave the brokers' clocks. The leader that accepted a message must wait
 //! for the whole delay on its own clock. After a failover, the queue's clock may be as far ahead as
-//! the fastest clock of any broker that has led.
+//! the fastest clock of any broker that has led. Histories with wrong wall clocks have no drift, and
+//! allow the manual's tolerance after a failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +20,8 @@ use crate::schedule::drifted_us;
 pub struct ScheduleRule {
     /// Each broker's clock drift, in parts per million.
     drifts: BTreeMap<BrokerId, i64>,
+    /// Set in histories with wrong wall clocks.
+    pub failover_tolerance_us: Option<u64>,
     leaders: BTreeMap<Epoch, BrokerId>,
     now_us: u64,
     /// When each scheduled message was first sent to each broker.
@@ -149,7 +152,10 @@ impl ScheduleRule {
             let (leader, sent_us) =
                 sent.ok_or_else(|| format!("nobody sent {offset} to the leader of epoch {epoch}"))?;
             let due_us = drifted_us(sent_us, self.drifts[&leader]) + delay_us;
-            let queue_due_us = due_us.max(time_ms * 1_000 + delay_us);
+            let queue_due_us = match self.failover_tolerance_us {
+                Some(tolerance_us) => due_us.saturating_sub(tolerance_us),
+                None => due_us.max(time_ms * 1_000 + delay_us),
+            };
             self.waiting.insert(*offset, Waiting { epoch, due_us, queue_due_us });
             self.used.insert(Feature::Scheduled);
         }

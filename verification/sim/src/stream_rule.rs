@@ -7,6 +7,7 @@ use bellwether_log::{Batch, Cursor, Record};
 use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::stream::ReadTerms;
+use bellwether_queue::ClockOffsets;
 
 use crate::checker::Violation;
 use crate::client_protocol::{MessageId, ids_in};
@@ -46,6 +47,11 @@ pub struct StreamRule {
     /// The log time that the leader of an epoch must have reached to remove what it did. A `Trim`
     /// record has no time, so the leader's next message is checked instead.
     trimmed_at: Option<(Epoch, u64)>,
+    /// The log offset of the last message that a record removed for its age, and the age limit.
+    pub aged_out: Option<(Offset, u64)>,
+    /// The committed clock offsets, and each of their earlier versions.
+    clock: ClockOffsets,
+    earlier_clocks: Vec<ClockOffsets>,
     cursors: BTreeMap<CursorName, Cursor>,
     /// The offsets that the readers of each cursor have acked or rejected.
     finished: BTreeSet<(CursorName, Offset)>,
@@ -74,10 +80,25 @@ impl StreamRule {
         self.messages.get(offset.0 as usize).copied()
     }
 
-    /// The stream offset of the first message that was stored at or after `time_ms`.
+    /// The timestamp of a log time, unless a leader may have corrected it already.
     #[must_use]
-    pub fn offset_at(&self, time_ms: u64) -> Offset {
-        Offset(self.messages.partition_point(|(_, at_ms)| *at_ms < time_ms) as u64)
+    pub fn timestamp_ms(&self, log_ms: u64) -> Option<u64> {
+        (!self.clock.current().is_provisional).then(|| self.clock.timestamp_ms(log_ms))
+    }
+
+    /// How often the clock offsets have changed.
+    #[must_use]
+    pub fn clock_version(&self) -> usize {
+        self.earlier_clocks.len()
+    }
+
+    /// The stream offset of the first message that was stored at or after `unix_ms`, by each version
+    /// of the clock offsets from `version` on.
+    pub fn offsets_at(&self, unix_ms: u64, version: usize) -> impl Iterator<Item = Offset> + '_ {
+        self.earlier_clocks[version..].iter().chain([&self.clock]).map(move |clock| {
+            let log_ms = clock.log_time_ms(unix_ms);
+            Offset(self.messages.partition_point(|(_, at_ms)| *at_ms < log_ms) as u64)
+        })
     }
 
     /// The committed offset of a cursor.
@@ -105,6 +126,7 @@ impl StreamRule {
         self.messages.clear();
         self.retained.clear();
         self.cursors.clear();
+        self.earlier_clocks.push(std::mem::take(&mut self.clock));
         (self.retained_bytes, self.first, self.trimmed_at) = (0, Offset(0), None);
         self.forced = forced;
     }
@@ -130,6 +152,11 @@ impl StreamRule {
                     format!("messages were removed by {time_ms} ms, before their age: {trimmed:?}")
                 })
             }
+            Record::Clock(offset) => {
+                self.earlier_clocks.push(self.clock.clone());
+                self.clock.apply(*offset);
+                Ok(())
+            }
             Record::Trim { below } => self.trim(batch.epoch(), *below),
             Record::Cursors(changes) => changes.iter().try_for_each(|(name, cursor)| {
                 self.move_cursor(name, cursor.expect("no simulated operator deletes a cursor"))
@@ -149,6 +176,7 @@ impl StreamRule {
                 continue;
             }
             self.trimmed_at = self.max_age_ms.map(|age_ms| (epoch, oldest.time_ms + age_ms));
+            self.aged_out = self.max_age_ms.map(|age_ms| (Offset(oldest.log_end.0 - 1), age_ms));
             self.used.insert(Feature::TrimmedByAge);
             require("G16", self.trimmed_at.is_some(), || {
                 format!("retention left {} bytes, less than the limit", self.retained_bytes)

@@ -22,6 +22,7 @@ use crate::running::Running;
 use crate::schedule::Schedule;
 use crate::stream_rule::StreamRule;
 use crate::trace::Line;
+use crate::wall_clocks::WallClocks;
 
 /// The size of a history's cluster. Its field names feed the digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +58,7 @@ pub struct World {
     pub(crate) random: Random,
     pub(crate) schedule: Schedule<SimEvent>,
     pub nodes: Vec<Node>,
+    pub(crate) wall_clocks: Option<WallClocks>,
     pub(crate) connections: BTreeMap<u64, Connection>,
     pub(crate) next_connection: u64,
     /// For each ordered pair of brokers: the number of frames sent, and the last that arrived.
@@ -122,6 +124,7 @@ impl World {
             random,
             schedule: Schedule::new(),
             nodes,
+            wall_clocks: None,
             connections: BTreeMap::new(),
             next_connection: 0,
             frames: BTreeMap::new(),

@@ -2,6 +2,7 @@
 
 mod boundaries;
 mod browsing;
+mod clock_offsets;
 mod dead;
 mod delivery_window;
 mod expiry;

@@ -35,6 +35,7 @@ impl Leaders for Ports<'_> {
     fn dead_letters(&self, queue: QueueId, route: &Route, messages: &MessageBlock) -> Vec<Refused> {
         dead_letter_refused(
             &self.service.catalog,
+            &self.service.cluster_time,
             queue,
             (&route.exchange, &route.routing_key),
             messages,

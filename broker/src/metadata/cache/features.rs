@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use bellwether_coordinator::records::FEATURE_LEVEL_POLICIES;
+use bellwether_coordinator::records::{FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_POLICIES};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::VirtualHost;
 
 use super::Catalog;
@@ -27,6 +27,19 @@ impl Catalog {
     pub fn new_reply_queue_id(&self, host: &VirtualHost) -> Result<QueueId, ErrorBody> {
         self.check_live_feature_level(FEATURE_LEVEL_POLICIES, "reply queues")?;
         Ok(reply::id(self.me(), host, rand::random()))
+    }
+
+    /// The brokers of which a majority decides the cluster time, once the metadata is loaded: all
+    /// known ones, except those that are retired and gone, or live and too old to report a time.
+    pub(crate) fn clock_voters(&self) -> Option<Vec<BrokerId>> {
+        let tree = self.is_complete().then(|| self.shared.tree())?;
+        let mut known = tree.joined.clone();
+        known.extend(tree.replica_holders().chain(tree.brokers.keys().map(|live| live.broker)));
+        let votes = |broker: &BrokerId| match tree.broker_by_id(*broker) {
+            Some(live) => live.feature_level >= FEATURE_LEVEL_CLUSTER_TIME,
+            None => !tree.retired.contains(broker),
+        };
+        Some(known.into_iter().filter(votes).collect())
     }
 
     /// Checks that every live broker supports the feature level that `what` needs.

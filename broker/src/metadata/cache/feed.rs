@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bellwether_coordinator::records::{
-    BrokerRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_REQUEUE_CAUSES, QueueState,
+    BrokerRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_REQUEUE_CAUSES,
+    QueueState,
 };
 use bellwether_protocol::ids::{BrokerId, QueueId};
 
@@ -120,6 +121,8 @@ fn live_brokers(tree: &Tree) -> LiveBrokers {
     LiveBrokers {
         keyed_records: tree.format.guarantees(FEATURE_LEVEL_AMQP, &brokers),
         consumer_records: tree.format.guarantees(FEATURE_LEVEL_REQUEUE_CAUSES, &brokers),
+        clock_records: (tree.format.current() > 0)
+            .then(|| tree.format.guarantees(FEATURE_LEVEL_CLUSTER_TIME, &brokers)),
         brokers,
     }
 }

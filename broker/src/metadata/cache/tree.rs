@@ -112,6 +112,8 @@ pub(crate) struct Tree {
     /// Existing tombstones. A queue that is neither here nor in `queues` is not known to be
     /// deleted.
     pub tombstones: HashMap<QueueId, PendingStores>,
+    /// The brokers that have a store record: all that ever joined, until they are retired.
+    pub joined: BTreeSet<BrokerId>,
     /// The former stores still recorded for each broker. Brokers with none have no entry.
     pub former_stores: BTreeMap<BrokerId, Vec<StoreId>>,
     /// The incarnation that holds `/controller`.
@@ -252,6 +254,10 @@ impl Tree {
             PathKind::Login => self.users.apply_login(bytes)?,
             PathKind::Store(broker) => {
                 let record = bytes.map(StoreRecord::parse).transpose()?;
+                match record {
+                    Some(_) => self.joined.insert(broker),
+                    None => self.joined.remove(&broker),
+                };
                 match record.map(|record| record.former).filter(|former| !former.is_empty()) {
                     Some(former) => drop(self.former_stores.insert(broker, former)),
                     None => drop(self.former_stores.remove(&broker)),
@@ -569,7 +575,7 @@ impl Tree {
         let states = self.queues.keys().map(|id| existence_path(*id));
         let brokers = self.brokers.keys().map(|incarnation| paths::live_broker(*incarnation));
         let drained = self.drained.keys().map(|broker| paths::drained(*broker));
-        let stores = self.former_stores.keys().map(|broker| paths::store(*broker));
+        let stores = self.joined.iter().map(|broker| paths::store(*broker));
         let tombstones = self.tombstones.keys().map(|id| paths::deleted(*id));
         names
             .chain(exchanges)

@@ -31,7 +31,7 @@ impl Declarations {
     ) -> Result<(), ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let path = paths::drained(broker);
-        if let Some(text) = self.unknown_broker(broker) {
+        if let Some(text) = self.unknown_broker(broker, retire) {
             let written = |session: Arc<dyn Coordinator>| {
                 let path = path.clone();
                 async move {
@@ -90,9 +90,11 @@ impl Declarations {
     }
 
     /// An error message if the broker is neither live nor referenced by any metadata.
-    fn unknown_broker(&self, broker: BrokerId) -> Option<String> {
+    fn unknown_broker(&self, broker: BrokerId, retire: bool) -> Option<String> {
         let tree = self.catalog.tree();
         let known = tree.broker_by_id(broker).is_some()
+            // It counts toward the majority for the cluster time, until it is retired.
+            || retire && tree.joined.contains(&broker) && !tree.retired.contains(&broker)
             || tree.absent().contains(&broker)
             || tree.pending_tombstone_acks().iter().any(|(waited, _)| *waited == broker);
         if known {

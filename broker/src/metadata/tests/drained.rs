@@ -141,10 +141,11 @@ async fn offline_retired_broker_can_be_retired_again_and_reinstated() {
     assert!(error.message.contains("there is no broker 2"), "{error:?}");
     one.declarations.drain(BrokerId(2), None, false).await.unwrap();
     assert_eq!(one.session.read(&paths::drained(BrokerId(2))).await.unwrap(), None);
-    for (drain, retire) in [(None, false), (copies, true)] {
-        let error = one.declarations.drain(BrokerId(2), drain, retire).await.unwrap_err();
-        assert_eq!(error.code, ErrorCode::InvalidOption, "the broker must have no record left");
+    for (broker, drain, retire) in [(2, None, false), (9, copies, true)] {
+        let error = one.declarations.drain(BrokerId(broker), drain, retire).await.unwrap_err();
+        assert_eq!(error.code, ErrorCode::InvalidOption, "broker {broker} must have no record");
     }
+    one.declarations.drain(BrokerId(2), copies, true).await.unwrap();
 }
 
 /// Otherwise a drain whose replicas have no destination would wait forever and report no problem.

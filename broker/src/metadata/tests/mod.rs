@@ -25,6 +25,8 @@ use crate::shard::input::{DeletePermit, QueueUpdate, ShardInput};
 use crate::shard::ports::QueueStateStore;
 
 mod binding_pages;
+mod clock_voters;
+mod conditions;
 mod create;
 mod deferred;
 mod delayed;

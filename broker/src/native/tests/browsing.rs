@@ -63,6 +63,7 @@ impl World {
 fn browsing(shown: Vec<BrowsedRun>, batches: Vec<Batch>, lease: Lease) -> BrowseResult {
     let (next, high_watermark) = (Offset(30), Offset(40));
     BrowseResult {
+        clock_offsets: bellwether_queue::ClockOffsets::default(),
         epoch: Epoch(1),
         lease,
         shown,

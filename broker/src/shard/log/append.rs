@@ -12,6 +12,9 @@ use crate::shard::context::ShardContext;
 impl ReplicatedLog {
     /// Appends a record, reports the append to the state machine, and returns the new log end.
     pub fn append(&mut self, ctx: &mut ShardContext, record: &Record) -> Offset {
+        if let Record::DelayedRequeue { .. } = record {
+            self.prepare_retry_delay(ctx);
+        }
         let base = ctx.logs.end(self.id);
         let end = self.append_batch(ctx, record);
         self.machine.appended(base, record);
@@ -20,15 +23,11 @@ impl ReplicatedLog {
 
     pub(super) fn append_epoch_start(&mut self, ctx: &mut ShardContext) {
         let Some(leader) = ctx.incarnation else { return };
-        let record = Record::EpochStart { leader, time_ms: self.next_time(ctx) };
-        self.append_batch(ctx, &record);
-    }
-
-    /// The timestamp for the next record.
-    pub fn next_time(&mut self, ctx: &ShardContext) -> u64 {
-        self.clock.advance_to(ctx.now, self.machine.time_ms());
-        self.clock.slew_toward(ctx.now, ctx.time_ms);
-        self.clock.time_ms(ctx.now)
+        // Only a new log gets its time here. Any other may end with records that are not applied
+        // yet, and a later time could age their messages (G15).
+        let agreed = ctx.clock.agreed().filter(|_| ctx.logs.end(self.id) == Offset(0));
+        let time_ms = agreed.map_or(self.machine.time_ms(), |agreed| agreed.time_ms(ctx.now));
+        self.append_batch(ctx, &Record::EpochStart { leader, time_ms });
     }
 
     /// Whether this queue's leaders write `Consumers` records. An ephemeral queue has only one

@@ -50,7 +50,7 @@ impl ReplicatedLog {
             }
             self.apply_one(ctx, batch).map_err(Fault)?;
         }
-        self.clock.advance_to(ctx.now, self.machine.time_ms());
+        self.observe_time(ctx);
         // No progress was made, and retrying would loop forever.
         if self.machine.applied() == before && before < high_watermark {
             ctx.guards.held(Guard::PartCommittedStops);

@@ -6,7 +6,7 @@ use bellwether_journal::ReadResult;
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
-use bellwether_queue::BrowsedRun;
+use bellwether_queue::{BrowsedRun, ClockOffsets};
 use tokio::sync::oneshot;
 
 use super::ReplicatedLog;
@@ -40,6 +40,7 @@ pub struct BrowseResult {
     pub high_watermark: Offset,
     /// The batches for a prefix of `shown`.
     pub batches: Vec<Batch>,
+    pub clock_offsets: ClockOffsets,
     /// In a stream, the stream offsets that `shown` begins at and that the stream ends at.
     pub stream_offsets: Option<OffsetRange>,
     /// The memory reservation for `batches`, if they were read from disk.
@@ -108,6 +109,7 @@ impl ReplicatedLog {
             next: next.max(look.from),
             high_watermark,
             batches: Vec::new(),
+            clock_offsets: self.clock_offsets().clone(),
             stream_offsets,
             held: None,
         }))

@@ -1,143 +1,151 @@
-//! The log clock: the monotonic time used for a queue's record timestamps and message expiry (TTL).
+//! The log clock: the time of a queue's records, in which it measures delays, TTLs, retention and
+//! the age of producers. It does no I/O and reads no clock.
+//!
+//! Log time advances by elapsed time. It jumps at most once per term, to add the time that passed
+//! unobserved, and only to a time that a majority has agreed on. Any other difference from the
+//! cluster time changes the offset between the two (guarantees G15 and G18).
+//!
+//! *Invariant:* once a message counts from a log time that may lack some downtime, no leader adds
+//! that downtime. A provisional offset in the log tells the later ones.
 
-use std::time::{Duration, Instant};
+#[cfg(test)]
+mod tests;
 
-/// The log clock catches up with the leader's wall clock by at most 1 ms per `CATCH_UP_DIVISOR` ms.
-pub(crate) const CATCH_UP_DIVISOR: u64 = 16;
+use std::time::Instant;
 
-/// The latest record's timestamp plus the time elapsed since. It never goes backwards, and every
-/// replica keeps it, so it keeps running across leader changes. Otherwise a wall clock that was
-/// once a year ahead would stop expiry for a year.
-///
-/// It jumps forward to the wall clock only when the broker first leads the queue after starting,
-/// because nothing else tells how long the log was idle. After that it slews, so that a wall clock
-/// step does not expire messages that were just confirmed, or evict active producers (G7).
-#[derive(Debug)]
+use bellwether_log::ClockOffset;
+use bellwether_queue::{ClockOffsets, Queue};
+
+use crate::cluster_time::Timeline;
+
+/// A smaller difference from the cluster time is not worth a record.
+pub(crate) const CORRECTION_MS_MIN: i64 = 50;
+
+/// Two views of the cluster time may differ by this much although no clock was set.
+const SAME_TIME_MS_MAX: i64 = 1_000;
+
+/// One replica's log clock.
+#[derive(Debug, Default)]
 pub(super) struct LogClock {
-    last: Option<(Instant, u64)>,
-    /// When the replica was opened, and the wall clock then. `None` once the broker has led.
-    opened: Option<(Instant, u64)>,
+    /// `None` while the log has no time.
+    time: Option<Timeline>,
+    /// The time of the latest record, and the committed offset, when they were last seen.
+    record_ms: u64,
+    committed: ClockOffset,
+    /// The cluster time to which the committed offset refers, as far as this replica has seen.
+    reference: Option<Timeline>,
+    stage: Stage,
+    /// The committed offsets and the serving leader's later ones.
+    offsets: ClockOffsets,
+    unlogged: Option<ClockOffset>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Stage {
+    /// The replica does not serve, and takes its time from the records.
+    #[default]
+    Following,
+    /// The leader has yet to add the downtime.
+    Floating,
+    /// The time does not jump again in this term.
+    Fixed,
 }
 
 impl LogClock {
-    /// The clock of a replica that is opened at `now`, at the Unix time `wall_ms`.
-    pub fn new(now: Instant, wall_ms: u64) -> LogClock {
-        LogClock { last: None, opened: Some((now, wall_ms)) }
-    }
-
-    /// Called when this broker becomes leader. The jump leaves out any forward step that the wall
-    /// clock has made since the replica was opened.
-    pub fn start_leading(&mut self, now: Instant, wall_ms: u64) {
-        if let Some((at, opened_ms)) = self.opened.take() {
-            let steady_ms = opened_ms.saturating_add(millis(now.saturating_duration_since(at)));
-            self.advance_to(now, wall_ms.min(steady_ms));
-        }
-    }
-
-    /// Advances the clock to a record's timestamp `ms`, if that is later.
-    pub fn advance_to(&mut self, now: Instant, ms: u64) {
-        // Skip equal times, or each call would lose the elapsed fraction of a millisecond.
-        if self.last.is_none() || ms > self.time_ms(now) {
-            self.last = Some((now, ms));
-        }
-    }
-
-    /// Moves the clock gradually toward the leader's wall clock.
-    pub fn slew_toward(&mut self, now: Instant, wall_ms: u64) {
-        let Some((at, _)) = self.last else { return };
-        let time_ms = self.time_ms(now);
-        let elapsed_ms = millis(now.saturating_duration_since(at));
-        let gain = wall_ms.saturating_sub(time_ms).min(elapsed_ms / CATCH_UP_DIVISOR);
-        if gain > 0 {
-            self.last = Some((now, time_ms + gain));
-        } else if wall_ms <= time_ms {
-            // Time during which the clocks agreed must not count toward a later step.
-            self.last = Some((at + Duration::from_millis(elapsed_ms), time_ms));
-        }
-    }
-
-    /// The current log time, or 0 before the clock is first set.
+    /// The log time, or 0 while there is none.
     pub fn time_ms(&self, now: Instant) -> u64 {
-        self.last.map_or(0, |(at, ms)| ms.saturating_add(millis(now.saturating_duration_since(at))))
+        self.time.map_or(0, |time| time.time_ms(now)).max(self.record_ms)
     }
-}
 
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
+    /// The offsets of a serving leader.
+    pub fn offsets(&self) -> &ClockOffsets {
+        &self.offsets
+    }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    pub fn is_floating(&self) -> bool {
+        self.stage == Stage::Floating
+    }
 
-    #[test]
-    fn log_clock_advances_and_never_goes_backwards() {
-        let began = Instant::now();
-        let mut clock = LogClock::new(began, 1_000);
-        let after = |micros| began + Duration::from_micros(micros);
-        clock.advance_to(after(0), 90_000);
-        for micros in (0..=10_000).step_by(100) {
-            clock.advance_to(after(micros), 5_000 + micros / 1_000);
-            clock.advance_to(after(micros), 90_000 + micros / 1_000);
-            assert_eq!(clock.time_ms(after(micros)), 90_000 + micros / 1_000, "after {micros} µs");
+    /// Takes note of the records so far. A follower also goes back to its leader's time, because a
+    /// lead would age the newest messages once it is elected.
+    pub fn observe(&mut self, now: Instant, machine: &Queue, agreed: Option<Timeline>) {
+        let (record_ms, committed) = (machine.time_ms(), machine.clock_offsets().current());
+        if record_ms != self.record_ms && self.stage == Stage::Following {
+            self.time = (record_ms > 0).then(|| Timeline::new(now, record_ms));
         }
-        clock.advance_to(after(11_000), 100_000);
-        assert_eq!(clock.time_ms(after(12_000)), 100_001);
-    }
-
-    /// A follower's wall clock steps a year ahead, and then it is elected. A jump would evict every
-    /// producer, so that their retries would be stored twice (G7).
-    #[test]
-    fn first_term_ignores_a_wall_clock_step_made_while_following() {
-        const YEAR: u64 = 365 * 24 * 3_600_000;
-        let (began, elected) = (Instant::now(), Duration::from_secs(5));
-        let first_time = |opened_ms, wall_ms| {
-            let mut clock = LogClock::new(began, opened_ms);
-            clock.advance_to(began, 1_000);
-            clock.start_leading(began + elected, wall_ms);
-            clock.time_ms(began + elected)
-        };
-        assert_eq!(first_time(60_000, 65_000), 65_000, "the idle time before the start counts");
-        assert_eq!(first_time(60_000, 65_000 + YEAR), 65_000);
-        assert_eq!(first_time(60_000 + YEAR, 65_000), 65_000, "a corrected clock is believed");
-    }
-
-    /// A jump would deliver scheduled messages an hour early (G15).
-    #[test]
-    fn wall_clock_step_after_a_long_steady_time_is_followed_gradually() {
-        const HOUR: u64 = 3_600_000;
-        let began = Instant::now();
-        let mut clock = LogClock::new(began, 1_000);
-        let after = |ms| began + Duration::from_millis(ms);
-        clock.start_leading(after(0), 1_000);
-        clock.slew_toward(after(20 * HOUR), 1_000 + 20 * HOUR);
-        clock.slew_toward(after(20 * HOUR + 160), 1_160 + 21 * HOUR);
-        assert_eq!(clock.time_ms(after(20 * HOUR + 160)), 1_170 + 20 * HOUR);
-    }
-
-    /// The wall clock is corrected by an hour. A jump at the start of the next term would expire an
-    /// hour of messages at once.
-    #[test]
-    fn wall_clock_step_is_followed_gradually_across_leader_terms() {
-        const HOUR: u64 = 3_600_000;
-        let began = Instant::now();
-        let mut clock = LogClock::new(began, 1_000);
-        let after = |ms| began + Duration::from_millis(ms);
-        clock.start_leading(after(0), 1_000);
-        for minute in 1..=60 {
-            let at = after(minute * 60_000);
-            let before = clock.time_ms(at);
-            clock.slew_toward(at, 1_000 + HOUR + minute * 60_000);
-            assert_eq!(clock.time_ms(at) - before, 60_000 / CATCH_UP_DIVISOR);
+        if committed != self.committed || self.reference.is_none() {
+            self.reference = agreed;
         }
-        let before = clock.time_ms(after(HOUR));
-        clock.start_leading(after(HOUR), 1_000 + 2 * HOUR);
-        assert_eq!(clock.time_ms(after(HOUR)), before);
-        clock.slew_toward(after(100 * HOUR), 1_000 + 101 * HOUR);
-        assert_eq!(
-            clock.time_ms(after(100 * HOUR)),
-            1_000 + 101 * HOUR,
-            "the log clock should not overtake the wall clock"
-        );
+        (self.record_ms, self.committed) = (record_ms, committed);
+    }
+
+    /// Called when a leader has applied its whole log.
+    pub fn start_serving(&mut self, machine: &Queue) {
+        (self.stage, self.offsets) = (Stage::Floating, machine.clock_offsets().clone());
+    }
+
+    pub fn stop_serving(&mut self) {
+        (self.stage, self.unlogged) = (Stage::Following, None);
+    }
+
+    /// Makes a serving leader's log time and offset add up to the `agreed` time.
+    pub fn synchronize(&mut self, now: Instant, agreed: Timeline) {
+        let current = self.offsets.current();
+        match self.stage {
+            Stage::Following => return,
+            Stage::Floating if !current.is_provisional => self.add_downtime(now, agreed),
+            Stage::Floating | Stage::Fixed => {}
+        }
+        self.stage = Stage::Fixed;
+        let error_ms = agreed.minus(current.offset_ms).ms_ahead_of(self.timeline(now));
+        if current.is_provisional || error_ms.abs() > CORRECTION_MS_MIN {
+            self.set_offset(now, agreed, false);
+        }
+    }
+
+    /// Gives up the downtime, and shows the times of this broker's `own` clock until there is a
+    /// cluster time.
+    pub fn fix_provisionally(&mut self, now: Instant, own: Timeline) {
+        let time = *self.time.get_or_insert(own);
+        // A clock that is behind the log must not make time seeks skip the earlier messages.
+        let agreed = self.offsets.history().filter(|one| !one.is_provisional).last();
+        let own = own.later(time.minus(agreed.unwrap_or_default().offset_ms.saturating_neg()));
+        self.stage = Stage::Fixed;
+        self.set_offset(now, own, true);
+    }
+
+    /// The offset that the log still lacks.
+    pub fn unlogged(&mut self) -> &mut Option<ClockOffset> {
+        &mut self.unlogged
+    }
+
+    /// Moves the clock to `time`, if that is later.
+    pub fn advance_to(&mut self, time: Timeline) {
+        self.time = Some(self.time.map_or(time, |own| own.later(time)));
+    }
+
+    fn add_downtime(&mut self, now: Instant, agreed: Timeline) {
+        // A step that this replica saw is no downtime, even if no leader has logged it.
+        let before_step = self.reference.filter(|was| agreed.ms_ahead_of(*was) > SAME_TIME_MS_MAX);
+        let agreed = before_step.unwrap_or(agreed);
+        // Clocks that were set back may be right again, so take the offset that adds the least.
+        let possible_ms = agreed.ms_ahead_of(self.timeline(now)) + SAME_TIME_MS_MAX;
+        let earlier = self.offsets.history().map(|one| one.offset_ms);
+        let earlier = earlier.filter(|offset_ms| *offset_ms <= possible_ms);
+        self.advance_to(agreed.minus(earlier.fold(self.offsets.current().offset_ms, i64::max)));
+    }
+
+    fn set_offset(&mut self, now: Instant, wall: Timeline, is_provisional: bool) {
+        // The offset must not apply to the last record.
+        self.advance_to(Timeline::new(now, self.record_ms.saturating_add(1)));
+        // Round up, so that no timestamp is earlier than the publish.
+        let offset_ms = wall.ms_ahead_of(self.timeline(now)) + 1;
+        let offset = ClockOffset { from_ms: self.time_ms(now), offset_ms, is_provisional };
+        self.offsets.apply(offset);
+        self.unlogged = Some(offset);
+    }
+
+    fn timeline(&self, now: Instant) -> Timeline {
+        self.time.unwrap_or_else(|| Timeline::new(now, 0))
     }
 }

@@ -72,7 +72,7 @@ impl ReplicatedLog {
             heard_committed: replica.known_committed(),
             enqueued: counts.enqueued,
             counted: self.machine.applied() >= log.end,
-            last_message_ms: (time > 0).then_some(time),
+            last_message_ms: (time > 0).then(|| self.clock_offsets().timestamp_ms(time)),
             others: others.collect(),
             epoch_start: log.epochs.starts().last().map(|(_, start)| *start),
             enqueued_below: None,

@@ -149,7 +149,6 @@ impl ReplicatedLog {
         log_in_burst!(ctx.log_bursts.became_leader, ctx.now, queue = %self.definition.name, queue.id = %self.id, %epoch, "this broker leads the queue");
         std::mem::take(&mut self.trigger).count(&ctx.environment.metrics);
         ctx.environment.metrics.queues_led.add(1);
-        self.clock.start_leading(ctx.now, ctx.time_ms);
         self.term = Some(Box::new(Term {
             epoch,
             since: ctx.now,
@@ -176,8 +175,12 @@ impl ReplicatedLog {
         }
     }
 
-    /// Starts serving if that is planned and the log is applied. Returns whether it started.
+    /// Starts serving if that is planned, the log is applied and the wait for the cluster time is
+    /// over. Returns whether it started.
     pub fn begin_serving(&mut self, ctx: &mut ShardContext) -> bool {
+        if !ctx.clock.is_ready() {
+            return false;
+        }
         let applied = self.machine.applied();
         let Some(term) = &mut self.term else { return false };
         let Some((deliver_from, _)) = term.serve_at.take_if(|(_, end)| applied >= *end) else {
@@ -188,6 +191,9 @@ impl ReplicatedLog {
         };
         (term.serving, term.deliver_from) = (true, deliver_from);
         term.waits.forget_earlier_purges();
+        self.observe_time(ctx);
+        self.clock.start_serving(&self.machine);
+        self.synchronize_clock(ctx);
         true
     }
 
@@ -203,6 +209,7 @@ impl ReplicatedLog {
         ctx.environment.metrics.queues_led.subtract(1);
         ctx.environment.metrics.leaderships_ended.increment();
         self.machine.stop_leading();
+        self.clock.stop_serving();
         if let Some(traces) = &ctx.environment.traces {
             term.traced.abort(traces, &self.definition);
         }

@@ -7,12 +7,13 @@ use std::time::Instant;
 use bellwether_protocol::ids::{BrokerLife, Offset};
 
 use super::ReplicatedLog;
+use crate::cluster_time::Timeline;
 use crate::shard::lease::LeaseGrants;
 
 impl ReplicatedLog {
     /// Moves the log clock `ms` past the last record.
     pub fn skip_time(&mut self, ms: u64) {
-        self.clock.advance_to(Instant::now(), self.machine.time_ms() + ms);
+        self.clock.advance_to(Timeline::new(Instant::now(), self.machine.time_ms() + ms));
     }
 
     pub fn set_commit_recorded_at(&mut self, at: Instant) {

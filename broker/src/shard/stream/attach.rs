@@ -147,7 +147,7 @@ impl Attach {
             StreamPosition::First => return Ok(Some(first)),
             StreamPosition::Last => return Ok(Some(Offset(end.0.saturating_sub(1)).max(first))),
             StreamPosition::Offset(at) => return Ok(Some(Offset(at.min(POSITION_MAX)).max(first))),
-            StreamPosition::Time(time_ms) => time_ms,
+            StreamPosition::Time(unix_ms) => log.clock_offsets().log_time_ms(unix_ms),
             StreamPosition::Ago(ms) => log.next_time(ctx).saturating_sub(ms),
             _ => return Ok(Some(end)),
         };

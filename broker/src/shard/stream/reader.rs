@@ -255,7 +255,8 @@ impl Reader {
         let (mut runs, mut credit) = (Vec::new(), self.credit(ctx));
         for batch in batches {
             let range = OffsetRange::new(from.max(batch.base()), batch.end());
-            let slice = BatchSlicer::new(batch).slice(range, false, 0).map_err(Fault)?;
+            let mut slicer = BatchSlicer::new(batch, log.clock_offsets());
+            let slice = slicer.slice(range, false, 0).map_err(Fault)?;
             let Some(run) = slice.filter(|_| credit > 0) else { break };
             let passed =
                 self.select(DeliveredRun { first: self.next, ..run }, &mut credit, &mut runs);

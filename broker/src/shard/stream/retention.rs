@@ -35,6 +35,8 @@ pub(super) struct Retention {
     expired_below: Offset,
     seek: Option<Seek>,
     age_check_at: Option<Instant>,
+    /// The same in log time, which comes sooner if the log clock adds downtime meanwhile.
+    age_check_ms: u64,
     size_check_at: Option<Instant>,
     /// The stored bytes of the retained messages below the log offset `counted_to`. The journal's
     /// live bytes are only an estimate, which can be too high after a compaction.
@@ -93,16 +95,19 @@ impl Retention {
 
     fn check_age(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
         let Some(age_ms) = log.definition().behavior.max_age_ms else { return Ok(()) };
-        if self.age_check_at.is_some_and(|at| ctx.now < at) {
+        let now_ms = log.next_time(ctx);
+        if self.age_check_at.is_some_and(|at| ctx.now < at) && now_ms < self.age_check_ms {
             return Ok(());
         }
-        let limit_ms = log.next_time(ctx).saturating_sub(age_ms);
+        let limit_ms = now_ms.saturating_sub(age_ms);
         let seek = self.seek.get_or_insert_with(|| Seek::near_start(log, limit_ms));
         let purpose = |ticket| ReadPurpose::Transfer { ticket };
         let Some(below) = seek.advance(log, ctx, purpose)? else { return Ok(()) };
         let left_ms = seek.found_ms().map_or(age_ms, |found_ms| found_ms.saturating_sub(limit_ms));
         let slack_ms = (age_ms / 1_000).clamp(AGE_SLACK_MS_MIN, AGE_SLACK_MS_MAX);
-        let wait = Duration::from_millis(left_ms.min(AGE_INTERVAL_MS_MAX) + slack_ms);
+        let wait_ms = left_ms.min(AGE_INTERVAL_MS_MAX) + slack_ms;
+        let wait = Duration::from_millis(wait_ms);
+        self.age_check_ms = now_ms.saturating_add(wait_ms);
         (self.expired_below, self.seek, self.age_check_at) = (below, None, Some(ctx.now + wait));
         Ok(())
     }

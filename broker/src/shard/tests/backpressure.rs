@@ -102,6 +102,7 @@ async fn publishes_are_rejected_when_a_follower_needed_for_min_isr_is_full() {
             brokers: brokers.into(),
             keyed_records: false,
             consumer_records: false,
+            clock_records: Some(false),
         })));
         let (producer, end) = (Arc::new(OutcomeRecorder::default()), world.end());
         world.publishes_for(&producer, 1);

@@ -208,6 +208,7 @@ async fn nothing_is_dead_lettered_while_a_live_broker_lacks_the_feature_level() 
             brokers,
             keyed_records: false,
             consumer_records: false,
+            clock_records: Some(false),
         }))
     };
     world.shard.handle_input(brokers(FEATURE_LEVEL_LIMITS));

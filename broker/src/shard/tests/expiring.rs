@@ -104,7 +104,7 @@ async fn forward_wall_clock_step_expires_nothing() {
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
     world.takes(&[Some(60_000)]).await.unwrap();
-    world.clock.0.store(3_600_000, Relaxed);
+    world.agrees(3_600_000);
     world.takes(&[Some(60_000)]).await.unwrap();
     world.shard.turn(Instant::now(), WakeReason::Tick, [], []);
     assert!(!world.shard.queues[&QUEUE].log().machine().has_expired());
@@ -126,6 +126,7 @@ async fn ttl_is_rejected_while_a_live_broker_lacks_the_feature_level() {
         brokers,
         keyed_records: false,
         consumer_records: false,
+        clock_records: Some(false),
     })));
     let refused = world.takes(&[None, Some(5)]).await.unwrap_err();
     assert_eq!((refused.code, refused.outcome), (ErrorCode::NotAllowed, Outcome::NotDone));

@@ -65,7 +65,12 @@ impl World {
     async fn leading(keyed_records: bool) -> World {
         let mut world = leader(QueueLimits::default()).await;
         let brokers = vec![crate::metadata::test_support::record(incarnation(1))];
-        let live = Arc::new(LiveBrokers { brokers, keyed_records, consumer_records: false });
+        let live = Arc::new(LiveBrokers {
+            brokers,
+            keyed_records,
+            consumer_records: false,
+            clock_records: Some(false),
+        });
         world.shard.handle_input(ShardInput::Brokers(live));
         world
     }

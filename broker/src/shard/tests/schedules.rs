@@ -37,7 +37,7 @@ async fn ask(world: &mut World, request: BacklogRequest) -> Result<BacklogRespon
     answer.await.unwrap().map_err(|error| error.code)
 }
 
-async fn list(world: &mut World) -> ScheduledPage {
+pub(super) async fn list(world: &mut World) -> ScheduledPage {
     let request =
         BacklogRequest::ListScheduled { queue: "q".parse().unwrap(), after: None, limit: 100 };
     let Ok(BacklogResponse::Scheduled(page)) = ask(world, request).await else { panic!("no page") };

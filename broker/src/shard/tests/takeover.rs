@@ -122,7 +122,12 @@ impl Served {
 
 fn live(brokers: &[u32]) -> ShardInput {
     let brokers = brokers.iter().map(|broker| record(incarnation(*broker))).collect();
-    let live = LiveBrokers { brokers, keyed_records: true, consumer_records: true };
+    let live = LiveBrokers {
+        brokers,
+        keyed_records: true,
+        consumer_records: true,
+        clock_records: Some(false),
+    };
     ShardInput::Brokers(Arc::new(live))
 }
 

@@ -134,8 +134,8 @@ mod tests {
     fn due_time_keeps_its_distance_when_the_log_clock_differs_from_the_wall_clock() {
         // The log clock is ahead.
         assert_eq!(times(Schedule::At(3_600), None, 2_000).0, Some(11_601));
-        // The log clock is behind, and gains 100 ms during the delay.
-        assert_eq!(times(Schedule::After(1_600), None, 50_000).0, Some(11_701));
+        // The log clock is behind.
+        assert_eq!(times(Schedule::After(1_600), None, 50_000).0, Some(11_601));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_coordinator::records::{FEATURE_LEVEL_DEAD_LETTERS, QueueDefinition};
 use bellwether_journal::ReadResult;
-use bellwether_log::{Batch, Record, RemovalReason, TransferRun};
+use bellwether_log::{Batch, Record, RemovalReason, Transfer, TransferRun};
 use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
 use bellwether_protocol::names::ExchangeName;
 use bellwether_queue::merged;
@@ -185,10 +185,11 @@ impl DeadLetters {
         let (first, batches) = (transfer.first, std::mem::take(&mut self.read));
         let bytes = batches.iter().map(|batch| batch.bytes().len() as u64).sum();
         let memory = MemoryCharge::new(&ctx.environment.metrics, Pool::DeadLetters, bytes);
+        let time_ms = log.clock_offsets().timestamp_ms(transfer.time_ms);
         let letters = TransferRequest {
             source,
             epoch: log.term().epoch(),
-            transfer: transfer.clone(),
+            transfer: Transfer { time_ms, ..transfer.clone() },
             batches,
             memory,
         };

@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use crate::shard::context::ShardContext;
 use crate::shard::feature_level::broker_below_feature_level;
-use crate::shard::log::{Arrival, CATCH_UP_DIVISOR, ReplicatedLog, Waiter};
+use crate::shard::log::{Arrival, ReplicatedLog, Waiter};
 use crate::shard::request::{Reply, send_reply};
 
 /// How far a client's clock may be ahead when it asks for the latest possible due time.
@@ -66,10 +66,8 @@ pub(super) fn due_time(
         Some(delay_ms) => delay_ms,
         None => headers.and_then(|all| delay_ms(&find_header(all, DELAY_HEADER)?)).unwrap_or(0),
     };
-    // A log clock that is behind the wall clock runs fast until it has caught up.
-    let gain_ms = wall_ms.saturating_sub(time_ms).min(delay_ms.div_ceil(CATCH_UP_DIVISOR));
     // Add 1 ms, because both clocks are truncated.
-    Some(time_ms.saturating_add(delay_ms).saturating_add(gain_ms + 1))
+    Some(time_ms.saturating_add(delay_ms).saturating_add(1))
 }
 
 /// Refuses messages whose due times or groups are invalid, or cannot be stored or replicated.
@@ -119,12 +117,18 @@ pub(super) fn list(
     after: Option<ScheduledMessage>,
     limit: u32,
 ) -> BacklogResponse {
-    let machine = log.machine();
+    let (machine, offset_ms) = (log.machine(), log.clock_offsets().current().offset_ms);
+    let shifted = |message: ScheduledMessage, ms| ScheduledMessage {
+        due_ms: message.due_ms.saturating_add_signed(ms),
+        ..message
+    };
+    let after = after.map(|after| shifted(after, offset_ms.saturating_neg()));
+    let messages = machine.list_scheduled(after, limit.min(BACKLOG_ENTRIES_MAX) as usize);
     BacklogResponse::Scheduled(ScheduledPage {
         queue: log.id(),
         end: machine.applied(),
         total: machine.scheduled(),
-        messages: machine.list_scheduled(after, limit.min(BACKLOG_ENTRIES_MAX) as usize),
+        messages: messages.into_iter().map(|message| shifted(message, offset_ms)).collect(),
     })
 }
 

@@ -293,7 +293,7 @@ metrics! {
     Gauge replicas_awaiting_space "bellwether_replicas_awaiting_space" "Replicas on this broker that have stopped replicating until its disk has space for them.";
     Gauge disk_full "bellwether_disk_full" "1 while publishes are refused because free space is below disk-free-min. Queues of class vital accept publishes down to half of it.";
     Gauge clock_skewed "bellwether_clock_skewed" "1 while this broker's wall clock is more than 1 s from the cluster time, which its queues use instead.";
-    Gauge clock_skew "bellwether_clock_skew_milliseconds" "How far this broker's wall clock is ahead of or behind the cluster time while it is skewed, and otherwise 0.";
+    Seconds clock_skew "bellwether_clock_skew_seconds" "How far this broker's wall clock is ahead of or behind the cluster time while it is skewed, and otherwise 0.";
     Gauge clock_disputed "bellwether_clock_disputed" "1 while the clocks that this broker can compare disagree, and no majority of the brokers shares a time.";
     Gauge coordinator_connected "bellwether_coordinator_connected" "1 while the coordinator session is connected.";
     Seconds coordinator_session_timeout "bellwether_coordinator_session_timeout_seconds" "The session timeout granted by the coordinator.";

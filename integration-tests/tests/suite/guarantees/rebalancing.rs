@@ -101,7 +101,7 @@ async fn new_broker_gets_its_share_and_retired_broker_is_emptied_under_load() {
     assert!(output.contains("The cluster is healthy") && !output.contains("NOT LIVE"), "{output}");
     assert!(is_even(&operator.status().await, replicas));
     let output = operator.run_cli(&retire[..3]).await.expect_success();
-    assert!(output.contains("is already retired"), "{output}");
+    assert!(output.contains("is retired: nothing is left"), "{output}");
 
     for broker in [2, 3, four] {
         // The moved replicas must keep the queue available.

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bellwether_sim::Outcome;
 use bellwether_sim::counts::Counts;
 use bellwether_sim::mode::Mode;
+use bellwether_sim::wall_clocks;
 use bellwether_sim::workload::{self, Workload};
 use clap::{Parser, ValueEnum};
 
@@ -34,6 +35,10 @@ struct Arguments {
     /// skipped.
     #[arg(long, requires = "whole", conflicts_with = "schedules_and_groups")]
     streams: bool,
+    /// Run only the seeds whose histories have wrong wall clocks. Seeds below 1,000,000,000 have
+    /// none, and are skipped.
+    #[arg(long, requires = "whole")]
+    clocks: bool,
     /// Simulate queue deletions instead: tombstones, with disks that are swapped, restored and
     /// lost.
     #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover"])]
@@ -75,9 +80,11 @@ impl Arguments {
             }
             _ => (0, |_| true),
         };
-        let first = first.max(lowest);
+        let clocks = self.clocks;
+        let first = first.max(if clocks { wall_clocks::FIRST_SEED } else { lowest });
         let seeds = (first..u64::MAX)
             .filter(move |seed| is_wanted(Workload::of(*seed)))
+            .filter(move |seed| !clocks || wall_clocks::is_used(*seed))
             .take(self.histories.map_or(usize::MAX, |histories| histories as usize));
         println!("simulating from seed {first} on");
         seeds.take_while(move |_| begun.elapsed() < limit)

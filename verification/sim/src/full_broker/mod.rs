@@ -14,6 +14,7 @@
 //! - On a full disk, appends use up the reserve and then wait. A process always starts with free
 //!   space.
 //! - Some histories use scheduled messages and groups, or a stream: see [`crate::workload`].
+//! - Some histories have wrong wall clocks: see [`crate::wall_clocks`].
 //! - A bit flip makes a read report corruption, so the first read finds it, not the startup.
 //!
 //! After a restart, the broker must still hold every batch that its journal reported durable. The
@@ -73,6 +74,9 @@ fn world_of(seed: u64, keep_trace: bool) -> World {
     world.checker.groups.is_grouped = world.numbers.workload.has_groups();
     if world.numbers.workload.is_stream {
         world.use_stream();
+    }
+    if crate::wall_clocks::is_used(seed) {
+        world.use_wall_clocks();
     }
     world
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use bellwether_broker::cluster_time::Timeline;
 use bellwether_broker::shard::browse::{BrowseReply, BrowseResult};
 use bellwether_broker::shard::ports::{ClockAndIds, FetchGuard, PeerLinks, RelayPort, SendOutcome};
 use bellwether_broker::shard::{BackgroundIo, ReadPurpose};
@@ -23,15 +24,18 @@ const OUTBOX_APPENDS_MAX: u32 = 8;
 /// Simulated time and fresh store ids.
 pub(super) struct SimClockAndIds {
     now: Mutex<Instant>,
-    /// When the wall clock showed 0.
-    began: Instant,
+    wall: Mutex<Timeline>,
     next_store: AtomicU64,
 }
 
 impl SimClockAndIds {
-    pub fn new(began: Instant, now: Instant, stores: u128) -> SimClockAndIds {
+    pub fn new(now: Instant, stores: u128) -> SimClockAndIds {
         let next_store = AtomicU64::new(u64::try_from(stores).unwrap_or(u64::MAX));
-        SimClockAndIds { now: Mutex::new(now), began, next_store }
+        SimClockAndIds { now: Mutex::new(now), wall: Mutex::new(Timeline::new(now, 0)), next_store }
+    }
+
+    pub fn set_wall(&self, wall: Timeline) {
+        *locked(&self.wall) = wall;
     }
 
     pub fn set(&self, now: Instant) {
@@ -45,7 +49,7 @@ impl ClockAndIds for SimClockAndIds {
     }
 
     fn time_ms(&self) -> u64 {
-        self.now().saturating_duration_since(self.began).as_millis() as u64
+        locked(&self.wall).time_ms(self.now())
     }
 
     fn new_store(&self) -> StoreId {

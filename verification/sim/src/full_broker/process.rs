@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
+use bellwether_broker::cluster_time::{ClusterTime, Timeline};
 use bellwether_broker::http::Health;
 use bellwether_broker::shard::input::{
     ForceLeaderRequest, Leases, LiveBrokers, PeerEvent, QueueUpdate, ShardInput,
@@ -54,6 +55,9 @@ pub struct FullBroker {
     turn_is_asked: bool,
     pub(super) asked: Arc<Requests>,
     clock: Arc<SimClockAndIds>,
+    pub(crate) cluster_time: Arc<ClusterTime>,
+    /// Whether the metadata format allows `Clock` records.
+    pub(crate) clock_records: bool,
     pub(super) leases: Arc<Leases>,
     /// By broker and side.
     pub(super) links: BTreeMap<(BrokerId, u8), Link>,
@@ -72,6 +76,7 @@ pub struct FullBroker {
     gone: BTreeSet<BrokerLife>,
     /// Incarnations whose records report a stalled or full disk.
     unready: BTreeSet<BrokerLife>,
+    slow: Vec<BrokerLife>,
     pub(super) reported: Reported,
     pub(super) disk_monitor: DiskMonitor,
     /// The store id of the log that the shadow disk mirrors.
@@ -89,7 +94,7 @@ impl FullBroker {
     /// store ids. `installed` means that a snapshot may have replaced the log when the last process
     /// died.
     pub(crate) fn start(
-        (wall_origin, now): (Instant, Instant),
+        now: Instant,
         (broker, workload): (BrokerId, &Workload),
         timing: Timing,
         store: Store,
@@ -98,7 +103,8 @@ impl FullBroker {
         installed: bool,
     ) -> FullBroker {
         let (queue, asked) = (workload.queue(), Arc::new(Requests::default()));
-        let clock = Arc::new(SimClockAndIds::new(wall_origin, now, stores));
+        let clock = Arc::new(SimClockAndIds::new(now, stores));
+        let cluster_time = Arc::new(ClusterTime::new(now));
         let (logs, recovered, journal) = store.open(broker, now, Arc::clone(&asked));
         let metrics = Arc::new(Metrics::default());
         let leases = Arc::new(Leases::new(Arc::clone(&metrics)));
@@ -107,6 +113,7 @@ impl FullBroker {
             timing,
             started: now,
             clock_and_ids: clock.clone(),
+            cluster_time: cluster_time.clone(),
             peers: Arc::new(SimPeers(Arc::clone(&asked))),
             dead_letters: Arc::new(bellwether_broker::shard::dead_letter_port::NullDeadLetterPort),
             relays: Arc::new(SimRelays(Arc::clone(&asked))),
@@ -133,6 +140,8 @@ impl FullBroker {
             turn_is_asked: false,
             asked,
             clock,
+            cluster_time,
+            clock_records: false,
             leases,
             links: BTreeMap::new(),
             lease_grant: timing.lease_grant,
@@ -146,6 +155,7 @@ impl FullBroker {
             named: BTreeSet::new(),
             gone: BTreeSet::new(),
             unready: BTreeSet::new(),
+            slow: Vec::new(),
             reported: Reported::default(),
             disk_monitor: DiskMonitor::begin(now),
             shadowed: known_corrupt.or(store_was),
@@ -175,6 +185,12 @@ impl FullBroker {
         // The histories of lower seeds, which the tests pin, hold every publish.
         let quiet_publishes = if seed < FIRST_STREAM_SEED { 0 } else { 20 };
         self.shard.set_wave_threshold(WaveThreshold { publishes, queues: 1, quiet_publishes });
+    }
+
+    /// Tells the broker what its wall clock shows.
+    pub(crate) fn read_wall_clock(&self, now: Instant, unix_time: Duration) {
+        self.clock.set_wall(Timeline::new(now, unix_time.as_millis() as u64));
+        self.cluster_time.observe_own(unix_time, now, now);
     }
 
     /// Crashes the process. Returns its store, and whether it was installing a snapshot.
@@ -409,17 +425,35 @@ impl FullBroker {
         }
     }
 
+    /// Sets the brokers whose records call them slow.
+    pub(crate) fn set_slow_brokers(&mut self, slow: &[BrokerLife]) {
+        if self.slow != slow {
+            self.slow = slow.to_vec();
+            self.brokers_changed();
+        }
+    }
+
     fn brokers_changed(&mut self) {
-        let known: BTreeSet<_> =
-            self.named.iter().chain(&self.incarnation).chain(&self.unready).copied().collect();
+        let known: BTreeSet<_> = self
+            .named
+            .iter()
+            .chain(&self.incarnation)
+            .chain(&self.unready)
+            .chain(&self.slow)
+            .copied()
+            .collect();
         let live = known.difference(&self.gone);
         let brokers = live
-            .map(|incarnation| record_of(*incarnation, self.unready.contains(incarnation)))
+            .map(|incarnation| BrokerRecord {
+                slow: self.slow.contains(incarnation).then(String::new),
+                ..record_of(*incarnation, self.unready.contains(incarnation))
+            })
             .collect();
         self.mailbox.push_back(ShardInput::Brokers(Arc::new(LiveBrokers {
             brokers,
             keyed_records: self.workload.has_groups(),
             consumer_records: true,
+            clock_records: Some(self.clock_records),
         })));
     }
 

@@ -4,3 +4,4 @@ mod deletion;
 mod determinism;
 mod full_broker;
 mod histories;
+mod wall_clocks;

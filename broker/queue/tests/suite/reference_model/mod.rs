@@ -372,7 +372,10 @@ impl World {
                     }
                 }
             }
-            Record::Consumers(_) | Record::Release { .. } | Record::Cursors(_) => {}
+            Record::Consumers(_)
+            | Record::Release { .. }
+            | Record::Cursors(_)
+            | Record::Clock(_) => {}
             Record::Trim { below } => gone.extend(self.messages.keys().filter(|at| **at < below.0)),
             Record::CompleteTransfer { reroute } => {
                 for (offset, (_, transferring)) in &mut self.dead {

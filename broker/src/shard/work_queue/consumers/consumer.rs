@@ -6,6 +6,7 @@ use bellwether_log::Batch;
 use bellwether_protocol::client::DeliveredRun;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_queue::ClockOffsets;
 
 use super::pull::Pulls;
 use super::revocations::Revocations;
@@ -168,12 +169,13 @@ impl Consumer {
     pub fn slice_pending(
         &mut self,
         batches: &[Batch],
+        clock: &ClockOffsets,
         low_memory: bool,
     ) -> Result<Vec<DeliveredRun>, String> {
         let mut runs: Vec<DeliveredRun> = Vec::with_capacity(batches.len());
         let mut behind = Offset(0);
         for batch in batches {
-            let mut slicer = BatchSlicer::new(batch);
+            let mut slicer = BatchSlicer::new(batch, clock);
             let mut left = if low_memory { low_memory_message_count(batch) } else { u64::MAX };
             while let Some(next) =
                 self.pending.front_mut().filter(|next| next.range.first >= behind)

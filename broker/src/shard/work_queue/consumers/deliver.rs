@@ -172,7 +172,9 @@ impl Consumers {
     ) -> Result<(), Fault> {
         let Some(consumer) = self.attached.get_mut(&key) else { return Ok(()) };
         let Some(&Delivery { range: next, .. }) = consumer.pending.front() else { return Ok(()) };
-        let runs = consumer.slice_pending(batches, is_outbox_memory_full(ctx)).map_err(Fault)?;
+        let runs = consumer
+            .slice_pending(batches, log.clock_offsets(), is_outbox_memory_full(ctx))
+            .map_err(Fault)?;
         if runs.is_empty() {
             let why =
                 format!("unsettled messages {next:?} are not at their indexed position in the log");
