@@ -4,12 +4,10 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{Epoch, OffsetRange};
+use bellwether_protocol::ids::OffsetRange;
 
-use crate::leader::{LeaderState, expect_ascending};
+use crate::ranges::merged;
 use crate::timer_index::TimerIndex;
-use crate::{Guard, Queue, merged};
 
 /// Deadlines are rounded up to 1/32 of the ack timeout, so they are never early and at most one
 /// step late. This keeps the number of distinct deadlines small, however many messages a consumer
@@ -65,6 +63,36 @@ impl AckTimeouts {
         }
     }
 
+    pub fn add_consumer(&mut self, key: u64, timeout_ms: u64) {
+        self.consumers.insert(key, ConsumerTimeouts { timeout_ms, due: TimerIndex::default() });
+    }
+
+    pub fn start(&mut self, key: u64, run: OffsetRange, now_ms: u64) {
+        self.update(key, |timed| timed.set(run, now_ms, timed.timeout_ms));
+    }
+
+    pub fn pause(&mut self, key: u64, ranges: &[OffsetRange]) {
+        self.update(key, |timed| {
+            ranges.iter().for_each(|range| timed.due.replace(*range, |_| true, NEVER));
+        });
+    }
+
+    /// Restarts the paused timers among `ranges`.
+    pub fn restart(&mut self, key: u64, ranges: &[OffsetRange], now_ms: u64) {
+        self.update(key, |timed| {
+            let at = timed.due_at(now_ms, timed.timeout_ms);
+            ranges.iter().for_each(|range| timed.due.replace(*range, |at| at == NEVER, at));
+        });
+    }
+
+    pub fn extend(&mut self, key: u64, ranges: &[OffsetRange], now_ms: u64, for_ms: u64) {
+        self.update(key, |timed| ranges.iter().for_each(|range| timed.set(*range, now_ms, for_ms)));
+    }
+
+    pub fn next_deadline(&self) -> Option<u64> {
+        self.order.first().map(|(at, _)| *at).filter(|at| *at < NEVER)
+    }
+
     /// Cancels the timers of messages that the consumer has settled or no longer holds.
     pub fn cancel(&mut self, key: u64, ranges: &[OffsetRange]) {
         if !self.consumers.is_empty() {
@@ -78,114 +106,10 @@ impl AckTimeouts {
     }
 
     /// Takes the next consumer whose deadline has passed, with its timed-out messages.
-    fn next_overdue(&mut self, now_ms: u64) -> Option<(u64, Vec<OffsetRange>)> {
+    pub fn next_overdue(&mut self, now_ms: u64) -> Option<(u64, Vec<OffsetRange>)> {
         let (_, key) = self.order.first().copied().filter(|(at, _)| *at <= now_ms)?;
         let mut late = Vec::new();
         self.update(key, |timed| late.extend(std::iter::from_fn(|| timed.due.pop(now_ms))));
         Some((key, merged(late)))
-    }
-}
-
-impl LeaderState {
-    /// Revokes timed-out messages from their consumers and marks them pending.
-    fn revoke_timed_out(&mut self, now_ms: u64) -> Vec<(u64, Vec<OffsetRange>)> {
-        let mut taken = Vec::new();
-        while let Some((key, late)) = self.ack_timeouts.next_overdue(now_ms) {
-            let runs = self.revoke(key, &late);
-            for run in &runs {
-                self.pending.insert(*run);
-            }
-            self.demote(key);
-            taken.push((key, runs));
-        }
-        taken
-    }
-}
-
-impl Queue {
-    /// Gives this consumer `timeout_ms` to settle each message, counted from
-    /// [`Queue::start_ack_timer`].
-    pub fn set_ack_timeout(&mut self, key: u64, timeout_ms: u64) {
-        if let Some(serving) = &mut self.serving {
-            let timed = ConsumerTimeouts { timeout_ms, due: TimerIndex::default() };
-            serving.ack_timeouts.consumers.insert(key, timed);
-        }
-    }
-
-    /// Starts the ack timer for a run that was delivered to the consumer that holds it.
-    pub fn start_ack_timer(&mut self, key: u64, run: OffsetRange, now_ms: u64) {
-        if let Some(serving) = &mut self.serving {
-            serving.ack_timeouts.update(key, |timed| timed.set(run, now_ms, timed.timeout_ms));
-        }
-    }
-
-    /// Pauses the timers of messages whose settle arrived in time but is processed later.
-    pub fn pause_ack_timer(&mut self, key: u64, ranges: &[OffsetRange]) {
-        if let Some(serving) = &mut self.serving {
-            serving.ack_timeouts.update(key, |timed| {
-                ranges.iter().for_each(|range| timed.due.replace(*range, |_| true, NEVER));
-            });
-        }
-    }
-
-    /// Restarts the paused timers of the messages that the consumer still holds, after its settle
-    /// was processed or refused.
-    pub fn restart_ack_timer(&mut self, key: u64, ranges: &[OffsetRange], now_ms: u64) {
-        if let Some(serving) = &mut self.serving {
-            serving.ack_timeouts.update(key, |timed| {
-                let at = timed.due_at(now_ms, timed.timeout_ms);
-                ranges.iter().for_each(|range| timed.due.replace(*range, |at| at == NEVER, at));
-            });
-        }
-    }
-
-    /// Moves the ack deadline of held messages to `for_ms` from now, for all of `ranges` or none.
-    ///
-    /// # Errors
-    /// Not done: `Stale` if the messages were delivered in another epoch or are no longer held.
-    pub fn extend_ack_timeout(
-        &mut self,
-        key: u64,
-        epoch: Epoch,
-        ranges: &[OffsetRange],
-        now_ms: u64,
-        for_ms: u64,
-    ) -> Result<(), ErrorBody> {
-        expect_ascending(ranges)?;
-        let serving = self.serving.as_mut().filter(|serving| serving.epoch == epoch);
-        let Some(serving) = serving.filter(|serving| serving.holds(key, ranges)) else {
-            let text = "this consumer no longer holds all of these messages: they were settled, or requeued after the ack timeout; no time was added";
-            return Err(ErrorBody::not_done(ErrorCode::Stale, text));
-        };
-        serving.ack_timeouts.update(key, |timed| {
-            ranges.iter().for_each(|range| timed.set(*range, now_ms, for_ms));
-        });
-        Ok(())
-    }
-
-    /// Revokes and returns the timed-out messages, by consumer. The caller must requeue them at
-    /// once: see [`Queue::requeue`]. A single active consumer that timed out gives way to a waiting
-    /// one.
-    #[must_use]
-    pub fn revoke_timed_out(&mut self, now_ms: u64) -> Vec<(u64, Vec<OffsetRange>)> {
-        let Some(serving) = &mut self.serving else { return Vec::new() };
-        let taken = serving.revoke_timed_out(now_ms);
-        if !taken.is_empty() {
-            self.guards.held(Guard::OverdueTakenBack);
-        }
-        taken
-    }
-
-    /// Whether another consumer is the single active consumer.
-    #[must_use]
-    pub fn is_standby(&self, key: u64) -> bool {
-        self.serving.as_ref().and_then(LeaderState::single_active).is_some_and(|one| one != key)
-    }
-
-    /// The earliest ack deadline, if any.
-    #[must_use]
-    pub fn next_ack_deadline(&self) -> Option<u64> {
-        let serving = self.serving.as_ref()?;
-        serving.ack_timeouts.order.first().map(|(at, _)| *at).filter(|at| *at < NEVER)
     }
 }

@@ -6,7 +6,6 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Seq;
 use bellwether_protocol::names::ProducerName;
 
-use crate::leader::LeaderState;
 use crate::{Guard, Queue};
 
 /// The leader's decision about a publish.
@@ -104,7 +103,7 @@ impl Queue {
     #[must_use]
     pub fn last_sequence(&self, producer: &ProducerName) -> Option<Seq> {
         let appended =
-            self.serving.as_ref().and_then(|s: &LeaderState| s.last_appended_seq(producer));
+            self.serving.as_ref().and_then(|serving| serving.tail.last_appended_seq(producer));
         self.state.producers.last_seq(producer).max(appended)
     }
 }

@@ -1,20 +1,15 @@
-//! Message expiry (TTL) on the leader: stops delivering messages whose deadline has passed, and
-//! builds the record that removes or dead-letters them. A message held by a consumer expires only
-//! when it is requeued.
+//! Message expiry (TTL) on the leader: finds the messages whose deadline has passed, and keeps them
+//! until their removal. A message held by a consumer expires only when it is requeued.
 //!
 //! An *immediate* message has a TTL of 0: its deadline equals the time of its record. It is offered
 //! to the consumers once, when it is committed, and expires after that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_log::{Enqueue, Record, RemovalReason};
-use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::ids::OffsetRange;
 
 use crate::expiry_index::{Chunk, ExpiryIndex, chunks};
-use crate::leader::LeaderState;
 use crate::offset_set::OffsetSet;
-use crate::state::State;
-use crate::{Guard, Guards};
 
 /// Maximum ranges in one removal record: 65,536, which take 1 MiB. The rest go into the next
 /// record.
@@ -64,7 +59,7 @@ impl Expiry {
     }
 
     /// Splits `range` into the runs that hold no immediate message.
-    fn without_immediate(&self, range: OffsetRange) -> OffsetSet {
+    pub fn without_immediate(&self, range: OffsetRange) -> OffsetSet {
         let mut rest = OffsetSet::default();
         rest.insert(range);
         rest.without(&self.immediate)
@@ -93,7 +88,7 @@ impl Expiry {
     }
 
     /// Advances the clock and returns the newly expired runs, up to the limit for one turn.
-    fn advance(&mut self, now_ms: u64, deadlines: &ExpiryIndex) -> Vec<OffsetRange> {
+    pub fn advance(&mut self, now_ms: u64, deadlines: &ExpiryIndex) -> Vec<OffsetRange> {
         self.now_ms = self.now_ms.max(now_ms);
         let mut passed = Vec::new();
         while passed.len() < EXPIRE_RUNS_MAX {
@@ -122,7 +117,7 @@ impl Expiry {
 
     /// Schedules a deadline of messages added to a chunk. Returns `true` if it has already passed
     /// and [`Expiry::advance`] will not find them.
-    fn add(&mut self, chunk: Chunk, at: u64) -> bool {
+    pub fn add(&mut self, chunk: Chunk, at: u64) -> bool {
         if at > self.now_ms {
             self.schedule(chunk, at);
             return false;
@@ -131,7 +126,7 @@ impl Expiry {
     }
 
     /// Stops tracking messages that were removed for any reason.
-    fn remove(&mut self, run: OffsetRange, deadlines: &ExpiryIndex) {
+    pub fn remove(&mut self, run: OffsetRange, deadlines: &ExpiryIndex) {
         if run.count() == 0 || self.next.is_empty() && self.expired_in_flight.is_empty() {
             return;
         }
@@ -141,133 +136,41 @@ impl Expiry {
             self.unschedule(chunk);
         }
     }
-}
 
-impl LeaderState {
-    /// Expires the messages whose deadline is at or before `now_ms`, and makes due retries ready.
-    /// Nothing is delivered while an expiry backlog remains.
-    pub fn advance_time(&mut self, now_ms: u64, state: &State, guards: &mut Guards) {
-        for range in self.expiry.advance(now_ms, &state.deadlines) {
-            if !self.expiry.has_immediate() {
-                self.expire(range, state, guards);
-                continue;
-            }
-            for run in self.expiry.without_immediate(range).iter() {
-                self.expire(run, state, guards);
-            }
-        }
-        for run in self.delayed.take_due(now_ms) {
-            self.make_ready(run, state);
-            guards.held(Guard::TriedAgainLater);
-        }
-    }
-
-    /// Expires the immediate messages. Those that a consumer took expire if they are requeued.
-    pub fn expire_immediate(&mut self, state: &State, guards: &mut Guards) {
-        for run in std::mem::take(&mut self.expiry.immediate).iter() {
-            self.expire(run, state, guards);
-        }
-    }
-
-    /// Expires the messages in `range`.
-    fn expire(&mut self, range: OffsetRange, state: &State, guards: &mut Guards) {
-        self.advance_cursor(range.end, state);
-        for run in state.unsettled.runs(range) {
-            self.expiry.expired_in_flight.insert(run);
-        }
-        let due = self.expiry.due();
-        self.expire_waiting(range, state);
-        if self.expiry.due() > due {
-            guards.held(Guard::ExpiredNotDelivered);
-        }
-        if self.expiry.expired_in_flight.runs(range).next().is_some() {
-            guards.held(Guard::ExpiresWhenItComesBack);
-        }
-    }
-
-    /// Queues for removal the expired messages in `range` that are waiting.
-    fn expire_waiting(&mut self, range: OffsetRange, state: &State) {
-        let waits = |run| self.waiting_runs(run);
-        let expired: Vec<_> = self.expiry.expired_in_flight.runs(range).flat_map(waits).collect();
-        for run in expired {
-            self.expiry.expired_in_flight.remove(run);
-            self.remove_waiting(run);
-            self.length.mark_not_ready(run, state);
-            self.expiry.due.insert(run);
-        }
-    }
-
-    /// Queues for removal the messages in `run` that expired while a consumer held them.
-    pub fn expire_requeued(&mut self, run: OffsetRange, state: &State) {
-        if !self.expiry.expired_in_flight.is_empty() {
-            self.expire_waiting(run, state);
-        }
-    }
-
-    /// Schedules the expiry of newly committed messages, whose deadline may already have passed.
-    pub fn schedule_expiry(
-        &mut self,
-        base: Offset,
-        enqueue: &Enqueue,
-        state: &State,
-        guards: &mut Guards,
-    ) {
-        for (range, mark) in enqueue.attribute_runs(base) {
-            let Some(at) = mark.expires_ms else { continue };
-            if at == enqueue.time_ms {
-                self.expiry.immediate.insert(range);
-                continue;
-            }
-            for chunk in state.deadlines.chunks_of(range) {
-                if self.expiry.add(chunk, at) {
-                    self.expire(chunk.intersect(range), state, guards);
-                }
-            }
-        }
-    }
-
-    /// Cancels the expiry of removed messages.
-    pub fn cancel_expiry(&mut self, gone: &[OffsetRange], state: &State) {
-        for run in gone {
-            self.expiry.remove(*run, &state.deadlines);
-        }
-    }
-
-    /// Leaves the expired messages below `below` to a purge. Returns their number.
-    pub fn purge_expired(&mut self, below: Offset) -> u64 {
-        self.expiry.due.remove(OffsetRange::new(Offset(0), below))
-    }
-
-    /// Handles the append of the record that removes these expired messages. Returns their number.
-    pub fn on_expiry_appended(&mut self, ranges: &[OffsetRange]) -> u64 {
-        // A delay queue passes its scheduled messages on as expired ones.
-        let remove =
-            |range: &OffsetRange| self.expiry.due.remove(*range) + self.schedule.remove(*range);
-        ranges.iter().map(remove).sum()
-    }
-
-    pub fn remove_expired(&self) -> Option<Record> {
-        let ranges: Vec<_> = self.expiry.due.iter().take(REMOVE_RANGES_MAX).collect();
-        (!ranges.is_empty()).then(|| self.removal_record(RemovalReason::Expired, ranges))
-    }
-
-    /// The time of the next expiry or retry.
     pub fn next_deadline(&self) -> Option<u64> {
-        let expires = self.expiry.order.first().map(|(at, _)| *at);
-        expires.into_iter().chain(self.delayed.next_due()).min()
+        self.order.first().map(|(at, _)| *at)
     }
 
-    /// Revokes the expired part of a run that was dispatched to the consumer, and returns it.
-    pub fn revoke_expired(&mut self, key: u64, run: OffsetRange) -> Vec<OffsetRange> {
-        if self.expiry.expired_in_flight.is_empty() {
-            return Vec::new();
-        }
-        let late: Vec<_> = self.expiry.expired_in_flight.runs(run).collect();
-        let expired = self.revoke(key, &late);
-        for run in &expired {
-            self.expiry.expired_in_flight.remove(*run);
-            self.expiry.due.insert(*run);
-        }
-        expired
+    pub fn add_immediate(&mut self, range: OffsetRange) {
+        self.immediate.insert(range);
+    }
+
+    pub fn take_immediate(&mut self) -> OffsetSet {
+        std::mem::take(&mut self.immediate)
+    }
+
+    /// Marks messages as expired. They count as in flight until [`Expiry::make_due`].
+    pub fn mark_expired(&mut self, run: OffsetRange) {
+        self.expired_in_flight.insert(run);
+    }
+
+    pub fn expired_in_flight(&self) -> &OffsetSet {
+        &self.expired_in_flight
+    }
+
+    /// Queues expired messages for removal.
+    pub fn make_due(&mut self, run: OffsetRange) {
+        self.expired_in_flight.remove(run);
+        self.due.insert(run);
+    }
+
+    /// The messages for the next removal record.
+    pub fn next_removal(&self) -> Vec<OffsetRange> {
+        self.due.iter().take(REMOVE_RANGES_MAX).collect()
+    }
+
+    /// Leaves the due messages in `range` to an appended record. Returns their number.
+    pub fn remove_due(&mut self, range: OffsetRange) -> u64 {
+        self.due.remove(range)
     }
 }

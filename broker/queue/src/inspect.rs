@@ -26,13 +26,14 @@ impl Queue {
     #[must_use]
     pub fn consumer_state(&self, key: u64) -> Option<ConsumerState> {
         let serving = self.serving.as_ref()?;
-        let consumer = serving.consumers.get(&key)?;
-        let is_behind_another = serving.single_active().is_some_and(|active| active != key);
+        let consumer = serving.consumers().get(key)?;
+        let is_behind_another = serving.dispatcher.is_standby(key);
+        let terms = consumer.terms();
         Some(ConsumerState {
-            held: consumer.held.len(),
-            prefetch: consumer.prefetch,
-            priority: consumer.priority,
-            waits: is_behind_another && !consumer.passive && !consumer.excluded,
+            held: consumer.held().len(),
+            prefetch: terms.prefetch,
+            priority: terms.priority,
+            waits: is_behind_another && !terms.passive && !terms.excluded,
         })
     }
 }

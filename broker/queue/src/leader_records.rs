@@ -3,42 +3,38 @@
 
 use bellwether_log::{DelayedRun, Record, RemovalReason};
 use bellwether_protocol::error::BrokenInvariant;
-use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
+use bellwether_protocol::ids::{Offset, OffsetRange};
 
-use crate::Guards;
+use crate::guard::Guards;
 use crate::leader::LeaderState;
 use crate::state::State;
 
 impl LeaderState {
     /// Handles a record that is appended but not yet committed.
     pub fn appended(&mut self, base: Offset, record: &Record, state: &State) {
-        self.log_end = base.plus(u64::from(record.count()));
+        self.tail.extend_to(base.plus(u64::from(record.count())));
         match record {
             Record::Enqueue(enqueue) => {
-                self.time_ms = self.time_ms.max(enqueue.time_ms);
+                self.tail.on_appended(enqueue);
                 self.length.on_appended(enqueue);
-                if let Some(mark) = &enqueue.producer {
-                    let last = Seq(mark.first.0 + u64::from(enqueue.messages.count()) - 1);
-                    self.appended.insert(mark.name.clone(), last);
-                }
             }
-            Record::EpochStart { time_ms, .. } => self.time_ms = self.time_ms.max(*time_ms),
-            Record::Clock(offset) => self.time_ms = self.time_ms.max(offset.from_ms),
+            Record::EpochStart { time_ms, .. } => self.tail.advance_time(*time_ms),
+            Record::Clock(offset) => self.tail.advance_time(offset.from_ms),
             // Stop delivering the ready messages below `below`. Otherwise a consumer could receive
             // a message whose removal was confirmed to another client.
             Record::Purge { below, .. } => {
-                let passed = OffsetRange::new(self.cursor, *below);
+                let passed = OffsetRange::new(self.waiting.cursor(), *below);
                 let all = OffsetRange::new(Offset(0), *below);
                 if !state.sizes.is_empty() {
-                    let purged = self.waiting_runs(all).chain(state.unsettled.runs(passed));
+                    let purged = self.waiting.runs(all).chain(state.unsettled.runs(passed));
                     for run in purged.collect::<Vec<_>>() {
                         self.length.mark_not_ready(run, state);
                     }
                 }
-                self.purging += self.remove_waiting(all) + self.schedule.remove(all);
+                self.purging += self.waiting.remove(all) + self.schedule.remove(all);
                 self.purging += state.unsettled.count_in(passed);
                 self.purging += self.purge_expired(*below);
-                self.cursor = self.cursor.max(*below);
+                self.waiting.skip_to(*below);
             }
             Record::Remove { why, ranges } | Record::DeadLetter { why, ranges } => match why {
                 RemovalReason::Expired => self.purging += self.on_expiry_appended(ranges),
@@ -49,9 +45,7 @@ impl LeaderState {
             Record::Transfer(_) | Record::CompleteTransfer { .. } => {
                 self.uncommitted_transfers += 1
             }
-            Record::Requeue { ranges } => {
-                ranges.iter().for_each(|range| self.returning.insert(*range, &state.priorities));
-            }
+            Record::Requeue { ranges } => self.waiting.on_requeue_appended(ranges, state),
             Record::Release { ranges } => self.schedule.on_release_appended(ranges),
             Record::Consumers(consumers) => self.consumer_log.on_appended(consumers),
             // These became pending when the request arrived.
@@ -89,15 +83,10 @@ impl LeaderState {
             Record::Release { ranges } => self.commit_release(ranges, state),
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),
             Record::Enqueue(enqueue) => {
-                if let Some(mark) = &enqueue.producer
-                    && self.appended.get(&mark.name).copied()
-                        <= state.producers.last_seq(&mark.name)
-                {
-                    self.appended.remove(&mark.name);
-                }
+                self.tail.on_committed(enqueue, state);
                 self.length.on_committed(enqueue);
                 self.schedule_expiry(base, enqueue, state, guards);
-                if self.delivers_out_of_order(state) {
+                if self.waiting.delivers_out_of_order(state) {
                     self.advance_cursor(state.applied, state);
                 }
             }
@@ -124,7 +113,7 @@ impl LeaderState {
             }
             Record::Requeue { ranges } => {
                 for range in ranges {
-                    self.returning.remove(*range);
+                    self.waiting.on_requeue_committed(*range);
                     self.commit_requeue(base, *range, None, state)?;
                 }
             }
@@ -158,8 +147,7 @@ impl LeaderState {
         gone: &[OffsetRange],
     ) -> Result<(), BrokenInvariant> {
         for run in gone {
-            self.handing_over.remove(*run);
-            if self.pending.remove(*run) != run.count() {
+            if self.dispatcher.end_flight(*run) != run.count() {
                 return Err(broken(base, "a settle removed messages that were not pending", *run));
             }
         }
@@ -169,8 +157,9 @@ impl LeaderState {
     /// Makes the moved messages in `back` ready again, because their target queue no longer exists.
     fn requeue_failed_moves(&mut self, back: &[OffsetRange], state: &State) {
         for run in back.iter().flat_map(|range| state.unsettled.runs(*range)) {
-            let below = OffsetRange::new(run.first, run.end.min(self.cursor.max(run.first)));
-            self.make_ready(below, state);
+            let below =
+                OffsetRange::new(run.first, run.end.min(self.waiting.cursor().max(run.first)));
+            self.waiting.make_ready(below, state);
         }
     }
 
@@ -183,17 +172,16 @@ impl LeaderState {
         state: &State,
     ) -> Result<(), BrokenInvariant> {
         for run in state.unsettled.runs(range) {
-            if self.pending.remove(run) != run.count() {
+            if self.dispatcher.end_flight(run) != run.count() {
                 return Err(broken(base, "a requeue named messages that were not pending", run));
             }
             match until_ms {
-                None => self.make_ready(run, state),
-                Some(until_ms) => self.delayed.add(run, until_ms),
+                None => self.waiting.make_ready(run, state),
+                Some(until_ms) => self.waiting.delay(run, until_ms),
             }
             self.length.mark_ready(run, state);
             self.expire_requeued(run, state);
         }
-        self.handing_over.remove(range);
         Ok(())
     }
 }

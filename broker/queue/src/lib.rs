@@ -12,33 +12,36 @@
 mod ack_timeout;
 mod browse;
 mod checkpoint;
-mod claims;
 mod clock_offsets;
 mod consumer_log;
 mod dead_letter_transfer;
 mod dead_letters;
 mod deduplication;
 mod delivery_window;
+mod dispatch;
 mod expiry;
 mod expiry_index;
+mod first_deliveries;
 mod groups;
 mod guard;
 mod index;
+mod index_rebuild;
 mod inspect;
 mod leader;
 mod leader_records;
 mod length_limit;
+mod log_tail;
 mod offset_set;
+mod options;
 mod priorities;
 mod producers;
 mod range_map;
-mod regulation;
+mod ranges;
 mod requeue_counts;
 mod requeued;
+mod retries;
 mod retry_delays;
-mod round_robin;
 mod schedule;
-mod single_active;
 mod sizes;
 mod state;
 mod stream;
@@ -48,13 +51,12 @@ mod waiting;
 use std::collections::{BTreeSet, VecDeque};
 
 use bellwether_log::{Record, RemovalReason};
-use bellwether_protocol::client::{QueueCounts, RequeueCause, RetryDelays};
+use bellwether_protocol::client::{QueueCounts, RequeueCause};
 use bellwether_protocol::error::{BrokenInvariant, ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 
 pub use browse::{BROWSE_RUNS_MAX, BrowsedRun};
 pub use checkpoint::{CHECKPOINT_VERSION, RestoreError, checkpoint_version};
-pub use claims::{CLAIM_RUNS_MAX, Claimed};
 pub use clock_offsets::ClockOffsets;
 pub use dead_letters::TRANSFER_MESSAGES_MAX;
 pub use deduplication::Admission;
@@ -62,71 +64,20 @@ pub use expiry::EXPIRE_RUNS_MAX;
 pub use groups::{GROUPED_MESSAGES_MAX, GROUPS_MAX};
 pub use guard::{Guard, Guards};
 pub use inspect::ConsumerState;
-pub use leader::{DISPATCH_MESSAGES_MAX, IN_FLIGHT_MAX};
+pub use leader::{CLAIM_RUNS_MAX, Claimed, DISPATCH_MESSAGES_MAX, IN_FLIGHT_MAX};
 pub use length_limit::{DEAD_LETTERS_MAX, LengthLimit};
 pub use offset_set::OffsetSet;
+pub use options::LeaderOptions;
 pub use producers::{PRODUCER_RETENTION_MS, PRODUCERS_MAX};
+pub use ranges::merged;
 pub use requeued::LOW_PRIORITY_MIN;
 pub use retry_delays::{DELAYS_MAX, LinearDelays};
 pub use schedule::SCHEDULED_MAX;
 
 use leader::LeaderState;
 use offset_set::ALL_OFFSETS;
-use retry_delays::Backoff;
+use retries::Retries;
 use state::State;
-
-/// The queue options that only the leader uses. Replicas reach the same state regardless of them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeaderOptions {
-    /// One consumer gets all messages, and the others wait for it to leave.
-    pub single_active_consumer: bool,
-    /// The single active consumer yields to one of higher priority once it holds nothing.
-    pub yields_to_priority: bool,
-    /// How many times a message may be requeued before it is removed as a poison message. 0:
-    /// unlimited.
-    pub delivery_limit: u32,
-    /// A message may not be requeued at all, whatever `delivery_limit` is.
-    pub forbids_requeue: bool,
-    /// The limit on ready messages.
-    pub length_limit: LengthLimit,
-    /// Whether removed messages are kept as dead letters until their target queues have stored
-    /// them.
-    pub dead_letters: bool,
-    /// The backoff for requeued messages. `None`: redeliver at once.
-    pub retries: Option<RetryDelays>,
-    /// Delays by the cause of a requeue. A cause that has one does not use `retries`.
-    pub linear_delays: LinearDelays,
-    /// The priorities from [`LOW_PRIORITY_MIN`] up rank below messages without a priority.
-    pub low_priorities: bool,
-    /// Each group has at most one message in flight, in offset order.
-    pub is_grouped: bool,
-    /// Scheduled messages become dead letters when they are due, instead of ready.
-    pub is_delay_queue: bool,
-}
-
-impl LeaderOptions {
-    /// All consumers are served, with no limits, dead-lettering or retry delays.
-    pub const DEFAULT: LeaderOptions = LeaderOptions {
-        single_active_consumer: false,
-        yields_to_priority: false,
-        delivery_limit: 0,
-        forbids_requeue: false,
-        length_limit: LengthLimit::UNLIMITED,
-        dead_letters: false,
-        retries: None,
-        linear_delays: LinearDelays::NONE,
-        low_priorities: false,
-        is_grouped: false,
-        is_delay_queue: false,
-    };
-
-    fn requeues_max(&self) -> Option<u32> {
-        match self.forbids_requeue {
-            true => Some(0),
-            false => Some(self.delivery_limit).filter(|limit| *limit > 0),
-        }
-    }
-}
 
 /// Maximum distinct expiry deadlines in a queue, not counting uncommitted publishes: 2 million.
 /// Each takes 16 bytes in memory, and space in every checkpoint, which must fit into one journal
@@ -211,7 +162,7 @@ impl Queue {
             heads
                 .iter()
                 .flat_map(OffsetSet::iter)
-                .for_each(|run| serving.unblock(run, &self.state));
+                .for_each(|run| serving.waiting.unblock(run, &self.state));
             serving.length.on_removed(bytes.saturating_sub(self.state.sizes.total()));
             serving.on_committed(base, record, &gone, &self.state, &mut self.guards)?;
         }
@@ -249,12 +200,9 @@ impl Queue {
     /// Applies changed options. Those that only a declaration can set keep their original values.
     pub fn set_options(&mut self, options: LeaderOptions) {
         if let Some(serving) = &mut self.serving {
-            serving.delivery_limit = options.requeues_max();
-            serving.linear_delays = options.linear_delays;
-            serving.yields_to_priority = options.yields_to_priority;
-            serving.review_active();
+            serving.dispatcher.set_options(options);
             serving.dead_letters = options.dead_letters;
-            serving.retries = options.retries;
+            serving.retries = Retries::new(options);
             serving.length.set_limit(options.length_limit);
         }
     }
@@ -282,7 +230,7 @@ impl Queue {
     /// lower.
     #[must_use]
     pub fn time_ms(&self) -> u64 {
-        self.serving.as_ref().map_or(self.state.time_ms, |serving| serving.time_ms)
+        self.serving.as_ref().map_or(self.state.time_ms, |serving| serving.tail.time_ms())
     }
 
     /// How the committed log's time relates to wall-clock time.
@@ -296,8 +244,8 @@ impl Queue {
     /// capacity.
     pub fn attach(&mut self, key: u64, prefetch: u32, priority: i16) {
         if let Some(serving) = &mut self.serving {
-            serving.attach(key, prefetch, priority);
-            if serving.single_active().is_some_and(|active| active != key) {
+            serving.dispatcher.attach(key, prefetch, priority);
+            if serving.dispatcher.is_standby(key) {
                 self.guards.held(Guard::SingleActive);
             }
         }
@@ -313,7 +261,7 @@ impl Queue {
         if ranges.is_empty() {
             return Vec::new();
         }
-        if serving.is_handing_over() {
+        if serving.dispatcher.is_standby(key) && serving.dispatcher.is_handing_over() {
             self.guards.held(Guard::HandedOverInOrder);
         }
         self.requeue(ranges, now_ms)
@@ -338,27 +286,12 @@ impl Queue {
         now_ms: u64,
     ) -> Vec<Record> {
         let Some(serving) = &self.serving else { return Vec::new() };
-        let (back, out) = match serving.delivery_limit {
-            None => (ranges, Vec::new()),
-            Some(limit) => self.state.requeue_counts.split_at(&ranges, limit),
-        };
+        let (back, out) = serving.retries.split(ranges, &self.state);
         if !out.is_empty() {
             self.guards.held(Guard::DeliveryLimit);
         }
-        let delays = serving.linear_delays.of(cause).or(serving.retries.map(Backoff::Exponential));
-        let delays = delays.filter(|_| self.state.delays.len() < DELAYS_MAX);
-        let back = (!back.is_empty()).then(|| match delays {
-            None => Record::Requeue { ranges: back },
-            Some(delays) => {
-                let runs = retry_delays::schedule_retries(
-                    &back,
-                    &self.state.requeue_counts,
-                    delays,
-                    now_ms,
-                );
-                Record::DelayedRequeue { runs }
-            }
-        });
+        let back =
+            (!back.is_empty()).then(|| serving.retries.record(cause, back, now_ms, &self.state));
         let out =
             (!out.is_empty()).then(|| serving.removal_record(RemovalReason::Undeliverable, out));
         back.into_iter().chain(out).collect()
@@ -368,28 +301,28 @@ impl Queue {
     /// never had a grant is limited only by its prefetch.
     pub fn grant(&mut self, key: u64, messages: u64) {
         if let Some(serving) = &mut self.serving {
-            serving.grant(key, messages);
+            serving.dispatcher.grant(key, messages);
         }
     }
 
     /// The unused part of a consumer's grant.
     #[must_use]
     pub fn granted(&self, key: u64) -> u64 {
-        self.serving.as_ref().map_or(0, |serving| serving.granted(key))
+        self.serving.as_ref().map_or(0, |serving| serving.consumers().granted(key))
     }
 
     /// Limits a newly attached consumer to the messages that it gets through [`Queue::acquire`].
     /// When it detaches, the ones it still holds return to their previous state.
     pub fn exclude_from_dispatch(&mut self, key: u64) {
         if let Some(serving) = &mut self.serving {
-            serving.exclude_from_dispatch(key);
+            serving.dispatcher.exclude(key);
         }
     }
 
     /// Stops deliveries to this consumer until [`Queue::resume`].
     pub fn pause(&mut self, key: u64) {
         if let Some(serving) = &mut self.serving {
-            serving.set_paused(key, true);
+            serving.dispatcher.set_paused(key, true);
             self.guards.held(Guard::PausedGetsNothing);
         }
     }
@@ -397,7 +330,7 @@ impl Queue {
     /// Resumes deliveries to this consumer.
     pub fn resume(&mut self, key: u64) {
         if let Some(serving) = &mut self.serving {
-            serving.set_paused(key, false);
+            serving.dispatcher.set_paused(key, false);
         }
     }
 
@@ -422,7 +355,8 @@ impl Queue {
             );
             return Err(ErrorBody::not_done(ErrorCode::Stale, message));
         };
-        serving.settle(key, ranges, &mut self.guards)?;
+        serving.dispatcher.settle(key, ranges, &mut self.guards)?;
+        serving.ack_timeouts.cancel(key, ranges);
         Ok(merged(ranges.to_vec()))
     }
 
@@ -438,7 +372,10 @@ impl Queue {
     /// other call on the queue.
     #[must_use]
     pub fn purge(&mut self) -> Record {
-        let held = self.serving.as_ref().map_or(Vec::new(), LeaderState::in_flight_ranges);
+        let held = self
+            .serving
+            .as_ref()
+            .map_or(Vec::new(), |serving| serving.consumers().in_flight_ranges());
         if !held.is_empty() {
             self.guards.held(Guard::PurgeSparesWhatIsOut);
         }
@@ -581,13 +518,13 @@ impl Queue {
     /// The messages that a consumer holds, in order.
     #[must_use]
     pub fn held_by(&self, key: u64) -> Vec<OffsetRange> {
-        self.serving.as_ref().map_or(Vec::new(), |serving| serving.held_by(key))
+        self.serving.as_ref().map_or(Vec::new(), |serving| serving.consumers().held_by(key))
     }
 
     /// Whether any consumer is attached.
     #[must_use]
     pub fn has_consumers(&self) -> bool {
-        self.serving.as_ref().is_some_and(|serving| serving.consumers() > 0)
+        self.serving.as_ref().is_some_and(|serving| serving.consumers().count() > 0)
     }
 
     /// The number of messages that a consumer with capacity would get.
@@ -613,7 +550,7 @@ impl Queue {
     /// Whether a requeue without a retry delay is appended but not committed.
     #[must_use]
     pub fn has_uncommitted_requeues(&self) -> bool {
-        self.serving.as_ref().is_some_and(|serving| !serving.returning.is_empty())
+        self.serving.as_ref().is_some_and(|serving| serving.waiting.has_returning())
     }
 
     /// Whether any committed message is neither settled nor removed.
@@ -651,9 +588,10 @@ impl Queue {
     pub fn counts(&self) -> QueueCounts {
         let State { enqueued, settled, purged, expired, undeliverable, dropped, applied, .. } =
             self.state;
-        let delivered = self.serving.as_ref().map_or(0, LeaderState::in_flight);
-        let delayed =
-            |serving: &LeaderState| serving.delayed.messages().len() + serving.schedule.len();
+        let delivered = self.serving.as_ref().map_or(0, |serving| serving.consumers().in_flight());
+        let delayed = |serving: &LeaderState| {
+            serving.waiting.delayed().messages().len() + serving.schedule.len()
+        };
         QueueCounts {
             enqueued,
             ready: self.state.unsettled.len() - delivered,
@@ -666,10 +604,16 @@ impl Queue {
             dropped,
             dead_lettered: self.state.dead_lettered,
             dead_letters_waiting: self.state.dead_letters.count,
-            consumers: self.serving.as_ref().map_or(0, |serving| serving.consumers() as u32),
+            consumers: self
+                .serving
+                .as_ref()
+                .map_or(0, |serving| serving.consumers().count() as u32),
             bytes: self.state.sizes.total(),
             high_watermark: applied,
-            log_end: self.serving.as_ref().map_or(applied, |serving| serving.log_end.max(applied)),
+            log_end: self
+                .serving
+                .as_ref()
+                .map_or(applied, |serving| serving.tail.end().max(applied)),
         }
     }
 
@@ -684,19 +628,4 @@ impl Queue {
     pub fn producers(&self) -> usize {
         self.state.producers.len()
     }
-}
-
-/// Merges `ranges` into the fewest ascending ranges. Used to combine the settles of one turn into
-/// one record.
-#[must_use]
-pub fn merged(mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
-    ranges.sort_unstable();
-    ranges.dedup_by(|next, kept| {
-        let touches = next.first <= kept.end;
-        if touches {
-            kept.end = kept.end.max(next.end);
-        }
-        touches
-    });
-    ranges
 }

@@ -3,8 +3,8 @@
 
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
-use crate::merged;
 use crate::range_map::RangeMap;
+use crate::ranges::merged;
 
 /// The requeue counts that are above zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,5 +1,5 @@
-//! The top-level modules of the broker and client crates import each other without a cycle, and so
-//! do the submodules of `metadata`.
+//! The top-level modules of the broker, queue and client crates import each other without a cycle,
+//! and so do the submodules of `metadata`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,7 +10,7 @@ type Imports = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
 fn top_level_modules_form_no_cycle() {
-    for source in ["src", "../client/src"] {
+    for source in ["src", "queue/src", "../client/src"] {
         let imports = imports_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join(source), "crate::");
         assert!(imports.values().flatten().count() > 20, "{source}: too few imports: {imports:?}");
         assert_eq!(in_cycles(imports), Imports::new(), "{source} has an import cycle");

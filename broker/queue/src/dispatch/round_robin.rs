@@ -10,12 +10,6 @@ pub(crate) struct Ticket {
     number: u64,
 }
 
-impl Ticket {
-    pub fn priority(self) -> i16 {
-        self.priority
-    }
-}
-
 /// The consumers that can be served, each listed once. A higher priority goes first. Within a
 /// priority, the lowest ticket is served next and then takes a new ticket.
 ///
@@ -31,11 +25,11 @@ impl RoundRobin {
         self.levels.is_empty()
     }
 
-    /// The next consumer's ticket and key, and the number of consumers with its priority.
-    pub fn first(&self) -> Option<(Ticket, u64, usize)> {
-        let (Reverse(priority), level) = self.levels.first_key_value()?;
-        let (&number, &key) = level.first_key_value()?;
-        Some((Ticket { priority: *priority, number }, key, level.len()))
+    /// The next consumer's key, and the number of consumers with its priority.
+    pub fn first(&self) -> Option<(u64, usize)> {
+        let (_, level) = self.levels.first_key_value()?;
+        let (_, &key) = level.first_key_value()?;
+        Some((key, level.len()))
     }
 
     /// Adds a consumer at the back of its priority level.

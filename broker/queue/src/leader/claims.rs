@@ -6,10 +6,12 @@ use bellwether_protocol::client::CLAIM_MESSAGES_MAX;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
-use crate::leader::{IN_FLIGHT_MAX, LeaderState, expect_ascending};
+use super::{IN_FLIGHT_MAX, LeaderState};
+use crate::Queue;
+use crate::guard::Guard;
 use crate::offset_set::OffsetSet;
+use crate::ranges::{expect_ascending, merged};
 use crate::state::State;
-use crate::{Guard, Queue, merged};
 
 /// Maximum held runs, and maximum settled runs, in the answer to a claim: 10,000, the same as in a
 /// settle. Messages beyond the limit are redelivered.
@@ -114,7 +116,7 @@ impl Queue {
         let mut ready = Vec::new();
         for range in ranges {
             let more = CLAIM_RUNS_MAX - ready.len();
-            let sets = serving.waiting_sets();
+            let sets = serving.waiting.sets();
             // Take up to `more` from each set, because all of the first runs may be in one set.
             let runs = merged(sets.flat_map(|set| set.runs(*range).take(more)).collect());
             ready.extend(runs.into_iter().take(more));
@@ -171,26 +173,23 @@ impl LeaderState {
             let more = CLAIM_RUNS_MAX - kept.len();
             // Include messages that wait for a retry: the claimant is already processing them.
             // Blocked ones may only seem so, until the index is rebuilt.
-            let came_back: Vec<_> = self.waiting_runs(range).take(more).collect();
+            let came_back: Vec<_> = self.waiting.runs(range).take(more).collect();
             let never_out = self.possibly_delivered(range, state, more - came_back.len());
             if let Some(last) = never_out.last() {
                 self.advance_cursor(last.end, state);
             }
             for run in came_back.into_iter().chain(never_out) {
-                let room = IN_FLIGHT_MAX.saturating_sub(self.in_flight());
+                let room = IN_FLIGHT_MAX.saturating_sub(self.consumers().in_flight());
                 let run = OffsetRange::new(run.first, run.end.min(run.first.plus(room)));
-                let Some(consumer) = self.consumers.get_mut(&key).filter(|_| run.count() > 0)
-                else {
+                if run.count() == 0 || !self.dispatcher.claim(key, run) {
                     continue;
-                };
-                self.held += consumer.held.insert(run);
-                self.remove_waiting(run);
+                }
+                self.waiting.remove(run);
                 self.length.mark_not_ready(run, state);
                 kept.push(run);
             }
         }
-        self.update_round_robin(key);
-        self.activate_holder(key);
+        self.dispatcher.finish_claim(key);
         kept
     }
 
@@ -203,7 +202,7 @@ impl LeaderState {
         state: &State,
         max: usize,
     ) -> Vec<OffsetRange> {
-        let first = range.first.max(self.cursor).min(range.end);
+        let first = range.first.max(self.waiting.cursor()).min(range.end);
         let before = state.unsettled.count_in(OffsetRange::new(Offset(0), first));
         let mut left = IN_FLIGHT_MAX.saturating_sub(before);
         let mut runs = Vec::new();

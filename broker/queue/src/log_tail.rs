@@ -1,0 +1,62 @@
+//! The tail of the leader's log: what the appended records add to the committed state.
+
+use std::collections::HashMap;
+
+use bellwether_log::Enqueue;
+use bellwether_protocol::ids::{Offset, Seq};
+use bellwether_protocol::names::ProducerName;
+
+use crate::state::State;
+
+#[derive(Debug)]
+pub(crate) struct LogTail {
+    /// The highest appended sequence number of each producer whose last enqueue is uncommitted, for
+    /// deduplication. Bounded by the caller's limit on uncommitted records.
+    appended: HashMap<ProducerName, Seq>,
+    time_ms: u64,
+    end: Offset,
+}
+
+impl LogTail {
+    pub fn new(state: &State) -> LogTail {
+        LogTail { appended: HashMap::new(), time_ms: state.time_ms, end: state.applied }
+    }
+
+    /// The log end offset.
+    pub fn end(&self) -> Offset {
+        self.end
+    }
+
+    /// The latest timestamp in any appended record.
+    pub fn time_ms(&self) -> u64 {
+        self.time_ms
+    }
+
+    pub fn last_appended_seq(&self, name: &ProducerName) -> Option<Seq> {
+        self.appended.get(name).copied()
+    }
+
+    pub fn extend_to(&mut self, end: Offset) {
+        self.end = end;
+    }
+
+    pub fn advance_time(&mut self, time_ms: u64) {
+        self.time_ms = self.time_ms.max(time_ms);
+    }
+
+    pub fn on_appended(&mut self, enqueue: &Enqueue) {
+        self.advance_time(enqueue.time_ms);
+        if let Some(mark) = &enqueue.producer {
+            let last = Seq(mark.first.0 + u64::from(enqueue.messages.count()) - 1);
+            self.appended.insert(mark.name.clone(), last);
+        }
+    }
+
+    pub fn on_committed(&mut self, enqueue: &Enqueue, state: &State) {
+        if let Some(mark) = &enqueue.producer
+            && self.appended.get(&mark.name).copied() <= state.producers.last_seq(&mark.name)
+        {
+            self.appended.remove(&mark.name);
+        }
+    }
+}
