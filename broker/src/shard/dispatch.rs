@@ -52,7 +52,9 @@ impl Shard {
                 self.request(queue, Request::Drained(consumer))
             }
             ShardInput::ConsumersAwaited { queue, epoch, broker, answered } => {
-                self.request(queue, Request::ConsumersAwaited { epoch, broker, answered });
+                self.with_queue(queue, |local, _| {
+                    local.log_mut().on_relay_answer(epoch, broker, answered);
+                });
             }
             ShardInput::TransferFinished { queue, carried } => {
                 self.request(queue, Request::TransferFinished(carried));

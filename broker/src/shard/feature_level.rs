@@ -18,3 +18,9 @@ pub(crate) fn broker_below_feature_level(
 ) -> Option<&BrokerRecord> {
     ctx.brokers.brokers.iter().find(|record| record.feature_level < feature_level)
 }
+
+/// Whether every broker, present or future, logs a stream's readers and reads cursors with gaps.
+/// Both belong to the feature level of `Clock` records.
+pub(crate) fn tracks_readers(ctx: &ShardContext) -> bool {
+    ctx.brokers.clock_records == Some(true)
+}

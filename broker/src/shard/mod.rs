@@ -61,6 +61,7 @@ pub(crate) use background_io::{IoHandles, TokioBackgroundIo};
 pub use context::Environment;
 pub use guard::{Guard, Guards};
 use input::ShardInput;
+pub(crate) use log::RELAY_WAIT_MAX;
 pub use log::browse;
 #[cfg(test)]
 pub(crate) use replicas::placeholder_definition;
@@ -68,7 +69,6 @@ use task::ShardTask;
 pub use turn::{Shard, WakeReason};
 pub use waves::WaveThreshold;
 pub(crate) use work_queue::is_used_flag_update;
-pub(crate) use work_queue::takeover::RELAY_WAIT_MAX;
 
 /// The capacity of a shard's mailbox, in batched inputs. A full mailbox makes senders wait, which
 /// withholds publish credit (backpressure).

@@ -84,6 +84,7 @@ impl LocalQueue {
     pub fn wants_ticks(&self) -> bool {
         self.log.replica().wants_ticks()
             || self.log.has_held_delete()
+            || self.log.is_taking_over()
             || self.service().is_some_and(|service| service.wants_ticks(&self.log))
     }
 
@@ -145,6 +146,9 @@ impl LocalQueue {
         self.serve(ctx, |service, log, ctx| {
             ctx.waves.committed(log.id(), log.machine().applied());
             service.process_waiting(log, ctx);
+            if let Some(end) = log.advance_takeover(ctx) {
+                service.on_takeover_ended(log, ctx, end);
+            }
             if let Some(request) = log.take_unblocked_delete(ctx.now) {
                 service.prepare_delete(log, ctx, request);
             }
@@ -327,6 +331,7 @@ impl LocalQueue {
         if let Some(service) = &mut self.service
             && self.log.begin_serving(ctx)
         {
+            self.log.begin_takeover(ctx, behavior_of(self.log.id()).takeover_rules);
             service.start_serving(&mut self.log, ctx);
         }
     }

@@ -218,7 +218,6 @@ impl ReplyQueue {
             | Request::AttachReader(..)
             | Request::Extend(_)
             | Request::Take(_)
-            | Request::ConsumersAwaited { .. }
             | Request::TransferFinished(_)
             | Request::Backlog(..)
             | Request::Purge(_) => request.refuse(no_replica_error),

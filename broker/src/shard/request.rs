@@ -3,7 +3,7 @@
 
 use bellwether_protocol::client::{BacklogRequest, BacklogResponse, Flow, RelayCounts};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerLife, Epoch, OffsetRange};
+use bellwether_protocol::ids::OffsetRange;
 use bellwether_protocol::stream::ReadTerms;
 use tokio::sync::oneshot;
 
@@ -42,11 +42,6 @@ pub(crate) enum Request {
     Extend(ConsumerExtend),
     Take(ConsumerTake),
     Drained(ConsumerKey),
-    ConsumersAwaited {
-        epoch: Epoch,
-        broker: BrokerLife,
-        answered: bool,
-    },
     TransferFinished(TransferResult),
     Purge(Reply<u64>),
     Backlog(Box<BacklogRequest>, Reply<BacklogResponse>),
@@ -70,7 +65,6 @@ impl Request {
             | Request::Settle(_)
             | Request::Pull { .. }
             | Request::Drained(_)
-            | Request::ConsumersAwaited { .. }
             | Request::TransferFinished(_) => {}
         }
     }

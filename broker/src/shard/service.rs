@@ -17,12 +17,16 @@ use bellwether_queue::ConsumerState;
 use super::background_io::ReadPurpose;
 use super::context::ShardContext;
 use super::input::ConsumerKey;
-use super::log::{DeleteRequest, Fault, PublishRules, ReplicatedLog, SettleId, UnknownSettle};
+use super::log::{
+    DeleteRequest, Fault, PublishRules, ReplicatedLog, SettleId, TakeoverEnd, TakeoverRules,
+    UnknownSettle,
+};
 use super::request::Request;
 
 /// How a kind of queue uses the log.
 pub(crate) struct KindBehavior {
     pub publish_rules: &'static dyn PublishRules,
+    pub takeover_rules: TakeoverRules,
     /// Creates the service for a term that has just begun.
     pub new_service: fn(&ReplicatedLog) -> Box<dyn Service>,
 }
@@ -43,6 +47,14 @@ pub(crate) trait Service: Any + Send {
 
     /// The inherited log is committed and applied.
     fn start_serving(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext);
+    /// The previous leader's consumers have returned or are gone (guarantee G13). Not called if there
+    /// were none to wait for.
+    fn on_takeover_ended(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        end: TakeoverEnd,
+    );
     /// A leadership move or a delete was abandoned, so the held requests can be processed.
     fn resume(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext);
     /// Appends what the successor of a planned handover needs.

@@ -22,6 +22,7 @@ mod reindex;
 mod snapshot;
 mod space;
 mod status;
+mod takeover;
 mod term;
 #[cfg(test)]
 mod test_hooks;
@@ -53,6 +54,8 @@ pub(super) use publish::{Arrival, PublishRules, retried_for_amqp};
 use snapshot::SnapshotFetch;
 use space::SpaceShortage;
 use status::ElectionTrigger;
+pub(crate) use takeover::RELAY_WAIT_MAX;
+pub(super) use takeover::{NATIVE_WAIT_MAX, Presence, TakeoverEnd, TakeoverRules};
 use term::Term;
 
 /// The reason why a replica must stop, because it would otherwise break a guarantee (G12).

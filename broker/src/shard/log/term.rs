@@ -1,7 +1,7 @@
 //! A leader term: the log's state from an election until the leadership ends.
 //!
 //! A term *leads* at once, *serves* once the inherited log is committed and applied, and *knows its
-//! consumers* once the service has ended its takeover (guarantee G13).
+//! consumers* once its takeover has ended (guarantee G13).
 
 use std::time::Instant;
 
@@ -13,6 +13,7 @@ use super::confirm::{CommitWaits, UnknownSettle};
 use super::delete::Deletion;
 use super::followers::Followers;
 use super::publish::HeldPublishes;
+use super::takeover::Takeover;
 use super::trace::TracedMessages;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
@@ -34,10 +35,10 @@ pub(crate) struct Term {
     /// serving.
     serve_at: Option<(Instant, Offset)>,
     deliver_from: Instant,
-    taking_over: bool,
     lease: Lease,
     /// The end of the last record that dead-letters messages.
     pub(super) dead_letters_end: Offset,
+    pub(super) takeover: Option<Takeover>,
     pub(super) waits: CommitWaits,
     pub(super) held_publishes: HeldPublishes,
     pub(super) followers: Followers,
@@ -104,18 +105,6 @@ impl ReplicatedLog {
         if self.is_isolated(ctx) { Err(self.isolated_error(ctx)) } else { Ok(()) }
     }
 
-    /// Whether the previous leader's consumers may still return.
-    pub fn is_taking_over(&self) -> bool {
-        self.term.as_ref().is_some_and(|term| term.taking_over)
-    }
-
-    /// Records that the service has started or ended its takeover.
-    pub fn set_taking_over(&mut self, taking_over: bool) {
-        if let Some(term) = &mut self.term {
-            term.taking_over = taking_over;
-        }
-    }
-
     /// Whether the leader serves, and its takeover is over.
     pub fn knows_consumers(&self) -> bool {
         self.is_serving() && !self.is_taking_over()
@@ -156,7 +145,7 @@ impl ReplicatedLog {
             serving: false,
             serve_at: None,
             deliver_from: ctx.now,
-            taking_over: false,
+            takeover: None,
             lease: Lease::default(),
             dead_letters_end: Offset(0),
             waits: CommitWaits::default(),

@@ -16,7 +16,7 @@ use super::service::Readers;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
 use crate::shard::input::{AttachConsumer, ConsumerKey};
-use crate::shard::log::{Fault, ReplicatedLog};
+use crate::shard::log::{Fault, Presence, ReplicatedLog};
 use crate::shard::relayed::{Relayed, not_relayed_error};
 use crate::shard::request::send_reply;
 
@@ -40,6 +40,18 @@ struct Attach {
 impl Attaches {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// These readers together with the attached ones.
+    pub fn presence(&self, readers: &Readers) -> Presence {
+        let waiting = || self.0.values().filter(|attach| attach.relayed.is_none());
+        let natives = waiting().count() + readers.values().filter(|one| !one.is_relayed()).count();
+        Presence {
+            natives,
+            returning: waiting().filter(|attach| attach.terms.progress.is_some()).count(),
+            has_relayed: natives < self.0.len() + readers.len(),
+            expects_more: false,
+        }
     }
 
     pub fn add(
@@ -99,7 +111,8 @@ impl Attaches {
     }
 
     /// Attaches the readers whose position is known. Until a deposed leader's lease has ended, that
-    /// leader could still send to a cursor's previous reader.
+    /// leader could still send to a cursor's previous reader. Readers do not compete for messages,
+    /// so none waits for the takeover.
     pub fn process(
         &mut self,
         log: &mut ReplicatedLog,
@@ -107,10 +120,18 @@ impl Attaches {
         readers: &mut Readers,
         cursors: &mut Cursors,
     ) -> Result<(), Fault> {
-        if self.is_empty() || !log.may_dispatch(ctx.now) || !log.may_append() {
+        if self.is_empty()
+            || !log.is_serving()
+            || ctx.now < log.term().deliver_from()
+            || !log.may_append()
+        {
             return Ok(());
         }
         for (key, mut attach) in std::mem::take(&mut self.0) {
+            if log.must_log_consumer_first(ctx.now, attach.relayed.is_some()) {
+                self.0.insert(key, attach);
+                continue;
+            }
             match attach.position(log, ctx, cursors)? {
                 Some(next) => attach.complete(log, ctx, readers, cursors, next),
                 None => _ = self.0.insert(key, attach),
@@ -201,12 +222,16 @@ impl Attach {
                 .is_some_and(|cursor| cursor.is_held && cursor.reader == Some(reader.id()));
             // Its previous attachment is still here if only the reader saw the connection break.
             let replaced = cursors.active(name).filter(|_| is_holder);
+            replaced.into_iter().for_each(|old| log.uncount_return(old));
             if let Some(old) = replaced.and_then(|old| readers.remove(&old)) {
                 old.sink()
                     .closed(ErrorBody::not_done(ErrorCode::Stale, "the reader has attached again"));
             }
         } else {
             reader.activate(reader.next(), Offset(0));
+        }
+        if self.relayed.is_none() && self.terms.progress.is_some() {
+            log.count_return(key);
         }
         readers.insert(key, reader);
         cursors.join(log, ctx, readers, key, is_holder);

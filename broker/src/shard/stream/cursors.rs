@@ -22,9 +22,6 @@ use crate::shard::log::{ReplicatedLog, Waiter};
 /// The least time between two records of progress.
 const STORE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a new leader waits for a cursor's active reader before it activates a standby.
-const RETURN_WAIT: Duration = Duration::from_secs(3);
-
 /// The cursors of one leader term, including changes that are not committed.
 #[derive(Default)]
 pub(super) struct Cursors {
@@ -36,8 +33,8 @@ pub(super) struct Cursors {
     store_at: Option<Instant>,
     /// The end of the last record.
     stored_end: Offset,
-    /// Until then, cursors that the previous leader's readers held stay theirs.
-    return_deadline: Option<Instant>,
+    /// Cursors that the previous leader's readers held stay theirs until the takeover ends (G13).
+    awaits_holders: bool,
 }
 
 struct Entry {
@@ -70,9 +67,8 @@ impl Cursors {
         let stored = log.machine().cursors();
         let all =
             stored.iter().map(|(name, cursor)| (name.clone(), Entry::new(*cursor, Some(*cursor))));
-        let is_any_held = stored.values().any(|cursor| cursor.is_held);
-        let return_deadline = is_any_held.then(|| log.term().deliver_from() + RETURN_WAIT);
-        Cursors { all: all.collect(), return_deadline, ..Cursors::default() }
+        let awaits_holders = stored.values().any(|cursor| cursor.is_held);
+        Cursors { all: all.collect(), awaits_holders, ..Cursors::default() }
     }
 
     pub fn get(&self, name: &CursorName) -> Option<Cursor> {
@@ -149,7 +145,7 @@ impl Cursors {
         if !log.is_serving() || !log.may_append() {
             return;
         }
-        if self.return_deadline.take_if(|deadline| ctx.now >= *deadline).is_some() {
+        if log.knows_consumers() && std::mem::take(&mut self.awaits_holders) {
             for (name, entry) in self.all.iter_mut().filter(|(_, entry)| entry.active.is_none()) {
                 entry.cursor.is_held = false;
                 self.changed.insert(name.clone());
@@ -204,7 +200,7 @@ impl Cursors {
     pub fn next_at(&self, log: &ReplicatedLog) -> Option<Instant> {
         let is_waiting = !self.changed.is_empty() && log.machine().applied() >= self.stored_end;
         let store_at = is_waiting.then(|| self.store_at.unwrap_or(log.term().since()));
-        store_at.into_iter().chain(self.return_deadline).min().filter(|_| log.may_append())
+        store_at.filter(|_| log.may_append())
     }
 
     /// Moves, creates or deletes a cursor for an operator. Returns whether it existed, and the log

@@ -16,12 +16,15 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::message::MessageBlock;
 
 use super::context::ShardContext;
+use super::feature_level::tracks_readers;
 use super::input::QueuePublish;
-use super::log::{Arrival, PublishRules, ReplicatedLog};
+use super::log::{Arrival, NATIVE_WAIT_MAX, PublishRules, ReplicatedLog, TakeoverRules};
 use super::service::KindBehavior;
 
 pub(super) static STREAM: KindBehavior = KindBehavior {
     publish_rules: &StreamRules,
+    // Under release 0.1.2, the log of a stream always says that it has no readers.
+    takeover_rules: TakeoverRules { trusts_log: tracks_readers, unlogged_wait: NATIVE_WAIT_MAX },
     new_service: |_| Box::new(service::Stream::default()),
 };
 

@@ -120,6 +120,10 @@ impl Reader {
         self.active_from.is_some()
     }
 
+    pub fn is_relayed(&self) -> bool {
+        self.relayed.is_some()
+    }
+
     pub fn is_cancelled(&self) -> bool {
         self.relayed.is_some_and(|relayed| relayed.is_passive())
     }

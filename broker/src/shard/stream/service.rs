@@ -19,9 +19,13 @@ use super::retention::Retention;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
 use crate::shard::input::ConsumerKey;
-use crate::shard::log::{DeleteRequest, Fault, ReplicatedLog, SettleId, UnknownSettle, Waiter};
+use crate::shard::log::{
+    DeleteRequest, Fault, ReplicatedLog, SettleId, TakeoverEnd, UnknownSettle, Waiter,
+};
 use crate::shard::request::{Reply, Request, send_reply};
 use crate::shard::service::{ConsumerSample, Service};
+
+const WHY_NO_PURGE: &str = "only its retention removes messages; lower that with `bellwether policy set --streams`, or delete the stream";
 
 /// The attached readers, including standbys.
 pub(super) type Readers = BTreeMap<ConsumerKey, Reader>;
@@ -43,6 +47,15 @@ impl Service for Stream {
         log.process_held_publishes(ctx);
     }
 
+    fn on_takeover_ended(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        _: TakeoverEnd,
+    ) {
+        self.resume(log, ctx);
+    }
+
     fn resume(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         log.process_held_publishes(ctx);
     }
@@ -50,6 +63,10 @@ impl Service for Stream {
     fn prepare_handover(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         if log.is_serving() && log.may_append() {
             self.cursors.store(log, ctx, &mut self.readers);
+            let attached = log.loggable_consumers(ctx, self.attaches.presence(&self.readers));
+            if let Some(record) = attached.and_then(|attached| log.machine().seal(attached)) {
+                log.append(ctx, &record);
+            }
         }
     }
 
@@ -99,23 +116,19 @@ impl Service for Stream {
                 self.attaches.remove(consumer);
                 self.cursors.leave(&self.readers, consumer);
                 self.readers.remove(&consumer);
+                log.uncount_return(consumer);
             }
             Request::Counts { reply, .. } => {
                 let (ready, consumers) = (log.machine().retained(), self.consumer_count());
-                send_reply(reply, log.check_leads(ctx).map(|()| RelayCounts { ready, consumers }));
+                let known = log.check_leads(ctx).and_then(|()| log.check_takeover_is_over());
+                send_reply(reply, known.map(|()| RelayCounts { ready, consumers }));
             }
             Request::Backlog(request, reply) => self.answer_operator(log, ctx, *request, reply),
-            Request::Purge(_) => request.refuse(|| {
-                unsupported(
-                    log,
-                    "only its retention removes messages; lower that or delete the stream",
-                )
-            }),
+            Request::Purge(_) => request.refuse(|| unsupported(log, WHY_NO_PURGE)),
             Request::Attach(..)
             | Request::Pull { .. }
             | Request::Extend(_)
             | Request::Take(_)
-            | Request::ConsumersAwaited { .. }
             | Request::TransferFinished(_) => request.refuse(|| {
                 unsupported(
                     log,
@@ -140,6 +153,7 @@ impl Service for Stream {
 
     fn maintain(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
         self.attaches.process(log, ctx, &mut self.readers, &mut self.cursors)?;
+        log.log_consumers(ctx, self.attaches.presence(&self.readers));
         self.cursors.maintain(log, ctx, &mut self.readers);
         self.retention.trim(log, ctx)
     }
@@ -224,7 +238,7 @@ impl Service for Stream {
         ctx: &mut ShardContext,
         request: DeleteRequest,
     ) {
-        let has_readers = self.consumer_count() > 0;
+        let has_readers = self.consumer_count() > 0 || !self.attaches.is_empty();
         log.prepare_delete(ctx, request, |log, request| {
             let has_messages =
                 log.machine().has_messages() || log.machine().has_uncommitted_messages();

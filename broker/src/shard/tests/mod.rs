@@ -23,6 +23,7 @@ mod lifecycle;
 mod priorities;
 mod pulls;
 mod random_frames;
+mod readers;
 mod relayed;
 mod removals;
 mod reply_queue;

@@ -51,7 +51,7 @@ impl ConsumerSink for Inbox {
 pub(super) const PUSH: ConsumerTerms =
     ConsumerTerms { pulls: false, ack_timeout_ms: 0, moves: false };
 pub(super) const PULL: ConsumerTerms = ConsumerTerms { pulls: true, ..PUSH };
-const CANCELLED: Flow = Flow { cancelled: true, ..prefetch(9) };
+pub(super) const CANCELLED: Flow = Flow { cancelled: true, ..prefetch(9) };
 
 pub(super) const fn prefetch(prefetch: u32) -> Flow {
     Flow { prefetch, bytes_total: u64::MAX, cancelled: false }
@@ -61,20 +61,30 @@ pub(super) const fn prefetch(prefetch: u32) -> Flow {
 /// calls of [`Served::commit`].
 pub(super) struct Served {
     pub world: World,
-    queue: QueueId,
+    pub queue: QueueId,
     now: Instant,
 }
 
 impl Served {
     pub async fn new(define: impl FnOnce(&mut World)) -> Served {
+        Served::with_id(QUEUE, define).await
+    }
+
+    pub async fn with_id(queue: QueueId, define: impl FnOnce(&mut World)) -> Served {
         let mut world = World::new();
         define(&mut world);
-        world.reads(state(Some(1), &[1]), 0);
-        world.serves().await;
-        let mut served = Served { world, queue: QUEUE, now: Instant::now() };
+        world.reads_of(queue, state(Some(1), &[1]), 0);
+        world
+            .until(|world| world.shard.queues[&queue].log().replica().serving_epoch().is_some())
+            .await;
+        let mut served = Served { world, queue, now: Instant::now() };
         // Outlast the lease of any earlier leader.
         served.advance(1_000);
         served
+    }
+
+    pub fn log(&self) -> &ReplicatedLog {
+        self.world.shard.queues[&self.queue].log()
     }
 
     /// Advances the clock and handles the timers that are due.
@@ -92,7 +102,7 @@ impl Served {
 
     /// Runs turns until every appended record is applied.
     pub async fn commit(&mut self) {
-        while self.world.applied() < self.world.end() {
+        while self.log().machine().applied() < self.world.shard.context.logs.end(self.queue) {
             tokio::time::timeout(TIMEOUT, self.world.wake.notified())
                 .await
                 .expect("timed out waiting for a journal sync");
@@ -168,7 +178,7 @@ impl Served {
             queue: self.queue,
             consumer: ConsumerKey(key),
             number: 1,
-            epoch: Epoch(1),
+            epoch: self.world.shard.serves(self.queue).unwrap_or(Epoch(1)),
             settlement,
             ranges: vec![OffsetRange::new(Offset(offset), Offset(offset + 1))],
             to: None,

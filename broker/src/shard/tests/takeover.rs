@@ -7,7 +7,7 @@ use super::isolation::OutcomeRecorder;
 use super::relayed::{Inbox, PUSH, Served, prefetch};
 use super::*;
 use crate::metadata::test_support::record;
-use crate::shard::work_queue::takeover::NATIVE_WAIT_MAX;
+use crate::shard::log::NATIVE_WAIT_MAX;
 
 /// A consumer's attach request. The default is a new native consumer with a prefetch of 2.
 #[derive(Clone, Default)]
@@ -45,15 +45,19 @@ impl Served {
     }
 
     fn epoch(&self) -> Epoch {
-        self.world.shard.queues[&QUEUE].log().term().epoch()
+        self.log().term().epoch()
     }
 
     /// Starts the next epoch on the same log, which discards the leader's state.
-    async fn fail_over(&mut self) {
+    pub async fn fail_over(&mut self) {
         let epoch = Epoch(self.epoch().0 + 1);
-        self.world.reads(QueueState { epoch, ..state(Some(1), &[1]) }, epoch.0 as i32);
+        self.world.reads_of(
+            self.queue,
+            QueueState { epoch, ..state(Some(1), &[1]) },
+            epoch.0 as i32,
+        );
         self.commit().await;
-        assert_eq!(self.world.shard.serves(QUEUE), Some(epoch));
+        assert_eq!(self.world.shard.serves(self.queue), Some(epoch));
     }
 
     fn request(&mut self, key: u64, wanted: Attach) -> (Arc<Inbox>, Answer) {
@@ -87,20 +91,25 @@ impl Served {
         inbox
     }
 
-    async fn fill(&mut self, count: u32) {
+    pub async fn fill(&mut self, count: u32) {
         self.publish(count);
         self.commit().await;
     }
 
-    fn relay_answers(&mut self, broker: u32) {
+    pub fn relay_answers(&mut self, broker: u32) {
         let (epoch, broker) = (self.epoch(), incarnation(broker));
-        self.input(ShardInput::ConsumersAwaited { queue: QUEUE, epoch, broker, answered: true });
+        self.input(ShardInput::ConsumersAwaited {
+            queue: self.queue,
+            epoch,
+            broker,
+            answered: true,
+        });
     }
 
-    fn delete_if_unused(&mut self) -> Option<ErrorCode> {
+    pub fn delete_if_unused(&mut self) -> Option<ErrorCode> {
         let (reply, mut answer) = oneshot::channel();
         let (if_unused, if_empty) = (true, false);
-        self.input(ShardInput::PrepareDelete { queue: QUEUE, if_unused, if_empty, reply });
+        self.input(ShardInput::PrepareDelete { queue: self.queue, if_unused, if_empty, reply });
         answer.try_recv().unwrap().err().map(|error| error.code)
     }
 
@@ -121,12 +130,17 @@ impl Served {
 }
 
 fn live(brokers: &[u32]) -> ShardInput {
+    live_at(brokers, false)
+}
+
+/// `is_current`: the cluster has the newest metadata format.
+pub(super) fn live_at(brokers: &[u32], is_current: bool) -> ShardInput {
     let brokers = brokers.iter().map(|broker| record(incarnation(*broker))).collect();
     let live = LiveBrokers {
         brokers,
         keyed_records: true,
         consumer_records: true,
-        clock_records: Some(false),
+        clock_records: Some(is_current),
     };
     ShardInput::Brokers(Arc::new(live))
 }

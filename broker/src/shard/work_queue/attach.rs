@@ -1,11 +1,10 @@
 //! Admits consumers to a leader, or holds them until it may deliver.
 
-use bellwether_protocol::client::Flow;
+use bellwether_protocol::client::{ConsumerHistory, Flow};
 use bellwether_protocol::error::ErrorBody;
 
 use super::auto_delete::UsageTracker;
 use super::consumers::Consumers;
-use super::takeover::{Takeover, counts_as_return};
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
 use crate::shard::input::{AttachConsumer, ConsumerKey};
@@ -72,7 +71,6 @@ impl HeldAttaches {
 pub(super) struct AttachHandler<'a> {
     pub held: &'a mut HeldAttaches,
     pub consumers: &'a mut Consumers,
-    pub takeover: &'a mut Takeover,
     pub usage: &'a mut UsageTracker,
 }
 
@@ -101,7 +99,14 @@ impl AttachHandler<'_> {
             Ok(attached) => attached,
             Err(error) => return send_reply(attach.reply, Err(error)),
         };
-        self.takeover.count_return(log, &attach, relayed.is_none());
+        if relayed.is_none() && counts_as_return(&attach) {
+            log.count_return(attach.consumer);
+        }
+        if log.is_taking_over()
+            && let Some(ConsumerHistory { age_ms: Some(age_ms), was_served }) = attach.history
+        {
+            log.machine_mut().restore_place(attach.consumer.0, age_ms, was_served);
+        }
         let is_passive = relayed.is_some_and(|relayed| relayed.is_passive());
         self.usage.consumer_attached(ctx.now, attach.terms.stays() && !is_passive);
         attach.sink.attached(attached);
@@ -137,12 +142,34 @@ impl AttachHandler<'_> {
         // Its claim would fail, and its client would get them a second time (G6).
         let is_early =
             relayed.is_some() && attach.claim.is_some() && log.machine().has_uncommitted_requeues();
-        // The log must name the consumer's kind first. A queue that cannot commit attaches it at
-        // once; the seal still keeps messages from it.
-        let is_unlogged = !log.machine().has_logged_kind(relayed.is_some())
-            && !log.replica().lacks_min_isr(ctx.now);
-        is_early || is_unlogged || self.takeover.holds(attach, relayed)
+        is_early
+            || log.must_log_consumer_first(ctx.now, relayed.is_some())
+            || waits_for_takeover(log, attach, relayed)
     }
+}
+
+/// Whether a new consumer must wait, because it may conflict with an exclusive one or with one that
+/// it would exclude. Only relayed consumers are exclusive.
+fn waits_for_takeover(
+    log: &ReplicatedLog,
+    attach: &AttachConsumer,
+    relayed: Option<&Relayed>,
+) -> bool {
+    let may_conflict = match relayed {
+        Some(relayed) if relayed.is_passive() => false,
+        Some(relayed) if relayed.is_exclusive() => log.is_taking_over(),
+        Some(_) | None => log.awaits_relays(),
+    };
+    may_conflict && !is_returning(attach)
+}
+
+/// An older client does not say whether it is returning, so it counts as if it were.
+fn counts_as_return(attach: &AttachConsumer) -> bool {
+    is_returning(attach) || attach.history.is_none()
+}
+
+fn is_returning(attach: &AttachConsumer) -> bool {
+    attach.claim.is_some() || attach.history.is_some_and(|history| history.age_ms.is_some())
 }
 
 #[cfg(test)]

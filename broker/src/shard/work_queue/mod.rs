@@ -7,7 +7,6 @@ mod attach;
 mod attributes;
 mod auto_delete;
 mod barrier;
-mod consumer_log;
 mod consumers;
 mod dead_letter;
 mod expiry;
@@ -21,13 +20,20 @@ pub(super) mod requeue;
 mod schedule;
 pub(super) mod service;
 mod settle;
-pub(super) mod takeover;
 
 pub(crate) use auto_delete::is_used_flag_update;
 
+use std::time::Duration;
+
+use super::log::TakeoverRules;
 use super::service::KindBehavior;
+
+/// How long consumers have to return if the log does not name them, as after an older release led
+/// the queue. That release waited as long.
+const UNLOGGED_WAIT: Duration = Duration::from_millis(100);
 
 pub(super) static WORK_QUEUE: KindBehavior = KindBehavior {
     publish_rules: &options::WorkQueueRules,
+    takeover_rules: TakeoverRules { trusts_log: |_| true, unlogged_wait: UNLOGGED_WAIT },
     new_service: |log| Box::new(service::WorkQueue::new(log)),
 };

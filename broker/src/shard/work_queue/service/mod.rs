@@ -16,7 +16,6 @@ use bellwether_protocol::names::QueueName;
 use super::attach::{AttachHandler, HeldAttaches};
 use super::auto_delete::{UsageTracker, Users};
 use super::barrier::Barriers;
-use super::consumer_log::ConsumerLog;
 use super::consumers::Consumers;
 use super::dead_letter::DeadLetters;
 use super::expiry::ExpiryTimers;
@@ -26,10 +25,11 @@ use super::message_move::PendingMoves;
 use super::options::leader_options;
 use super::schedule::Releases;
 use super::settle::Settles;
-use super::takeover::Takeover;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
-use crate::shard::log::{DeleteRequest, Fault, ReplicatedLog, SettleId, UnknownSettle};
+use crate::shard::log::{
+    DeleteRequest, Fault, Presence, ReplicatedLog, SettleId, TakeoverEnd, UnknownSettle,
+};
 use crate::shard::request::Request;
 use crate::shard::service::{ConsumerSample, Service};
 
@@ -37,7 +37,6 @@ use crate::shard::service::{ConsumerSample, Service};
 pub(crate) struct WorkQueue {
     consumers: Consumers,
     held_attaches: HeldAttaches,
-    takeover: Takeover,
     settles: Settles,
     held_settles: HeldSettles,
     moves: PendingMoves,
@@ -62,9 +61,24 @@ impl Service for WorkQueue {
         if let Some(start) = log.forced_epoch_start(ctx) {
             log.machine_mut().mark_held_back(start);
         }
-        self.takeover.begin(log, ctx);
         log.process_held_publishes(ctx);
         self.attach_handler().process_held(log, ctx);
+    }
+
+    fn on_takeover_ended(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        end: TakeoverEnd,
+    ) {
+        match end {
+            TakeoverEnd::AllReturned => self.usage.restart(ctx.now),
+            // An auto-delete cannot be undone, so it waits longer for consumers that were given up.
+            TakeoverEnd::GaveUp => self.usage.consumers_redirected(ctx.now),
+        }
+        log.machine_mut().restore_active();
+        self.attach_handler().process_held(log, ctx);
+        self.resume(log, ctx);
     }
 
     fn resume(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
@@ -84,7 +98,9 @@ impl Service for WorkQueue {
     /// handover fails, the next `Consumers` record lifts the seal.
     fn prepare_handover(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         self.settles.append(log, ctx);
-        let Some(attached) = self.consumer_log().loggable(log, ctx) else { return };
+        let Some(attached) = log.loggable_consumers(ctx, self.presence(log, ctx.now)) else {
+            return;
+        };
         self.consumers.recall_all_unsent(log);
         if let Some(record) = log.machine_mut().seal(attached) {
             log.append(ctx, &record);
@@ -150,14 +166,10 @@ impl Service for WorkQueue {
             self.moves.process(log, ctx, &mut self.consumers, &mut self.settles);
         }
         self.attach_handler().process_held(log, ctx);
-        if self.takeover.advance(log, ctx, &mut self.usage) {
-            self.attach_handler().process_held(log, ctx);
-            self.resume(log, ctx);
-        }
     }
 
     fn maintain(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
-        self.consumer_log().update(log, ctx);
+        log.log_consumers(ctx, self.presence(log, ctx.now));
         self.expiry.expire(log, ctx);
         // A message with a TTL of 0 expires if no consumer has capacity for it.
         if log.machine().has_immediate() && self.consumers.deliver_before_removal(log, ctx)? {
@@ -187,7 +199,7 @@ impl Service for WorkQueue {
     fn wants_ticks(&self, log: &ReplicatedLog) -> bool {
         let waits_to_deliver = !self.held_attaches.is_empty()
             || !self.consumers.is_empty() && log.machine().wants_dispatch();
-        log.is_taking_over() || log.is_serving() && waits_to_deliver || !self.barriers.is_empty()
+        log.is_serving() && waits_to_deliver || !self.barriers.is_empty()
     }
 
     fn next_deadline(&self, log: &ReplicatedLog) -> Option<Instant> {
@@ -309,7 +321,6 @@ impl WorkQueue {
         WorkQueue {
             consumers: Consumers::default(),
             held_attaches: HeldAttaches::default(),
-            takeover: Takeover::default(),
             settles: Settles::default(),
             held_settles: HeldSettles::default(),
             moves: PendingMoves::default(),
@@ -335,14 +346,21 @@ impl WorkQueue {
         }
     }
 
-    fn attach_handler(&mut self) -> AttachHandler<'_> {
-        let WorkQueue { held_attaches: held, consumers, takeover, usage, .. } = self;
-        AttachHandler { held, consumers, takeover, usage }
+    fn presence(&self, log: &ReplicatedLog, now: Instant) -> Presence {
+        let (held, returning) = self.held_attaches.natives();
+        Presence {
+            natives: self.consumers.natives() + held,
+            returning,
+            has_relayed: self.consumers.has_relayed() || self.held_attaches.has_relayed(),
+            // The successor must not auto-delete the queue under a consumer that this leader awaits.
+            expects_more: log.definition().lifetime.auto_delete
+                && self.usage.expects_consumers(now),
+        }
     }
 
-    fn consumer_log(&self) -> ConsumerLog<'_> {
-        let WorkQueue { held_attaches: held, consumers, takeover, usage, .. } = self;
-        ConsumerLog { consumers, held, takeover, usage }
+    fn attach_handler(&mut self) -> AttachHandler<'_> {
+        let WorkQueue { held_attaches: held, consumers, usage, .. } = self;
+        AttachHandler { held, consumers, usage }
     }
 }
 

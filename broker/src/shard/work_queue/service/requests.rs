@@ -50,11 +50,6 @@ impl WorkQueue {
             Request::Extend(extend) => self.consumers.extend(log, ctx, extend),
             Request::Take(take) => self.consumers.take_by_offset(log, ctx, take),
             Request::Drained(consumer) => self.consumers.on_outbox_drained(log, ctx, consumer)?,
-            Request::ConsumersAwaited { epoch, broker, answered } => {
-                if epoch == log.term().epoch() {
-                    self.takeover.on_relay_answer(broker, answered);
-                }
-            }
             Request::TransferFinished(result) => {
                 self.dead_letters.on_transfer_finished(log, ctx, result);
             }
@@ -105,7 +100,7 @@ impl WorkQueue {
             return self.held_settles.hold_detach(&mut self.consumers, key);
         }
         let Some(departure) = self.consumers.remove(log, key) else { return };
-        self.takeover.on_detach(key);
+        log.uncount_return(key);
         self.note_departure(ctx.now, departure);
         let now_ms = requeue_time_ms(log, ctx);
         let records = log.machine_mut().detach(key.0, now_ms);

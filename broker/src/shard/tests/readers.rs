@@ -1,0 +1,148 @@
+//! A stream's readers: the takeover (guarantee G13) and their cursor (G17).
+
+use bellwether_protocol::client::Claim;
+use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::stream::{ReadProgress, ReadTerms, StreamPosition};
+
+use super::relayed::{Inbox, PUSH, Served, prefetch};
+use super::takeover::live_at;
+use super::*;
+use crate::shard::log::NATIVE_WAIT_MAX;
+
+const STREAM: QueueId = QueueId(uuid::Uuid::from_u128(0xd000_8000_0000_0000_0001));
+
+/// A reader of the cursor `billing`.
+#[derive(Clone, Copy)]
+struct Read {
+    id: u64,
+    is_relayed: bool,
+    prefetch: u32,
+    progress: Option<ReadProgress>,
+    claim: Option<OffsetRange>,
+}
+
+fn reader(id: u64, prefetch: u32) -> Read {
+    Read { id, is_relayed: true, prefetch, progress: None, claim: None }
+}
+
+impl Read {
+    /// The reader after a failover. It holds the last messages that it received.
+    fn returning(self, held: std::ops::Range<u64>, requeued: Option<u64>) -> Read {
+        let (next, requeued) = (Offset(held.end), requeued.map(Offset));
+        let progress =
+            ReadProgress { queue: STREAM, epoch: Epoch(1), next, is_active: true, requeued };
+        let claim = (!held.is_empty()).then(|| OffsetRange::new(Offset(held.start), next));
+        Read { progress: Some(progress), claim, ..self }
+    }
+}
+
+impl Served {
+    async fn stream(messages: u32, is_current: bool) -> Served {
+        let cluster = |world: &mut World| world.shard.handle_input(live_at(&[1, 2], is_current));
+        let mut stream = Served::with_id(STREAM, cluster).await;
+        stream.fill(messages).await;
+        stream
+    }
+
+    /// Attaches a reader, whose id is also its key.
+    async fn read(&mut self, read: Read) -> Arc<Inbox> {
+        let (inbox, (reply, mut answer)) = (Arc::new(Inbox::default()), oneshot::channel());
+        let claim = |range| Box::new(Claim { queue: STREAM, epoch: Epoch(1), ranges: vec![range] });
+        let attach = Box::new(AttachConsumer {
+            queue: STREAM,
+            consumer: ConsumerKey(read.id),
+            prefetch: read.prefetch,
+            prefetch_bytes: 0,
+            claim: read.claim.map(claim),
+            history: None,
+            priority: 0,
+            terms: PUSH,
+            sink: inbox.clone(),
+            reply,
+        });
+        let terms = Box::new(ReadTerms {
+            reader: read.id,
+            start: StreamPosition::First,
+            cursor: "billing".parse().ok(),
+            progress: read.progress,
+            ..ReadTerms::default()
+        });
+        let flow = read.is_relayed.then_some(prefetch(read.prefetch));
+        self.input(ShardInput::AttachReader { attach, terms, flow });
+        self.run_for(0).await;
+        answer.try_recv().unwrap().unwrap();
+        inbox
+    }
+
+    /// Advances the clock, and runs turns until the shard is idle.
+    async fn run_for(&mut self, ms: u64) {
+        self.advance(ms);
+        self.commit().await;
+        while std::mem::take(&mut self.world.shard.context.has_more_work) {
+            self.world.shard.end_turn();
+        }
+    }
+
+    async fn all_relays_answer(&mut self) {
+        self.relay_answers(1);
+        self.relay_answers(2);
+        self.run_for(0).await;
+    }
+}
+
+#[tokio::test]
+async fn delete_counts_and_standby_wait_for_the_readers_of_the_previous_leader() {
+    for is_current in [true, false] {
+        let mut stream = Served::stream(4, is_current).await;
+        stream.read(reader(1, 2)).await;
+        stream.fail_over().await;
+        assert_eq!(stream.delete_if_unused(), Some(ErrorCode::NotLeader));
+        let counts = stream.request_counts(false, false).try_recv().unwrap();
+        assert_eq!(counts.unwrap_err().code, ErrorCode::NotLeader);
+        let standby = stream.read(reader(2, 9)).await;
+        stream.run_for(9_000).await;
+
+        let active = stream.read(reader(1, 3).returning(0..2, None)).await;
+        assert_eq!(active.take(), [2], "a reader does not wait for the takeover");
+        stream.all_relays_answer().await;
+        assert_eq!((standby.take(), stream.counts()), (vec![], (4, 2)));
+        assert_eq!(stream.delete_if_unused(), Some(ErrorCode::InUse));
+    }
+}
+
+#[tokio::test]
+async fn standby_starts_as_soon_as_the_takeover_shows_that_the_active_reader_is_gone() {
+    let mut stream = Served::stream(2, true).await;
+    stream.read(reader(1, 2)).await;
+    stream.fail_over().await;
+    let standby = stream.read(reader(2, 9)).await;
+    stream.all_relays_answer().await;
+    assert_eq!(standby.take(), [0, 1]);
+}
+
+#[tokio::test]
+async fn takeover_ends_when_the_native_readers_have_returned() {
+    let (mut stream, native) =
+        (Served::stream(2, true).await, Read { is_relayed: false, ..reader(1, 2) });
+    stream.read(native).await;
+    stream.fail_over().await;
+    assert_eq!(stream.delete_if_unused(), Some(ErrorCode::NotLeader));
+    stream.read(native.returning(0..2, None)).await;
+    stream.run_for(10).await;
+    assert_eq!(stream.delete_if_unused(), Some(ErrorCode::InUse));
+}
+
+#[tokio::test]
+async fn log_without_readers_is_believed_only_once_the_upgrade_is_final() {
+    let mut stream = Served::stream(1, true).await;
+    stream.fail_over().await;
+    assert_eq!(stream.delete_if_unused(), None);
+
+    let mut stream = Served::stream(1, false).await;
+    stream.fail_over().await;
+    stream.all_relays_answer().await;
+    stream.run_for(NATIVE_WAIT_MAX.as_millis() as u64 - 100).await;
+    assert_eq!(stream.delete_if_unused(), Some(ErrorCode::NotLeader));
+    stream.run_for(100).await;
+    assert_eq!(stream.delete_if_unused(), None);
+}
