@@ -28,6 +28,10 @@ impl Relayed {
         self.pulls || self.flow.cancelled
     }
 
+    pub fn pulls(&self) -> bool {
+        self.pulls
+    }
+
     pub fn is_exclusive(&self) -> bool {
         self.exclusive
     }

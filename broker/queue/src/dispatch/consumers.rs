@@ -46,6 +46,8 @@ pub(crate) struct Terms {
     pub excluded: bool,
     /// The consumer is never the single active consumer, and is served beside that one.
     pub passive: bool,
+    /// See [`crate::Queue::cancel`].
+    pub cancelled: bool,
     /// See [`crate::Queue::deal_singly`].
     pub deals_singly: bool,
     /// The remaining grant of a pull consumer. `None`: limited only by prefetch.

@@ -92,6 +92,15 @@ impl Dispatcher {
         self.set_aside(key, |terms| terms.passive = true);
     }
 
+    pub fn cancel(&mut self, key: u64) {
+        let Some(terms) = self.consumers.terms_mut(key) else { return };
+        (terms.prefetch, terms.passive, terms.cancelled) = (0, true, true);
+        match &mut self.single {
+            Some(single) => single.on_cancelled(&mut self.consumers, key),
+            None => self.relist(key),
+        }
+    }
+
     pub fn set_prefetch(&mut self, key: u64, prefetch: u32) {
         self.regulate(key, |terms| terms.prefetch = prefetch.into());
     }
@@ -140,7 +149,10 @@ impl Dispatcher {
     pub fn finish_claim(&mut self, key: u64) {
         self.relist(key);
         if let Some(single) = &mut self.single {
-            single.activate_holder(&mut self.consumers, key);
+            match self.consumers.get(key).is_some_and(|one| one.terms().cancelled) {
+                true => single.on_cancelled(&mut self.consumers, key),
+                false => single.activate_holder(&mut self.consumers, key),
+            }
         }
     }
 

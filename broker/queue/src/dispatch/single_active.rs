@@ -25,6 +25,9 @@ pub(super) struct SingleActive {
     /// it left or timed out. Its successor gets nothing until their records are committed, which
     /// preserves order.
     handing_over: OffsetSet,
+    /// Cancelled consumers that still hold messages. The active consumer gets nothing meanwhile,
+    /// because those messages may yet be requeued.
+    draining: Vec<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -75,8 +78,16 @@ impl SingleActive {
 
     /// A consumer has left, and its messages are pending.
     pub fn on_detached(&mut self, consumers: &mut Consumers, key: u64) {
-        if self.active == Some(key) {
+        if self.stop_draining(key) || self.active == Some(key) {
             self.handing_over.extend(consumers.pending().iter());
+        }
+        self.withdraw(consumers, key);
+    }
+
+    /// A consumer was cancelled, or a cancelled one has claimed messages.
+    pub fn on_cancelled(&mut self, consumers: &mut Consumers, key: u64) {
+        if (self.active == Some(key) || consumers.holds_any(key)) && !self.draining.contains(&key) {
+            self.draining.push(key);
         }
         self.withdraw(consumers, key);
     }
@@ -143,10 +154,25 @@ impl SingleActive {
 
     /// Like [`Consumers::relist`], and replaces the active consumer if the change calls for it.
     pub fn relist(&mut self, consumers: &mut Consumers, key: u64) {
-        if consumers.relist(key, self.active == Some(key) && !self.yielding) {
+        let is_served = self.active == Some(key) && !self.yielding && self.draining.is_empty();
+        if consumers.relist(key, is_served) {
+            self.finish_draining(consumers, key);
             self.replace_stalled(consumers);
             self.finish_yielding(consumers);
         }
+    }
+
+    /// Serves the active consumer once its cancelled predecessor `key` holds nothing.
+    fn finish_draining(&mut self, consumers: &mut Consumers, key: u64) {
+        if !self.draining.is_empty() && !consumers.holds_any(key) && self.stop_draining(key) {
+            self.handing_over.extend(consumers.pending().iter());
+            self.review(consumers);
+        }
+    }
+
+    /// Returns whether the consumer was draining.
+    fn stop_draining(&mut self, key: u64) -> bool {
+        self.draining.extract_if(.., |one| *one == key).count() > 0
     }
 
     /// Replaces an active consumer that timed out and now takes no messages. It holds none, so no

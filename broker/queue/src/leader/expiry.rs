@@ -124,6 +124,7 @@ impl LeaderState {
         let late: Vec<_> = self.expiry.expired_in_flight().runs(run).collect();
         let expired = self.dispatcher.revoke(key, &late);
         for run in &expired {
+            self.dispatcher.end_flight(*run);
             self.expiry.make_due(*run);
         }
         expired

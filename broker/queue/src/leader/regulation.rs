@@ -47,6 +47,14 @@ impl Queue {
         }
     }
 
+    /// Ends a consumer's deliveries, while it may still settle what it holds. The successor of a
+    /// single active consumer starts once those messages are settled or requeued (guarantee G5).
+    pub fn cancel(&mut self, key: u64) {
+        if let Some(serving) = &mut self.serving {
+            serving.dispatcher.cancel(key);
+        }
+    }
+
     /// Like [`Queue::recall`], for messages that a consumer returns unseen: all of `ranges` or none.
     ///
     /// # Errors

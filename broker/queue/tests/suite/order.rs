@@ -91,3 +91,53 @@ fn passive_consumer_is_served_beside_the_single_active_one() {
     queue.joins("a", 1).joins("b", 1);
     assert_eq!(queue.delivers(), [fresh("get", 1, 2), fresh("a", 2, 3)]);
 }
+
+fn single_active() -> Fixture {
+    Fixture::with_options(LeaderOptions { single_active_consumer: true, ..LeaderOptions::DEFAULT })
+}
+
+#[test]
+fn successor_waits_for_the_messages_of_a_cancelled_single_active_consumer() {
+    for ending in ["leave", "requeue", "ack"] {
+        let mut queue =
+            single_active().messages(3).consumer("a", 1).consumer("b", 9).holding_commits_back();
+        assert_eq!(queue.delivered_offsets(), [1]);
+        queue.queue.cancel(queue.key("a"));
+        assert_eq!(queue.delivers(), []);
+        assert!(
+            !queue.queue.is_dispatch_deferred(),
+            "a get or a removal must not wait for a client"
+        );
+        match ending {
+            "leave" => _ = queue.leaves("a"),
+            "requeue" => queue.returns("a", &[(1, 2)]),
+            _ => queue.acks("a", &[(1, 2)]).unwrap(),
+        }
+        assert_eq!(queue.delivers(), [], "{ending}");
+        let first = if ending == "ack" { 2 } else { 1 };
+        assert_eq!(queue.commits().delivered_offsets(), Vec::from_iter(first..4), "{ending}");
+    }
+}
+
+#[test]
+fn successor_waits_for_what_a_cancelled_consumer_claims_from_a_new_leader() {
+    let mut queue = single_active().messages(3).consumer("b", 9).consumer("a", 1);
+    queue.queue.cancel(queue.key("a"));
+    queue.queue.claim(queue.key("a"), &[range(1, 2)]).unwrap();
+    queue.queue.restore_active();
+    assert_eq!(queue.delivers(), []);
+    assert_eq!(queue.leaves("a").delivered_offsets(), [1, 2, 3]);
+}
+
+#[test]
+fn successor_does_not_wait_for_a_message_that_expired_before_it_was_sent() {
+    let mut queue = single_active().consumer("a", 2).consumer("b", 9);
+    assert_eq!(queue.publishes_with_deadlines(&[9_000, 2_000]).delivered_offsets(), [1, 2]);
+    let key = queue.key("a");
+    queue.queue.set_ack_timeout(key, 10);
+    queue.queue.start_ack_timer(key, range(1, 2), 0);
+    let (_, late) = queue.queue.revoke_timed_out(100).remove(0);
+    queue.queue.requeue(late, 0).into_iter().for_each(|record| queue.append(record));
+    assert_eq!(queue.advance_to(2_000).queue.revoke_expired(key, range(2, 3)), [range(2, 3)]);
+    assert_eq!(queue.delivers(), [again("b", 1, 2, 1)]);
+}

@@ -338,6 +338,9 @@ impl World {
             default_delivery_limit: !self.has_argument("x-delivery-limit"),
             inherited_type: None,
             behavior: bellwether_coordinator::records::QueueBehavior {
+                group_by: self
+                    .has_argument("x-group-by")
+                    .then_some(bellwether_protocol::groups::GroupBy::RoutingKey),
                 drops_unroutable: self.amqp.is_some()
                     && !self.has_argument("x-dead-letter-strategy"),
                 ..Default::default()

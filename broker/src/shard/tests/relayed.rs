@@ -130,7 +130,7 @@ impl Served {
             created_at: self.now,
             age_ms: None,
             exchange: ExchangeName::default(),
-            routing_key: RoutingKey::new("").unwrap(),
+            routing_key: RoutingKey::new("k").unwrap(),
             messages: messages.finish(),
         }]));
     }
@@ -438,4 +438,35 @@ async fn an_auto_delete_queue_is_not_unused_right_after_a_failover() {
         reply,
     });
     assert_eq!(answer.try_recv().unwrap().unwrap_err().code, ErrorCode::InUse);
+}
+
+/// A broker cancels the consumers of a broken connection, and detaches them a moment later.
+#[tokio::test]
+async fn held_message_comes_first_after_a_single_active_consumer_is_cancelled_and_detached() {
+    let mut queue = Served::new(|world| world.single_active_consumer = true).await;
+    queue.fill(3).await;
+    assert_eq!(queue.attach(1, PUSH, prefetch(1)).take(), [1]);
+    let successor = queue.attach(2, PUSH, prefetch(9));
+    queue.regulate(1, CANCELLED);
+    queue.detach(1);
+    queue.commit().await;
+    assert_eq!(successor.take(), [1, 2, 3]);
+}
+
+#[tokio::test]
+async fn get_sees_the_settle_that_frees_its_group() {
+    let mut grouped = AmqpDeclaration::default();
+    grouped.arguments.insert("x-group-by".into(), "routing-key".into());
+    let mut queue = Served::new(|world| world.amqp = Some(grouped)).await;
+    queue.fill(3).await;
+    let inbox = queue.attach(1, PULL, prefetch(9));
+    queue.get(1);
+    for (head, settlement) in [(1, Settlement::Ack), (2, Settlement::Reject)] {
+        queue.get(1);
+        assert_eq!(inbox.take(), [head], "the rest of the group is blocked");
+        queue.settle(1, settlement, head);
+        queue.get(1);
+        queue.commit().await;
+    }
+    assert_eq!(inbox.take(), [3]);
 }

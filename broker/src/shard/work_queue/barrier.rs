@@ -124,7 +124,9 @@ impl Barriers {
 
     /// Sets the offset that each read of this turn waits for.
     fn place(&mut self, log: &ReplicatedLog, ctx: &ShardContext) {
-        let (log_end, pull_waits) = (ctx.logs.end(log.id()), may_head_change(log));
+        let pulls = self.0.iter().filter(|one| matches!(one.read, Read::Pull { .. }));
+        let pull_waits = may_head_change(log) || may_unblock_group(log, || pulls.count() as u64);
+        let log_end = ctx.logs.end(log.id());
         for barrier in self.0.iter_mut().rev().take_while(|one| one.end.is_none()) {
             let waits = match barrier.read {
                 Read::Pull { .. } => pull_waits,
@@ -161,4 +163,10 @@ fn may_head_change(log: &ReplicatedLog) -> bool {
         || has_length_limit(log.definition());
     log.machine().has_uncommitted_requeues()
         || log.machine().has_uncommitted_messages() && (reorders || log.machine().ready() == 0)
+}
+
+/// Whether one of the waiting `pulls` would find no message, although the commit of a settle or a
+/// removal may make the next one of a group ready (guarantee G14).
+fn may_unblock_group(log: &ReplicatedLog, pulls: impl FnOnce() -> u64) -> bool {
+    log.definition().behavior.group_by.is_some() && log.machine().ready() < pulls()
 }

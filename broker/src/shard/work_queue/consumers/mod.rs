@@ -239,7 +239,9 @@ impl Consumers {
 fn apply_relayed_limits(log: &mut ReplicatedLog, key: ConsumerKey, relayed: &Relayed) {
     log.machine_mut().set_prefetch(key.0, relayed.prefetch());
     log.machine_mut().deal_singly(key.0);
-    if relayed.is_passive() {
+    if relayed.pulls() {
         log.machine_mut().make_passive(key.0);
+    } else if relayed.is_passive() {
+        log.machine_mut().cancel(key.0);
     }
 }
