@@ -1,21 +1,78 @@
-//! Disks that fill up under running brokers: leaderships move to brokers with free space.
+//! Disks that fill up under running brokers: leaderships move to brokers with free space, and a
+//! full follower frees space and rejoins.
 
 use bellwether_client::{ErrorCode, PublishError};
 use bellwether_integration_tests::broker::{BrokerOptions, Failing};
 use bellwether_integration_tests::driver::QueueView;
 use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::http;
+use bytes::Bytes;
 
-use super::scenario::{Scenario, TIMEOUT};
+use super::scenario::{Scenario, TIMEOUT, body};
 
 const QUEUE: &str = "orders";
 const FULL: &str = "bellwether_disk_full";
+const BACKLOG: &str = "backlog";
+const FOLLOWER: u32 = 3;
+/// The backlog has this many messages of 1 MiB. A full disk has space for about 50.
+const MESSAGES: u64 = 64;
+
+/// The number after 1 MiB of leading zeros.
+fn large_body(number: u64) -> Bytes {
+    format!("{}{number}", "0".repeat(1024 * 1024)).into()
+}
 
 impl Scenario {
     /// Starts brokers whose disks can be made to appear full.
     async fn with_fillable_disks() -> Scenario {
-        let arguments = ["--leader-settle", "1s"].map(str::to_owned).to_vec();
+        let arguments =
+            ["--leader-settle", "1s", "--segment-bytes", "34MiB"].map(str::to_owned).to_vec();
         Scenario::with(BrokerOptions { bad_disk: true, arguments, ..BrokerOptions::default() })
             .await
+    }
+
+    /// Publishes a backlog that `FOLLOWER` has no space for, between the messages of `QUEUE`. None of
+    /// its files can grow, so it can only reuse the blocks that it has.
+    async fn with_a_full_follower() -> Scenario {
+        let mut scenario = Scenario::with_fillable_disks().await;
+        scenario.queue(QUEUE).await;
+        scenario.queue(BACKLOG).await;
+        scenario.fill_disk(FOLLOWER).await;
+        scenario.wait_for_new_leader(QUEUE, FOLLOWER).await;
+        scenario.wait_for_new_leader(BACKLOG, FOLLOWER).await;
+        let small = scenario.driver.producer("small", "", QUEUE, 1).await.unwrap();
+        let large = scenario.driver.producer("large", "", BACKLOG, 1).await.unwrap();
+        for number in 0..MESSAGES {
+            small.confirm(body(number)).await.unwrap();
+            large.confirm(large_body(number)).await.unwrap();
+        }
+        scenario.wait_for_readiness(FOLLOWER, 503, "the disk is full").await;
+        scenario
+    }
+
+    async fn wait_for_readiness(&mut self, broker: u32, status: u16, text: &str) {
+        let mut ports = self.cluster.broker(broker).ports().into_iter();
+        let (_, port) = ports.find(|(name, _)| *name == "ADMIN_PORT").unwrap();
+        let answered = eventually("the answer of /readyz", TIMEOUT, async || {
+            let answer = http::get(&format!("127.0.0.1:{port}"), "/readyz").await?;
+            anyhow::ensure!(answer.0 == status && answer.1.contains(text), "{answer:?}");
+            Ok(())
+        });
+        answered.await.unwrap();
+    }
+
+    /// Waits until `FOLLOWER` is in sync on its full disk, and then leaves its replicas as the only
+    /// ones (G1).
+    async fn assert_follower_rejoins(&mut self, queues: &[&str]) {
+        self.cluster.whole(queues).await.unwrap();
+        self.wait_for_readiness(FOLLOWER, 200, "ok").await;
+        self.cluster.kill_all().unwrap();
+        self.cluster.broker(FOLLOWER).disk_is_mended().unwrap();
+        self.cluster.broker(1).wipe().unwrap();
+        self.cluster.broker(2).wipe().unwrap();
+        self.cluster.start_brokers().await.unwrap();
+        self.cluster.whole(queues).await.unwrap();
+        assert_eq!(self.drain(QUEUE).await, Vec::from_iter(0..MESSAGES));
     }
 
     /// Makes a broker's disk full, and waits until the broker has noticed.
@@ -101,4 +158,53 @@ async fn leader_with_a_full_disk_hands_over_only_to_a_broker_with_free_space() {
     scenario.cluster.broker(full).disk_is_mended().unwrap();
     scenario.cluster.whole(&[QUEUE, &other_queue]).await.unwrap();
     load.finish_clean().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_follower_restarts_and_rejoins_after_a_purge() {
+    let mut scenario = Scenario::with_a_full_follower().await;
+    for _ in 0..3 {
+        scenario.cluster.broker(FOLLOWER).kill().unwrap();
+        scenario.cluster.broker(FOLLOWER).start().unwrap();
+        scenario.wait_for_readiness(FOLLOWER, 503, "the disk is full").await;
+    }
+    scenario.driver.client().purge(BACKLOG).await.unwrap();
+    scenario.assert_follower_rejoins(&[QUEUE, BACKLOG]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_follower_rejoins_after_a_delete() {
+    let mut scenario = Scenario::with_a_full_follower().await;
+    scenario.driver.client().delete(BACKLOG).await.unwrap();
+    // These fit only into the space of the deleted queue, none of whose messages may return (G8).
+    scenario.queue(BACKLOG).await;
+    scenario.wait_for_new_leader(BACKLOG, FOLLOWER).await;
+    let producer = scenario.driver.producer("again", "", BACKLOG, 1).await.unwrap();
+    let later = Vec::from_iter(MESSAGES..MESSAGES + 8);
+    for number in &later {
+        producer.confirm(large_body(*number)).await.unwrap();
+    }
+    scenario.assert_follower_rejoins(&[QUEUE, BACKLOG]).await;
+    assert_eq!(scenario.drain(BACKLOG).await, later);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_follower_rejoins_once_the_rest_of_the_backlog_fits() {
+    let mut scenario = Scenario::with_a_full_follower().await;
+    let consumed = MESSAGES / 4 * 3;
+    scenario.take(BACKLOG, consumed).await;
+    scenario.assert_follower_rejoins(&[QUEUE, BACKLOG]).await;
+    assert_eq!(scenario.drain(BACKLOG).await, Vec::from_iter(consumed..MESSAGES));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_broker_stays_ready_for_consumers_when_all_disks_are_full() {
+    let mut scenario = Scenario::with_a_full_follower().await;
+    scenario.fill_disk(1).await;
+    scenario.fill_disk(2).await;
+    for broker in 1..=3 {
+        scenario.wait_for_readiness(broker, 200, "the disk is nearly full").await;
+    }
+    assert_eq!(scenario.drain(BACKLOG).await, Vec::from_iter(0..MESSAGES));
+    scenario.cluster.whole(&[QUEUE, BACKLOG]).await.unwrap();
 }
