@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Looks for new failures for as long as told: simulated histories for a third of the time, crashes of the journal, then chaos against real
+# Looks for new failures for as long as told: simulated histories for a third of the time, crashes of the journal, random topologies, then chaos against real
 # processes, each run with a new seed, which is printed. Ends at the first violation, with the evidence kept.
 #
 #   ./soak.sh 60                     an hour
@@ -27,6 +27,10 @@ cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --seed "
 from=$((seed % 1000000))
 echo "==> Crashes of the journal with the seeds $from to $((from + 200))"
 JOURNAL_SEEDS="$from..$((from + 200))" cargo test --quiet -p bellwether-journal --lib seeds
+
+echo "==> Random topologies from seed $seed on"
+cargo build --quiet --release -p bellwether-cli
+integration-tests/management/run.sh --topologies --seed "$seed" --minutes $((minutes / 6))
 
 runs=0
 while [ $SECONDS -lt $until ]; do

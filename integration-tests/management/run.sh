@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs the tests of the HTTP API and the web UI against $BELLWETHER_BIN (default: the release
 # build). Arguments go to unittest: a module such as test_sessions, or -k PATTERN.
+# `--topologies --minutes 10` checks random topologies with new seeds instead.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -17,6 +18,7 @@ if ! cmp --silent requirements.txt "$tools/requirements.txt"; then
     cp requirements.txt "$tools/"
 fi
 export PATH="$tools/bin:$PATH"
+[ "${1:-}" != --topologies ] || exec python3 -m topologies "${@:2}"
 [ $# -eq 0 ] || exec python3 -m unittest "$@"
 
 # Prints a module's output in one piece, so that concurrent modules do not mix their lines.

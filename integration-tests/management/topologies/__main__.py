@@ -1,0 +1,39 @@
+"""Checks random topologies with consecutive seeds."""
+
+import argparse
+import itertools
+import random
+import sys
+import time
+from contextlib import closing
+
+from harness import TIMEOUT_SECONDS, Cluster
+
+from .scenario import Scenario
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="run.sh --topologies", description=__doc__)
+    add = parser.add_argument
+    add("--seed", type=int, default=random.getrandbits(32), help="the first seed (default: new)")
+    add("--minutes", type=float, default=0, help="how long to start seeds (default: one seed)")
+    add("--timeout", type=float, default=TIMEOUT_SECONDS, help="seconds to wait for messages")
+    add("--keep-going", action="store_true", help="do not stop at the first seed that fails")
+    options = parser.parse_args()
+    deadline, failed = time.monotonic() + options.minutes * 60, []
+    with closing(Cluster()) as cluster:
+        for seed in itertools.count(options.seed):
+            print(f"seed {seed}: ", end="", flush=True)
+            try:
+                print(Scenario(cluster, seed, options.timeout).check())
+            except AssertionError as error:
+                print(error)
+                failed.append(seed)
+            if time.monotonic() > deadline or (failed and not options.keep_going):
+                break
+    print(f"{seed - options.seed + 1} seeds checked; failed: {failed or 'none'}")
+    return 1 if failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
