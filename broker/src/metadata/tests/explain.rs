@@ -24,7 +24,7 @@ impl TestBroker {
         (QueueState::parse(&document.bytes).unwrap(), document.version)
     }
 
-    async fn holds(&self, queue: QueueId, change: impl Fn(QueueState) -> QueueState) {
+    pub(super) async fn holds(&self, queue: QueueId, change: impl Fn(QueueState) -> QueueState) {
         let (state, version) = self.held(queue).await;
         let bytes = change(state).to_bytes();
         let write = Write::Set { path: paths::queue_state(queue), bytes, version };
