@@ -82,7 +82,7 @@ groups:
           severity: critical
         annotations:
           summary: "The last in-sync replica of a queue is corrupt"
-          description: "{{ $labels.instance }} has {{ $value }} corrupt replicas with no other in-sync replica available. It serves the readable messages and holds the rest."
+          description: "{{ $labels.instance }} has {{ $value }} corrupt replicas with no other in-sync replica available. It serves the readable messages and cannot deliver the corrupt ones."
           runbook_url: docs/runbooks.md#bellwetherdamagedcopykept
       - alert: BellwetherDamageFound
         expr: 'increase(bellwether_damage_found_total{job="bellwether"}[1h]) + increase(bellwether_damaged_copies_total{job="bellwether"}[1h]) > 0'
@@ -94,13 +94,13 @@ groups:
           description: "{{ $labels.instance }} found corruption on its disk in the last hour. The broker repairs the affected replicas automatically. Check the disk."
           runbook_url: docs/runbooks.md#bellwetherdamagefound
       - alert: BellwetherDiskFull
-        expr: 'bellwether_disk_full{job="bellwether"} > 0'
+        expr: 'bellwether_disk_free_bytes{job="bellwether"} and bellwether_disk_full{job="bellwether"} > 0'
         for: 0m
         labels:
           severity: critical
         annotations:
           summary: "A broker's disk is full"
-          description: "Free space on {{ $labels.instance }} is below disk-free-min. Only vital queues accept publishes, down to half that threshold. Settles and deletes continue."
+          description: "{{ $labels.instance }} has {{ $value | humanize1024 }}B free and refuses publishes. Queues of class vital accept them down to half of disk-free-min. Acks and deletes continue."
           runbook_url: docs/runbooks.md#bellwetherdiskfull
       - alert: BellwetherDiskLow
         expr: 'bellwether_disk_low{job="bellwether"} > 0'
@@ -109,7 +109,7 @@ groups:
           severity: warning
         annotations:
           summary: "A broker is low on disk space"
-          description: "Free space on {{ $labels.instance }} is below disk-free-warn. The broker throttles producers and refuses publishes to bulk queues."
+          description: "Free space on {{ $labels.instance }} is below disk-free-warn. The broker throttles producers and refuses publishes to queues of class bulk."
           runbook_url: docs/runbooks.md#bellwetherdisklow
       - alert: BellwetherDiskFillsUp
         expr: 'predict_linear(bellwether_disk_free_bytes{job="bellwether"}[1h], 4 * 3600) < 0'
@@ -129,6 +129,42 @@ groups:
           summary: "A broker has no file descriptor for its journal"
           description: "{{ $labels.instance }} refuses publishes until it can open a new journal segment."
           runbook_url: docs/runbooks.md#bellwetherjournalstarved
+      - alert: BellwetherBrokerSlow
+        expr: 'bellwether_peer_delay_seconds{job="bellwether"} and bellwether_slow{job="bellwether"} > 0'
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A broker is much slower than its peers"
+          description: "{{ $labels.instance }} is slow or on probation, and now takes {{ $value | humanizeDuration }} longer than its peers. Its replicas stay out of the ISRs where min-isr allows."
+          runbook_url: docs/runbooks.md#bellwetherbrokerslow
+      - alert: BellwetherClockSkewed
+        expr: 'bellwether_clock_skew_seconds{job="bellwether"} and bellwether_clock_skewed{job="bellwether"} > 0'
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A broker's clock is wrong"
+          description: "The clock of {{ $labels.instance }} differs from the cluster's time by {{ $value | humanizeDuration }}. Check its time synchronization."
+          runbook_url: docs/runbooks.md#bellwetherclockskewed
+      - alert: BellwetherClockDisputed
+        expr: 'bellwether_clock_disputed{job="bellwether"} > 0'
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The brokers' clocks disagree"
+          description: "{{ $labels.instance }} finds no majority of brokers whose clocks agree. Expiry, retention and delays may run late."
+          runbook_url: docs/runbooks.md#bellwetherclockdisputed
+      - alert: BellwetherQueueDependsOnRack
+        expr: 'max(bellwether_queues_rack_dependent{job="bellwether"}) > 0'
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Losing one rack would stop queues"
+          description: "{{ $value }} queues would have fewer than min-isr replicas after the loss of one rack. bellwether cluster status names the rack."
+          runbook_url: docs/runbooks.md#bellwetherqueuedependsonrack
       - alert: BellwetherSlowSyncs
         expr: 'histogram_quantile(0.99, sum by (instance, le) (rate(bellwether_journal_sync_seconds_bucket{job="bellwether"}[5m]))) > 0.1'
         for: 10m
@@ -136,7 +172,7 @@ groups:
           severity: warning
         annotations:
           summary: "Disk syncs are slow"
-          description: "The p99 sync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Confirms wait for these syncs."
+          description: "The p99 sync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}. Confirms wait for these syncs while the broker is in the ISR."
           runbook_url: docs/runbooks.md#bellwetherslowsyncs
       - alert: BellwetherSlowConfirms
         expr: 'histogram_quantile(0.99, sum by (instance, le) (rate(bellwether_confirm_seconds_bucket{job="bellwether"}[5m]))) > 1'
@@ -226,7 +262,7 @@ groups:
           severity: warning
         annotations:
           summary: "A leader has paused deliveries"
-          description: "{{ $labels.instance }} leads {{ $value }} queues without a lease and cannot deliver from them. Publishing continues."
+          description: "{{ $labels.instance }} leads {{ $value }} queues whose followers have not renewed its delivery lease, so their consumers receive nothing. Publishing continues."
           runbook_url: docs/runbooks.md#bellwetherdeliveriesheldback
       - alert: BellwetherNoController
         expr: 'sum(bellwether_controller{job="bellwether"}) != 1'
@@ -244,7 +280,7 @@ groups:
           severity: warning
         annotations:
           summary: "A broker has reached its memory limit"
-          description: "{{ $labels.instance }} has withheld publish credit from producers for five minutes."
+          description: "{{ $labels.instance }} has blocked its producers for five minutes."
           runbook_url: docs/runbooks.md#bellwethermemoryfull
       - alert: BellwetherFileDescriptorsRunOut
         expr: 'process_open_fds{job="bellwether"} / process_max_fds{job="bellwether"} > 0.9'
@@ -310,7 +346,7 @@ groups:
           description: "{{ $labels.instance }} has had tls or peer-tls set to accept for two hours, so clients or brokers can connect without TLS."
           runbook_url: docs/runbooks.md#bellwethertlsoptional
       - alert: BellwetherQueueWithoutConsumers
-        expr: 'bellwether_queue_ready_messages{job="bellwether"} > 0 and bellwether_queue_consumers{job="bellwether"} == 0'
+        expr: 'bellwether_queue_ready_messages{job="bellwether"} - bellwether_queue_delayed_messages{job="bellwether"} > 0 and bellwether_queue_consumers{job="bellwether"} == 0 unless bellwether_stream_messages{job="bellwether"}'
         for: 30m
         labels:
           severity: info

@@ -1,12 +1,15 @@
-# A ZooKeeper ensemble of three and three brokers on one machine, to try a whole cluster:
+# A test cluster on one host, with three ZooKeeper servers and three brokers:
 #
 #   docker compose -f deploy/compose.yaml up --build --wait
 #   bellwether --help            # clients connect to 127.0.0.1:7400, 7401, 7402
 #
-# AMQP clients connect to 127.0.0.1:5672, 5673, 5674. They need a user: see `bellwether user add` and `bellwether user permit`.
-# The web UI is at http://127.0.0.1:15672, 15673, 15674, for a user with a tag.
+# AMQP clients connect to 127.0.0.1:5672, 5673, 5674. They need a user: see `bellwether user add`
+# and `bellwether user permit`.
+# The web UI is at http://127.0.0.1:15672, 15673 and 15674. Its users need a tag, such as
+# monitoring.
 #
-# On one machine it survives the loss of a process, not of the machine: in production each server and each broker has a machine of its own.
+# This cluster survives the loss of a process, but not of the host. In production, run each
+# ZooKeeper server and each broker on its own host.
 name: bellwether
 
 x-zookeeper: &zookeeper
@@ -21,16 +24,16 @@ x-zookeeper: &zookeeper
 
 x-zookeeper-environment: &zookeeper-environment
   ZOO_SERVERS: server.1=zk1:2888:3888;2181 server.2=zk2:2888:3888;2181 server.3=zk3:2888:3888;2181
-  # Sessions of 2 s and more: what bounds the failover of a broker that hangs.
+  # A short tick allows the brokers' session timeout of 2 s.
   ZOO_TICK_TIME: "500"
   ZOO_INIT_LIMIT: "20"
   ZOO_SYNC_LIMIT: "10"
-  # By default ZooKeeper keeps every snapshot and transaction log until the disk is full. In hours.
+  # Purge old snapshots and transaction logs every hour. By default ZooKeeper keeps them all.
   ZOO_AUTOPURGE_PURGEINTERVAL: "1"
   ZOO_AUTOPURGE_SNAPRETAINCOUNT: "3"
 
 x-broker: &broker
-  # No `image`: parallel builds of one tag collide. Each service gets its own tag from one build cache.
+  # `image` is omitted because parallel builds of one tag collide. The services share a build cache.
   build:
     context: ..
     dockerfile: deploy/Dockerfile
@@ -40,7 +43,7 @@ x-broker: &broker
     zk1: { condition: service_healthy }
     zk2: { condition: service_healthy }
     zk3: { condition: service_healthy }
-  # More than --drain-timeout, so that every stop is a hand-over.
+  # Longer than --drain-timeout, so that a stopping broker can hand over its leaderships.
   stop_grace_period: 40s
   ulimits:
     nofile: 65536
@@ -48,7 +51,7 @@ x-broker: &broker
 x-broker-environment: &broker-environment
   BELLWETHER_ZOOKEEPER: zk1:2181,zk2:2181,zk3:2181/bellwether
   BELLWETHER_SESSION_TIMEOUT_MS: "2000"
-  # The ports are published on loopback only, and the networks below are this project's own.
+  # No TLS: the ports are published on loopback only, and the networks are private to this project.
   BELLWETHER_INSECURE: "true"
   BELLWETHER_AMQP_PLAINTEXT_LOGIN: "true"
   BELLWETHER_HTTP_PLAINTEXT_LOGIN: "true"

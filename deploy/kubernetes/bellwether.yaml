@@ -1,5 +1,6 @@
-# Three brokers beside an existing ZooKeeper ensemble: kubectl apply -f deploy/kubernetes/bellwether.yaml
-# Set the image, the ensemble in the ConfigMap and the storage size. See docs/deployment.md.
+# Three brokers that use an existing ZooKeeper ensemble. Set the image, the ZooKeeper addresses in
+# the ConfigMap and the storage size. See docs/deployment.md.
+# Deploy with: kubectl apply -f deploy/kubernetes/bellwether.yaml
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -11,19 +12,23 @@ metadata:
   name: bellwether
   namespace: bellwether
 data:
-  # Mounted as a file: a change of it is felt after `kill -HUP 1` in each pod, or its restart.
+  # To apply a change, run `kill -HUP 1` in each pod, or restart the pods.
   bellwether.toml: |
     zookeeper = "zookeeper-0.zookeeper:2181,zookeeper-1.zookeeper:2181,zookeeper-2.zookeeper:2181/bellwether"
-    # Where it listens and keeps its data the image says, in variables that count more than this file (deploy/Dockerfile).
-    # The NetworkPolicy below decides who reaches its ports. With TLS or a login for clients, `insecure` goes, and brokers need TLS among themselves;
-    # with a login for clients also one at ZooKeeper: BELLWETHER_ZOOKEEPER_AUTH, from a Secret.
+    # The image sets the listeners and the data directory in environment variables, which override
+    # this file (deploy/Dockerfile).
+    # Only the NetworkPolicy below protects the ports. If you enable TLS or logins for clients,
+    # remove `insecure` and enable TLS between brokers. Client logins also need ZooKeeper
+    # credentials: set BELLWETHER_ZOOKEEPER_AUTH from a Secret.
     insecure = true
-    # AMQP clients always log in (`bellwether user add`). Without TLS their passwords travel in cleartext; with TLS, remove this.
+    # AMQP clients always log in (`bellwether user add`). This allows cleartext passwords, so remove
+    # it when you enable TLS.
     amqp-plaintext-login = true
     # The same for the web UI and the HTTP API.
     http-plaintext-login = true
 ---
-# One name for each broker, also while it is not ready: brokers talk to each other before they serve.
+# A headless Service gives each broker a DNS name. It includes pods that are not ready, because
+# brokers connect to each other before they serve clients.
 apiVersion: v1
 kind: Service
 metadata:
@@ -40,7 +45,7 @@ spec:
     - { name: peers, port: 7410, targetPort: peers }
     - { name: admin, port: 7420, targetPort: admin }
 ---
-# Where clients begin; they then go to each queue's leader by the name it tells them.
+# The bootstrap address. Native clients then connect to each queue's leader by its DNS name.
 apiVersion: v1
 kind: Service
 metadata:
@@ -54,7 +59,7 @@ spec:
     # Any broker serves an AMQP client, for any queue.
     - { name: amqp, port: 5672, targetPort: amqp }
 ---
-# The web UI and the HTTP API. A browser's session lives on one broker, so each client stays there.
+# The web UI and the HTTP API. Sessions are sticky, because only one broker knows a login session.
 apiVersion: v1
 kind: Service
 metadata:
@@ -67,7 +72,7 @@ spec:
   ports:
     - { name: http, port: 15672, targetPort: http }
 ---
-# Never more than one broker down on purpose: with three replicas and min_isr 2, a second one would stall confirms.
+# Evict one broker at a time. With three replicas and min_isr 2, losing two would stop confirms.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -90,7 +95,7 @@ spec:
       app.kubernetes.io/name: bellwether
   policyTypes: [Ingress]
   ingress:
-    # Brokers among themselves.
+    # Traffic between brokers.
     - from:
         - podSelector:
             matchLabels:
@@ -98,7 +103,7 @@ spec:
       ports:
         - { protocol: TCP, port: 7400 }
         - { protocol: TCP, port: 7410 }
-    # Clients: namespaces that say so.
+    # Clients, from namespaces with this label.
     - from:
         - namespaceSelector:
             matchLabels:
@@ -123,7 +128,7 @@ metadata:
 spec:
   serviceName: bellwether-brokers
   replicas: 3
-  # All at once: a broker that waits for another would never see an ensemble of brokers whose majority is down.
+  # Start the pods in parallel. After an outage, a broker may need the others to become ready.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
@@ -135,7 +140,7 @@ spec:
       labels:
         app.kubernetes.io/name: bellwether
     spec:
-      # More than drain-timeout, so that every stop is a hand-over.
+      # Longer than drain-timeout, so that a stopping broker can hand over its leaderships.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -154,7 +159,7 @@ spec:
       containers:
         - name: broker
           image: bellwether:0.1.3
-          # A pod's number counts from 0, a broker's from 1; its name is what clients and brokers are told.
+          # Pod ordinals start at 0 and broker ids at 1. Each broker advertises its DNS name.
           command: ["/bin/sh", "-c"]
           args:
             - >-
@@ -169,13 +174,15 @@ spec:
             - { name: admin, containerPort: 7420 }
             - { name: amqp, containerPort: 5672 }
             - { name: http, containerPort: 15672 }
-          # Not ready while it starts, hands over, or has no session: clients are sent elsewhere. Nor until its copies are in sync: an update
-          # goes on to the next broker when this one is ready. Queues without a leader do not count, so they keep no broker out of the Service.
+          # A broker is not ready while it starts, shuts down or has no ZooKeeper session, or until
+          # its replicas are in sync. A rolling update therefore waits for replication. Queues
+          # without a leader do not affect readiness.
           readinessProbe:
             httpGet: { path: /readyz/copies, port: admin }
             periodSeconds: 2
             failureThreshold: 2
-          # Fails only for a hung shard or a failed disk: being without ZooKeeper is no reason to be killed.
+          # Fails only for a hung shard or a failed disk. A ZooKeeper outage does not restart the
+          # pod.
           livenessProbe:
             httpGet: { path: /healthz, port: admin }
             initialDelaySeconds: 30
@@ -185,7 +192,7 @@ spec:
           lifecycle:
             preStop:
               exec:
-                # Endpoints are taken away at the same moment as the pod is told to stop: new clients go elsewhere before the hand-over begins.
+                # Give Kubernetes time to remove the pod from the Services before the broker stops.
                 command: ["/bin/sh", "-c", "sleep 3"]
           resources:
             requests: { cpu: "1", memory: 1Gi }

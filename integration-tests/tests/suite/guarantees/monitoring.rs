@@ -246,9 +246,110 @@ async fn only_the_leader_exports_a_queues_metrics() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_and_scheduled_messages_are_exported() {
+    let mut scenario = Scenario::start().await;
+    scenario.queue(QUEUE).await;
+    scenario.run_cli(&["stream", "declare", "events"]).await.expect_success();
+    scenario.publish("events", 30).await;
+    scenario
+        .run_cli(&["publish", "--queue", QUEUE, "--delay", "2h", "later"])
+        .await
+        .expect_success();
+    let exported = eventually("the counts", TIMEOUT, async || {
+        let pages = scenario.pages().await?;
+        let values = |metric: &str| -> Vec<u64> {
+            let all = pages.iter().flat_map(|(broker, page)| series(*broker, page));
+            let named = all.filter(|(name, _)| name.starts_with(metric));
+            named.map(|(_, value)| value.parse().unwrap()).collect()
+        };
+        ensure!(values("bellwether_stream_messages{") == [30]);
+        ensure!(matches!(values("bellwether_stream_bytes{")[..], [bytes] if bytes >= 30));
+        ensure!(values("bellwether_delayed_messages{").iter().sum::<u64>() == 1);
+        Ok(())
+    });
+    exported.await.unwrap();
+}
+
+/// Asserts that `alert` fires exactly once on a constant `page` of broker 1, with `labels` beside
+/// those of the scrape, and with this summary and description.
+fn assert_alert(alert: &str, page: &str, mut labels: Value, [summary, description]: [&str; 2]) {
+    let input = series(1, page).into_iter();
+    let input = input.map(|(name, value)| json!({ "series": name, "values": value + "+0x60" }));
+    (labels["job"], labels["instance"]) = ("bellwether".into(), "b1".into());
+    let runbook = format!("docs/runbooks.md#{}", alert.to_lowercase());
+    let texts = json!({ "summary": summary, "description": description, "runbook_url": runbook });
+    let tests = json!([{
+        "interval": "1m",
+        "input_series": input.collect::<Value>(),
+        "alert_rule_test": [{
+            "alertname": alert,
+            "eval_time": "50m",
+            "exp_alerts": [{ "exp_labels": labels, "exp_annotations": texts }],
+        }],
+    }]);
+    test_rules(tempfile::tempdir().unwrap().path(), &tests).unwrap();
+}
+
+#[test]
+fn alerts_name_a_degraded_broker_with_the_evidence() {
+    assert_alert(
+        "BellwetherBrokerSlow",
+        "bellwether_slow 1\nbellwether_peer_delay_seconds 0.2",
+        json!({ "severity": "warning" }),
+        [
+            "A broker is much slower than its peers",
+            "b1 is slow or on probation, and now takes 200ms longer than its peers. Its replicas \
+             stay out of the ISRs where min-isr allows.",
+        ],
+    );
+    assert_alert(
+        "BellwetherClockSkewed",
+        "bellwether_clock_skewed 1\nbellwether_clock_skew_seconds 90",
+        json!({ "severity": "warning" }),
+        [
+            "A broker's clock is wrong",
+            "The clock of b1 differs from the cluster's time by 1m 30s. Check its time \
+             synchronization.",
+        ],
+    );
+    assert_alert(
+        "BellwetherDiskFull",
+        "bellwether_disk_full 1\nbellwether_disk_free_bytes 1048576",
+        json!({ "severity": "critical" }),
+        [
+            "A broker's disk is full",
+            "b1 has 1MiB free and refuses publishes. Queues of class vital accept them down to \
+             half of disk-free-min. Acks and deletes continue.",
+        ],
+    );
+}
+
+#[test]
+fn streams_and_scheduled_messages_need_no_consumer() {
+    let labels = |queue: &str| format!("{{virtual_host=\"/\",queue=\"{queue}\"}}");
+    let mut page = vec![format!("bellwether_stream_messages{} 7", labels("events"))];
+    for (queue, delayed) in [("events", 0), ("reminders", 7), ("orders", 2)] {
+        for (name, value) in
+            [("ready_messages", 7), ("delayed_messages", delayed), ("consumers", 0)]
+        {
+            page.push(format!("bellwether_queue_{name}{} {value}", labels(queue)));
+        }
+    }
+    assert_alert(
+        "BellwetherQueueWithoutConsumers",
+        &page.join("\n"),
+        json!({ "severity": "info", "virtual_host": "/", "queue": "orders" }),
+        [
+            "A queue has messages but no consumers",
+            "Queue orders in virtual host / holds 5 messages and has had no consumer for 30 minutes.",
+        ],
+    );
+}
+
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 39] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 43] = [
     ("BrokerDown", &[("up", "0+0x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
     ("QueueBelowMinIsr", &[("bellwether_queues_below_min_isr", "1+0x180")]),
@@ -263,6 +364,10 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 39] = [
     ("DiskLow", &[("bellwether_disk_low", "1+0x180")]),
     ("DiskFillsUp", &[("bellwether_disk_free_bytes", "1000000000000-5000000000x180")]),
     ("JournalStarved", &[("bellwether_journal_starved", "1+0x180")]),
+    ("BrokerSlow", &[("bellwether_slow", "1+0x180")]),
+    ("ClockSkewed", &[("bellwether_clock_skewed", "1+0x180")]),
+    ("ClockDisputed", &[("bellwether_clock_disputed", "1+0x180")]),
+    ("QueueDependsOnRack", &[("bellwether_queues_rack_dependent", "1+0x180")]),
     (
         "SlowSyncs",
         &[
