@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_protocol::client::stats::BrokerConditions;
+use bellwether_protocol::client::stats::{BlockedTransfer, BrokerConditions};
 use bellwether_protocol::client::{
     Attention, ClusterStatus, Drain, ElectionReport, MoveProgress, Number, PlannedMove,
     QueueCondition, QueueSummary, Recover, ReplicaStatus, Request, Response, Stuck,
@@ -217,6 +217,24 @@ impl Client {
     ) -> Result<Attention, QueryError> {
         match self.cluster.call_broker(broker, Request::Attention { limit }, timeout).await? {
             Response::Attention(attention) => Ok(*attention),
+            other => Err(unexpected(&other).into()),
+        }
+    }
+
+    /// Lists up to `limit` queues that do not take the dead letters, delayed messages or moved
+    /// messages of the queues that one broker leads.
+    ///
+    /// # Errors
+    /// As for [`Self::health_report`]. An older broker refuses the request.
+    pub async fn blocked_transfers(
+        &self,
+        broker: &BrokerAddress,
+        limit: u32,
+        timeout: Duration,
+    ) -> Result<Vec<BlockedTransfer>, QueryError> {
+        match self.cluster.call_broker(broker, Request::BlockedTransfers { limit }, timeout).await?
+        {
+            Response::BlockedTransfers(list) => Ok(list),
             other => Err(unexpected(&other).into()),
         }
     }

@@ -170,6 +170,7 @@ impl Batch {
             | RecordKind::DeadLetter
             | RecordKind::Transfer
             | RecordKind::CompleteTransfer
+            | RecordKind::TransferProgress
             | RecordKind::DelayedRequeue
             | RecordKind::Consumers
             | RecordKind::Release
@@ -284,6 +285,7 @@ impl Batch {
             | Record::Remove { .. }
             | Record::DeadLetter { .. }
             | Record::Transfer(_)
+            | Record::TransferProgress { .. }
             | Record::CompleteTransfer { .. }
             | Record::Consumers(_)
             | Record::Release { .. }

@@ -16,7 +16,7 @@ pub use delivery_window::DeliveryWindow;
 pub use epochs::{EpochHistory, EpochOrderError};
 pub use record::{
     Attached, ClockOffset, Consumers, Cursor, DelayedRun, Enqueue, GroupId, MessageAttributes,
-    ProducerSequence, Record, RecordError, RecordKind, RemovalReason, SettleKind, Transfer,
-    TransferRun,
+    ProducerSequence, Record, RecordError, RecordKind, RemovalReason, SettleKind, TargetProgress,
+    Transfer, TransferRun,
 };
 pub use validation::InvalidBatch;

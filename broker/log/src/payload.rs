@@ -2,6 +2,7 @@
 
 mod cursors;
 mod extended;
+mod progress;
 
 use std::str::FromStr;
 
@@ -138,6 +139,7 @@ pub(crate) fn length(record: &Record) -> usize {
             TRANSFER_FIXED_BYTES + routes.sum::<usize>() + post.runs.len() * TRANSFER_RUN_BYTES
         }
         Record::CompleteTransfer { reroute } => ranges_length(reroute),
+        Record::TransferProgress { targets, .. } => progress::length(targets),
         Record::Consumers(Consumers { delivered, .. }) => {
             CONSUMERS_FIXED_BYTES + delivered.as_deref().map_or(0, ranges_length)
         }
@@ -196,6 +198,9 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
         }
         Record::Transfer(post) => encode_transfer(post, out),
         Record::CompleteTransfer { reroute } => encode_ranges(reroute, out),
+        Record::TransferProgress { completes, targets } => {
+            progress::encode(*completes, targets, out)
+        }
         Record::Consumers(Consumers { attached, delivered }) => {
             out.put_u32(attached.native);
             out.put_u8(attached.relayed.into());
@@ -321,6 +326,7 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
         }
         RecordKind::Transfer | RecordKind::Move => Record::Transfer(payload.transfer()?),
         RecordKind::CompleteTransfer => Record::CompleteTransfer { reroute: payload.ranges()? },
+        RecordKind::TransferProgress => progress::decode(&mut payload)?,
         RecordKind::DelayedRequeue => Record::DelayedRequeue { runs: payload.delayed_runs()? },
         RecordKind::Consumers => Record::Consumers(payload.consumers()?),
         RecordKind::Trim => {

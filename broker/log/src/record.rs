@@ -39,11 +39,13 @@ pub enum RecordKind {
     Cursors = 19,
     /// The offset of log time from wall-clock time. Written only at metadata format 11.
     Clock = 20,
+    /// How far the targets of transfers have got. Written only at metadata format 11.
+    TransferProgress = 21,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::Clock as u8;
+    pub const NEWEST: u8 = RecordKind::TransferProgress as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -69,6 +71,7 @@ impl RecordKind {
             18 => Some(RecordKind::Trim),
             19 => Some(RecordKind::Cursors),
             20 => Some(RecordKind::Clock),
+            21 => Some(RecordKind::TransferProgress),
             _ => None,
         }
     }
@@ -90,6 +93,7 @@ impl RecordKind {
             | RecordKind::DeadLetter
             | RecordKind::Transfer
             | RecordKind::CompleteTransfer
+            | RecordKind::TransferProgress
             | RecordKind::DelayedRequeue
             | RecordKind::Consumers
             | RecordKind::Release
@@ -208,11 +212,29 @@ impl Transfer {
         self.runs.first().is_some_and(|letter| letter.why == RemovalReason::Moved)
     }
 
+    /// Each run with the sequence number of its first message.
+    pub fn numbered_runs(&self) -> impl Iterator<Item = (Seq, &TransferRun)> {
+        self.runs.iter().scan(self.first, |next, letter| {
+            let end = Seq(next.0.saturating_add(letter.run.count()));
+            Some((std::mem::replace(next, end), letter))
+        })
+    }
+
     /// The target queues of a run.
     #[must_use]
     pub fn route_of(&self, letter: &TransferRun) -> &[QueueId] {
         self.routes.get(letter.route as usize).map_or(&[], Vec::as_slice)
     }
+}
+
+/// How far one target queue has got with the messages that are transferred to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TargetProgress {
+    pub target: QueueId,
+    /// The target has stored its messages with lower sequence numbers.
+    pub next: Seq,
+    /// It will store no more. Messages that reach none of their targets are routed again.
+    pub is_deleted: bool,
 }
 
 /// The idempotent producer and sequence numbers of an enqueue, for deduplication of retries
@@ -251,6 +273,32 @@ pub struct Enqueue {
 }
 
 impl Enqueue {
+    /// The expiry time of messages that a full queue stores only to dead-letter them. It precedes
+    /// their record, which no TTL does. Any release therefore dead-letters them without a delivery,
+    /// and no second record is needed that a failover could lose.
+    pub const REFUSED_EXPIRY_MS: u64 = 1;
+
+    /// Marks all messages as refused by a full queue.
+    pub fn mark_refused(&mut self) {
+        if self.attributes.is_empty() {
+            let count = self.messages.count();
+            self.attributes.push(MessageAttributes { count, ..MessageAttributes::default() });
+        }
+        for mark in &mut self.attributes {
+            (mark.expires_ms, mark.due_ms) = (Some(Enqueue::REFUSED_EXPIRY_MS), None);
+        }
+    }
+
+    /// Whether [`Enqueue::mark_refused`] has marked the messages.
+    #[must_use]
+    pub fn is_refused(&self) -> bool {
+        let is_marked =
+            |mark: &MessageAttributes| mark.expires_ms == Some(Enqueue::REFUSED_EXPIRY_MS);
+        !self.attributes.is_empty()
+            && self.attributes.iter().all(is_marked)
+            && self.time_ms > Enqueue::REFUSED_EXPIRY_MS
+    }
+
     /// Whether any message is scheduled.
     #[must_use]
     pub fn has_due_times(&self) -> bool {
@@ -388,6 +436,13 @@ pub enum Record {
     CompleteTransfer {
         reroute: Vec<OffsetRange>,
     },
+    /// Removes what `targets` have stored from their backlogs. With `completes`, it first completes
+    /// the transfer: its messages for `targets` join their backlogs, and all other targets have
+    /// theirs. Targets ascend.
+    TransferProgress {
+        completes: bool,
+        targets: Vec<TargetProgress>,
+    },
     Consumers(Consumers),
     /// These scheduled messages are due, or an operator has released them.
     Release {
@@ -417,6 +472,7 @@ impl Record {
             Record::Transfer(post) if post.is_move() => RecordKind::Move,
             Record::Transfer(_) => RecordKind::Transfer,
             Record::CompleteTransfer { .. } => RecordKind::CompleteTransfer,
+            Record::TransferProgress { .. } => RecordKind::TransferProgress,
             Record::DelayedRequeue { .. } => RecordKind::DelayedRequeue,
             Record::Consumers(_) => RecordKind::Consumers,
             Record::Release { .. } => RecordKind::Release,
@@ -438,6 +494,7 @@ impl Record {
             | Record::Remove { .. }
             | Record::DeadLetter { .. }
             | Record::Transfer(_)
+            | Record::TransferProgress { .. }
             | Record::CompleteTransfer { .. }
             | Record::Consumers(_)
             | Record::Release { .. }

@@ -5,6 +5,7 @@
 //! In every version, a bounded delivery window follows the state as a big-endian `u16`. Release
 //! 0.1.0 ignores those bytes and writes none, which means an unbounded window.
 
+mod backlogs;
 mod clock;
 mod cursors;
 
@@ -25,9 +26,10 @@ use crate::range_map::RangeMap;
 use crate::requeue_counts::RequeueCounts;
 use crate::sizes::Sizes;
 use crate::state::State;
+use crate::transfer_backlog::Backlogs;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 10;
+pub const CHECKPOINT_VERSION: u8 = 11;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -53,6 +55,9 @@ const VERSION_CURSORS: u8 = 9;
 
 /// Adds the clock offsets, in front of a checkpoint of an earlier version.
 const VERSION_CLOCK: u8 = 10;
+
+/// Adds the transfer backlogs, in front of a checkpoint of an earlier version.
+const VERSION_BACKLOGS: u8 = 11;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]
@@ -311,6 +316,11 @@ impl Queue {
             let head = postcard::to_extend(&clock::encode(clock_offsets), vec![VERSION_CLOCK]);
             bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
         }
+        if !dead_letters.backlogs().is_empty() {
+            let backlogs = backlogs::encode(dead_letters.backlogs());
+            let head = postcard::to_extend(&backlogs, vec![VERSION_BACKLOGS]);
+            bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
+        }
         bytes
     }
 
@@ -329,6 +339,13 @@ impl Queue {
     /// [`RestoreError`] if the bytes are not a valid checkpoint.
     pub fn restore(bytes: &[u8]) -> Result<Queue, RestoreError> {
         let malformed = |what: &str| RestoreError::Malformed(what.to_owned());
+        let (backlogs, bytes) = match bytes {
+            [VERSION_BACKLOGS, rest @ ..] => {
+                let mut rest = rest;
+                (backlogs::decode(take(&mut rest)?).ok_or_else(|| malformed("backlogs"))?, rest)
+            }
+            _ => (Backlogs::default(), bytes),
+        };
         let (clock, bytes) = match bytes {
             [VERSION_CLOCK, rest @ ..] => {
                 let mut rest = rest;
@@ -396,7 +413,8 @@ impl Queue {
             index: Index::default(),
             applied: Offset(read.applied),
             dead_lettered: dead.dead_lettered,
-            dead_letters: decode_dead_letters(dead).ok_or_else(|| malformed("dead letters"))?,
+            dead_letters: decode_dead_letters(dead, backlogs)
+                .ok_or_else(|| malformed("dead letters"))?,
             sizes: decode_sizes(&sizes, &unsettled).ok_or_else(|| malformed("sizes"))?,
             priorities: decode_priorities(priorities, &unsettled)
                 .ok_or_else(|| malformed("priorities"))?,
@@ -502,7 +520,7 @@ fn decode_sizes(gapped: &[(u64, u64, u32)], unsettled: &OffsetSet) -> Option<Siz
 
 fn encode_dead_letters(dead: &DeadLetters, dead_lettered: u64) -> DeadLettersV3 {
     let has_waiting = dead.waiting() > 0;
-    let transfer = dead.transfer.as_ref().map(|transfer| TransferV3 {
+    let transfer = dead.current().map(|transfer| TransferV3 {
         first: transfer.first.0,
         time_ms: transfer.time_ms,
         routes: transfer
@@ -514,23 +532,22 @@ fn encode_dead_letters(dead: &DeadLetters, dead_lettered: u64) -> DeadLettersV3 
             .runs
             .iter()
             .map(|letter| {
-                let why = REASONS.iter().position(|why| *why == letter.why);
-                let why = why.unwrap_or(MOVED);
-                (letter.run.first.0, letter.run.end.0, why as u8, letter.route)
+                (letter.run.first.0, letter.run.end.0, encode_reason(letter.why), letter.route)
             })
             .collect(),
     });
-    let waiting = dead.waiting.iter().filter(|_| has_waiting).map(OffsetSet::to_parts).collect();
-    DeadLettersV3 { dead_lettered, next: dead.next_seq.0, waiting, transfer }
+    let waiting =
+        dead.waiting_by_reason().iter().filter(|_| has_waiting).map(OffsetSet::to_parts).collect();
+    DeadLettersV3 { dead_lettered, next: dead.next_seq().0, waiting, transfer }
 }
 
 /// The inverse of [`encode_dead_letters`]. `None` if the input is invalid.
-fn decode_dead_letters(parts: DeadLettersV3) -> Option<DeadLetters> {
+fn decode_dead_letters(parts: DeadLettersV3, backlogs: Backlogs) -> Option<DeadLetters> {
     let DeadLettersV3 { dead_lettered: _, next, waiting, transfer } = parts;
-    let mut dead = DeadLetters { next_seq: Seq(next), ..DeadLetters::default() };
+    let (mut by_reason, mut current) = (Default::default(), None);
     if !waiting.is_empty() {
         let sets: Option<Vec<_>> = waiting.into_iter().map(OffsetSet::from_parts).collect();
-        dead.waiting = sets?.try_into().ok()?;
+        by_reason = sets?.try_into().ok()?;
     }
     if let Some(TransferV3 { first, time_ms, routes, letters }) = transfer {
         let route =
@@ -543,16 +560,22 @@ fn decode_dead_letters(parts: DeadLettersV3) -> Option<DeadLetters> {
             if run.count() == 0 || !follows || route as usize >= routes.len() {
                 return None;
             }
-            let why = match usize::from(why) {
-                MOVED => RemovalReason::Moved,
-                why => *REASONS.get(why)?,
-            };
-            posted.push(TransferRun { run, why, route });
+            posted.push(TransferRun { run, why: decode_reason(why)?, route });
         }
-        dead.transfer = Some(Transfer { first: Seq(first), time_ms, routes, runs: posted });
+        current = Some(Transfer { first: Seq(first), time_ms, routes, runs: posted });
     }
-    dead.count = dead.waiting() + dead.transfer.as_ref().map_or(0, Transfer::count);
-    dead.is_valid().then_some(dead)
+    DeadLetters::restore(by_reason, current, backlogs, Seq(next))
+}
+
+fn encode_reason(why: RemovalReason) -> u8 {
+    REASONS.iter().position(|known| *known == why).unwrap_or(MOVED) as u8
+}
+
+fn decode_reason(index: u8) -> Option<RemovalReason> {
+    match usize::from(index) {
+        MOVED => Some(RemovalReason::Moved),
+        index => REASONS.get(index).copied(),
+    }
 }
 
 fn restore_producers(forgotten: u64, read: Vec<ProducerV1>) -> Result<Producers, RestoreError> {
@@ -588,7 +611,7 @@ fn validate(state: &State) -> Result<(), RestoreError> {
     let gone = gone.and_then(|gone| gone.checked_add(state.undeliverable));
     let gone = gone.and_then(|gone| gone.checked_add(state.dropped));
     let gone = gone.and_then(|gone| gone.checked_add(state.dead_lettered));
-    let gone = gone.and_then(|gone| gone.checked_add(state.dead_letters.count));
+    let gone = gone.and_then(|gone| gone.checked_add(state.dead_letters.count()));
     if gone.and_then(|gone| gone.checked_add(state.unsettled.len())) != Some(state.enqueued) {
         return Err(RestoreError::Contradiction("its counts do not add up"));
     }

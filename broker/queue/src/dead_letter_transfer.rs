@@ -1,7 +1,8 @@
 //! The leader's side of dead-lettering and of moving messages to other queues: selects the next
-//! transfer and assigns its sequence numbers. One transfer runs at a time.
+//! transfer and assigns its sequence numbers. One transfer runs at a time, beside the backlogs of
+//! the targets that have fallen behind.
 
-use bellwether_log::{Record, Transfer, TransferRun};
+use bellwether_log::{Enqueue, Record, RemovalReason, Transfer, TransferRun};
 use bellwether_protocol::ids::{OffsetRange, POSITION_MAX, QueueId, Seq};
 
 use crate::offset_set::OffsetSet;
@@ -29,22 +30,21 @@ impl Queue {
     #[must_use]
     pub fn current_transfer(&self) -> Option<&Transfer> {
         let is_certain =
-            self.serving.as_ref().is_some_and(|serving| serving.uncommitted_transfers == 0);
-        self.state.dead_letters.transfer.as_ref().filter(|_| is_certain)
+            self.serving.as_ref().is_some_and(|serving| serving.transfers.is_certain());
+        self.state.dead_letters.current().filter(|_| is_certain)
     }
 
     /// The dead letters for the next transfer, in offset order. Empty while a transfer is in
     /// progress.
     #[must_use]
     pub fn next_dead_letters(&self) -> Vec<TransferRun> {
-        let Some(serving) =
-            self.serving.as_ref().filter(|serving| serving.uncommitted_transfers == 0)
+        let Some(serving) = self.serving.as_ref().filter(|serving| serving.transfers.is_certain())
         else {
             return Vec::new();
         };
         let dead = &self.state.dead_letters;
-        match dead.transfer.is_none() && dead.waiting() > serving.unroutable.len() {
-            true => dead.next_batch(&serving.unroutable),
+        match dead.current().is_none() && dead.waiting() > serving.transfers.unroutable().len() {
+            true => dead.next_batch(serving.transfers.unroutable()),
             false => Vec::new(),
         }
     }
@@ -53,7 +53,7 @@ impl Queue {
     /// [`Queue::retry_unroutable`].
     pub fn mark_unroutable(&mut self, run: OffsetRange) {
         if let Some(serving) = &mut self.serving {
-            serving.unroutable.insert(run);
+            serving.transfers.mark_unroutable(run);
             self.guards.held(Guard::LetterWithoutWay);
         }
     }
@@ -61,13 +61,13 @@ impl Queue {
     /// The number of dead letters that have no target queue.
     #[must_use]
     pub fn unroutable_count(&self) -> u64 {
-        self.serving.as_ref().map_or(0, |serving| serving.unroutable.len())
+        self.serving.as_ref().map_or(0, |serving| serving.transfers.unroutable().len())
     }
 
     /// Makes unroutable dead letters eligible again, because they may have a route by now.
     pub fn retry_unroutable(&mut self) {
         if let Some(serving) = &mut self.serving {
-            serving.unroutable = OffsetSet::default();
+            serving.transfers.retry_unroutable();
         }
     }
 
@@ -76,14 +76,67 @@ impl Queue {
     #[must_use]
     pub fn can_move(&self) -> bool {
         let is_certain =
-            self.serving.as_ref().is_some_and(|serving| serving.uncommitted_transfers == 0);
-        is_certain && self.state.dead_letters.transfer.is_none()
+            self.serving.as_ref().is_some_and(|serving| serving.transfers.is_certain());
+        is_certain && self.state.dead_letters.current().is_none()
     }
 
     /// Whether the current transfer contains moved messages.
     #[must_use]
     pub fn is_moving(&self) -> bool {
-        self.state.dead_letters.transfer.as_ref().is_some_and(Transfer::is_move)
+        self.state.dead_letters.current().is_some_and(Transfer::is_move)
+    }
+
+    /// The targets that have a backlog, in order.
+    #[must_use]
+    pub fn backlog_targets(&self) -> impl ExactSizeIterator<Item = QueueId> + '_ {
+        self.state.dead_letters.backlogs().targets().map(|(target, _)| target)
+    }
+
+    /// The number of messages in a target's backlog.
+    #[must_use]
+    pub fn backlog_len(&self, target: QueueId) -> u64 {
+        self.state.dead_letters.backlogs().len_of(target)
+    }
+
+    /// The number of messages for a target in its backlog and in the current transfer.
+    #[must_use]
+    pub fn messages_for(&self, target: QueueId) -> u64 {
+        let share = |post: &Transfer| -> u64 {
+            let own = post.runs.iter().filter(|letter| post.route_of(letter).contains(&target));
+            own.map(|letter| letter.run.count()).sum()
+        };
+        self.backlog_len(target) + self.state.dead_letters.current().map_or(0, share)
+    }
+
+    /// Up to `max` messages from the front of a target's backlog, as parts of their transfers.
+    #[must_use]
+    pub fn backlog_front(&self, target: QueueId, max: u64) -> Vec<Transfer> {
+        self.state.dead_letters.backlogs().front(target, max)
+    }
+
+    /// Whether the backlogs can take the current transfer.
+    #[must_use]
+    pub fn has_backlog_capacity(&self) -> bool {
+        self.state.dead_letters.backlogs().has_capacity()
+    }
+
+    /// Whether a target's backlog has moved messages.
+    #[must_use]
+    pub fn has_moves_waiting_for(&self, target: QueueId) -> bool {
+        self.state.dead_letters.backlogs().has_moved_for(target)
+    }
+
+    /// How many of the messages that `record` is about to remove as expired were in fact refused;
+    /// see [`Enqueue::REFUSED_EXPIRY_MS`].
+    #[must_use]
+    pub fn refused_in(&self, record: &Record) -> u64 {
+        let Record::DeadLetter { why: RemovalReason::Expired, ranges } = record else { return 0 };
+        let deadlines = &self.state.deadlines;
+        let mut chunks: Vec<_> = ranges.iter().flat_map(|it| deadlines.chunks_of(*it)).collect();
+        chunks.dedup();
+        let refused = |chunk| deadlines.expired_in(chunk, 0, Enqueue::REFUSED_EXPIRY_MS);
+        let refused: OffsetSet = chunks.into_iter().flat_map(refused).collect();
+        ranges.iter().map(|range| refused.count_in(*range)).sum()
     }
 
     /// The record that starts a transfer of dead letters from [`Queue::next_dead_letters`], or of
@@ -100,7 +153,7 @@ impl Queue {
         runs: Vec<TransferRun>,
     ) -> Record {
         let by_clock = time_ms.saturating_mul(SEQS_PER_MS).min(POSITION_MAX / 2);
-        let first = self.state.dead_letters.next_seq.max(Seq(by_clock)).max(Seq(1));
+        let first = self.state.dead_letters.next_seq().max(Seq(by_clock)).max(Seq(1));
         Record::Transfer(Transfer { first, time_ms, routes, runs })
     }
 }

@@ -5,15 +5,15 @@
 //! get sequence numbers only then. An unroutable backlog is therefore just a set of offsets, as
 //! compact as that of ready messages.
 
-use bellwether_log::{RemovalReason, Transfer, TransferRun};
+use bellwether_log::{RemovalReason, TargetProgress, Transfer, TransferRun};
 use bellwether_protocol::error::BrokenInvariant;
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
 
 use crate::merged;
 use crate::offset_set::{ALL_OFFSETS, OffsetSet};
+use crate::transfer_backlog::Backlogs;
 
-/// Maximum messages in one transfer: 1,024. Later dead letters wait until all target queues have
-/// stored these.
+/// Maximum messages in one transfer: 1,024.
 pub const TRANSFER_MESSAGES_MAX: u64 = 1024;
 
 /// The reasons for dead-lettering, in storage order.
@@ -27,20 +27,21 @@ pub(crate) const REASONS: [RemovalReason; 4] = [
 /// The dead letters of one queue.
 ///
 /// *Invariant:* no offset is in two of these sets, and none is unsettled. `count` is their total,
-/// including those in the transfer.
+/// including those in the transfer and the backlogs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct DeadLetters {
     /// Dead letters not yet in a transfer, by reason.
-    pub waiting: [OffsetSet; REASONS.len()],
-    /// The transfer in progress. The next starts only after all target queues have stored its
-    /// messages.
-    pub transfer: Option<Transfer>,
+    waiting: [OffsetSet; REASONS.len()],
+    /// The transfer in progress. The next starts once each of its targets has stored its messages
+    /// or has them in its backlog.
+    transfer: Option<Transfer>,
+    backlogs: Backlogs,
     /// No transferred message has had this sequence number or a higher one.
-    pub next_seq: Seq,
-    pub count: u64,
+    next_seq: Seq,
+    count: u64,
 }
 
-/// What happened to the messages of a completed transfer.
+/// What happened to the messages whose transfer has ended.
 #[derive(Debug, Default)]
 pub(crate) struct TransferOutcome {
     /// Dead letters that their target queues stored.
@@ -54,6 +55,41 @@ pub(crate) struct TransferOutcome {
 }
 
 impl DeadLetters {
+    /// The state of a checkpoint. `None` if it is invalid.
+    pub fn restore(
+        waiting: [OffsetSet; REASONS.len()],
+        transfer: Option<Transfer>,
+        backlogs: Backlogs,
+        next_seq: Seq,
+    ) -> Option<DeadLetters> {
+        let deferred = backlogs.dead_letters().len() + backlogs.moved().len();
+        let mut dead = DeadLetters { waiting, transfer, backlogs, next_seq, count: 0 };
+        dead.is_valid().then_some(())?;
+        dead.count = dead.waiting() + deferred + dead.transfer.as_ref().map_or(0, Transfer::count);
+        Some(dead)
+    }
+
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+
+    pub fn next_seq(&self) -> Seq {
+        self.next_seq
+    }
+
+    pub fn current(&self) -> Option<&Transfer> {
+        self.transfer.as_ref()
+    }
+
+    pub fn backlogs(&self) -> &Backlogs {
+        &self.backlogs
+    }
+
+    /// The dead letters not in a transfer, in the order of [`REASONS`].
+    pub fn waiting_by_reason(&self) -> &[OffsetSet] {
+        &self.waiting
+    }
+
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -93,45 +129,88 @@ impl DeadLetters {
         back: &[OffsetRange],
         gone: &mut Vec<OffsetRange>,
     ) -> Result<TransferOutcome, BrokenInvariant> {
-        let Some(post) = self.transfer.take() else {
-            let what = "a dead-letter transfer completes, but none is in progress".to_owned();
-            return Err(BrokenInvariant { what, at: base });
-        };
-        let mut outcome = TransferOutcome::default();
+        let (post, mut outcome) = (self.take_transfer(base)?, TransferOutcome::default());
         for letter in &post.runs {
-            let goes_back = back
-                .iter()
-                .any(|range| range.first <= letter.run.first && letter.run.end <= range.end);
-            if goes_back && letter.why == RemovalReason::Moved {
-                self.count -= letter.run.count();
-                outcome.failed_moves.push(letter.run);
-                continue;
-            }
-            if goes_back {
-                self.waiting[reason_index(letter.why)].insert(letter.run);
-                continue;
-            }
-            self.count -= letter.run.count();
-            gone.push(letter.run);
-            match (letter.why, post.route_of(letter).is_empty()) {
-                (RemovalReason::Moved, _) => outcome.moved += letter.run.count(),
-                (_, true) => outcome.cyclic += letter.run.count(),
-                (_, false) => outcome.dead_lettered += letter.run.count(),
-            }
+            let covers = |range: &OffsetRange| {
+                range.first <= letter.run.first && letter.run.end <= range.end
+            };
+            let end = if back.iter().any(covers) { End::Orphaned } else { End::of(&post, letter) };
+            self.end(letter.run, letter.why, end, (gone, &mut outcome));
         }
         Ok(outcome)
     }
 
-    /// The dead letters in the current transfer, excluding moved messages.
-    pub fn in_transfer(&self) -> impl Iterator<Item = OffsetRange> + '_ {
-        let letters = self.transfer.iter().flat_map(|post| &post.runs);
-        letters.filter(|letter| letter.why != RemovalReason::Moved).map(|letter| letter.run)
+    /// Applies a `TransferProgress` record. Messages that leave the queue are pushed onto `gone`.
+    pub fn advance(
+        &mut self,
+        base: Offset,
+        completes: bool,
+        targets: &[TargetProgress],
+        gone: &mut Vec<OffsetRange>,
+    ) -> Result<TransferOutcome, BrokenInvariant> {
+        let mut outcome = TransferOutcome::default();
+        if completes {
+            let post = self.take_transfer(base)?;
+            for letter in self.backlogs.add(&post, targets) {
+                self.end(letter.run, letter.why, End::of(&post, &letter), (gone, &mut outcome));
+            }
+        }
+        for progress in targets {
+            for done in self.backlogs.advance(*progress) {
+                let end = if done.is_stored { End::Stored } else { End::Orphaned };
+                self.end(done.run, done.why, end, (gone, &mut outcome));
+            }
+        }
+        gone.sort_unstable();
+        Ok(outcome)
     }
 
-    /// The moved messages in the current transfer.
+    fn take_transfer(&mut self, base: Offset) -> Result<Transfer, BrokenInvariant> {
+        self.transfer.take().ok_or_else(|| {
+            let what = "a dead-letter transfer completes, but none is in progress".to_owned();
+            BrokenInvariant { what, at: base }
+        })
+    }
+
+    fn end(
+        &mut self,
+        run: OffsetRange,
+        why: RemovalReason,
+        end: End,
+        (gone, outcome): (&mut Vec<OffsetRange>, &mut TransferOutcome),
+    ) {
+        match (end, why == RemovalReason::Moved) {
+            (End::Orphaned, false) => {
+                self.waiting[reason_index(why)].insert(run);
+                return;
+            }
+            (End::Orphaned, true) => outcome.failed_moves.push(run),
+            (End::Stored | End::Discarded, true) => outcome.moved += run.count(),
+            (End::Discarded, false) => outcome.cyclic += run.count(),
+            (End::Stored, false) => outcome.dead_lettered += run.count(),
+        }
+        self.count -= run.count();
+        gone.extend((end != End::Orphaned).then_some(run));
+    }
+
+    /// The dead letters within `range`, and all of the current transfer, without moved messages.
+    pub fn unmoved(&self, range: OffsetRange) -> impl Iterator<Item = OffsetRange> + '_ {
+        let sets = self.waiting.iter().chain([self.backlogs.dead_letters()]);
+        let letters = self.transfer.iter().flat_map(|post| &post.runs);
+        let posted = letters.filter(|letter| letter.why != RemovalReason::Moved);
+        sets.flat_map(move |set| set.runs(range)).chain(posted.map(|letter| letter.run))
+    }
+
+    /// The moved messages in the current transfer and the backlogs.
     pub fn moved(&self) -> impl Iterator<Item = OffsetRange> + '_ {
         let letters = self.transfer.iter().flat_map(|post| &post.runs);
-        letters.filter(|letter| letter.why == RemovalReason::Moved).map(|letter| letter.run)
+        let posted = letters.filter(|letter| letter.why == RemovalReason::Moved);
+        posted.map(|letter| letter.run).chain(self.backlogs.moved().iter())
+    }
+
+    /// The messages outside the current transfer.
+    fn sets(&self) -> impl Iterator<Item = &OffsetSet> {
+        self.waiting.iter().chain([self.backlogs.dead_letters(), self.backlogs.moved()])
     }
 
     /// The runs within `range`, in order.
@@ -139,7 +218,7 @@ impl DeadLetters {
         if self.is_empty() {
             return Vec::new();
         }
-        let waiting = self.waiting.iter().flat_map(|waiting| waiting.runs(range));
+        let waiting = self.sets().flat_map(|set| set.runs(range));
         let posted = self.transfer.iter().flat_map(|post| &post.runs);
         let posted = posted.map(|letter| {
             let first = letter.run.first.max(range.first);
@@ -187,8 +266,8 @@ impl DeadLetters {
 
     /// Validates restored state: no offset is in two sets, and the transfer is within the size
     /// limit.
-    pub fn is_valid(&self) -> bool {
-        let waiting = self.waiting.iter().flat_map(OffsetSet::iter);
+    fn is_valid(&self) -> bool {
+        let waiting = self.sets().flat_map(OffsetSet::iter);
         let posted = self.transfer.iter().flat_map(|post| &post.runs).map(|letter| letter.run);
         let mut runs: Vec<OffsetRange> = waiting.chain(posted).collect();
         runs.sort_unstable();
@@ -199,6 +278,23 @@ impl DeadLetters {
     /// All runs, in order.
     pub fn all(&self) -> Vec<OffsetRange> {
         self.runs(ALL_OFFSETS)
+    }
+}
+
+/// How the transfer of a run has ended.
+#[derive(Clone, Copy, PartialEq)]
+enum End {
+    Stored,
+    /// It had no targets.
+    Discarded,
+    /// All its targets were deleted before they stored it.
+    Orphaned,
+}
+
+impl End {
+    /// The end of a run that none of its targets lacks.
+    fn of(post: &Transfer, letter: &TransferRun) -> End {
+        if post.route_of(letter).is_empty() { End::Discarded } else { End::Stored }
     }
 }
 

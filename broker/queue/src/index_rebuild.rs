@@ -23,6 +23,7 @@ impl Queue {
     #[must_use]
     pub fn index_bytes(&self) -> u64 {
         self.state.index.bytes(self.state.scheduled.len())
+            + self.state.dead_letters.backlogs().memory_bytes()
     }
 
     /// The next messages to pass to [`Queue::rebuild_index`]. Empty once the index is complete.

@@ -29,11 +29,11 @@ use crate::first_deliveries::FirstDeliveries;
 use crate::guard::{Guard, Guards};
 use crate::length_limit::LengthTracker;
 use crate::log_tail::LogTail;
-use crate::offset_set::OffsetSet;
 use crate::options::LeaderOptions;
 use crate::retries::Retries;
 use crate::schedule::Schedule;
 use crate::state::State;
+use crate::transfer_tracker::TransferTracker;
 use crate::waiting::Waiting;
 
 /// Maximum messages of one queue in flight, that is, held by consumers or with an uncommitted
@@ -77,10 +77,7 @@ pub(crate) struct LeaderState {
     pub length: LengthTracker,
     /// Whether removed messages become dead letters.
     pub dead_letters: bool,
-    /// Dead letters that had no target queue when they were last routed.
-    pub unroutable: OffsetSet,
-    /// The number of uncommitted records that start or complete a transfer.
-    pub uncommitted_transfers: u32,
+    pub transfers: TransferTracker,
 }
 
 impl LeaderState {
@@ -100,8 +97,7 @@ impl LeaderState {
             ack_timeouts: AckTimeouts::default(),
             length: LengthTracker::new(options.length_limit),
             dead_letters: options.dead_letters,
-            unroutable: OffsetSet::default(),
-            uncommitted_transfers: 0,
+            transfers: TransferTracker::default(),
         };
         if !serving.waiting.delayed().messages().is_empty()
             || serving.waiting.delivers_out_of_order(state)

@@ -7,6 +7,7 @@ use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use crate::guard::Guards;
 use crate::leader::LeaderState;
+use crate::offset_set::OffsetSet;
 use crate::state::State;
 
 impl LeaderState {
@@ -42,9 +43,10 @@ impl LeaderState {
                 // These became pending when the consumer gave them up.
                 RemovalReason::Undeliverable | RemovalReason::Rejected | RemovalReason::Moved => {}
             },
-            Record::Transfer(_) | Record::CompleteTransfer { .. } => {
-                self.uncommitted_transfers += 1
-            }
+            Record::Transfer(_)
+            | Record::CompleteTransfer { .. }
+            | Record::TransferProgress { completes: true, .. } => self.transfers.on_appended(),
+            Record::TransferProgress { completes: false, .. } => {}
             Record::Requeue { ranges } => self.waiting.on_requeue_appended(ranges, state),
             Record::Release { ranges } => self.schedule.on_release_appended(ranges),
             Record::Consumers(consumers) => self.consumer_log.on_appended(consumers),
@@ -91,15 +93,15 @@ impl LeaderState {
                 }
             }
             Record::Transfer(_) => {
-                self.uncommitted_transfers = self.uncommitted_transfers.saturating_sub(1);
+                self.transfers.on_committed();
                 // `gone` holds only moved messages here. Dead letters had already left the
                 // unsettled set.
                 self.commit_settles(base, gone)?;
             }
-            Record::CompleteTransfer { reroute } => {
-                self.uncommitted_transfers = self.uncommitted_transfers.saturating_sub(1);
-                self.requeue_failed_moves(reroute, state);
+            Record::CompleteTransfer { .. } | Record::TransferProgress { completes: true, .. } => {
+                self.transfers.on_committed()
             }
+            Record::TransferProgress { completes: false, .. } => {}
             Record::Settle { .. }
             | Record::Remove {
                 why: RemovalReason::Undeliverable | RemovalReason::Rejected | RemovalReason::Moved,
@@ -154,9 +156,9 @@ impl LeaderState {
         Ok(())
     }
 
-    /// Makes the moved messages in `back` ready again, because their target queue no longer exists.
-    fn requeue_failed_moves(&mut self, back: &[OffsetRange], state: &State) {
-        for run in back.iter().flat_map(|range| state.unsettled.runs(*range)) {
+    /// Makes those of `moved` ready that are back, because their target queue no longer exists.
+    pub fn requeue_failed_moves(&mut self, moved: &OffsetSet, state: &State) {
+        for run in moved.iter().flat_map(|range| state.unsettled.runs(range)) {
             let below =
                 OffsetRange::new(run.first, run.end.min(self.waiting.cursor().max(run.first)));
             self.waiting.make_ready(below, state);

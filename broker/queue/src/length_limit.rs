@@ -88,11 +88,18 @@ impl LengthTracker {
     }
 
     pub fn on_appended(&mut self, enqueue: &Enqueue) {
+        // Refused messages never wait in the queue, so they must not keep it full.
+        if enqueue.is_refused() {
+            return;
+        }
         self.uncommitted_messages += u64::from(enqueue.messages.count());
         self.uncommitted_bytes += bytes(&enqueue.attributes);
     }
 
     pub fn on_committed(&mut self, enqueue: &Enqueue) {
+        if enqueue.is_refused() {
+            return;
+        }
         let messages = u64::from(enqueue.messages.count());
         self.uncommitted_messages = self.uncommitted_messages.saturating_sub(messages);
         self.uncommitted_bytes = self.uncommitted_bytes.saturating_sub(bytes(&enqueue.attributes));

@@ -46,9 +46,11 @@ mod sizes;
 mod state;
 mod stream;
 mod timer_index;
+mod transfer_backlog;
+mod transfer_tracker;
 mod waiting;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 
 use bellwether_log::{Record, RemovalReason};
 use bellwether_protocol::client::{QueueCounts, RequeueCause};
@@ -152,10 +154,10 @@ impl Queue {
     ) -> Result<(), BrokenInvariant> {
         let mut gone = Vec::new();
         let bytes = self.state.sizes.total();
-        let posted: BTreeSet<OffsetRange> = match record {
-            Record::CompleteTransfer { .. } => self.state.dead_letters.in_transfer().collect(),
-            _ => BTreeSet::new(),
-        };
+        let ends_transfer =
+            matches!(record, Record::CompleteTransfer { .. } | Record::TransferProgress { .. });
+        let moved: Option<OffsetSet> =
+            ends_transfer.then(|| self.state.dead_letters.moved().collect());
         self.state.apply(base, record, &mut gone)?;
         let heads = self.state.is_grouped.then(|| self.state.index.groups.take_new_heads());
         if let Some(serving) = &mut self.serving {
@@ -165,13 +167,16 @@ impl Queue {
                 .for_each(|run| serving.waiting.unblock(run, &self.state));
             serving.length.on_removed(bytes.saturating_sub(self.state.sizes.total()));
             serving.on_committed(base, record, &gone, &self.state, &mut self.guards)?;
+            if let Some(moved) = &moved {
+                serving.requeue_failed_moves(moved, &self.state);
+            }
         }
         if let Record::Purge { .. } = record {
             let messages = gone.iter().map(|run| run.count()).sum();
             effects.push(Effect::Purged { messages });
         }
-        if let Record::CompleteTransfer { .. } = record {
-            self.recent_dead_letters.extend(gone.iter().filter(|run| posted.contains(*run)));
+        if let Some(moved) = moved {
+            self.recent_dead_letters.extend(gone.iter().filter(|run| !moved.contains(**run)));
             self.recent_dead_letters.drain(
                 ..self.recent_dead_letters.len().saturating_sub(RECENT_DEAD_LETTER_RUNS_MAX),
             );
@@ -574,7 +579,7 @@ impl Queue {
     /// these.
     #[must_use]
     pub fn retained(&self) -> u64 {
-        self.state.unsettled.len() + self.state.dead_letters.count
+        self.state.unsettled.len() + self.state.dead_letters.count()
     }
 
     /// All retained messages, in runs.
@@ -603,7 +608,7 @@ impl Queue {
             undeliverable,
             dropped,
             dead_lettered: self.state.dead_lettered,
-            dead_letters_waiting: self.state.dead_letters.count,
+            dead_letters_waiting: self.state.dead_letters.count(),
             consumers: self
                 .serving
                 .as_ref()

@@ -11,7 +11,7 @@ use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
 use bellwether_protocol::names::CursorName;
 
 use crate::clock_offsets::ClockOffsets;
-use crate::dead_letters::DeadLetters;
+use crate::dead_letters::{DeadLetters, TransferOutcome};
 use crate::expiry_index::ExpiryIndex;
 use crate::index::Index;
 use crate::offset_set::OffsetSet;
@@ -170,16 +170,11 @@ impl State {
             Record::CompleteTransfer { reroute } => {
                 expect_below(base, reroute)?;
                 let outcome = self.dead_letters.complete_transfer(base, reroute, gone)?;
-                self.dead_lettered += outcome.dead_lettered;
-                self.dropped += outcome.cyclic;
-                self.settled += outcome.moved;
-                for run in outcome.failed_moves {
-                    self.unsettled.insert(run);
-                    self.sizes.reinsert(run);
-                    // A consumer held this message, so the next delivery must be marked as
-                    // redelivered (guarantee G5).
-                    self.requeue_counts.increment(run);
-                }
+                self.count_transferred(outcome);
+            }
+            Record::TransferProgress { completes, targets } => {
+                let outcome = self.dead_letters.advance(base, *completes, targets, gone)?;
+                self.count_transferred(outcome);
             }
         }
         // A moved message keeps its place in its group until the move has succeeded.
@@ -234,6 +229,19 @@ impl State {
             self.index.on_enqueued(base, enqueue);
         }
         Ok(())
+    }
+
+    fn count_transferred(&mut self, outcome: TransferOutcome) {
+        self.dead_lettered += outcome.dead_lettered;
+        self.dropped += outcome.cyclic;
+        self.settled += outcome.moved;
+        for run in outcome.failed_moves {
+            self.unsettled.insert(run);
+            self.sizes.reinsert(run);
+            // A consumer held this message, so the next delivery must be marked as
+            // redelivered (guarantee G5).
+            self.requeue_counts.increment(run);
+        }
     }
 
     fn unschedule(&mut self, range: OffsetRange) {

@@ -125,6 +125,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::QueueCondition { .. }
         | Request::ReplicaStatus { .. }
         | Request::Elections { .. }
+        | Request::BlockedTransfers { .. }
         | Request::Attention { .. }
         | Request::ListUsers
         | Request::Browse(_)

@@ -1,7 +1,7 @@
 //! Builds the outgoing batches of a transfer. Dead letters get a new `x-death` entry and lose their
 //! TTL, so that they do not expire again. Moved messages are sent unchanged.
 
-use bellwether_log::RemovalReason;
+use bellwether_log::{RemovalReason, Transfer};
 use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
 use bellwether_protocol::message::{
     MESSAGE_BYTES_MAX, Message, MessageBlock, MessageBlockBuilder, Properties, size_limit_needed,
@@ -23,7 +23,6 @@ const OUTGOING_BYTES_MAX: usize = 256 * 1024;
 /// numbers.
 pub struct OutgoingBatch {
     pub first: Seq,
-    pub run: OffsetRange,
     pub exchange: ExchangeName,
     pub routing_key: RoutingKey,
     pub messages: MessageBlock,
@@ -38,13 +37,19 @@ pub fn build_batches(
     letters: &TransferRequest,
     name_of: impl Fn(QueueId) -> Option<QueueName>,
 ) -> Result<Vec<OutgoingBatch>, String> {
-    let TransferRequest { source, transfer, batches, .. } = letters;
-    let mut next = transfer.first.0;
-    let mut numbers = Vec::with_capacity(transfer.runs.len());
-    for letter in &transfer.runs {
-        numbers.push(next);
-        next += letter.run.count();
+    let mut built = Vec::new();
+    for part in &letters.parts {
+        built.extend(build_part(letters, part, &name_of)?);
     }
+    Ok(built)
+}
+
+fn build_part(
+    TransferRequest { source, batches, .. }: &TransferRequest,
+    transfer: &Transfer,
+    name_of: impl Fn(QueueId) -> Option<QueueName>,
+) -> Result<Vec<OutgoingBatch>, String> {
+    let numbers: Vec<_> = transfer.numbered_runs().map(|(first, _)| first.0).collect();
     let mut sheets = Vec::new();
     for dead in extract_messages(&transfer.runs, batches)? {
         let letter = &transfer.runs[dead.letter_index];
@@ -54,7 +59,7 @@ pub fn build_batches(
                 restore_addresses(&dead, queue.as_ref())
             }
             _ if source.is_delay_queue => {
-                let messages = with_ended_delays(&dead.messages);
+                let messages = with_ended_delays(&dead);
                 vec![(dead.exchange.clone(), dead.routing_key.clone(), messages)]
             }
             _ => {
@@ -69,7 +74,6 @@ pub fn build_batches(
             first = run.end;
             sheets.push(OutgoingBatch {
                 first: Seq(numbers[dead.letter_index] + (run.first.0 - letter.run.first.0)),
-                run,
                 messages,
                 exchange,
                 routing_key,

@@ -6,6 +6,9 @@ use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::message::MessageBlock;
 use bytes::Bytes;
 
+use super::x_death::mark_from_client;
+use crate::shard::dead_letter_port::DeadMessages;
+
 pub(super) fn end_delay(headers: &mut Headers) {
     if let Some(value) = headers.0.get_mut(DELAY_HEADER)
         && let Some(delay_ms) = delay_ms(value)
@@ -15,10 +18,14 @@ pub(super) fn end_delay(headers: &mut Headers) {
 }
 
 /// The messages as they are sent on.
-pub(super) fn with_ended_delays(messages: &MessageBlock) -> MessageBlock {
+pub(super) fn with_ended_delays(dead: &DeadMessages) -> MessageBlock {
+    let messages = &dead.messages;
     let ended = |encoded: &Bytes| {
         let mut headers = Headers::decode(encoded).ok()?;
         end_delay(&mut headers);
+        if !dead.from_dead_lettering {
+            mark_from_client(&mut headers);
+        }
         headers.encode().ok()
     };
     let mut block = MessageBlock::builder();

@@ -7,7 +7,7 @@ use bellwether_protocol::names::RoutingKey;
 use bytes::Bytes;
 
 use super::delayed::end_delay;
-use super::x_death::{Death, clear_history, summarize, with_death};
+use super::x_death::{Death, clear_history, is_from_client, summarize, with_death};
 use crate::shard::dead_letter_port::{DeadMessages, SourceQueue};
 
 /// The header in which an AMQP publisher lists further routing keys.
@@ -71,7 +71,7 @@ impl<'a> Departure<'a> {
     fn prepare(&self, headers: &mut Headers) -> Vec<RoutingKey> {
         if self.source.restarts_history
             && !self.source.is_delay_queue
-            && !self.dead.from_dead_lettering
+            && (!self.dead.from_dead_lettering || is_from_client(headers))
         {
             clear_history(headers);
         }

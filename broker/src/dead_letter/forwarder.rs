@@ -1,11 +1,11 @@
-//! The dead-letter forwarder: a task that publishes dead letters, with the same publisher that
-//! client connections use, until every target queue has confirmed them.
+//! The dead-letter forwarder: a task that publishes transferred messages to the leaders of their
+//! target queues, and reports the results to their source queues.
 
 use std::future::pending;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::QueueName;
 use bellwether_routing::Targets;
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::transfers::{TargetLookup, Transfers};
 use crate::metadata::Catalog;
-use crate::publish::{Dispatch, Dispatcher, PeerPort, RunLimit, ShardPort, Stalled};
+use crate::publish::{Dispatch, PeerPort, RunLimit, ShardPort};
 use crate::shard::dead_letter_port::TransferRequest;
 use crate::shard::input::{PublishOrigin, ShardInput};
 
@@ -43,6 +43,10 @@ impl TargetLookup for Catalog {
         self.is_complete()
     }
 
+    fn saw_deletion(&self, queue: QueueId) -> bool {
+        self.knows_deleted(queue)
+    }
+
     fn name_of(&self, queue: QueueId) -> Option<QueueName> {
         self.queue_name(queue)
     }
@@ -57,9 +61,7 @@ pub(super) struct Forwarder {
     catalog: Catalog,
     shards: Arc<dyn ShardPort>,
     inbox: Arc<OutcomeInbox>,
-    dispatcher: Dispatcher,
-    dispatches: Vec<Dispatch>,
-    stalled: Stalled,
+    peers: Arc<dyn PeerPort>,
     transfers: Transfers,
 }
 
@@ -69,17 +71,7 @@ impl Forwarder {
         shards: Arc<dyn ShardPort>,
         peers: Arc<dyn PeerPort>,
     ) -> Forwarder {
-        let inbox = Arc::new(OutcomeInbox::default());
-        let origin = Arc::clone(&inbox) as Arc<dyn PublishOrigin>;
-        Forwarder {
-            dispatcher: Dispatcher::new(catalog.me(), Arc::clone(&shards), peers, origin),
-            catalog,
-            shards,
-            inbox,
-            dispatches: Vec::new(),
-            stalled: Stalled::default(),
-            transfers: Transfers::new(),
-        }
+        Forwarder { catalog, shards, inbox: Arc::default(), peers, transfers: Transfers::default() }
     }
 
     pub async fn run(
@@ -89,46 +81,58 @@ impl Forwarder {
     ) {
         let mut changes = self.catalog.changes();
         loop {
-            let (wake, stalled) = (self.transfers.wake_at(), self.stalled.shards.first().copied());
-            let shards = Arc::clone(&self.shards);
             tokio::select! {
                 posted = letters.recv(), if self.transfers.has_capacity() => match posted {
-                    Some(posted) => self.start_transfer(posted),
+                    Some(posted) => self.start_transfer(posted).await,
                     None => return,
                 },
                 () = self.inbox.arrived.notified() => {}
                 changed = changes.changed() => match changed {
-                    Ok(()) => self.transfers.publisher.recheck_leaders(),
+                    Ok(()) => self.transfers.recheck_leaders(&self.catalog),
                     Err(_) => return,
                 },
-                () = sleep_until(wake) => self.transfers.publisher.tick(),
-                () = wait_for_capacity(&shards, stalled) => self.transfers.publisher.tick(),
+                () = sleep_until(self.transfers.wake_at()) => {}
                 () = stop.cancelled() => return,
             }
             self.advance().await;
         }
     }
 
-    fn start_transfer(&mut self, letters: TransferRequest) {
+    async fn start_transfer(&mut self, letters: TransferRequest) {
         let name = letters.source.name.clone();
-        if let Err(why) = self.transfers.start(Instant::now(), &self.catalog, letters) {
+        match self.transfers.start(Instant::now(), &self.catalog, letters) {
+            Ok(dispatches) => self.send(dispatches).await,
             // Not expected: the shard has already decoded these messages.
-            tracing::error!(queue = %name, why, "failed to send dead letters");
+            Err(why) => tracing::error!(queue = %name, why, "failed to send dead letters"),
+        }
+    }
+
+    async fn send(&mut self, dispatches: Vec<Dispatch>) {
+        let mut local: Vec<_> = (0..self.shards.shards()).map(|_| Vec::new()).collect();
+        for dispatch in dispatches {
+            let to = dispatch.to.incarnation;
+            let publish = dispatch.into_publish(Arc::clone(&self.inbox) as Arc<dyn PublishOrigin>);
+            if to.broker == self.catalog.me() {
+                local[self.shards.shard_of(publish.queue)].push(publish);
+            } else if let Err(publish) = self.peers.forward(to, publish) {
+                let why = format!("its leader, broker {}, cannot be reached", to.broker);
+                let error = ErrorBody::not_done(ErrorCode::NotLeader, why);
+                self.transfers.handle_outcome(Instant::now(), publish.token, Err(error));
+            }
+        }
+        for (shard, publishes) in local.into_iter().enumerate() {
+            if !publishes.is_empty() {
+                self.shards.send(shard, ShardInput::Publish(publishes)).await;
+            }
         }
     }
 
     async fn advance(&mut self) {
         let now = Instant::now();
-        let Forwarder { transfers, dispatches, stalled, .. } = self;
-        transfers.publisher.handle_outcomes(now, self.inbox.drain());
-        transfers.retry_due(now, &self.catalog);
-        transfers.publisher.dispatch(now, &self.catalog, dispatches);
-        if !dispatches.is_empty() || !stalled.shards.is_empty() {
-            self.dispatcher.send(now, dispatches, &mut transfers.publisher, stalled);
+        for (token, result) in self.inbox.drain() {
+            self.transfers.handle_outcome(now, token, result);
         }
-        let mut finished = Vec::new();
-        transfers.collect_finished(now, &mut finished);
-        for (queue, carried) in finished {
+        for (queue, carried) in self.transfers.take_finished(now) {
             let shard = self.shards.shard_of(queue);
             self.shards.send(shard, ShardInput::TransferFinished { queue, carried }).await;
         }
@@ -138,13 +142,6 @@ impl Forwarder {
 async fn sleep_until(at: Option<Instant>) {
     match at {
         Some(at) => tokio::time::sleep_until(at.into()).await,
-        None => pending().await,
-    }
-}
-
-async fn wait_for_capacity(shards: &Arc<dyn ShardPort>, shard: Option<usize>) {
-    match shard {
-        Some(shard) => shards.wait_for_capacity(shard).await,
         None => pending().await,
     }
 }

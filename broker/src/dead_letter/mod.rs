@@ -1,12 +1,13 @@
 //! Dead-lettering: transfers dead letters and moved messages from their source queue to their
-//! target queues. A shard submits them with sequence numbers and targets, and is notified once
-//! every target has them.
+//! target queues. A shard submits them with sequence numbers and targets, and is told how far
+//! each target has got.
 //!
 //! The source queue acts as an idempotent producer, so a message that this broker or the queue's
 //! next leader resends is deduplicated (guarantee G7). The targets are written to the source
 //! queue's log before sending and are never looked up again. A resend under changed bindings could
 //! reach a queue that already has later sequence numbers, which would mistake it for a duplicate.
 
+mod attempt;
 mod batches;
 mod delayed;
 mod departure;

@@ -17,8 +17,8 @@ use crate::shard::dead_letter_port::{
     DeadLetterPort, DeadLetterRoute, DeadMessages, SourceQueue, TransferRequest,
 };
 
-/// Maximum transfers waiting for the forwarder. A queue has only one transfer at a time.
-const MAILBOX_TRANSFERS_MAX: usize = 32;
+/// Maximum requests waiting for the forwarder. Backlogs may fill only half of the mailbox.
+const MAILBOX_TRANSFERS_MAX: usize = 256;
 
 /// The production implementation of `DeadLetterPort`.
 pub struct DeadLetterRouter {
@@ -56,7 +56,8 @@ impl DeadLetterPort for DeadLetterRouter {
     }
 
     fn submit(&self, letters: TransferRequest) -> bool {
-        self.mailbox.try_send(letters).is_ok()
+        let fits = letters.backlog.is_none() || self.mailbox.capacity() > MAILBOX_TRANSFERS_MAX / 2;
+        fits && self.mailbox.try_send(letters).is_ok()
     }
 }
 

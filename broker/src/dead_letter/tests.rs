@@ -1,6 +1,6 @@
-//! Tests of dead-letter transfers: batching, retries and outcomes.
+//! Tests of dead-letter transfers: batching, and the outcome for each target.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -18,10 +18,9 @@ use bellwether_routing::Targets;
 
 use super::batches::build_batches;
 use super::transfers::{TargetLookup, Transfers};
+use super::x_death::{headers, is_cycle};
 use crate::publish::{Dispatch, LeaderLookup, LeaderTerm, Leadership, RunLimit};
-use crate::shard::dead_letter_port::{
-    SourceQueue, TransferOutcome, TransferRequest, TransferResult,
-};
+use crate::shard::dead_letter_port::{Obstacle, SourceQueue, TransferRequest, TransferResult};
 use crate::telemetry::memory::{MemoryCharge, Pool};
 use crate::telemetry::metrics::Metrics;
 
@@ -34,6 +33,7 @@ const AUDIT: QueueId = QueueId(uuid::Uuid::from_u128(3));
 struct FakeCatalog {
     queues: HashMap<QueueId, Leadership>,
     isolated: bool,
+    deleted: HashSet<QueueId>,
 }
 
 impl LeaderLookup for FakeCatalog {
@@ -57,6 +57,10 @@ impl LeaderLookup for FakeCatalog {
 impl TargetLookup for FakeCatalog {
     fn has_all_queues(&self) -> bool {
         true
+    }
+
+    fn saw_deletion(&self, queue: QueueId) -> bool {
+        self.deleted.contains(&queue)
     }
 
     fn name_of(&self, queue: QueueId) -> Option<QueueName> {
@@ -115,7 +119,10 @@ fn transfer_request(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest 
             is_delay_queue: false,
         },
         epoch: Epoch(3),
-        transfer: Transfer { first, time_ms: 7, routes, runs: vec![transfer_run] },
+        backlog: None,
+        parts: vec![Transfer { first, time_ms: 7, routes, runs: vec![transfer_run] }],
+        behind: BTreeSet::new(),
+        timeout: Duration::from_secs(1),
         batches: all,
         memory: MemoryCharge::new(&Arc::new(Metrics::default()), Pool::DeadLetters, 1),
     }
@@ -125,7 +132,8 @@ fn transfer_request(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest 
 struct World {
     rounds: Transfers,
     known: FakeCatalog,
-    refusing: HashSet<QueueId>,
+    /// The sequence number from which a queue is full.
+    full_from: HashMap<QueueId, Seq>,
     now: Instant,
     /// Each stored message as (queue, producer, sequence number, body).
     stored: Vec<(QueueId, String, u64, String)>,
@@ -135,12 +143,12 @@ struct World {
 impl World {
     fn new(queues: &[QueueId]) -> World {
         World {
-            rounds: Transfers::new(),
+            rounds: Transfers::default(),
             known: FakeCatalog {
                 queues: queues.iter().map(|queue| (*queue, led())).collect(),
-                isolated: false,
+                ..FakeCatalog::default()
             },
-            refusing: HashSet::new(),
+            full_from: HashMap::new(),
             now: Instant::now(),
             stored: Vec::new(),
             over: Vec::new(),
@@ -148,22 +156,35 @@ impl World {
     }
 
     fn start_transfer(&mut self, request: TransferRequest) {
-        self.rounds.start(self.now, &self.known, request).unwrap();
-        self.step();
+        for sent in self.send(request) {
+            self.answer(sent);
+        }
+        self.advance(Duration::ZERO);
     }
 
-    fn step(&mut self) {
-        let World { rounds, known, now, .. } = self;
-        rounds.retry_due(*now, known);
-        let mut dispatches = Vec::new();
-        rounds.publisher.dispatch(*now, known, &mut dispatches);
-        let outcomes: Vec<_> = dispatches.into_iter().map(|sent| self.receive(sent)).collect();
-        self.rounds.publisher.handle_outcomes(self.now, outcomes);
-        self.rounds.collect_finished(self.now, &mut self.over);
+    fn send(&mut self, request: TransferRequest) -> Vec<Dispatch> {
+        self.rounds.start(self.now, &self.known, request).unwrap()
+    }
+
+    fn answer(&mut self, sent: Dispatch) {
+        let (token, result) = self.receive(sent);
+        self.rounds.handle_outcome(self.now, token, result);
+        self.advance(Duration::ZERO);
+    }
+
+    /// Takes the only result, as each unfinished target with its next number and its obstacle.
+    fn unfinished(&mut self) -> Vec<(QueueId, u64, String)> {
+        assert_eq!(self.over.len(), 1, "{:?}", self.over);
+        let name = |obstacle| match obstacle {
+            Obstacle::Failed(error) => format!("{:?}", error.code),
+            Obstacle::Behind | Obstacle::Deleted => format!("{obstacle:?}"),
+        };
+        let each = self.over.remove(0).1.unfinished.into_iter();
+        each.map(|one| (one.target, one.next.0, name(one.obstacle))).collect()
     }
 
     fn receive(&mut self, sent: Dispatch) -> (u64, Result<(), ErrorBody>) {
-        if self.refusing.contains(&sent.queue) {
+        if self.full_from.get(&sent.queue).is_some_and(|from| sent.first >= *from) {
             let full = ErrorBody::not_done(ErrorCode::QueueFull, "it is full");
             return (sent.token, Err(full));
         }
@@ -176,24 +197,14 @@ impl World {
     }
 
     fn advance(&mut self, time: Duration) {
-        let until = self.now + time;
-        while let Some(at) = self.rounds.wake_at().filter(|at| *at <= until) {
-            self.now = self.now.max(at);
-            self.step();
-        }
-        self.now = until;
+        self.now += time;
+        self.over.extend(self.rounds.take_finished(self.now));
     }
 
     fn has_stored(&self, queue: QueueId) -> Vec<(u64, &str)> {
         let here = self.stored.iter().filter(|(at, ..)| *at == queue);
         here.map(|(_, _, number, body)| (*number, body.as_str())).collect()
     }
-}
-
-fn delivered(back: &[(u64, u64)]) -> (QueueId, TransferResult) {
-    let run = |(first, end): &(u64, u64)| OffsetRange::new(Offset(*first), Offset(*end));
-    let outcome = TransferOutcome::Delivered { back: back.iter().map(run).collect() };
-    (JOBS, TransferResult { epoch: Epoch(3), first: Seq(100), outcome })
 }
 
 #[test]
@@ -205,68 +216,49 @@ fn dead_letters_reach_all_targets_under_the_source_queues_producer_name() {
     }
     let name = ProducerName::of_dead_letters(JOBS);
     assert!(world.stored.iter().all(|(_, producer, ..)| producer == name.as_str()));
-    assert_eq!(world.over, [delivered(&[])]);
+    assert_eq!(world.unfinished(), []);
 }
 
-/// Otherwise a few full queues would block the dead letters of every other queue on this broker.
 #[test]
-fn refused_transfer_is_retried_and_then_rejected() {
+fn full_target_reports_how_far_it_got_and_the_others_get_everything() {
     let mut world = World::new(&[GRAVEYARD, AUDIT]);
-    world.refusing.insert(GRAVEYARD);
-    world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD, AUDIT]));
-    assert_eq!(world.over, []);
-    world.advance(Duration::from_secs(1));
-    let [(JOBS, TransferResult { outcome: TransferOutcome::Rejected(error), .. })] =
-        world.over.as_slice()
-    else {
-        panic!("expected one rejected transfer, got {:?}", world.over);
-    };
-    assert_eq!(error.code, ErrorCode::QueueFull);
-    assert_eq!(world.rounds.wake_at(), None, "a rejected transfer must leave no timer");
-    world.over.clear();
-    world.refusing.clear();
-    world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD, AUDIT]));
-    assert_eq!(world.over, [delivered(&[])]);
-    assert!(
-        world.has_stored(AUDIT).iter().all(|stored| *stored == (100, "a")),
-        "a retry must keep its sequence number"
-    );
+    world.full_from.insert(GRAVEYARD, Seq(102));
+    let sent = world.send(transfer_request(&[&["a", "b"], &["c"], &["d"]], &[GRAVEYARD, AUDIT]));
+    let chain: Vec<_> = sent.iter().map(|one| one.chained.then_some(one.previous.0)).collect();
+    assert_eq!(chain, [None, Some(101), Some(102)].repeat(2), "no publish may overtake another");
+    // Refusals are answered before confirms, which wait for their commit.
+    let (refused, stored): (Vec<_>, Vec<_>) =
+        sent.into_iter().partition(|one| one.queue == GRAVEYARD && one.chained);
+    refused.into_iter().chain(stored).for_each(|one| world.answer(one));
+    assert_eq!(world.unfinished(), [(GRAVEYARD, 102, "QueueFull".into())]);
+    assert_eq!((world.has_stored(AUDIT).len(), world.rounds.wake_at()), (4, None));
 }
 
-/// A client waits 30 s for a queue without a leader. A transfer that waited as long would hold a
-/// slot that other transfers need.
 #[test]
-fn transfer_to_a_queue_without_a_leader_is_rejected_quickly() {
-    let mut world = World::new(&[GRAVEYARD]);
+fn targets_without_a_leader_or_with_a_backlog_are_left_out_at_once() {
+    let mut world = World::new(&[AUDIT]);
     world.known.queues.insert(GRAVEYARD, Leadership::Vacant);
-    world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD]));
-    world.advance(Duration::from_secs(1));
-    assert!(matches!(
-        world.over.as_slice(),
-        [(JOBS, TransferResult { outcome: TransferOutcome::Rejected(_), .. })]
-    ));
+    let request = transfer_request(&[&["a"]], &[GRAVEYARD, AUDIT]);
+    world.start_transfer(TransferRequest { behind: [AUDIT].into(), ..request });
+    assert_eq!(
+        world.unfinished(),
+        [(GRAVEYARD, 0, "NotLeader".into()), (AUDIT, 0, "Behind".into())]
+    );
+    assert_eq!(world.stored, []);
 }
 
-/// A target queue is deleted during the transfer. The source routes a dead letter again only if no
-/// target stored it.
+/// A catalog that merely lacks a queue may be stale, and skipping the queue would lose messages (G1).
 #[test]
-fn dead_letters_are_handed_back_after_a_delay_only_if_all_targets_are_deleted() {
-    for (queues, back) in
-        [(vec![GRAVEYARD], vec![(1, 3), (3, 4)]), (vec![GRAVEYARD, AUDIT], vec![])]
-    {
-        let mut world = World::new(&[AUDIT]);
-        world.start_transfer(transfer_request(&[&["a", "b"], &["c"]], &queues));
-        world.advance(Duration::from_secs(9));
-        assert!(
-            world.over.iter().all(|(_, over)| matches!(over.outcome, TransferOutcome::Rejected(_))),
-            "the catalog may be stale, so the transfer must not complete yet: {:?}",
-            world.over
+fn missing_target_counts_as_deleted_at_once_only_if_its_deletion_was_seen() {
+    let mut world = World::new(&[]);
+    world.known.deleted.insert(AUDIT);
+    for (seconds, unseen) in [(0, "NoSuchQueue"), (9, "NoSuchQueue"), (2, "Deleted")] {
+        world.advance(Duration::from_secs(seconds));
+        world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD, AUDIT]));
+        assert_eq!(
+            world.unfinished(),
+            [(GRAVEYARD, 0, unseen.into()), (AUDIT, 0, "Deleted".into())]
         );
-        world.advance(Duration::from_secs(2));
-        world.over.clear();
-        world.start_transfer(transfer_request(&[&["a", "b"], &["c"]], &queues));
-        world.advance(Duration::from_secs(1));
-        assert_eq!(world.over, [delivered(&back)]);
     }
 }
 
@@ -277,26 +269,50 @@ fn isolated_broker_does_not_treat_an_unknown_target_as_deleted() {
     for _ in 0..3 {
         world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD]));
         world.advance(Duration::from_secs(60));
+        assert_eq!(world.unfinished(), [(GRAVEYARD, 0, "NoSuchQueue".into())]);
     }
-    assert!(
-        world.over.iter().all(|(_, over)| matches!(over.outcome, TransferOutcome::Rejected(_)))
-    );
 }
 
-/// The next leader restarts the transfer before this broker learns that the earlier epoch has
-/// ended.
 #[test]
-fn transfer_from_a_later_epoch_replaces_the_earlier_one() {
-    let mut world = World::new(&[GRAVEYARD]);
-    world.refusing.insert(GRAVEYARD);
-    world.start_transfer(transfer_request(&[&["a"]], &[GRAVEYARD]));
-    world.refusing.clear();
-    world.start_transfer(TransferRequest {
-        epoch: Epoch(4),
-        ..transfer_request(&[&["a"]], &[GRAVEYARD])
-    });
-    world.advance(Duration::from_secs(60));
-    assert_eq!(world.over.iter().map(|(_, over)| over.epoch).collect::<Vec<_>>(), [Epoch(4)]);
+fn attempt_ends_when_the_leader_changes_and_its_late_confirm_counts_for_no_other() {
+    let mut world = World::new(&[GRAVEYARD, AUDIT]);
+    let late = world.send(transfer_request(&[&["a"]], &[GRAVEYARD])).remove(0);
+    world.send(transfer_request(&[&["a"]], &[AUDIT]));
+    let later = world.send(transfer_request(&[&["a"]], &[GRAVEYARD])).remove(0);
+    world.known.queues.insert(GRAVEYARD, Leadership::Vacant);
+    world.rounds.recheck_leaders(&world.known);
+    assert_eq!(world.rounds.take_finished(world.now).len(), 2);
+    world.answer(late);
+    world.answer(later);
+    assert_eq!(world.over, []);
+}
+
+/// A retry that a client republishes with a delay carries its old history. A dead letter that is
+/// merely delayed on its way must keep its history.
+#[test]
+fn history_continues_through_a_delayed_exchange_only_for_dead_letters() {
+    let pass = |messages: MessageBlock, by: ProducerName, is_delay_queue| {
+        let mut request = transfer_request(&[&["a"]], &[GRAVEYARD]);
+        let Ok(Record::Enqueue(enqueue)) = request.batches[0].record() else { panic!() };
+        let producer = Some(ProducerSequence { name: by, first: Seq(1) });
+        let record = Record::Enqueue(Enqueue { producer, messages, ..enqueue });
+        request.batches = vec![Batch::encode(JOBS, Epoch(1), Offset(1), &record)];
+        request.source.is_delay_queue = is_delay_queue;
+        request.source.name = QueueName::new("second").unwrap();
+        build_batches(&request, |_| None).unwrap().remove(0).messages
+    };
+    let loops = |messages: &MessageBlock, to| {
+        let headers = headers(&messages.iter().next().unwrap());
+        is_cycle(&headers, true, "third", RemovalReason::Expired, to)
+    };
+    let died = build_batches(&transfer_request(&[&["a"]], &[GRAVEYARD]), |_| None).unwrap();
+    let queue = ProducerName::of_dead_letters(JOBS);
+    for (by, is_loop) in [(ProducerName::new("client").unwrap(), false), (queue.clone(), true)] {
+        let delayed = pass(died[0].messages.clone(), by, true);
+        assert_eq!(loops(&delayed, "jobs"), is_loop);
+        let died_again = pass(delayed, queue.clone(), false);
+        assert_eq!((loops(&died_again, "jobs"), loops(&died_again, "second")), (is_loop, true));
+    }
 }
 
 /// A message that kept the TTL that expired it would expire again in the target queue.
@@ -344,7 +360,7 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
         };
         request.batches = vec![Batch::encode(JOBS, Epoch(1), Offset(1), &Record::Enqueue(enqueue))];
         let run = OffsetRange::new(Offset(1), Offset(2));
-        request.transfer.runs = vec![TransferRun { run, why: RemovalReason::Moved, route: 0 }];
+        request.parts[0].runs = vec![TransferRun { run, why: RemovalReason::Moved, route: 0 }];
         request
     };
     let name_of = |queue| (queue == JOBS).then(|| QueueName::new("jobs").unwrap());
@@ -366,7 +382,7 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
     world.start_transfer(moved(GRAVEYARD, ProducerName::new("p").unwrap()));
     let name = ProducerName::of_moved(JOBS);
     assert!(world.stored.iter().all(|(_, producer, ..)| producer == name.as_str()));
-    assert_eq!(world.over, [delivered(&[])]);
+    assert_eq!(world.unfinished(), []);
 }
 
 /// The timeout must fire without any other event. Otherwise unanswered transfers could fill every
@@ -374,14 +390,9 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
 #[test]
 fn unanswered_transfer_times_out_on_an_idle_broker() {
     let mut world = World::new(&[GRAVEYARD]);
-    world.rounds.start(world.now, &world.known, transfer_request(&[&["a"]], &[GRAVEYARD])).unwrap();
-    world.rounds.publisher.dispatch(world.now, &world.known, &mut Vec::new());
-    world.step();
-    world.advance(Duration::from_secs(60));
-    assert!(matches!(
-        world.over[..],
-        [(JOBS, TransferResult { outcome: TransferOutcome::Rejected(_), .. })]
-    ));
+    world.send(transfer_request(&[&["a"]], &[GRAVEYARD]));
+    world.advance(world.rounds.wake_at().unwrap() - world.now);
+    assert_eq!(world.unfinished(), [(GRAVEYARD, 0, "TimedOut".into())]);
     assert_eq!(world.rounds.wake_at(), None);
 }
 
@@ -396,17 +407,11 @@ fn transfer_with_several_routes_completes_only_when_each_is_confirmed() {
         let run = OffsetRange::new(Offset(at), Offset(at + 1));
         TransferRun { run, why: RemovalReason::Expired, route }
     };
-    both.transfer.routes.push(vec![AUDIT]);
-    both.transfer.runs = vec![transfer_run(1, 0), transfer_run(2, 1)];
-    world.rounds.start(world.now, &world.known, both).unwrap();
-    let mut dispatches = Vec::new();
-    world.rounds.publisher.dispatch(world.now, &world.known, &mut dispatches);
-    for queue in [AUDIT, GRAVEYARD] {
+    both.parts[0].routes.push(vec![AUDIT]);
+    both.parts[0].runs = vec![transfer_run(1, 0), transfer_run(2, 1)];
+    for sent in world.send(both).into_iter().rev() {
         assert_eq!(world.over, []);
-        let sent =
-            dispatches.iter().find(|sent| sent.queue == queue).expect("no dispatch to the queue");
-        world.rounds.publisher.handle_outcomes(world.now, [(sent.token, Ok(()))]);
-        world.step();
+        world.answer(sent);
     }
-    assert_eq!(world.over, [delivered(&[])]);
+    assert_eq!(world.unfinished(), []);
 }

@@ -21,6 +21,10 @@ const X_DEATH: &str = "x-death";
 /// Set in an entry if a client published or moved the message since the entries behind it.
 const REPUBLISHED: &str = "republished";
 
+/// Set in the latest entry if a client has published the message to a delayed exchange since. It
+/// reaches its queue by a transfer, which would otherwise continue the history.
+const FROM_CLIENT: &str = "delayed-publish";
+
 /// The headers that summarize the first and the latest event: its queue, reason and exchange.
 const FIRST_DEATH: [&str; 3] =
     ["x-first-death-queue", "x-first-death-reason", "x-first-death-exchange"];
@@ -83,7 +87,7 @@ pub fn is_cycle(
         return true;
     }
     // A client that republishes a message copies its headers, so the history proves no cycle.
-    if !from_dead_lettering {
+    if !from_dead_lettering || is_from_client(headers) {
         return false;
     }
     for death in deaths(headers) {
@@ -104,6 +108,21 @@ pub fn is_cycle(
         }
     }
     false
+}
+
+/// Records that the history, if there is one, came with a client's publish.
+pub fn mark_from_client(headers: &mut Headers) {
+    if let Some(HeaderValue::List(list)) = headers.0.get_mut(X_DEATH)
+        && let Some(HeaderValue::Map(latest)) = list.first_mut()
+    {
+        latest.insert(FROM_CLIENT.to_owned(), HeaderValue::Bool(true));
+    }
+}
+
+/// Whether [`mark_from_client`] was called since the latest event.
+#[must_use]
+pub fn is_from_client(headers: &Headers) -> bool {
+    deaths(headers).next().is_some_and(|latest| latest.contains_key(FROM_CLIENT))
 }
 
 fn deaths(headers: &Headers) -> impl Iterator<Item = &BTreeMap<String, HeaderValue>> {
@@ -156,9 +175,10 @@ pub fn with_death(mut headers: Headers, death: &Death<'_>) -> Option<Bytes> {
             && one.get("reason") == Some(&text(reason(death.reason)))
     };
     let mut history: Vec<BTreeMap<String, HeaderValue>> = deaths(&headers).cloned().collect();
+    let is_marked = history.first_mut().and_then(|latest| latest.remove(FROM_CLIENT)).is_some();
     let before = history.iter().position(same).map(|at| history.remove(at));
     let mut latest = entry(death, before.unwrap_or_default());
-    if !death.from_dead_lettering && !history.is_empty() {
+    if (is_marked || !death.from_dead_lettering) && !history.is_empty() {
         latest.insert(REPUBLISHED.to_owned(), HeaderValue::Bool(true));
     }
     history.insert(0, latest);

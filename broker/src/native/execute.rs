@@ -173,6 +173,7 @@ pub(super) async fn execute(
         | Request::Elections { .. }
         | Request::BrokerConditions { .. }
         | Request::Recover(_)
+        | Request::BlockedTransfers { .. }
         | Request::Attention { .. } => operator_requests::execute(service, host, request).await,
         Request::AttachProducer { .. }
         | Request::DetachProducer { .. }

@@ -189,6 +189,17 @@ fn response_size(response: &Response) -> usize {
             });
             queues.sum::<usize>() + stopped.sum::<usize>()
         }
+        Response::BlockedTransfers(list) => {
+            let texts = list.iter().map(|one| {
+                [
+                    one.virtual_host.as_str(),
+                    one.source.as_str(),
+                    one.target.as_str(),
+                    one.why.as_str(),
+                ]
+            });
+            texts.map(entry_size).sum()
+        }
         Response::BrokerConditions(conditions) => conditions_size(conditions),
         Response::Counted(list) => list.len() * ENTRY,
         Response::Credentials(list) => {

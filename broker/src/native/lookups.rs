@@ -236,7 +236,9 @@ fn source(request: &Request) -> Option<Source> {
         // A close is audited, which lookups are not.
         Request::Stats(StatsRequest::CloseConnection { .. }) => None,
         Request::Stats(_) => Some(Source::Statistics),
-        Request::Browse(_) | Request::Attention { .. } => Some(Source::Shards),
+        Request::Browse(_) | Request::BlockedTransfers { .. } | Request::Attention { .. } => {
+            Some(Source::Shards)
+        }
         Request::Backlog(request) if !request.is_change() => Some(Source::Shards),
         Request::QueueCondition { .. } | Request::ListSettings | Request::Plan => {
             Some(Source::Coordinator)

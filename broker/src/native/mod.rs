@@ -14,6 +14,7 @@ mod accept;
 mod accounts;
 mod amqp_declarations;
 mod attach;
+mod blocked_transfers;
 mod browse;
 mod consumer;
 mod delivery_frames;

@@ -54,6 +54,9 @@ pub(super) async fn execute(
             let queue = declarations.recover(host, recover).await?;
             Ok(Response::Recovered(Box::new(queue)))
         }
+        Request::BlockedTransfers { limit } => {
+            super::blocked_transfers::list(service, limit).await.map(Response::BlockedTransfers)
+        }
         Request::Attention { limit } => {
             let attention = attention(service, limit.min(STOPPED_REPLICAS_MAX)).await?;
             Ok(Response::Attention(Box::new(attention)))

@@ -80,9 +80,8 @@ impl Producer {
             return Err(ErrorBody::not_done(ErrorCode::NotLeader, text));
         }
         frame.messages.check_sizes_with_allowance(message_bytes_max)?;
-        // A queue passes on the priorities that it holds, which AMQP allows up to 255.
-        let is_queue = |name: &ProducerName| name.is_of_dead_letters() || name.is_of_moved();
-        match self.import_address.is_some() || self.name.as_ref().is_some_and(is_queue) {
+        // An importer restores the priorities that a queue held, which AMQP allows up to 255.
+        match self.import_address.is_some() {
             true => frame.messages.check_properties_up_to(u8::MAX),
             false => frame.messages.check_properties(),
         }

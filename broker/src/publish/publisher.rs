@@ -72,8 +72,6 @@ pub enum CreditPolicy {
 pub struct Publisher {
     is_broker_slow: bool,
     limits: PublishLimits,
-    /// See [`Publisher::to_fixed_queues`].
-    queues_are_fixed: bool,
     producers: BTreeMap<ProducerHandle, Producer>,
     entries: FxHashMap<u64, PendingFrame>,
     bytes_in_flight: u64,
@@ -96,7 +94,6 @@ impl Publisher {
         Publisher {
             is_broker_slow: false,
             limits,
-            queues_are_fixed: false,
             producers: BTreeMap::new(),
             entries: FxHashMap::default(),
             bytes_in_flight: 0,
@@ -110,13 +107,6 @@ impl Publisher {
             #[cfg(test)]
             outcomes_examined: 0,
         }
-    }
-
-    /// Creates a publisher for messages whose target queues stay the same on a resend, whatever
-    /// their address. Used for dead letters.
-    #[must_use]
-    pub fn to_fixed_queues(limits: PublishLimits) -> Publisher {
-        Publisher { queues_are_fixed: true, ..Publisher::new(limits) }
     }
 
     /// Attaches a producer. Its initial credit is sent with the next frames.
@@ -380,7 +370,7 @@ impl Publisher {
     fn fan_out(&mut self, now: Instant, id: u64, frame: Publish, to: &Targets, unsure: bool) {
         self.entries.get_mut(&id).expect("the caller inserted the entry").waiting = to.queues.len();
         let producer = frame.producer;
-        let by_name = !self.queues_are_fixed && frame.exchange.is_default() && to.queues.len() == 1;
+        let by_name = frame.exchange.is_default() && to.queues.len() == 1;
         for queue in &to.queues {
             let pair = (producer, *queue);
             if self.lanes.needs_eviction_for(&pair) {

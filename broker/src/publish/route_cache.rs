@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_routing::{Route, Targets};
 
@@ -35,8 +36,14 @@ impl RunLimit {
     /// How many of the frame's messages go into one run; at least one.
     #[must_use]
     pub fn messages_per_run(self, frame: &Publish) -> u32 {
-        let count = u64::from(frame.messages.count());
-        let fit = self.bytes.saturating_mul(count) / (frame.messages.len() as u64).max(1);
+        self.messages_of(&frame.messages)
+    }
+
+    /// How many of `messages` go into one run; at least one.
+    #[must_use]
+    pub fn messages_of(self, messages: &MessageBlock) -> u32 {
+        let count = u64::from(messages.count());
+        let fit = self.bytes.saturating_mul(count) / (messages.len() as u64).max(1);
         u32::try_from(self.messages.min(fit).max(1)).unwrap_or(u32::MAX)
     }
 

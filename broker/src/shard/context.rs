@@ -77,6 +77,8 @@ pub(crate) struct ShardContext {
     pub(super) waves: Waves,
     /// Rate-limits the warnings about unroutable or rejected dead letters.
     pub dead_letter_warning: LogRateLimiter,
+    /// The retries for blocked transfer targets have used up their budget until this time.
+    pub transfer_retries_until: Instant,
     /// The same for readers that retention has overtaken.
     pub overtaken_warning: LogRateLimiter,
     /// A queue has work left over, so the next turn runs immediately.
@@ -106,6 +108,7 @@ impl ShardContext {
     ) -> ShardContext {
         ShardContext {
             now: environment.clock_and_ids.now(),
+            transfer_retries_until: environment.clock_and_ids.now(),
             time_ms: 0,
             clock: ShardClock::new(environment.cluster_time.agreed()),
             logs,

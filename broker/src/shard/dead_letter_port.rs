@@ -1,10 +1,13 @@
 //! The port through which a shard routes dead letters and moved messages and hands them over for
 //! transfer. The `dead_letter` module implements it.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use bellwether_coordinator::records::QueueDefinition;
-use bellwether_log::{Batch, Record, RemovalReason, Transfer, TransferRun};
+use bellwether_log::{Batch, Record, RemovalReason, TargetProgress, Transfer, TransferRun};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId, Seq};
+use bellwether_protocol::ids::{Epoch, Offset, QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
@@ -44,16 +47,36 @@ impl SourceQueue {
     }
 }
 
-/// A transfer to carry out, with the log batches that hold its messages.
+/// Messages to send to their targets, with the log batches that hold them.
 pub struct TransferRequest {
     pub source: SourceQueue,
     /// The source leader's epoch.
     pub epoch: Epoch,
-    /// The transfer, with its time as a Unix time.
-    pub transfer: Transfer,
+    /// The target from whose backlog the messages are. `None` for the current transfer.
+    pub backlog: Option<QueueId>,
+    /// Transfers or parts of them, in order of their sequence numbers. Their times are Unix times.
+    pub parts: Vec<Transfer>,
+    /// The targets that must be left out, because they lack earlier messages.
+    pub behind: BTreeSet<QueueId>,
+    /// The request ends when no target has answered for this long.
+    pub timeout: Duration,
     pub batches: Vec<Batch>,
     /// Accounts for the batches' memory until the transfer ends.
     pub memory: MemoryCharge,
+}
+
+impl TransferRequest {
+    /// The first sequence number.
+    #[must_use]
+    pub fn first(&self) -> Seq {
+        self.parts.first().map_or(Seq(0), |part| part.first)
+    }
+
+    /// The result in which all targets but the `unfinished` ones have their messages.
+    #[must_use]
+    pub fn result(&self, unfinished: Vec<Unfinished>) -> TransferResult {
+        TransferResult { epoch: self.epoch, backlog: self.backlog, first: self.first(), unfinished }
+    }
 }
 
 /// The part of one dead-letter range that lies in one batch: consecutive offsets with the same
@@ -98,6 +121,7 @@ pub fn extract_messages(
                 batch.base()
             ));
         };
+        let refused = enqueue.is_refused().then_some(RemovalReason::Dropped);
         let sender = enqueue.producer.as_ref();
         let from_dead_lettering = sender.is_some_and(|producer| producer.name.is_of_dead_letters());
         let (mut rest, mut next) = (enqueue.messages, batch.base());
@@ -114,7 +138,7 @@ pub fn extract_messages(
                 parts.push(DeadMessages {
                     letter_index: place,
                     first,
-                    reason: letter_index.why,
+                    reason: refused.unwrap_or(letter_index.why),
                     exchange: enqueue.exchange.clone(),
                     routing_key,
                     from_dead_lettering,
@@ -158,20 +182,59 @@ pub trait DeadLetterPort: Send + Sync {
 pub struct TransferResult {
     /// The epoch in which the transfer was submitted.
     pub epoch: Epoch,
+    /// As in the request.
+    pub backlog: Option<QueueId>,
     /// The first sequence number, which identifies the transfer.
     pub first: Seq,
-    pub outcome: TransferOutcome,
+    /// The targets that are not known to have all their messages, in ascending order.
+    pub unfinished: Vec<Unfinished>,
 }
 
-/// How a transfer ended.
+impl TransferResult {
+    /// Why `target` lacks messages, if it does.
+    #[must_use]
+    pub fn obstacle_of(&self, target: QueueId) -> Option<&Obstacle> {
+        let at = self.unfinished.binary_search_by_key(&target, |one| one.target).ok()?;
+        Some(&self.unfinished[at].obstacle)
+    }
+}
+
+/// A target that may lack messages of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TransferOutcome {
-    /// The targets have the messages, except for the ranges in `back`. All targets of those were
-    /// deleted, so they must be routed again.
-    Delivered { back: Vec<OffsetRange> },
-    /// A target rejects the messages for now. The whole transfer must be resent; targets that
-    /// already have it deduplicate.
-    Rejected(ErrorBody),
+pub struct Unfinished {
+    pub target: QueueId,
+    /// It has stored its messages with lower sequence numbers.
+    pub next: Seq,
+    pub obstacle: Obstacle,
+}
+
+impl Unfinished {
+    #[must_use]
+    pub fn progress(&self) -> TargetProgress {
+        let is_deleted = self.obstacle == Obstacle::Deleted;
+        TargetProgress { target: self.target, next: self.next, is_deleted }
+    }
+}
+
+/// Why a target lacks messages.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// It was left out; see [`TransferRequest::behind`].
+    Behind,
+    Deleted,
+    /// It refused them or did not answer.
+    Failed(ErrorBody),
+}
+
+/// A target that has stored none of a queue's messages for some seconds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BlockedTarget {
+    pub source: QueueId,
+    pub target: QueueId,
+    /// The messages that wait for it.
+    pub messages: u64,
+    pub blocked_for: Duration,
+    pub why: String,
 }
 
 /// A port that routes and sends nothing, for running a shard on its own.

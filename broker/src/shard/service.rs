@@ -16,6 +16,7 @@ use bellwether_queue::ConsumerState;
 
 use super::background_io::ReadPurpose;
 use super::context::ShardContext;
+use super::dead_letter_port::BlockedTarget;
 use super::input::ConsumerKey;
 use super::log::{
     DeleteRequest, Fault, PublishRules, ReplicatedLog, SettleId, TakeoverEnd, TakeoverRules,
@@ -146,4 +147,8 @@ pub(crate) trait Service: Any + Send {
     fn consumer_count(&self) -> u32;
     /// The native consumers, and the relayed ones that wait for their turn.
     fn consumer_samples(&self, log: &ReplicatedLog) -> Vec<ConsumerSample>;
+    /// The queues that do not take the messages that this one transfers to them.
+    fn blocked_targets(&self, _log: &ReplicatedLog, _now: Instant) -> Vec<BlockedTarget> {
+        Vec::new()
+    }
 }

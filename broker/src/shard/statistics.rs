@@ -9,6 +9,7 @@ use bellwether_protocol::names::VirtualHost;
 use tokio::sync::oneshot;
 
 use super::context::ShardContext;
+use super::dead_letter_port::BlockedTarget;
 use super::log::ReplicatedLog;
 use super::queue::LocalQueue;
 use super::request::send_reply;
@@ -30,6 +31,8 @@ pub enum StatisticsQuery {
     OldestBatches(Vec<(QueueId, usize)>, oneshot::Sender<Vec<OldestBatches>>),
     /// Samples the native consumers, and the relayed ones that wait for their turn.
     Consumers(oneshot::Sender<Vec<ConsumerSample>>),
+    /// Lists up to the given number of blocked transfer targets.
+    BlockedTargets(usize, oneshot::Sender<Vec<BlockedTarget>>),
 }
 
 /// One queue at its leader.
@@ -72,6 +75,11 @@ impl Shard {
             StatisticsQuery::OldestBatches(ids, reply) => {
                 let locate = |(id, bytes)| oldest_batches(self.queues.get(&id)?.log(), bytes, ctx);
                 send_reply(reply, ids.into_iter().filter_map(locate).collect());
+            }
+            StatisticsQuery::BlockedTargets(limit, reply) => {
+                let each =
+                    all.filter_map(|it| Some(it.service()?.blocked_targets(it.log(), ctx.now)));
+                send_reply(reply, each.flatten().take(limit).collect());
             }
             StatisticsQuery::Consumers(reply) => {
                 send_reply(reply, all.flat_map(|queue| consumer_samples(queue)).collect());

@@ -1,6 +1,7 @@
 //! `bellwether cluster status`: the cluster's health issues, replica moves and brokers.
 
 use bellwether_client::{BrokerId, Client, ClusterStatus, Drain, MoveProgress};
+use bellwether_management::operations::blocked_transfers::BlockedTransfers;
 use bellwether_management::operations::replica_moves;
 use serde_json::json;
 
@@ -13,12 +14,15 @@ pub async fn run(client: &Client, json: bool, check: bool) -> Result<(), Failure
     let status = client.cluster_status().await?;
     // JSON output can list more queue names than is readable in a terminal.
     let named = if json { health::NAMED_JSON_MAX } else { health::NAMED_MAX };
-    let (answers, conditions) = tokio::join!(
+    let (answers, conditions, transfers) = tokio::join!(
         health::query_brokers(client, &status, named),
         health::Conditions::query(client, None, named),
+        BlockedTransfers::query(client, &status),
     );
     let stuck = blocked_moves::lines(&blocked_moves::query(client, None).await?, &status, None);
-    let view = health::HealthView::new(&status, &answers, stuck).with_conditions(conditions?);
+    let view = health::HealthView::new(&status, &answers, stuck)
+        .with_conditions(conditions?)
+        .with_transfers(transfers);
     let moves = replica_moves::query(client, &status).await;
     if json {
         print_json(&as_json(&status, &view, moves))?
@@ -73,6 +77,7 @@ fn as_json(
         "brokers": brokers.collect::<Vec<_>>(),
         "absent": absent.collect::<Vec<_>>(),
         "critical_racks": racks.collect::<Vec<_>>(),
+        "blocked_transfers": view.transfers.as_json(),
         "controller": status.controller.map(|broker| broker.0),
         "coordinator_connected": status.coordinator_connected,
         "session_timeout_ms": status.session_timeout_ms,

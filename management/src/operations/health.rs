@@ -10,6 +10,7 @@ use bellwether_client::{
 };
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
+use super::blocked_transfers::BlockedTransfers;
 use super::conditions::{Conditions, Degradation};
 use super::text::{brokers, grouped};
 
@@ -123,6 +124,7 @@ pub struct HealthView<'a> {
     /// Blocked replica and leadership moves, one line each.
     stuck: Vec<String>,
     pub conditions: Conditions,
+    pub transfers: BlockedTransfers,
 }
 
 impl<'a> HealthView<'a> {
@@ -147,6 +149,7 @@ impl<'a> HealthView<'a> {
             under_replicated: worst(status.queues_under_replicated, |said| &said.under_replicated),
             stuck,
             conditions: Conditions::default(),
+            transfers: BlockedTransfers::default(),
         }
     }
 
@@ -154,6 +157,11 @@ impl<'a> HealthView<'a> {
     #[must_use]
     pub fn with_conditions(self, conditions: Conditions) -> HealthView<'a> {
         HealthView { conditions, ..self }
+    }
+
+    #[must_use]
+    pub fn with_transfers(self, transfers: BlockedTransfers) -> HealthView<'a> {
+        HealthView { transfers, ..self }
     }
 
     /// The issues, most severe first. Empty when the cluster is healthy.
@@ -201,6 +209,8 @@ impl<'a> HealthView<'a> {
         all.extend(on_brokers(Warning, |one| one.disk_low && !one.disk_full, LOW_DISK));
         all.extend(on_brokers(Critical, |one| one.memory_above_limit, MEMORY));
         all.extend(heard.iter().filter_map(|one| certificate_issue(one)).map(warning));
+        let has_answered = |broker| heard.iter().any(|one| one.broker == broker);
+        all.extend(self.transfers.lines(has_answered).into_iter().map(warning));
         all.extend(self.critical_racks());
         all
     }

@@ -312,6 +312,11 @@ pub enum Request {
     FinalizeUpgrade,
     /// Asks the controller how far its replica moves have come.
     MoveProgress,
+    /// Lists the blocked transfer targets of the queues that this broker leads.
+    BlockedTransfers {
+        /// Maximum number of entries.
+        limit: u32,
+    },
     /// Returns the live brokers' racks and degradations, and the racks that queues depend on.
     BrokerConditions {
         /// The only queue to examine. `None` examines all queues of all virtual hosts.

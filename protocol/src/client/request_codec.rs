@@ -66,6 +66,7 @@ mod request_kind {
     pub(super) const PLAN: u8 = 37;
     pub(super) const STUCK: u8 = 56;
     pub(super) const BROKER_CONDITIONS: u8 = 57;
+    pub(super) const BLOCKED_TRANSFERS: u8 = 58;
     pub(super) const CLEAR_TAINT: u8 = 44;
     pub(super) const RETIRE: u8 = 45;
     pub(super) const FINALIZE_UPGRADE: u8 = 108;
@@ -208,6 +209,9 @@ impl Wire for Request {
             Request::DeletePolicy { policy } => put_variant(out, kind::DELETE_POLICY, &[policy]),
             Request::ListPolicies => put_variant(out, kind::LIST_POLICIES, &[]),
             Request::FinalizeUpgrade => put_variant(out, kind::FINALIZE_UPGRADE, &[]),
+            Request::BlockedTransfers { limit } => {
+                put_variant(out, kind::BLOCKED_TRANSFERS, &[limit])
+            }
             Request::BrokerConditions { queue, limit } => {
                 put_variant(out, kind::BROKER_CONDITIONS, &[queue, limit]);
             }
@@ -508,6 +512,9 @@ fn take_diagnostic_request(items: &mut Items<'_>, kind: u8) -> Result<Request, F
             limit: items.next("Elections.limit")?,
         },
         kind::RECOVER => Request::Recover(items.fields()?),
+        kind::BLOCKED_TRANSFERS => {
+            Request::BlockedTransfers { limit: items.next("BlockedTransfers.limit")? }
+        }
         kind::BROKER_CONDITIONS => Request::BrokerConditions {
             queue: items.next("BrokerConditions.queue")?,
             limit: items.next("BrokerConditions.limit")?,

@@ -74,6 +74,8 @@ pub enum Response {
     Counted(Vec<Number>),
     /// The progress of replica moves.
     MoveProgress(super::MoveProgress),
+    /// The blocked transfer targets of the queues that the broker leads.
+    BlockedTransfers(Vec<super::stats::BlockedTransfer>),
     /// The live brokers' racks and degradations.
     BrokerConditions(super::stats::BrokerConditions),
     /// The cluster has the newest metadata format.

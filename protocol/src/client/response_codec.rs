@@ -78,6 +78,7 @@ mod response_kind {
     pub(super) const MOVE_PROGRESS: u8 = 125;
     pub(super) const STUCK: u8 = 56;
     pub(super) const BROKER_CONDITIONS: u8 = 57;
+    pub(super) const BLOCKED_TRANSFERS: u8 = 58;
     pub(super) const EXCLUSIVE: u8 = 80;
     pub(super) const POLICIES: u8 = 83;
     pub(super) const SETTINGS: u8 = 30;
@@ -124,6 +125,7 @@ impl Wire for Response {
             Response::UpgradeFinalized { previous, format } => {
                 put_variant(out, kind::UPGRADE_FINALIZED, &[previous, format]);
             }
+            Response::BlockedTransfers(list) => put_variant(out, kind::BLOCKED_TRANSFERS, &[list]),
             Response::BrokerConditions(conditions) => {
                 put_struct_variant(out, kind::BROKER_CONDITIONS, conditions);
             }
@@ -194,6 +196,9 @@ impl Wire for Response {
                 previous: items.next("UpgradeFinalized.previous")?,
                 format: items.next("UpgradeFinalized.format")?,
             },
+            kind::BLOCKED_TRANSFERS => {
+                Response::BlockedTransfers(items.next("BlockedTransfers.transfers")?)
+            }
             kind::BROKER_CONDITIONS => Response::BrokerConditions(items.fields()?),
             kind::MOVE_PROGRESS => Response::MoveProgress(items.fields()?),
             kind::BROWSED => Response::Browsed(items.fields()?),

@@ -139,9 +139,7 @@ impl Queue {
             settled.insert(gap);
         }
         let dead = &self.state.dead_letters;
-        let waiting = dead.waiting.iter().flat_map(|waiting| waiting.runs(within));
-        for run in waiting.chain(dead.in_transfer()).chain(self.recent_dead_letters.iter().copied())
-        {
+        for run in dead.unmoved(within).chain(self.recent_dead_letters.iter().copied()) {
             settled.remove(run);
         }
         settled.iter().collect()

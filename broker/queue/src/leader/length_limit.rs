@@ -16,7 +16,11 @@ impl LeaderState {
     /// Otherwise two queues that dead-letter to each other, or one that dead-letters to itself,
     /// would deadlock.
     fn counted_dead_letters(&self, state: &State, for_dead_letters: bool) -> u64 {
-        if for_dead_letters { self.unroutable.len() } else { state.dead_letters.count }
+        if for_dead_letters {
+            self.transfers.unroutable().len()
+        } else {
+            state.dead_letters.count()
+        }
     }
 
     /// A description of the dead letters, if they have reached their limit.

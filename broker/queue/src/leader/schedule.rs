@@ -88,7 +88,9 @@ impl LeaderState {
     /// Whether the last due messages are still on their way. Later ones then share the next record.
     fn is_releasing(&self, state: &State) -> bool {
         match self.schedule.is_delay_queue() {
-            true => self.purging > 0 || state.dead_letters.waiting() > self.unroutable.len(),
+            true => {
+                self.purging > 0 || state.dead_letters.waiting() > self.transfers.unroutable().len()
+            }
             false => self.schedule.has_uncommitted_release(),
         }
     }

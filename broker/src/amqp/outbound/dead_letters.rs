@@ -19,8 +19,8 @@ impl Outbound {
         self.last_token >= DEAD_LETTER_TOKENS
     }
 
-    /// Publishes the dead letters of a batch that `queue` refused, if it wants that. A refused dead
-    /// letter is dropped, as in RabbitMQ.
+    /// Publishes the dead letters of a batch that `queue` refused, if it wants that. A dead letter
+    /// that its target refuses is dropped, as in RabbitMQ.
     pub(super) fn dead_letter(
         &mut self,
         now: Instant,

@@ -197,6 +197,7 @@ impl Rights {
             | Request::Stuck { .. }
             | Request::Elections { queue: None, .. }
             | Request::CountObjects
+            | Request::BlockedTransfers { .. }
             | Request::Attention { .. } => {
                 self.require_tag(&[UserTag::Administrator, UserTag::Monitoring], "view the cluster")
             }

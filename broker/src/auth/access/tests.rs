@@ -115,6 +115,7 @@ fn needs(request: &Request) -> Needs {
         | Request::CountObjects
         | Request::ReplicaStatus { count: true, .. }
         | Request::Elections { queue: None, .. }
+        | Request::BlockedTransfers { .. }
         | Request::Attention { .. } => AnyTag,
         Request::DeclareExclusive
         | Request::DeclareEphemeral { queue: None, .. }
@@ -230,6 +231,7 @@ fn requests() -> Vec<Request> {
         Request::Elections { queue: Some(q()), limit: 1 },
         Request::Elections { queue: None, limit: 1 },
         Request::Recover(recover),
+        Request::BlockedTransfers { limit: 1 },
         Request::Attention { limit: 1 },
         Request::AddUser { user: u(), credentials: credentials.clone(), tags: Vec::new() },
         Request::SetPassword { user: u(), credentials },

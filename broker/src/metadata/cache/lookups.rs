@@ -112,6 +112,12 @@ impl Catalog {
             .ok_or_else(|| self.not_found_or_unavailable(no_such_queue(host, name)))
     }
 
+    /// Whether the cache has evidence that the queue was deleted, beyond lacking it.
+    pub(crate) fn knows_deleted(&self, queue: QueueId) -> bool {
+        let tree = self.shared.tree();
+        tree.recent_deletes.contains(queue) || tree.tombstones.contains_key(&queue)
+    }
+
     /// The queue's name, if it is in the cache.
     #[must_use]
     pub fn queue_name(&self, queue: QueueId) -> Option<QueueName> {

@@ -24,6 +24,7 @@ use self::load::Load;
 use super::exchange_types::{hash_of, is_delayed};
 use super::format::ClusterFormat;
 use super::policies::Policies;
+use super::recent_deletes::RecentDeletes;
 use super::recent_updates::RecentUpdates;
 use super::users::UserEntries;
 use crate::names::{QueueKind, reply};
@@ -112,6 +113,7 @@ pub(crate) struct Tree {
     /// Existing tombstones. A queue that is neither here nor in `queues` is not known to be
     /// deleted.
     pub tombstones: HashMap<QueueId, PendingStores>,
+    pub recent_deletes: RecentDeletes,
     /// The brokers that have a store record: all that ever joined, until they are retired.
     pub joined: BTreeSet<BrokerId>,
     /// The former stores still recorded for each broker. Brokers with none have no entry.
@@ -478,6 +480,9 @@ impl Tree {
         changes.missing.remove(&id);
         changes.queues.remove(&id);
         let Some(entry) = self.queues.remove(&id) else { return };
+        if entry.definition.is_some() {
+            self.recent_deletes.record(id);
+        }
         changes.leaders = true;
         if QueueKind::of(id).is_ephemeral() {
             self.uncount_paths(&entry);

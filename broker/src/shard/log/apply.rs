@@ -66,13 +66,17 @@ impl ReplicatedLog {
     fn apply_one(&mut self, ctx: &mut ShardContext, batch: &Batch) -> Result<(), String> {
         let record = batch.record().map_err(|error| error.to_string())?;
         let transferred = self.machine.dead_lettered();
+        let may_refuse = self.definition.behavior.dead_letters_refused;
+        let refused = if may_refuse { self.machine.refused_in(&record) } else { 0 };
         let mut effects = Vec::new();
         self.machine
             .apply(batch.base(), &record, &mut effects)
             .map_err(|error| error.to_string())?;
         self.machine.apply_header(&record, batch.window());
         if let Some(why) = Removal::of(&record) {
-            self.note_removed(ctx, why, effects.iter().map(removed_messages).sum());
+            let removed: u64 = effects.iter().map(removed_messages).sum();
+            self.note_removed(ctx, why, removed - refused);
+            self.note_removed(ctx, Removal::LengthLimit, refused);
         }
         let transferred = self.machine.dead_lettered() - transferred;
         // Records replayed before serving were counted when they first committed.

@@ -10,7 +10,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, Offset, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ProducerName, RoutingKey};
-use bellwether_queue::Admission;
+use bellwether_queue::{Admission, DEAD_LETTERS_MAX};
 
 use super::coalesce::{FollowingPublishes, coalesce};
 use super::{ReplicatedLog, Waiter};
@@ -165,6 +165,11 @@ impl ReplicatedLog {
         }
         let mut joined = Vec::new();
         let end = match room.map_or_else(Admission::Refused, |()| admission) {
+            Admission::Refused(error) if self.dead_letters_refusal(&publish, &error) => {
+                let mut enqueue = self.enqueue_record(ctx, &publish, 0);
+                enqueue.mark_refused();
+                self.append_enqueue(ctx, enqueue)
+            }
             Admission::Refused(error) => {
                 return ctx.outcome(&publish.origin, publish.token, Err(error));
             }
@@ -217,7 +222,34 @@ impl ReplicatedLog {
         }
     }
 
+    /// Whether `reject-publish-dlx` applies to a transferred message. No connection could send its
+    /// dead letter, so this queue stores it as one, which also deduplicates a resend (G7).
+    fn dead_letters_refusal(&self, publish: &QueuePublish, error: &ErrorBody) -> bool {
+        // For this producer, only the length limit has that code; see `retried_for_amqp`.
+        error.code == ErrorCode::QueueFull
+            && publish.producer.as_ref().is_some_and(ProducerName::is_of_dead_letters)
+            && self.definition.behavior.dead_letters_refused
+            && self.machine.counts().dead_letters_waiting < DEAD_LETTERS_MAX
+    }
+
     fn enqueue(&mut self, ctx: &mut ShardContext, publish: &QueuePublish, skip: u32) -> Offset {
+        let mut enqueue = self.enqueue_record(ctx, publish, skip);
+        if enqueue.attributes.len() > 1 && enqueue.has_due_times() {
+            let (count, bytes) = (enqueue.messages.count(), enqueue.messages.len());
+            let per_record = (count as usize * SCHEDULED_RECORD_BYTES / bytes).max(1);
+            while enqueue.messages.count() as usize > per_record {
+                self.append_enqueue(ctx, enqueue.split_to(per_record as u32));
+            }
+        }
+        self.append_enqueue(ctx, enqueue)
+    }
+
+    fn enqueue_record(
+        &mut self,
+        ctx: &mut ShardContext,
+        publish: &QueuePublish,
+        skip: u32,
+    ) -> Enqueue {
         let messages = match skip {
             0 => publish.messages.clone(),
             _ => publish.messages.slice(skip, publish.messages.count() - skip),
@@ -229,7 +261,7 @@ impl ReplicatedLog {
         let arrival =
             Arrival { time_ms, wall_ms: ctx.time_ms, waited, routing_key: &publish.routing_key };
         let attributes = self.rules.attributes(self, &messages, arrival);
-        let mut enqueue = Enqueue {
+        Enqueue {
             producer: publish.producer.as_ref().map(|name| ProducerSequence {
                 name: name.clone(),
                 first: Seq(publish.first.0 + u64::from(skip)),
@@ -239,15 +271,7 @@ impl ReplicatedLog {
             routing_key: publish.routing_key.clone(),
             messages,
             attributes,
-        };
-        if enqueue.attributes.len() > 1 && enqueue.has_due_times() {
-            let (count, bytes) = (enqueue.messages.count(), enqueue.messages.len());
-            let per_record = (count as usize * SCHEDULED_RECORD_BYTES / bytes).max(1);
-            while enqueue.messages.count() as usize > per_record {
-                self.append_enqueue(ctx, enqueue.split_to(per_record as u32));
-            }
         }
-        self.append_enqueue(ctx, enqueue)
     }
 
     fn append_enqueue(&mut self, ctx: &mut ShardContext, enqueue: Enqueue) -> Offset {

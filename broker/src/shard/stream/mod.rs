@@ -36,9 +36,12 @@ impl PublishRules for StreamRules {
         &self,
         log: &ReplicatedLog,
         ctx: &ShardContext,
-        QueuePublish { messages, .. }: &QueuePublish,
+        QueuePublish { messages, exchange, .. }: &QueuePublish,
     ) -> Result<(), ErrorBody> {
+        // An exchange may also route to queues, which keep the schedule. A refusal would make the
+        // whole publish unknown (G11), so the stream stores such a message at once.
         if messages.is_plain()
+            || !exchange.is_default()
             || messages.schedules().flatten().all(|schedule| schedule.delay_ms(ctx.time_ms) == 0)
         {
             return Ok(());

@@ -11,7 +11,8 @@ use bellwether_protocol::names::ExchangeName;
 use super::relayed::{PUSH, Served, prefetch};
 use super::*;
 use crate::shard::dead_letter_port::{
-    DeadLetterRoute, DeadMessages, SourceQueue, TransferOutcome, TransferRequest, TransferResult,
+    DeadLetterRoute, DeadMessages, Obstacle, SourceQueue, TransferRequest, TransferResult,
+    Unfinished,
 };
 
 /// A dead-letter router that records the transfers submitted to it. Messages are routable once
@@ -92,6 +93,27 @@ impl World {
         tokio::time::timeout(TIMEOUT, waits).await.expect("timed out waiting for the condition");
     }
 
+    /// Finalizes the upgrade, and answers the next transfer with a refusal by its first target.
+    pub(super) async fn defers_next_transfer(&mut self) -> TransferRequest {
+        let brokers = self.shard.context.brokers.brokers.clone();
+        let live = LiveBrokers { brokers, clock_records: Some(true), ..LiveBrokers::default() };
+        self.shard.handle_input(ShardInput::Brokers(Arc::new(live)));
+        let request = self.next_request().await;
+        let obstacle = Obstacle::Failed(ErrorBody::not_done(ErrorCode::QueueFull, "it is full"));
+        let target = request.parts[0].routes[0][0];
+        self.reports(request.result(vec![Unfinished { target, next: Seq(0), obstacle }]));
+        request
+    }
+
+    pub(super) async fn next_request(&mut self) -> TransferRequest {
+        self.in_time(|world| world.posted() == 1).await;
+        self.mail.taken().unwrap()
+    }
+
+    fn reports(&mut self, carried: TransferResult) {
+        self.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
+    }
+
     pub(super) fn posted(&self) -> usize {
         self.mail.letters.lock().unwrap().len()
     }
@@ -104,12 +126,11 @@ async fn dead_letters_are_transferred_once_and_removed_when_delivered() {
     world.mail.bound.store(1, Ordering::Relaxed);
     world.in_time(|world| world.posted() == 1).await;
     let letters = world.mail.letters.lock().unwrap().pop().unwrap();
-    assert_eq!((letters.transfer.count(), letters.source.exchange.as_str()), (3, "lost"));
+    assert_eq!((letters.parts[0].count(), letters.source.exchange.as_str()), (3, "lost"));
     assert_eq!(world.dead(), (3, 0));
-    let (epoch, first) = (letters.epoch, letters.transfer.first);
+    let (epoch, first) = (letters.epoch, letters.parts[0].first);
     let delivered = |epoch, first| {
-        let carried =
-            TransferResult { epoch, first, outcome: TransferOutcome::Delivered { back: vec![] } };
+        let carried = TransferResult { epoch, first, backlog: None, unfinished: Vec::new() };
         ShardInput::TransferFinished { queue: QUEUE, carried }
     };
     world.shard.handle_input(delivered(Epoch(9), first));
@@ -151,22 +172,48 @@ async fn transfer_is_submitted_in_full_or_not_at_all() {
     assert_eq!(letters[0].batches.iter().map(|batch| batch.count()).sum::<u32>(), 3);
 }
 
-/// The forwarder drops a rejected transfer so that it blocks no other, and the leader resubmits it.
+/// Before an upgrade is finalized there are no backlogs, because an older broker could not read them.
 #[tokio::test]
 async fn rejected_transfer_is_retried_with_the_same_sequence_numbers() {
     let mut world = World::with_dead(3).await;
     world.mail.bound.store(1, Ordering::Relaxed);
     world.in_time(|world| world.posted() == 1).await;
     let refused = world.mail.letters.lock().unwrap().pop().unwrap();
-    let (epoch, first) = (refused.epoch, refused.transfer.first);
-    let outcome =
-        TransferOutcome::Rejected(ErrorBody::not_done(ErrorCode::QueueFull, "it is full"));
-    let carried = TransferResult { epoch, first, outcome };
+    let obstacle = Obstacle::Failed(ErrorBody::not_done(ErrorCode::QueueFull, "it is full"));
+    let target = refused.parts[0].routes[0][0];
+    let carried = refused.result(vec![Unfinished { target, next: Seq(0), obstacle }]);
     world.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
     world.shard.end_turn();
     assert_eq!((world.dead(), world.posted()), ((3, 0), 0), "the retry should be delayed");
     world.in_time(|world| world.posted() == 1).await;
-    assert_eq!(world.mail.letters.lock().unwrap()[0].transfer, refused.transfer);
+    assert_eq!(world.mail.letters.lock().unwrap()[0].parts, refused.parts);
+    assert_eq!(world.mail.taken().unwrap().backlog, None);
+}
+
+/// If a later transfer reached the target first, it would confirm its backlog as duplicates (G7).
+#[tokio::test]
+async fn later_transfers_join_the_backlog_which_is_read_from_disk_in_order() {
+    let mut world = World::with(|config| config.cache_bytes = 1).with_dead_letters().await;
+    world.takes(&[Some(1); 3]).await.unwrap();
+    world.mail.bound.store(1, Ordering::Relaxed);
+    let refused = world.defers_next_transfer().await;
+    let (target, retry) = (refused.parts[0].routes[0][0], world.next_request().await);
+    assert_eq!((retry.backlog, &retry.parts), (Some(target), &refused.parts));
+    world.takes(&[Some(1); 2]).await.unwrap();
+    let later = world.next_request().await;
+    assert_eq!((later.backlog, &later.behind), (None, &[target].into()));
+    // The backlog ends before the later transfer completes.
+    world.reports(retry.result(Vec::new()));
+    world.in_time(|world| world.dead() == (2, 3)).await;
+    world.reports(later.result(vec![Unfinished {
+        target,
+        next: Seq(0),
+        obstacle: Obstacle::Behind,
+    }]));
+    let rest = world.next_request().await;
+    assert_eq!((rest.backlog, &rest.parts), (Some(target), &later.parts));
+    world.reports(rest.result(Vec::new()));
+    world.in_time(|world| world.dead() == (0, 5)).await;
 }
 
 /// The cache boundary can fall inside a transfer. A read from only the disk or only the cache would
@@ -184,12 +231,12 @@ async fn dead_letters_split_between_cache_and_disk_are_sent() {
         let mut letters = 0;
         while letters < 60 {
             world.in_time(|world| world.posted() == 1).await;
-            let TransferRequest { epoch, transfer, batches, .. } = sent(&world).unwrap();
+            let request = sent(&world).unwrap();
+            let (transfer, batches) = (&request.parts[0], &request.batches);
             let held: u32 = batches.iter().map(|batch| batch.count()).sum();
             assert_eq!(u64::from(held), transfer.count(), "{cache_bytes}");
             letters += transfer.count();
-            let outcome = TransferOutcome::Delivered { back: vec![] };
-            let carried = TransferResult { epoch, first: transfer.first, outcome };
+            let carried = request.result(Vec::new());
             world.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
         }
     }
@@ -263,10 +310,10 @@ async fn amqp_queue_drops_and_counts_unroutable_dead_letters() {
     let mut world = world.with_dead_letters().await;
     world.takes(&[Some(1); 2]).await.unwrap();
     world.in_time(|world| world.posted() == 1).await;
-    let TransferRequest { epoch, transfer, .. } = world.mail.taken().unwrap();
+    let request = world.mail.taken().unwrap();
+    let transfer = &request.parts[0];
     assert_eq!((transfer.count(), &transfer.routes), (2, &vec![Vec::new()]));
-    let outcome = TransferOutcome::Delivered { back: Vec::new() };
-    let carried = TransferResult { epoch, first: transfer.first, outcome };
+    let carried = request.result(Vec::new());
     world.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
     world.in_time(|world| world.dead() == (0, 0)).await;
     // G9: they are accounted for as dropped.

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::super::input::{ConsumerExtend, ConsumerSettle, ConsumerTake, DeletePermit};
 use super::isolation::OutcomeRecorder;
 use super::*;
-use crate::shard::dead_letter_port::{TransferOutcome, TransferResult};
 use crate::shard::work_queue::message_move::MOVE_BYTES_MAX;
 use crate::telemetry::memory::{Pool, PoolLimits};
 
@@ -310,6 +309,20 @@ async fn settle_or_extend_of_messages_not_yet_sent_is_rejected() {
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(9))).await;
 }
 
+#[tokio::test]
+async fn move_waits_while_its_target_lacks_earlier_moved_messages() {
+    let mut world = World::with_messages(2).await;
+    let consumer = world.attaches_with(ConsumerTerms { moves: true, ..ConsumerTerms::default() });
+    world.settles(1, Settlement::Move, (1, 2));
+    world.defers_next_transfer().await;
+    let (retry, end) = (world.next_request().await, world.end());
+    world.settles(2, Settlement::Move, (2, 3));
+    world.shard.turn(Instant::now(), WakeReason::Tick, [], []);
+    assert_eq!((retry.backlog, world.end()), (Some(MOVE_TARGET), end));
+    world.finish_transfer(&retry);
+    world.until(|_| consumer.has_received(&ConsumerEvent::Settled(2))).await;
+}
+
 /// Settle confirmations are cumulative. Confirming an ack ahead of an earlier move would confirm
 /// the move too.
 #[tokio::test]
@@ -329,15 +342,15 @@ async fn settles_behind_a_pending_move_wait_for_it() {
         "only one transfer should be in flight"
     );
     let letters = world.take_transfer();
-    assert_eq!((letters.transfer.count(), &letters.transfer.routes), (1, &vec![vec![MOVE_TARGET]]));
-    world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
+    assert_eq!((letters.parts[0].count(), &letters.parts[0].routes), (1, &vec![vec![MOVE_TARGET]]));
+    world.finish_transfer(&letters);
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(3))).await;
     world.in_time(|world| world.posted() == 1).await;
     let letters = world.take_transfer();
-    assert_eq!(letters.transfer.count(), 2);
+    assert_eq!(letters.parts[0].count(), 2);
     let counts = |world: &World| world.shard.queues[&QUEUE].log().machine().counts();
     assert_eq!((counts(&world).settled, counts(&world).dead_letters_waiting), (2, 2));
-    world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
+    world.finish_transfer(&letters);
     world.in_time(|world| counts(world).settled == 4).await;
     let metrics = &world.shard.context.environment.metrics;
     assert_eq!((metrics.settled_messages.get(), metrics.dead_lettered_messages.get()), (4, 0));
@@ -387,7 +400,7 @@ async fn timely_settle_is_not_revoked_while_it_waits_behind_a_move() {
     world.shard.turn(after(1_000), WakeReason::Tick, [], []);
     assert_eq!(consumer.sent(), [ConsumerEvent::Revoked(5, 6)]);
     let letters = world.take_transfer();
-    world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
+    world.finish_transfer(&letters);
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(3))).await;
     assert!(consumer.has_received(&ConsumerEvent::Failed(4, ErrorCode::InvalidOption)));
     assert!(!consumer.has_received(&ConsumerEvent::Revoked(4, 5)));
@@ -420,7 +433,7 @@ async fn queue_is_not_deleted_while_a_move_from_it_is_pending() {
     let mut second = world.deletes();
     assert!(second.try_recv().is_err(), "the delete should wait for the move");
     let letters = world.take_transfer();
-    world.finish_transfer(&letters, TransferOutcome::Delivered { back: vec![] });
+    world.finish_transfer(&letters);
     world.until(|world| !world.shard.queues[&QUEUE].log().machine().is_moving()).await;
     assert!(second.try_recv().unwrap().is_ok());
 }
@@ -513,13 +526,8 @@ impl World {
         self.mail.taken().expect("a transfer should have been submitted")
     }
 
-    fn finish_transfer(
-        &mut self,
-        letters: &crate::shard::dead_letter_port::TransferRequest,
-        outcome: TransferOutcome,
-    ) {
-        let carried =
-            TransferResult { epoch: letters.epoch, first: letters.transfer.first, outcome };
+    fn finish_transfer(&mut self, letters: &crate::shard::dead_letter_port::TransferRequest) {
+        let carried = letters.result(Vec::new());
         self.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
         self.shard.end_turn();
     }

@@ -146,8 +146,7 @@ impl Barriers {
         if !log.knows_consumers() || log.is_deleting() {
             return None;
         }
-        // A scheduled retry means that the dead letters are stuck, and waiting would not help.
-        let transfers = log.has_pending_dead_letters() && dead_letters.next_at(log).is_none();
+        let transfers = dead_letters.is_advancing(log);
         let Barrier { since, end, .. } = self.0.front()?;
         if (*end)? > log.machine().applied() || transfers && now < *since + DEAD_LETTER_WAIT_MAX {
             return None;

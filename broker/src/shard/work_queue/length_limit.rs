@@ -63,7 +63,8 @@ pub(super) fn check_capacity(
         return Err(retried_for_amqp(error(log, backlog), producer));
     }
     // RabbitMQ delivers before it counts, so a burst that the consumers can take is not refused.
-    let after_dispatch = producer.is_some_and(is_amqp_producer);
+    let after_dispatch = producer.is_some_and(is_amqp_producer)
+        || for_letters && log.definition().behavior.dead_letters_refused;
     let overflow = log.machine_mut().overflow(for_letters, after_dispatch);
     overflow.map_or(Ok(()), |full| Err(error(log, full)))
 }

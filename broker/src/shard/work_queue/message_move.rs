@@ -50,8 +50,17 @@ pub(super) struct PendingMoves {
 }
 
 impl PendingMoves {
-    fn pop(&mut self) -> Option<ConsumerSettle> {
-        let settle = self.waiting.pop_front()?;
+    /// Takes the oldest settle that need not wait. A move waits while its target lacks earlier
+    /// moved messages, or a whole queue could end up in the backlog of a full target.
+    fn pop(&mut self, log: &ReplicatedLog) -> Option<ConsumerSettle> {
+        let mut blocked = BTreeSet::new();
+        let at = self.waiting.iter().position(|settle| {
+            if settle.to.is_some_and(|to| log.machine().has_moves_waiting_for(to)) {
+                blocked.insert(settle.consumer);
+            }
+            !blocked.contains(&settle.consumer)
+        })?;
+        let settle = self.waiting.remove(at)?;
         self.ranges -= settle.ranges.len();
         if !self.waiting.iter().any(|other| other.consumer == settle.consumer) {
             self.consumers.remove(&settle.consumer);
@@ -117,7 +126,7 @@ impl PendingMoves {
             return;
         }
         let mut batch = MoveBatch::default();
-        while let Some(settle) = self.pop() {
+        while let Some(settle) = self.pop(log) {
             let moves = settle.settlement == Settlement::Move;
             if moves && !batch.has_capacity_for(&settle) {
                 self.put_back(settle);

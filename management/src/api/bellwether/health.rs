@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::Caller;
 use crate::api::{Answer, Route};
+use crate::operations::blocked_transfers::BlockedTransfers;
 use crate::operations::conditions::Conditions;
 use crate::operations::health::{HealthView, Issue, Severity, Subject, query_brokers};
 use crate::operations::replica_moves;
@@ -28,14 +29,17 @@ pub(super) fn routes() -> Vec<Route> {
 async fn list(caller: Caller) -> Answer {
     let client = caller.any_client().await?;
     let status = client.cluster_status().await?;
-    let (reports, stuck, conditions) = tokio::join!(
+    let (reports, stuck, conditions, transfers) = tokio::join!(
         query_brokers(&client, &status, NAMED_MAX),
         client.stuck(None, NAMED_MAX),
         Conditions::query(&client, None, NAMED_MAX),
+        BlockedTransfers::query(&client, &status),
     );
     let moves = replica_moves::query(&client, &status).await;
-    let mut issues =
-        HealthView::new(&status, &reports, Vec::new()).with_conditions(conditions?).issues();
+    let mut issues = HealthView::new(&status, &reports, Vec::new())
+        .with_conditions(conditions?)
+        .with_transfers(transfers)
+        .issues();
     // Replicas that were never created are already listed as under-replicated queues.
     issues.extend(stuck?.queues.into_iter().filter(|one| !one.missing).map(blocked_move));
     issues.extend(moves.map(|progress| Issue {

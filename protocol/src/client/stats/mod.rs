@@ -56,6 +56,7 @@ mod query;
 mod queues;
 mod reports;
 mod traffic;
+mod transfers;
 
 pub use clients::{ChannelStats, ClientProtocol, ConnectionStats, ConsumerStats};
 pub(super) use codec::{put_stats_request, put_stats_response};
@@ -68,6 +69,7 @@ pub use query::{ClientQuery, ClientSort, NameFilter, Page, QueueQuery, QueueSort
 pub use queues::{IgnoredOption, QueueActivity, QueueDetail, QueueState, QueueStats, ReplicaLag};
 pub use reports::{BrokerReport, ClientKind, ClientReport, HostReport, QueueReport, ReportRequest};
 pub use traffic::{HistoryPoint, Rate, Rates, Traffic};
+pub use transfers::BlockedTransfer;
 
 use crate::names::{QueueName, VirtualHost};
 

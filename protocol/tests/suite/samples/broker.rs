@@ -426,6 +426,7 @@ fn responses() -> Vec<(&'static str, Response)> {
                 std::time::Duration::from_millis(100),
             )),
         ),
+        ("BlockedTransfers", Response::BlockedTransfers(vec![super::stats::blocked_transfer()])),
         ("BrokerConditions", Response::BrokerConditions(super::stats::broker_conditions())),
         ("UpgradeFinalized", Response::UpgradeFinalized { previous: 7, format: 8 }),
         ("ProducerAttached", Response::ProducerAttached { routes: false }),

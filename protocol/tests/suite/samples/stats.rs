@@ -107,3 +107,9 @@ pub fn broker_conditions() -> BrokerConditions {
     conditions.critical_racks = vec![("a".to_owned(), Troubled { count: 2, first })];
     conditions
 }
+
+pub fn blocked_transfer() -> BlockedTransfer {
+    let mut blocked = BlockedTransfer::new(name("/"), name("a"), name("b"));
+    (blocked.messages, blocked.blocked_ms, blocked.why) = (7, 9, "full".to_owned());
+    blocked
+}

@@ -377,6 +377,7 @@ impl World {
             | Record::Cursors(_)
             | Record::Clock(_) => {}
             Record::Trim { below } => gone.extend(self.messages.keys().filter(|at| **at < below.0)),
+            Record::TransferProgress { .. } => unreachable!("backlogs have a model of their own"),
             Record::CompleteTransfer { reroute } => {
                 for (offset, (_, transferring)) in &mut self.dead {
                     match covers(reroute, *offset) {

@@ -27,6 +27,7 @@ use super::schedule::Releases;
 use super::settle::Settles;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
+use crate::shard::dead_letter_port::BlockedTarget;
 use crate::shard::log::{
     DeleteRequest, Fault, Presence, ReplicatedLog, SettleId, TakeoverEnd, UnknownSettle,
 };
@@ -309,6 +310,10 @@ impl Service for WorkQueue {
 
     fn consumer_count(&self) -> u32 {
         self.consumers.count()
+    }
+
+    fn blocked_targets(&self, log: &ReplicatedLog, now: Instant) -> Vec<BlockedTarget> {
+        self.dead_letters.blocked_targets(log, now)
     }
 
     fn consumer_samples(&self, log: &ReplicatedLog) -> Vec<ConsumerSample> {

@@ -1,0 +1,291 @@
+//! Transfer backlogs: the messages of completed transfers that some of their targets still lack.
+//! This is replicated state, and holds no message bodies.
+//!
+//! A message keeps the sequence number and the targets that its transfer logged. Each target gets
+//! its backlog in that order, so it recognizes whatever an earlier attempt has stored (G7).
+//!
+//! Messages are listed once, however many targets lack them. Each has a *position* in that list, and
+//! a target's backlog is a bitmap of positions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellwether_log::{RemovalReason, TargetProgress, Transfer, TransferRun};
+use bellwether_protocol::ids::{Offset, OffsetRange, QueueId, Seq};
+
+use crate::offset_set::{OffsetSet, first_offsets};
+
+/// Maximum runs in the backlogs of one queue, which take about 100 MB. A queue refuses publishes
+/// before that, at [`crate::DEAD_LETTERS_MAX`] messages.
+const RUNS_MAX: usize = 1 << 20;
+/// Maximum targets with a backlog.
+const TARGETS_MAX: usize = 16_384;
+/// Maximum sum of the lengths of all backlogs. Their bitmaps take at most 32 MB.
+const COPIES_MAX: u64 = 1 << 24;
+
+/// Estimates of the memory for each of the above.
+const RUN_BYTES: u64 = 96;
+const TARGET_BYTES: u64 = 512;
+const COPY_BYTES: u64 = 2;
+
+/// Messages with consecutive positions, offsets and sequence numbers.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct BacklogRun {
+    pub run: OffsetRange,
+    pub first: Seq,
+    pub time_ms: u64,
+    pub why: RemovalReason,
+    /// The number of targets that lack the messages.
+    pub lacking: u32,
+    /// Whether any target has stored them.
+    pub is_stored: bool,
+}
+
+impl BacklogRun {
+    /// The `count` messages that follow the first `skip`.
+    fn slice(self, skip: u64, count: u64) -> BacklogRun {
+        let run = span(self.run.first.plus(skip), count);
+        BacklogRun { run, first: Seq(self.first.0.saturating_add(skip)), ..self }
+    }
+
+    fn is_moved(&self) -> bool {
+        self.why == RemovalReason::Moved
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+struct Target {
+    positions: OffsetSet,
+    /// The number of moved messages among them.
+    moved: u64,
+}
+
+/// The backlogs of all targets of one queue.
+///
+/// *Invariant:* each position of a run is in `lacking` targets, and no target is empty.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Backlogs {
+    /// By first position.
+    runs: BTreeMap<Offset, BacklogRun>,
+    targets: BTreeMap<QueueId, Target>,
+    /// The offsets in `runs`.
+    dead_letters: OffsetSet,
+    moved: OffsetSet,
+    /// The sum of the targets' lengths.
+    copies: u64,
+}
+
+impl Backlogs {
+    pub fn is_empty(&self) -> bool {
+        self.runs.is_empty()
+    }
+
+    pub fn dead_letters(&self) -> &OffsetSet {
+        &self.dead_letters
+    }
+
+    pub fn moved(&self) -> &OffsetSet {
+        &self.moved
+    }
+
+    /// Each run with its first position.
+    pub fn runs(&self) -> impl Iterator<Item = (Offset, BacklogRun)> + '_ {
+        self.runs.iter().map(|(at, run)| (*at, *run))
+    }
+
+    /// Each target with the positions that it lacks.
+    pub fn targets(&self) -> impl ExactSizeIterator<Item = (QueueId, &OffsetSet)> {
+        self.targets.iter().map(|(id, target)| (*id, &target.positions))
+    }
+
+    pub fn len_of(&self, target: QueueId) -> u64 {
+        self.targets.get(&target).map_or(0, |target| target.positions.len())
+    }
+
+    pub fn has_moved_for(&self, target: QueueId) -> bool {
+        self.targets.get(&target).is_some_and(|target| target.moved > 0)
+    }
+
+    /// Whether another transfer may be added. It may take the backlogs past their limits.
+    pub fn has_capacity(&self) -> bool {
+        self.runs.len() < RUNS_MAX && self.targets.len() < TARGETS_MAX && self.copies < COPIES_MAX
+    }
+
+    pub fn memory_bytes(&self) -> u64 {
+        let (runs, targets) = (self.runs.len() as u64, self.targets.len() as u64);
+        runs * RUN_BYTES + targets * TARGET_BYTES + self.copies * COPY_BYTES
+    }
+
+    /// Adds the runs of `transfer` that go to any of the `unfinished` targets. Returns the others.
+    pub fn add(&mut self, transfer: &Transfer, unfinished: &[TargetProgress]) -> Vec<TransferRun> {
+        let unfinished: BTreeSet<_> = unfinished.iter().map(|progress| progress.target).collect();
+        let lacking = |route: &Vec<QueueId>| -> BTreeSet<QueueId> {
+            route.iter().copied().filter(|target| unfinished.contains(target)).collect()
+        };
+        let lacking: Vec<_> = transfer.routes.iter().map(lacking).collect();
+        let mut finished = Vec::new();
+        for (first, letter) in transfer.numbered_runs() {
+            let Some(targets) = lacking.get(letter.route as usize).filter(|it| !it.is_empty())
+            else {
+                finished.push(*letter);
+                continue;
+            };
+            let run = BacklogRun {
+                run: letter.run,
+                first,
+                time_ms: transfer.time_ms,
+                why: letter.why,
+                lacking: targets.len() as u32,
+                is_stored: targets.len() < transfer.route_of(letter).len(),
+            };
+            self.push(run, targets);
+        }
+        finished
+    }
+
+    fn push(&mut self, run: BacklogRun, targets: &BTreeSet<QueueId>) {
+        let at = self.runs.last_key_value().map_or(Offset(0), |(at, it)| at.plus(it.run.count()));
+        for id in targets {
+            let target = self.targets.entry(*id).or_default();
+            self.copies += target.positions.insert(span(at, run.run.count()));
+            target.moved += if run.is_moved() { run.run.count() } else { 0 };
+        }
+        self.offsets_mut(&run).insert(run.run);
+        self.runs.insert(at, run);
+    }
+
+    /// The first `max` messages that `target` lacks, as parts of their transfers. They are either
+    /// all dead letters or all moved, because the two have different producers.
+    pub fn front(&self, target: QueueId, max: u64) -> Vec<Transfer> {
+        let positions = self.targets.get(&target).into_iter().flat_map(|it| it.positions.iter());
+        let (mut parts, mut next) = (Vec::<Transfer>::new(), (Seq(0), Offset(0)));
+        for piece in first_offsets(positions, max).flat_map(|range| self.pieces(range)) {
+            let BacklogRun { run, first, time_ms, why, .. } = piece;
+            let letter = TransferRun { run, why, route: 0 };
+            match parts.last_mut() {
+                Some(last) if last.is_move() != piece.is_moved() => break,
+                Some(last) if last.time_ms == time_ms && next.0 == first && next.1 <= run.first => {
+                    last.runs.push(letter);
+                }
+                _ => parts.push(Transfer {
+                    first,
+                    time_ms,
+                    routes: vec![vec![target]],
+                    runs: vec![letter],
+                }),
+            }
+            next = (Seq(first.0.saturating_add(run.count())), run.end);
+        }
+        parts
+    }
+
+    /// Removes what a target has stored from its backlog, and also the rest if it is deleted.
+    /// Returns the runs that no target lacks any more.
+    pub fn advance(&mut self, progress: TargetProgress) -> Vec<BacklogRun> {
+        let Some(mut target) = self.targets.remove(&progress.target) else { return Vec::new() };
+        let mut finished = Vec::new();
+        while let Some(at) = target.positions.first() {
+            let (start, whole) = self.run_at(at);
+            let rest = OffsetRange::new(at, start.plus(whole.run.count()));
+            let stored = progress.next.0.saturating_sub(whole.slice(at.0 - start.0, 0).first.0);
+            let max = match stored {
+                0 if progress.is_deleted => rest.count(),
+                0 => break,
+                stored => stored,
+            };
+            let positions = target.positions.next_run(rest, max).expect("`at` is in the set");
+            self.copies -= target.positions.remove(positions);
+            target.moved -= if whole.is_moved() { positions.count() } else { 0 };
+            finished.extend(self.release(positions, stored > 0));
+        }
+        if !target.positions.is_empty() {
+            self.targets.insert(progress.target, target);
+        }
+        finished
+    }
+
+    /// Counts one target less for `positions`, which lie in one run. Returns their messages if that
+    /// was the last.
+    fn release(&mut self, positions: OffsetRange, is_stored: bool) -> Option<BacklogRun> {
+        let (start, whole) = self.run_at(positions.first);
+        let (before, through) = (positions.first.0 - start.0, positions.end.0 - start.0);
+        self.runs.remove(&start);
+        let after = whole.slice(through, whole.run.count() - through);
+        let around = [(start, whole.slice(0, before)), (positions.end, after)];
+        self.runs.extend(around.into_iter().filter(|(_, part)| part.run.count() > 0));
+        let mut piece = whole.slice(before, positions.count());
+        piece.lacking -= 1;
+        piece.is_stored |= is_stored;
+        if piece.lacking == 0 {
+            self.offsets_mut(&piece).remove(piece.run);
+            return Some(piece);
+        }
+        // Without the merge, a target that takes one message at a time would split every run.
+        match self.runs.range_mut(..positions.first).next_back() {
+            Some((at, last))
+                if at.plus(last.run.count()) == positions.first
+                    && last.slice(last.run.count(), positions.count()) == piece =>
+            {
+                last.run.end = piece.run.end;
+            }
+            _ => _ = self.runs.insert(positions.first, piece),
+        }
+        None
+    }
+
+    /// The inverse of [`Backlogs::runs`] and [`Backlogs::targets`]. `None` if they contradict each
+    /// other. The runs' positions must not overlap.
+    pub fn restore(
+        runs: Vec<(Offset, BacklogRun)>,
+        targets: Vec<(QueueId, OffsetSet)>,
+    ) -> Option<Backlogs> {
+        let mut restored = Backlogs::default();
+        // The runs' counts minus the targets' counts must be 0 at every position.
+        let mut steps: BTreeMap<Offset, i64> = BTreeMap::new();
+        let mut count = |range: OffsetRange, by: i64| {
+            *steps.entry(range.first).or_default() += by;
+            *steps.entry(range.end).or_default() -= by;
+        };
+        for (at, run) in &runs {
+            let is_new = restored.offsets_mut(run).insert(run.run) == run.run.count();
+            (is_new && run.run.count() > 0 && run.lacking > 0).then_some(())?;
+            count(span(*at, run.run.count()), run.lacking.into());
+        }
+        targets.iter().flat_map(|(_, positions)| positions.iter()).for_each(|it| count(it, -1));
+        steps.values().all(|step| *step == 0).then_some(())?;
+        restored.runs = runs.into_iter().collect();
+        for (id, positions) in targets {
+            let pieces = positions.iter().flat_map(|range| restored.pieces(range));
+            let moved = pieces.filter(BacklogRun::is_moved).map(|it| it.run.count()).sum();
+            restored.copies += positions.len();
+            if positions.is_empty()
+                || restored.targets.insert(id, Target { positions, moved }).is_some()
+            {
+                return None;
+            }
+        }
+        Some(restored)
+    }
+
+    /// The parts of the runs that lie in `positions`, which some target must lack.
+    fn pieces(&self, positions: OffsetRange) -> impl Iterator<Item = BacklogRun> + '_ {
+        let runs = self.runs.range(self.run_at(positions.first).0..positions.end);
+        runs.map(move |(start, run)| {
+            let at = positions.first.max(*start);
+            let end = positions.end.min(start.plus(run.run.count()));
+            run.slice(at.0 - start.0, end.0 - at.0)
+        })
+    }
+
+    fn run_at(&self, position: Offset) -> (Offset, BacklogRun) {
+        let found = self.runs.range(..=position).next_back();
+        found.map(|(at, run)| (*at, *run)).expect("every position of a target is in a run")
+    }
+
+    fn offsets_mut(&mut self, run: &BacklogRun) -> &mut OffsetSet {
+        if run.is_moved() { &mut self.moved } else { &mut self.dead_letters }
+    }
+}
+
+fn span(first: Offset, count: u64) -> OffsetRange {
+    OffsetRange::new(first, first.plus(count))
+}

@@ -1,0 +1,154 @@
+//! Routes waiting dead letters into the next transfer, and sets aside those that have no target.
+
+use std::time::{Duration, Instant};
+
+use bellwether_coordinator::records::QueueDefinition;
+use bellwether_log::{Batch, RemovalReason, TransferRun};
+use bellwether_protocol::ids::{OffsetRange, QueueId};
+
+use crate::shard::context::ShardContext;
+use crate::shard::dead_letter_port::{DeadLetterRoute, SourceQueue, extract_messages};
+use crate::shard::log::{Fault, ReplicatedLog};
+use crate::shard::removal_log::Removal;
+
+/// Maximum targets across all routes of one transfer, which take 1 MiB in the log. A single dead
+/// letter may have more.
+const TRANSFER_QUEUES_MAX: usize = 65_536;
+/// Maximum targets of one dead letter, which take 16 MiB in the log. A dead letter with more is
+/// kept as unroutable.
+const ROUTE_QUEUES_MAX: usize = 1_000_000;
+/// The base delay before unroutable dead letters are routed again. It grows per message, because
+/// each attempt reads them all.
+const REROUTE_DELAY: Duration = Duration::from_secs(1);
+const REROUTE_DELAY_PER_MESSAGE: Duration = Duration::from_micros(100);
+
+#[derive(Debug, Default)]
+pub(super) struct Routing {
+    /// The routing version at which dead letters were set aside as unroutable.
+    unroutable_version: u64,
+    /// When to check whether the unroutable dead letters can be routed.
+    reroute_at: Option<Instant>,
+}
+
+impl Routing {
+    pub fn next_at(&self) -> Option<Instant> {
+        self.reroute_at
+    }
+
+    /// Retries unroutable dead letters if exchanges, queues or bindings have changed.
+    pub fn retry_unroutable(&mut self, log: &mut ReplicatedLog, ctx: &ShardContext) {
+        let aside = log.machine().unroutable_count();
+        if self.reroute_at.is_none_or(|at| ctx.now < at) {
+            return;
+        }
+        self.reroute_at = None;
+        if ctx.environment.dead_letters.routing_version() != self.unroutable_version {
+            log.machine_mut().retry_unroutable();
+        } else if aside > 0 {
+            self.reroute_at = Some(ctx.now + reroute_delay(aside));
+        }
+    }
+
+    /// Logs a transfer for the routable dead letters, and drops the others or sets them aside.
+    pub fn route(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        letters: &[TransferRun],
+        batches: &[Batch],
+    ) -> Result<(), Fault> {
+        let Some(exchange) = log.definition().dead_letters.exchange.clone() else { return Ok(()) };
+        let source = &SourceQueue::of(log.definition(), exchange);
+        let version = ctx.environment.dead_letters.routing_version();
+        let dead = extract_messages(letters, batches).map_err(Fault)?;
+        let (mut routes, mut runs): (Vec<Vec<QueueId>>, Vec<TransferRun>) =
+            (Vec::new(), Vec::new());
+        let (mut queues, mut aside) = (0, 0);
+        'dead: for dead in &dead {
+            let mut first = dead.first;
+            for (count, route) in ctx.environment.dead_letters.routes(source, dead) {
+                let run = OffsetRange::new(first, first.plus(u64::from(count)));
+                first = run.end;
+                let (route, dropped) = match route {
+                    DeadLetterRoute::To(queues) if queues.len() <= ROUTE_QUEUES_MAX => {
+                        (queues, None)
+                    }
+                    DeadLetterRoute::Cycle => (Vec::new(), Some(Removal::DeadLetterCycle)),
+                    DeadLetterRoute::Dropped if was_asked_for(log.definition(), dead.reason) => {
+                        (Vec::new(), Some(Removal::UnroutableDeadLetter))
+                    }
+                    DeadLetterRoute::To(_)
+                    | DeadLetterRoute::Dropped
+                    | DeadLetterRoute::Unroutable => {
+                        aside += run.count();
+                        log.machine_mut().mark_unroutable(run);
+                        continue;
+                    }
+                };
+                let at = match routes.iter().rposition(|known| *known == route) {
+                    Some(at) => at,
+                    None if queues + route.len() > TRANSFER_QUEUES_MAX && !runs.is_empty() => {
+                        break 'dead;
+                    }
+                    None => {
+                        queues += route.len();
+                        routes.push(route);
+                        routes.len() - 1
+                    }
+                };
+                if let Some(why) = dropped {
+                    log.note_removed(ctx, why, run.count());
+                }
+                runs.push(TransferRun {
+                    run,
+                    why: letters[dead.letter_index].why,
+                    route: at as u32,
+                });
+            }
+        }
+        if aside > 0 {
+            self.note_unroutable(log, ctx, source, version);
+        }
+        if !runs.is_empty() {
+            let time_ms = log.next_time(ctx);
+            let record = log.machine().transfer_record(time_ms, routes, runs);
+            log.append(ctx, &record);
+        } else if aside > 0 {
+            // Routable dead letters may follow these.
+            ctx.touch(log.id());
+            ctx.has_more_work = true;
+        }
+        Ok(())
+    }
+
+    fn note_unroutable(
+        &mut self,
+        log: &ReplicatedLog,
+        ctx: &mut ShardContext,
+        source: &SourceQueue,
+        version: u64,
+    ) {
+        let aside = log.machine().unroutable_count();
+        // Keep the oldest version: dead letters set aside earlier may be routable by now.
+        if self.reroute_at.is_none() {
+            self.unroutable_version = version;
+            self.reroute_at = Some(ctx.now + reroute_delay(aside));
+        }
+        if ctx.dead_letter_warning.record(ctx.now).is_some() {
+            tracing::warn!(queue = %source.name, exchange = %source.exchange, messages = aside, "dead letters are unroutable; they are kept until the dead-letter exchange exists and routes them to a queue");
+        }
+    }
+}
+
+/// Whether the declaration or the policy chose this reason for dead-lettering. The default
+/// delivery limit is nobody's choice, so it must not destroy a message.
+fn was_asked_for(definition: &QueueDefinition, why: RemovalReason) -> bool {
+    let QueueDefinition { limits, default_delivery_limit, .. } = definition;
+    let has_own_limit = limits.delivery_limit.is_some_and(|n| n > 0) && !default_delivery_limit;
+    why != RemovalReason::Undeliverable || has_own_limit
+}
+
+fn reroute_delay(aside: u64) -> Duration {
+    let messages = u32::try_from(aside).unwrap_or(u32::MAX);
+    REROUTE_DELAY + REROUTE_DELAY_PER_MESSAGE.saturating_mul(messages)
+}
