@@ -8,6 +8,7 @@ use bellwether_client::{
     SettleError,
 };
 use bellwether_integration_tests::binary::bellwether;
+use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::driver::QueueView;
 use bellwether_integration_tests::process::Process;
 use tokio::process::{Child, Command};
@@ -234,7 +235,9 @@ async fn move_and_redrive_apply_filters_and_report_why_messages_stay() {
 #[tokio::test(flavor = "multi_thread")]
 async fn terminated_move_reports_the_messages_that_it_moved() {
     const MESSAGES: u64 = 50;
-    let mut scenario = Scenario::start().await;
+    let arguments = ["--lag-limit", "1m"].map(str::to_owned).to_vec();
+    let options = BrokerOptions { slow_disk: true, arguments, ..BrokerOptions::default() };
+    let mut scenario = Scenario::with(options).await;
     scenario.queue("jobs").await;
     let options = QueueOptions { min_isr: Some(3), ..QueueOptions::default() };
     scenario.driver.client().declare_with("graveyard", options).await.unwrap();
@@ -244,11 +247,12 @@ async fn terminated_move_reports_the_messages_that_it_moved() {
         scenario.cluster.leader_of("jobs").await.unwrap(),
         scenario.cluster.leader_of("graveyard").await.unwrap(),
     ];
-    let frozen = (1..=3).find(|broker| !leads.contains(broker)).unwrap();
+    let stalled = (1..=3).find(|broker| !leads.contains(broker)).unwrap();
     // A queue's first consumer needs a commit to attach, and the tool starts when none is possible.
     let _idle = scenario.driver.client().consumer("graveyard").puller().await.unwrap();
-    // With this broker frozen, `min_isr` = 3 blocks every confirm.
-    scenario.cluster.broker(frozen).pause().unwrap();
+    // With this disk stalled, `min_isr` = 3 blocks every confirm. Freezing the broker would also
+    // end the lease that the tool needs to receive the messages.
+    scenario.cluster.broker(stalled).disk_stalls().unwrap();
     let (dir, address) =
         (tempfile::tempdir().unwrap(), scenario.cluster.broker(leads[1]).address());
     let mut command = std::process::Command::new(bellwether().unwrap());
@@ -257,7 +261,7 @@ async fn terminated_move_reports_the_messages_that_it_moved() {
     let are_taken = |seen: &QueueView| seen.counts.delivered == MESSAGES;
     scenario.cluster.until("graveyard", "fully delivered", are_taken).await.unwrap();
     tool.terminate().unwrap();
-    scenario.cluster.broker(frozen).resume().unwrap();
+    scenario.cluster.broker(stalled).disk_is_well().unwrap();
     tool.end(Duration::from_secs(60)).await.unwrap();
     let output = tool.tail();
     assert!(output.contains("50 messages were moved from queue graveyard to jobs"), "{output}");
