@@ -176,6 +176,7 @@ impl Batch {
             | RecordKind::Release
             | RecordKind::Trim
             | RecordKind::Cursors
+            | RecordKind::CursorsWithGaps
             | RecordKind::Clock
             | RecordKind::Move => {
                 if count != 1 {

@@ -4,6 +4,7 @@
 //! journal. This crate uses no clock, file or socket.
 
 mod batch;
+mod cursor;
 mod delivery_window;
 mod epochs;
 mod guards;
@@ -12,10 +13,11 @@ mod record;
 mod validation;
 
 pub use batch::{BATCH_BYTES_MAX, Batch, BatchError, HEADER_BYTES};
+pub use cursor::{CURSOR_GAPS_MAX, Cursor};
 pub use delivery_window::DeliveryWindow;
 pub use epochs::{EpochHistory, EpochOrderError};
 pub use record::{
-    Attached, ClockOffset, Consumers, Cursor, DelayedRun, Enqueue, GroupId, MessageAttributes,
+    Attached, ClockOffset, Consumers, DelayedRun, Enqueue, GroupId, MessageAttributes,
     ProducerSequence, Record, RecordError, RecordKind, RemovalReason, SettleKind, TargetProgress,
     Transfer, TransferRun,
 };

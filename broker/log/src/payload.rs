@@ -343,7 +343,8 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
             };
             Record::Clock(ClockOffset { from_ms, offset_ms, is_provisional })
         }
-        RecordKind::Cursors => Record::Cursors(cursors::decode(&mut payload)?),
+        RecordKind::Cursors => Record::Cursors(cursors::decode(&mut payload, false)?),
+        RecordKind::CursorsWithGaps => Record::Cursors(cursors::decode(&mut payload, true)?),
     };
     if payload.rest.has_remaining() {
         return Err(payload.error("trailing bytes"));

@@ -4,6 +4,8 @@ use bellwether_protocol::ids::{BrokerLife, Offset, OffsetRange, QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{CursorName, ExchangeName, ProducerName, RoutingKey};
 
+use crate::cursor::{Cursor, have_gaps};
+
 /// The record kind stored in a batch header. An enqueue occupies one offset per message; any other
 /// record occupies one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -41,11 +43,13 @@ pub enum RecordKind {
     Clock = 20,
     /// How far the targets of transfers have got. Written only at metadata format 11.
     TransferProgress = 21,
+    /// `Cursors` of which at least one has gaps. Written only at metadata format 11.
+    CursorsWithGaps = 22,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::TransferProgress as u8;
+    pub const NEWEST: u8 = RecordKind::CursorsWithGaps as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -72,6 +76,7 @@ impl RecordKind {
             19 => Some(RecordKind::Cursors),
             20 => Some(RecordKind::Clock),
             21 => Some(RecordKind::TransferProgress),
+            22 => Some(RecordKind::CursorsWithGaps),
             _ => None,
         }
     }
@@ -99,6 +104,7 @@ impl RecordKind {
             | RecordKind::Release
             | RecordKind::Trim
             | RecordKind::Cursors
+            | RecordKind::CursorsWithGaps
             | RecordKind::Clock
             | RecordKind::Move => false,
         }
@@ -377,17 +383,6 @@ pub struct Consumers {
     pub delivered: Option<Vec<OffsetRange>>,
 }
 
-/// The stored progress of a stream's named reader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cursor {
-    /// The stream offset of the first message that is not acknowledged.
-    pub offset: Offset,
-    /// The id of the last active reader, which alone may resume beyond `offset`.
-    pub reader: Option<u64>,
-    /// Whether that reader is attached, so that the next leader must wait for it.
-    pub is_held: bool,
-}
-
 /// One record of a queue's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
@@ -477,6 +472,7 @@ impl Record {
             Record::Consumers(_) => RecordKind::Consumers,
             Record::Release { .. } => RecordKind::Release,
             Record::Trim { .. } => RecordKind::Trim,
+            Record::Cursors(changes) if have_gaps(changes) => RecordKind::CursorsWithGaps,
             Record::Cursors(_) => RecordKind::Cursors,
             Record::Clock(_) => RecordKind::Clock,
         }

@@ -29,7 +29,7 @@ use crate::state::State;
 use crate::transfer_backlog::Backlogs;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 11;
+pub const CHECKPOINT_VERSION: u8 = 12;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -58,6 +58,9 @@ const VERSION_CLOCK: u8 = 10;
 
 /// Adds the transfer backlogs, in front of a checkpoint of an earlier version.
 const VERSION_BACKLOGS: u8 = 11;
+
+/// Adds the gaps of cursors, in front of a checkpoint of an earlier version.
+const VERSION_CURSOR_GAPS: u8 = 12;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]
@@ -321,6 +324,10 @@ impl Queue {
             let head = postcard::to_extend(&backlogs, vec![VERSION_BACKLOGS]);
             bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
         }
+        if let Some(acked) = cursors::encode_acked(cursors) {
+            let head = postcard::to_extend(&acked, vec![VERSION_CURSOR_GAPS]);
+            bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
+        }
         bytes
     }
 
@@ -339,6 +346,13 @@ impl Queue {
     /// [`RestoreError`] if the bytes are not a valid checkpoint.
     pub fn restore(bytes: &[u8]) -> Result<Queue, RestoreError> {
         let malformed = |what: &str| RestoreError::Malformed(what.to_owned());
+        let (acked, bytes) = match bytes {
+            [VERSION_CURSOR_GAPS, rest @ ..] => {
+                let mut rest = rest;
+                (Some(take(&mut rest)?), rest)
+            }
+            _ => (None, bytes),
+        };
         let (backlogs, bytes) = match bytes {
             [VERSION_BACKLOGS, rest @ ..] => {
                 let mut rest = rest;
@@ -437,7 +451,7 @@ impl Queue {
             clock_offsets: clock::decode(clock).ok_or_else(|| malformed("clock offsets"))?,
             window: DeliveryWindow(rest.try_into().map_or(0, u16::from_be_bytes)),
             consumers,
-            cursors: cursors::decode(cursors).ok_or_else(|| malformed("cursors"))?,
+            cursors: cursors::decode(cursors, acked).ok_or_else(|| malformed("cursors"))?,
         };
         validate(&state)?;
         state.begin_rebuild();

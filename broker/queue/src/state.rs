@@ -133,7 +133,7 @@ impl State {
             Record::Cursors(changes) => {
                 for (name, cursor) in changes {
                     match cursor {
-                        Some(cursor) => self.cursors.insert(name.clone(), *cursor),
+                        Some(cursor) => self.cursors.insert(name.clone(), cursor.clone()),
                         None => self.cursors.remove(name),
                     };
                 }

@@ -56,10 +56,12 @@ impl Queue {
         &self.state.cursors
     }
 
-    /// The retained messages that a cursor has not passed.
+    /// The retained messages that a cursor's readers have not finished with.
     #[must_use]
     pub fn lag(&self, cursor: &Cursor) -> u64 {
         let OffsetRange { first, end } = self.stream_offsets();
-        end.0.saturating_sub(cursor.offset.max(first).0)
+        let retained =
+            |range: OffsetRange| range.end.min(end).0.saturating_sub(range.first.max(first).0);
+        end.0 - first.0 - cursor.finished().map(retained).sum::<u64>()
     }
 }

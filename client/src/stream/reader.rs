@@ -172,8 +172,8 @@ impl Reader {
         }
     }
 
-    /// Acknowledges a message, in any order. The cursor moves up to the first one that is not
-    /// acknowledged, and is stored shortly afterwards. Without a cursor this does nothing.
+    /// Acknowledges a message, in any order. The cursor stores that shortly afterwards, unless more
+    /// than 256 runs of unacknowledged messages precede it. Without a cursor this does nothing.
     pub fn ack(&self, message: &StreamMessage) {
         if self.has_cursor {
             let offset = Offset(message.offset());

@@ -174,9 +174,10 @@ impl Reader {
             self.terms.progress.expect("a delivery follows the attach");
         self.terms.on_delivered(range.end);
         if is_active {
-            return require("G16", range.first == next, || {
-                format!("a reader at {next} receives {range:?}")
-            });
+            let skipped = OffsetRange::new(next, range.first);
+            let is_acked = |name| next < range.first && stream.has_finished(name, skipped);
+            let follows = range.first == next || self.terms.cursor.as_ref().is_some_and(is_acked);
+            return require("G16", follows, || format!("a reader at {next} receives {range:?}"));
         }
         let cursor = self.terms.cursor.as_ref().and_then(|name| stream.cursor(name));
         let is_behind = cursor > Some(range.first.max(stream.first));

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bellwether_log::{Batch, Cursor, Record};
-use bellwether_protocol::ids::{Epoch, Offset};
+use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::stream::ReadTerms;
 use bellwether_queue::ClockOffsets;
@@ -121,6 +121,18 @@ impl StreamRule {
         self.finished.insert((cursor.clone(), offset));
     }
 
+    /// The first retained message in `range` that no reader of the cursor has acked or rejected.
+    fn first_unfinished(&self, cursor: &CursorName, range: OffsetRange) -> Option<Offset> {
+        let mut retained = (range.first.max(self.first).0..range.end.0).map(Offset);
+        retained.find(|offset| !self.finished.contains(&(cursor.clone(), *offset)))
+    }
+
+    /// Whether readers of the cursor have acked or rejected all of `range`.
+    #[must_use]
+    pub fn has_finished(&self, cursor: &CursorName, range: OffsetRange) -> bool {
+        (range.first.0..range.end.0).all(|at| self.finished.contains(&(cursor.clone(), Offset(at))))
+    }
+
     /// Starts over after an unclean election. The surviving records are committed again.
     pub fn forget_log(&mut self, forced: Epoch) {
         self.messages.clear();
@@ -159,7 +171,10 @@ impl StreamRule {
             }
             Record::Trim { below } => self.trim(batch.epoch(), *below),
             Record::Cursors(changes) => changes.iter().try_for_each(|(name, cursor)| {
-                self.move_cursor(name, cursor.expect("no simulated operator deletes a cursor"))
+                self.move_cursor(
+                    name,
+                    cursor.as_ref().expect("no simulated operator deletes a cursor"),
+                )
             }),
             _ => Ok(()),
         }
@@ -185,18 +200,18 @@ impl StreamRule {
         Ok(())
     }
 
-    fn move_cursor(&mut self, name: &CursorName, cursor: Cursor) -> Result<(), Violation> {
-        let Some(before) = self.cursors.insert(name.clone(), cursor) else { return Ok(()) };
+    fn move_cursor(&mut self, name: &CursorName, cursor: &Cursor) -> Result<(), Violation> {
+        let Some(before) = self.cursors.insert(name.clone(), cursor.clone()) else { return Ok(()) };
         if before.reader != cursor.reader {
             self.used.insert(Feature::CursorPassedOn);
         }
         require("G17", before.offset <= cursor.offset, || {
             format!("cursor {name} moved back from {} to {}", before.offset, cursor.offset)
         })?;
-        let mut passed = (before.offset.max(self.first).0..cursor.offset.0).map(Offset);
-        let unacked = passed.find(|offset| !self.finished.contains(&(name.clone(), *offset)));
+        let from = |range: OffsetRange| OffsetRange::new(range.first.max(before.offset), range.end);
+        let unacked = cursor.finished().find_map(|range| self.first_unfinished(name, from(range)));
         require("G17", unacked.is_none(), || {
-            format!("cursor {name} moved to {}, past the unacked {unacked:?}", cursor.offset)
+            format!("cursor {name} moved to {cursor:?}, past the unacked {unacked:?}")
         })
     }
 
@@ -216,6 +231,13 @@ impl StreamRule {
             })?;
         }
         let Some((name, reader)) = self.attachments.get(&consumer) else { return Ok(()) };
+        let acked = self.cursors.get(name).map_or(&[][..], |cursor| &cursor.acked);
+        let repeated = messages
+            .iter()
+            .find(|(at, _)| acked.iter().any(|run| (run.first..run.end).contains(at)));
+        require("G17", repeated.is_none(), || {
+            format!("reader {reader} receives {repeated:?}, whose ack cursor {name} has stored")
+        })?;
         let active = self.cursors.get(name).and_then(|cursor| cursor.reader);
         require("G17", active == Some(*reader), || {
             format!("reader {reader} receives messages, but cursor {name} belongs to {active:?}")

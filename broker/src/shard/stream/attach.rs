@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_log::{Batch, Record};
+use bellwether_log::{Batch, Cursor, Record};
 use bellwether_protocol::client::Flow;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX};
@@ -209,7 +209,8 @@ impl Attach {
         let (key, resumed) = (self.request.consumer, self.resumable(log, cursors));
         let mut reader = Reader::new(&self.request, self.relayed, self.terms.clone(), next);
         if let Some(progress) = resumed {
-            reader.resume(progress, self.claimed());
+            let cursor = self.terms.cursor.as_ref().and_then(|name| cursors.get(name));
+            reader.resume(progress, self.claimed(), cursor);
         }
         // A standby that was activated without learning of it is the cursor's reader too.
         let mut is_holder = resumed.is_some();
@@ -228,7 +229,7 @@ impl Attach {
                     .closed(ErrorBody::not_done(ErrorCode::Stale, "the reader has attached again"));
             }
         } else {
-            reader.activate(reader.next(), Offset(0));
+            reader.activate(reader.next(), Offset(0), &Cursor::default());
         }
         if self.relayed.is_none() && self.terms.progress.is_some() {
             log.count_return(key);

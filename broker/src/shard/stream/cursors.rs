@@ -16,8 +16,9 @@ use bellwether_protocol::stream::CURSORS_MAX;
 
 use super::service::Readers;
 use crate::shard::context::ShardContext;
+use crate::shard::feature_level::tracks_readers;
 use crate::shard::input::ConsumerKey;
-use crate::shard::log::{ReplicatedLog, Waiter};
+use crate::shard::log::{ReplicatedLog, SettleId, Waiter};
 
 /// The least time between two records of progress.
 const STORE_INTERVAL: Duration = Duration::from_millis(50);
@@ -33,6 +34,8 @@ pub(super) struct Cursors {
     store_at: Option<Instant>,
     /// The end of the last record.
     stored_end: Offset,
+    /// The last settles of cancelled readers that have given up their cursors.
+    unconfirmed: Vec<SettleId>,
     /// Cursors that the previous leader's readers held stay theirs until the takeover ends (G13).
     awaits_holders: bool,
 }
@@ -51,9 +54,14 @@ impl Entry {
         Entry { cursor, stored, active: None, standbys: BTreeSet::new() }
     }
 
-    /// A reader resumes behind its cursor if it has not heard that retention overtook it.
-    fn advance_to(&mut self, offset: Offset) {
-        self.cursor.offset = self.cursor.offset.max(offset);
+    /// The cursor to append, if it differs from the last one.
+    fn take_change(&mut self, ctx: &ShardContext) -> Option<Cursor> {
+        let mut cursor = self.cursor.clone();
+        // Until every broker can read gaps, only this leader knows them.
+        if !tracks_readers(ctx) {
+            cursor.acked.clear();
+        }
+        (self.stored.as_ref() != Some(&cursor)).then(|| self.stored.insert(cursor).clone())
     }
 
     fn readers(&self) -> u32 {
@@ -65,14 +73,15 @@ impl Cursors {
     /// The cursors that a new leader finds.
     pub fn inherited(log: &ReplicatedLog) -> Cursors {
         let stored = log.machine().cursors();
-        let all =
-            stored.iter().map(|(name, cursor)| (name.clone(), Entry::new(*cursor, Some(*cursor))));
+        let all = stored
+            .iter()
+            .map(|(name, cursor)| (name.clone(), Entry::new(cursor.clone(), Some(cursor.clone()))));
         let awaits_holders = stored.values().any(|cursor| cursor.is_held);
         Cursors { all: all.collect(), awaits_holders, ..Cursors::default() }
     }
 
-    pub fn get(&self, name: &CursorName) -> Option<Cursor> {
-        self.all.get(name).map(|entry| entry.cursor)
+    pub fn get(&self, name: &CursorName) -> Option<&Cursor> {
+        self.all.get(name).map(|entry| &entry.cursor)
     }
 
     /// The key of the cursor's active reader.
@@ -104,11 +113,15 @@ impl Cursors {
     ) {
         let Some(reader) = readers.get(&key) else { return };
         let Some(name) = reader.cursor().cloned() else { return };
-        let cursor = Cursor { offset: reader.next(), reader: None, is_held: false };
+        if reader.is_done() && !(resumes && self.get(&name).is_some_and(|cursor| cursor.is_held)) {
+            return;
+        }
+        let cursor = Cursor { offset: reader.next(), ..Cursor::default() };
         let entry = self.all.entry(name.clone()).or_insert_with(|| Entry::new(cursor, None));
         if resumes {
             let next = reader.next();
-            return self.activate(log, ctx, readers, (&name, key), next);
+            self.activate(log, ctx, readers, (&name, key), next);
+            return self.leave_if_done(readers, key);
         }
         entry.standbys.insert(key);
         self.fill_vacancy(log, ctx, readers, &name);
@@ -121,10 +134,17 @@ impl Cursors {
         let Some(entry) = self.all.get_mut(name) else { return };
         entry.standbys.remove(&key);
         if entry.active.take_if(|active| *active == key).is_some() {
-            entry.advance_to(reader.unfinished());
+            reader.advance(&mut entry.cursor);
             entry.cursor.is_held = false;
             self.note_change(name, true);
         }
+    }
+
+    /// Removes a cancelled reader that holds nothing. It stays attached to receive its confirm.
+    pub fn leave_if_done(&mut self, readers: &mut Readers, key: ConsumerKey) {
+        let Some(reader) = readers.get_mut(&key).filter(|reader| reader.is_done()) else { return };
+        self.unconfirmed.extend(reader.take_unconfirmed().map(|number| (key, number)));
+        self.leave(readers, key);
     }
 
     /// Schedules a record for a cursor whose reader has settled or skipped messages.
@@ -171,7 +191,7 @@ impl Cursors {
         ctx: &mut ShardContext,
         readers: &mut Readers,
     ) {
-        let (mut changes, mut settles) = (Vec::new(), Vec::new());
+        let (mut changes, mut settles) = (Vec::new(), std::mem::take(&mut self.unconfirmed));
         for name in std::mem::take(&mut self.changed) {
             let Some(entry) = self.all.get_mut(&name) else {
                 changes.push((name, None));
@@ -180,11 +200,11 @@ impl Cursors {
             if let Some((key, reader)) =
                 entry.active.and_then(|key| Some((key, readers.get_mut(&key)?)))
             {
-                entry.advance_to(reader.unfinished());
+                reader.advance(&mut entry.cursor);
                 settles.extend(reader.take_unconfirmed().map(|number| (key, number)));
             }
-            if entry.stored.replace(entry.cursor) != Some(entry.cursor) {
-                changes.push((name, Some(entry.cursor)));
+            if let Some(cursor) = entry.take_change(ctx) {
+                changes.push((name, Some(cursor)));
             }
         }
         self.is_urgent = false;
@@ -223,7 +243,7 @@ impl Cursors {
             None => self.all.remove(&name),
             Some(offset) => {
                 self.check_capacity(log, &name)?;
-                let cursor = Cursor { offset, reader: None, is_held: false };
+                let cursor = Cursor { offset, ..Cursor::default() };
                 self.all.insert(name.clone(), Entry::new(cursor, None))
             }
         };
@@ -273,11 +293,11 @@ impl Cursors {
         };
         entry.active = Some(key);
         (entry.cursor.reader, entry.cursor.is_held) = (Some(reader.id()), true);
-        if entry.stored.replace(entry.cursor) != Some(entry.cursor) {
-            let record = Record::Cursors(vec![(name.clone(), Some(entry.cursor))]);
+        if let Some(cursor) = entry.take_change(ctx) {
+            let record = Record::Cursors(vec![(name.clone(), Some(cursor))]);
             self.stored_end = log.append(ctx, &record);
         }
-        reader.activate(next, self.stored_end);
+        reader.activate(next, self.stored_end, &entry.cursor);
         // A reader that resumes may be ahead of its cursor.
         self.note_change(name, false);
     }

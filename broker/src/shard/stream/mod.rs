@@ -6,6 +6,7 @@
 
 mod attach;
 mod cursors;
+mod gaps;
 mod reader;
 mod retention;
 mod seek;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bellwether_journal::ReadResult;
-use bellwether_log::Batch;
+use bellwether_log::{Batch, Cursor};
 use bellwether_protocol::client::{DeliveredRun, Flow, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange};
@@ -11,6 +11,7 @@ use bellwether_protocol::names::CursorName;
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, StreamFilter};
 use bellwether_queue::{ConsumerState, OffsetSet};
 
+use super::gaps::Gaps;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::batch_slicer::{BatchSlicer, split_by_key};
 use crate::shard::context::ShardContext;
@@ -46,8 +47,7 @@ pub(super) struct Reader {
     next_in_log: Option<Offset>,
     unsettled: OffsetSet,
     unsettled_bytes: u64,
-    /// See [`ReadProgress::requeued`].
-    requeued: Option<Offset>,
+    gaps: Gaps,
     /// The number of the last settle, until a cursor record covers it.
     unconfirmed: Option<u64>,
     /// Nothing more is sent until its outbox drains.
@@ -78,7 +78,7 @@ impl Reader {
             next_in_log: None,
             unsettled: OffsetSet::default(),
             unsettled_bytes: 0,
-            requeued: None,
+            gaps: Gaps::default(),
             unconfirmed: None,
             outbox_full: false,
             reading: None,
@@ -86,13 +86,21 @@ impl Reader {
     }
 
     /// Continues from an earlier attachment, whose `claimed` messages are still unsettled.
-    pub fn resume(&mut self, progress: ReadProgress, claimed: &[OffsetRange]) {
-        (self.next, self.requeued) = (progress.next, progress.requeued);
+    pub fn resume(
+        &mut self,
+        progress: ReadProgress,
+        claimed: &[OffsetRange],
+        cursor: Option<&Cursor>,
+    ) {
+        self.next = progress.next;
+        self.gaps.resume(progress, claimed, cursor);
         self.unsettled.extend(claimed.iter().copied());
     }
 
-    /// Starts sending from `next`, once the log is applied up to `from`.
-    pub fn activate(&mut self, next: Offset, from: Offset) {
+    /// Starts sending from `next`, once the log is applied up to `from`. It skips what is finished
+    /// according to `cursor`.
+    pub fn activate(&mut self, next: Offset, from: Offset, cursor: &Cursor) {
+        self.gaps.inherit(cursor);
         (self.next, self.active_from) = (next, Some(from));
     }
 
@@ -113,7 +121,7 @@ impl Reader {
     }
 
     pub fn requeued(&self) -> Option<Offset> {
-        self.requeued
+        self.gaps.first_requeued()
     }
 
     pub fn is_active(&self) -> bool {
@@ -128,10 +136,19 @@ impl Reader {
         self.relayed.is_some_and(|relayed| relayed.is_passive())
     }
 
-    /// The first message that it has not finished with, which is where its cursor belongs
-    /// (guarantee G17).
-    pub fn unfinished(&self) -> Offset {
-        self.unsettled.first().into_iter().chain(self.requeued).fold(self.next, Offset::min)
+    /// Whether it will neither receive nor settle another message.
+    pub fn is_done(&self) -> bool {
+        self.is_cancelled() && self.unsettled.is_empty()
+    }
+
+    /// A number that changes whenever it settles or skips a message.
+    pub fn passed(&self) -> u64 {
+        self.next.0.wrapping_sub(self.unsettled.len())
+    }
+
+    /// Adds the messages that it has finished with to its cursor (guarantee G17).
+    pub fn advance(&self, cursor: &mut Cursor) {
+        self.gaps.advance(cursor, &self.unsettled, self.next);
     }
 
     pub fn take_unconfirmed(&mut self) -> Option<u64> {
@@ -158,8 +175,8 @@ impl Reader {
         self.outbox_full = false;
     }
 
-    /// Frees the prefetch of settled messages. A requeued one is not sent again, but holds the
-    /// cursor back.
+    /// Frees the prefetch of settled messages. A requeued one is not sent again, but is left for
+    /// the cursor's next reader.
     pub fn settle(&mut self, log: &mut ReplicatedLog, ctx: &ShardContext, settle: &ConsumerSettle) {
         if settle.epoch != log.term().epoch()
             || settle.settlement == Settlement::Move
@@ -176,8 +193,7 @@ impl Reader {
         self.unsettled_bytes =
             (self.unsettled_bytes * self.unsettled.len()).checked_div(held).unwrap_or(0);
         if settle.settlement == Settlement::Return {
-            let first = settle.ranges.first().map(|range| range.first);
-            self.requeued = self.requeued.into_iter().chain(first).min();
+            self.gaps.requeue(&settle.ranges);
         }
         log.count_settled(ctx, settle.settlement, &settle.ranges);
         match self.cursor {
@@ -196,6 +212,7 @@ impl Reader {
             return Ok(());
         }
         self.skip_trimmed(log, ctx);
+        self.skip_finished();
         if !self.sink.has_capacity() {
             self.outbox_full = true;
             return Ok(());
@@ -203,6 +220,7 @@ impl Reader {
         let machine = log.machine();
         let from = self.next_in_log.unwrap_or_else(|| machine.to_log_offset(self.next));
         let max = if self.filter.values.is_empty() { self.credit(ctx) } else { SCAN_MESSAGES_MAX };
+        let max = max.min(self.gaps.until_skip(self.next));
         let ranges = machine.retained_in(OffsetRange::new(from, machine.applied()), max);
         let Some(first) = ranges.first() else { return Ok(()) };
         self.next_in_log = Some(first.first);
@@ -258,7 +276,13 @@ impl Reader {
         }
         let (mut runs, mut credit) = (Vec::new(), self.credit(ctx));
         for batch in batches {
-            let range = OffsetRange::new(from.max(batch.base()), batch.end());
+            let first = from.max(batch.base());
+            let count =
+                OffsetRange::new(first, batch.end()).count().min(self.gaps.until_skip(self.next));
+            if count == 0 {
+                break;
+            }
+            let range = OffsetRange::new(first, first.plus(count));
             let mut slicer = BatchSlicer::new(batch, log.clock_offsets());
             let slice = slicer.slice(range, false, 0).map_err(Fault)?;
             let Some(run) = slice.filter(|_| credit > 0) else { break };
@@ -267,6 +291,7 @@ impl Reader {
             (self.next, from) = (self.next.plus(passed), range.first.plus(passed));
         }
         self.next_in_log = Some(from);
+        self.skip_finished();
         if runs.is_empty() {
             return Ok(());
         }
@@ -337,6 +362,13 @@ impl Reader {
         }
         if self.relayed.is_none() {
             self.sink.revoked(vec![missed]);
+        }
+    }
+
+    fn skip_finished(&mut self) {
+        let next = self.gaps.skip(self.next);
+        if next > self.next {
+            (self.next, self.next_in_log) = (next, None);
         }
     }
 

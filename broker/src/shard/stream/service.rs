@@ -103,10 +103,14 @@ impl Service for Stream {
                 // A cancelled reader is closing, and waits for its confirm.
                 if let Some(name) = reader.cursor() {
                     self.cursors.note_change(name, reader.is_cancelled());
+                    self.cursors.leave_if_done(&mut self.readers, settle.consumer);
                 }
             }
             Request::Regulate { consumer, flow, reply } => match self.readers.get_mut(&consumer) {
-                Some(reader) => send_reply(reply, reader.regulate(flow)),
+                Some(reader) => {
+                    send_reply(reply, reader.regulate(flow));
+                    self.cursors.leave_if_done(&mut self.readers, consumer);
+                }
                 None => send_reply(reply, self.attaches.regulate(consumer, flow)),
             },
             Request::Drained(consumer) => {
@@ -326,9 +330,9 @@ fn advance(
     cursors: &mut Cursors,
     act: impl FnOnce(&mut Reader) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
-    let before = reader.cursor().map(|_| reader.unfinished());
+    let before = reader.cursor().map(|_| reader.passed());
     act(reader)?;
-    if let Some(name) = reader.cursor().filter(|_| before != Some(reader.unfinished())) {
+    if let Some(name) = reader.cursor().filter(|_| before != Some(reader.passed())) {
         cursors.note_change(name, false);
     }
     Ok(())

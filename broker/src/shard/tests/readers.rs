@@ -1,10 +1,11 @@
 //! A stream's readers: the takeover (guarantee G13) and their cursor (G17).
 
-use bellwether_protocol::client::Claim;
+use bellwether_log::CURSOR_GAPS_MAX;
+use bellwether_protocol::client::{Claim, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, StreamPosition};
 
-use super::relayed::{Inbox, PUSH, Served, prefetch};
+use super::relayed::{CANCELLED, Inbox, PUSH, Served, prefetch};
 use super::takeover::live_at;
 use super::*;
 use crate::shard::log::NATIVE_WAIT_MAX;
@@ -83,6 +84,17 @@ impl Served {
         }
     }
 
+    /// Reader `key` requeues `nacked` and acks the rest of `offsets`. The cursor is then committed.
+    async fn process(&mut self, key: u64, offsets: Vec<u64>, nacked: &[u64]) {
+        for offset in offsets {
+            let settlement =
+                if nacked.contains(&offset) { Settlement::Return } else { Settlement::Ack };
+            self.settle(key, settlement, offset);
+        }
+        self.commit().await;
+        self.run_for(100).await;
+    }
+
     async fn all_relays_answer(&mut self) {
         self.relay_answers(1);
         self.relay_answers(2);
@@ -145,4 +157,64 @@ async fn log_without_readers_is_believed_only_once_the_upgrade_is_final() {
     assert_eq!(stream.delete_if_unused(), Some(ErrorCode::NotLeader));
     stream.run_for(100).await;
     assert_eq!(stream.delete_if_unused(), None);
+}
+
+#[tokio::test]
+async fn cancelled_reader_frees_its_cursor_once_it_holds_nothing() {
+    for (settlement, expected) in [(Settlement::Ack, &[1, 2][..]), (Settlement::Return, &[0, 1, 2])]
+    {
+        let mut stream = Served::stream(3, true).await;
+        let active = stream.read(reader(1, 1)).await;
+        stream.read(reader(2, 9)).await;
+        let standby = stream.read(reader(3, 9)).await;
+        stream.regulate(2, CANCELLED);
+        stream.regulate(1, CANCELLED);
+        stream.run_for(100).await;
+        assert_eq!(standby.take(), [0; 0]);
+        stream.settle(1, settlement, 0);
+        assert_eq!(active.confirms.load(Relaxed), 0);
+        stream.run_for(0).await;
+        assert_eq!((&standby.take()[..], active.confirms.load(Relaxed)), (expected, 1));
+    }
+}
+
+#[tokio::test]
+async fn next_reader_gets_only_the_unacked_messages_although_the_leader_changed_twice() {
+    let mut stream = Served::stream(9, true).await;
+    stream.read(reader(1, 9)).await;
+    stream.process(1, (0..6).collect(), &[1, 4]).await;
+    // The next leader does not learn of this requeue.
+    stream.settle(1, Settlement::Return, 6);
+    stream.fail_over().await;
+    stream.read(reader(1, 9).returning(7..9, Some(1))).await;
+    stream.process(1, vec![8], &[]).await;
+    stream.fail_over().await;
+    stream.all_relays_answer().await;
+    stream.fill(1).await;
+    assert_eq!(stream.read(reader(2, 9)).await.take(), [1, 4, 6, 7, 9]);
+    stream.process(2, vec![1, 4, 6, 7, 9], &[6]).await;
+    stream.detach(2);
+    assert_eq!(stream.read(reader(3, 9)).await.take(), [6]);
+}
+
+#[tokio::test]
+async fn acks_beyond_the_last_gap_of_a_cursor_are_read_again() {
+    let end = 2 * CURSOR_GAPS_MAX as u64;
+    let mut stream = Served::stream(end as u32 + 4, true).await;
+    let all = stream.read(reader(1, 1_000)).await.take();
+    stream.process(1, all, &Vec::from_iter((0..end + 4).step_by(2))).await;
+    stream.detach(1);
+    let expected = Vec::from_iter((0..end).step_by(2).chain(end..end + 4));
+    assert_eq!(stream.read(reader(2, 1_000)).await.take(), expected);
+}
+
+#[tokio::test]
+async fn gaps_stay_out_of_the_log_until_the_upgrade_is_final() {
+    let mut stream = Served::stream(3, false).await;
+    let all = stream.read(reader(1, 9)).await.take();
+    stream.process(1, all, &[1]).await;
+    stream.detach(1);
+    assert_eq!(stream.read(reader(2, 9)).await.take(), [1]);
+    let stored = stream.log().machine().cursors().values().next().unwrap();
+    assert_eq!((stored.offset, stored.acked.len()), (Offset(1), 0));
 }

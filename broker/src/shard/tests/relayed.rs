@@ -15,6 +15,7 @@ pub(super) struct Inbox {
     /// Offsets, and whether each was marked as redelivered.
     messages: Mutex<Vec<(u64, bool)>>,
     completed_pulls: AtomicU64,
+    pub confirms: AtomicU64,
 }
 
 impl Inbox {
@@ -38,7 +39,9 @@ impl ConsumerSink for Inbox {
         }
         true
     }
-    fn settled(&self, _up_to: u64) {}
+    fn settled(&self, _up_to: u64) {
+        self.confirms.fetch_add(1, Relaxed);
+    }
     fn settle_failed(&self, number: u64, error: ErrorBody) {
         panic!("settle {number} failed: {error:?}");
     }

@@ -64,7 +64,7 @@ async fn readers_start_at_each_kind_of_position_and_filter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cursor_resumes_at_its_first_unacked_message_after_a_failover() {
+async fn cursor_repeats_only_its_unacked_message_after_a_failover() {
     let mut scenario = start(StreamOptions::default()).await;
     publish(&scenario, 0..10).await;
     let mut reader = cursor(&scenario).await;
@@ -74,8 +74,11 @@ async fn cursor_resumes_at_its_first_unacked_message_after_a_failover() {
 
     fail_over(&mut scenario).await;
     let report = scenario.driver.client().describe_stream(STREAM).await.unwrap();
-    assert_eq!((report.cursors[0].offset, report.cursors[0].lag), (4, 6));
-    expect(&mut cursor(&scenario).await, 4..10).await;
+    assert_eq!((report.cursors[0].offset, report.cursors[0].lag), (4, 1));
+    publish(&scenario, 10..12).await;
+    let mut reader = cursor(&scenario).await;
+    expect(&mut reader, 4..5).await;
+    expect(&mut reader, 10..12).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
