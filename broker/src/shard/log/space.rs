@@ -43,6 +43,8 @@ struct Pause {
     /// The next leader may not have what did not fit, so a pause ends with its epoch.
     epoch: Epoch,
     needed_bytes: u64,
+    /// What did not fit is a record without messages, such as a purge.
+    frees_space: bool,
     next_probe: Instant,
     metrics: Arc<Metrics>,
 }
@@ -67,8 +69,8 @@ impl ReplicatedLog {
             self.space.pause = None;
             return None;
         };
-        let Pause { needed_bytes, next_probe, .. } = **self.space.pause.as_ref()?;
-        if self.can_resume(ctx, needed_bytes) {
+        let Pause { needed_bytes, frees_space, next_probe, .. } = **self.space.pause.as_ref()?;
+        if self.can_resume(ctx, needed_bytes) || frees_space && self.is_needed_for_min_isr() {
             tracing::info!(queue = %self.definition.name, "there is disk space again; the replica resumes");
             self.space.pause = None;
             self.cancel_snapshot(ctx);
@@ -98,7 +100,7 @@ impl ReplicatedLog {
     }
 
     /// Whether a streamed batch may be appended. If not, the follower pauses.
-    pub(super) fn admit_by_space(
+    pub(in crate::shard) fn admit_by_space(
         &mut self,
         ctx: &ShardContext,
         epoch: Epoch,
@@ -114,7 +116,7 @@ impl ReplicatedLog {
                 (false, true) => true,
             };
         if !fits {
-            self.pause(ctx, epoch, bytes);
+            self.pause(ctx, epoch, bytes).frees_space = !batch.kind().holds_messages();
         }
         fits
     }
@@ -192,12 +194,12 @@ impl ReplicatedLog {
         Some(Event::LogLost { store, why })
     }
 
-    fn pause(&mut self, ctx: &ShardContext, epoch: Epoch, needed_bytes: u64) {
+    fn pause(&mut self, ctx: &ShardContext, epoch: Epoch, needed_bytes: u64) -> &mut Pause {
         tracing::warn!(queue = %self.definition.name, needed_bytes, "the disk is full; the replica pauses until there is space");
         let metrics = ctx.environment.metrics.clone();
         metrics.replicas_awaiting_space.add(1);
-        self.space.pause =
-            Some(Box::new(Pause { epoch, needed_bytes, next_probe: ctx.now, metrics }));
+        let pause = Pause { epoch, needed_bytes, frees_space: false, next_probe: ctx.now, metrics };
+        self.space.pause.insert(Box::new(pause))
     }
 
     fn can_resume(&self, ctx: &ShardContext, bytes: u64) -> bool {

@@ -1,7 +1,8 @@
 //! A log's use of its clock: keeps it in step with the cluster time, and appends the `Clock` records.
 
-use bellwether_log::{ClockOffset, Record};
+use bellwether_log::{ClockOffset, Record, TransferRun};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::{MessageBlock, Schedule};
 use bellwether_queue::ClockOffsets;
 
@@ -18,6 +19,28 @@ impl ReplicatedLog {
     pub fn next_time(&mut self, ctx: &ShardContext) -> u64 {
         self.observe_time(ctx);
         self.clock.time_ms(ctx.now)
+    }
+
+    /// The record that starts a transfer. Its sequence numbers also follow the wall clock, because
+    /// the log time of a replica that is forced to lead can be far behind. The targets would then
+    /// discard new messages as duplicates.
+    pub fn transfer_record(
+        &mut self,
+        ctx: &ShardContext,
+        routes: Vec<Vec<QueueId>>,
+        runs: Vec<TransferRun>,
+    ) -> Record {
+        let time_ms = self.next_time(ctx);
+        let offset_ms = self.clock_offsets().history().map(|one| one.offset_ms).fold(0, i64::min);
+        let mut record = self.machine.transfer_record(
+            time_ms.max(ctx.time_ms.saturating_sub_signed(offset_ms)),
+            routes,
+            runs,
+        );
+        if let Record::Transfer(transfer) = &mut record {
+            transfer.time_ms = time_ms;
+        }
+        record
     }
 
     /// Converts between log time and Unix time.

@@ -356,3 +356,20 @@ async fn amqp_queue_with_at_least_once_keeps_unroutable_dead_letters() {
     world.in_time(|world| world.shard.queues[&QUEUE].log().machine().unroutable_count() == 2).await;
     assert_eq!((world.dead(), world.posted()), ((2, 0), 0));
 }
+
+/// The lost leader may have used every number up to the present.
+#[tokio::test]
+async fn transfer_numbers_follow_the_wall_clock_while_the_log_time_is_behind() {
+    let mut world = World::new().with_dead_letters().await;
+    let mut transfer_after = |ms| {
+        world.shard.context.time_ms += ms;
+        let log = world.shard.queues[&QUEUE].log_mut();
+        match log.transfer_record(&world.shard.context, Vec::new(), Vec::new()) {
+            bellwether_log::Record::Transfer(transfer) => transfer,
+            other => panic!("{other:?}"),
+        }
+    };
+    let (before, after) = (transfer_after(0), transfer_after(3_600_000));
+    assert!(after.first.0 > before.first.0 + 3_600_000);
+    assert_eq!(after.time_ms, before.time_ms, "the wall clock must age no message (G15)");
+}

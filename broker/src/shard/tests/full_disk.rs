@@ -88,6 +88,20 @@ async fn mostly_live_log_is_kept_and_continues_when_the_disk_grows() {
     assert_eq!(world.subscription().log_end, Offset(end));
 }
 
+/// Both followers refused the settle that would free their space, and one has left the ISR (G10).
+#[tokio::test]
+async fn follower_that_refused_a_settle_resumes_once_min_isr_needs_it() {
+    let (mut world, _) = World::paused().await;
+    let end = world.stored_end();
+    let ranges = (0..200_000).map(|at| OffsetRange::new(Offset(2 * at), Offset(2 * at + 1)));
+    let huge = Record::Settle { kind: SettleKind::Ack, ranges: ranges.collect() };
+    let log = world.shard.queues[&QUEUE].log_mut();
+    assert!(!log.admit_by_space(&world.shard.context, EPOCH, &batch(EPOCH, end, &huge)));
+    world.reads(QueueState { epoch: EPOCH, min_isr: 2, ..state(Some(2), &[1, 2]) }, 1);
+    world.polls();
+    assert!(!world.is_paused());
+}
+
 /// No settle could commit behind the messages that it has refused (G10).
 #[tokio::test]
 async fn follower_that_min_isr_needs_resumes_within_the_reserve() {

@@ -218,8 +218,7 @@ impl MoveBatch {
     fn append(mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Vec<SettleId> {
         if !self.letters.is_empty() {
             self.letters.sort_unstable_by_key(|letter| letter.run.first);
-            let time_ms = log.next_time(ctx);
-            let record = log.machine_mut().transfer_record(time_ms, self.routes, self.letters);
+            let record = log.transfer_record(ctx, self.routes, self.letters);
             let end = log.append(ctx, &record);
             log.trace_settles_appended(end);
         }

@@ -110,8 +110,7 @@ impl Routing {
             self.note_unroutable(log, ctx, source, version);
         }
         if !runs.is_empty() {
-            let time_ms = log.next_time(ctx);
-            let record = log.machine().transfer_record(time_ms, routes, runs);
+            let record = log.transfer_record(ctx, routes, runs);
             log.append(ctx, &record);
         } else if aside > 0 {
             // Routable dead letters may follow these.
