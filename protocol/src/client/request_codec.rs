@@ -237,7 +237,7 @@ impl Wire for Request {
         let mut items = Items::begin(reader)?;
         let request = match items.next("request kind")? {
             kind @ 1..=8 => take_topology_request(&mut items, kind)?,
-            kind @ (18..=22 | 57) => take_diagnostic_request(&mut items, kind)?,
+            kind @ (18..=22 | 57 | 58) => take_diagnostic_request(&mut items, kind)?,
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
             kind @ 112..=121 => Request::Stats(take_stats_request(&mut items, kind)?),
