@@ -69,6 +69,10 @@ if [[ "$("$binary" serve --help)" != *amqp* ]]; then
     echo "Skipping the AMQP test: the earlier version has no AMQP port"
     selection+=(--skip amqp_clients)
 fi
+if [[ "$("$binary" publish --help)" != *--delay* ]]; then
+    echo "Skipping the transfer test: the earlier version has no delayed exchanges"
+    selection+=(--skip pending_transfers)
+fi
 
 echo "Building this version"
 cargo build --quiet --release --locked --manifest-path "$root/Cargo.toml" -p bellwether-cli

@@ -23,3 +23,4 @@ mod retries;
 mod schedules;
 mod serving;
 mod streams;
+mod transfer_backlogs;

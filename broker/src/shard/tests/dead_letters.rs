@@ -192,8 +192,8 @@ async fn rejected_transfer_is_retried_with_the_same_sequence_numbers() {
 
 /// If a later transfer reached the target first, it would confirm its backlog as duplicates (G7).
 #[tokio::test]
-async fn later_transfers_join_the_backlog_which_is_read_from_disk_in_order() {
-    let mut world = World::with(|config| config.cache_bytes = 1).with_dead_letters().await;
+async fn later_transfer_joins_the_backlog_instead_of_overtaking_it() {
+    let mut world = World::new().with_dead_letters().await;
     world.takes(&[Some(1); 3]).await.unwrap();
     world.mail.bound.store(1, Ordering::Relaxed);
     let refused = world.defers_next_transfer().await;

@@ -37,4 +37,5 @@ mod tls;
 mod tls_rollout;
 mod topology;
 mod traces;
+mod transfers;
 mod upgrade;

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::login::{AuthCluster, permissions, take, wait_until_replicated};
 use super::scenario::{Scenario, assert_no_client_errors, body};
+use super::transfers::DELAY_QUEUE;
 use super::{login, tls};
 
 const QUEUE: &str = "orders";
@@ -103,6 +104,30 @@ async fn amqp_clients_lose_nothing_in_a_rollback_an_upgrade_and_the_failover_aft
     scenario.cluster.kill_leader_of("relayed").await.unwrap();
     load.wait_for_confirms(500).await;
     load.finish_clean().await;
+}
+
+/// The older version leaves a transfer of which one target has all and the other a part, with more
+/// messages behind it. It must be release 0.1.2 or later, which has delayed exchanges.
+#[tokio::test(flavor = "multi_thread")]
+async fn pending_transfers_arrive_once_after_a_rollback_and_an_upgrade() -> anyhow::Result<()> {
+    let old = binary::older()?;
+    let mut scenario = Scenario::with_binary(old.clone()).await;
+    scenario.declare_transfer_targets().await?;
+    scenario.publish_delayed(0..1_500).await?;
+    scenario.wait_for_enqueued("full", 50).await?;
+    let rounds = if old.is_some() { vec![None, old.as_ref(), None] } else { vec![None] };
+    for binary in rounds {
+        for id in 1..=3 {
+            restart_with(scenario.cluster.broker(id), binary).await;
+            scenario.cluster.whole(&[DELAY_QUEUE, "full", "open"]).await?;
+        }
+    }
+    scenario.operator_at(1).run_cli(&["cluster", "finalize-upgrade"]).await.expect_success();
+    scenario.expect_numbers("open", 0..1_500).await?;
+    scenario.expect_numbers("full", 0..1_500).await?;
+    scenario.wait_for_no_transfers().await?;
+    scenario.wait_for_enqueued("open", 1_500).await?;
+    scenario.wait_for_enqueued("full", 1_500).await
 }
 
 /// Brokers of both versions verify each other's certificates, and both read the TLS state in the
