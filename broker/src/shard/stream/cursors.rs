@@ -18,7 +18,7 @@ use super::service::Readers;
 use crate::shard::context::ShardContext;
 use crate::shard::feature_level::tracks_readers;
 use crate::shard::input::ConsumerKey;
-use crate::shard::log::{ReplicatedLog, SettleId, Waiter};
+use crate::shard::log::{NATIVE_WAIT_MAX, ReplicatedLog, SettleId, Waiter};
 
 /// The least time between two records of progress.
 const STORE_INTERVAL: Duration = Duration::from_millis(50);
@@ -36,8 +36,9 @@ pub(super) struct Cursors {
     stored_end: Offset,
     /// The last settles of cancelled readers that have given up their cursors.
     unconfirmed: Vec<SettleId>,
-    /// Cursors that the previous leader's readers held stay theirs until the takeover ends (G13).
-    awaits_holders: bool,
+    /// Cursors that the previous leader's readers held stay theirs until the takeover ends (G13),
+    /// and at least until then: the logged number of native readers may lack the latest ones.
+    return_deadline: Option<Instant>,
 }
 
 struct Entry {
@@ -76,8 +77,9 @@ impl Cursors {
         let all = stored
             .iter()
             .map(|(name, cursor)| (name.clone(), Entry::new(cursor.clone(), Some(cursor.clone()))));
-        let awaits_holders = stored.values().any(|cursor| cursor.is_held);
-        Cursors { all: all.collect(), awaits_holders, ..Cursors::default() }
+        let is_any_held = stored.values().any(|cursor| cursor.is_held);
+        let return_deadline = is_any_held.then(|| log.term().deliver_from() + NATIVE_WAIT_MAX);
+        Cursors { all: all.collect(), return_deadline, ..Cursors::default() }
     }
 
     pub fn get(&self, name: &CursorName) -> Option<&Cursor> {
@@ -165,7 +167,7 @@ impl Cursors {
         if !log.is_serving() || !log.may_append() {
             return;
         }
-        if log.knows_consumers() && std::mem::take(&mut self.awaits_holders) {
+        if log.knows_consumers() && self.return_deadline.take_if(|at| ctx.now >= *at).is_some() {
             for (name, entry) in self.all.iter_mut().filter(|(_, entry)| entry.active.is_none()) {
                 entry.cursor.is_held = false;
                 self.changed.insert(name.clone());
@@ -220,7 +222,8 @@ impl Cursors {
     pub fn next_at(&self, log: &ReplicatedLog) -> Option<Instant> {
         let is_waiting = !self.changed.is_empty() && log.machine().applied() >= self.stored_end;
         let store_at = is_waiting.then(|| self.store_at.unwrap_or(log.term().since()));
-        store_at.filter(|_| log.may_append())
+        let return_at = self.return_deadline.filter(|_| log.knows_consumers());
+        store_at.into_iter().chain(return_at).min().filter(|_| log.may_append())
     }
 
     /// Moves, creates or deletes a cursor for an operator. Returns whether it existed, and the log

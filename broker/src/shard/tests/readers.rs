@@ -123,12 +123,14 @@ async fn delete_counts_and_standby_wait_for_the_readers_of_the_previous_leader()
 }
 
 #[tokio::test]
-async fn standby_starts_as_soon_as_the_takeover_shows_that_the_active_reader_is_gone() {
+async fn standby_starts_once_the_active_reader_has_missed_the_takeover() {
     let mut stream = Served::stream(2, true).await;
     stream.read(reader(1, 2)).await;
     stream.fail_over().await;
     let standby = stream.read(reader(2, 9)).await;
     stream.all_relays_answer().await;
+    assert_eq!(standby.take(), [0; 0], "the log may not have counted the active reader yet");
+    stream.run_for(NATIVE_WAIT_MAX.as_millis() as u64).await;
     assert_eq!(standby.take(), [0, 1]);
 }
 
@@ -190,6 +192,7 @@ async fn next_reader_gets_only_the_unacked_messages_although_the_leader_changed_
     stream.process(1, vec![8], &[]).await;
     stream.fail_over().await;
     stream.all_relays_answer().await;
+    stream.run_for(NATIVE_WAIT_MAX.as_millis() as u64).await;
     stream.fill(1).await;
     assert_eq!(stream.read(reader(2, 9)).await.take(), [1, 4, 6, 7, 9]);
     stream.process(2, vec![1, 4, 6, 7, 9], &[6]).await;
