@@ -17,7 +17,7 @@ def main() -> int:
     add = parser.add_argument
     add("--seed", type=int, default=random.getrandbits(32), help="the first seed (default: new)")
     add("--minutes", type=float, default=0, help="how long to start seeds (default: one seed)")
-    add("--timeout", type=float, default=TIMEOUT_SECONDS, help="seconds to wait for messages")
+    add("--timeout", type=float, default=TIMEOUT_SECONDS, help="seconds to wait for progress")
     add("--keep-going", action="store_true", help="do not stop at the first seed that fails")
     options = parser.parse_args()
     deadline, failed = time.monotonic() + options.minutes * 60, []

@@ -63,6 +63,12 @@ class History:
     killed_broker: int | None = None
     restarted_at: float = math.inf
 
+    def progressed_at(self) -> float:
+        """The time of the last publish or first delivery. Repeats could go on forever."""
+        firsts = {(it.id, it.path): it.at for it in self.deliveries[::-1]}
+        publishes = list(self.publishes.values())
+        return max([*firsts.values(), *(it.at for it in publishes)], default=0)
+
     def is_final(self, delivery: Delivery) -> bool:
         """Whether an ack or reject took effect. AMQP confirms none, so a crash may lose it."""
         session = delivery.session

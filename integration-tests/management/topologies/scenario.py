@@ -106,9 +106,11 @@ class Scenario:
             return [name for name in names if status(name).method.message_count]
 
     def _wait(self, violation: str, pending: Callable[[], list[str]], poll: float = 0.2) -> None:
-        """Waits until nothing is pending. Whatever remains at the timeout is a violation."""
-        deadline = time.monotonic() + self._timeout
-        while (left := pending()) and time.monotonic() < deadline:
+        """Waits until nothing is pending. What remains once progress stops is a violation."""
+        began, history = time.monotonic(), self._run.history
+        while left := pending():
+            if time.monotonic() > max(began, history.progressed_at()) + self._timeout:
+                break
             time.sleep(poll)
         self._found[violation] = left
 
