@@ -55,6 +55,17 @@ class Rules(unittest.TestCase):
         self.ack(1, "a", "dead")
         self.assertEqual(self.missing("b"), [])
 
+    def test_only_a_stored_message_must_reach_every_dead_letter_target(self) -> None:
+        self.topology.exchanges["y"] = Exchange("y", "fanout", False, None, [Binding("dead")])
+        self.topology.exchanges["y"].bindings.append(Binding("full"))
+        self.topology.queues["full"] = Queue("full")
+        self.a.options |= {"dead-letter-exchange": "y", "overflow": "reject-publish-dlx"}
+        self.ack(0, "a")
+        self.ack(1, "a", "dead")
+        self.assertEqual(self.missing("b"), ["p#1 in a>full"])
+        self.history.publishes["p#1"].outcome = "nacked"
+        self.assertEqual(self.missing("b"), [])
+
     def test_a_dead_letter_needs_a_cause(self) -> None:
         self.ack(0, "a", "dead")
         self.expect("wrongly_dead_lettered")

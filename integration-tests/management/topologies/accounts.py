@@ -33,8 +33,8 @@ class Accounts:
             if publish.outcome == "confirmed":
                 paths = self._missing_after(message, (), excused)
             else:
-                stored = self._reached[message.id, ()]
-                paths = [it for q in stored for it in self._missing_in(message, (q,), excused)]
+                stored = self._known_stored(message, ())
+                paths = [it for path in stored for it in self._missing_in(message, path, excused)]
             found += [f"{message.id} in {'>'.join(path)}" for path in paths]
         return found
 
@@ -53,6 +53,17 @@ class Accounts:
                     yield f"{delivery} left {path[-1]} as {reason} without cause"
                 elif any(map(self._history.is_final, acks)):
                     yield f"{delivery} was also acked in {path[-1]}"
+
+    def _known_stored(self, message: Message, path: Path) -> Iterator[Path]:
+        """The first copies of an unconfirmed message that a queue is known to have stored."""
+        for queue in self._reached[message.id, path]:
+            copy = (*path, queue)
+            overflow = self._topology.queues[queue].options.get("overflow")
+            # Such a queue dead-letters a publish that it refuses, so a dead letter proves nothing.
+            if overflow == "reject-publish-dlx" and not self._copies[message.id, copy]:
+                yield from self._known_stored(message, copy)
+            else:
+                yield copy
 
     def _possible_routes(self, message: Message, path: Path) -> list[frozenset[str]]:
         reached = self._reached[message.id, path]
