@@ -167,6 +167,7 @@ fn to_json(queue: &QueueStats) -> Value {
         ("vhost", json!(queue.virtual_host.as_str())),
         ("state", json!(queue.state.name())),
         ("ready", json!(now.map(|now| now.ready))),
+        ("delayed", json!(now.map(|now| now.delayed))),
         ("unacked", json!(now.map(|now| now.unacked))),
         ("consumers", json!(now.map(|now| now.consumers))),
         ("bytes", json!(now.map(|now| now.bytes))),

@@ -180,9 +180,9 @@ pub struct NetworkSettings {
 pub struct TimingSettings {
     /// ZooKeeper session timeout to request, which bounds the failover time of a hung broker
     ///
-    /// ZooKeeper may grant a different value, which is logged as a warning. A shorter timeout gives
-    /// faster failover, but any pause of that length costs the broker its leaderships. A killed
-    /// process is detected sooner regardless.
+    /// ZooKeeper may grant a different value, which is logged as a warning. Followers usually
+    /// replace a killed or hung leader sooner. A shorter timeout speeds up the remaining failovers,
+    /// but any pause of that length costs the broker its session.
     #[arg(long, value_name = "MS", env = "BELLWETHER_SESSION_TIMEOUT_MS",
           default_value_t = u64::try_from(Timing::default().session_timeout.as_millis()).unwrap_or(u64::MAX))]
     pub session_timeout_ms: u64,
