@@ -523,7 +523,7 @@ mod tests {
         let mut later = state;
         later[0] = CHECKPOINT_VERSION + 1;
         let error = check_checkpoints(&[recovered(later)]).unwrap_err().to_string();
-        assert!(error.contains("in format 11") && error.contains("up to 10"), "{error}");
+        assert!(error.contains("in format 13") && error.contains("up to 12"), "{error}");
         assert!(error.contains("checkpoint of queue"), "{error}");
     }
 }
