@@ -20,7 +20,6 @@ MESSAGES_PER_PUBLISHER = 60
 SCHEDULED_MESSAGES = 3
 SUBSCRIPTIONS = 4
 POLL_SECONDS = 0.05
-REROUTED = "(code 308)"
 
 
 @dataclass
@@ -87,14 +86,8 @@ def publish_scheduled(run: Run, name: str, random: Random) -> None:
         flags = [f"--vhost={run.vhost}", f"--exchange={message.exchange}", f"--key={message.key}"]
         flags += [f"--header={header}={value}" for header, value in headers.items()]
         record = run.record(message)
-        try:
-            run.cluster.cli("publish", *flags, f"--delay={message.scheduled_ms}ms", message.id)
-            record.outcome = "confirmed"
-        except AssertionError as error:
-            # The outcome is unknown (G11) if a broker dies before it has reported the route.
-            was_killed = run.history.killed_broker and record.at < run.history.restarted_at
-            if not (was_killed and REROUTED in str(error)):
-                raise
+        run.cluster.cli("publish", *flags, f"--delay={message.scheduled_ms}ms", message.id)
+        record.outcome = "confirmed"
 
 
 def subscribe_briefly(run: Run, _: str, random: Random) -> None:

@@ -140,6 +140,11 @@ impl ReplicatedLog {
         following: &mut FollowingPublishes,
     ) {
         let count = publish.messages.count();
+        // The queue certainly has the last message that it stored for a producer, by any route.
+        if publish.unsure && count == 1 {
+            let last = publish.producer.as_ref().and_then(|it| self.machine.last_sequence(it));
+            publish.unsure = last != Some(publish.first);
+        }
         let admission = self.machine.admit(
             publish.producer.as_ref(),
             publish.previous,

@@ -96,6 +96,19 @@ async fn rerouted_resend_is_not_confirmed_as_a_duplicate() {
     assert_eq!(world.stored(), 2);
 }
 
+/// A temporary subscriber leaves while message 6 is in flight, so the producer resends it. That the
+/// queue has 6 says nothing about 5, which must stay unconfirmed (guarantee G1).
+#[tokio::test]
+async fn rerouted_resend_of_the_last_stored_message_is_confirmed() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    world.publish_and_wait(6, 1, false).await.unwrap();
+    world.publish_and_wait(6, 1, true).await.unwrap();
+    let refused = world.publish_and_wait(5, 2, true).await.unwrap_err();
+    assert_eq!((refused.code, world.stored()), (ErrorCode::Rerouted, 1));
+}
+
 /// Message 2 is stored, and is resent with 3 and 4. If those two were numbered from 2, the
 /// producer's last sequence number would be 3, and a retry of 4 would be stored twice
 /// (guarantee G7).
