@@ -35,7 +35,7 @@ pub(super) struct Driver {
 impl Driver {
     /// Attaches for the first time.
     pub(super) async fn start(&self) -> Result<Arc<Link>, CallError> {
-        let at = self.home_address().await;
+        let at = self.find_leader(Target::Anywhere).await;
         self.attach(at).await.map_err(|unattached| match unattached {
             AttachError::Unsupported(text) => {
                 CallError::Refused(ErrorBody::not_done(ErrorCode::NotAllowed, text))
@@ -153,6 +153,10 @@ impl Driver {
                 // Back off, or brokers would redirect the producer in a loop while the queue has no
                 // leader.
                 tokio::time::sleep(hops.next()).await;
+                // A slow broker names no successor, because it is still handing over its queues.
+                if away.to.is_none() && matches!(at, Target::Avoiding(_)) {
+                    at = self.find_leader(at).await;
+                }
             }
             loop {
                 let trouble = match self.attach(at.clone()).await {
@@ -239,13 +243,16 @@ impl Driver {
         }
     }
 
-    /// The leader of the default target queue, if it is found quickly.
-    async fn home_address(&self) -> Target {
-        let Some(queue) = self.home.clone() else { return Target::Anywhere };
-        let asking = self.cluster.call(Request::DescribeQueue { queue }, Target::Anywhere);
+    /// The leader of the default target queue, if it is found quickly and `at` does not avoid it.
+    /// Otherwise `at`.
+    async fn find_leader(&self, at: Target) -> Target {
+        let Some(queue) = self.home.clone() else { return at };
+        let asking = self.cluster.call(Request::DescribeQueue { queue }, at.clone());
         match tokio::time::timeout(LEADER_LOOKUP_TIMEOUT, asking).await {
-            Ok(Ok(found)) => Target::Broker(found.link.broker_address()),
-            Ok(Err(_)) | Err(_) => Target::Anywhere,
+            Ok(Ok(found)) if !matches!(at, Target::Avoiding(it) if it == found.link.broker()) => {
+                Target::Broker(found.link.broker_address())
+            }
+            Ok(_) | Err(_) => at,
         }
     }
 }
