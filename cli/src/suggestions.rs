@@ -15,7 +15,7 @@ use crate::commands::VHOST_VARIABLE;
 const TARGET_FLAGS: [&str; 6] = ["vhost", "connect", "tls", "tls-ca", "tls-crl", "tls-server-name"];
 /// Flags that select who logs in. They do not apply to a command that someone else has to run.
 const LOGIN_FLAGS: [&str; 5] = ["user", "password-file", "external", "tls-cert", "tls-key"];
-/// Flags that only `bellwether user` has.
+/// Flags of the commands that talk to ZooKeeper.
 const ZOOKEEPER_FLAGS: [&str; 7] = [
     "zookeeper",
     "found",
@@ -85,11 +85,13 @@ impl ConnectionFlags {
         let subcommand = words.first().map_or("", String::as_str);
         let present = words.iter().filter_map(|word| word.strip_prefix("--")?.split('=').next());
         let present: Vec<&str> = present.collect();
+        let is_rebuild = command.starts_with("cluster rebuild");
+        let takes_zookeeper = |name: &str| subcommand == "user" || is_rebuild && name != "found";
         let applies = |name: &str| {
             !(LOCAL_COMMANDS.contains(&subcommand)
                 || present.contains(&name)
                 || (for_another_user && LOGIN_FLAGS.contains(&name))
-                || (subcommand != "user" && ZOOKEEPER_FLAGS.contains(&name)))
+                || (ZOOKEEPER_FLAGS.contains(&name) && !takes_zookeeper(name)))
         };
         self.0.iter().filter(|(name, _)| applies(name)).map(|(_, flag)| flag.as_str()).collect()
     }

@@ -27,6 +27,11 @@ impl fmt::Debug for Path {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub i32);
 
+impl Version {
+    /// In [`Write::Set`], matches every version.
+    pub const ANY: Version = Version(-1);
+}
+
 /// A document's contents and version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Document {
@@ -199,6 +204,11 @@ pub struct SessionInfo {
 pub trait Coordinator: Send + Sync + fmt::Debug {
     /// The session's id and timeout.
     fn session(&self) -> SessionInfo;
+
+    /// Ends the session, as if it had expired, if it ever reconnects to a tree in which `path` has
+    /// not reached `version`. A tree that is restored from a backup still holds the sessions of that
+    /// time. Only the last path counts.
+    fn require(&self, _path: Path, _version: Version) {}
 
     /// The document at `path`, or `None`. May be stale unless [`Coordinator::sync`] came before it.
     async fn read(&self, path: &Path) -> Result<Option<Document>, ReadError>;

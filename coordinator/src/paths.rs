@@ -8,6 +8,11 @@
 //! /brokers/stores/<id>             the broker's last data directory
 //! /brokers/waiting/<id>            ephemeral; the broker has data that this tree does not know
 //! /loss-accepted                   an operator gave up the cluster's earlier state
+//! /generation                      rises with each rebuild
+//! /revisions/<generation>[.<id>]   empty; the version counts all writes, or one broker's
+//! /outdated                        no broker may use this tree until it is rebuilt
+//! /rebuild/<id>.<session>.<part>   ephemeral; a waiting broker's report
+//! /superseded/<page>               logs that a rebuild has ruled out
 //! /names/<vhost>/<hh>/<queue>      → uuid
 //! /queues/<hh>/<uuid>              definition
 //! /queues/<hh>/<uuid>/state        epoch, leader, ISR: by CAS only
@@ -195,6 +200,46 @@ pub fn waiting(broker: BrokerId) -> Path {
 #[must_use]
 pub fn loss_accepted() -> Path {
     root("loss-accepted")
+}
+
+#[must_use]
+pub fn generation() -> Path {
+    root("generation")
+}
+
+#[must_use]
+pub fn outdated() -> Path {
+    root("outdated")
+}
+
+/// The directory of write counters.
+#[must_use]
+pub fn revisions() -> Path {
+    root("revisions")
+}
+
+/// The counter of all brokers' writes.
+#[must_use]
+pub fn revision(generation: u64) -> Path {
+    revisions().child(&generation.to_string())
+}
+
+/// The counter of one broker's writes.
+#[must_use]
+pub fn stamp(generation: u64, broker: BrokerId) -> Path {
+    revisions().child(&format!("{generation}.{broker}"))
+}
+
+/// The directory of the waiting brokers' reports.
+#[must_use]
+pub fn rebuild() -> Path {
+    root("rebuild")
+}
+
+/// The directory of the lists of superseded logs.
+#[must_use]
+pub fn all_superseded() -> Path {
+    root("superseded")
 }
 
 /// The directory of queue names. Its children are virtual hosts.

@@ -134,6 +134,9 @@ pub const FEATURE_LEVEL_STREAMS: u32 = FEATURE_LEVEL_HASH_EXCHANGES;
 /// Adds probes between brokers, which report the wall clock, and the clock offset in a queue's log.
 pub const FEATURE_LEVEL_CLUSTER_TIME: u32 = 10;
 
+/// Adds cluster generations and the brokers' metadata copies, which belong to the same release.
+pub const FEATURE_LEVEL_REBUILD: u32 = FEATURE_LEVEL_CLUSTER_TIME;
+
 /// The feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_CLUSTER_TIME;
 

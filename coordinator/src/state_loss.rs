@@ -2,7 +2,8 @@
 //!
 //! Queues declared in such a tree would vanish with their confirmed messages when the old state is
 //! restored (G1). A broker with data therefore does not register. It announces itself under
-//! `/brokers/waiting` until an operator restores the state or calls [`accept`].
+//! `/brokers/waiting` until an operator restores the state, [rebuilds](crate::rebuild) it or calls
+//! [`accept`].
 
 use std::collections::BTreeMap;
 
@@ -25,6 +26,17 @@ pub enum StateLoss {
     /// cluster id or by an older version. Or the backup is older than this broker.
     #[error("it knows neither this broker nor any of its queues")]
     Forgotten,
+    #[error("it is older than this broker's copy, or the cluster has moved away from it")]
+    Outdated,
+    #[error("it is marked as outdated")]
+    Marked,
+    #[error("it holds another cluster with the same id")]
+    Replaced,
+    #[error(
+        "this broker has used an outdated tree since; if the other brokers are serving, start this \
+         one with an empty data directory"
+    )]
+    Diverged,
 }
 
 /// Why a tree cannot be accepted.
@@ -146,6 +158,12 @@ pub async fn waiting(session: &dyn Coordinator) -> Result<Waiting, AcceptError> 
 /// # Errors
 /// The coordinator did not answer, or refused a write.
 pub async fn accept(session: &dyn Coordinator, cluster: ClusterId) -> Result<(), WriteError> {
+    // The ISRs of an outdated tree may name replicas that lack confirmed messages (G1).
+    let mark = session.read(&paths::outdated()).await;
+    if mark.map_err(|error| WriteError::Invalid(error.to_string()))?.is_some() {
+        let why = "this tree is outdated, not empty: run `bellwether cluster rebuild`";
+        return Err(WriteError::Invalid(why.to_owned()));
+    }
     // The cluster record comes last: until it exists, the brokers keep waiting and the call can be
     // repeated.
     for (path, bytes) in
@@ -163,7 +181,10 @@ fn new_record(cluster: ClusterId) -> Bytes {
 }
 
 /// Treats a refusal for `harmless` as success.
-fn tolerate<T>(harmless: Conflict, outcome: Result<T, WriteError>) -> Result<(), WriteError> {
+pub(crate) fn tolerate<T>(
+    harmless: Conflict,
+    outcome: Result<T, WriteError>,
+) -> Result<(), WriteError> {
     match outcome {
         Ok(_) => Ok(()),
         Err(WriteError::Refused { conflict, .. }) if conflict == harmless => Ok(()),

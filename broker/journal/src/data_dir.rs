@@ -271,6 +271,40 @@ impl DataDir {
         }
     }
 
+    /// The directory's file system, for files that are kept beside the journal.
+    #[must_use]
+    pub fn disk(&self) -> Arc<dyn Disk> {
+        Arc::clone(&self.disk)
+    }
+
+    /// Moves the journal's files and the `others` into a subdirectory, which it returns. The
+    /// directory is then like a new one, and must be opened again. The journal must not have been
+    /// started. Blocks.
+    ///
+    /// # Errors
+    /// An I/O error. The identity file moves last, so the next start can finish the work.
+    pub fn set_aside(&self, others: &[&str]) -> Result<PathBuf, OpenError> {
+        let aside = self.dir.join(format!("set-aside-{}", self.id()));
+        let is_ours = |name: &String| {
+            others.contains(&name.as_str())
+                || ["segment", "index", "spare"].iter().any(|kind| number_in(name, kind).is_some())
+        };
+        let move_all = || {
+            let target = crate::disk::RealDisk::new(&aside)?;
+            let files = Vec::from_iter(self.disk.list_files()?.into_iter().filter(is_ours));
+            for names in [files, vec![NAME.to_owned()]] {
+                for name in names {
+                    std::fs::rename(self.dir.join(&name), aside.join(&name))?;
+                }
+                target.sync_dir()?;
+                self.disk.sync_dir()?;
+            }
+            Ok(())
+        };
+        move_all().map_err(|error| OpenError::io(&self.dir, "setting its logs aside", error))?;
+        Ok(aside)
+    }
+
     /// Checks the identity file against the identity in memory. If they differ, rewrites the file
     /// and returns what was wrong. Blocks.
     pub(crate) fn repair_identity(&self) -> Result<Option<String>, RepairError> {

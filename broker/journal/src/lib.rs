@@ -144,6 +144,12 @@ impl Journal {
         Arc::clone(&self.metrics)
     }
 
+    /// The epochs of a recovered log. Empty if there is no such log.
+    #[must_use]
+    pub fn epochs(&self, queue: QueueId) -> bellwether_log::EpochHistory {
+        self.recovered.logs.get(&queue).map(|log| log.epochs.clone()).unwrap_or_default()
+    }
+
     /// Starts a new segment and the journal thread, and returns each shard's logs. `shard_of` is
     /// called only during this call. `notify` is called on the journal thread whenever the shard's
     /// [`Logs::poll_events`] has events. It must not block (`Notify::notify_one` is suitable).

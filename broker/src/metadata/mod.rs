@@ -1,5 +1,6 @@
-//! Cluster metadata, in three layers. Each imports only the ones before it.
+//! Cluster metadata, in four layers. Each imports only the ones before it.
 //!
+//! - `copy`: the durable copy of the tree, from which a lost coordinator is rebuilt.
 //! - `cache`: the [`Catalog`], a watched, read-only cache of the coordinator's tree (brokers,
 //!   queues and their leaders, exchanges and bindings). It feeds the shards, the peer links and the
 //!   publishers.
@@ -13,6 +14,7 @@
 //!   was read on the same session.
 
 mod cache;
+pub(crate) mod copy;
 mod declare;
 mod report;
 pub mod session;

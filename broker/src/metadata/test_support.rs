@@ -297,8 +297,13 @@ impl TestBroker {
         }));
         let (shard, peers, stop) =
             (RecordingShard::new(), Arc::new(RecordingPeers::default()), CancellationToken::new());
-        let config =
-            CatalogConfig { me: me.broker, store: record(me).store, cluster, local_queues };
+        let config = CatalogConfig {
+            me: me.broker,
+            store: record(me).store,
+            cluster,
+            local_queues,
+            copy: None,
+        };
         let addresses = Addresses { client: "h:1".into(), peer: "h:2".into() };
         let (settings, set) =
             watch::channel(Arc::new(BrokerConfig::new(me.broker, "data".into(), addresses)));

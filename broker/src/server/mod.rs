@@ -8,6 +8,7 @@ mod degraded;
 pub(crate) mod disk_stall;
 #[cfg(test)]
 pub(crate) mod format_compatibility;
+mod joining;
 pub(crate) mod liveness;
 mod relay;
 mod reload;
@@ -30,7 +31,9 @@ use tracing::info;
 use crate::amqp;
 use crate::cluster::controller;
 use crate::cluster::session;
-use crate::cluster::session::{LossGuard, Registration, SessionError, Timed};
+use crate::cluster::session::{
+    CopyCheck, LossGuard, RegisterError, Registration, SessionError, Timed,
+};
 use crate::cluster_time::ClusterTime;
 use crate::config::reload::LiveConfig;
 use crate::config::{BrokerConfig, Listeners};
@@ -38,6 +41,7 @@ use crate::dead_letter;
 use crate::gateway::{self, Gateway, StartHttp};
 use crate::http::{Health, HealthIssue, Scraper};
 use crate::listener::fd_limit;
+use crate::metadata::copy::{Counted, reader, saver};
 use crate::metadata::{CatalogConfig, Declarations};
 use crate::native::Service;
 use crate::peers::{self, Peers, PeersConfig};
@@ -55,7 +59,7 @@ use reload::ReloadTargets;
 use background_tasks::{
     admin, become_ready, broadcast_session_state, update_journal_metrics, update_queue_metrics,
 };
-use shutdown::{drain, shut_down};
+use shutdown::{drain, save_copy, shut_down};
 
 /// Why a broker could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +78,17 @@ pub enum BrokerError {
     Defect(String),
 }
 
-/// Runs a broker until `shutdown`, then hands over its queues and stops.
+impl BrokerError {
+    /// Whether the broker stopped only in order to start again, as a new process.
+    #[must_use]
+    pub fn asks_for_restart(&self) -> bool {
+        use RegisterError::{LeftOut, Restart};
+        matches!(self, BrokerError::Session(SessionError::Register(Restart | LeftOut)))
+    }
+}
+
+/// Runs a broker until `shutdown`, then hands over its queues and stops. `metadata_secret` encrypts
+/// the password verifiers in its metadata copy.
 ///
 /// # Errors
 /// [`BrokerError`] if the broker cannot start or cannot register a new incarnation.
@@ -82,6 +96,7 @@ pub enum BrokerError {
 pub fn run(
     live: LiveConfig,
     connector: Arc<dyn Connector>,
+    metadata_secret: Option<String>,
     listeners: Listeners,
     start_http: StartHttp,
     health: Arc<Health>,
@@ -89,12 +104,13 @@ pub fn run(
 ) -> futures::future::LocalBoxFuture<'static, Result<(), BrokerError>> {
     // The compiler generates an async function's code in the crate that polls it. Boxing the future
     // keeps the broker's tasks in this crate, where they are optimised fully and compiled once.
-    Box::pin(serve(live, connector, listeners, start_http, health, shutdown))
+    Box::pin(serve(live, connector, metadata_secret, listeners, start_http, health, shutdown))
 }
 
 async fn serve(
     live: LiveConfig,
     connector: Arc<dyn Connector>,
+    metadata_secret: Option<String>,
     listeners: Listeners,
     start_http: StartHttp,
     health: Arc<Health>,
@@ -116,14 +132,16 @@ async fn serve(
         // Serve probes and metrics from the start, because recovery can take a long time.
         tracker.spawn(admin(listener, scraper.clone(), health.clone(), stop.clone()));
     }
-    let (journal, recovered) = open_journal(&config).await?;
+    let (journal, mut recovered) = open_journal(&config).await?;
     check_checkpoints(&recovered)?;
     let dir = journal.data_dir();
     let local_queues: Vec<QueueId> = recovered.iter().map(|log| log.queue).collect();
-    let logs = local_queues.clone();
-    let guard = LossGuard::new(config.id, health.clone(), move || logs.clone());
+    let copy = joining::open_copy(&journal, metadata_secret).await?;
+    let connector: Arc<dyn Connector> = Arc::new(Counted { inner: connector, copy: copy.clone() });
+    let logs = (&journal, &mut recovered[..]);
     let (coordinator, cluster) = tokio::select! {
-        begun = session::connect_and_join(&connector, &guard, dir.cluster(), config.cluster) => begun?,
+        begun = joining::join(&config, &connector, logs, copy.clone(), health.clone()) => begun?,
+        never = joining::keep_beating(&live.liveness) => match never {},
         () = shutdown.cancelled() => return Ok(()),
     };
     dir.claim(cluster)?;
@@ -182,7 +200,7 @@ async fn serve(
         stop.clone(),
     ));
     let (declarations, watcher) = Declarations::new(
-        CatalogConfig { me: config.id, store, cluster, local_queues },
+        CatalogConfig { me: config.id, store, cluster, local_queues, copy: Some(copy.clone()) },
         live.config.clone(),
         incarnations.clone(),
         Arc::new(shards.clone()),
@@ -190,6 +208,10 @@ async fn serve(
         stop.clone(),
     );
     tracker.spawn(watcher);
+    let reading = reader::run(copy.clone(), incarnations.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(reading));
+    let saving = saver::run(copy.clone(), Arc::new(shards.clone()));
+    tracker.spawn(stop.clone().run_until_cancelled_owned(saving));
     let catalog = declarations.catalog().clone();
     let clock_watch = clock_watch::watch(cluster_time.clone(), catalog.clone(), metrics.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(clock_watch));
@@ -270,7 +292,8 @@ async fn serve(
     let session_task = tokio::spawn(session::run_incarnations(
         connector,
         registrant,
-        LossGuard::new(config.id, health.clone(), move || cache.known_queues()),
+        LossGuard::new(config.id, health.clone(), move || cache.known_queues())
+            .with_copy(CopyCheck { copy: copy.clone(), starting: None }),
         coordinator,
         lives_sender,
         coming_sender,
@@ -368,11 +391,12 @@ async fn serve(
         health.raise(HealthIssue::Stopping);
         let timeout = live.config.borrow().timing.drain_timeout;
         drain(&shards, timeout).await;
-        sessions.close_connections().await;
     }
+    sessions.close_connections().await;
     let last_life = incarnations.borrow().clone();
     stop.cancel();
     shut_down(last_life, serving, &tracker, thread).await;
+    save_copy(&copy).await;
     let ended = match ended {
         Some(ended) => ended,
         None => session_task.await,

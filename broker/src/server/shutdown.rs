@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
 
+use crate::metadata::copy::MetadataCopy;
 use crate::metadata::session::IncarnationSession;
 use crate::shard::Shards;
 use crate::shard::input::ShardInput;
@@ -43,6 +44,14 @@ pub(super) async fn drain(shards: &Shards, timeout: Duration) {
             return;
         }
         tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+    }
+}
+
+/// Saves the broker's last writes to the coordinator.
+pub(super) async fn save_copy(copy: &MetadataCopy) {
+    let saved = tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, copy.save()).await;
+    if let Err(error) = saved.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        warn!(%error, "the last changes to the metadata copy were not saved");
     }
 }
 

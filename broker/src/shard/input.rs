@@ -1,22 +1,23 @@
 //! The shard's interface: its input messages and the traits through which it replies. Inputs are
 //! batched.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
-    BacklogRequest, BacklogResponse, Claim, ConsumerAttached, ConsumerHistory, ConsumerTerms,
-    CopyStatus, DeliveredRun, Extend, Flow, QueueCounts, RelayCounts, RequeueCause, Settlement,
-    StoppedCopy,
+    BacklogRequest, BacklogResponse, BackupResponse, BackupStep, Claim, ConsumerAttached,
+    ConsumerHistory, ConsumerTerms, CopyStatus, DeliveredRun, Extend, Flow, QueueCounts,
+    RelayCounts, RequeueCause, Settlement, StoppedCopy,
 };
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{
     BrokerId, BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId, Seq, StoreId,
 };
 use bellwether_protocol::message::MessageBlock;
-use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
+use bellwether_protocol::names::{ExchangeName, ProducerName, QueueName, RoutingKey};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
 use bellwether_queue::ClockOffsets;
@@ -108,6 +109,10 @@ pub enum ShardInput {
     DeleteDecided { queue: QueueId, epoch: Epoch, deleted: bool },
     /// Reads messages of a queue led here without consuming them.
     Browse { queue: QueueId, look: BrowseRange, reply: BrowseReply },
+    /// Reads a page of a backup; see [`BackupStep::Export`].
+    Export { queue: QueueId, in_transfer: bool, within: OffsetRange, reply: BrowseReply },
+    /// Any other step of a backup or a restore.
+    Backup { queue: QueueId, input: Box<BackupInput> },
     /// Replies with the counts of a queue led here.
     Describe { queue: QueueId, reply: oneshot::Sender<Result<QueueCounts, ErrorBody>> },
 
@@ -169,6 +174,14 @@ pub enum ShardInput {
     HandOver { begin: bool, reply: oneshot::Sender<usize> },
 }
 
+/// A step of a backup or a restore.
+pub struct BackupInput {
+    pub step: BackupStep,
+    /// The existing queues among the targets of imported messages.
+    pub targets: BTreeMap<QueueName, QueueId>,
+    pub reply: oneshot::Sender<Result<BackupResponse, ErrorBody>>,
+}
+
 /// A request for an unclean leader election, with the queue state from a synced read.
 pub struct ForceLeaderRequest {
     pub queue: QueueId,
@@ -227,6 +240,10 @@ pub enum QueueUpdate {
         version: Version,
         synced: bool,
     },
+    /// The queue's definition is not on this broker's disk yet. Until it is, nothing in the log
+    /// counts as durable, because a rebuild of the coordinator could not restore the queue (G1).
+    DefinitionUnsaved(QueueId),
+    DefinitionSaved(QueueId),
     /// The queue's tombstone was read, so its local data is deleted.
     Deleted(QueueId),
     /// The coordinator has neither state nor tombstone. The replica stops and keeps its data.

@@ -124,6 +124,9 @@ impl Shard {
     pub(super) fn handle_journal_progress(&mut self) {
         for progress in self.context.logs.poll_events() {
             match progress {
+                JournalEvent::Durable { queue, .. } if self.unsaved.contains_key(&queue) => {
+                    self.unsaved.insert(queue, true);
+                }
                 JournalEvent::Durable { queue, end } => {
                     self.with_log(queue, |log, ctx| Some(log.on_durable(ctx, end)));
                 }

@@ -31,6 +31,14 @@ impl Shard {
 
     pub(super) fn apply_queue_update(&mut self, update: QueueUpdate) {
         match update {
+            QueueUpdate::DefinitionUnsaved(id) => _ = self.unsaved.entry(id).or_default(),
+            QueueUpdate::DefinitionSaved(id) => {
+                if self.unsaved.swap_remove(&id) == Some(true) {
+                    self.with_log(id, |log, ctx| {
+                        (!log.is_being_replaced()).then(|| log.on_durable(ctx, ctx.logs.durable(id)))
+                    });
+                }
+            }
             QueueUpdate::State { definition, declared, state, version, synced } => {
                 self.apply_queue_state((definition, declared), state, version, synced);
             }
@@ -44,7 +52,7 @@ impl Shard {
                 }
             }
             QueueUpdate::Vanished(id) => self.with_queue(id, |queue, ctx| {
-                let why = "the coordinator holds neither its state nor a tombstone: the coordinator was restored empty or to an older state, or the queue was deleted while this broker was retired or used another data directory. The log is kept. In the first case restore the coordinator's newer state; otherwise start this broker with an empty data directory".to_owned();
+                let why = "the coordinator holds neither its state nor a tombstone: the coordinator was restored empty or to an older state, or the queue was deleted while this broker was retired or used another data directory. The log is kept. In the first case restore the coordinator's newer state, or start all brokers with an empty chroot and run `bellwether cluster rebuild`; otherwise start this broker with an empty data directory".to_owned();
                 queue.step(ctx, Event::InvariantViolated { why });
             }),
         }

@@ -30,6 +30,8 @@ pub struct Shard {
     /// The reply queues of this broker's connections. They are not replicated.
     pub(super) reply_queues: HashMap<QueueId, ReplyQueue>,
     pub(super) timers: Timers,
+    /// The queues whose definitions are being saved, and whether journal progress was withheld.
+    pub(super) unsaved: IndexMap<QueueId, bool, FxBuildHasher>,
     /// The broker's number of shards, each assumed to hold equally many queues.
     pub(super) shards: usize,
     /// Why the journal failed, if it has.
@@ -75,6 +77,7 @@ impl Shard {
             queues: IndexMap::default(),
             reply_queues: HashMap::new(),
             timers: Timers::default(),
+            unsaved: IndexMap::default(),
             shards,
             store_failed: None,
             unready: Vec::new(),

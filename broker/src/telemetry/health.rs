@@ -15,7 +15,7 @@ pub enum HealthIssue {
     /// The coordinator session has expired and has no successor yet. A session that is only
     /// disconnected is not an issue, because the data plane keeps serving.
     NoSession,
-    /// The coordinator has lost the cluster's state. An operator must restore it or accept the
+    /// The coordinator has lost the cluster's state. An operator must rebuild it or accept the
     /// loss; restarting the broker does not help.
     CoordinatorStateLost,
     /// The replicas assigned to this broker have not all been in sync since it started. Clients may
@@ -63,8 +63,8 @@ impl fmt::Display for HealthIssue {
             HealthIssue::Stopping => f.write_str("stopping: handing over its queues"),
             HealthIssue::NoSession => f.write_str("no coordinator session"),
             HealthIssue::CoordinatorStateLost => f.write_str(
-                "the coordinator has lost the cluster's state: restore it, or run `bellwether \
-                 cluster accept-empty`",
+                "the coordinator has lost the cluster's state: run `bellwether cluster rebuild`, or \
+                 give up all data with `bellwether cluster accept-empty`",
             ),
             HealthIssue::CatchingUp => f.write_str(
                 "catching up: the replicas on this broker have not been in sync since it started",

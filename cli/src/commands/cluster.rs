@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::accept_empty::{self, AcceptEmptyArgs};
 use super::explain::diagnosis::brokers;
+use super::rebuild::{self, RebuildArgs};
 use super::table::{
     counted, print_json, print_line, print_notice, print_table, print_warning, table,
 };
@@ -68,11 +69,17 @@ enum ClusterCommand {
         #[command(flatten)]
         how: DrainOptions,
     },
+    /// Restore an empty or outdated ZooKeeper from the brokers, or move the cluster to another
+    ///
+    /// Start all brokers first; they wait for this command. It restores the queues with their
+    /// messages, and the exchanges, bindings, policies, users and settings. It can be interrupted
+    /// and repeated.
+    Rebuild(Box<RebuildArgs>),
     /// Continue with a ZooKeeper that has lost the cluster's state, giving up all queues, exchanges
     /// and users
     ///
-    /// Brokers with data wait when they find ZooKeeper empty. Use this only if its state cannot be
-    /// restored.
+    /// Brokers with data wait when they find ZooKeeper empty. Use this only if `cluster rebuild`
+    /// cannot restore its state.
     AcceptEmpty(Box<AcceptEmptyArgs>),
     /// Enable the newest storage formats after an upgrade; downgrading is then no longer possible
     ///
@@ -124,10 +131,11 @@ struct DrainOptions {
 
 /// Runs a `cluster` subcommand.
 pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
-    // Connects only when awaited: `accept-empty` needs no broker.
+    // Connects only when awaited: `rebuild` and `accept-empty` talk to ZooKeeper.
     let connect = args.client.client();
     let json = args.client.json;
     match args.command {
+        ClusterCommand::Rebuild(flags) => rebuild::run(&flags, &args.client).await,
         ClusterCommand::AcceptEmpty(accept) => accept_empty::run(&accept, &args.client).await,
         ClusterCommand::Status { check } => cluster_status::run(&connect.await?, json, check).await,
         ClusterCommand::FinalizeUpgrade => finalize_upgrade::run(&connect.await?, json).await,

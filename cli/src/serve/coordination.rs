@@ -46,6 +46,20 @@ pub fn connector(args: &ServeArgs) -> Result<Arc<dyn Connector>, Failure> {
     Ok(Arc::new(ZooKeeperConnector::new(with_auth_and_tls(config, auth, tls)?)))
 }
 
+/// The secret that encrypts the password verifiers in the broker's metadata copy.
+pub fn metadata_secret(args: &ServeArgs) -> Option<String> {
+    let settings = &args.settings;
+    let login = settings.zookeeper_auth.as_deref().filter(|auth| auth.contains(':'));
+    let secret = settings.metadata_secret.as_deref().filter(|it| !it.is_empty()).or(login);
+    if secret.is_none() && settings.zookeeper.is_some() && settings.is_login_required() {
+        tracing::warn!(
+            "neither metadata-secret nor a ZooKeeper password is set: if ZooKeeper loses its data, \
+             `bellwether cluster rebuild` restores users without their passwords"
+        );
+    }
+    secret.map(str::to_owned)
+}
+
 /// Returns a warning if the chroot seems to include servers. Only ZooKeeper can tell whether a
 /// start would refuse it.
 pub fn warn_if_ambiguous(ensemble: &str) -> Option<String> {

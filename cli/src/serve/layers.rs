@@ -31,7 +31,7 @@ const OTHER_VARIABLES: [&str; 12] = [
 /// Minimum similarity, from 0 to 1, for a "did you mean" suggestion.
 const SUGGESTION_THRESHOLD: f64 = 0.75;
 /// Settings whose values `--print-config` redacts.
-const SECRETS: [&str; 1] = ["zookeeper-auth"];
+const SECRETS: [&str; 2] = ["zookeeper-auth", "metadata-secret"];
 /// Settings that hold an address, which `--print-config` redacts if it includes a login.
 const ADDRESSES: [&str; 2] = ["zookeeper", "otlp-endpoint"];
 /// Keyword values of the settings in `SECRETS`, which are safe to show.

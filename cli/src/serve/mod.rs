@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::future::Future;
 use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -219,8 +220,16 @@ async fn start(
     let (liveness, beats) = watch::channel(0);
     let live = LiveConfig { config, settings: reconfigurer.clone(), liveness };
     let http = gateway::http_service(&settings.http, &listeners);
-    let broker =
-        bellwether_broker::run(live, connector, listeners, http, health.clone(), shutdown.clone());
+    let secret = coordination::metadata_secret(args);
+    let broker = bellwether_broker::run(
+        live,
+        connector,
+        secret,
+        listeners,
+        http,
+        health.clone(),
+        shutdown.clone(),
+    );
     let notify = Notify::new(beats);
     Ok(Started { broker, health, shutdown, ready, reconfigurer, reloads, notify })
 }
@@ -242,7 +251,10 @@ where
     let mut drain_timeout = Duration::ZERO;
     loop {
         tokio::select! {
-            ended = &mut broker => return ended.map_err(Failure::not_done),
+            ended = &mut broker => return match ended {
+                Err(why) if why.asks_for_restart() && give_up_at.is_none() => Err(restart(&why)),
+                ended => ended.map_err(Failure::not_done),
+            },
             () = health.until_ready(), if !announced => {
                 announced = true;
                 announce(&ready);
@@ -274,6 +286,18 @@ where
             }
         }
     }
+}
+
+/// Replaces this process with the same command. Returns only if that fails.
+fn restart(why: &bellwether_broker::BrokerError) -> Failure {
+    warn!("{why}");
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    // A package upgrade may have replaced the file that is running.
+    let running = std::env::current_exe().ok().filter(|path| path.exists());
+    let program = running.unwrap_or_else(|| PathBuf::from(&name));
+    let error = std::process::Command::new(program).arg0(name).args(arguments).exec();
+    Failure::NotDone(format!("{why}. That failed ({error}), so start the broker again"))
 }
 
 fn announce(ready: &Ready) {

@@ -147,7 +147,7 @@ impl Tree {
                 Ok((Some(version), Some(Change::Put { path, bytes, version, ephemeral })))
             }
             Write::Set { path, bytes, version } => {
-                let node = self.expect(path, Some(*version))?;
+                let node = self.expect(path, Some(*version).filter(|it| *it != Version::ANY))?;
                 let before = node.clone();
                 node.bytes = bytes.clone();
                 node.version = node.version.wrapping_add(1);

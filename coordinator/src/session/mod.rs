@@ -1,7 +1,7 @@
 //! A coordinator session that survives reconnects, shared by the ZooKeeper and embedded backends.
 //!
-//! *Invariants:* `Expired` is reported only when a server says so; a request made while
-//! disconnected is never sent.
+//! *Invariants:* `Expired` is reported only when a server says so or its tree was rolled back; a
+//! request made while disconnected is never sent.
 
 mod in_flight;
 mod link;
@@ -60,6 +60,8 @@ impl Drop for Session {
 struct Shared {
     dialer: Box<dyn Dialer>,
     info: Mutex<SessionInfo>,
+    /// See [`Coordinator::require`].
+    required: Mutex<Option<(Path, Version)>>,
     state: watch::Sender<SessionState>,
     subscribers: Subscribers,
     /// Held while adding watches, so that none is lost during a reconnect.
@@ -217,6 +219,11 @@ impl Session {
     }
 }
 
+/// Compares versions that may have wrapped around.
+fn has_reached(version: Version, required: Version) -> bool {
+    version.0.wrapping_sub(required.0) >= 0
+}
+
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session")
@@ -230,6 +237,13 @@ impl fmt::Debug for Session {
 impl Coordinator for Session {
     fn session(&self) -> SessionInfo {
         self.shared.info()
+    }
+
+    fn require(&self, path: Path, version: Version) {
+        let mut required = self.shared.required.lock().unwrap_or_else(PoisonError::into_inner);
+        if required.as_ref().is_none_or(|(known, at)| *known != path || has_reached(version, *at)) {
+            *required = Some((path, version));
+        }
     }
 
     async fn read(&self, path: &Path) -> Result<Option<Document>, ReadError> {

@@ -1,6 +1,6 @@
 //! Session reconnection. A background task (the keeper) detects a lost link, reattaches to the same
 //! session and restores the watches. It gives up only when a server reports that the session
-//! expired.
+//! expired, or the tree was rolled back.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::link::{Attached, DialError, Dialer, Link};
-use super::{OUTSTANDING_MAX, Session, SessionState, Shared, Subscribers};
+use super::{OUTSTANDING_MAX, Session, SessionState, Shared, Subscribers, has_reached};
 use crate::coordinator::{ConnectError, Path, SessionEvent, SessionInfo};
 
 /// Backoff after the first failed attempt. It doubles up to `BACKOFF_MAX`.
@@ -53,6 +53,7 @@ pub(crate) async fn open(
         dialer,
         flushes,
         info: Mutex::new(attached.info),
+        required: Mutex::default(),
         state: watch::Sender::new(SessionState::Attached(Arc::clone(&attached.link))),
         subscribers: Subscribers::default(),
         watching: tokio::sync::Mutex::new(()),
@@ -146,13 +147,20 @@ async fn drop_all(flushes: &mut Flushes) {
 }
 
 /// A new link to the same session, synced and with all watches restored. `None` if a server reports
-/// that the session expired.
+/// that the session expired, or the tree was rolled back.
 async fn reattach(shared: &Shared) -> Option<Attached> {
     let mut backoff = Backoff::new(shared.info().timeout);
     loop {
         let reason = match shared.dialer.dial().await {
             Ok(mut attached) => match restore_watches(shared, &mut attached).await {
-                Ok(()) => return Some(attached),
+                Ok(true) => return Some(attached),
+                Ok(false) => {
+                    warn!(
+                        "the coordinator lacks writes of this session: abandoning the session. `bellwether cluster rebuild` restores them"
+                    );
+                    attached.link.disconnect();
+                    return None;
+                }
                 Err(reason) => {
                     attached.link.disconnect();
                     reason
@@ -172,7 +180,8 @@ async fn reattach(shared: &Shared) -> Option<Attached> {
     }
 }
 
-async fn restore_watches(shared: &Shared, attached: &mut Attached) -> Result<(), String> {
+/// Puts the link to use, unless its tree was rolled back.
+async fn restore_watches(shared: &Shared, attached: &mut Attached) -> Result<bool, String> {
     let _watching = shared.watching.lock().await;
     let ready = async {
         // All at once. A broker has 15, and on a slow ensemble one round trip for each would outlast
@@ -186,6 +195,9 @@ async fn restore_watches(shared: &Shared, attached: &mut Attached) -> Result<(),
     tokio::time::timeout(attached.info.timeout, ready)
         .await
         .map_err(|_| "no answer".to_owned())??;
+    if is_rolled_back(shared, attached).await? {
+        return Ok(false);
+    }
     let before = std::mem::replace(
         &mut *shared.info.lock().unwrap_or_else(PoisonError::into_inner),
         attached.info,
@@ -196,7 +208,17 @@ async fn restore_watches(shared: &Shared, attached: &mut Attached) -> Result<(),
     shared.state.send_replace(SessionState::Attached(Arc::clone(&attached.link)));
     debug!("coordinator connection restored with the same session");
     shared.subscribers.broadcast(&SessionEvent::Connected);
-    Ok(())
+    Ok(true)
+}
+
+/// Whether the synced link lacks the version that the session requires.
+async fn is_rolled_back(shared: &Shared, attached: &Attached) -> Result<bool, String> {
+    let required = shared.required.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let Some((path, version)) = required else { return Ok(false) };
+    let read = tokio::time::timeout(attached.info.timeout, attached.link.read_many(vec![path]));
+    let read = read.await.map_err(|_| "no answer".to_owned())?;
+    let found = read.map_err(|error| error.to_string())?.pop().flatten();
+    Ok(found.is_none_or(|document| !has_reached(document.version, version)))
 }
 
 /// Exponential backoff with jitter, capped at a quarter of the session timeout so that the client

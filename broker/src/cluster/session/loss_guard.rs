@@ -10,6 +10,7 @@ use bellwether_coordinator::state_loss;
 use bellwether_protocol::ids::{BrokerId, ClusterId, QueueId};
 use tracing::{error, info, warn};
 
+use super::copy_check::CopyCheck;
 use super::registration::{RegisterError, ignore_exists};
 use crate::names::QueueKind;
 use crate::telemetry::health::{Health, HealthIssue};
@@ -18,11 +19,12 @@ use crate::telemetry::log_rate_limit::LogRateLimiter;
 /// How often a waiting broker checks for the operator's decision.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Checks each new session. A coordinator that loses its state also loses every session.
+/// Checks each new session. No session outlives a loss or a rollback of the tree.
 pub struct LossGuard {
     broker: BrokerId,
     health: Arc<Health>,
     known_queues: Box<dyn Fn() -> Vec<QueueId> + Send + Sync>,
+    copy: Option<CopyCheck>,
 }
 
 impl LossGuard {
@@ -32,13 +34,18 @@ impl LossGuard {
         health: Arc<Health>,
         known_queues: impl Fn() -> Vec<QueueId> + Send + Sync + 'static,
     ) -> LossGuard {
-        LossGuard { broker, health, known_queues: Box::new(known_queues) }
+        LossGuard { broker, health, known_queues: Box::new(known_queues), copy: None }
+    }
+
+    /// Also compares the tree with the broker's metadata copy.
+    pub(crate) fn with_copy(self, check: CopyCheck) -> LossGuard {
+        LossGuard { copy: Some(check), ..self }
     }
 
     /// Returns once the tree holds the state of `cluster`, or an operator has accepted its loss.
     ///
     /// # Errors
-    /// The session has ended, as it does when the state is restored.
+    /// The session has ended, as it does when the state is restored, or the broker must restart.
     pub(super) async fn wait(
         &self,
         session: &dyn Coordinator,
@@ -55,7 +62,7 @@ impl LossGuard {
                 Ok(Some(loss)) => {
                     self.health.raise(HealthIssue::CoordinatorStateLost);
                     if lost_log.record(Instant::now()).is_some() {
-                        error!(%cluster, evidence = %loss, "the coordinator lacks the state of this data directory's cluster: it was restored empty, or the chroot is wrong. This broker keeps its data and serves nothing. Restore the coordinator's state or correct --zookeeper. If the state is lost for good, run `bellwether cluster accept-empty`, or start every broker with an empty data directory");
+                        error!(%cluster, evidence = %loss, "the coordinator lacks the state of this data directory's cluster: it was restored empty, it was restored to an older state, or the chroot is wrong. This broker keeps its data and serves nothing. Check --zookeeper, start all brokers and run `bellwether cluster rebuild`. To give up all data instead, run `bellwether cluster accept-empty`");
                     }
                 }
                 Err(RegisterError::Refused(why)) => {
@@ -86,7 +93,13 @@ impl LossGuard {
         if !*announced {
             session.sync().await?;
         }
-        let loss = state_loss::detect(session, cluster, self.broker, queues).await?;
+        let mut loss = state_loss::detect(session, cluster, self.broker, queues).await?;
+        if let Some(copy) = &self.copy {
+            loss = copy.check(session, cluster, !queues.is_empty(), loss).await?;
+            if loss.is_none() && *announced {
+                copy.withdraw(session).await?;
+            }
+        }
         if loss.is_some() {
             *announced = true;
             ignore_exists(state_loss::announce(session, cluster, self.broker).await)?;

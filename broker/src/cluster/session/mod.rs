@@ -2,6 +2,7 @@
 //! once its previous registration is gone, and starts a new incarnation when the ensemble expires
 //! the session.
 
+mod copy_check;
 mod loss_guard;
 mod registration;
 mod timed;
@@ -17,6 +18,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+pub(crate) use copy_check::{CopyCheck, Starting};
 pub use loss_guard::LossGuard;
 pub use registration::RegisterError;
 pub use timed::Timed;

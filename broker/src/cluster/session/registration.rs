@@ -30,8 +30,8 @@ pub enum RegisterError {
     #[error(
         "the data directory belongs to cluster {folder}, but the coordinator holds cluster \
          {coordinator}: use a data directory and a coordinator of the same cluster. If the \
-         coordinator was emptied and a broker without data founded that cluster, stop that broker \
-         and restore the coordinator's state"
+         coordinator was emptied and a broker without data founded that cluster, stop that broker, \
+         empty the chroot, start the others and run `bellwether cluster rebuild`"
     )]
     OtherCluster { folder: ClusterId, coordinator: ClusterId },
     #[error(
@@ -51,6 +51,12 @@ pub enum RegisterError {
     Refused(String),
     #[error("the coordinator session has expired")]
     SessionOver,
+    #[error(
+        "the coordinator is empty, outdated or replaced: restarting to wait for `bellwether cluster rebuild`"
+    )]
+    Restart,
+    #[error("`bellwether cluster rebuild` ran without this broker: restarting without its logs")]
+    LeftOut,
 }
 
 impl From<ReadError> for RegisterError {
@@ -112,6 +118,13 @@ async fn try_join(
     wanted: Option<ClusterId>,
 ) -> Result<ClusterId, RegisterError> {
     coordinator.sync().await?;
+    if coordinator.read(&paths::outdated()).await?.is_some() {
+        let why = "the coordinator is marked as outdated: run `bellwether cluster rebuild`";
+        // A broker with data must wait in the loss guard, which takes part in the rebuild.
+        return Err(
+            expected.map_or(RegisterError::Refused(why.to_owned()), |_| RegisterError::Restart)
+        );
+    }
     for dir in paths::directories() {
         ignore_exists(coordinator.make_parents(&dir).await)?;
     }
@@ -127,8 +140,8 @@ async fn try_join(
     let waiting = coordinator.children(&paths::all_waiting()).await?;
     if expected.is_some() || !waiting.is_empty() {
         return Err(RegisterError::Refused(
-            "the coordinator holds no cluster although brokers have data of one: restore the \
-             coordinator's state, or run `bellwether cluster accept-empty`"
+            "the coordinator holds no cluster although brokers have data of one: run `bellwether \
+             cluster rebuild`, or give up that data with `bellwether cluster accept-empty`"
                 .to_owned(),
         ));
     }
@@ -280,6 +293,9 @@ async fn cluster_check(
     coordinator: &Arc<dyn Coordinator>,
     dir: ClusterId,
 ) -> Result<Write, RegisterError> {
+    if coordinator.read(&paths::outdated()).await?.is_some() {
+        return Err(RegisterError::Restart);
+    }
     let path = paths::cluster();
     let missing = || RegisterError::Refused("the cluster record is missing".to_owned());
     let document = coordinator.read(&path).await?.ok_or_else(missing)?;

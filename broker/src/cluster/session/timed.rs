@@ -65,6 +65,10 @@ impl Coordinator for Timed<Arc<dyn Coordinator>> {
         self.inner.session()
     }
 
+    fn require(&self, path: Path, version: Version) {
+        self.inner.require(path, version);
+    }
+
     async fn read(&self, path: &Path) -> Result<Option<Document>, ReadError> {
         let began = Instant::now();
         let answer = self.inner.read(path).await;

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bellwether_coordinator::records::{
     BrokerRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_REQUEUE_CAUSES,
-    QueueState,
+    QueueDefinition, QueueState,
 };
 use bellwether_protocol::ids::{BrokerId, QueueId};
 
@@ -51,10 +51,15 @@ impl Feed {
         let mut news = |queue: QueueId, news: QueueUpdate| {
             by_shard.entry(shared.shards.shard_of(queue)).or_default().push(news)
         };
+        let mut unsaved = Vec::new();
         {
             let tree = shared.tree();
             for id in &changes.queues {
                 if let Some(state) = self.state_event(&tree, shared, *id, synced) {
+                    if let Some(documents) = unsaved_documents(&tree, shared, *id) {
+                        unsaved.push(documents);
+                        news(*id, QueueUpdate::DefinitionUnsaved(*id));
+                    }
                     news(*id, state);
                 }
             }
@@ -75,6 +80,11 @@ impl Feed {
                     .send(shard, ShardInput::Queues(std::mem::replace(&mut all, rest)))
                     .await;
             }
+        }
+        // Only now, so that `DefinitionSaved` cannot overtake `DefinitionUnsaved`.
+        if let Some(copy) = &shared.config.copy {
+            unsaved.iter().for_each(|(definition, state)| copy.pin(definition, state));
+            changes.deleted.iter().for_each(|id| copy.forget(*id));
         }
     }
 
@@ -109,6 +119,17 @@ impl Feed {
             shared.shards.send(shard, ShardInput::Brokers(Arc::clone(&live))).await;
         }
     }
+}
+
+/// The documents of a local queue that the metadata copy does not have yet.
+fn unsaved_documents(
+    tree: &Tree,
+    shared: &Shared,
+    id: QueueId,
+) -> Option<(Arc<QueueDefinition>, QueueState)> {
+    let (entry, copy) = (tree.queues.get(&id)?, shared.config.copy.as_ref()?);
+    let (definition, (state, _)) = (entry.as_declared.as_ref()?, entry.state.as_ref()?);
+    copy.needs_pin(id).then(|| (Arc::clone(definition), state.clone()))
 }
 
 /// Whether the broker is in the queue's replica set or ISR.

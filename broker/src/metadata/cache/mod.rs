@@ -37,6 +37,7 @@ use self::own_deletes::OwnDeletes;
 use self::tree::Tree;
 use crate::auth::{Users, VerifiedPassword};
 use crate::config::BrokerConfig;
+use crate::metadata::copy::MetadataCopy;
 use crate::metadata::session::IncarnationSession;
 use crate::publish::{PeerPort, ShardPort};
 
@@ -54,6 +55,8 @@ pub struct CatalogConfig {
     /// Queues with a log in this broker's journal, so that one missing from the coordinator is
     /// detected.
     pub local_queues: Vec<QueueId>,
+    /// Where a new replica's definition is saved before its first confirm.
+    pub copy: Option<Arc<MetadataCopy>>,
 }
 
 /// Read-only handle to the metadata cache. Clones share the cache.

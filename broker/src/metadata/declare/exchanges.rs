@@ -158,7 +158,7 @@ impl Declarations {
         for _ in 0..RACES_MAX {
             let path = paths::cluster();
             let Some(document) = self.read_document(&path, deadline).await? else {
-                let text = "the coordinator has no cluster record; it may have been restored empty. Restart the brokers and follow the advice in their logs";
+                let text = "the coordinator has no cluster record; it may have been restored empty. Restart the brokers and run `bellwether cluster rebuild`";
                 return Err(ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text));
             };
             let read = |document: &Document| ClusterRecord::parse(&document.bytes);

@@ -3,6 +3,7 @@
 
 mod auto_delete;
 mod backpressure;
+mod backups;
 mod clocks;
 mod coalescing;
 mod compaction;
@@ -31,6 +32,7 @@ mod schedules;
 mod snapshots;
 mod streaming;
 mod takeover;
+mod unsaved_definition;
 mod waves;
 
 use std::sync::Mutex;

@@ -121,6 +121,15 @@ pub async fn session(args: &UserArgs) -> Result<Option<Arc<dyn Coordinator>>, Fa
         ConnectError::NoChroot(_) => Failure::NotDone(no_cluster_message(ensemble, &error)),
         ConnectError::AuthFailed(_) | ConnectError::Invalid(_) => Failure::not_done(error),
     })?;
+    let mark =
+        with_timeout(args, session.read(&paths::outdated())).await.map_err(Failure::NotDone)?;
+    if mark.map_err(Failure::not_done)?.is_some() {
+        close(&session).await;
+        return Err(Failure::NotDone(format!(
+            "{ensemble} is marked as outdated: name the ensemble that the cluster has moved to, or \
+             run `bellwether cluster rebuild` first"
+        )));
+    }
     let cluster =
         with_timeout(args, session.read(&paths::cluster())).await.map_err(Failure::NotDone)?;
     if cluster.map_err(Failure::not_done)?.is_none() && !args.found {
@@ -147,7 +156,8 @@ fn no_cluster_message(ensemble: &str, why: &dyn std::fmt::Display) -> String {
     };
     format!(
         "no cluster was found {place} Nothing was written. To create the first user before the \
-         brokers have started, pass --found"
+         brokers have started, pass --found. If ZooKeeper has lost its data, run `bellwether \
+         cluster rebuild`"
     )
 }
 

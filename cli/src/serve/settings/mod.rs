@@ -76,6 +76,13 @@ pub struct Settings {
         default_value = "digest"
     )]
     pub zookeeper_auth_scheme: coordination::AuthScheme,
+    /// Secret that encrypts the password verifiers in this broker's copy of the metadata [default:
+    /// the user:password of --zookeeper-auth]
+    ///
+    /// Without either, the copy holds no verifiers, and `cluster rebuild` restores users without
+    /// their passwords. Keep the secret off the data disk, and pass it in the environment.
+    #[arg(long, value_name = "SECRET", env = "BELLWETHER_METADATA_SECRET", hide_env_values = true)]
+    pub metadata_secret: Option<Secret>,
     /// Number of shards, the tasks that queues are distributed over [default: the number of CPU
     /// cores, up to 8]
     ///

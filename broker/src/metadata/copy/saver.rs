@@ -1,0 +1,47 @@
+//! Saves the metadata copy in the background, and releases the replicas that wait for it.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tracing::{error, info};
+
+use super::MetadataCopy;
+use crate::publish::ShardPort;
+use crate::shard::input::{QueueUpdate, ShardInput};
+use crate::telemetry::log_rate_limit::LogRateLimiter;
+
+/// How long own writes gather for one sync, unless a new replica waits.
+const SAVE_DELAY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Runs until it is dropped.
+pub(crate) async fn run(copy: Arc<MetadataCopy>, shards: Arc<dyn ShardPort>) {
+    let (mut failures, mut has_failed) = (LogRateLimiter::default(), false);
+    loop {
+        let gathered = async {
+            if !has_failed {
+                copy.changed.notified().await;
+            }
+            tokio::time::sleep(if has_failed { RETRY_DELAY } else { SAVE_DELAY }).await;
+        };
+        tokio::select! {
+            () = gathered => {}
+            () = copy.pinned.notified() => {}
+        }
+        let held = std::mem::take(&mut copy.state().held);
+        let saved = copy.save().await;
+        match &saved {
+            Err(error) if failures.record(Instant::now()).is_some() => {
+                error!(%error, "the metadata copy cannot be saved: until it can, `bellwether cluster rebuild` depends on the other brokers' copies. Check the disk");
+            }
+            Ok(()) if has_failed => info!("the metadata copy is saved again"),
+            Ok(()) | Err(_) => {}
+        }
+        has_failed = saved.is_err();
+        // Even after a failure: a leader on a full disk must commit before it can hand over (G18).
+        for id in held {
+            let update = ShardInput::Queues(vec![QueueUpdate::DefinitionSaved(id)]);
+            shards.send(shards.shard_of(id), update).await;
+        }
+    }
+}

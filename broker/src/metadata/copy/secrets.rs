@@ -1,0 +1,76 @@
+//! Encryption of the copy's secrets: the users' password verifiers and the seed of the decoy salts.
+//!
+//! ```text
+//! | nonce: 12 | the document, under ChaCha20-Poly1305 with its path as associated data | tag: 16 |
+//! ```
+
+use std::num::NonZeroU32;
+
+use bellwether_coordinator::coordinator::Path;
+use bellwether_coordinator::paths;
+use bellwether_coordinator::rebuild::copy::Value;
+use bellwether_coordinator::users::UserRecord;
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::pbkdf2;
+use zeroize::Zeroizing;
+
+/// The secret may be a password, so a guess must cost as much as one against a verifier.
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
+
+pub(super) struct Secrets {
+    key: Option<LessSafeKey>,
+}
+
+impl Secrets {
+    pub fn new(secret: Option<&str>, salt: &[u8]) -> Secrets {
+        let derive = |secret: &str| {
+            let mut key = Zeroizing::new([0; 32]);
+            pbkdf2::derive(
+                pbkdf2::PBKDF2_HMAC_SHA256,
+                ITERATIONS,
+                salt,
+                secret.as_bytes(),
+                &mut *key,
+            );
+            LessSafeKey::new(
+                UnboundKey::new(&CHACHA20_POLY1305, &*key).expect("a key has 32 bytes"),
+            )
+        };
+        Secrets { key: secret.map(derive) }
+    }
+
+    /// The form in which a document may be stored.
+    pub fn encrypt(&self, path: &Path, bytes: &[u8]) -> Value {
+        if *path != paths::login() && !path.is_within(&paths::users()) {
+            return Value::Plain(bytes.to_vec());
+        }
+        let redacted = UserRecord::parse(bytes).ok().map(|user| {
+            // A field of a later version may be a secret too.
+            let (secret, unknown) = Default::default();
+            UserRecord { secret, unknown, ..user }.to_bytes().to_vec()
+        });
+        if redacted.as_deref() == Some(bytes) {
+            return Value::Plain(bytes.to_vec());
+        }
+        let sealed = self.key.as_ref().map(|key| {
+            let (nonce, mut sealed) = (rand::random::<[u8; NONCE_LEN]>(), bytes.to_vec());
+            let unique = Nonce::assume_unique_for_key(nonce);
+            key.seal_in_place_append_tag(unique, Aad::from(&path.0), &mut sealed)
+                .expect("a document is far below the cipher's size limit");
+            [&nonce[..], &sealed].concat()
+        });
+        Value::Secret { redacted, sealed }
+    }
+
+    /// Leaves `value` as it is unless it was encrypted with this key.
+    pub fn decrypt(&self, path: &str, value: &mut Value) {
+        let (Some(key), Value::Secret { sealed: Some(sealed), .. }) = (&self.key, &*value) else {
+            return;
+        };
+        let Some((nonce, sealed)) = sealed.split_first_chunk() else { return };
+        let (nonce, mut sealed) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+        if let Ok(plain) = key.open_in_place(nonce, Aad::from(path), &mut sealed) {
+            *value = Value::Plain(plain.to_vec());
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Tests of the metadata copy on a disk that crashes, fills up and corrupts data.
+
+use std::io::IoSlice;
+use std::time::Duration;
+
+use bellwether_coordinator::coordinator::{Connector, Write};
+use bellwether_coordinator::embedded::{Embedded, EmbeddedConfig};
+use bellwether_coordinator::records::{ClusterRecord, FORMAT};
+use bellwether_coordinator::users::UserRecord;
+use bellwether_journal::disk::crash::CrashDisk;
+use bellwether_protocol::ids::{BrokerId, ClusterId, StoreId};
+use uuid::Uuid;
+
+use super::*;
+
+const ME: Member = Member { broker: BrokerId(1), store: StoreId(Uuid::nil()) };
+const SECRET: Option<&str> = Some("brokers:password");
+const USER: &str = r#"{"mechanism":"SCRAM-SHA-256","salt":"MDEyMzQ1Njc4OWFiY2RlZg==","iterations":4096,"stored_key":"AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=","server_key":"AQIDBAUGBwgJCgsMDQ4PEBESExQVFhcYGRobHB0eHyA=","tags":["monitoring"]}"#;
+
+fn open_file(disk: &CrashDisk) -> CopyFile {
+    CopyFile::open(Arc::new(disk.clone()), false).unwrap()
+}
+
+fn open(disk: &CrashDisk, secret: Option<&str>) -> Arc<MetadataCopy> {
+    Arc::new(MetadataCopy::open(Arc::new(disk.clone()), ME, secret, false).unwrap())
+}
+
+fn disk_with(bytes: &[u8]) -> CrashDisk {
+    let disk = CrashDisk::default();
+    disk.create(FILE_NAMES[1]).unwrap().write_at(&[IoSlice::new(bytes)], 0).unwrap();
+    disk
+}
+
+/// Every third read is a full one, which starts the other file.
+fn read(number: i32, bytes: usize) -> Vec<Change> {
+    let edits = vec![("/config".to_owned(), Some(Value::Plain(vec![number as u8; bytes])))];
+    let revision = Revision { generation: 1, number: Counter(number) };
+    vec![Change::Read { revision, is_full: number % 3 == 0, edits }]
+}
+
+fn saved(disk: &CrashDisk) -> i32 {
+    open_file(disk).copy().revision.map_or(0, |revision| revision.number.0)
+}
+
+#[test]
+fn power_loss_keeps_every_change_that_was_saved() {
+    for call in 1..30 {
+        let disk = CrashDisk::crashing_in_call(call);
+        let mut file = open_file(&disk);
+        let last = (1..).take_while(|it| file.save(read(*it, 5_000)).is_ok()).last().unwrap_or(0);
+        for seed in 0..4 {
+            let found = saved(&disk.image(seed));
+            assert!(found == last || found == last + 1, "call {call}: {found} after {last}");
+        }
+    }
+}
+
+#[test]
+fn full_disk_matters_only_once_the_tree_outgrows_the_files() {
+    let disk = CrashDisk::default();
+    let mut file = open_file(&disk);
+    file.save(read(1, 10)).unwrap();
+    disk.set_capacity(Some(disk.used()));
+    (2..6).for_each(|number| file.save(read(number, 600_000)).unwrap());
+    assert!(file.save(read(7, 2_000_000)).is_err());
+    assert_eq!(saved(&disk), 5);
+    disk.set_capacity(None);
+    file.save(Vec::new()).unwrap();
+    assert_eq!(saved(&disk.image(0)), 7);
+}
+
+#[test]
+fn corruption_gives_an_older_copy_and_a_failed_sync_is_not_retried() {
+    let disk = CrashDisk::default();
+    let mut file = open_file(&disk);
+    (1..=4).for_each(|number| file.save(read(number, 1_000)).unwrap());
+    for (byte, left) in [(1_500, 3), (500, 2)] {
+        disk.flip_bit(FILE_NAMES[0], byte * 8);
+        assert_eq!(saved(&disk), left);
+    }
+    disk.fail_next_sync();
+    assert!(file.save(read(5, 1)).is_err());
+    let syncs = disk.syncs();
+    assert!(file.save(read(6, 1)).is_err() && disk.syncs() == syncs);
+}
+
+#[tokio::test]
+async fn copy_of_format_1_opens_and_gives_its_verifiers_only_to_the_right_key() {
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/metadata-copy-format-1");
+    let disk = disk_with(&std::fs::read(fixture).unwrap());
+    let copy = open(&disk, SECRET).decrypted().await;
+    assert_eq!(
+        (copy.position.unwrap().stamp, copy.writes.len(), copy.pinned.len()),
+        (Counter(6), 1, 1)
+    );
+    assert_eq!(copy.documents["/users/shop"], Value::Plain(USER.into()));
+    for other in [None, Some("another")] {
+        let copy = open(&disk, other).decrypted().await;
+        assert!(matches!(copy.documents["/users/shop"], Value::Secret { sealed: Some(_), .. }));
+    }
+    assert!(CopyFile::open(Arc::new(disk_with(&file::frame(0, &[2]))), false).is_err());
+}
+
+#[test]
+fn without_a_key_a_user_is_stored_without_its_verifier() {
+    let stored = Secrets::new(None, &[]).encrypt(&paths::users().child("shop"), USER.as_bytes());
+    let Value::Secret { redacted: Some(user), sealed: None } = stored else { panic!("{stored:?}") };
+    let expected = UserRecord { tags: vec!["monitoring".to_owned()], ..UserRecord::default() };
+    assert_eq!(UserRecord::parse(&user), Ok(expected));
+}
+
+#[tokio::test(start_paused = true)]
+async fn copy_starts_with_the_finalized_upgrade_and_then_follows_every_write() {
+    let (embedded, disk) =
+        (Embedded::start(EmbeddedConfig::default()).unwrap(), CrashDisk::default());
+    let (copy, inner) = (open(&disk, None), embedded.connector(Duration::from_secs(10)));
+    let other = inner.connect().await.unwrap();
+    let inner: Arc<dyn Connector> = Arc::new(inner);
+    let own = Counted { inner, copy: Arc::clone(&copy) }.connect().await.unwrap();
+    let record = |format| {
+        ClusterRecord { cluster: ClusterId(Uuid::nil()), format, unknown: Default::default() }
+            .to_bytes()
+    };
+    let create = |path, bytes| vec![Write::Create { path, bytes, ephemeral: false }];
+    own.write(create(paths::cluster(), record(FORMAT - 1))).await.unwrap();
+    let mut following = std::pin::pin!(reader::follow(&copy, &own));
+    let mut a_second_later = async || {
+        assert!(tokio::time::timeout(Duration::from_secs(1), &mut following).await.is_err());
+        open_file(&disk.image(0)).copy().clone()
+    };
+    assert_eq!((a_second_later().await.position, disk.used()), (None, 0));
+
+    let finalize =
+        Write::Set { path: paths::cluster(), bytes: record(FORMAT), version: Version(0) };
+    other.write(vec![finalize]).await.unwrap();
+    assert!(a_second_later().await.get("/cluster").is_some());
+    other.write(create(paths::settings(), "{}".into())).await.unwrap();
+    let followed = a_second_later().await;
+    assert!(followed.get("/config").is_some());
+    assert_eq!(a_second_later().await, followed, "an idle tree causes no round");
+
+    let delete = Write::Delete { path: paths::settings(), version: None };
+    assert_eq!(own.write(vec![delete]).await, Ok(vec![None]));
+    copy.save().await.unwrap();
+    assert_eq!(open_file(&disk.image(0)).copy().writes[0].1, [("/config".to_owned(), None)]);
+}

@@ -1,0 +1,88 @@
+//! The first contact with the coordinator, between the journal's recovery and the shards' start.
+//! This is where a broker waits for a rebuild, and where it applies the outcome to its logs.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bellwether_coordinator::coordinator::{Connector, Coordinator};
+use bellwether_coordinator::rebuild::report::LogReport;
+use bellwether_journal::{Journal, LogCondition, RecoveredLog};
+use bellwether_log::EpochHistory;
+use bellwether_protocol::ids::{ClusterId, Member};
+use bellwether_queue::Queue;
+use tokio::sync::watch;
+use tracing::warn;
+use zeroize::Zeroizing;
+
+use super::BrokerError;
+use crate::cluster::session::{
+    CopyCheck, LossGuard, RegisterError, SessionError, Starting, connect_and_join,
+};
+use crate::config::BrokerConfig;
+use crate::metadata::copy::{FILE_NAMES, MetadataCopy};
+use crate::telemetry::health::Health;
+
+const BEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) async fn open_copy(
+    journal: &Journal,
+    secret: Option<String>,
+) -> Result<Arc<MetadataCopy>, BrokerError> {
+    let (dir, secret) = (journal.data_dir(), Zeroizing::new(secret));
+    let me = Member { broker: dir.broker(), store: dir.id() };
+    let open =
+        move || MetadataCopy::open(dir.disk(), me, secret.as_deref(), dir.cluster().is_none());
+    let opened = tokio::task::spawn_blocking(open).await;
+    Ok(Arc::new(opened.map_err(|error| BrokerError::Defect(error.to_string()))??))
+}
+
+/// Opens the first session once the coordinator holds this broker's cluster. Marks the logs that a
+/// rebuild has superseded as unusable.
+pub(super) async fn join(
+    config: &BrokerConfig,
+    connector: &Arc<dyn Connector>,
+    (journal, recovered): (&Journal, &mut [RecoveredLog]),
+    copy: Arc<MetadataCopy>,
+    health: Arc<Health>,
+) -> Result<(Arc<dyn Coordinator>, ClusterId), BrokerError> {
+    let queues = Vec::from_iter(recovered.iter().map(|log| log.queue));
+    let logs = Vec::from_iter(recovered.iter().map(|log| (log.clone(), journal.epochs(log.queue))));
+    let logs =
+        move || logs.iter().map(|(log, epochs)| (log.queue.0, report(log, epochs))).collect();
+    let superseded = Arc::new(OnceLock::new());
+    let starting = Some(Starting { logs: Box::new(logs), superseded: Arc::clone(&superseded) });
+    let guard = LossGuard::new(config.id, health, move || queues.clone())
+        .with_copy(CopyCheck { copy, starting });
+    let dir = journal.data_dir();
+    let joined = connect_and_join(connector, &guard, dir.cluster(), config.cluster).await;
+    if let Err(SessionError::Register(RegisterError::LeftOut)) = joined {
+        let aside = dir.set_aside(&FILE_NAMES)?;
+        warn!(directory = %aside.display(), "`bellwether cluster rebuild` ran without this broker: its logs were set aside, and it starts again as with a new disk. Delete that directory once you no longer need them");
+    }
+    for log in recovered {
+        if superseded.get().is_some_and(|all| all.contains(&(log.queue.0, log.store.0))) {
+            let what = "it may hold an epoch that was elected in an outdated coordinator";
+            log.condition = LogCondition::Corrupt(what.to_owned());
+        }
+    }
+    Ok(joined?)
+}
+
+/// Keeps a service manager's watchdog from killing a broker that restarted itself in order to wait.
+pub(super) async fn keep_beating(beats: &watch::Sender<u64>) -> std::convert::Infallible {
+    loop {
+        tokio::time::sleep(BEAT_INTERVAL).await;
+        beats.send_modify(|beats| *beats += 1);
+    }
+}
+
+fn report(log: &RecoveredLog, epochs: &EpochHistory) -> LogReport {
+    let is_unreadable =
+        log.checkpoint.as_ref().is_some_and(|it| Queue::restore(&it.state).is_err());
+    LogReport {
+        store: log.store.0,
+        epochs: epochs.starts().iter().map(|(epoch, start)| (epoch.0, start.0)).collect(),
+        end: log.end.0,
+        is_corrupt: is_unreadable || log.condition != LogCondition::Ok,
+    }
+}

@@ -1,0 +1,173 @@
+//! A waiting broker's report, and its way to the operator's command. It travels through the
+//! coordinator as ephemeral documents, so the coordinator's login and TLS protect it.
+//!
+//! ```text
+//! /rebuild                                   exists once a command has asked for reports
+//! /rebuild/<id>.<session>.<n>                part n of: | format: u8 | postcard |
+//! /rebuild/<id>.<session>.complete           all parts are there
+//! /rebuild/<id>.<session>.fenced-<number>    the broker is durably fenced below that generation
+//! ```
+
+use std::collections::BTreeMap;
+
+use bellwether_protocol::ids::BrokerId;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::RebuildError;
+use super::copy::{COPY_FORMAT, TreeCopy};
+use crate::coordinator::{Conflict, Coordinator, Path, Write, WriteError};
+use crate::paths;
+use crate::records::RecordError;
+use crate::state_loss::tolerate;
+
+const PART_BYTES: usize = 512 * 1024;
+/// A report may take 2 GiB, over ten times as much as 100,000 queues need.
+const PARTS_MAX: usize = 4_096;
+const COMPLETE: &str = "complete";
+
+/// What one broker has on its disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    pub broker: u32,
+    pub store: Uuid,
+    /// The copy, with the secrets that the broker can decrypt as plain documents.
+    pub copy: TreeCopy,
+    /// The logs by queue id.
+    pub logs: BTreeMap<Uuid, LogReport>,
+}
+
+/// One replica's log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogReport {
+    pub store: Uuid,
+    /// Each epoch with its first offset, ascending.
+    pub epochs: Vec<(u64, u64)>,
+    pub end: u64,
+    pub is_corrupt: bool,
+}
+
+impl Report {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(self, vec![COPY_FORMAT]).expect("maps, lists and numbers always encode")
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Report, RecordError> {
+        let unreadable = |reason| RecordError { what: "broker's report", reason };
+        match bytes {
+            [COPY_FORMAT, rest @ ..] => {
+                postcard::from_bytes(rest).map_err(|error| unreadable(error.to_string()))
+            }
+            _ => Err(unreadable("use the same version as the brokers".to_owned())),
+        }
+    }
+
+    pub(super) fn followed_outdated(&self) -> bool {
+        self.copy.position.is_some_and(|position| position.followed_outdated)
+    }
+}
+
+/// The documents of one session of one broker. A broker's logs do not change while they exist.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Upload {
+    pub broker: BrokerId,
+    session: i64,
+}
+
+impl Upload {
+    #[must_use]
+    pub fn of(session: &dyn Coordinator, broker: BrokerId) -> Upload {
+        Upload { broker, session: session.session().id }
+    }
+
+    /// Uploads the report, if a command has asked for it and it is not there yet.
+    ///
+    /// # Errors
+    /// The coordinator did not answer, or refused a write.
+    pub async fn answer(
+        self,
+        session: &dyn Coordinator,
+        report: impl Future<Output = Report>,
+    ) -> Result<(), RebuildError> {
+        let found = session.read_many(&[paths::rebuild(), self.path(COMPLETE)]).await?;
+        if !matches!(found[..], [Some(_), None]) {
+            return Ok(());
+        }
+        self.remove_documents(session).await?;
+        for (number, part) in report.await.encode().chunks(PART_BYTES).enumerate() {
+            create(session, self.path(number), Bytes::copy_from_slice(part)).await?;
+        }
+        Ok(create(session, self.path(COMPLETE), Bytes::new()).await?)
+    }
+
+    /// Reports that the broker has durably stored the fence.
+    ///
+    /// # Errors
+    /// The coordinator did not answer, or refused the write.
+    pub async fn confirm_fence(
+        self,
+        session: &dyn Coordinator,
+        generation: u64,
+    ) -> Result<(), RebuildError> {
+        if session.read(&self.fence(generation)).await?.is_none() {
+            create(session, self.fence(generation), Bytes::new()).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes the broker's documents. The last broker also removes the request.
+    ///
+    /// # Errors
+    /// The coordinator did not answer, or refused a write.
+    pub async fn withdraw(self, session: &dyn Coordinator) -> Result<(), RebuildError> {
+        self.remove_documents(session).await?;
+        match session.write(vec![Write::Delete { path: paths::rebuild(), version: None }]).await {
+            Err(WriteError::Refused { conflict: Conflict::HasChildren, .. }) => Ok(()),
+            outcome => Ok(tolerate(Conflict::Missing, outcome)?),
+        }
+    }
+
+    /// The complete upload of `broker` among these children of `/rebuild`.
+    pub(super) fn find(names: &[String], broker: BrokerId) -> Option<Upload> {
+        let (prefix, suffix) = (format!("{broker}."), format!(".{COMPLETE}"));
+        let session =
+            |name: &String| name.strip_prefix(&prefix)?.strip_suffix(&suffix)?.parse().ok();
+        names.iter().find_map(session).map(|session| Upload { broker, session })
+    }
+
+    pub(super) async fn download(self, session: &dyn Coordinator) -> Result<Report, RebuildError> {
+        let mut bytes = Vec::new();
+        for number in 0..PARTS_MAX {
+            let Some(part) = session.read(&self.path(number)).await? else { break };
+            bytes.extend_from_slice(&part.bytes);
+        }
+        session.read(&self.path(COMPLETE)).await?.ok_or(RebuildError::Silent(self.broker))?;
+        Ok(Report::decode(&bytes)?)
+    }
+
+    pub(super) fn fence(self, generation: u64) -> Path {
+        self.path(format_args!("fenced-{generation}"))
+    }
+
+    fn path(self, suffix: impl std::fmt::Display) -> Path {
+        paths::rebuild().child(&format!("{}.{}.{suffix}", self.broker, self.session))
+    }
+
+    /// Includes the documents of the broker's earlier sessions.
+    async fn remove_documents(self, session: &dyn Coordinator) -> Result<(), RebuildError> {
+        let prefix = format!("{}.", self.broker);
+        let mut names = session.children(&paths::rebuild()).await?;
+        names.retain(|name| name.starts_with(&prefix));
+        names.sort_by_key(|name| !name.ends_with(COMPLETE));
+        for name in names {
+            let delete = Write::Delete { path: paths::rebuild().child(&name), version: None };
+            tolerate(Conflict::Missing, session.write(vec![delete]).await)?;
+        }
+        Ok(())
+    }
+}
+
+async fn create(session: &dyn Coordinator, path: Path, bytes: Bytes) -> Result<(), WriteError> {
+    session.write(vec![Write::Create { path, bytes, ephemeral: true }]).await.map(drop)
+}

@@ -1,0 +1,158 @@
+//! The histories in which a plan could lose a message (G1) or bring back a deleted one (G8).
+
+use super::*;
+use crate::rebuild::plan::{Plan, Risk};
+use crate::records::BindingsRecord;
+
+fn plan(reports: &[Report]) -> Plan {
+    Plan::new(reports, 0, 0).unwrap()
+}
+
+fn new_state(plan: &Plan) -> QueueState {
+    QueueState::parse(&plan.documents[&paths::queue_state(QUEUE)]).unwrap()
+}
+
+fn log(report: &mut Report) -> &mut LogReport {
+    report.logs.get_mut(&QUEUE.0).unwrap()
+}
+
+/// Broker 3 left the ISR, and then won epochs 2 and 3 in an outdated tree.
+fn forked(end: u64) -> [Report; 3] {
+    let real = |id| report(id, 5, &state(&[1, 2], &[1, 2]), &[(1, 0), (2, 10)], 20);
+    let mut stale = report(3, 99, &state(&[1, 3, 3], &[2, 3]), &[(1, 0), (2, 4), (3, 5)], end);
+    stale.copy.position.as_mut().unwrap().followed_outdated = true;
+    [real(1), real(2), stale]
+}
+
+#[test]
+fn last_epoch_and_log_end_choose_the_leader_whatever_the_copied_isr_says() {
+    let copied = state(&[1], &[1, 2]);
+    let plan = plan(&[
+        report(1, 9, &copied, &[(1, 0)], 50),
+        report(2, 1, &copied, &[(1, 0), (4, 10)], 11),
+        report(3, 1, &copied, &[(1, 0), (4, 10)], 12),
+    ]);
+    let state = new_state(&plan);
+    assert_eq!((state.isr, state.leader, state.min_isr), (vec![member(3)], None, 2));
+    assert!(state.epoch > Epoch(4) && !plan.needs_force());
+}
+
+#[test]
+fn epochs_of_an_outdated_tree_neither_win_nor_stay_in_use() {
+    let planned = plan(&forked(6));
+    assert_eq!(new_state(&planned).isr, [1, 2].map(member));
+    assert!(planned.source != BrokerId(3) && !planned.needs_force());
+    let page = paths::all_superseded().child("0");
+    assert_eq!(planned.documents[&page], to_json(&[(QUEUE.0, member(3).store.0)]));
+    assert_eq!(plan(&forked(7)).queues[0].risk, Some(Risk::Forked));
+
+    // ZooKeeper is lost again before broker 3 has replaced its log.
+    let mut again = healthy();
+    again[2].logs = forked(6)[2].logs.clone();
+    copy::edit(&mut again[2].copy.documents, vec![set(page.clone(), &planned.documents[&page])]);
+    assert_eq!(new_state(&plan(&again)).isr, [1, 2].map(member));
+}
+
+#[test]
+fn broker_that_used_an_outdated_tree_still_wins_with_the_longest_real_log() {
+    let real = |id| report(id, 5, &state(&[1], &[3]), &[(1, 0)], 2);
+    assert_eq!(new_state(&plan(&[real(1), real(2), forked(9)[2].clone()])).isr, [member(3)]);
+}
+
+#[test]
+fn writes_after_the_newest_copy_apply_in_order_and_older_copies_add_nothing() {
+    let (mut reports, user) = (healthy(), |name| paths::users().child(name));
+    copy::edit(&mut reports[0].copy.documents, vec![set(user("old"), "{}")]);
+    reports[0].copy.apply(Change::Written(revision(2), vec![set(user("old"), "{}")]));
+    reports[0].copy.apply(Change::Written(revision(5), vec![(user("brief").0, None)]));
+    let added = vec![set(user("brief"), "{}"), set(user("new"), "{}")];
+    reports[1].copy.apply(Change::Written(revision(4), added));
+    let users = plan(&reports).documents.into_keys().filter(|it| it.is_within(&paths::users()));
+    assert_eq!(Vec::from_iter(users), [user("new")]);
+}
+
+#[test]
+fn log_brings_its_queue_back_unless_it_has_a_tombstone_or_its_store_was_given_up() {
+    let mut reports = healthy();
+    reports[2].copy.documents.retain(|path, _| !path.starts_with("/queues"));
+    assert_eq!(plan(&reports).queues.len(), 1);
+
+    let mut deleted = reports.clone();
+    let tombstone = format!(r#"{{"queue":"{QUEUE}","virtual_host":"/","name":"orders"}}"#);
+    copy::edit(&mut deleted[2].copy.documents, vec![set(paths::deleted(QUEUE), tombstone)]);
+    assert_eq!(plan(&deleted).queues, []);
+    assert!(plan(&deleted).documents.contains_key(&paths::deleted(QUEUE)));
+
+    reports[0].logs.clear();
+    reports[2].copy.documents.remove(&paths::store(BrokerId(2)).0);
+    assert_eq!(plan(&reports).queues, []);
+}
+
+#[test]
+fn redeclared_queue_takes_the_name() {
+    let (mut reports, id) = (healthy(), QueueId(Uuid::from_u128(199)));
+    let new_log = log(&mut reports[0]).clone();
+    reports.iter_mut().for_each(|report| report.logs.clear());
+    reports[0].logs.insert(id.0, new_log);
+    let documents = queue(id, "orders", &state(&[1], &[1]));
+    let documents = documents.into_iter().map(|(path, value)| (path, value.unwrap()));
+    reports[0].copy.apply(Change::Pinned(None, documents.collect()));
+    let plan = plan(&reports);
+    assert_eq!([id, QUEUE].map(|it| plan.documents.contains_key(&paths::queue(it))), [true, false]);
+}
+
+#[test]
+fn missing_or_replaced_disks_need_force_and_taint_only_queues_without_an_in_sync_replica() {
+    let mut reports = healthy();
+    reports[1].store = Uuid::from_u128(77);
+    let planned = plan(&reports[..2]);
+    assert_eq!(planned.missing, [2, 3].map(BrokerId));
+    assert!(planned.needs_force() && planned.queues[0].risk.is_none());
+
+    let planned = plan(&[report(1, 1, &state(&[2], &[2, 3]), &[(1, 0)], 5)]);
+    assert_eq!(planned.queues[0].risk, Some(Risk::NoInSyncReplica));
+    assert!(new_state(&planned).history.unclean_election.is_some());
+}
+
+#[test]
+fn corrupt_log_never_wins_and_is_not_replaced_by_an_empty_one() {
+    let mut reports = healthy();
+    (log(&mut reports[0]).is_corrupt, log(&mut reports[0]).end) = (true, 99);
+    assert_eq!(new_state(&plan(&reports)).isr, [2, 3].map(member));
+    reports[1..].iter_mut().for_each(|report| report.logs.clear());
+    assert_eq!(new_state(&plan(&reports)).isr, [member(1)]);
+}
+
+#[test]
+fn store_that_missed_a_rebuild_takes_no_part_in_the_next() {
+    let mut reports = healthy();
+    log(&mut reports[2]).epochs.push((9, 5));
+    let newer = &mut reports[0].copy;
+    newer.position = Some(Position { generation: 2, fenced_below: 2, ..Position::default() });
+    newer.revision = Some(Revision { generation: 2, ..revision(0) });
+    newer.documents.remove(&paths::store(BrokerId(3)).0);
+    let plan = plan(&reports);
+    assert_eq!((new_state(&plan).isr, plan.generation.number), ([1, 2].map(member).into(), 3));
+}
+
+#[test]
+fn page_table_names_the_versions_of_the_new_pages() {
+    let mut reports = healthy();
+    let first = r#"{"bindings":[],"pages":{"open":2,"versions":[70,0]}}"#;
+    copy::edit(&mut reports[2].copy.documents, vec![set(paths::bindings(QUEUE), first)]);
+    let documents = plan(&reports).documents;
+    let table = BindingsRecord::parse(&documents[&paths::bindings(QUEUE)]).unwrap().pages.unwrap();
+    assert_eq!(table.versions, [0, 0]);
+    assert!(documents.contains_key(&paths::bindings_page(QUEUE, 2)));
+}
+
+#[test]
+fn only_passwords_under_another_key_need_force() {
+    for sealed in [None, Some(vec![1])] {
+        let (mut reports, is_sealed) = (healthy(), sealed.is_some());
+        let secret = Value::Secret { redacted: Some(b"{}".to_vec()), sealed };
+        reports[2].copy.documents.insert("/users/shop".to_owned(), secret);
+        let plan = plan(&reports);
+        assert_eq!((plan.without_password.len(), plan.needs_force()), (1, is_sealed));
+    }
+}
