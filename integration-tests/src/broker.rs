@@ -213,6 +213,11 @@ impl Broker {
         self.data = data.to_owned();
     }
 
+    /// Sets the ensemble and chroot for the next start.
+    pub fn use_zookeeper(&mut self, zookeeper: &str) {
+        zookeeper.clone_into(&mut self.zookeeper);
+    }
+
     /// Starts the process on its data directory.
     pub fn start(&mut self) -> Result<()> {
         ensure!(self.process.is_none(), "broker {} is running", self.id);
@@ -313,6 +318,17 @@ impl Broker {
             }
             Err(error) => Err(error.context(tail(&self.log))),
         }
+    }
+
+    /// Waits until `/readyz` asks for a rebuild of ZooKeeper.
+    pub async fn awaits_rebuild(&self) -> Result<()> {
+        let name = format!("broker {} to wait for a rebuild", self.id);
+        let waits = eventually(&name, READY_WITHIN, async || {
+            let (status, why) = http::get(&self.admin.address(), "/readyz").await?;
+            ensure!(status == 503 && why.contains("cluster rebuild"), "{status} {why}");
+            Ok(())
+        });
+        waits.await.with_context(|| self.tail())
     }
 
     /// SIGKILL. With the power-loss shim, unsynced data is lost.

@@ -233,6 +233,9 @@ impl Ensemble {
     pub fn save(&self, name: &str) -> Result<()> {
         for server in &self.servers {
             ensure!(server.process().is_none(), "a server is running");
+            if server.folder.join(name).exists() {
+                std::fs::remove_dir_all(server.folder.join(name))?;
+            }
             copy_folder(&server.folder.join("data"), &server.folder.join(name))?;
         }
         Ok(())

@@ -23,6 +23,11 @@ pub enum FaultKind {
     ZkKill,
     /// The whole ensemble is killed and started again.
     ZkAll,
+    /// The ensemble loses its data under the running brokers, and is rebuilt.
+    ZkWipe,
+    /// The ensemble is restored from a copy whose ISRs name a broker that has since fallen behind,
+    /// and is rebuilt.
+    ZkRollback,
     /// All brokers are killed and started again, one after the other.
     RestartAll,
     /// Brokers are stopped gracefully and restarted in turn, each once the previous one is ready,
@@ -73,12 +78,14 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// Every kind there is.
-    pub const ALL: [FaultKind; 26] = [
+    pub const ALL: [FaultKind; 28] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Term,
         FaultKind::ZkKill,
         FaultKind::ZkAll,
+        FaultKind::ZkWipe,
+        FaultKind::ZkRollback,
         FaultKind::RestartAll,
         FaultKind::RollingRestart,
         FaultKind::PowerLoss,
@@ -111,6 +118,8 @@ impl FaultKind {
             FaultKind::Term => "term",
             FaultKind::ZkKill => "zk-kill",
             FaultKind::ZkAll => "zk-all",
+            FaultKind::ZkWipe => "zk-wipe",
+            FaultKind::ZkRollback => "zk-rollback",
             FaultKind::RestartAll => "restart-all",
             FaultKind::RollingRestart => "rolling-restart",
             FaultKind::PowerLoss => "power-loss",
@@ -140,7 +149,7 @@ impl FaultKind {
     pub fn target(self) -> Target {
         match self {
             FaultKind::ZkKill => Target::Server,
-            FaultKind::ZkAll => Target::Ensemble,
+            FaultKind::ZkAll | FaultKind::ZkWipe | FaultKind::ZkRollback => Target::Ensemble,
             FaultKind::RestartAll
             | FaultKind::RollingRestart
             | FaultKind::PowerLoss
@@ -214,6 +223,8 @@ impl FaultKind {
             | FaultKind::Drain
             | FaultKind::Membership
             | FaultKind::DiskBacklog
+            | FaultKind::ZkWipe
+            | FaultKind::ZkRollback
             | FaultKind::Combo => false,
         }
     }

@@ -11,6 +11,7 @@ use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::faults::{FaultKind, Plan};
 use bellwether_integration_tests::load::Load;
 use bellwether_integration_tests::preload::Syncs;
+use bellwether_integration_tests::rebuild;
 use bellwether_integration_tests::recorder::Recorder;
 
 use crate::command::Commands;
@@ -155,7 +156,7 @@ async fn start_cluster(options: &Options, dir: &Path) -> Result<Cluster> {
                 FaultKind::FsyncError,
             ]),
             wrong_clock: kinds.draw(&[FaultKind::ClockJump, FaultKind::WrongClock]),
-            environment: vec![("BELLWETHER_SLOW_BROKER_PROBATION", PROBATION)],
+            environment: vec![("BELLWETHER_SLOW_BROKER_PROBATION", PROBATION), rebuild::SECRET],
             arguments: accelerated_flags(kinds.draw(&[FaultKind::CorruptLive])),
             ..BrokerOptions::default()
         },

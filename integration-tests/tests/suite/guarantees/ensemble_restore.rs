@@ -109,13 +109,18 @@ async fn ensemble_restored_to_an_older_state_stops_the_queues_until_it_is_repair
     scenario.cluster.ensemble().start_all().await.unwrap();
     scenario.cluster.start_brokers().await.unwrap();
     scenario.cluster.whole(&["orders"]).await.unwrap();
+    // A new queue's first confirm shows that every broker has saved its metadata copy.
+    scenario.queue("later").await;
+    scenario.publish("later", 1).await;
     // The logs are now one epoch ahead of the saved state.
     scenario.cluster.kill_all().unwrap();
     scenario.cluster.ensemble().kill_all().unwrap();
     scenario.cluster.ensemble().save("newer").unwrap();
     scenario.cluster.ensemble().restore("older").unwrap();
     scenario.cluster.ensemble().start_all().await.unwrap();
+    let mut before = std::collections::HashMap::new();
     for broker in scenario.cluster.brokers() {
+        before.insert(broker.id(), broker.logged().unwrap().matches("broker registered").count());
         broker.start().unwrap();
     }
     for broker in scenario.cluster.brokers() {
@@ -126,7 +131,11 @@ async fn ensemble_restored_to_an_older_state_stops_the_queues_until_it_is_repair
         });
         reported.await.unwrap();
     }
-    assert!(scenario.driver.describe("orders").await.is_err(), "a broker serves the queue");
+    scenario.cluster.start_waiting().await.unwrap();
+    for broker in scenario.cluster.brokers() {
+        let registrations = broker.logged().unwrap().matches("broker registered").count();
+        assert_eq!(registrations, before[&broker.id()], "it registered in the older state");
+    }
     // Restoring the newer state repairs the cluster, because nothing was deleted.
     scenario.cluster.kill_all().unwrap();
     scenario.cluster.ensemble().kill_all().unwrap();

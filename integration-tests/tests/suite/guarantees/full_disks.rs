@@ -6,6 +6,7 @@ use bellwether_integration_tests::broker::{BrokerOptions, Failing};
 use bellwether_integration_tests::driver::QueueView;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::http;
+use bellwether_integration_tests::runbook::Runbook;
 use bytes::Bytes;
 
 use super::scenario::{Scenario, TIMEOUT, body};
@@ -169,6 +170,19 @@ async fn full_follower_restarts_and_rejoins_after_a_purge() {
         scenario.wait_for_readiness(FOLLOWER, 503, "the disk is full").await;
     }
     scenario.driver.client().purge(BACKLOG).await.unwrap();
+    scenario.assert_follower_rejoins(&[QUEUE, BACKLOG]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn runbook_for_a_full_disk_works_as_written() {
+    let mut scenario = Scenario::with_a_full_follower().await;
+    let mut runbook = Runbook::section("BellwetherDiskFull", &scenario.cluster).unwrap();
+    let printed = runbook.run_block().await.unwrap();
+    assert!(printed[0].contains("Broker 3 has a disk that is nearly full"), "{}", printed[0]);
+    assert!(printed[1].lines().nth(1).unwrap().contains(BACKLOG), "{}", printed[1]);
+    scenario.cluster.whole(&[QUEUE, BACKLOG]).await.unwrap();
+    runbook.run_block().await.unwrap();
+    assert!(runbook.is_finished());
     scenario.assert_follower_rejoins(&[QUEUE, BACKLOG]).await;
 }
 

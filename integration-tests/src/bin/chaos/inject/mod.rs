@@ -11,6 +11,7 @@ mod lasting;
 mod members;
 mod network;
 mod one_step;
+mod rebuilds;
 
 use std::path::Path;
 use std::sync::Arc;

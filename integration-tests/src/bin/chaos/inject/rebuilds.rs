@@ -1,0 +1,63 @@
+//! Faults that lose ZooKeeper's data or put an old copy back. Each ends with `cluster rebuild`.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use bellwether_integration_tests::faults::Injection;
+use bellwether_integration_tests::recorder::Impairment;
+
+use super::Injector;
+
+const BACKUP: &str = "older";
+
+impl Injector {
+    /// The brokers keep confirming for `outage` before ZooKeeper returns empty.
+    pub(super) async fn wipe_zookeeper(&mut self, outage: Duration) -> Result<()> {
+        self.record_impaired(Impairment::Delayed, |_| true);
+        self.cluster.ensemble().kill_all()?;
+        tokio::time::sleep(outage).await;
+        self.cluster.wipe_zookeeper().await?;
+        self.rebuild().await
+    }
+
+    /// The victim is down while the others move on for `lasts`. In half of the draws it then meets
+    /// the old copy alone, where nothing tells it that it has left the ISRs.
+    pub(super) async fn roll_zookeeper_back(
+        &mut self,
+        injection: Injection,
+        lasts: Duration,
+    ) -> Result<()> {
+        self.whole().await?;
+        self.record_impaired(Impairment::Delayed, |_| true);
+        let victim = self.id(injection.victim);
+        let has_peers = self.cluster.brokers().len() > 1;
+        self.cluster.ensemble().kill_all()?;
+        if has_peers {
+            self.cluster.broker(victim).kill()?;
+        }
+        self.cluster.back_up_zookeeper(BACKUP).await?;
+        // This write makes the copy outdated even if nothing else changes.
+        self.drain(victim, Some(bellwether_client::Drain::Leaderships)).await?;
+        self.drain(victim, None).await?;
+        // A change in the last second before everything fails together may go unnoticed.
+        tokio::time::sleep(lasts + Duration::from_secs(1)).await;
+        let is_first = has_peers && injection.draw.is_multiple_of(2);
+        if is_first {
+            self.cluster.kill_all()?;
+        }
+        self.cluster.restore_zookeeper(BACKUP).await?;
+        if is_first {
+            self.recorder.note(&format!("broker {victim} starts alone on the old copy"));
+            self.cluster.broker(victim).start()?;
+            self.cluster.broker(victim).ready().await?;
+            tokio::time::sleep(lasts).await;
+        }
+        self.rebuild().await
+    }
+
+    async fn rebuild(&mut self) -> Result<()> {
+        let outcome = self.cluster.rebuild().await?;
+        self.recorder.note(&format!("rebuilt ZooKeeper: {outcome}"));
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! Losing and restoring ZooKeeper's data, and `bellwether cluster rebuild`.
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+use tokio::process::Command;
+
+use crate::binary;
+use crate::cluster::Cluster;
+
+/// The brokers' setting with which passwords survive a rebuild.
+pub const SECRET: (&str, &str) = ("BELLWETHER_METADATA_SECRET", "a secret for tests");
+
+/// Runs `cluster rebuild --json`. Returns its output, or its error message as the error.
+pub async fn run(zookeeper: &str, flags: &[&str]) -> Result<Value> {
+    let mut command = Command::new(binary::bellwether()?);
+    command.args(["cluster", "rebuild", "--json", "--zookeeper", zookeeper]).args(flags);
+    let output = command.env_remove("BELLWETHER_BIN").kill_on_drop(true).output().await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(serde_json::from_slice(&output.stdout)?)
+}
+
+impl Cluster {
+    /// Restarts ZooKeeper without its data.
+    pub async fn wipe_zookeeper(&mut self) -> Result<()> {
+        let ensemble = self.ensemble();
+        ensemble.kill_all()?;
+        (0..ensemble.servers()).try_for_each(|server| ensemble.wipe(server))?;
+        ensemble.start_all().await
+    }
+
+    /// Restarts ZooKeeper, and copies its data in between.
+    pub async fn back_up_zookeeper(&mut self, name: &str) -> Result<()> {
+        self.ensemble().kill_all()?;
+        self.ensemble().save(name)?;
+        self.ensemble().start_all().await
+    }
+
+    /// Restarts ZooKeeper with the data of [`Cluster::back_up_zookeeper`].
+    pub async fn restore_zookeeper(&mut self, name: &str) -> Result<()> {
+        self.ensemble().kill_all()?;
+        self.ensemble().restore(name)?;
+        self.ensemble().start_all().await
+    }
+
+    /// Starts every broker that is not running, and waits until all ask for a rebuild.
+    pub async fn start_waiting(&mut self) -> Result<()> {
+        for broker in self.brokers().iter_mut().filter(|broker| !broker.is_running()) {
+            broker.start()?;
+        }
+        for broker in self.brokers() {
+            broker.awaits_rebuild().await?;
+        }
+        Ok(())
+    }
+
+    /// Rebuilds ZooKeeper from all brokers, and waits until they are ready.
+    pub async fn rebuild(&mut self) -> Result<Value> {
+        self.start_waiting().await?;
+        let outcome = run(&self.zookeeper(), &["--yes"]).await?;
+        self.start_brokers().await?;
+        Ok(outcome)
+    }
+}
