@@ -77,8 +77,10 @@ async fn publish(
         }
     }
     drop(pending);
+    // A publish that was queued just as the connection ended resolves only with the publisher.
+    let closed = publisher.close().await;
     recording.await?;
-    publisher.close().await.with_context(|| format!("p{}", producer.0))
+    closed.with_context(|| format!("p{}", producer.0))
 }
 
 async fn record_confirms(
