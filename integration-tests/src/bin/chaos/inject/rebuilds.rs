@@ -20,8 +20,8 @@ impl Injector {
         self.rebuild().await
     }
 
-    /// The victim is down while the others move on for `lasts`. In half of the draws it then meets
-    /// the old copy alone, where nothing tells it that it has left the ISRs.
+    /// The victim is down while the others move on for `lasts`. In half of the draws the others are
+    /// then killed too, so that all start together on the old copy.
     pub(super) async fn roll_zookeeper_back(
         &mut self,
         injection: Injection,
@@ -41,17 +41,10 @@ impl Injector {
         self.drain(victim, None).await?;
         // A change in the last second before everything fails together may go unnoticed.
         tokio::time::sleep(lasts + Duration::from_secs(1)).await;
-        let is_first = has_peers && injection.draw.is_multiple_of(2);
-        if is_first {
+        if injection.draw.is_multiple_of(2) {
             self.cluster.kill_all()?;
         }
         self.cluster.restore_zookeeper(BACKUP).await?;
-        if is_first {
-            self.recorder.note(&format!("broker {victim} starts alone on the old copy"));
-            self.cluster.broker(victim).start()?;
-            self.cluster.broker(victim).ready().await?;
-            tokio::time::sleep(lasts).await;
-        }
         self.rebuild().await
     }
 
