@@ -547,7 +547,11 @@ mod tests {
         let mut later = state;
         later[0] = CHECKPOINT_VERSION + 1;
         let error = check_checkpoints(&[recovered(later)]).unwrap_err().to_string();
-        assert!(error.contains("in format 11") && error.contains("up to 10"), "{error}");
+        let both = [
+            format!("in format {}", CHECKPOINT_VERSION + 1),
+            format!("up to {CHECKPOINT_VERSION}"),
+        ];
+        assert!(both.iter().all(|part| error.contains(part)), "{error}");
         assert!(error.contains("checkpoint of queue"), "{error}");
     }
 }

@@ -46,6 +46,7 @@ const BROKER_MODULES: &[&str] = &[
     "amqp",
     "auth",
     "cluster",
+    "cluster_time",
     "config",
     "dead_letter",
     "gateway",
