@@ -80,7 +80,7 @@ pub enum Command {
     Vhost(VhostArgs),
     /// Show cluster status, drain or retire brokers, and change cluster-wide settings
     Cluster(ClusterArgs),
-    /// Back up a virtual host's definitions, or with --data its messages, to a file
+    /// Back up a virtual host's definitions, with --data its messages, or with --all the cluster
     Backup(BackupArgs),
     /// Restore missing definitions, or with --data messages, from a backup, or import RabbitMQ's
     /// definitions; conflicts are refused

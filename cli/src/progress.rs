@@ -50,6 +50,34 @@ impl Lines {
     }
 }
 
+/// Counts messages: in a bar on a terminal, and otherwise in periodic lines.
+pub struct Meter {
+    bar: ProgressBar,
+    lines: Lines,
+}
+
+impl Meter {
+    pub fn start(what: &'static str, total: Option<u64>) -> Meter {
+        Meter { bar: bar(&multi_bar(), what, total), lines: Lines::start() }
+    }
+
+    pub fn add(&mut self, messages: u64) {
+        let Meter { bar, lines } = self;
+        bar.inc(messages);
+        lines.print_if_due(bar, || {
+            let total =
+                bar.length().map_or(String::new(), |all| format!(" of {}", HumanCount(all)));
+            format!("{} {}{total} messages", bar.prefix(), HumanCount(bar.position()))
+        });
+    }
+}
+
+impl Drop for Meter {
+    fn drop(&mut self) {
+        self.bar.finish_and_clear();
+    }
+}
+
 /// Formats the rate in whole messages per second.
 fn rate(state: &ProgressState, out: &mut dyn Write) {
     // Ignore a formatting error: the bar then omits the rate.

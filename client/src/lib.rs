@@ -41,6 +41,8 @@ mod accounts;
 mod admin;
 mod amqp;
 mod backoff;
+#[doc(hidden)]
+pub mod backup;
 mod browse;
 mod client;
 mod cluster;

@@ -67,7 +67,7 @@ class ScheduledBackups(ScheduleTest):
         self.cluster.cli("backup", str(definitions))
         self.cluster.cli("backup", "--data", str(data), *(f"--queue={name}" for name in queues))
         self.assertEqual(json.loads(definitions.read_text())["format"], 10)
-        self.assertEqual(data.read_bytes()[:12], b"BELLDATA\0\0\0\2")
+        self.assertEqual(data.read_bytes()[:12], b"BELLDATA\0\0\0\3")
         # The second run must find the restored objects equal to those in the file.
         for _ in range(2):
             target.cli("restore", str(definitions))

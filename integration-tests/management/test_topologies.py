@@ -6,6 +6,7 @@ from harness import ClusterTest
 from topologies.accounts import Accounts
 from topologies.history import Delivery, History, Publish, Session
 from topologies.model import Binding, Exchange, Message, Queue, Topology
+from topologies.restored import RestoredScenario
 from topologies.rules import violations
 from topologies.scenario import Scenario
 
@@ -17,6 +18,13 @@ class RandomTopologies(ClusterTest):
         for seed in range(1, 5):
             with self.subTest(seed=seed):
                 Scenario(self.cluster, seed).check()
+
+    def test_a_backup_and_restore_changes_nothing(self) -> None:
+        for seed in range(5, 8):
+            with self.subTest(seed=seed):
+                scenario = RestoredScenario(self.cluster, seed)
+                scenario.check()
+                self.assertGreater(scenario.saved_messages, 0)
 
 
 class Rules(unittest.TestCase):

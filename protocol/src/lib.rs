@@ -16,6 +16,7 @@ pub mod message;
 pub mod names;
 mod owned_producer;
 pub mod peer;
+pub mod saved;
 pub mod scram;
 pub mod secret;
 pub mod stream;

@@ -178,6 +178,7 @@ impl Batch {
             | RecordKind::Cursors
             | RecordKind::CursorsWithGaps
             | RecordKind::Clock
+            | RecordKind::Backup
             | RecordKind::Move => {
                 if count != 1 {
                     return Err(BatchError::Count { kind: number, allowed: "one", count });
@@ -292,6 +293,7 @@ impl Batch {
             | Record::Release { .. }
             | Record::Trim { .. }
             | Record::Cursors(_)
+            | Record::Backup(_)
             | Record::Clock(_)
             | Record::DelayedRequeue { .. } => Err(self.error("only an enqueue can be sliced")),
         }

@@ -3,6 +3,7 @@
 //! The leader encodes a batch once; the same bytes cross the peer links and are stored in every
 //! journal. This crate uses no clock, file or socket.
 
+mod backup;
 mod batch;
 mod cursor;
 mod delivery_window;
@@ -12,6 +13,7 @@ mod payload;
 mod record;
 mod validation;
 
+pub use backup::{BackupRecord, Import, MessageState};
 pub use batch::{BATCH_BYTES_MAX, Batch, BatchError, HEADER_BYTES};
 pub use cursor::{CURSOR_GAPS_MAX, Cursor};
 pub use delivery_window::DeliveryWindow;

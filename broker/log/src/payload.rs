@@ -1,5 +1,6 @@
 //! Binary encoding of each record kind: the payload of a batch. All integers are big-endian.
 
+mod backup;
 mod cursors;
 mod extended;
 mod progress;
@@ -115,6 +116,7 @@ pub(crate) fn length(record: &Record) -> usize {
         Record::EpochStart { .. } => EPOCH_START_BYTES,
         Record::Trim { .. } => TRIM_BYTES,
         Record::Clock(_) => CLOCK_BYTES,
+        Record::Backup(step) => step.to_bytes().len(),
         Record::Cursors(changes) => cursors::length(changes),
         Record::Enqueue(enqueue) => {
             let producer = enqueue.producer.as_ref().map_or(0, |mark| mark.name.as_str().len());
@@ -182,6 +184,7 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
             out.put_i64(*offset_ms);
             out.put_u8((*is_provisional).into());
         }
+        Record::Backup(step) => out.put_slice(&step.to_bytes()),
         Record::Cursors(changes) => cursors::encode(changes, out),
         Record::Settle { kind, ranges } => {
             out.put_u8(*kind as u8);
@@ -343,6 +346,7 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
             };
             Record::Clock(ClockOffset { from_ms, offset_ms, is_provisional })
         }
+        RecordKind::Backup => Record::Backup(backup::decode(&mut payload)?),
         RecordKind::Cursors => Record::Cursors(cursors::decode(&mut payload, false)?),
         RecordKind::CursorsWithGaps => Record::Cursors(cursors::decode(&mut payload, true)?),
     };

@@ -4,6 +4,7 @@ use bellwether_protocol::ids::{BrokerLife, Offset, OffsetRange, QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{CursorName, ExchangeName, ProducerName, RoutingKey};
 
+use crate::backup::BackupRecord;
 use crate::cursor::{Cursor, have_gaps};
 
 /// The record kind stored in a batch header. An enqueue occupies one offset per message; any other
@@ -45,11 +46,13 @@ pub enum RecordKind {
     TransferProgress = 21,
     /// `Cursors` of which at least one has gaps. Written only at metadata format 11.
     CursorsWithGaps = 22,
+    /// A step of a backup or a restore. Written only at metadata format 11.
+    Backup = 23,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::CursorsWithGaps as u8;
+    pub const NEWEST: u8 = RecordKind::Backup as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -77,6 +80,7 @@ impl RecordKind {
             20 => Some(RecordKind::Clock),
             21 => Some(RecordKind::TransferProgress),
             22 => Some(RecordKind::CursorsWithGaps),
+            23 => Some(RecordKind::Backup),
             _ => None,
         }
     }
@@ -106,6 +110,7 @@ impl RecordKind {
             | RecordKind::Cursors
             | RecordKind::CursorsWithGaps
             | RecordKind::Clock
+            | RecordKind::Backup
             | RecordKind::Move => false,
         }
     }
@@ -450,6 +455,7 @@ pub enum Record {
     /// Sets these cursors of a stream. `None` deletes one.
     Cursors(Vec<(CursorName, Option<Cursor>)>),
     Clock(ClockOffset),
+    Backup(BackupRecord),
 }
 
 impl Record {
@@ -475,6 +481,7 @@ impl Record {
             Record::Cursors(changes) if have_gaps(changes) => RecordKind::CursorsWithGaps,
             Record::Cursors(_) => RecordKind::Cursors,
             Record::Clock(_) => RecordKind::Clock,
+            Record::Backup(_) => RecordKind::Backup,
         }
     }
 
@@ -496,6 +503,7 @@ impl Record {
             | Record::Release { .. }
             | Record::Trim { .. }
             | Record::Cursors(_)
+            | Record::Backup(_)
             | Record::Clock(_)
             | Record::DelayedRequeue { .. } => 1,
         }

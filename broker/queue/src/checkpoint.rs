@@ -6,6 +6,7 @@
 //! 0.1.0 ignores those bytes and writes none, which means an unbounded window.
 
 mod backlogs;
+mod backup;
 mod clock;
 mod cursors;
 
@@ -29,7 +30,7 @@ use crate::state::State;
 use crate::transfer_backlog::Backlogs;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 12;
+pub const CHECKPOINT_VERSION: u8 = 13;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -61,6 +62,8 @@ const VERSION_BACKLOGS: u8 = 11;
 
 /// Adds the gaps of cursors, in front of a checkpoint of an earlier version.
 const VERSION_CURSOR_GAPS: u8 = 12;
+/// Adds pauses and restores, in front of a checkpoint of an earlier version.
+const VERSION_BACKUP: u8 = 13;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]
@@ -247,6 +250,7 @@ impl Queue {
             window,
             consumers,
             cursors,
+            backup,
         } = &self.state;
         let requeue_counts =
             requeue_counts.iter().map(|(range, count)| (range.first.0, range.end.0, count));
@@ -328,6 +332,10 @@ impl Queue {
             let head = postcard::to_extend(&acked, vec![VERSION_CURSOR_GAPS]);
             bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
         }
+        if let Some(backup) = backup::encode(backup) {
+            let head = postcard::to_extend(&backup, vec![VERSION_BACKUP]);
+            bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
+        }
         bytes
     }
 
@@ -346,6 +354,13 @@ impl Queue {
     /// [`RestoreError`] if the bytes are not a valid checkpoint.
     pub fn restore(bytes: &[u8]) -> Result<Queue, RestoreError> {
         let malformed = |what: &str| RestoreError::Malformed(what.to_owned());
+        let (backup, bytes) = match bytes {
+            [VERSION_BACKUP, rest @ ..] => {
+                let mut rest = rest;
+                (take(&mut rest)?, rest)
+            }
+            _ => (backup::BackupV13::default(), bytes),
+        };
         let (acked, bytes) = match bytes {
             [VERSION_CURSOR_GAPS, rest @ ..] => {
                 let mut rest = rest;
@@ -452,6 +467,7 @@ impl Queue {
             window: DeliveryWindow(rest.try_into().map_or(0, u16::from_be_bytes)),
             consumers,
             cursors: cursors::decode(cursors, acked).ok_or_else(|| malformed("cursors"))?,
+            backup: backup::decode(backup).ok_or_else(|| malformed("backup state"))?,
         };
         validate(&state)?;
         state.begin_rebuild();

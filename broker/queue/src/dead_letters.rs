@@ -5,13 +5,15 @@
 //! get sequence numbers only then. An unroutable backlog is therefore just a set of offsets, as
 //! compact as that of ready messages.
 
+use std::collections::BTreeSet;
+
 use bellwether_log::{RemovalReason, TargetProgress, Transfer, TransferRun};
 use bellwether_protocol::error::BrokenInvariant;
-use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
+use bellwether_protocol::ids::{Offset, OffsetRange, QueueId, Seq};
 
 use crate::merged;
 use crate::offset_set::{ALL_OFFSETS, OffsetSet};
-use crate::transfer_backlog::Backlogs;
+use crate::transfer_backlog::{BacklogRun, Backlogs};
 
 /// Maximum messages in one transfer: 1,024.
 pub const TRANSFER_MESSAGES_MAX: u64 = 1024;
@@ -97,6 +99,19 @@ impl DeadLetters {
     /// Adds messages that were dead-lettered for the reason `why`.
     pub fn add(&mut self, why: RemovalReason, run: OffsetRange) {
         self.count += self.waiting[reason_index(why)].insert(run);
+    }
+
+    /// Adds restored messages to the backlogs of `targets`, unless they would overtake the current
+    /// transfer, which the targets would then take for duplicates (G7). Returns whether it did.
+    pub fn defer(&mut self, run: BacklogRun, targets: &BTreeSet<QueueId>) -> bool {
+        if targets.is_empty() || self.transfer.is_some() || !self.backlogs.has_capacity() {
+            return false;
+        }
+        let first = run.first.max(self.next_seq).max(Seq(1));
+        self.next_seq = Seq(first.0.saturating_add(run.run.count()));
+        self.count += run.run.count();
+        self.backlogs.push(BacklogRun { first, ..run }, targets);
+        true
     }
 
     /// Starts a transfer.

@@ -54,6 +54,7 @@ impl LeaderState {
             Record::Settle { .. } | Record::DelayedRequeue { .. } => {}
             // The leader's state holds nothing about a stream's messages.
             Record::Trim { .. } | Record::Cursors(_) => {}
+            Record::Backup(_) => {}
         }
     }
 
@@ -81,6 +82,7 @@ impl LeaderState {
             Record::EpochStart { .. }
             | Record::Trim { .. }
             | Record::Cursors(_)
+            | Record::Backup(_)
             | Record::Clock(_) => {}
             Record::Release { ranges } => self.commit_release(ranges, state),
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),

@@ -10,6 +10,8 @@
 //! and `Queue::requeue` handle acks and nacks, and `Queue::advance_time` expires messages.
 
 mod ack_timeout;
+mod backup;
+mod backup_state;
 mod browse;
 mod checkpoint;
 mod clock_offsets;
@@ -21,6 +23,7 @@ mod delivery_window;
 mod dispatch;
 mod expiry;
 mod expiry_index;
+mod export;
 mod first_deliveries;
 mod groups;
 mod guard;
@@ -63,6 +66,7 @@ pub use clock_offsets::ClockOffsets;
 pub use dead_letters::TRANSFER_MESSAGES_MAX;
 pub use deduplication::Admission;
 pub use expiry::EXPIRE_RUNS_MAX;
+pub use export::ExportedRun;
 pub use groups::{GROUPED_MESSAGES_MAX, GROUPS_MAX};
 pub use guard::{Guard, Guards};
 pub use inspect::ConsumerState;
@@ -159,6 +163,12 @@ impl Queue {
         let moved: Option<OffsetSet> =
             ends_transfer.then(|| self.state.dead_letters.moved().collect());
         self.state.apply(base, record, &mut gone)?;
+        if self.state.backup.import.is_some()
+            && let Some(run) = self.continue_import(base, record)
+            && let Some(serving) = &mut self.serving
+        {
+            serving.delay_imported(run, &self.state);
+        }
         let heads = self.state.is_grouped.then(|| self.state.index.groups.take_new_heads());
         if let Some(serving) = &mut self.serving {
             heads

@@ -29,6 +29,11 @@ impl RequeueCounts {
         }
     }
 
+    /// Sets the count of every message in `range`. It must be above zero.
+    pub fn set(&mut self, range: OffsetRange, count: u32) {
+        self.0.set(range, count);
+    }
+
     /// Splits the ascending `ranges` into the messages requeued fewer than `limit` times, and the
     /// rest.
     #[must_use]

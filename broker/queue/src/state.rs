@@ -10,6 +10,7 @@ use bellwether_protocol::error::BrokenInvariant;
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
 use bellwether_protocol::names::CursorName;
 
+use crate::backup_state::BackupState;
 use crate::clock_offsets::ClockOffsets;
 use crate::dead_letters::{DeadLetters, TransferOutcome};
 use crate::expiry_index::ExpiryIndex;
@@ -72,6 +73,7 @@ pub(crate) struct State {
     pub consumers: Option<Consumers>,
     /// The cursors of a stream.
     pub cursors: BTreeMap<CursorName, Cursor>,
+    pub backup: BackupState,
 }
 
 impl State {
@@ -126,6 +128,7 @@ impl State {
                 expect_below(base, &trimmed)?;
                 self.expired += self.remove_messages(&trimmed, gone);
             }
+            Record::Backup(step) => self.apply_backup(base, step)?,
             Record::Clock(offset) => {
                 self.clock_offsets.apply(*offset);
                 self.advance_time(offset.from_ms);
@@ -260,7 +263,7 @@ impl State {
     }
 
     /// Removes the unsettled messages in `ranges` and returns their number.
-    fn remove_messages(&mut self, ranges: &[OffsetRange], gone: &mut Vec<OffsetRange>) -> u64 {
+    pub fn remove_messages(&mut self, ranges: &[OffsetRange], gone: &mut Vec<OffsetRange>) -> u64 {
         let mut removed = 0;
         for range in ranges {
             for run in self.unsettled.runs(*range) {

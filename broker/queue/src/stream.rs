@@ -3,7 +3,7 @@
 //!
 //! A message's *stream offset* is the number of messages that were enqueued before it. Unlike its
 //! log offset, that skips the other records. It follows from the committed log alone, so it is the
-//! same on every replica (guarantee G16).
+//! same on every replica (guarantee G16). A restored stream counts on from the original's offsets.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ impl Queue {
     /// The stream offsets of the retained messages.
     #[must_use]
     pub fn stream_offsets(&self) -> OffsetRange {
-        let end = self.state.enqueued;
+        let end = self.state.enqueued + self.state.backup.skipped;
         OffsetRange::new(Offset(end - self.state.unsettled.len()), Offset(end))
     }
 

@@ -142,8 +142,39 @@ impl Backlogs {
         finished
     }
 
-    fn push(&mut self, run: BacklogRun, targets: &BTreeSet<QueueId>) {
-        let at = self.runs.last_key_value().map_or(Offset(0), |(at, it)| at.plus(it.run.count()));
+    /// The position after the last message.
+    pub fn end(&self) -> Offset {
+        self.runs.last_key_value().map_or(Offset(0), |(at, it)| at.plus(it.run.count()))
+    }
+
+    /// The messages from the position `from` on, with their positions and the targets that lack them.
+    pub fn lacking_from(
+        &self,
+        mut from: Offset,
+    ) -> impl Iterator<Item = (Offset, BacklogRun, Vec<QueueId>)> + '_ {
+        std::iter::from_fn(move || {
+            let around = self.runs.range(..=from).next_back();
+            let around = around.filter(|(start, whole)| from < start.plus(whole.run.count()));
+            let (start, whole) = around.or_else(|| self.runs.range(from..).next())?;
+            let mut same = OffsetRange::new(from.max(*start), start.plus(whole.run.count()));
+            let mut lacking = Vec::new();
+            for (id, positions) in self.targets() {
+                match positions.next_run(same, same.count()) {
+                    Some(own) if own.first == same.first => {
+                        lacking.push(id);
+                        same.end = own.end;
+                    }
+                    Some(later) => same.end = later.first,
+                    None => {}
+                }
+            }
+            from = same.end;
+            Some((same.first, whole.slice(same.first.0 - start.0, same.count()), lacking))
+        })
+    }
+
+    pub fn push(&mut self, run: BacklogRun, targets: &BTreeSet<QueueId>) {
+        let at = self.end();
         for id in targets {
             let target = self.targets.entry(*id).or_default();
             self.copies += target.positions.insert(span(at, run.run.count()));

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
-    AccountRequest, BacklogRequest, Drain, Put, Request, Response, UserTag,
+    AccountRequest, BacklogRequest, BackupStep, Drain, Put, Request, Response, UserTag,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::UserName;
@@ -84,6 +84,13 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         Request::Backlog(BacklogRequest::SetCursor { queue, cursor, offset }) => match offset {
             Some(offset) => event("set cursor", format!("{cursor} of {queue} to offset {offset}")),
             None => event("delete cursor", format!("{cursor} of {queue}")),
+        },
+        Request::Backup(request) => match request.step {
+            BackupStep::Pause(_) if request.step.is_of_restore() => {
+                event("restore queue", request.queue.to_string())
+            }
+            BackupStep::Pause(_) => event("pause for a backup", format!("queue {}", request.queue)),
+            _ => None,
         },
         Request::DeleteExchange { exchange, .. } => event("delete exchange", exchange.to_string()),
         Request::SetPolicy(policy) => event(

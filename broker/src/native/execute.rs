@@ -72,6 +72,11 @@ pub(super) async fn execute(
                 |queue, reply| ShardInput::Backlog { queue, request: Box::new(request), reply };
             Ok(Response::Backlog(ask_shard(service, host, &name, late, ask).await?.1))
         }
+        Request::Backup(_) if !catalog.is_complete() => Err(catalog_not_loaded()),
+        Request::Backup(request) => {
+            let response = Box::pin(super::backup::execute(service, host, *request)).await?;
+            Ok(Response::Backup(Box::new(response)))
+        }
         Request::Browse(browse) => super::browse::browse(service, host, browse).await,
         Request::ListQueues { after, limit } => {
             let shown = |name: &QueueName| rights.can_see(name.as_str());

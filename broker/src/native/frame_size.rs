@@ -2,8 +2,8 @@
 
 use bellwether_protocol::client::stats::BrokerConditions;
 use bellwether_protocol::client::{
-    Account, AccountResponse, BacklogResponse, BrokerFrame, Permissions, QueueSummary, Response,
-    TopicPermission, UserSummary,
+    Account, AccountResponse, BacklogResponse, BackupResponse, BrokerFrame, Permissions,
+    QueueSummary, Response, TopicPermission, UserSummary,
 };
 use bellwether_protocol::error::ErrorBody;
 
@@ -85,6 +85,17 @@ fn tags_size(tags: &[String]) -> usize {
     tags.iter().map(|tag| size_of::<String>() + tag.len()).sum()
 }
 
+fn backup_size(response: &BackupResponse) -> usize {
+    match response {
+        BackupResponse::Page(page) => page.0.iter().map(|run| ENTRY + run.size()).sum(),
+        BackupResponse::Outline(outline) => {
+            let cursors = outline.cursors.iter();
+            cursors.map(|it| entry_size([it.name.as_str()]) + size_of_val(&it.acked[..])).sum()
+        }
+        BackupResponse::Done | BackupResponse::Paused { .. } | BackupResponse::Imported(_) => 0,
+    }
+}
+
 fn response_size(response: &Response) -> usize {
     match response {
         Response::Backlog(BacklogResponse::Scheduled(page)) => {
@@ -97,6 +108,7 @@ fn response_size(response: &Response) -> usize {
         Response::Backlog(BacklogResponse::Groups(report)) => {
             size_of_val(report.longest.as_slice()) + size_of_val(report.retrying.as_slice())
         }
+        Response::Backup(response) => backup_size(response),
         Response::Exchanges(list) => list.iter().map(|(name, _)| entry_size([name.as_str()])).sum(),
         Response::Queues(list) => list.iter().map(queue).sum(),
         Response::ExchangeSummaries(list) => list

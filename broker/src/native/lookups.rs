@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bellwether_protocol::client::stats::StatsRequest;
-use bellwether_protocol::client::{AccountRequest, AmqpRequest, Request};
+use bellwether_protocol::client::{AccountRequest, AmqpRequest, BackupStep, Request};
 use bellwether_protocol::ids::RequestId;
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{Mutex, Semaphore};
@@ -239,6 +239,12 @@ fn source(request: &Request) -> Option<Source> {
         Request::Browse(_) | Request::BlockedTransfers { .. } | Request::Attention { .. } => {
             Some(Source::Shards)
         }
+        // An import is no read, but its pages need the same limits.
+        Request::Backup(request) => matches!(
+            request.step,
+            BackupStep::Outline | BackupStep::Export { .. } | BackupStep::Import { .. }
+        )
+        .then_some(Source::Shards),
         Request::Backlog(request) if !request.is_change() => Some(Source::Shards),
         Request::QueueCondition { .. } | Request::ListSettings | Request::Plan => {
             Some(Source::Coordinator)

@@ -14,6 +14,7 @@ mod accept;
 mod accounts;
 mod amqp_declarations;
 mod attach;
+mod backup;
 mod blocked_transfers;
 mod browse;
 mod consumer;
@@ -36,6 +37,7 @@ mod relay;
 mod reply_queues;
 mod requests;
 mod sasl;
+mod saved_page;
 mod session;
 mod shard_requests;
 #[cfg(test)]

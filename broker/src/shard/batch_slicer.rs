@@ -78,24 +78,26 @@ impl<'a> BatchSlicer<'a> {
 
     fn read(&self, first: Offset) -> Result<Enqueue, String> {
         match self.batch.record().map_err(|error| error.to_string())? {
-            Record::Enqueue(enqueue) => Ok(Enqueue { time_ms: self.unix_ms(&enqueue), ..enqueue }),
+            Record::Enqueue(enqueue) => {
+                Ok(Enqueue { time_ms: unix_ms(self.clock, &enqueue), ..enqueue })
+            }
             _ => Err(format!("the record at {first} was dispatched but is not a message")),
-        }
-    }
-
-    /// Clients and backups add a scheduled message's delay to this time to get its due time, so it
-    /// moves with every correction of the clock.
-    fn unix_ms(&self, enqueue: &Enqueue) -> u64 {
-        let current = self.clock.current();
-        match enqueue.time_ms >= current.from_ms || enqueue.has_due_times() {
-            true => enqueue.time_ms.saturating_add_signed(current.offset_ms),
-            false => self.clock.timestamp_ms(enqueue.time_ms),
         }
     }
 
     fn count(&self, first: Offset, end: Offset) -> Result<u32, String> {
         let too_long = |_| format!("a batch at {} is too long", self.batch.base());
         u32::try_from(end.0 - first.0).map_err(too_long)
+    }
+}
+
+/// The timestamp of an enqueue. Clients and backups add a scheduled message's delay to it to get
+/// the due time, so that one moves with every correction of the clock.
+pub(crate) fn unix_ms(clock: &ClockOffsets, enqueue: &Enqueue) -> u64 {
+    let current = clock.current();
+    match enqueue.time_ms >= current.from_ms || enqueue.has_due_times() {
+        true => enqueue.time_ms.saturating_add_signed(current.offset_ms),
+        false => clock.timestamp_ms(enqueue.time_ms),
     }
 }
 

@@ -95,6 +95,13 @@ impl Shard {
                 Some(queue) => queue.log().browse(&self.context, look, reply),
                 None => send_reply(reply, Err(no_replica_error())),
             },
+            ShardInput::Export { queue, in_transfer, within, reply } => {
+                match self.queues.get(&queue) {
+                    Some(queue) => queue.log().export(&self.context, in_transfer, within, reply),
+                    None => send_reply(reply, Err(no_replica_error())),
+                }
+            }
+            ShardInput::Backup { queue, input } => self.request(queue, Request::Backup(input)),
             ShardInput::Queues(update) => {
                 for update in update {
                     self.apply_queue_update(update);

@@ -137,6 +137,7 @@ impl LocalQueue {
             self.step(ctx, abandoned);
         }
         if let Some(service) = &mut self.service {
+            self.log.end_lapsed_pauses(ctx);
             self.log.append_clock_offset(ctx);
             service.append_pending(&mut self.log, ctx);
         }

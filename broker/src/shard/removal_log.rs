@@ -52,6 +52,7 @@ impl Removal {
             | Record::Release { .. }
             | Record::Trim { .. }
             | Record::Cursors(_)
+            | Record::Backup(_)
             | Record::Clock(_)
             | Record::TransferProgress { .. }
             | Record::CompleteTransfer { .. } => None,

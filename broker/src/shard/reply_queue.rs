@@ -220,6 +220,7 @@ impl ReplyQueue {
             | Request::Take(_)
             | Request::TransferFinished(_)
             | Request::Backlog(..)
+            | Request::Backup(_)
             | Request::Purge(_) => request.refuse(no_replica_error),
         }
         Ok(())

@@ -8,7 +8,9 @@ use bellwether_protocol::stream::ReadTerms;
 use tokio::sync::oneshot;
 
 use super::dead_letter_port::TransferResult;
-use super::input::{AttachConsumer, ConsumerExtend, ConsumerKey, ConsumerSettle, ConsumerTake};
+use super::input::{
+    AttachConsumer, BackupInput, ConsumerExtend, ConsumerKey, ConsumerSettle, ConsumerTake,
+};
 use super::relayed::Relayed;
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, ErrorBody>>;
@@ -45,6 +47,7 @@ pub(crate) enum Request {
     TransferFinished(TransferResult),
     Purge(Reply<u64>),
     Backlog(Box<BacklogRequest>, Reply<BacklogResponse>),
+    Backup(Box<BackupInput>),
 }
 
 impl Request {
@@ -60,6 +63,7 @@ impl Request {
             Request::Take(take) => send_reply(take.reply, Err(error())),
             Request::Purge(reply) => send_reply(reply, Err(error())),
             Request::Backlog(_, reply) => send_reply(reply, Err(error())),
+            Request::Backup(input) => send_reply(input.reply, Err(error())),
             Request::Detach(_)
             | Request::Close { .. }
             | Request::Settle(_)

@@ -50,7 +50,8 @@ impl Timers {
             id,
             queue.log().replica().should_record_committed(),
         );
-        self.deadline(id, queue.service().and_then(|service| service.next_deadline(queue.log())));
+        let of_service = queue.service().and_then(|service| service.next_deadline(queue.log()));
+        self.deadline(id, of_service.into_iter().chain(queue.log().next_pause_end()).min());
         match queue.log().replica().is_non_preferred_leader() {
             true => self.misplaced.insert(id),
             false => self.misplaced.remove(&id),

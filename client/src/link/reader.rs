@@ -24,7 +24,9 @@ pub(super) async fn run<R: AsyncRead + Unpin>(
     mut arrived: BytesMut,
     heartbeat: Duration,
 ) {
-    let limits = Limits { frame_bytes_max: link.welcome.frame_bytes_max as usize };
+    // A queue may hold larger messages from before the broker's limit was lowered.
+    let announced = link.welcome.frame_bytes_max as usize;
+    let limits = Limits { frame_bytes_max: announced.max(Limits::CLIENT.frame_bytes_max) };
     let mut codec = FrameCodec::<BrokerFrame>::new(limits);
     loop {
         if let Err(why) = dispatch_frames(&link, &mut codec, &mut arrived) {

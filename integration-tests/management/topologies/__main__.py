@@ -9,6 +9,7 @@ from contextlib import closing
 
 from harness import TIMEOUT_SECONDS, Cluster
 
+from .restored import RestoredScenario
 from .scenario import Scenario
 
 
@@ -19,13 +20,15 @@ def main() -> int:
     add("--minutes", type=float, default=0, help="how long to start seeds (default: one seed)")
     add("--timeout", type=float, default=TIMEOUT_SECONDS, help="seconds to wait for progress")
     add("--keep-going", action="store_true", help="do not stop at the first seed that fails")
+    add("--restore", action="store_true", help="back up, delete and restore each topology midway")
     options = parser.parse_args()
+    scenario = RestoredScenario if options.restore else Scenario
     deadline, failed = time.monotonic() + options.minutes * 60, []
     with closing(Cluster()) as cluster:
         for seed in itertools.count(options.seed):
             print(f"seed {seed}: ", end="", flush=True)
             try:
-                print(Scenario(cluster, seed, options.timeout).check())
+                print(scenario(cluster, seed, options.timeout).check())
             except AssertionError as error:
                 print(error)
                 failed.append(seed)

@@ -4,6 +4,7 @@ mod account_requests;
 mod accounts;
 mod amqp;
 mod backlog;
+mod backup;
 mod browse;
 mod consuming;
 mod diagnostics;
@@ -33,6 +34,10 @@ pub use amqp::{AmqpDeclaration, AmqpRequest};
 pub use backlog::{
     BACKLOG_ENTRIES_MAX, BacklogRequest, BacklogResponse, CHANGED_MESSAGES_MAX, CursorSummary,
     GroupSummary, GroupsReport, ScheduledMessage, ScheduledPage, StreamReport,
+};
+pub use backup::{
+    BACKUP_LEASE, BackupRequest, BackupResponse, BackupStep, QueueOutline, RESTORE_HOLDER,
+    RESTORE_LEASE, SavedCursor,
 };
 pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed};
 pub use consuming::{

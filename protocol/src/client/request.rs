@@ -326,6 +326,8 @@ pub enum Request {
     },
     /// Reads or changes a queue's scheduled messages or cursors, or reads its groups.
     Backlog(super::BacklogRequest),
+    /// Saves or restores a queue's messages with their state.
+    Backup(Box<super::BackupRequest>),
     /// Starts a reader of a stream. Leader only. Older brokers reject this request.
     AttachReader(Box<super::AttachReader>),
 }

@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use super::account_requests::{put_account_request, take_account_request};
 use super::amqp::{put_amqp_request, take_amqp_request};
 use super::backlog::{put_backlog_request, take_backlog_request};
+use super::backup::BACKUP;
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
 use super::relay_codec::{put_relay_request, take_relay_request};
 use super::stats::{put_stats_request, take_stats_request};
@@ -200,6 +201,7 @@ impl Wire for Request {
             }
             Request::Accounts(request) => put_account_request(out, request),
             Request::Amqp(request) => put_amqp_request(out, request),
+            Request::Backup(request) => put_struct_variant(out, BACKUP, &**request),
             Request::Backlog(request) => put_backlog_request(out, request),
             Request::AttachReader(attach) => put_struct_variant(out, ATTACH_READER, &**attach),
             Request::DryRun(dry_run) => put_dry_run(out, dry_run),
@@ -244,6 +246,7 @@ impl Wire for Request {
             kind @ (66 | 90..=95 | 107 | 109 | 111 | 122..=124) => {
                 Request::Relay(take_relay_request(&mut items, kind)?)
             }
+            BACKUP => Request::Backup(Box::new(items.fields()?)),
             kind @ 60..=64 => Request::Backlog(take_backlog_request(&mut items, kind)?),
             ATTACH_READER => {
                 let mut attach: super::AttachReader = items.fields()?;

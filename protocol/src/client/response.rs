@@ -131,6 +131,8 @@ pub enum Response {
     AmqpDeclarations(Vec<(Destination, AmqpDeclaration)>),
     /// The response to a request about scheduled messages or groups.
     Backlog(super::BacklogResponse),
+    /// The response to a step of a backup or a restore.
+    Backup(Box<super::BackupResponse>),
     /// A reader of a stream is attached.
     ReaderAttached(crate::stream::ReaderAttached),
 }

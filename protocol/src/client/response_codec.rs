@@ -4,6 +4,7 @@ use bytes::BytesMut;
 
 use super::account_requests::{put_account_response, take_account_response};
 use super::backlog::{put_backlog_response, take_backlog_response};
+use super::backup::BACKUP;
 use super::stats::{put_stats_response, take_stats_response};
 use super::wire::unknown;
 use super::{
@@ -145,6 +146,7 @@ impl Wire for Response {
             Response::Stuck(stuck) => put_struct_variant(out, kind::STUCK, stuck),
             Response::Exclusive { queue } => put_variant(out, kind::EXCLUSIVE, &[queue]),
             Response::Policies(policies) => put_variant(out, kind::POLICIES, &[policies]),
+            Response::Backup(response) => put_variant(out, BACKUP, &[response]),
             Response::Backlog(response) => put_backlog_response(out, response),
             Response::ReaderAttached(attached) => {
                 put_struct_variant(out, READER_ATTACHED, attached);
@@ -187,6 +189,7 @@ impl Wire for Response {
             kind::RECOVERED => Response::Recovered(items.next("Recovered.queue")?),
             kind::ATTENTION => Response::Attention(Box::new(items.fields()?)),
             READER_ATTACHED => Response::ReaderAttached(items.fields()?),
+            BACKUP => Response::Backup(items.next("Backup.result")?),
             kind @ 60..=63 => Response::Backlog(take_backlog_response(&mut items, kind)?),
             kind @ 100..=104 => Response::Accounts(take_account_response(&mut items, kind)?),
             kind::USERS => Response::Users(items.next("Users.users")?),

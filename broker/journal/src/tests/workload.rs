@@ -49,6 +49,7 @@ impl Expected {
                 | Record::Release { .. }
                 | Record::Trim { .. }
                 | Record::Cursors(_)
+                | Record::Backup(_)
                 | Record::Clock(_)
                 | Record::TransferProgress { .. }
                 | Record::CompleteTransfer { .. } => {}

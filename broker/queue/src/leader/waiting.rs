@@ -25,6 +25,15 @@ impl LeaderState {
         }
     }
 
+    /// Makes restored messages wait for their retry, if they have one.
+    pub fn delay_imported(&mut self, run: OffsetRange, state: &State) {
+        if let (Some(until_ms), _) = state.delays.at(run.first) {
+            self.advance_cursor(run.end, state);
+            self.waiting.remove(run);
+            self.waiting.delay(run, until_ms);
+        }
+    }
+
     /// Advances `cursor` to `to`. The unsettled messages that it passes keep their state.
     pub fn advance_cursor(&mut self, to: Offset, state: &State) {
         if to <= self.waiting.cursor() {

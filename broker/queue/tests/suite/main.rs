@@ -1,5 +1,6 @@
 //! Tests of the queue state machine.
 
+mod backups;
 mod boundaries;
 mod browsing;
 mod clock_offsets;

@@ -183,6 +183,11 @@ impl Rights {
             Request::Recover(_) | Request::ClearTaint { .. } => {
                 self.require_tag(&[UserTag::Administrator], "recover queues with data loss")
             }
+            // A restore chooses routing keys and target queues.
+            Request::Backup(request) if request.step.is_of_restore() => {
+                self.require_tag(&[UserTag::Administrator], "restore the state of messages")
+            }
+            Request::Backup(request) => self.may_read(&request.queue),
             // An importer chooses any routing key, and dead letters are routed by that key.
             Request::Amqp(AmqpRequest::AttachImporter { .. }) => {
                 self.require_tag(&[UserTag::Administrator], "import messages")

@@ -4,9 +4,9 @@ mod accounts;
 
 use bellwether_coordinator::users::UserRecord;
 use bellwether_protocol::client::{
-    AmqpDeclaration, Backlog, BacklogRequest, Binding, Browse, ConsumerTerms, Drain, DryRun,
-    ExchangeKind, ExchangeOptions, Extend, Grant, Permissions, Policy, PolicyOptions, QueueOptions,
-    Recover,
+    AmqpDeclaration, Backlog, BacklogRequest, BackupRequest, BackupStep, Binding, Browse,
+    ConsumerTerms, Drain, DryRun, ExchangeKind, ExchangeOptions, Extend, Grant, Permissions,
+    Policy, PolicyOptions, QueueOptions, RESTORE_HOLDER, Recover,
 };
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, Offset, ProducerHandle, Seq};
 use bellwether_protocol::names::PolicyName;
@@ -75,6 +75,10 @@ fn needs(request: &Request) -> Needs {
         Request::Amqp(AmqpRequest::DeclareQueue { .. }) => Patterns(["q", "", ""]),
         Request::Amqp(AmqpRequest::DeclareExchange { .. }) => Patterns(["e", "", ""]),
         Request::Amqp(AmqpRequest::AttachImporter { .. }) => Administrator,
+        Request::Backup(request) => match request.step {
+            BackupStep::Outline | BackupStep::Pause(1) => Patterns(["", "", "q"]),
+            _ => Administrator,
+        },
         Request::DryRun(DryRun::Publish(_)) => Patterns(["", "q", "q"]),
         Request::DryRun(DryRun::DeclareQueue { .. }) => Patterns(["q", "", ""]),
         Request::DryRun(DryRun::DeclareExchange { .. }) => Patterns(["e", "", ""]),
@@ -152,6 +156,8 @@ fn requests() -> Vec<Request> {
     };
     let declaration = AmqpDeclaration { durable: true, arguments: "{}".to_owned() };
     let (q, e, u) = (|| queue.clone(), || exchange.clone(), || user.clone());
+    let id = bellwether_protocol::ids::QueueId(uuid::Uuid::nil());
+    let backup = |step| Request::Backup(Box::new(BackupRequest { queue: q(), id, step }));
     vec![
         Request::DeclareExchange { exchange: e(), options: ExchangeKind::Direct.into() },
         Request::DeleteExchange { exchange: e(), if_unused: false },
@@ -159,6 +165,16 @@ fn requests() -> Vec<Request> {
         Request::DeclareQueue { queue: q(), options: QueueOptions::default() },
         Request::DeleteQueue { queue: q(), if_unused: false, if_empty: false },
         Request::PurgeQueue { queue: q() },
+        backup(BackupStep::Outline),
+        backup(BackupStep::Pause(1)),
+        backup(BackupStep::Resume(RESTORE_HOLDER)),
+        backup(BackupStep::PrepareStream { first: Offset(0), cursors: Vec::new() }),
+        backup(BackupStep::Import {
+            restore: 1,
+            stored: 0,
+            keeps_offsets: false,
+            page: Default::default(),
+        }),
         Request::Backlog(BacklogRequest::DescribeGroups { queue: q(), limit: 1 }),
         Request::AttachReader(Box::new(bellwether_protocol::client::AttachReader {
             consumer: ConsumerHandle(1),
@@ -300,7 +316,7 @@ fn requests() -> Vec<Request> {
 fn each_request_is_denied_by_default_and_allowed_by_exactly_its_permissions() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 61, "add new request kinds to `requests()` and update this count");
+    assert_eq!(kinds.len(), 62, "add new request kinds to `requests()` and update this count");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

@@ -72,6 +72,7 @@ fn browsing(shown: Vec<BrowsedRun>, batches: Vec<Batch>, lease: Lease) -> Browse
         batches,
         held: None,
         stream_offsets: None,
+        exported: Vec::new(),
     }
 }
 

@@ -6,7 +6,8 @@ use bellwether_journal::ReadResult;
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
-use bellwether_queue::{BrowsedRun, ClockOffsets};
+use bellwether_protocol::saved::PAGE_BYTES;
+use bellwether_queue::{BrowsedRun, ClockOffsets, ExportedRun};
 use tokio::sync::oneshot;
 
 use super::ReplicatedLog;
@@ -35,6 +36,8 @@ pub struct BrowseResult {
     pub lease: Lease,
     /// The matching messages, up to the limit of one request.
     pub shown: Vec<BrowsedRun>,
+    /// Takes the place of `shown` for a backup.
+    pub exported: Vec<ExportedRun>,
     /// `shown` is complete up to this offset.
     pub next: Offset,
     pub high_watermark: Offset,
@@ -54,28 +57,57 @@ impl ReplicatedLog {
     pub(crate) fn browse(&self, ctx: &ShardContext, look: BrowseRange, reply: BrowseReply) {
         match self.begin_browsing(ctx, look) {
             Err(error) => send_reply(reply, Err(error)),
-            Ok(mut browsing) => {
-                let ranges: Vec<OffsetRange> =
-                    browsing.shown.iter().map(|shown| shown.run).collect();
-                match ctx.logs.read_live(self.id, &ranges, look.bytes_max) {
-                    ReadResult::Ready(batches) => {
-                        browsing.batches = batches;
-                        send_reply(reply, Ok(browsing));
-                    }
-                    ReadResult::OnDisk(request) => {
-                        ctx.background_io.browse(self.id, request, browsing, reply);
-                    }
-                    ReadResult::Gone => {
-                        let text = format!(
-                            "unsettled messages of queue {} are missing from this broker's log; \
-                             see `bellwether queue explain{} {}`",
-                            self.definition.name,
-                            vhost_flag(&self.definition.virtual_host),
-                            quote_for_shell(self.definition.name.as_str())
-                        );
-                        send_reply(reply, Err(ErrorBody::not_done(ErrorCode::NotLeader, text)));
-                    }
-                }
+            Ok(browsing) => self.read_for(ctx, browsing, look.bytes_max, reply),
+        }
+    }
+
+    /// Reads a page of a backup.
+    pub(crate) fn export(
+        &self,
+        ctx: &ShardContext,
+        in_transfer: bool,
+        within: OffsetRange,
+        reply: BrowseReply,
+    ) {
+        let nothing = BrowseRange { from: Offset(0), until: None, messages_max: 0, bytes_max: 0 };
+        let mut browsing = match self.begin_browsing(ctx, nothing) {
+            Ok(browsing) => browsing,
+            Err(error) => return send_reply(reply, Err(error)),
+        };
+        browsing.exported = match in_transfer {
+            true => self.machine.export_transfers(within),
+            false if QueueKind::of(self.id).is_stream() => self.machine.export_stream(within),
+            false => self.machine.export(within),
+        };
+        self.read_for(ctx, browsing, PAGE_BYTES, reply);
+    }
+
+    fn read_for(
+        &self,
+        ctx: &ShardContext,
+        mut browsing: Box<BrowseResult>,
+        bytes_max: usize,
+        reply: BrowseReply,
+    ) {
+        let shown = browsing.shown.iter().map(|shown| shown.run);
+        let ranges: Vec<_> = shown.chain(browsing.exported.iter().map(|it| it.run)).collect();
+        match ctx.logs.read_live(self.id, &ranges, bytes_max) {
+            ReadResult::Ready(batches) => {
+                browsing.batches = batches;
+                send_reply(reply, Ok(browsing));
+            }
+            ReadResult::OnDisk(request) => {
+                ctx.background_io.browse(self.id, request, browsing, reply);
+            }
+            ReadResult::Gone => {
+                let text = format!(
+                    "unsettled messages of queue {} are missing from this broker's log; \
+                     see `bellwether queue explain{} {}`",
+                    self.definition.name,
+                    vhost_flag(&self.definition.virtual_host),
+                    quote_for_shell(self.definition.name.as_str())
+                );
+                send_reply(reply, Err(ErrorBody::not_done(ErrorCode::NotLeader, text)));
             }
         }
     }
@@ -108,6 +140,7 @@ impl ReplicatedLog {
             shown,
             next: next.max(look.from),
             high_watermark,
+            exported: Vec::new(),
             batches: Vec::new(),
             clock_offsets: self.clock_offsets().clone(),
             stream_offsets,

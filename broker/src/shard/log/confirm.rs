@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bellwether_protocol::client::BacklogResponse;
+use bellwether_protocol::client::{BacklogResponse, BackupResponse};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::names::QueueName;
@@ -36,6 +36,10 @@ pub(crate) enum Waiter {
     Change {
         messages: u64,
         reply: Reply<BacklogResponse>,
+    },
+    Backup {
+        response: Box<BackupResponse>,
+        reply: Reply<BackupResponse>,
     },
 }
 
@@ -96,6 +100,10 @@ impl CommitWaits {
                         format!("queue {name}: {why}; the settle may or may not have been applied");
                     settles.push((settle, ErrorBody::unknown(ErrorCode::Unsettled, text)));
                 }
+                Waiter::Backup { reply, .. } => {
+                    let text = format!("queue {name}: {why}; send the request again");
+                    send_reply(reply, Err(ErrorBody::unknown(ErrorCode::NotLeader, text)));
+                }
                 Waiter::Change { reply, .. } => {
                     let text =
                         format!("queue {name}: {why}; the change may or may not have been applied");
@@ -143,6 +151,7 @@ impl ReplicatedLog {
             match waiter {
                 Waiter::Publish { origin, token } => ctx.outcome(&origin, token, Ok(())),
                 Waiter::Settle(settle) => settles.push(settle),
+                Waiter::Backup { response, reply } => send_reply(reply, Ok(*response)),
                 Waiter::Change { messages, reply } => {
                     send_reply(reply, Ok(BacklogResponse::Changed { messages }));
                 }

@@ -7,6 +7,7 @@
 
 mod append;
 mod apply;
+mod backup;
 pub mod browse;
 mod clock;
 mod coalesce;
@@ -16,6 +17,7 @@ mod delete;
 mod effects;
 mod follower;
 mod followers;
+mod import;
 mod isolation;
 mod publish;
 mod reindex;

@@ -285,7 +285,7 @@ impl ReplicatedLog {
 
     /// Checks that publishes are accepted. This runs *before* the append, so that "not done" is
     /// true.
-    fn check_accepts_publishes(&self, ctx: &ShardContext) -> Result<(), ErrorBody> {
+    pub(super) fn check_accepts_publishes(&self, ctx: &ShardContext) -> Result<(), ErrorBody> {
         let name = &self.definition.name;
         if self.term.is_none() {
             return Err(self.not_leader(ctx));

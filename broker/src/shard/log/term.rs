@@ -9,6 +9,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset};
 
 use super::ReplicatedLog;
+use super::backup::PauseLeases;
 use super::confirm::{CommitWaits, UnknownSettle};
 use super::delete::Deletion;
 use super::followers::Followers;
@@ -44,6 +45,9 @@ pub(crate) struct Term {
     pub(super) followers: Followers,
     pub(super) deletion: Deletion,
     pub(super) traced: TracedMessages,
+    pub(super) pauses: PauseLeases,
+    /// The end of the last record of a restore.
+    pub(super) import_end: Offset,
 }
 
 impl Term {
@@ -153,6 +157,8 @@ impl ReplicatedLog {
             followers: Followers::default(),
             deletion: Deletion::default(),
             traced: TracedMessages::default(),
+            pauses: PauseLeases::default(),
+            import_end: Offset(0),
         }));
     }
 
@@ -180,6 +186,7 @@ impl ReplicatedLog {
         };
         (term.serving, term.deliver_from) = (true, deliver_from);
         term.waits.forget_earlier_purges();
+        term.pauses = PauseLeases::inherited(&self.machine, ctx.now);
         self.observe_time(ctx);
         self.clock.start_serving(&self.machine);
         self.synchronize_clock(ctx);

@@ -257,6 +257,27 @@ impl Cursors {
         Ok((before.is_some(), self.stored_end))
     }
 
+    /// Sets restored cursors for the next record. The stream must have no readers.
+    pub fn replace(
+        &mut self,
+        log: &ReplicatedLog,
+        cursors: Vec<(CursorName, Cursor)>,
+    ) -> Result<(), ErrorBody> {
+        let new = cursors.iter().filter(|(name, _)| !self.all.contains_key(name)).count();
+        if self.all.len() + new > CURSORS_MAX {
+            let text = format!(
+                "stream {} would have more than {CURSORS_MAX} cursors; delete unused ones",
+                log.name()
+            );
+            return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
+        }
+        for (name, cursor) in cursors {
+            self.all.insert(name.clone(), Entry::new(cursor, None));
+            self.changed.insert(name);
+        }
+        Ok(())
+    }
+
     /// The committed cursors with their readers.
     pub fn summaries(&self, log: &ReplicatedLog) -> Vec<CursorSummary> {
         let summary = |(name, cursor): (&CursorName, &Cursor)| {

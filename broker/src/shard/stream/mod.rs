@@ -8,6 +8,7 @@ mod attach;
 mod cursors;
 mod gaps;
 mod reader;
+mod restore;
 mod retention;
 mod seek;
 mod service;
@@ -19,7 +20,9 @@ use bellwether_protocol::message::MessageBlock;
 use super::context::ShardContext;
 use super::feature_level::tracks_readers;
 use super::input::QueuePublish;
-use super::log::{Arrival, NATIVE_WAIT_MAX, PublishRules, ReplicatedLog, TakeoverRules};
+use super::log::{
+    Arrival, NATIVE_WAIT_MAX, PublishRules, ReplicatedLog, TakeoverRules, retried_for_amqp,
+};
 use super::service::KindBehavior;
 
 pub(super) static STREAM: KindBehavior = KindBehavior {
@@ -54,8 +57,20 @@ impl PublishRules for StreamRules {
         Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
     }
 
-    fn check_capacity(&self, _: &mut ReplicatedLog, _: &QueuePublish) -> Result<(), ErrorBody> {
-        Ok(())
+    /// During a restore, a publish would take the offset of a saved message.
+    fn check_capacity(
+        &self,
+        log: &mut ReplicatedLog,
+        publish: &QueuePublish,
+    ) -> Result<(), ErrorBody> {
+        if !log.is_restoring() {
+            return Ok(());
+        }
+        let text = format!("stream {} is being restored; send again afterwards", log.name());
+        Err(retried_for_amqp(
+            ErrorBody::not_done(ErrorCode::QueueFull, text),
+            publish.producer.as_ref(),
+        ))
     }
 
     fn may_coalesce(&self, _: &ReplicatedLog) -> bool {

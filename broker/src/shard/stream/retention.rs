@@ -90,6 +90,7 @@ impl Retention {
         log.is_serving()
             && log.may_append()
             && log.machine().has_messages()
+            && !log.is_paused()
             && log.machine().applied() >= self.trim_end
     }
 

@@ -7,7 +7,9 @@ use std::time::Instant;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::Batch;
-use bellwether_protocol::client::{BacklogRequest, BacklogResponse, RelayCounts, StreamReport};
+use bellwether_protocol::client::{
+    BacklogRequest, BacklogResponse, BackupResponse, BackupStep, RelayCounts, StreamReport,
+};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::QueueName;
 use bellwether_queue::LeaderOptions;
@@ -15,6 +17,7 @@ use bellwether_queue::LeaderOptions;
 use super::attach::Attaches;
 use super::cursors::Cursors;
 use super::reader::Reader;
+use super::restore::prepare;
 use super::retention::Retention;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
@@ -128,6 +131,14 @@ impl Service for Stream {
                 send_reply(reply, known.map(|()| RelayCounts { ready, consumers }));
             }
             Request::Backlog(request, reply) => self.answer_operator(log, ctx, *request, reply),
+            Request::Backup(input) => match input.step {
+                BackupStep::PrepareStream { first, cursors } => {
+                    let done =
+                        prepare(log, ctx, (&mut self.cursors, &mut self.readers), first, cursors);
+                    log.reply_to_backup(ctx, input.reply, done.map(|()| BackupResponse::Done));
+                }
+                _ => log.answer_backup(ctx, *input, true),
+            },
             Request::Purge(_) => request.refuse(|| unsupported(log, WHY_NO_PURGE)),
             Request::Attach(..)
             | Request::Pull { .. }

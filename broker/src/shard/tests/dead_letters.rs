@@ -19,7 +19,7 @@ use crate::shard::dead_letter_port::{
 /// `bound` is nonzero, and always through the exchange `found`.
 #[derive(Default)]
 pub struct Kept {
-    bound: AtomicU64,
+    pub bound: AtomicU64,
     /// The dead letter at this offset is unroutable whatever the bindings are.
     stray: AtomicU64,
     letters: Mutex<Vec<TransferRequest>>,

@@ -128,7 +128,7 @@ impl UsageTracker {
             return None;
         }
         let is_unused = log.knows_consumers() && users.consumers == 0 && !users.has_held_attaches;
-        let is_kept = log.is_delete_pending() || has_messages_in_transit(log);
+        let is_kept = log.is_delete_pending() || log.is_paused() || has_messages_in_transit(log);
         (is_unused && !is_kept).then(|| self.delete_at(lifetime, used)).flatten()
     }
 

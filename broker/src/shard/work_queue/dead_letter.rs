@@ -75,6 +75,12 @@ impl DeadLetters {
             && log.machine().backlog_targets().len() == 0
     }
 
+    /// Whether no request awaits its result.
+    pub fn is_quiet(&self, log: &ReplicatedLog) -> bool {
+        let current = log.machine().current_transfer();
+        current.is_none_or(|transfer| self.sent != Some(transfer.first)) && self.backlogs.is_quiet()
+    }
+
     /// When a retry or a reroute is next due.
     pub fn next_at(&self, log: &ReplicatedLog) -> Option<Instant> {
         let due = [self.retry_at, self.routing.next_at(), self.backlogs.next_at()];
@@ -224,6 +230,7 @@ impl DeadLetters {
 fn may_transfer(log: &ReplicatedLog, ctx: &ShardContext) -> bool {
     log.is_serving()
         && log.may_append()
+        && !log.is_paused()
         && !log.is_isolated(ctx)
         && broker_below_feature_level(ctx, FEATURE_LEVEL_DEAD_LETTERS).is_none()
 }

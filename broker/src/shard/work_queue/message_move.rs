@@ -117,7 +117,7 @@ impl PendingMoves {
         if self.waiting.is_empty() || !log.is_serving() || !log.may_append() {
             return;
         }
-        if !log.machine().can_move() || log.is_isolated(ctx) {
+        if !log.machine().can_move() || log.is_isolated(ctx) || log.is_paused() {
             return;
         }
         if std::mem::take(&mut self.moved_last) && log.machine().has_dead_letters() {

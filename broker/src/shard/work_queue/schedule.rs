@@ -33,7 +33,10 @@ impl Releases {
     /// Appends the release of the messages that are due.
     pub fn release_due(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         self.next_at = None;
-        if log.machine().next_release().is_none() {
+        // A delay queue that is being restored may still lack messages that are due earlier.
+        if log.machine().next_release().is_none()
+            || log.definition().behavior.is_delay_queue && log.is_paused()
+        {
             return;
         }
         let now_ms = log.next_time(ctx);

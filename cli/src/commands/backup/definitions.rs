@@ -7,6 +7,7 @@ mod document;
 mod plan;
 mod policies;
 mod preflight;
+mod restore;
 mod settings;
 mod syntax;
 #[cfg(test)]
@@ -20,18 +21,21 @@ use std::path::Path;
 use bellwether_client::Client;
 use serde_json::json;
 
-use super::users::{self, UserAction};
-use super::{BackupArgs, RestoreArgs};
-use crate::commands::table::{counted, print_json, print_line, print_notice};
+use super::{BackupArgs, RestoreArgs, own_permissions, users};
+use crate::commands::table::{counted, print_json, print_line};
 use crate::outcome::Failure;
 
+use crate::signals::Signals;
 use amqp::AmqpJson;
+pub use document::Definitions;
 use document::{
-    BindingJson, Definitions, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP,
-    FORMAT_WITH_EXTENSIONS, FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of, parse,
+    BindingJson, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP, FORMAT_WITH_EXTENSIONS,
+    FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of, parse,
 };
-use plan::{Plan, conflict_message, plan};
+use plan::{Plan, plan};
 use policies::PolicyJson;
+pub use restore::Planned;
+pub use settings::without_lowered_limits;
 use virtual_host::VirtualHostJson;
 
 /// Owner-only file permissions, because password hashes allow offline guessing.
@@ -43,12 +47,11 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 /// Bytes that are read before the rest of a file, enough to recognize a data backup.
 const PREFIX_BYTES: u64 = 64;
 
-/// Runs `backup` for definitions.
-pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
-    let client = args.client.client().await?;
-    let mut found = read_cluster(&client, args.client.vhost.as_str()).await?;
-    if args.users {
-        let users = users::read(&client).await?;
+/// Writes the definitions of the client's virtual host to a new file.
+pub async fn save(client: &Client, file: &Path, with_users: bool) -> Result<Definitions, Failure> {
+    let mut found = read_cluster(client, client.virtual_host().as_str()).await?;
+    if with_users {
+        let users = users::read(client).await?;
         let is_extended = users.values().any(|user| user.is_extended());
         let format = match is_extended {
             true if users.values().any(|user| !user.topics.is_empty()) => FORMAT_WITH_EXTENSIONS,
@@ -60,7 +63,13 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     }
     let mut text = serde_json::to_vec_pretty(&found).map_err(Failure::not_done)?;
     text.push(b'\n');
-    write_new(&args.file, &text)?;
+    write_new(file, &text)?;
+    Ok(found)
+}
+
+/// Runs `backup` for definitions.
+pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
+    let found = save(&args.client.client().await?, &args.file, args.users).await?;
     let Definitions {
         exchanges, queues, bindings, policies, settings, virtual_host, users, ..
     } = found;
@@ -95,7 +104,7 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     if bellwether_definitions::Document::is_rabbitmq(&text) {
         return super::rabbitmq::restore(&args, &text).await;
     }
-    let wanted = parse(&text).map_err(in_file)?;
+    let mut wanted = parse(&text).map_err(in_file)?;
     if args.replace && !args.users {
         return Err(Failure::usage("--replace overwrites users, so it needs --users"));
     }
@@ -105,45 +114,40 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
             wanted.virtual_host, args.client.vhost, wanted.virtual_host
         )));
     }
-    let wanted_users = match (&wanted.users, args.users) {
-        (Some(users), true) => Some(users),
-        (None, true) => return Err(in_file("the backup contains no users".to_owned())),
-        (Some(users), false) => {
-            eprintln!(
-                "the backup also contains {}; pass --users to restore them",
-                of(users.len(), "user")
-            );
-            None
-        }
-        (None, false) => None,
-    };
+    if args.users && wanted.users.is_none() {
+        return Err(in_file("the backup contains no users".to_owned()));
+    }
+    if let Some(users) = wanted.users.take_if(|_| !args.users) {
+        eprintln!(
+            "the backup also contains {}; pass --users to restore them",
+            of(users.len(), "user")
+        );
+    }
     let client = args.client.client().await?;
-    let found = read_cluster(&client, args.client.vhost.as_str()).await?;
-    let mut plan = plan(&wanted, &found);
-    if let Some(wanted) = wanted_users {
-        let found = users::read(&client).await?;
-        plan.users = users::plan(wanted, &found).map_err(in_file)?;
-        let ordered = users::order(&mut plan.users, &found, args.client.login.user.as_ref());
-        plan.differences.extend(ordered.err());
-        if !args.replace {
-            let differences = plan.users.iter().filter_map(UserAction::difference);
-            plan.differences.extend(
-                differences
-                    .map(|reason| format!("{reason} (pass --replace to overwrite the user)")),
-            );
-        }
+    let mut planned = Planned::new(&args, &client, &wanted).await?;
+    let lacking = if args.users { own_permissions::lacking(&client).await? } else { None };
+    if args.dry_run {
+        planned.check(lacking.is_none()).await?;
+        planned.print_remarks();
+    } else {
+        let mut signals = Signals::catch()?;
+        own_permissions::with_all(
+            &client,
+            lacking,
+            signals.interruptible(Box::pin(planned.create())),
+        )
+        .await?;
+        signals.interruptible(planned.restore_users()).await?;
     }
-    if !plan.differences.is_empty() {
-        return Err(Failure::NotDone(conflict_message(&plan.differences)));
-    }
-    preflight::check(&client, &mut plan, &wanted, &found).await?;
-    for remark in &plan.remarks {
-        print_notice(remark);
-    }
-    if !args.dry_run {
-        apply::apply(&client, &plan, &wanted.amqp).await?;
-    }
-    print_report(&plan, args.dry_run, args.client.json)
+    print_report(&planned.plan, args.dry_run, args.client.json)
+}
+
+/// Reads the definitions of `host` from a backup of the whole cluster.
+pub fn load(file: &Path, host: &str) -> Result<Definitions, Failure> {
+    let in_file = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
+    let text = read_file(file).map_err(|error| in_file(error.to_string()))?;
+    let wanted = Some(parse(&text).map_err(in_file)?).filter(|it| it.virtual_host == host);
+    wanted.ok_or_else(|| in_file(format!("it is not the backup of virtual host {host}")))
 }
 
 /// Validates a backup offline, by planning a restore into an empty cluster.
@@ -156,7 +160,7 @@ pub fn check(text: &[u8]) -> Result<(), String> {
 }
 
 /// Reads a definitions file. Of a data backup, which may be huge, reads only enough to recognize it.
-fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
+pub fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
     use std::io::Read as _;
     let too_large = || std::io::Error::other("a definitions backup may have at most 1 GiB");
     let (file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
@@ -176,7 +180,7 @@ fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 /// Writes and syncs a new file. Never overwrites, because the older backup may still be needed.
-fn write_new(path: &Path, text: &[u8]) -> Result<(), Failure> {
+pub fn write_new(path: &Path, text: &[u8]) -> Result<(), Failure> {
     use std::io::Write as _;
     let failed = |error: std::io::Error| match error.kind() {
         std::io::ErrorKind::AlreadyExists => {

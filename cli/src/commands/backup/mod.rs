@@ -1,7 +1,9 @@
-//! `bellwether backup` and `bellwether restore`, for definitions or for queued messages.
+//! `bellwether backup` and `bellwether restore`, for definitions, messages or a whole cluster.
 
+mod cluster;
 pub mod data;
 pub mod definitions;
+mod own_permissions;
 mod rabbitmq;
 mod users;
 
@@ -17,8 +19,11 @@ use crate::outcome::Failure;
 /// Flags of `backup`.
 #[derive(Args, Debug)]
 pub struct BackupArgs {
-    /// File to write; must not exist yet
+    /// File to write, or with --all a directory; must not exist yet
     file: PathBuf,
+    /// Back up the whole cluster: every virtual host's definitions and messages, and the users
+    #[arg(long, conflicts_with_all = ["data", "users", "queues"])]
+    all: bool,
     /// Back up the queued messages instead of the definitions
     #[arg(long)]
     data: bool,
@@ -37,12 +42,15 @@ pub struct BackupArgs {
 /// Flags of `restore`.
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// File written by `backup`, or definitions exported from RabbitMQ
+    /// File or directory written by `backup`, or definitions exported from RabbitMQ
     file: PathBuf,
+    /// Restore a whole cluster from a directory written by `backup --all`
+    #[arg(long, conflicts_with_all = ["data", "users", "queues", "append"])]
+    all: bool,
     /// Show what would be restored without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Restore a data backup by republishing its messages
+    /// Restore the messages of a data backup
     #[arg(long)]
     data: bool,
     /// With --data: restore only queues that match this glob pattern (* matches anything).
@@ -55,7 +63,7 @@ pub struct RestoreArgs {
     /// Also restore the users in the backup. Those in RabbitMQ's definitions are always imported
     #[arg(long, conflicts_with = "data")]
     users: bool,
-    /// With --users: overwrite existing users that differ from the backup. With RabbitMQ's
+    /// With --users or --all: overwrite users that differ from the backup. With RabbitMQ's
     /// definitions: overwrite users, permissions, policies and virtual hosts that differ
     #[arg(long, conflicts_with = "data")]
     replace: bool,
@@ -70,6 +78,7 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
         eprintln!("warning: the backup goes to a file named -, not to standard output");
     }
     match args.data {
+        _ if args.all => Box::pin(cluster::backup(&args)).await,
         true => data::backup(&args).await,
         false => definitions::backup(args).await,
     }
@@ -79,6 +88,7 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     warn_about_patterns(&args.queues);
     match args.data {
+        _ if args.all => Box::pin(cluster::restore(&args)).await,
         true => data::restore(&args).await,
         false => definitions::restore(args).await,
     }

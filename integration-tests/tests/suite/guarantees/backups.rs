@@ -4,10 +4,12 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use bellwether_client::backup::QueueBackup;
 use bellwether_client::{HeaderValue, Headers, Message};
 use bellwether_integration_tests::binary::bellwether;
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::eventually::eventually;
+use bellwether_protocol::client::RESTORE_HOLDER;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::process::{Child, Command};
@@ -81,9 +83,13 @@ async fn enqueued(scenario: &Scenario, queue: &str) -> u64 {
 }
 
 /// Starts a restore and suspends it with only some messages stored. While the followers' disks
-/// stall, nothing is confirmed and the restore cannot exceed its window, so it cannot finish
+/// stall, nothing is confirmed and the restore sends only one page, so it cannot finish
 /// however slow the test is.
 async fn suspended_restore(scenario: &mut Scenario, queue: &str, arguments: &[&str]) -> Child {
+    // The restore's own pause could not be committed during the stall.
+    let client = scenario.driver.client();
+    let mut paused = QueueBackup::new(client, &client.describe(queue).await.unwrap().queue);
+    paused.pause(RESTORE_HOLDER).await.unwrap();
     let seen = scenario.driver.describe(queue).await.unwrap();
     let appended = async |scenario: &Scenario| -> anyhow::Result<u64> {
         Ok(scenario.driver.client().describe(queue).await?.counts.log_end.0)
@@ -97,7 +103,7 @@ async fn suspended_restore(scenario: &mut Scenario, queue: &str, arguments: &[&s
     let restore = command(scenario, arguments).spawn().unwrap();
     let begun = eventually("the restore to be under way", TIMEOUT, async || {
         let now = appended(scenario).await?;
-        anyhow::ensure!(now > end + 1_000, "from {end} to {now}");
+        anyhow::ensure!(now > end + 1, "from {end} to {now}");
         Ok(())
     });
     begun.await.unwrap();

@@ -199,6 +199,32 @@ async fn earlier_version_refuses_to_start_on_metadata_that_it_would_misread() {
     assert_eq!(scenario.drain(QUEUE).await, waiting);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the previous release's binary; ./test.sh --full runs it"]
+async fn backups_work_and_say_what_they_lack_until_the_upgrade_is_final() {
+    let old = binary::older().unwrap().expect("BELLWETHER_OLD_BIN names the earlier version");
+    let mut scenario = Scenario::with_binary(Some(old)).await;
+    scenario.queue(QUEUE).await;
+    let waiting = scenario.publish(QUEUE, 10).await;
+    let warnings_of_round_trip = async |scenario: &mut Scenario| {
+        let (dir, operator) = (tempfile::tempdir().unwrap(), scenario.operator_at(1));
+        let file = dir.path().join("backup").display().to_string();
+        let saved = operator.run_cli(&["backup", "--data", &file, "--json"]).await.json();
+        scenario.driver.client().purge(QUEUE).await.unwrap();
+        let restored = operator.run_cli(&["restore", "--data", &file, "--json"]).await.json();
+        format!("{} {}", saved["warnings"], restored["warnings"])
+    };
+    let said = warnings_of_round_trip(&mut scenario).await;
+    assert!(said.contains("older than 0.1.3") && said.contains("older format"), "{said}");
+    for id in 1..=3 {
+        restart_with(scenario.cluster.broker(id), None).await;
+        scenario.cluster.whole(&[QUEUE]).await.unwrap();
+    }
+    let said = warnings_of_round_trip(&mut scenario).await;
+    assert!(said.contains("finalize-upgrade"), "{said}");
+    assert_eq!(scenario.drain(QUEUE).await, waiting);
+}
+
 /// Without `BELLWETHER_OLD_BIN` the cluster is new, so there is nothing to finalize.
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_is_finalized_under_load_once_no_older_broker_is_live() {

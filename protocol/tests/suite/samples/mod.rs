@@ -1,6 +1,7 @@
 //! One frame of each kind, request and answer, by the name under which golden.txt shows it.
 
 mod accounts;
+mod backup;
 mod broker;
 mod client;
 mod peer;

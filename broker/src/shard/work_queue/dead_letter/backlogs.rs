@@ -58,6 +58,10 @@ impl BacklogSender {
         self.reader.add(batches);
     }
 
+    pub fn is_quiet(&self) -> bool {
+        self.sent.is_empty()
+    }
+
     /// When the next request is due. The end of a read causes a turn by itself.
     pub fn next_at(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at).filter(|_| self.reading.is_none())

@@ -55,6 +55,9 @@ impl WorkQueue {
             }
             Request::Purge(reply) => purge(log, ctx, reply),
             Request::Backlog(request, reply) => answer_backlog(log, ctx, *request, reply),
+            Request::Backup(input) => {
+                log.answer_backup(ctx, *input, self.dead_letters.is_quiet(log))
+            }
         }
         Ok(())
     }

@@ -4,17 +4,23 @@
 //! ```text
 //! file:    | magic: 8 bytes | format: u32 | frame … |
 //! frame:   | length: u32 | crc32c of what follows: u32 | kind: u8 | payload: length - 1 bytes |
-//! kinds:   1 begin (JSON)   2 queue (JSON)   3 messages   4 end of queue (JSON)   5 end (JSON)
+//! kinds:   1 begin (JSON)   2 queue (JSON)   3 messages   4 end of queue (JSON)   5 end (JSON)   6 saved page
 //! message: | offset: u64 | time in ms: u64 | returns: u32 | flags: u8 | exchange: u16 | key: u16 | headers: u32 | body: u32 | due time in ms: u64? | TTL in ms: u64? | these four |
 //! ```
 //!
 //! All integers are big-endian. Flag 1 means redelivered, and flag 2 means that the message has
 //! headers. Headers are stored as the producer encoded them. Format 2 adds flag 4 for a due time
 //! and flag 8 for a TTL, each of which is present only with its flag.
+//!
+//! In format 3, a queue's header has an outline, and its messages are saved pages in the encoding
+//! of the client protocol. Those in transfer come first.
 
+use bellwether_protocol::saved::SavedPage;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
+
+use super::outline::Outline;
 
 /// The first bytes of every data backup.
 pub const MAGIC: [u8; 8] = *b"BELLDATA";
@@ -23,8 +29,10 @@ pub const MAGIC: [u8; 8] = *b"BELLDATA";
 pub const FORMAT_BASIC: u32 = 1;
 /// Adds scheduled messages.
 pub const FORMAT_WITH_SCHEDULES: u32 = 2;
+/// Adds the state of messages, pending transfers, and the offsets and cursors of streams.
+pub const FORMAT_WITH_STATE: u32 = 3;
 /// The newest format that this build reads.
-pub const FORMAT: u32 = FORMAT_WITH_SCHEDULES;
+pub const FORMAT: u32 = FORMAT_WITH_STATE;
 
 /// Size of the magic and the format version.
 pub const PREFIX_BYTES: usize = 12;
@@ -67,6 +75,8 @@ pub struct QueueBegin {
     pub id: String,
     /// Exclusive upper bound of the message offsets.
     pub until: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outline: Option<Outline>,
 }
 
 /// Ends a queue's section, with totals for verification.
@@ -77,6 +87,14 @@ pub struct QueueEnd {
     pub bytes: u64,
     /// Hex SHA-256 of the payloads of the queue's message frames.
     pub sha256: String,
+}
+
+impl QueueEnd {
+    pub fn add(&mut self, page: &SavedPage) {
+        self.messages += page.count();
+        let messages = page.0.iter().flat_map(|run| run.messages.iter());
+        self.bytes += messages.map(|message| message.size() as u64).sum::<u64>();
+    }
 }
 
 /// The file trailer. A file without one is truncated.
@@ -92,6 +110,7 @@ pub enum Entry {
     Begin(Begin),
     Queue(QueueBegin),
     Messages(Vec<BackupMessage>, Bytes),
+    Saved(SavedPage, Bytes),
     QueueEnd(QueueEnd),
     End(End),
 }
@@ -195,15 +214,16 @@ impl Entry {
             Entry::Messages(..) => 3,
             Entry::QueueEnd(_) => 4,
             Entry::End(_) => 5,
+            Entry::Saved(..) => 6,
         }
     }
 
-    /// Encodes the entry as a frame. For `Messages`, only the encoded payload is used.
+    /// Encodes the entry as a frame. For messages, only the encoded payload is used.
     pub fn to_frame(&self) -> Result<Bytes, serde_json::Error> {
         let payload = match self {
             Entry::Begin(begin) => serde_json::to_vec(begin)?.into(),
             Entry::Queue(queue) => serde_json::to_vec(queue)?.into(),
-            Entry::Messages(_, payload) => payload.clone(),
+            Entry::Messages(_, payload) | Entry::Saved(_, payload) => payload.clone(),
             Entry::QueueEnd(end) => serde_json::to_vec(end)?.into(),
             Entry::End(end) => serde_json::to_vec(end)?.into(),
         };
@@ -232,6 +252,10 @@ impl Entry {
             }
             4 => Entry::QueueEnd(serde_json::from_slice(&body).map_err(json)?),
             5 => Entry::End(serde_json::from_slice(&body).map_err(json)?),
+            6 => Entry::Saved(
+                SavedPage::decode(body.clone()).map_err(|error| error.to_string())?,
+                body,
+            ),
             kind => return Err(format!("unknown frame kind {kind}")),
         })
     }

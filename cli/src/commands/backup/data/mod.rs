@@ -1,9 +1,15 @@
-//! Data backups: copies queued messages to a file without consuming them, and restores them by
-//! republishing.
+//! Data backups: copies queued messages to a file without consuming them, and restores them.
 
+mod browse;
+mod contents;
+mod export;
 mod format;
+mod import;
+mod outline;
+mod pauses;
 mod preflight;
 mod progress;
+mod publish;
 mod read;
 mod republish;
 mod restore;
@@ -13,10 +19,13 @@ mod tests;
 mod verify;
 mod write;
 
+pub use contents::Contents;
 pub use format::End;
+pub use progress::Progress;
 pub use read::{Reader, is_data};
-pub use restore::restore;
-pub use save::backup;
+pub use restore::{Restore, expiry_note, restore};
+pub use save::{backup, save};
+pub use write::{already_exists, sync_parent_dir};
 
 use std::fmt::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -2,7 +2,7 @@
 //!
 //! Resuming creates no duplicates because the restore uses idempotent producers (guarantee G7).
 //! This file preserves the producer names, and records the confirmed counts to avoid resending
-//! everything.
+//! everything. A restore that imports needs only its id, because the queues count its messages.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,9 +13,10 @@ use uuid::Uuid;
 use super::write::sync_parent_dir;
 use crate::outcome::Failure;
 
-/// The format version that this build writes, and the newest that it reads.
-const FORMAT: u32 = 1;
-
+/// The format of a restore that publishes.
+const FORMAT_BASIC: u32 = 1;
+/// The format of a restore that imports, and the newest that this build reads.
+const FORMAT: u32 = 2;
 /// Maximum age of a resumable restore: 6 days. Queues keep a producer's deduplication state for 7
 /// days, after which resent messages could be stored twice.
 const AGE_MS_MAX: u64 = 6 * 24 * 60 * 60 * 1000;
@@ -32,6 +33,9 @@ pub struct Progress {
     /// Start time of the restore, in milliseconds since the Unix epoch.
     begun_at_ms: u64,
     pub queues: BTreeMap<String, QueueProgress>,
+    /// Whether the restore imports the messages with their state.
+    #[serde(default)]
+    pub imports: bool,
     #[serde(skip)]
     path: PathBuf,
 }
@@ -51,6 +55,9 @@ pub struct QueueProgress {
     /// Whether all messages are confirmed and verified. Files from older versions lack this field.
     #[serde(default)]
     pub finished: bool,
+    /// Whether the queue is a stream that gets its saved offsets and cursors.
+    #[serde(default)]
+    pub keeps_offsets: bool,
 }
 
 impl Progress {
@@ -71,7 +78,8 @@ impl Progress {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 let progress = Progress {
-                    format: FORMAT,
+                    format: FORMAT_BASIC,
+                    imports: false,
                     restore: Uuid::new_v4(),
                     backup,
                     cluster: cluster.to_owned(),
@@ -128,6 +136,19 @@ impl Progress {
         Ok(())
     }
 
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub fn use_imports(&mut self) {
+        (self.format, self.imports) = (FORMAT, true);
+    }
+
+    /// The id under which queues count the imported messages.
+    pub fn import_id(&self) -> u64 {
+        self.restore.as_u64_pair().1
+    }
+
     /// The name of the idempotent producer that restores `queue`.
     pub fn producer(&self, queue: &QueueProgress) -> String {
         format!("restore-{}-{}", self.restore, queue.id)
@@ -159,19 +180,19 @@ impl Progress {
         sync_parent_dir(&self.path)
     }
 
-    /// Marks the `restored` queues as finished and returns the names of those still unfinished.
-    ///
-    /// The file is deleted only when none remain. Without it, a partly restored queue would have to
-    /// start over, which would duplicate the messages that it already holds.
-    pub fn finish<'a>(
-        mut self,
-        restored: impl IntoIterator<Item = &'a String>,
-    ) -> Result<Vec<String>, Failure> {
+    pub fn mark_finished<'a>(&mut self, restored: impl IntoIterator<Item = &'a String>) {
         for name in restored {
             if let Some(queue) = self.queues.get_mut(name) {
                 queue.finished = true;
             }
         }
+    }
+
+    /// Returns the names of the queues that are still unfinished.
+    ///
+    /// The file is deleted only when none remain. Without it, a partly restored queue would have to
+    /// start over, which would duplicate the messages that it already holds.
+    pub fn finish(&self) -> Result<Vec<String>, Failure> {
         let unfinished = self.queues.iter().filter(|(_, queue)| !queue.finished);
         let unfinished: Vec<String> = unfinished.map(|(name, _)| name.clone()).collect();
         if !unfinished.is_empty() {
@@ -218,14 +239,16 @@ mod tests {
             gone_before: 2,
             confirmed: 100,
             finished: false,
+            keeps_offsets: false,
         };
         first.queues.insert("orders".into(), queue.clone());
         first.save().unwrap();
-        let (again, resumed) = load(&file, backup, "c", NOW + 1).unwrap();
+        let (mut again, resumed) = load(&file, backup, "c", NOW + 1).unwrap();
         assert!(resumed);
         assert_eq!(again, first);
         assert_eq!(again.producer(&queue), first.producer(&queue));
-        assert!(again.finish([&"orders".to_owned()]).unwrap().is_empty());
+        again.mark_finished([&"orders".to_owned()]);
+        assert!(again.finish().unwrap().is_empty());
         let (another, resumed) = load(&file, backup, "c", NOW).unwrap();
         assert!(!resumed && another.restore != first.restore);
     }
@@ -246,17 +269,28 @@ mod tests {
             gone_before: 0,
             confirmed: 50,
             finished: false,
+            keeps_offsets: false,
         };
         first.queues.insert(a.clone(), half.clone());
         first.queues.insert(b.clone(), half.clone());
         let restore = first.restore;
-        assert_eq!(first.finish([&a]).unwrap(), [b.as_str()]);
-        let (again, resumed) = load(&file, backup, "c", NOW).unwrap();
+        first.mark_finished([&a]);
+        assert_eq!(first.finish().unwrap(), [b.as_str()]);
+        let (mut again, resumed) = load(&file, backup, "c", NOW).unwrap();
         assert!(resumed && again.restore == restore, "the producer names must not change");
         assert_eq!(again.queues[&b], half);
         assert!(again.queues[&a].finished);
-        assert!(again.finish([&b]).unwrap().is_empty());
+        again.mark_finished([&b]);
+        assert!(again.finish().unwrap().is_empty());
         assert!(!load(&file, backup, "c", NOW).unwrap().1);
+    }
+
+    #[test]
+    fn a_stored_file_of_format_2_resumes_its_import() {
+        let file = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/progress-format-2"));
+        let (progress, resumed) = load(file, Uuid::from_u128(7), "c", NOW).unwrap();
+        assert!(resumed && progress.imports && progress.queues["events"].keeps_offsets);
+        assert_eq!(progress.import_id(), 9);
     }
 
     #[test]

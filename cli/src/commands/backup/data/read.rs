@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
+use bellwether_protocol::saved::SavedPage;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
@@ -20,6 +21,7 @@ use super::hex;
 pub enum Part {
     Queue(QueueBegin),
     Messages(Vec<BackupMessage>),
+    Saved(SavedPage),
     QueueEnd(QueueEnd),
 }
 
@@ -128,13 +130,23 @@ impl<R: Read> Reader<R> {
                 Ok(Some(Part::Queue(begin)))
             }
             Entry::Messages(messages, payload) => {
-                let Some(queue) = &mut self.queue else {
+                let Some(queue) = self.queue.as_mut().filter(|it| it.begin.outline.is_none())
+                else {
                     return Err(self.corruption_message(at, "messages outside a queue section"));
                 };
                 if let Err(why) = queue.record_messages(&messages, &payload) {
                     return Err(self.corruption_message(at, &why));
                 }
                 Ok(Some(Part::Messages(messages)))
+            }
+            Entry::Saved(page, payload) => {
+                let Some(queue) = self.queue.as_mut().filter(|it| it.begin.outline.is_some())
+                else {
+                    return Err(self.corruption_message(at, "a page outside a queue section"));
+                };
+                queue.sha256.update(&payload);
+                queue.read.add(&page);
+                Ok(Some(Part::Saved(page)))
             }
             Entry::QueueEnd(end) => {
                 let Some(read) = self.queue.as_ref().map(Queue::read_so_far) else {

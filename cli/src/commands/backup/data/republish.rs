@@ -8,6 +8,8 @@ use bellwether_client::{
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_protocol::message::TTL_MS_MAX;
+use bellwether_protocol::saved::SavedPage;
+use bytes::Bytes;
 use serde_json::Value;
 
 use super::format::BackupMessage;
@@ -57,6 +59,30 @@ impl Route {
         }
         Ok(message)
     }
+}
+
+/// The messages of a page of `queue`, with only what a publish can keep.
+pub fn without_state(page: &SavedPage, queue: &str) -> Vec<BackupMessage> {
+    let (mut all, is_delay_queue) = (Vec::new(), exchange_of_delay_queue(queue).is_some());
+    for run in &page.0 {
+        // In a delay queue every message needs a due time, or its `x-delay` would start again.
+        let due_ms = run.state.due_ms.or(is_delay_queue.then_some(run.time_ms));
+        let (exchange, mut keys) = (Bytes::from(run.exchange.to_string()), run.messages.keys());
+        let messages = (run.first.0..).zip(run.messages.iter().zip(run.messages.properties()));
+        all.extend(messages.map(|(offset, (message, properties))| BackupMessage {
+            offset,
+            time_ms: run.time_ms,
+            returns: run.state.returns,
+            redelivered: false,
+            exchange: exchange.clone(),
+            routing_key: keys.next().as_ref().unwrap_or(&run.routing_key).to_string().into(),
+            headers: message.headers,
+            body: message.body,
+            due_ms,
+            ttl_ms: due_ms.and(properties.ttl_ms),
+        }));
+    }
+    all
 }
 
 async fn group_by(client: &Client, queue: &QueueName) -> Result<Option<GroupBy>, Failure> {

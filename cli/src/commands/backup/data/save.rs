@@ -1,80 +1,195 @@
-//! Data backup creation: browses each queue page by page, up to the end offset that the queue had
-//! at its first page.
+//! Data backup creation: pauses the transfers of the selected queues, and saves the queues in turn.
 
 use std::collections::HashSet;
+use std::path::Path;
+use std::time::Duration;
 
-use bellwether_client::{BrowsedMessage, Client, ErrorCode, QueryError, QueueName};
-use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms, exchange_of_delay_queue};
-use bellwether_protocol::headers::find_header;
-use bytes::Bytes;
+use bellwether_broker::names::QueueKind;
+use bellwether_client::backup::QueueBackup;
+use bellwether_client::{Client, QueryError, QueueName, QueueSummary};
+use bellwether_protocol::client::BACKUP_LEASE;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::format::{BackupMessage, Begin, QueueBegin, QueueEnd};
-use super::now_ms;
+use super::format::{Begin, QueueEnd};
+use super::pauses::{Pauses, why_unsupported};
 use super::write::BackupWriter;
+use super::{browse, export, now_ms};
 use crate::commands::backup::{BackupArgs, is_selected};
-use crate::commands::table::{counted, grouped, print_json, print_line};
+use crate::commands::table::{counted, grouped, print_json, print_line, print_warning};
 use crate::outcome::Failure;
-use crate::progress;
+use crate::progress::Meter;
 use crate::signals::Signals;
+
+/// How often the queues are listed again to find those that were declared meanwhile.
+const RELISTINGS_MAX: usize = 3;
+/// How long a backup that has failed or was interrupted tries to end its pauses.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NOT_SAVED: &str = "the backup lacks pending dead letters, messages that move between queues \
+    meanwhile, priorities, TTLs, retry delays and the cursors of streams";
+
+/// What a backup has written. Without any `kept` queue, it has left no file.
+#[derive(Default)]
+pub struct Saved {
+    pub kept: Vec<(QueueName, QueueEnd)>,
+    /// The queues that were deleted before their turn.
+    left_out: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+impl Saved {
+    pub fn messages(&self) -> u64 {
+        self.kept.iter().map(|(_, end)| end.messages).sum()
+    }
+}
 
 /// Runs `backup --data`.
 pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
-    tokio::select! {
-        written = write(args) => written,
-        // Dropping the writer deletes the partial file.
-        () = signals.next() => Err(Failure::Interrupted),
+    let client = signals.interruptible(args.client.client()).await?;
+    let (saved, host) =
+        (save(&client, &args.file, &args.queues, &mut signals).await?, &args.client.vhost);
+    match saved.left_out.join(", ") {
+        _ if !saved.kept.is_empty() => print_report(args, &saved),
+        names if !names.is_empty() => Err(Failure::NotDone(format!(
+            "nothing was written: all selected queues were deleted during the backup ({names})"
+        ))),
+        _ if args.queues.is_empty() => {
+            Err(Failure::Usage(format!("there are no queues in virtual host {host}")))
+        }
+        _ => Err(Failure::Usage(format!("no queue in virtual host {host} matches --queue"))),
     }
 }
 
-async fn write(args: &BackupArgs) -> Result<(), Failure> {
-    let client = args.client.client().await?;
-    let names = selected_queues(&client, &args.queues).await?;
-    if names.is_empty() {
-        return Err(Failure::Usage(match args.queues.is_empty() {
-            true => format!("there are no queues in virtual host {}", args.client.vhost),
-            false => format!("no queue in virtual host {} matches --queue", args.client.vhost),
-        }));
+/// Writes the queues that match `patterns` to `file`.
+pub async fn save(
+    client: &Client,
+    file: &Path,
+    patterns: &[String],
+    signals: &mut Signals,
+) -> Result<Saved, Failure> {
+    let pauses = Pauses::for_backup();
+    // Dropping the writer deletes the partial file.
+    let saved = signals.interruptible(write(client, file, patterns, &pauses)).await;
+    let timeout = if saved.is_ok() { BACKUP_LEASE } else { CLEANUP_TIMEOUT };
+    if !matches!(
+        tokio::time::timeout(timeout, signals.interruptible(pauses.end())).await,
+        Ok(Ok(()))
+    ) {
+        print_warning(&format!(
+            "not every queue confirmed the end of its pause; its transfers resume within {BACKUP_LEASE:?}"
+        ));
     }
+    saved
+}
+
+async fn write(
+    client: &Client,
+    file: &Path,
+    patterns: &[String],
+    pauses: &Pauses,
+) -> Result<Saved, Failure> {
+    let (mut queues, mut saved) = (selected_queues(client, patterns).await?, Saved::default());
     let begin = Begin {
         backup: Uuid::new_v4(),
         cluster: client.cluster_id().await?.to_string(),
-        virtual_host: args.client.vhost.to_string(),
+        virtual_host: client.virtual_host().to_string(),
         made_at_ms: now_ms(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    let bar = progress::bar(&progress::multi_bar(), "read", None);
-    let mut part = BackupWriter::begin(&args.file, begin)?;
-    let mut kept: Vec<(QueueName, QueueEnd)> = Vec::with_capacity(names.len());
-    let mut left_out: Vec<QueueName> = Vec::new();
-    for name in names {
-        match save(&client, &name, &mut part, &bar).await {
-            Ok(end) => kept.push((name, end)),
-            // Skip a deleted queue, unless the user selected it by its exact name.
-            Err(SaveError::Deleted(_)) if !args.queues.iter().any(|one| one == name.as_str()) => {
-                left_out.push(name);
+    let mut part = BackupWriter::begin(file, begin)?;
+    let unsupported = probe(client, &queues).await?;
+    match &unsupported {
+        Some(why) => saved.warnings.push(format!("{NOT_SAVED}, because {why}")),
+        None => queues = pause_all(client, patterns, queues, pauses).await?,
+    }
+    saved.warnings.iter().for_each(|warning| print_warning(warning));
+    let mut meter = Meter::start("read", None);
+    for queue in queues {
+        let end = match unsupported {
+            Some(_) => browse::save(client, &queue.name, &mut part, &mut meter).await?,
+            None => export::save(client, &queue, &mut part, &mut meter).await?,
+        };
+        match end {
+            Some(end) => saved.kept.push((queue.name, end)),
+            None if patterns.iter().any(|exact| exact == queue.name.as_str()) => {
+                return Err(Failure::NotDone(format!(
+                    "queue {} was deleted during the backup",
+                    queue.name
+                )));
             }
-            Err(SaveError::Deleted(failure) | SaveError::Failed(failure)) => return Err(failure),
+            None => saved.left_out.push(queue.name.to_string()),
         }
     }
-    if kept.is_empty() {
-        return Err(Failure::NotDone(format!(
-            "nothing was written: all selected queues were deleted during the backup ({})",
-            join_names(&left_out)
-        )));
+    pauses.check().await?;
+    if !saved.kept.is_empty() {
+        tokio::task::block_in_place(|| part.finish())?;
     }
-    let end = part.finish()?;
-    bar.finish_and_clear();
+    Ok(saved)
+}
+
+/// The queues that match `patterns`, except ephemeral queues, which end with their connection and
+/// so cannot be restored into.
+async fn selected_queues(
+    client: &Client,
+    patterns: &[String],
+) -> Result<Vec<QueueSummary>, Failure> {
+    let mut queues = client.queues().await?;
+    queues.retain(|it| {
+        QueueKind::of(it.id).is_replicated() && is_selected(patterns, it.name.as_str())
+    });
+    Ok(queues)
+}
+
+/// Why the cluster cannot save the state of queues, if it cannot.
+async fn probe(client: &Client, queues: &[QueueSummary]) -> Result<Option<String>, Failure> {
+    for queue in queues {
+        match QueueBackup::new(client, queue).outline().await {
+            Ok(_) => break,
+            Err(QueryError::NoSuchQueue { .. }) => {}
+            Err(error) => {
+                let failed = || Failure::NotDone(format!("queue {}: {error}", queue.name));
+                return why_unsupported(&error).map(Some).ok_or_else(failed);
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// Pauses `queues`, and any new queue that they may have transferred messages to until then.
+async fn pause_all(
+    client: &Client,
+    patterns: &[String],
+    mut queues: Vec<QueueSummary>,
+    pauses: &Pauses,
+) -> Result<Vec<QueueSummary>, Failure> {
+    let mut paused = HashSet::new();
+    for round in 0..=RELISTINGS_MAX {
+        if round > 0 {
+            queues = selected_queues(client, patterns).await?;
+        }
+        let new = queues.iter().filter(|queue| paused.insert(queue.id));
+        let new: Vec<_> = new.map(|queue| QueueBackup::new(client, queue)).collect();
+        if new.is_empty() {
+            break;
+        }
+        pauses.add(new).await?;
+    }
+    Ok(queues)
+}
+
+fn print_report(args: &BackupArgs, saved: &Saved) -> Result<(), Failure> {
+    let Saved { kept, left_out, warnings } = saved;
     if args.client.json {
         let queues: Vec<Value> = kept.iter().map(|(name, end)| as_json(name, end)).collect();
         return print_json(&json!({
-            "file": args.file, "virtual_host": args.client.vhost.as_str(), "messages": end.messages, "queues": queues,
-            "left_out": left_out.iter().map(QueueName::as_str).collect::<Vec<_>>(),
+            "file": args.file, "virtual_host": args.client.vhost.as_str(),
+            "messages": saved.messages(), "queues": queues, "left_out": left_out,
+            "warnings": warnings,
         }));
     }
-    for (name, end) in &kept {
+    for (name, end) in kept {
         print_line(&format!(
             "queue {name}: {}, {} bytes, sha256 {}",
             counted(end.messages, "message", "messages"),
@@ -83,110 +198,14 @@ async fn write(args: &BackupArgs) -> Result<(), Failure> {
         ))?;
     }
     if !left_out.is_empty() {
-        print_line(&format!("skipped, deleted during the backup: {}", join_names(&left_out)))?;
+        print_line(&format!("skipped, deleted during the backup: {}", left_out.join(", ")))?;
     }
     print_line(&format!(
         "{} from {} written to {}. Definitions are not included: back them up separately.",
-        counted(end.messages, "message", "messages"),
-        counted(end.queues, "queue", "queues"),
+        counted(saved.messages(), "message", "messages"),
+        counted(kept.len() as u64, "queue", "queues"),
         args.file.display()
     ))
-}
-
-/// The queues that match `patterns`, except ephemeral queues, which end with their connection and
-/// so cannot be restored into.
-async fn selected_queues(client: &Client, patterns: &[String]) -> Result<Vec<QueueName>, Failure> {
-    let mut queues = client.queues().await?;
-    queues.retain(|queue| is_selected(patterns, queue.name.as_str()));
-    // An ephemeral queue has one replica and is missing from the definitions.
-    if queues.iter().any(|queue| queue.replicas.len() == 1) {
-        match client.definitions().await {
-            Ok(definitions) => {
-                let defined: HashSet<_> = definitions.into_iter().map(|(name, _)| name).collect();
-                queues.retain(|queue| queue.replicas.len() > 1 || defined.contains(&queue.name));
-            }
-            // A user without a tag cannot tell them apart, and gets every queue.
-            Err(QueryError::Refused { code: ErrorCode::AccessRefused, .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(queues.into_iter().map(|queue| queue.name).collect())
-}
-
-fn join_names(queues: &[QueueName]) -> String {
-    queues.iter().map(QueueName::as_str).collect::<Vec<_>>().join(", ")
-}
-
-/// Why a queue could not be backed up.
-enum SaveError {
-    /// The queue was deleted between the listing and its first page. Nothing was written for it.
-    Deleted(Failure),
-    Failed(Failure),
-}
-
-impl From<Failure> for SaveError {
-    fn from(failure: Failure) -> SaveError {
-        SaveError::Failed(failure)
-    }
-}
-
-async fn save(
-    client: &Client,
-    name: &QueueName,
-    part: &mut BackupWriter,
-    bar: &indicatif::ProgressBar,
-) -> Result<QueueEnd, SaveError> {
-    let within = |error: QueryError| Failure::NotDone(format!("queue {name}: {error}"));
-    let mut browser = client.browse(name.as_str()).map_err(within)?;
-    let mut page = match browser.next_page().await {
-        Ok(page) => page,
-        Err(gone @ QueryError::NoSuchQueue { .. }) => return Err(SaveError::Deleted(within(gone))),
-        Err(error) => return Err(within(error).into()),
-    };
-    let id = browser.queue_id().map(|id| id.to_string()).unwrap_or_default();
-    let until = browser.until().unwrap_or_default();
-    part.queue(QueueBegin { name: name.to_string(), id, until })?;
-    let is_delay_queue = exchange_of_delay_queue(name.as_str()).is_some();
-    while let Some(messages) = page {
-        bar.inc(messages.len() as u64);
-        // Fetch the next page while writing this one.
-        let (next, written) = tokio::join!(browser.next_page(), async {
-            tokio::task::block_in_place(|| {
-                messages.iter().try_for_each(|message| part.message(&kept(message, is_delay_queue)))
-            })
-        });
-        written?;
-        page = next.map_err(within)?;
-    }
-    Ok(part.end_queue()?)
-}
-
-fn kept(message: &BrowsedMessage, is_delay_queue: bool) -> BackupMessage {
-    let due_ms = due_ms(message, is_delay_queue);
-    BackupMessage {
-        offset: message.offset(),
-        time_ms: message.time_ms(),
-        returns: message.requeue_count(),
-        redelivered: message.redelivered(),
-        exchange: Bytes::copy_from_slice(message.exchange().as_bytes()),
-        routing_key: Bytes::copy_from_slice(message.routing_key().as_bytes()),
-        headers: message.encoded_headers().cloned(),
-        body: message.body().clone(),
-        due_ms,
-        ttl_ms: due_ms.and(message.ttl()).map(|ttl| ttl.as_millis() as u64),
-    }
-}
-
-/// The due time to restore the message with. In a delay queue every message needs one, even a past
-/// one, or its `x-delay` would start again.
-fn due_ms(message: &BrowsedMessage, is_delay_queue: bool) -> Option<u64> {
-    if !is_delay_queue {
-        return message.due_ms().filter(|due_ms| *due_ms > now_ms());
-    }
-    message.due_ms().or_else(|| {
-        let header = message.encoded_headers().and_then(|all| find_header(all, DELAY_HEADER));
-        Some(message.time_ms().saturating_add(header.as_ref().and_then(delay_ms).unwrap_or(0)))
-    })
 }
 
 fn as_json(name: &QueueName, end: &QueueEnd) -> Value {

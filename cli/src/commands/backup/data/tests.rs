@@ -42,10 +42,12 @@ fn message(offset: u64) -> BackupMessage {
 fn write_to(path: &Path) -> Vec<BackupMessage> {
     let messages: Vec<BackupMessage> = (1..20).map(message).collect();
     let mut part = write::BackupWriter::begin(path, begin()).unwrap();
-    part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 20 }).unwrap();
+    part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 20, outline: None })
+        .unwrap();
     messages.iter().for_each(|message| part.message(message).unwrap());
     assert_eq!(part.end_queue().unwrap().messages, 19);
-    part.queue(QueueBegin { name: "empty".into(), id: "e".into(), until: 0 }).unwrap();
+    part.queue(QueueBegin { name: "empty".into(), id: "e".into(), until: 0, outline: None })
+        .unwrap();
     part.end_queue().unwrap();
     assert_eq!(part.finish().unwrap().messages, 19);
     messages
@@ -122,7 +124,8 @@ fn a_missing_or_reordered_frame_is_detected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("b");
     let mut part = write::BackupWriter::begin(&path, begin()).unwrap();
-    part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 100 }).unwrap();
+    part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 100, outline: None })
+        .unwrap();
     let large = |offset| BackupMessage { body: Bytes::from(vec![1; 1 << 20]), ..message(offset) };
     (1..4).for_each(|offset| part.message(&large(offset)).unwrap());
     part.end_queue().unwrap();
@@ -158,7 +161,7 @@ fn a_newer_format_is_refused_with_both_format_numbers() {
     let (mut bytes, _) = written();
     bytes[11] = 9;
     let error = read(&bytes).unwrap_err();
-    assert!(error.contains("format 9") && error.contains("up to 2"), "{error}");
+    assert!(error.contains("format 9") && error.contains("up to 3"), "{error}");
 }
 
 /// The reader must not allocate for a declared length that exceeds the data.
@@ -193,7 +196,8 @@ fn only_a_backup_with_scheduled_messages_has_format_2() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("b");
     let mut part = write::BackupWriter::begin(&path, begin()).unwrap();
-    part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 6 }).unwrap();
+    part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 6, outline: None })
+        .unwrap();
     messages.iter().for_each(|message| part.message(message).unwrap());
     part.end_queue().unwrap();
     part.finish().unwrap();
@@ -216,7 +220,8 @@ fn an_unfinished_backup_has_a_temporary_name_and_is_removed() {
         names
     };
     let mut part = write::BackupWriter::begin(&path, begin()).unwrap();
-    part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 9 }).unwrap();
+    part.queue(QueueBegin { name: "orders".into(), id: "o".into(), until: 9, outline: None })
+        .unwrap();
     part.message(&message(1)).unwrap();
     assert_eq!(names(), ["b.part"]);
     let Err(Failure::Usage(text)) = write::BackupWriter::begin(&path, begin()) else {

@@ -4,13 +4,17 @@
 use std::collections::BTreeMap;
 
 use bellwether_client::{BrowsedMessage, Browser, Client};
+use bellwether_protocol::message::Message;
+use bellwether_protocol::saved::SavedRun;
 
-use super::format::{BackupMessage, QueueEnd};
+use super::contents::Contents;
+use super::format::QueueEnd;
+use super::now_ms;
 use super::progress::{Progress, QueueProgress};
 use super::read::{Part, Reader};
-use crate::commands::backup::RestoreArgs;
 use crate::commands::table::grouped;
 use crate::outcome::Failure;
+use crate::progress::Meter;
 
 /// How a restored queue was verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +39,7 @@ impl Verdict {
         match self {
             Verdict::Content => "verified against the backup",
             Verdict::Count => {
-                "verified by count only; some were already consumed and could not be compared"
+                "verified by count only; some have left the queue and could not be compared"
             }
         }
     }
@@ -46,37 +50,54 @@ impl Verdict {
 /// # Errors
 /// A queue lacks messages from the backup.
 pub async fn verify(
-    args: &RestoreArgs,
     client: &Client,
-    queues: &BTreeMap<String, QueueEnd>,
+    found: &Contents,
     progress: &Progress,
 ) -> Result<BTreeMap<String, Verdict>, Failure> {
-    let mut reader = Reader::open(&args.file).map_err(Failure::NotDone)?;
+    let mut reader = Reader::open(&found.file).map_err(Failure::NotDone)?;
     let (mut verdicts, mut comparing) = (BTreeMap::new(), None);
+    let mut meter = Meter::start("verified", Some(found.messages()));
     while let Some(part) =
         tokio::task::block_in_place(|| reader.next()).map_err(Failure::NotDone)?
     {
         match part {
             Part::Queue(begin) => {
-                if let Some(known) =
-                    progress.queues.get(&begin.name).filter(|_| queues.contains_key(&begin.name))
+                if let Some(known) = progress
+                    .queues
+                    .get(&begin.name)
+                    .filter(|it| !it.finished && found.queues.contains_key(&begin.name))
                 {
                     let browser = client.browse(&begin.name)?.starting_at(known.from);
                     comparing = Some((begin.name, known, QueueComparer::new(browser)));
                 }
             }
             Part::Messages(messages) => {
-                if let Some((_, _, comparing)) = &mut comparing {
-                    for message in &messages {
-                        comparing.find(message).await?;
-                    }
+                let Some((_, _, comparing)) = &mut comparing else { continue };
+                meter.add(messages.len() as u64);
+                for kept in messages {
+                    comparing.find(&Message { headers: kept.headers, body: kept.body }).await?;
+                }
+            }
+            Part::Saved(page) => {
+                let Some((_, _, comparing)) = &mut comparing else { continue };
+                meter.add(page.count());
+                let runs = page.0.iter().filter(|run| !progress.imports || can_be_browsed(run));
+                for message in runs.flat_map(|run| run.messages.iter()) {
+                    comparing.find(&message).await?;
                 }
             }
             Part::QueueEnd(end) => {
                 if let Some((name, known, comparing)) = comparing.take() {
                     let verdict = match comparing.missing {
                         0 => Verdict::Content,
-                        missing => count(client, &name, known, &end, missing).await?,
+                        missing => {
+                            let leaving = if progress.imports {
+                                found.queues[&name].leaving.messages
+                            } else {
+                                0
+                            };
+                            count(client, &name, known, &end, missing, leaving).await?
+                        }
                     };
                     verdicts.insert(name, verdict);
                 }
@@ -84,6 +105,10 @@ pub async fn verify(
         }
     }
     Ok(verdicts)
+}
+
+fn can_be_browsed(run: &SavedRun) -> bool {
+    run.state.departure.is_none() && run.state.expires_ms.is_none_or(|at| at > now_ms())
 }
 
 /// Matches the backup's messages against the contents of one queue.
@@ -100,7 +125,7 @@ impl QueueComparer {
     }
 
     /// Advances through the queue until `wanted` is found, skipping other producers' messages.
-    async fn find(&mut self, wanted: &BackupMessage) -> Result<(), Failure> {
+    async fn find(&mut self, wanted: &Message) -> Result<(), Failure> {
         while self.missing == 0 {
             if self.page.any(|message| is_same(&message, wanted)) {
                 return Ok(());
@@ -115,21 +140,24 @@ impl QueueComparer {
     }
 }
 
-fn is_same(message: &BrowsedMessage, wanted: &BackupMessage) -> bool {
+fn is_same(message: &BrowsedMessage, wanted: &Message) -> bool {
     message.body() == &wanted.body && message.encoded_headers() == wanted.headers.as_ref()
 }
 
 /// Falls back to comparing counts, and fails unless consumption can explain the missing messages.
+/// `leaving` messages were restored as dead letters, so they explain nothing.
 async fn count(
     client: &Client,
     name: &str,
     known: &QueueProgress,
     end: &QueueEnd,
     missing: u64,
+    leaving: u64,
 ) -> Result<Verdict, Failure> {
     let counts = client.describe(name).await?.counts;
     let stored = counts.enqueued.saturating_sub(known.enqueued_before);
-    let gone = counts.gone().saturating_sub(known.gone_before);
+    let gone = counts.gone().saturating_sub(known.gone_before)
+        + counts.dead_letters_waiting.saturating_sub(leaving);
     if stored >= end.messages && gone > 0 {
         return Ok(Verdict::Count);
     }

@@ -6,11 +6,13 @@ use std::io::{BufWriter, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use bellwether_protocol::saved::SavedPage;
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
 
 use super::format::{
-    BackupMessage, Begin, End, Entry, FORMAT_BASIC, FRAME_TARGET_BYTES, MAGIC, QueueBegin, QueueEnd,
+    BackupMessage, Begin, End, Entry, FORMAT_BASIC, FORMAT_WITH_STATE, FRAME_TARGET_BYTES, MAGIC,
+    QueueBegin, QueueEnd,
 };
 use super::hex;
 use crate::outcome::Failure;
@@ -70,7 +72,17 @@ impl BackupWriter {
     }
 
     pub fn queue(&mut self, queue: QueueBegin) -> Result<(), Failure> {
+        if queue.outline.is_some() {
+            self.format = FORMAT_WITH_STATE;
+        }
         self.entry(&Entry::Queue(queue))
+    }
+
+    pub fn page(&mut self, page: &SavedPage) -> Result<(), Failure> {
+        let payload = page.encode();
+        self.queue.add(page);
+        self.sha256.update(&payload);
+        self.entry(&Entry::Saved(SavedPage::default(), payload))
     }
 
     pub fn message(&mut self, message: &BackupMessage) -> Result<(), Failure> {
@@ -158,7 +170,7 @@ pub fn sync_parent_dir(path: &Path) -> Result<(), Failure> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| failed(dir, &error))
 }
 
-fn already_exists(path: &Path) -> Failure {
+pub fn already_exists(path: &Path) -> Failure {
     Failure::Usage(format!("{} already exists; choose another name", path.display()))
 }
 

@@ -56,9 +56,6 @@ pub async fn apply(client: &Client, plan: &Plan, amqp: &AmqpJson) -> Result<(), 
     for setting in last {
         restore.change_setting(setting).await?;
     }
-    for user in &plan.users {
-        user.apply(client).await?;
-    }
     Ok(())
 }
 

@@ -26,10 +26,23 @@ pub async fn check(
     plan: &mut Plan,
     wanted: &Definitions,
     found: &Definitions,
+    may_declare: bool,
 ) -> Result<(), Failure> {
     let mut problems = sort_by_dependency(&mut plan.settings, &found.settings);
     let (mut quotas, mut is_supported) = (client.count_objects().await?, true);
-    for (what, operation) in operations(plan, wanted)? {
+    let mut operations = operations(plan, wanted)?;
+    let needs_permission = |(_, step): &(_, DryRun)| {
+        !matches!(step, DryRun::ChangeSetting { .. } | DryRun::SetPolicy(_))
+    };
+    if !may_declare && operations.iter().any(needs_permission) {
+        operations.retain(|step| !needs_permission(step));
+        plan.remarks.push(format!(
+            "the options of the objects in virtual host {} are not checked yet, because that needs \
+             the permissions that the restore will grant itself",
+            wanted.virtual_host
+        ));
+    }
+    for (what, operation) in operations {
         match client.dry_run(operation).await? {
             DryRunAnswer::Accepted(more) => {
                 quotas.retain(|known| more.iter().all(|quota| quota.of != known.of));

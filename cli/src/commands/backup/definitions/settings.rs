@@ -48,6 +48,17 @@ pub fn lowers_quota((key, value): &Setting) -> bool {
     default.is_some_and(|(_, default)| value.parse().is_ok_and(|value: u64| value < default))
 }
 
+/// The settings that may be in force while objects and messages are restored. A cluster can hold
+/// more objects and larger messages than its present limits allow.
+pub fn without_lowered_limits(all: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let limits_size = |key: &str| ["message-bytes-max", "frame-bytes-max"].contains(&key);
+    let mut early: Vec<Setting> = all.clone().into_iter().collect();
+    early.retain(|setting| !lowers_quota(setting) && !limits_size(&setting.0));
+    // This leaves out those that are valid only with the others, and so come with them.
+    sort_by_dependency(&mut early, &BTreeMap::new());
+    early.into_iter().collect()
+}
+
 /// The quota while the objects are restored, after the new `settings` that raise it.
 pub fn quota_during_restore(quota: Number, settings: &[Setting]) -> Number {
     // A new setting has no cluster-wide value yet. Any limit but the default is therefore the

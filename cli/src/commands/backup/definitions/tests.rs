@@ -8,6 +8,7 @@ use bellwether_coordinator::records::{LimitsJson, OverflowJson};
 use super::document::*;
 use super::plan::*;
 use super::*;
+use crate::commands::backup::users::UserAction;
 use crate::commands::queue::Class;
 
 fn definitions() -> Definitions {

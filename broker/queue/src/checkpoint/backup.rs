@@ -1,0 +1,51 @@
+//! The state of backups and restores in a checkpoint:
+//!
+//! ```text
+//! | version: u8 = 13 | BackupV13 in postcard | a checkpoint of version 1 to 12 |
+//! ```
+
+use bellwether_log::BackupRecord;
+use bellwether_protocol::ids::POSITION_MAX;
+use serde::{Deserialize, Serialize};
+
+use crate::backup_state::BackupState;
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct BackupV13 {
+    pauses: Vec<u64>,
+    skipped: u64,
+    restores: Vec<(u64, u64)>,
+    last_restored: (u64, u64),
+    /// The payload of an `Import` record with the remaining states.
+    import: Option<Vec<u8>>,
+}
+
+/// `None` if there is nothing to store.
+pub(super) fn encode(state: &BackupState) -> Option<BackupV13> {
+    let BackupState { pauses, skipped, restores, last_restored, import } = state.clone();
+    (*state != BackupState::default()).then(|| BackupV13 {
+        pauses: pauses.into_iter().collect(),
+        skipped,
+        restores: restores.into(),
+        last_restored,
+        import: import.map(|import| BackupRecord::Import(*import).to_bytes().to_vec()),
+    })
+}
+
+/// The inverse of [`encode`]. `None` if the input is invalid.
+pub(super) fn decode(stored: BackupV13) -> Option<BackupState> {
+    let BackupV13 { pauses, skipped, restores, last_restored, import } = stored;
+    let import = match import.map(BackupRecord::from_bytes) {
+        None => None,
+        Some(Ok(BackupRecord::Import(import))) => Some(Box::new(import)),
+        Some(_) => return None,
+    };
+    let (pauses, restores) = (pauses.into_iter().collect(), restores.into());
+    (skipped <= POSITION_MAX).then_some(BackupState {
+        pauses,
+        skipped,
+        restores,
+        last_restored,
+        import,
+    })
+}

@@ -1,0 +1,138 @@
+//! Restored messages keep their state through any failover, and an export finds that state again.
+
+use bellwether_log::{
+    BackupRecord, Batch, Import, MessageState, Record, RemovalReason, TargetProgress,
+};
+use bellwether_protocol::ids::{Epoch, Offset, QueueId, Seq};
+use bellwether_queue::{ExportedRun, LeaderOptions, Queue};
+
+use crate::fixture::{Fixture, again, fresh, range};
+
+const CHECKPOINT_VERSION_13: &[u8] = include_bytes!("../../fixtures/checkpoint-version-13");
+const BATCHES_KIND_23: &[u8] = include_bytes!("../../fixtures/batches-kind-23");
+const RESTORE: u64 = 7;
+
+fn id(number: u128) -> QueueId {
+    QueueId(uuid::Uuid::from_u128(number))
+}
+
+fn unsettled(returns: u32, retry_ms: Option<u64>) -> MessageState {
+    MessageState::Unsettled { returns, retry_ms }
+}
+
+fn dead(targets: &[u128]) -> MessageState {
+    let targets = targets.iter().copied().map(id).collect();
+    MessageState::Leaving { why: RemovalReason::Rejected, targets, time_ms: 0, is_stored: false }
+}
+
+fn import(states: &[MessageState]) -> Record {
+    let states = states.iter().cloned().collect();
+    Record::Backup(BackupRecord::Import(Import { restore: RESTORE, first_seq: Seq(100), states }))
+}
+
+/// Two messages for each state, from offset 2 on.
+fn restored(states: &[MessageState]) -> Fixture {
+    let mut queue = Fixture::queue();
+    queue.append(import(states));
+    states.iter().fold(queue, |queue, _| queue.messages(2))
+}
+
+fn listed(runs: Vec<ExportedRun>) -> Vec<(u64, u64, MessageState)> {
+    runs.into_iter().map(|it| (it.run.first.0, it.run.end.0, it.state)).collect()
+}
+
+#[test]
+fn restored_messages_have_their_states_on_the_leader_and_on_its_successor() {
+    for fails_over in [false, true] {
+        let states = [unsettled(1, Some(5_000)), dead(&[]), unsettled(3, None), dead(&[1])];
+        let mut queue = restored(&states);
+        if fails_over {
+            queue.fails_over(&queue.queue.checkpoint());
+        }
+        let [retried, waiting, requeued, routed] = states;
+        assert_eq!(
+            listed(queue.queue.export(range(0, 99))),
+            [(2, 4, retried), (4, 6, waiting), (6, 8, requeued)]
+        );
+        assert_eq!(listed(queue.queue.export_transfers(range(0, 99))), [(8, 10, routed)]);
+        assert_eq!(queue.joins("a", 10).delivers(), [again("a", 6, 8, 3)]);
+        assert_eq!(queue.advance_to(5_000).delivers(), [again("a", 2, 4, 1)]);
+        assert_eq!((queue.counts().dead_letters_waiting, queue.queue.imported(RESTORE)), (4, 8));
+    }
+}
+
+/// Otherwise the next publish would become a dead letter, and a saved message would be skipped.
+#[test]
+fn a_page_that_a_failover_cuts_short_gives_no_state_to_later_messages() {
+    let mut queue = Fixture::queue();
+    queue.append(import(&[dead(&[]), dead(&[]), dead(&[])]));
+    let midway = queue.publishes(1).queue.checkpoint();
+    queue.publishes(1).fails_over(&midway).publishes(1);
+    assert_eq!((queue.queue.imported(RESTORE), queue.counts().dead_letters_waiting), (2, 2));
+    assert_eq!(queue.joins("a", 10).delivers(), [fresh("a", 5, 6)]);
+}
+
+#[test]
+fn a_restored_dead_letter_does_not_block_its_group() {
+    let mut queue =
+        Fixture::with_options(LeaderOptions { is_grouped: true, ..LeaderOptions::DEFAULT });
+    queue.append(import(&[dead(&[]), unsettled(0, None)]));
+    queue.publishes_in_groups("aa").publishes_in_groups("aa");
+    assert_eq!(queue.joins("a", 10).delivered_offsets(), [4]);
+}
+
+#[test]
+fn messages_in_transfer_are_listed_in_their_order_with_the_targets_that_lack_them() {
+    let mut queue = restored(&[dead(&[]), dead(&[1, 2])]);
+    let targets = vec![TargetProgress { target: id(1), next: Seq(101), is_deleted: false }];
+    queue.append(Record::TransferProgress { completes: false, targets });
+    queue.append(queue.queue.transfer_record(
+        0,
+        vec![vec![id(3)]],
+        queue.queue.next_dead_letters(),
+    ));
+    let from = |position| listed(queue.queue.export_transfers(range(position, 99)));
+    let partly = MessageState::Leaving {
+        why: RemovalReason::Rejected,
+        targets: vec![id(2)],
+        time_ms: 0,
+        is_stored: true,
+    };
+    assert_eq!(from(0), [(4, 5, partly), (5, 6, dead(&[1, 2]))]);
+    assert_eq!(from(2), [(2, 4, dead(&[3]))]);
+    assert_eq!((from(3), from(4)), (vec![(3, 4, dead(&[3]))], vec![]));
+
+    // A backlog would overtake the current transfer, which its target would then discard (G7).
+    queue.append(import(&[dead(&[3])]));
+    queue.publishes(1);
+    assert_eq!((queue.queue.backlog_len(id(3)), queue.counts().dead_letters_waiting), (0, 5));
+}
+
+#[test]
+fn a_stream_with_messages_cannot_be_renumbered() {
+    let mut queue = Fixture::queue().messages(1).queue;
+    let skip = Record::Backup(BackupRecord::SkipTo(Offset(50)));
+    assert!(queue.apply(queue.applied(), &skip, &mut Vec::new()).is_err());
+}
+
+#[test]
+fn stored_checkpoint_and_batches_are_those_that_a_queue_writes() {
+    let steps = [BackupRecord::Pause(0), BackupRecord::Resume(9), BackupRecord::SkipTo(Offset(50))];
+    let (mut queue, mut batches) = (Fixture::queue(), Vec::new());
+    for record in
+        steps.map(Record::Backup).into_iter().chain([import(&[unsettled(1, Some(9)), dead(&[1])])])
+    {
+        let batch = Batch::encode(id(1), Epoch(1), queue.queue.applied(), &record);
+        assert_eq!((batch.kind() as u8, &batch.record().unwrap()), (23, &record));
+        batches.extend_from_slice(batch.bytes());
+        queue.append(record);
+    }
+    let checkpoint = queue.publishes(2).queue.checkpoint();
+    assert_eq!((&checkpoint[..], &batches[..]), (CHECKPOINT_VERSION_13, BATCHES_KIND_23));
+    let stored = Queue::restore(CHECKPOINT_VERSION_13).unwrap();
+    assert_eq!(
+        (checkpoint[0], stored.stream_offsets(), stored.pauses().len()),
+        (13, range(50, 52), 1)
+    );
+    assert_eq!(stored.checkpoint(), checkpoint);
+}

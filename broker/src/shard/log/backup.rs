@@ -1,0 +1,193 @@
+//! Backups on the leader: answers their requests, and keeps the leases of their pauses.
+//!
+//! A paused queue transfers and trims nothing, so no message can slip from a queue that a backup
+//! has yet to read into one that it has read. A pause begins and ends with a record. It therefore
+//! survives a failover, and a holder that finds it still in place knows that it never lapsed.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use bellwether_log::{BackupRecord, Cursor, Record};
+use bellwether_protocol::client::{
+    BACKUP_LEASE, BackupResponse, BackupStep, QueueOutline, RESTORE_HOLDER, RESTORE_LEASE,
+    SavedCursor,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::names::CursorName;
+use bellwether_queue::Queue;
+
+use super::browse::no_lease_error;
+use super::{ReplicatedLog, Waiter};
+use crate::names::QueueKind;
+use crate::shard::context::ShardContext;
+use crate::shard::input::BackupInput;
+use crate::shard::request::{Reply, send_reply};
+
+/// Maximum concurrent backups of one queue.
+const PAUSES_MAX: usize = 16;
+
+/// When each pause ends, as of the appended records.
+#[derive(Default)]
+pub(super) struct PauseLeases(BTreeMap<u64, Instant>);
+
+impl PauseLeases {
+    /// A new leader gives every holder a full lease.
+    pub fn inherited(machine: &Queue, now: Instant) -> PauseLeases {
+        PauseLeases(
+            machine.pauses().iter().map(|holder| (*holder, lease_end(*holder, now))).collect(),
+        )
+    }
+}
+
+impl ReplicatedLog {
+    /// Whether a pause is appended, or its end is not committed yet.
+    pub fn is_paused(&self) -> bool {
+        !self.machine.pauses().is_empty()
+            || self.term.as_ref().is_some_and(|term| !term.pauses.0.is_empty())
+    }
+
+    pub fn is_restoring(&self) -> bool {
+        self.term.as_ref().is_some_and(|term| term.pauses.0.contains_key(&RESTORE_HOLDER))
+    }
+
+    /// When [`Self::end_lapsed_pauses`] next has work.
+    pub fn next_pause_end(&self) -> Option<Instant> {
+        self.term.as_ref()?.pauses.0.values().min().copied().filter(|_| self.may_append())
+    }
+
+    pub fn end_lapsed_pauses(&mut self, ctx: &mut ShardContext) {
+        if self.next_pause_end().is_none_or(|at| ctx.now < at) {
+            return;
+        }
+        for (holder, at) in self.term().pauses.0.clone() {
+            if at <= ctx.now {
+                self.end_pause(ctx, holder);
+            }
+        }
+        if ctx.dead_letter_warning.record(ctx.now).is_some() {
+            tracing::warn!(queue = %self.name(), "a backup or restore did not renew its pause; transfers resume");
+        }
+    }
+
+    /// Takes a step that is the same for every kind of queue. `is_quiet` means that no transfer
+    /// awaits its result.
+    pub fn answer_backup(&mut self, ctx: &mut ShardContext, input: BackupInput, is_quiet: bool) {
+        let BackupInput { step, targets, reply } = input;
+        let result = self.check_serves_backups(ctx).and_then(|()| match step {
+            BackupStep::Outline => Ok(BackupResponse::Outline(self.outline())),
+            BackupStep::Pause(holder) => {
+                self.begin_pause(ctx, holder).map(|()| BackupResponse::Paused { is_quiet })
+            }
+            BackupStep::Renew(holder) => {
+                self.renew_pause(ctx, holder).map(|()| BackupResponse::Done)
+            }
+            BackupStep::Resume(holder) => {
+                self.end_pause(ctx, holder);
+                Ok(BackupResponse::Done)
+            }
+            BackupStep::Import { restore, stored, keeps_offsets, page } => self
+                .import(ctx, (restore, stored), keeps_offsets, page, &targets)
+                .map(BackupResponse::Imported),
+            BackupStep::Export { .. } | BackupStep::PrepareStream { .. } => {
+                let text = format!("this backup step does not apply to queue {}", self.name());
+                Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+            }
+        });
+        self.reply_to_backup(ctx, reply, result);
+    }
+
+    /// Sends a response once everything that it may rest on is committed.
+    pub fn reply_to_backup(
+        &mut self,
+        ctx: &mut ShardContext,
+        reply: Reply<BackupResponse>,
+        result: Result<BackupResponse, ErrorBody>,
+    ) {
+        match result.map(Box::new) {
+            Ok(response) => {
+                self.wait_for_commit(ctx, ctx.logs.end(self.id), Waiter::Backup { response, reply })
+            }
+            Err(error) => send_reply(reply, Err(error)),
+        }
+    }
+
+    /// Needs the lease, because a deposed leader could vouch for a pause that its successor ended.
+    pub fn check_serves_backups(&self, ctx: &ShardContext) -> Result<(), ErrorBody> {
+        self.check_leads(ctx)?;
+        // `Backup` records have the same metadata format as `Clock` records.
+        match ctx.brokers.clock_records {
+            None => Err(self.not_leader(ctx)),
+            Some(false) => {
+                let text = "the cluster's upgrade is not finalized; upgrade all brokers, then run `bellwether cluster finalize-upgrade`";
+                Err(ErrorBody::not_done(ErrorCode::UnsupportedVersion, text))
+            }
+            Some(true) if self.term().lease().is_valid(ctx.now) => Ok(()),
+            Some(true) => Err(no_lease_error(self.name().as_str())),
+        }
+    }
+
+    /// Extends a pause, or fails if it has ended.
+    pub fn renew_pause(&mut self, ctx: &ShardContext, holder: u64) -> Result<(), ErrorBody> {
+        let Some(end) = self.leases().get_mut(&holder) else {
+            let text = format!(
+                "the pause of queue {} has ended, so its messages may have moved; run the command again",
+                self.name()
+            );
+            return Err(ErrorBody::not_done(ErrorCode::Stale, text));
+        };
+        *end = lease_end(holder, ctx.now);
+        Ok(())
+    }
+
+    fn begin_pause(&mut self, ctx: &mut ShardContext, holder: u64) -> Result<(), ErrorBody> {
+        let leases = self.leases();
+        if leases.len() >= PAUSES_MAX && holder != RESTORE_HOLDER && !leases.contains_key(&holder) {
+            let text = format!(
+                "queue {} has {PAUSES_MAX} backups running, the limit; wait for one to end",
+                self.name()
+            );
+            return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
+        }
+        if leases.insert(holder, lease_end(holder, ctx.now)).is_none() {
+            self.append(ctx, &Record::Backup(BackupRecord::Pause(holder)));
+        }
+        Ok(())
+    }
+
+    fn end_pause(&mut self, ctx: &mut ShardContext, holder: u64) {
+        if self.leases().remove(&holder).is_some() {
+            self.append(ctx, &Record::Backup(BackupRecord::Resume(holder)));
+        }
+    }
+
+    fn leases(&mut self) -> &mut BTreeMap<u64, Instant> {
+        &mut self.term.as_mut().expect("only a leader serves backups").pauses.0
+    }
+
+    fn outline(&self) -> QueueOutline {
+        let OffsetRange { first, end } = match QueueKind::of(self.id).is_stream() {
+            true => self.machine.stream_offsets(),
+            false => OffsetRange::new(Offset(0), self.machine.applied()),
+        };
+        let saved = |(name, cursor): (&CursorName, &Cursor)| SavedCursor {
+            name: name.clone(),
+            offset: cursor.offset,
+            acked: cursor.acked.clone(),
+        };
+        QueueOutline {
+            first,
+            end,
+            cursors: self.machine.cursors().iter().map(saved).collect(),
+            max_length: self.definition.limits.max_length,
+            max_bytes: self.definition.limits.max_bytes,
+            max_age_ms: self.definition.behavior.max_age_ms,
+            // Filled in by the connection.
+            page_bytes_max: 0,
+        }
+    }
+}
+
+fn lease_end(holder: u64, now: Instant) -> Instant {
+    now + if holder == RESTORE_HOLDER { RESTORE_LEASE } else { BACKUP_LEASE }
+}

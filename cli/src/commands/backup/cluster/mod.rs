@@ -1,0 +1,71 @@
+//! Backups of a whole cluster. One is a directory with a manifest and, for the virtual host at
+//! index N of the manifest, the definitions `N.json` and the messages `N.backup`. The users and the
+//! settings are those in `0.json`.
+
+mod restore;
+mod save;
+
+use std::path::{Path, PathBuf};
+
+use bellwether_client::{Client, ClientBuilder};
+use serde::{Deserialize, Serialize};
+
+use crate::commands::ClientArgs;
+use crate::outcome::Failure;
+pub use restore::restore;
+pub use save::backup;
+
+const MANIFEST: &str = "manifest.json";
+/// The manifest format that this build writes, and the newest that it reads.
+const FORMAT: u32 = 1;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Manifest {
+    format: u32,
+    #[serde(default)]
+    virtual_hosts: Vec<SavedHost>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct SavedHost {
+    name: String,
+    /// Whether it has a file of messages.
+    has_queues: bool,
+}
+
+impl Manifest {
+    fn read(dir: &Path) -> Result<Manifest, Failure> {
+        let path = dir.join(MANIFEST);
+        let invalid = |why: String| Failure::Usage(format!("{}: {why}", path.display()));
+        let text = super::definitions::read_file(&path).map_err(|error| {
+            invalid(format!("{error}; --all needs a directory written by `backup --all`"))
+        })?;
+        match serde_json::from_slice(&text).map_err(|error| invalid(error.to_string()))? {
+            Manifest { format, .. } if format > FORMAT => Err(invalid(format!(
+                "the backup has format {format}, but this version of Bellwether supports formats \
+                 up to {FORMAT}: restore it with a newer version"
+            ))),
+            Manifest { virtual_hosts, .. } if virtual_hosts.is_empty() => {
+                Err(invalid("it lists no virtual host".to_owned()))
+            }
+            manifest => Ok(manifest),
+        }
+    }
+}
+
+fn definitions_path(dir: &Path, index: usize) -> PathBuf {
+    dir.join(format!("{index}.json"))
+}
+
+fn messages_path(dir: &Path, index: usize) -> PathBuf {
+    dir.join(format!("{index}.backup"))
+}
+
+/// Connects to one virtual host after another, and asks for the password only once.
+struct Connector<'a>(&'a ClientArgs, ClientBuilder);
+
+impl Connector<'_> {
+    async fn connect(&self, host: &str) -> Result<Client, Failure> {
+        self.0.connect(self.1.clone().virtual_host(host)).await
+    }
+}

@@ -1,0 +1,131 @@
+//! `restore --all`: checks the whole backup, restores one virtual host after another, and ends with
+//! the lowered limits and the users. No application can therefore log in before its data is back.
+
+use bellwether_client::{Client, Put};
+use serde_json::json;
+
+use super::{Connector, Manifest, SavedHost, definitions_path, messages_path};
+use crate::commands::backup::data::{self, Contents, Progress, expiry_note};
+use crate::commands::backup::definitions::{self, Definitions, Planned};
+use crate::commands::backup::{RestoreArgs, own_permissions};
+use crate::commands::table::{counted, print_json, print_line, print_notice};
+use crate::outcome::Failure;
+use crate::signals::Signals;
+
+/// The validated backup of one virtual host.
+struct Host {
+    definitions: Definitions,
+    messages: Option<Contents>,
+}
+
+/// What the restored virtual hosts leave behind.
+#[derive(Default)]
+struct Restored {
+    /// These files stay until the end, so that a repeated command skips the finished queues.
+    progress: Vec<Progress>,
+    warnings: Vec<String>,
+}
+
+pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
+    let (hosts, last) = tokio::task::block_in_place(|| read(args))?;
+    let connector = Connector(&args.client, args.client.builder()?);
+    for wanted in hosts.iter().map(|host| &host.definitions).chain([&last]) {
+        let client = connector.connect(&wanted.virtual_host).await?;
+        let mut planned = Planned::new(args, &client, wanted).await?;
+        planned.check(own_permissions::lacking(&client).await?.is_none()).await?;
+        if args.dry_run {
+            planned.print_remarks();
+        }
+    }
+    if args.dry_run {
+        return print_report(args, &hosts, &last, &[]);
+    }
+    let (mut signals, mut restored) = (Signals::catch()?, Restored::default());
+    for (index, host) in hosts.iter().enumerate() {
+        let name = &host.definitions.virtual_host;
+        print_notice(&format!("restoring virtual host {name} ({} of {})", index + 1, hosts.len()));
+        let client = signals.interruptible(connector.connect(name)).await?;
+        let lacking = own_permissions::lacking(&client).await?;
+        let work = restore_host(args, &client, host, &mut signals, &mut restored);
+        own_permissions::with_all(&client, lacking, Box::pin(work)).await?;
+    }
+    let finish = async {
+        let client = connector.connect(&last.virtual_host).await?;
+        let mut planned = Planned::new(args, &client, &last).await?;
+        planned.create().await?;
+        planned.restore_users().await
+    };
+    signals.interruptible(finish).await?;
+    restored.progress.into_iter().try_for_each(|progress| progress.finish().map(drop))?;
+    print_report(args, &hosts, &last, &restored.warnings)
+}
+
+/// Validates every file. Returns the virtual hosts, and the definitions to restore after them.
+fn read(args: &RestoreArgs) -> Result<(Vec<Host>, Definitions), Failure> {
+    let (mut hosts, mut last) = (Vec::new(), Definitions::default());
+    for (index, SavedHost { name, has_queues }) in
+        Manifest::read(&args.file)?.virtual_hosts.iter().enumerate()
+    {
+        let mut definitions = definitions::load(&definitions_path(&args.file, index), name)?;
+        let users = definitions.users.take();
+        if index == 0 {
+            (last.virtual_host, last.users) = (name.clone(), users);
+            last.settings.clone_from(&definitions.settings);
+        }
+        definitions.settings = definitions::without_lowered_limits(&last.settings);
+        // A queue without a definition was deleted during the backup.
+        let is_defined = |queue: &str| definitions.queues.contains_key(queue);
+        let read = || Contents::read(&messages_path(&args.file, index), name, is_defined);
+        let messages = has_queues.then(read).transpose()?;
+        hosts.push(Host { definitions, messages });
+    }
+    Ok((hosts, last))
+}
+
+async fn restore_host(
+    args: &RestoreArgs,
+    client: &Client,
+    host: &Host,
+    signals: &mut Signals,
+    restored: &mut Restored,
+) -> Result<(), Failure> {
+    let define = async {
+        // An empty virtual host exists only if it is added.
+        client.put(Put::VirtualHost(client.virtual_host().clone(), None)).await?;
+        Planned::new(args, client, &host.definitions).await?.create().await
+    };
+    signals.interruptible(define).await?;
+    let Some(messages) = &host.messages else { return Ok(()) };
+    let mut restore = signals.interruptible(data::Restore::prepare(args, client, messages)).await?;
+    restore.run(signals).await?;
+    restored.progress.push(restore.progress);
+    restored.warnings.extend(restore.warnings);
+    Ok(())
+}
+
+fn print_report(
+    args: &RestoreArgs,
+    hosts: &[Host],
+    last: &Definitions,
+    warnings: &[String],
+) -> Result<(), Failure> {
+    let sum = |count: fn(&Contents) -> u64| {
+        hosts.iter().flat_map(|host| &host.messages).map(count).sum::<u64>()
+    };
+    let (messages, expired) = (sum(Contents::messages), sum(Contents::expired));
+    let users = last.users.as_ref().map_or(0, |users| users.len() as u64);
+    if args.client.json {
+        return print_json(&json!({
+            "dry_run": args.dry_run, "virtual_hosts": hosts.len(), "users": users,
+            "messages": messages, "expire_on_arrival": expired, "warnings": warnings,
+        }));
+    }
+    print_line(&format!(
+        "{} {}, {} and {}{}",
+        if args.dry_run { "would restore" } else { "restored" },
+        counted(hosts.len() as u64, "virtual host", "virtual hosts"),
+        counted(users, "user", "users"),
+        counted(messages, "message", "messages"),
+        expiry_note(expired)
+    ))
+}

@@ -1,0 +1,71 @@
+//! The stages of a definitions restore: compare, check, create the objects, and restore the users.
+
+use bellwether_client::Client;
+
+use super::document::Definitions;
+use super::plan::{Plan, conflict_message, plan};
+use super::{apply, preflight, read_cluster};
+use crate::commands::backup::RestoreArgs;
+use crate::commands::backup::users::{self, UserAction};
+use crate::commands::table::print_notice;
+use crate::outcome::Failure;
+
+/// A restore without conflicts.
+pub struct Planned<'a> {
+    client: &'a Client,
+    wanted: &'a Definitions,
+    found: Definitions,
+    pub(super) plan: Plan,
+}
+
+impl<'a> Planned<'a> {
+    /// Compares the backup with the client's virtual host, and its users with the cluster's.
+    pub async fn new(
+        args: &RestoreArgs,
+        client: &'a Client,
+        wanted: &'a Definitions,
+    ) -> Result<Planned<'a>, Failure> {
+        let found = read_cluster(client, client.virtual_host().as_str()).await?;
+        let mut plan = plan(wanted, &found);
+        if let Some(wanted) = &wanted.users {
+            let in_file = |why: String| Failure::Usage(format!("{}: {why}", args.file.display()));
+            let found = users::read(client).await?;
+            plan.users = users::plan(wanted, &found).map_err(in_file)?;
+            let ordered = users::order(&mut plan.users, &found, args.client.login.user.as_ref());
+            plan.differences.extend(ordered.err());
+            if !args.replace {
+                let differences = plan.users.iter().filter_map(UserAction::difference);
+                let advised = |reason| format!("{reason} (pass --replace to overwrite the user)");
+                plan.differences.extend(differences.map(advised));
+            }
+        }
+        if !plan.differences.is_empty() {
+            return Err(Failure::NotDone(conflict_message(&plan.differences)));
+        }
+        Ok(Planned { client, wanted, found, plan })
+    }
+
+    /// Fails if the cluster would refuse a part. Declarations are checked only if `may_declare`.
+    pub async fn check(&mut self, may_declare: bool) -> Result<(), Failure> {
+        preflight::check(self.client, &mut self.plan, self.wanted, &self.found, may_declare).await
+    }
+
+    pub fn print_remarks(&self) {
+        self.plan.remarks.iter().for_each(|remark| print_notice(remark));
+    }
+
+    /// Checks and creates everything but the users.
+    pub async fn create(&mut self) -> Result<(), Failure> {
+        self.check(true).await?;
+        self.print_remarks();
+        apply::apply(self.client, &self.plan, &self.wanted.amqp).await
+    }
+
+    /// Comes last, because a new password closes the client's connections.
+    pub async fn restore_users(&self) -> Result<(), Failure> {
+        for user in &self.plan.users {
+            user.apply(self.client).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! The requests with which `bellwether backup` and `restore` save and restore a queue's state.
+
+use bellwether_protocol::client::{
+    BackupRequest, BackupResponse, BackupStep, QueueOutline, QueueSummary, Request, Response,
+    SavedCursor,
+};
+use bellwether_protocol::error::BrokerAddress;
+use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
+use bellwether_protocol::names::QueueName;
+use bellwether_protocol::saved::SavedPage;
+
+use crate::backoff::Backoff;
+use crate::client::Client;
+use crate::cluster::Target;
+use crate::error::{QueryError, unexpected};
+
+/// Sends each [`BackupStep`] to one queue's leader, and repeats it across failovers.
+#[derive(Clone, Debug)]
+pub struct QueueBackup {
+    client: Client,
+    name: QueueName,
+    id: QueueId,
+    leader: Option<BrokerAddress>,
+}
+
+impl QueueBackup {
+    /// A handle for this queue, but not for a later one of the same name.
+    #[must_use]
+    pub fn new(client: &Client, queue: &QueueSummary) -> QueueBackup {
+        QueueBackup { client: client.clone(), name: queue.name.clone(), id: queue.id, leader: None }
+    }
+
+    /// The queue's name.
+    #[must_use]
+    pub fn name(&self) -> &QueueName {
+        &self.name
+    }
+
+    /// See [`BackupStep::Outline`].
+    pub async fn outline(&mut self) -> Result<QueueOutline, QueryError> {
+        match self.call(BackupStep::Outline).await? {
+            BackupResponse::Outline(outline) => Ok(outline),
+            other => Err(mismatch(other)),
+        }
+    }
+
+    /// Pauses the queue, and waits for the transfers under way, which the broker times out.
+    pub async fn pause(&mut self, holder: u64) -> Result<(), QueryError> {
+        let mut backoff = Backoff::default();
+        loop {
+            match self.call(BackupStep::Pause(holder)).await? {
+                BackupResponse::Paused { is_quiet: true } => return Ok(()),
+                BackupResponse::Paused { is_quiet: false } => {
+                    tokio::time::sleep(backoff.next()).await
+                }
+                other => return Err(mismatch(other)),
+            }
+        }
+    }
+
+    /// See [`BackupStep::Renew`].
+    pub async fn renew(&mut self, holder: u64) -> Result<(), QueryError> {
+        self.call(BackupStep::Renew(holder)).await.map(drop)
+    }
+
+    /// See [`BackupStep::Resume`].
+    pub async fn resume(&mut self, holder: u64) -> Result<(), QueryError> {
+        self.call(BackupStep::Resume(holder)).await.map(drop)
+    }
+
+    /// See [`BackupStep::Export`].
+    pub async fn export(
+        &mut self,
+        in_transfer: bool,
+        within: OffsetRange,
+    ) -> Result<SavedPage, QueryError> {
+        if within.first >= within.end {
+            return Ok(SavedPage::default());
+        }
+        match self.call(BackupStep::Export { in_transfer, within }).await? {
+            BackupResponse::Page(page) => Ok(page),
+            other => Err(mismatch(other)),
+        }
+    }
+
+    /// See [`BackupStep::PrepareStream`].
+    pub async fn prepare_stream(
+        &mut self,
+        first: Offset,
+        cursors: Vec<SavedCursor>,
+    ) -> Result<(), QueryError> {
+        self.call(BackupStep::PrepareStream { first, cursors }).await.map(drop)
+    }
+
+    /// The number of messages that the queue has from this restore.
+    pub async fn imported(&mut self, restore: u64) -> Result<u64, QueryError> {
+        self.import(restore, 0, false, SavedPage::default()).await
+    }
+
+    /// See [`BackupStep::Import`].
+    pub async fn import(
+        &mut self,
+        restore: u64,
+        stored: u64,
+        keeps_offsets: bool,
+        page: SavedPage,
+    ) -> Result<u64, QueryError> {
+        match self.call(BackupStep::Import { restore, stored, keeps_offsets, page }).await? {
+            BackupResponse::Imported(stored) => Ok(stored),
+            other => Err(mismatch(other)),
+        }
+    }
+
+    async fn call(&mut self, step: BackupStep) -> Result<BackupResponse, QueryError> {
+        let request = Box::new(BackupRequest { queue: self.name.clone(), id: self.id, step });
+        let at = self.leader.take().map_or(Target::Anywhere, Target::Broker);
+        let found = self.client.call_at(Request::Backup(request), at).await?;
+        self.leader = Some(found.link.broker_address());
+        match found.response {
+            Response::Backup(response) => Ok(*response),
+            other => Err(unexpected(&other).into()),
+        }
+    }
+}
+
+fn mismatch(response: BackupResponse) -> QueryError {
+    unexpected(&Response::Backup(Box::new(response))).into()
+}

@@ -1,0 +1,63 @@
+"""The stored backups of every release and format restore."""
+
+import json
+import shutil
+from pathlib import Path
+
+from harness import Cluster
+from schedule_setup import ScheduleTest
+
+FIXTURES = Path(__file__).parents[2] / "cli/fixtures"
+
+
+class Formats(ScheduleTest):
+    @classmethod
+    def setUpClass(cls):
+        """Each test starts its own cluster."""
+
+    def setUp(self):
+        self.cluster = Cluster(1)
+        self.addCleanup(self.cluster.close)
+        self.http = self.cluster.broker(1).http
+        # A restore writes its progress beside the backup.
+        self.fixtures = Path(shutil.copytree(FIXTURES, self.cluster.path / "fixtures"))
+
+    def restore(self, name, *flags):
+        return json.loads(self.cluster.cli("restore", str(self.fixtures / name), "--json", *flags))
+
+    def restore_release(self, release):
+        self.restore(f"release-{release}.json", "--users")
+        [warning] = self.restore(f"release-{release}.backup", "--data")["warnings"]
+        self.assertIn("the backup has an older format", warning)
+        self.assertEqual(self.bodies("orders")[:2], ["first", "second"])
+        self.assertIn("app", self.cluster.cli("user", "list"))
+
+    def test_release_0_1_0(self):
+        self.restore_release("0.1.0")
+
+    def test_release_0_1_1(self):
+        self.restore_release("0.1.1")
+
+    def test_release_0_1_2(self):
+        self.restore_release("0.1.2")
+        self.assertEqual(self.bodies("events"), ["first", "second"])
+        self.assertEqual(self.bodies("orders")[2:], ["scheduled"])
+
+    def test_a_whole_cluster_with_messages_of_format_3(self):
+        self.assertEqual(self.restore("cluster-format-1", "--all")["warnings"], [])
+        keys = [message["routing_key"] for message in self.browse("orders")["items"]]
+        self.assertEqual(keys, ["order.new", "order.new", "orders"])
+        self.assertEqual(self.cluster.cli("stream", "read", "events", "--cursor=c"), "second\n")
+        self.declare("dead")
+        self.wait_for("dead", ["rejected"])
+
+    def test_a_damaged_or_newer_backup_of_a_cluster_restores_nothing(self):
+        for name, change, reason in (
+            ("0.backup", (b"second", b"sekond"), "checksum mismatch"),
+            ("manifest.json", (b'"format": 1', b'"format": 2'), "newer version"),
+        ):
+            file = self.fixtures / "cluster-format-1" / name
+            file.write_bytes(file.read_bytes().replace(*change))
+            with self.assertRaisesRegex(AssertionError, reason):
+                self.restore("cluster-format-1", "--all")
+            self.assertEqual(self.expect(200, self.http.get("/api/queues")), [])

@@ -1,0 +1,52 @@
+"""A scenario whose virtual host is backed up, deleted and restored while it holds messages."""
+
+import json
+
+from harness import eventually
+
+from . import clients
+from .accounts import Accounts
+from .declare import call
+from .scenario import PUBLISHERS, Scenario, running
+
+
+class RestoredScenario(Scenario):
+    """The usual rules judge the whole history, so the restore must be invisible in it."""
+
+    saved_messages = 0
+
+    def _exercise(self) -> None:
+        run, topology = self._run, self._run.topology
+        served = frozenset(it.name for it in topology.queues.values() if not it.is_neglected)
+        self._start_consumers(served)
+        for number in range(PUBLISHERS):
+            self._start(f"p{number}", clients.publish)
+        half = PUBLISHERS * clients.MESSAGES_PER_PUBLISHER // 2
+        eventually("half of the messages are sent", lambda: len(run.history.publishes) >= half)
+        run.stop.set()
+        self._start("late", clients.publish)
+        self._start("scheduler", clients.publish_scheduled)
+        self._wait("publisher_hangs", lambda: running(self._threads), 0.01)
+
+        self._back_up_and_restore()
+
+        run.stop.clear()
+        self._start_consumers(frozenset(topology.queues))
+        self._wait("lost", lambda: Accounts(topology, run.history).missing())
+        self._wait("undrained", self._backlogs)
+
+    def _back_up_and_restore(self) -> None:
+        cluster, vhost = self._run.cluster, self._run.vhost
+        data, before, after = (cluster.path / f"{vhost}.{it}" for it in ("data", "before", "after"))
+
+        def cli(*words: object) -> str:
+            return cluster.cli(*map(str, words), f"--vhost={vhost}", "--json")
+
+        self.saved_messages = json.loads(cli("backup", "--data", data))["messages"]
+        cli("backup", before)
+        call(cluster.broker(1).http, "DELETE", f"vhosts/{vhost}")
+        cli("restore", before)
+        cli("restore", "--data", data)
+        cli("backup", after)
+        if before.read_text() != after.read_text():
+            self._found["redefined"] = [f"the definitions became\n{after.read_text()}"]
