@@ -10,6 +10,7 @@ use std::fmt::Debug;
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 
+use rustix::io::Errno;
 use uuid::Uuid;
 
 pub use real::RealDisk;
@@ -73,4 +74,10 @@ pub trait DiskFile: Send + Sync + Debug {
 /// Whether the file system, or the user's quota on it, has no space left.
 pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// Whether the process or the machine has run out of file descriptors.
+pub(crate) fn is_starved(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::MFILE | Errno::NFILE))
 }

@@ -121,7 +121,8 @@ pub struct QueueExtent {
 #[derive(Clone, Debug)]
 pub struct LiveMessages {
     pub queue: QueueId,
-    /// Unsettled offsets according to the applied records, ascending.
+    /// Unsettled offsets according to the applied records, ascending. A stream's ranges may also
+    /// cover records that are not messages.
     pub unsettled: Vec<OffsetRange>,
     /// The messages are expected to stay for long, so their copies go to a cold segment.
     pub is_long_lived: bool,

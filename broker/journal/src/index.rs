@@ -1,6 +1,8 @@
-//! The in-memory offset index of one log: maps offsets to disk locations, at 16 bytes per batch.
+//! The dense index of one log: maps offsets to disk locations, at 16 bytes per batch. A stream keeps
+//! only the batches since its checkpoint here.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 use bellwether_protocol::ids::Offset;
 
@@ -35,8 +37,13 @@ impl IndexEntry {
 /// `runs` wins.
 #[derive(Debug, Default)]
 pub struct Index {
+    /// Their segments ascend too.
     runs: VecDeque<Run>,
+    /// The number of slots in `runs`.
+    slots: usize,
     moved: BTreeMap<Offset, Location>,
+    /// The keys of `moved` by segment. A key may be repeated, or have been removed or replaced since.
+    moved_to: BTreeMap<SegmentSeq, Vec<Offset>>,
 }
 
 /// Consecutive batches in one segment.
@@ -84,6 +91,7 @@ impl Run {
 impl Index {
     /// Adds an appended batch. `base` must be at or after the end of every other batch.
     pub fn push(&mut self, base: Offset, location: Location) {
+        self.slots += 1;
         let length = location.length | if location.has_messages { MESSAGES } else { 0 };
         let slot =
             |delta| Slot { delta, position: location.position, length, count: location.count };
@@ -110,6 +118,15 @@ impl Index {
             self.moved.remove(&part.base);
         }
         self.moved.insert(base, location);
+        self.moved_to.entry(location.segment).or_default().push(base);
+    }
+
+    /// Takes over the index of a staged snapshot, which holds only copies.
+    pub fn absorb(&mut self, staged: Index) {
+        self.moved.extend(staged.moved);
+        for (segment, bases) in staged.moved_to {
+            self.moved_to.entry(segment).or_default().extend(bases);
+        }
     }
 
     /// The batch that holds `offset`.
@@ -171,6 +188,7 @@ impl Index {
                 }
                 gone(located);
                 run.slots.pop();
+                self.slots -= 1;
             }
             if !run.slots.is_empty() {
                 break;
@@ -182,24 +200,62 @@ impl Index {
         }
     }
 
+    /// Removes the batches that begin below `end`, and returns them ascending.
+    pub fn take_below(&mut self, end: Offset) -> Vec<IndexEntry> {
+        let mut taken = Vec::new();
+        while let Some(run) = self.runs.front_mut() {
+            let below = run.slots.partition_point(|slot| run.entry(slot).base < end);
+            taken.extend(run.slots[..below].iter().map(|slot| run.entry(slot)));
+            self.slots -= below;
+            if below < run.slots.len() {
+                run.slots.drain(..below);
+                run.slots.shrink_to_fit();
+                break;
+            }
+            self.runs.pop_front();
+        }
+        self.runs.shrink_to_fit();
+        let kept = self.moved.split_off(&end);
+        let moved = std::mem::replace(&mut self.moved, kept);
+        taken.extend(moved.into_iter().map(|(base, location)| IndexEntry { base, location }));
+        self.moved_to.retain(|_, bases| {
+            bases.retain(|base| *base >= end);
+            !bases.is_empty()
+        });
+        taken.sort_by_key(|located| located.base);
+        taken
+    }
+
     /// All batches in a segment, ascending.
     pub fn in_segment(&self, segment: SegmentSeq) -> Vec<IndexEntry> {
-        let mut found: Vec<IndexEntry> = self
-            .runs
-            .iter()
-            .filter(|run| run.segment == segment)
-            .flat_map(|run| run.slots.iter().map(|slot| run.entry(slot)))
-            .collect();
-        let moved = self.moved.iter().filter(|(_, location)| location.segment == segment);
-        found.extend(moved.map(|(base, location)| IndexEntry { base: *base, location: *location }));
+        let runs = self.runs.range(self.runs_in(segment));
+        let appended = runs.flat_map(|run| run.slots.iter().map(|slot| run.entry(slot)));
+        let mut found: Vec<IndexEntry> = appended.chain(self.moved_in(segment)).collect();
         found.sort_by_key(|located| located.base);
+        found.dedup();
         found
     }
 
     /// Removes all batches in a segment from the index.
     pub fn remove_segment(&mut self, segment: SegmentSeq) {
-        self.runs.retain(|run| run.segment != segment);
-        self.moved.retain(|_, location| location.segment != segment);
+        let runs = self.runs.drain(self.runs_in(segment));
+        self.slots -= runs.map(|run| run.slots.len()).sum::<usize>();
+        for located in self.moved_in(segment).collect::<Vec<_>>() {
+            self.moved.remove(&located.base);
+        }
+        self.moved_to.remove(&segment);
+    }
+
+    fn runs_in(&self, segment: SegmentSeq) -> Range<usize> {
+        self.runs.partition_point(|run| run.segment < segment)
+            ..self.runs.partition_point(|run| run.segment <= segment)
+    }
+
+    fn moved_in(&self, segment: SegmentSeq) -> impl Iterator<Item = IndexEntry> + '_ {
+        self.moved_to.get(&segment).into_iter().flatten().filter_map(move |&base| {
+            let location = *self.moved.get(&base).filter(|location| location.segment == segment)?;
+            Some(IndexEntry { base, location })
+        })
     }
 
     /// All batches, unordered.
@@ -214,10 +270,12 @@ impl Index {
 
     /// Approximate memory use in bytes.
     pub fn bytes(&self) -> u64 {
-        let slots: usize = self.runs.iter().map(|run| run.slots.capacity()).sum();
+        let slots =
+            self.slots + self.runs.back().map_or(0, |run| run.slots.capacity() - run.slots.len());
         let runs = self.runs.capacity() * size_of::<Run>();
         // B-tree nodes are two thirds full on average.
-        let moved = self.moved.len() * size_of::<(Offset, Location)>() * 3 / 2;
+        let moved =
+            self.moved.len() * (size_of::<(Offset, Location)>() * 3 / 2 + size_of::<Offset>());
         (slots * size_of::<Slot>() + runs + moved) as u64
     }
 

@@ -21,6 +21,7 @@ mod recovery;
 mod scrub;
 mod segment;
 mod shared;
+mod span;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -40,17 +41,19 @@ pub use events::{
     Checkpoint, CompactionRequest, CorruptionReport, DiskLevel, JournalEvent, LiveMessages,
     LogCondition, QueueExtent, ReadResult,
 };
-pub use logs::{Headroom, Logs};
+pub use logs::{Excess, Headroom, Logs};
 pub use metrics::{JournalMetrics, SYNC_BUCKETS_US};
 pub use read::{ReadError, ReadRequest};
 pub use recovery::NewerFormat;
 pub use shared::ENTRY_COST;
+pub use span::has_sparse_index;
 #[cfg(any(test, feature = "simulation"))]
 pub use writer::SteppedJournal;
 
 use self::disk::{Disk, RealDisk};
 use self::recovery::Recovered;
 use self::scrub::Scrubber;
+use self::segment::SegmentCaches;
 use self::shared::Shared;
 use self::writer::{RecoveredSegments, Segments, Writer};
 
@@ -62,6 +65,7 @@ pub struct Journal {
     data_dir: Arc<DataDir>,
     metrics: Arc<JournalMetrics>,
     recovered: Recovered,
+    caches: Arc<SegmentCaches>,
 }
 
 /// What recovery found for one queue. The log itself is in the [`Logs`] of its shard.
@@ -117,7 +121,9 @@ impl Journal {
         let free = disk.free_bytes();
         let free = free.map_err(|error| OpenError::io(&config.dir, "measuring it", error))?;
         let is_full = free < 2 * config.segment_bytes;
-        let recovered = recovery::recover(&*disk, &dir.stores(), dir.first_segment(), is_full);
+        let caches = SegmentCaches::new(Arc::clone(&disk));
+        let recovered =
+            recovery::recover(&*disk, &caches, &dir.stores(), dir.first_segment(), is_full);
         let mut recovered = recovered.map_err(|error| OpenError::recovery(&config.dir, error))?;
         if recovered.unattributed_corruption {
             // A log that was lost entirely would look as if it had always been empty, yet take part
@@ -130,7 +136,7 @@ impl Journal {
         let reports = std::mem::take(&mut recovered.reports);
         let metrics = Arc::<JournalMetrics>::default();
         metrics.damage_found.store(recovered.damage_found, Relaxed);
-        Ok((Journal { config, disk, data_dir: Arc::new(dir), metrics, recovered }, reports))
+        Ok((Journal { config, disk, data_dir: Arc::new(dir), metrics, recovered, caches }, reports))
     }
 
     /// The data directory and its identity, for [`DataDir::claim`].
@@ -204,11 +210,16 @@ impl Journal {
         notify: impl Fn(usize) + Send + Sync + 'static,
         now: Instant,
     ) -> io::Result<JournalParts> {
-        let Journal { config, disk, data_dir, metrics, recovered } = self;
+        let Journal { config, disk, data_dir, metrics, recovered, caches } = self;
         let Recovered { segments, spares, metadata, logs, next_stamp, next_seq, .. } = recovered;
         let bytes = config.segment_bytes;
-        let start =
-            RecoveredSegments { sealed: segments, spares, next_seq, reopened: recovered.reopened };
+        let start = RecoveredSegments {
+            caches,
+            sealed: segments,
+            spares,
+            next_seq,
+            reopened: recovered.reopened,
+        };
         let low = config.disk_low_bytes;
         let segments = Segments::start(disk, data_dir.id(), bytes, low, start)?;
         let shared =

@@ -1,17 +1,24 @@
 //! One queue's log as its shard sees it: start, end and durable offsets, the index of its batches,
 //! and its live (unsettled) bytes per segment.
 
-use std::collections::{BTreeMap, VecDeque};
+mod sparse;
+mod usage;
+
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bellwether_log::{Batch, EpochHistory};
-use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 
 use crate::LogCondition;
 use crate::format::{SegmentSeq, Stamp};
 use crate::index::{Index, IndexEntry, Location};
 use crate::log_metadata::Lineage;
+use crate::read::BatchSizes;
 use crate::segment::Segment;
+use crate::span::{Span, has_sparse_index};
+use sparse::Sparse;
+use usage::{Live, Usage};
 
 /// *Invariant:* `start <= checkpointed <= end` and `durable <= end`. Every segment in the index has
 /// an entry in `usage`.
@@ -34,9 +41,11 @@ pub struct Log {
     /// The dead bytes that compaction has copied for that reason.
     pub retained_bytes: u64,
     index: Index,
+    /// The rest of a stream's index. `None` for a queue.
+    sparse: Option<Box<Sparse>>,
     /// Batches that are appended but not yet known to be durable, in order.
     pending: VecDeque<PendingBatch>,
-    usage: BTreeMap<SegmentSeq, SegmentUsage>,
+    usage: Usage,
 }
 
 /// Growth of the log since its last checkpoint.
@@ -73,38 +82,8 @@ struct PendingBatch {
     messages: bool,
 }
 
-/// A log's live bytes in one segment.
-#[derive(Debug)]
-struct SegmentUsage {
-    segment: Arc<Segment>,
-    live_bytes: u64,
-    /// Set while the segment is being compacted: the messages that were settled since the plan. The
-    /// segment's messages bound its length.
-    settled_since_plan: Option<Vec<OffsetRange>>,
-}
-
-impl SegmentUsage {
-    fn add(&mut self, bytes: u64) {
-        self.live_bytes += bytes;
-        self.segment.add_live(bytes);
-    }
-
-    fn subtract(&mut self, bytes: u64) {
-        let bytes = bytes.min(self.live_bytes);
-        self.live_bytes -= bytes;
-        self.segment.subtract_live(bytes);
-    }
-}
-
-impl Drop for SegmentUsage {
-    /// Subtracts this log's bytes from the segment's live count.
-    fn drop(&mut self) {
-        self.segment.subtract_live(self.live_bytes);
-    }
-}
-
 impl Log {
-    pub fn new(lineage: Lineage) -> Log {
+    pub fn new(queue: QueueId, lineage: Lineage) -> Log {
         Log {
             lineage,
             epochs: EpochHistory::default(),
@@ -119,7 +98,8 @@ impl Log {
             retained_bytes: 0,
             index: Index::default(),
             pending: VecDeque::new(),
-            usage: BTreeMap::new(),
+            sparse: has_sparse_index(queue).then(Box::default),
+            usage: Usage::default(),
         }
     }
 
@@ -171,7 +151,17 @@ impl Log {
             self.index.push(base, location);
             self.durable = base.plus(u64::from(count));
         }
-        self.usage_mut(segment).add(portion(length, count, u64::from(live)));
+        match &mut self.sparse {
+            None => self.usage.add(segment, Live::bytes(portion(length, count, u64::from(live)))),
+            Some(sparse) => {
+                let batch = IndexEntry { base, location };
+                self.usage.add(segment, sparse.live_in_batch(&batch));
+                // A snapshot's batches are committed.
+                if copy {
+                    sparse.fold(batch.end(), &self.lineage, &mut self.index, &mut self.usage);
+                }
+            }
+        }
         true
     }
 
@@ -193,31 +183,41 @@ impl Log {
         } else {
             self.index.push(base, location);
         }
-        let live = if location.has_messages { u64::from(location.length) } else { 0 };
-        self.usage_mut(segment).add(live);
+        let batch = IndexEntry { base, location };
+        self.usage.add(segment, live_in(self.sparse.as_deref(), &batch));
+        let is_checkpointed = self.checkpointed.is_some_and(|(at, _)| base < at);
+        if let Some(sparse) = self.sparse.as_mut().filter(|_| is_checkpointed && !copy) {
+            sparse.note_appended(&batch);
+        }
     }
 
-    fn usage_mut(&mut self, segment: &Arc<Segment>) -> &mut SegmentUsage {
-        let new = || SegmentUsage {
-            segment: Arc::clone(segment),
-            live_bytes: 0,
-            settled_since_plan: None,
-        };
-        self.usage.entry(segment.seq).or_insert_with(new)
+    /// Makes a stream's index sparse below its checkpoint.
+    pub fn fold(&mut self) {
+        if let Some(sparse) = &mut self.sparse {
+            let at = self.checkpointed.map_or(Offset(0), |(at, _)| at);
+            sparse.fold(at, &self.lineage, &mut self.index, &mut self.usage);
+        }
+    }
+
+    /// Removes the first span that overlaps `first..end`.
+    pub fn take_span_within(&mut self, first: Offset, end: Offset) -> Option<Span> {
+        let sparse = self.sparse.as_mut()?;
+        let span = *sparse.spans().find_from(first).filter(|span| span.base < end)?;
+        sparse.remove(&span, &mut self.usage);
+        Some(span)
     }
 
     /// Truncates the log at `to`, or at the base of the batch that contains `to`. Later appends
     /// belong to generation `next`.
     pub fn truncate(&mut self, to: Offset, next: Stamp) -> Offset {
         let to = self.batch_base(to);
-        let Log { index, usage, .. } = self;
-        index.truncate(to, |located| {
-            if let Some(share) = usage.get_mut(&located.location.segment)
-                && located.location.has_messages
-            {
-                share.subtract(u64::from(located.location.length));
-            }
+        let Log { index, sparse, usage, .. } = self;
+        index.truncate(to, |batch| {
+            usage.subtract(batch.location.segment, live_in(sparse.as_deref(), &batch))
         });
+        if let Some(sparse) = sparse {
+            sparse.truncate(to, usage);
+        }
         while self.pending.back().is_some_and(|last| last.base >= to) {
             self.pending.pop_back();
         }
@@ -228,25 +228,50 @@ impl Log {
         to
     }
 
+    /// Takes over the batches of a staged snapshot, which all lie at or after the log end.
+    pub fn absorb(&mut self, staged: Log) {
+        self.index.absorb(staged.index);
+        self.usage.absorb(staged.usage);
+        if let Some((sparse, staged)) = self.sparse.as_mut().zip(staged.sparse) {
+            sparse.absorb(*staged);
+        }
+    }
+
     /// The base of the batch that contains `offset`, or else `offset` itself, capped at the log
-    /// end.
+    /// end. The batches within a span are not known.
     pub fn batch_base(&self, offset: Offset) -> Offset {
         if offset >= self.end {
             return self.end;
         }
         let after = self.pending.partition_point(|batch| batch.base <= offset);
         let unplaced = after.checked_sub(1).map(|last| self.pending[last].base);
-        let placed = || self.index.find(offset).map(|located| located.base);
+        let placed = || self.find_batch(offset).map(|located| located.base);
         unplaced.or_else(placed).unwrap_or(offset)
     }
 
     /// The stored bytes of the unsettled messages.
     pub fn live_bytes(&self) -> u64 {
-        self.usage.values().map(|usage| usage.live_bytes).sum()
+        self.usage.bytes()
     }
 
-    /// Subtracts these settled messages from the live bytes.
+    /// A stream's index entries from the one that holds `offset` on, with their live bytes.
+    pub fn live_from(&self, offset: Offset) -> impl Iterator<Item = (Span, u64)> {
+        self.sparse.iter().flat_map(move |sparse| {
+            sparse.walk(&self.index, offset).map(|span| (span, sparse.live(&span).bytes))
+        })
+    }
+
+    /// The place for the batch sizes of one of a stream's spans.
+    pub fn sizes_of(&mut self, span: &Span) -> Option<&BatchSizes> {
+        self.sparse.as_mut().map(|sparse| sparse.sizes_of(span))
+    }
+
+    /// Subtracts these settled messages from the live bytes. In a stream, all earlier ones are
+    /// settled too.
     pub fn mark_settled(&mut self, range: OffsetRange) {
+        if let Some(sparse) = &mut self.sparse {
+            return sparse.settle_below(range.end, &self.index, &mut self.usage);
+        }
         let mut next = range.first;
         // The range may end inside a batch. The index still finds that batch, so check `next` as
         // well.
@@ -259,12 +284,7 @@ impl Log {
             if located.location.has_messages {
                 let Location { segment, length, count, .. } = located.location;
                 let bytes = portion(length, count, end.0 - first.0);
-                if let Some(share) = self.usage.get_mut(&segment) {
-                    share.subtract(bytes);
-                    if let Some(settled) = &mut share.settled_since_plan {
-                        settled.push(OffsetRange::new(first, end));
-                    }
-                }
+                self.usage.settle(segment, OffsetRange::new(first, end), bytes);
             }
             next = end;
         }
@@ -280,67 +300,79 @@ impl Log {
 
     /// Recomputes the live bytes: below `below`, only the `unsettled` messages are live.
     pub fn reset_live_bytes(&mut self, below: Offset, unsettled: &[OffsetRange]) {
-        for share in self.usage.values_mut() {
-            share.subtract(u64::MAX);
+        if let Some(sparse) = &mut self.sparse {
+            let oldest = unsettled.first().map_or(below, |range| range.first);
+            return sparse.recount(oldest, &self.index, &mut self.usage);
         }
-        let mut live: BTreeMap<SegmentSeq, u64> = BTreeMap::new();
-        for located in self.index.all().filter(|located| located.location.has_messages) {
+        let batches = self.index.all().filter(|located| located.location.has_messages);
+        self.usage.recount(batches.map(|located| {
             let Location { segment, length, count, .. } = located.location;
             let whole =
                 if located.base >= below { u64::from(count) } else { overlap(&located, unsettled) };
-            *live.entry(segment).or_default() += portion(length, count, whole);
-        }
-        for (segment, bytes) in live {
-            if let Some(share) = self.usage.get_mut(&segment) {
-                share.add(bytes);
-            }
-        }
+            (segment, Live::bytes(portion(length, count, whole)))
+        }));
     }
 
     /// Approximate memory use of the index in bytes.
     pub fn index_bytes(&self) -> u64 {
-        self.index.bytes()
+        self.index.bytes() + self.sparse.as_ref().map_or(0, |sparse| sparse.bytes())
     }
 
-    /// The batch that holds `offset`, or else the next one.
-    pub fn find_from(&self, offset: Offset) -> Option<IndexEntry> {
-        self.index.find_from(offset)
-    }
-
+    /// The batch that holds `offset`, or the outline of the span that reaches over it.
     pub fn find(&self, offset: Offset) -> Option<IndexEntry> {
-        self.index.find(offset)
+        self.index.find(offset).or_else(|| self.span(offset).map(Span::outline))
+    }
+
+    /// The batch that holds `offset`, unless it shares a span with others.
+    pub fn find_batch(&self, offset: Offset) -> Option<IndexEntry> {
+        let alone = || self.span(offset).filter(|span| span.batches == 1).map(Span::outline);
+        self.index.find(offset).or_else(alone)
+    }
+
+    /// The span that reaches over `offset`.
+    pub fn span(&self, offset: Offset) -> Option<&Span> {
+        self.sparse.as_ref()?.spans().find(offset)
     }
 
     pub fn segment(&self, seq: SegmentSeq) -> Arc<Segment> {
-        let share = self.usage.get(&seq).expect("every segment in the index has a usage entry");
-        Arc::clone(&share.segment)
+        Arc::clone(self.usage.segment(seq).expect("every segment in the index has a usage entry"))
     }
 
-    /// The log's batches in a segment, ascending.
+    /// The log's batches and the outlines of its spans in a segment, ascending.
     pub fn in_segment(&self, seq: SegmentSeq) -> Vec<IndexEntry> {
-        if self.usage.contains_key(&seq) { self.index.in_segment(seq) } else { Vec::new() }
+        let mut found = self.index.in_segment(seq);
+        if let Some(sparse) = &self.sparse {
+            found.extend(sparse.spans().in_segment(seq).map(Span::outline));
+            found.sort_by_key(|located| located.base);
+        }
+        found
     }
 
     /// Records that the segment's live data is about to be copied.
     pub fn plan_compaction(&mut self, seq: SegmentSeq) {
-        if let Some(share) = self.usage.get_mut(&seq) {
-            share.settled_since_plan = Some(Vec::new());
-        }
+        self.usage.plan_compaction(seq);
     }
 
     /// Releases a segment that is about to be freed. Its live data has been copied. Returns the
     /// copied messages that were settled meanwhile.
     pub fn release_segment(&mut self, seq: SegmentSeq) -> Vec<OffsetRange> {
-        let Some(mut share) = self.usage.remove(&seq) else { return Vec::new() };
+        let Some(settled) = self.usage.release(seq) else { return Vec::new() };
         self.index.remove_segment(seq);
-        share.settled_since_plan.take().unwrap_or_default()
+        if let Some(sparse) = &mut self.sparse {
+            sparse.remove_segment(seq);
+        }
+        settled
     }
 
-    /// Records a batch's new location. Its messages count as live until they are settled.
-    pub fn relocate(&mut self, base: Offset, location: Location, target: &Arc<Segment>) {
-        self.index.put_moved(base, location);
-        let live = if location.has_messages { u64::from(location.length) } else { 0 };
-        self.usage_mut(target).add(live);
+    /// Records the new location of a batch or a span. A queue's messages count as live until they
+    /// are settled. Call [`Log::fold`] after the last copy.
+    pub fn relocate(&mut self, copy: IndexEntry, span: Option<Span>, target: &Arc<Segment>) {
+        if let Some((sparse, span)) = self.sparse.as_mut().zip(span) {
+            self.usage.add(target, Live::default());
+            return sparse.insert(span, &mut self.usage);
+        }
+        self.index.put_moved(copy.base, copy.location);
+        self.usage.add(target, live_in(self.sparse.as_deref(), &copy));
     }
 
     /// Derives the start and end offsets from the recovered batches. Fails if records needed for
@@ -350,6 +382,11 @@ impl Log {
         self.end = self.index.end().map_or(at, |end| end.max(at));
         self.durable = self.end;
         self.start = self.index.contiguous_before(at);
+        if let Some(sparse) = &mut self.sparse {
+            self.start = sparse.contiguous_before(self.start);
+            // Fragments that a complete copy has replaced were counted too.
+            sparse.recount(Offset(0), &self.index, &mut self.usage);
+        }
         let (end, cut) = (self.end, self.lineage.truncated_at());
         if end < cut {
             // Batches appended here would be taken for part of the truncated suffix, and would
@@ -375,6 +412,15 @@ impl Log {
             }
         }
         Ok(())
+    }
+}
+
+/// The live part of a batch. For a queue, that is all of its messages.
+fn live_in(sparse: Option<&Sparse>, batch: &IndexEntry) -> Live {
+    match sparse {
+        Some(sparse) => sparse.live_in_batch(batch),
+        None if batch.location.has_messages => Live::bytes(batch.location.length.into()),
+        None => Live::default(),
     }
 }
 

@@ -50,6 +50,10 @@ impl Lineage {
         self.root
     }
 
+    pub fn generation_count(&self) -> usize {
+        self.generations.len()
+    }
+
     /// The generation of new appends.
     pub fn last(&self) -> Stamp {
         self.generations[self.generations.len() - 1].0

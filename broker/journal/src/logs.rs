@@ -7,9 +7,11 @@ mod completions;
 mod corruption;
 mod memory;
 mod reading;
+mod size_limit;
 mod snapshot;
 mod space;
 
+pub use size_limit::Excess;
 pub use space::Headroom;
 
 use std::collections::{HashMap, HashSet, VecDeque};
@@ -83,7 +85,9 @@ enum InFlightKind {
     Layout,
     Checkpoint,
     /// A staged snapshot was committed.
-    Install,
+    Install {
+        staged: Stamp,
+    },
     Drop,
 }
 
@@ -143,7 +147,7 @@ impl Logs {
     /// If the queue already has a log.
     pub fn create_as(&mut self, queue: QueueId, store: StoreId) {
         assert!(!self.contains(queue), "queue {queue} already has a log");
-        let log = Log::new(Lineage::new(self.shared.next_stamp(), store));
+        let log = Log::new(queue, Lineage::new(self.shared.next_stamp(), store));
         let shape = layout_of(&log);
         self.logs.insert(queue, log);
         self.buffer_metadata(
@@ -229,7 +233,8 @@ impl Logs {
         self.log(queue).end
     }
 
-    /// Whether no batch spans `offset`, so that the log can be resumed or truncated there.
+    /// Whether no batch spans `offset`, so that the log can be resumed or truncated there. Below a
+    /// stream's checkpoint that may be unknown, which counts as `true`.
     #[must_use]
     pub fn is_batch_boundary(&self, queue: QueueId, offset: Offset) -> bool {
         self.log(queue).batch_base(offset) == offset.min(self.end(queue))
@@ -319,6 +324,7 @@ impl Logs {
             return error!(%queue, bytes = made.payload.len(), bytes_max, "checkpoint does not fit into a segment");
         }
         log.checkpointed = Some((at, high_watermark));
+        log.fold();
         self.buffer_metadata(made, InFlightKind::Checkpoint);
     }
 

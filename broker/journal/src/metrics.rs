@@ -28,8 +28,6 @@ pub struct JournalMetrics {
     pub waiting_bytes: AtomicU64,
     /// Bytes in the batch caches of all shards.
     pub cache_bytes: AtomicU64,
-    /// Bytes in the offset indexes of all shards, as last counted.
-    pub index_bytes: AtomicU64,
     /// Bytes in all segment files, spares included.
     pub disk_bytes: AtomicU64,
     /// Bytes of unsettled messages on disk.

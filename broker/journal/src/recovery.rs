@@ -35,7 +35,7 @@ use crate::disk::{Disk, DiskFile, read_skipping_bad_pages};
 use crate::format::{BLOCK, COLD_FORMAT, Nonce, SegmentHeader, SegmentSeq, Stamp, frame_group};
 use crate::log::Log;
 use crate::metadata_index::MetadataIndex;
-use crate::segment::{Segment, index_file_name, number_in, segment_name};
+use crate::segment::{Segment, SegmentCaches, index_file_name, number_in, segment_name};
 use crate::{LogCondition, RecoveredLog};
 use log_builder::LogBuilder;
 
@@ -136,12 +136,13 @@ impl OpenedSegment {
 /// segment `begun`. If the disk `is_full`, the newest segment keeps its unused blocks.
 pub fn recover(
     disk: &dyn Disk,
+    caches: &Arc<SegmentCaches>,
     stores: &[StoreId],
     begun: SegmentSeq,
     is_full: bool,
 ) -> Result<Recovered, RecoveryError> {
     let store = *stores.first().expect("the data directory has a store id");
-    let (mut opened, spares) = open_files(disk, stores)?;
+    let (mut opened, spares) = open_files(disk, caches, stores)?;
     let named: BTreeSet<StoreId> =
         opened.iter().filter_map(|one| Some(one.header()?.store)).collect();
     let next_seq = opened.last().map_or(0, |last| last.segment.seq.0 + 1).max(begun.0);
@@ -194,7 +195,9 @@ pub fn recover(
         // again.
         let found =
             found.map_or_else(|| scan_segment(one, one.length).map(|scan| scan.entries), Ok)?;
+        with_context(|| format!("indexing {}", segment_name(seq)), tally.unfold_around(&found))?;
         tally.add_batches(&one.segment, &found).map_err(RecoveryError::Newer)?;
+        tally.fold();
     }
     let segments = used.into_iter().map(|one| SealedSegment {
         corrupt: tally.is_corrupt(one.segment.seq),
@@ -250,6 +253,7 @@ fn remove_empty(disk: &dyn Disk, seq: SegmentSeq) -> Result<(), RecoveryError> {
 
 fn open_files(
     disk: &dyn Disk,
+    caches: &Arc<SegmentCaches>,
     stores: &[StoreId],
 ) -> Result<(Vec<OpenedSegment>, Vec<String>), RecoveryError> {
     let names = with_context(|| "listing the directory".to_owned(), disk.list_files())?;
@@ -264,7 +268,7 @@ fn open_files(
     }
     let mut opened = Vec::new();
     for number in numbers {
-        opened.push(open_segment(disk, stores, SegmentSeq(number))?);
+        opened.push(open_segment(disk, caches, stores, SegmentSeq(number))?);
     }
     let spares = names.into_iter().filter(|name| number_in(name, "spare").is_some()).collect();
     Ok((opened, spares))
@@ -272,6 +276,7 @@ fn open_files(
 
 fn open_segment(
     disk: &dyn Disk,
+    caches: &Arc<SegmentCaches>,
     stores: &[StoreId],
     seq: SegmentSeq,
 ) -> Result<OpenedSegment, RecoveryError> {
@@ -301,7 +306,7 @@ fn open_segment(
     }
     let header_repaired = as_it_is.is_none() && header.is_some();
     Ok(OpenedSegment {
-        segment: Segment::new(seq, file, header),
+        segment: Segment::new(seq, None, header, caches),
         length,
         header_repaired,
         is_reopened: false,
@@ -340,7 +345,7 @@ fn read_segment(
 
 /// Like `seal`, but needs no free block. Only a cold segment releases its unused blocks.
 fn reopen(disk: &dyn Disk, one: &mut OpenedSegment, nonce: Nonce, end: u64) -> io::Result<()> {
-    let file = &*one.segment.file;
+    let file = &one.segment.file;
     one.length = reopen::erase_tail(disk, file, nonce, end)?;
     if one.segment.is_cold() {
         file.truncate(one.length)?;
@@ -387,7 +392,7 @@ fn scan_segment(one: &OpenedSegment, synced: u64) -> Result<Scan, RecoveryError>
 }
 
 /// Reads a whole file. Returns its bytes and its unreadable ranges.
-fn read_file(file: &Arc<dyn DiskFile>) -> io::Result<(Bytes, Vec<Range<u64>>)> {
+fn read_file(file: &dyn DiskFile) -> io::Result<(Bytes, Vec<Range<u64>>)> {
     let mut bytes = vec![0; file.length()? as usize];
     let lost =
         read_skipping_bad_pages(&mut bytes, 0, |into, position| file.read_at(into, position))?;

@@ -1,21 +1,49 @@
 //! A segment file as shared by the shards and the journal thread, and the journal's file names.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+mod files;
 
-use crate::disk::DiskFile;
+#[cfg(test)]
+pub use files::OPEN_FILES_MAX;
+
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+
+use crate::disk::{Disk, DiskFile};
 use crate::format::{COLD_FORMAT, Nonce, SegmentHeader, SegmentSeq};
+use crate::recovery::scan::ScannedEntry;
+use crate::span::ListingCache;
+use files::{FilePool, SegmentFile};
+
+/// What the segments of one journal share.
+#[derive(Debug)]
+pub struct SegmentCaches {
+    files: Arc<FilePool>,
+    listings: ListingCache,
+}
+
+impl SegmentCaches {
+    pub fn new(disk: Arc<dyn Disk>) -> Arc<SegmentCaches> {
+        Arc::new(SegmentCaches {
+            files: Arc::new(FilePool::new(disk)),
+            listings: ListingCache::default(),
+        })
+    }
+}
 
 /// A segment file. A holder can read it even after it has been freed, because a file is recycled
 /// only when nobody else holds it.
 pub struct Segment {
     pub seq: SegmentSeq,
-    pub file: Arc<dyn DiskFile>,
+    pub file: SegmentFile,
     /// The header as written, whose store id may since have been replaced. `None` if it was
     /// unreadable when the journal was opened.
     pub header: Option<SegmentHeader>,
     /// Bytes of unsettled messages in the segment, as reported by the shards.
     live_bytes: AtomicU64,
+    /// The entry list, from the first write until it is in the index file.
+    entries: RwLock<Option<Vec<ScannedEntry>>>,
+    caches: Arc<SegmentCaches>,
 }
 
 impl std::fmt::Debug for Segment {
@@ -25,12 +53,49 @@ impl std::fmt::Debug for Segment {
 }
 
 impl Segment {
+    /// `file` stays open until [`Segment::seal`]. Without it, the file is opened on demand.
     pub fn new(
         seq: SegmentSeq,
-        file: Arc<dyn DiskFile>,
+        file: Option<Arc<dyn DiskFile>>,
         header: Option<SegmentHeader>,
+        caches: &Arc<SegmentCaches>,
     ) -> Arc<Segment> {
-        Arc::new(Segment { seq, file, header, live_bytes: AtomicU64::new(0) })
+        Arc::new(Segment {
+            seq,
+            file: SegmentFile::new(segment_name(seq), Arc::clone(&caches.files), file),
+            header,
+            live_bytes: AtomicU64::new(0),
+            entries: RwLock::default(),
+            caches: Arc::clone(caches),
+        })
+    }
+
+    pub fn add_entries(&self, written: impl IntoIterator<Item = ScannedEntry>) {
+        let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
+        entries.get_or_insert_default().extend(written);
+    }
+
+    /// The entries of a segment that is being written to, ascending by position.
+    pub fn open_entries(&self) -> RwLockReadGuard<'_, Option<Vec<ScannedEntry>>> {
+        self.entries.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Gives up the entry list and the file descriptor. Write the index file first.
+    pub fn seal(&self) {
+        *self.entries.write().unwrap_or_else(PoisonError::into_inner) = None;
+        self.file.unpin();
+    }
+
+    /// Runs `action` on the index file. That is closed afterwards, because it may be deleted.
+    pub fn with_index_file<T>(
+        &self,
+        action: impl FnOnce(&Arc<dyn DiskFile>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        self.caches.files.with(&index_file_name(self.seq), false, action)
+    }
+
+    pub fn listings(&self) -> &ListingCache {
+        &self.caches.listings
     }
 
     pub fn nonce(&self) -> Option<Nonce> {

@@ -17,6 +17,7 @@ use crate::index::{IndexEntry, Location};
 use crate::metrics::JournalMetrics;
 use crate::scrub::ScrubControl;
 use crate::segment::Segment;
+use crate::span::Span;
 use crate::writer::entry_bytes_max;
 use crate::{DiskLevel, JournalConfig};
 
@@ -64,32 +65,36 @@ impl Work {
     }
 }
 
-/// A batch for compaction to copy.
+/// A batch or a span for compaction to copy.
 #[derive(Clone, Debug)]
 pub struct CopyItem {
     pub queue: QueueId,
     pub generation: Stamp,
     pub located: IndexEntry,
+    /// The span of which `located` is the outline.
+    pub span: Option<Box<Span>>,
     pub keep: Keep,
     /// The copy belongs in a cold segment.
     pub is_cold: bool,
 }
 
-/// The part of a batch to copy.
+/// The part of a batch or a span to copy.
 #[derive(Clone, Debug)]
 pub enum Keep {
     Whole,
-    /// Only these offsets, all of which lie within the batch.
+    /// Only the messages at these offsets, all of which lie within the batch or span.
     Parts(Vec<OffsetRange>),
 }
 
-/// The new location of a copied batch.
-#[derive(Clone, Copy, Debug)]
+/// The new location of a copied batch, or of the copies from one span.
+#[derive(Clone, Debug)]
 pub struct Copied {
     pub queue: QueueId,
     pub generation: Stamp,
     pub base: Offset,
     pub location: Location,
+    /// The span of which `location` is the outline.
+    pub span: Option<Box<Span>>,
 }
 
 /// A notification from the journal thread to a shard.

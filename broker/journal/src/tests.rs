@@ -13,5 +13,6 @@ mod preparation;
 mod real;
 mod rollback;
 mod scrubbing;
+mod spans;
 mod steps;
 mod workload;

@@ -156,15 +156,17 @@ impl OffsetSet {
         left
     }
 
+    /// Chooses the smallest form for each part of the set.
+    pub(crate) fn compress(&mut self) {
+        self.bitmaps.values_mut().for_each(|bitmap| _ = bitmap.optimize());
+    }
+
     /// Serializes the bitmaps in Roaring's portable format. Equal sets give equal bytes, regardless
     /// of how they were built.
     #[must_use]
     pub(crate) fn to_parts(&self) -> Vec<(u32, Vec<u8>)> {
         let part = |(high, bitmap): (&u32, &RoaringBitmap)| {
-            let mut bitmap = bitmap.clone();
-            // `optimize` alone keeps a container's current form if both forms have the same size.
-            bitmap.remove_run_compression();
-            bitmap.optimize();
+            let bitmap = canonical(bitmap);
             let mut bytes = Vec::with_capacity(bitmap.serialized_size());
             bitmap.serialize_into(&mut bytes).expect("writing to a Vec cannot fail");
             (*high, bytes)
@@ -203,6 +205,22 @@ impl FromIterator<OffsetRange> for OffsetSet {
         set.extend(ranges);
         set
     }
+}
+
+/// The bitmap in its smallest form. `optimize` alone keeps a container's current form if runs and an
+/// array have the same size, so containers that fit an array are made one first. Expanding the others
+/// would take a bit per offset.
+fn canonical(bitmap: &RoaringBitmap) -> RoaringBitmap {
+    const ARRAY_OFFSETS_MAX: u64 = 4096;
+    const CONTAINER_MASK: u32 = 0xffff;
+    let next = |first: &u32| bitmap.range((first | CONTAINER_MASK).checked_add(1)?..).next();
+    let containers =
+        std::iter::successors(bitmap.min(), next).map(|first| first..=first | CONTAINER_MASK);
+    let small = containers.filter(|one| bitmap.range_cardinality(one.clone()) <= ARRAY_OFFSETS_MAX);
+    let arrays: RoaringBitmap = small.flat_map(|one| bitmap.range(one)).collect();
+    let mut canonical = (bitmap - &arrays) | arrays;
+    canonical.optimize();
+    canonical
 }
 
 /// The runs of consecutive offsets among ascending ones.
@@ -335,6 +353,19 @@ mod tests {
         ) {
             drop(OffsetSet::from_parts(parts));
         }
+    }
+
+    /// Three consecutive offsets take six bytes as a run and as an array.
+    #[test]
+    fn compression_shrinks_long_runs_and_leaves_the_stored_bytes_unchanged() {
+        let offsets = (0..200_000).filter(|offset| offset % 10_000 > 0).chain(300_000..300_003);
+        let plain: OffsetSet = offsets.map(|offset| range(offset, offset + 1)).collect();
+        let mut compressed = plain.clone();
+        compressed.insert(range(300_003, 300_100));
+        compressed.compress();
+        compressed.remove(range(300_003, 300_100));
+        assert!(compressed.bitmaps[&0].serialized_size() < 200);
+        assert_eq!(compressed.to_parts(), plain.to_parts());
     }
 
     #[test]

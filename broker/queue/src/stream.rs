@@ -50,6 +50,20 @@ impl Queue {
         std::iter::from_fn(next).take(READ_RUNS_MAX).collect()
     }
 
+    /// The log offsets from the oldest retained message on, including those of other records.
+    #[must_use]
+    pub fn retained_extent(&self) -> OffsetRange {
+        OffsetRange::new(
+            self.state.unsettled.first().unwrap_or(self.state.applied),
+            self.state.applied,
+        )
+    }
+
+    /// Stores the retained offsets as runs where that is smaller than a bit for each.
+    pub fn compress_offsets(&mut self) {
+        self.state.unsettled.compress();
+    }
+
     /// The committed cursors.
     #[must_use]
     pub fn cursors(&self) -> &BTreeMap<CursorName, Cursor> {

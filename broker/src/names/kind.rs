@@ -92,6 +92,16 @@ mod tests {
     }
 
     #[test]
+    fn the_journal_gives_only_streams_a_sparse_index() {
+        for kind in [QueueKind::Durable, QueueKind::Ephemeral, QueueKind::Reply, QueueKind::Stream]
+        {
+            for bits in [0, u128::MAX] {
+                assert_eq!(bellwether_journal::has_sparse_index(kind.id(bits)), kind.is_stream());
+            }
+        }
+    }
+
+    #[test]
     fn ids_of_the_releases_keep_their_kinds() {
         let kind = |text| QueueKind::of(QueueId(Uuid::try_parse(text).unwrap()));
         assert_eq!(kind("00000000-0000-4000-8000-000000000000"), QueueKind::Durable);

@@ -37,7 +37,8 @@ pub enum ReadPurpose {
     Transfer { ticket: u64 },
     /// To browse. The requester is answered directly, and the shard sees only failures.
     Browse,
-    /// To check for corruption. Only a failure has any effect.
+    /// To check for corruption, or to give the journal the sizes of a stream's oldest batches. The
+    /// shard acts only on a failure.
     Verify,
 }
 

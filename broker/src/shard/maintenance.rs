@@ -63,8 +63,7 @@ impl Shard {
         }
         if self.indexes_counted.is_none_or(|at| self.context.now >= at + INDEX_COUNT_INTERVAL) {
             self.indexes_counted = Some(self.context.now);
-            let messages = self.queues.values().map(|queue| queue.log().machine().index_bytes());
-            self.context.logs.report_index_bytes(messages.sum());
+            self.review_index_memory();
             self.poll_disk_space();
         }
         self.context.log_bursts.log_suppressed(self.context.now);
@@ -72,6 +71,18 @@ impl Shard {
         for id in self.context.logs.take_checkpoint_due() {
             self.checkpoint(id);
         }
+    }
+
+    /// Also checkpoints each stream that overruns its share, which makes its index sparse.
+    fn review_index_memory(&mut self) {
+        let mut streams = Vec::new();
+        for (id, queue) in &mut self.queues {
+            if queue.log_mut().review_index_memory(&self.context) && QueueKind::of(*id).is_stream()
+            {
+                streams.push(*id);
+            }
+        }
+        streams.into_iter().for_each(|id| self.checkpoint(id));
     }
 
     /// Moves leaderships to their preferred brokers, at most `LEADER_MOVES_MAX` at a time.
@@ -114,7 +125,10 @@ impl Shard {
     }
 
     fn write_checkpoint(&mut self, id: QueueId) {
-        let Some(queue) = self.queues.get(&id) else { return };
+        let Some(queue) = self.queues.get_mut(&id) else { return };
+        if QueueKind::of(id).is_stream() {
+            queue.log_mut().machine_mut().compress_offsets();
+        }
         let at = queue.log().machine().applied();
         let high_watermark = queue.log().replica().log().high_watermark.max(at);
         let state = Bytes::from(queue.log().machine().checkpoint());
@@ -131,7 +145,7 @@ impl Shard {
                     self.with_log(queue, |log, ctx| Some(log.on_durable(ctx, end)));
                 }
                 JournalEvent::Installed { queue, end } => {
-                    self.with_log(queue, |log, _| log.snapshot_installed(end));
+                    self.with_queue(queue, |queue, ctx| queue.on_snapshot_installed(ctx, end));
                 }
                 JournalEvent::Compact(request) => self.compact(request),
                 JournalEvent::Corrupt { queue, what } => {
@@ -230,8 +244,11 @@ impl Shard {
                 && !queue.log().is_being_replaced()
                 && kept == Some(queue.log().machine().applied())
             {
-                let unsettled = queue.log().machine().unsettled_in(need.offsets);
                 let is_long_lived = QueueKind::of(need.queue).is_stream();
+                let unsettled = match is_long_lived {
+                    true => vec![queue.log().machine().retained_extent()],
+                    false => queue.log().machine().unsettled_in(need.offsets),
+                };
                 live.push(LiveMessages { queue: need.queue, unsettled, is_long_lived });
             } else {
                 self.context.guards.held(Guard::UnknownKeptByCleaner);

@@ -9,7 +9,7 @@ use bellwether_coordinator::records::QueueDefinition;
 use bellwether_journal::ReadError;
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{Epoch, QueueId};
+use bellwether_protocol::ids::{Epoch, Offset, QueueId};
 use bellwether_queue::Queue;
 use bellwether_replication::{Effect, Event, Replica};
 
@@ -188,6 +188,10 @@ impl LocalQueue {
 
     /// Handles a failed disk read. If the corrupt log stays in use, the read is retried later.
     pub fn read_failed(&mut self, ctx: &mut ShardContext, purpose: ReadPurpose, error: &ReadError) {
+        if error.is_transient() {
+            tracing::warn!(queue = %self.log.name(), %error, "no file descriptor for a read; retrying");
+            return ctx.schedule_read_retry(self.log.id(), purpose);
+        }
         if let ReadError::Io { .. } = error {
             let why = format!("its log on this broker cannot be read: {error}");
             return self.step(ctx, Event::InvariantViolated { why });
@@ -214,10 +218,19 @@ impl LocalQueue {
     /// Handles corruption in synced data. The log is fetched again as soon as another in-sync
     /// replica is known to be available.
     pub fn on_log_corrupt(&mut self, ctx: &mut ShardContext, what: &str) {
+        self.log.defer_corruption(what);
         let Some(corrupt) = self.log.report_corruption(ctx) else { return };
         self.step(ctx, corrupt);
         let abandoned = self.log.retain_or_abandon(ctx, what);
         self.step(ctx, abandoned);
+    }
+
+    pub fn on_snapshot_installed(&mut self, ctx: &mut ShardContext, end: Offset) {
+        let Some((installed, corruption)) = self.log.snapshot_installed(ctx, end) else { return };
+        self.step(ctx, installed);
+        if let Some(what) = corruption {
+            self.on_log_corrupt(ctx, &what);
+        }
     }
 
     /// Tells the service if the leader is isolated.

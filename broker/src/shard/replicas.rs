@@ -192,7 +192,10 @@ impl Shard {
         };
         if corruption.is_none() {
             let below = machine.applied();
-            let live = machine.unsettled_in(OffsetRange::new(Offset(0), below));
+            let live = match crate::names::QueueKind::of(id).is_stream() {
+                true => vec![machine.retained_extent()],
+                false => machine.unsettled_in(OffsetRange::new(Offset(0), below)),
+            };
             self.context.logs.reset_live_bytes(id, below, &live);
         }
         self.open(Arc::new(placeholder_definition(id)), log.store, facts, machine);

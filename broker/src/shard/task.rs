@@ -62,6 +62,7 @@ impl ShardTask {
             let answers = answer.into_iter().chain(others);
             let began = Instant::now();
             self.shard.turn(began, wake_reason, answers, inputs.drain(..));
+            self.shard.context.environment.metrics.shard_turn_max.raise(began.elapsed());
             // Any event may give a queue time-driven work.
             let was_idle = std::mem::replace(
                 &mut is_idle,

@@ -10,6 +10,7 @@ mod expiry;
 mod failover;
 mod feature_costs;
 mod groups;
+mod large_stream;
 mod management;
 mod many_queues;
 mod outage;
@@ -90,6 +91,8 @@ enum Trial {
     Groups(groups::Options),
     /// Streams: publish and read rates, and memory, restart and seek time at ten times the size
     Streams(streams::Options),
+    /// Memory, the longest turn and the failover pause with 1 and 10 million batches in a stream
+    LargeStream(large_stream::Options),
     /// Disk use while one queue holds idle messages and another is busy
     Churn(backlog::ChurnOptions),
     /// Kills or freezes the leader under AMQP clients that are connected to a follower
@@ -107,7 +110,9 @@ fn main() -> Result<ExitCode> {
         .with_writer(std::io::stderr)
         .init();
     let options = Options::parse();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()?;
     let clean = runtime.block_on(async {
         tokio::select! {
             ended = run(options) => ended,
@@ -117,7 +122,11 @@ fn main() -> Result<ExitCode> {
             }
         }
     })?;
-    Ok(if clean { ExitCode::SUCCESS } else { ExitCode::from(VIOLATED) })
+    Ok(if clean {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(VIOLATED)
+    })
 }
 
 /// Returns `false` if a guarantee was violated.
@@ -125,11 +134,26 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
     if let Trial::Degraded(options) = &trial {
         return degraded::run(options, dir.as_deref()).await;
     }
-    let mut setup = Setup { folder: dir.clone(), ..Setup::default() };
+    let mut setup = Setup {
+        folder: dir.clone(),
+        ..Setup::default()
+    };
     if let Trial::BitFlips(_) = trial {
-        setup.options.arguments.extend(bit_flips::BROKER_FLAGS.map(str::to_owned));
+        setup
+            .options
+            .arguments
+            .extend(bit_flips::BROKER_FLAGS.map(str::to_owned));
     }
-    setup.options.amqp = matches!(trial, Trial::AmqpFailover(_) | Trial::AmqpLongChurn(_));
+    if let Trial::LargeStream(_) = trial {
+        setup
+            .options
+            .arguments
+            .extend(large_stream::BROKER_FLAGS.map(str::to_owned));
+    }
+    setup.options.amqp = matches!(
+        trial,
+        Trial::AmqpFailover(_) | Trial::AmqpLongChurn(_) | Trial::LargeStream(_)
+    );
     setup.options.http = matches!(trial, Trial::Management(_));
     if let Trial::Scale(options) = &trial {
         options.configure(&mut setup)?;
@@ -139,8 +163,9 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         setup.options.prepare_segments = true;
     }
     let cluster = Cluster::start_with(setup).await?;
-    let recorder =
-        Arc::new(Recorder::new(dir.as_ref().map(|dir| dir.join("history.txt")).as_deref())?);
+    let recorder = Arc::new(Recorder::new(
+        dir.as_ref().map(|dir| dir.join("history.txt")).as_deref(),
+    )?);
     match trial {
         Trial::KillLeader(options) => {
             failover::run(cluster, recorder, failover::Case::KillLeader, &options).await
@@ -171,6 +196,7 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::Scheduled(options) => scheduled::run(cluster, &options).await,
         Trial::Groups(options) => groups::run(cluster, &options).await,
         Trial::Streams(options) => streams::run(cluster, &options).await,
+        Trial::LargeStream(options) => large_stream::run(cluster, &options).await,
         Trial::Churn(options) => backlog::churn(cluster, &options).await,
         Trial::AmqpFailover(options) => amqp::failover(cluster, &options).await,
         Trial::AmqpLongChurn(options) => amqp::churn(cluster, &options).await,

@@ -78,6 +78,8 @@ struct State {
     no_descriptors: bool,
     /// Count of nonces issued. A crash image continues from this count.
     nonces: u64,
+    /// Every open file holds a clone.
+    handles: Arc<()>,
 }
 
 #[derive(Debug, Default, Clone)]
@@ -263,6 +265,10 @@ impl CrashDisk {
         self.locked().no_descriptors = none;
     }
 
+    pub fn open_files(&self) -> usize {
+        Arc::strong_count(&self.locked().handles) - 1
+    }
+
     pub fn syncs(&self) -> u64 {
         self.locked().syncs
     }
@@ -436,14 +442,14 @@ impl Disk for CrashDisk {
         state.files.push(FileState::default());
         state.change_name(NameChange::Linked(name.to_owned(), file));
         state.count_call()?;
-        Ok(Arc::new(CrashFile { disk: self.clone(), file }))
+        Ok(Arc::new(CrashFile { disk: self.clone(), file, _handle: state.handles.clone() }))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let state = self.locked();
         state.check_opens()?;
         let file = *state.names.get(name).ok_or(io::ErrorKind::NotFound)?;
-        Ok(Arc::new(CrashFile { disk: self.clone(), file }))
+        Ok(Arc::new(CrashFile { disk: self.clone(), file, _handle: state.handles.clone() }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -498,6 +504,7 @@ impl Disk for CrashDisk {
 struct CrashFile {
     disk: CrashDisk,
     file: usize,
+    _handle: Arc<()>,
 }
 
 impl CrashFile {

@@ -11,6 +11,7 @@ use crate::index::IndexEntry;
 use crate::log::{Log, overlap, parts};
 use crate::segment::Segment;
 use crate::shared::{Copied, CopyItem, Keep, Work};
+use crate::span::has_sparse_index;
 use crate::{CompactionRequest, DiskLevel, JournalEvent, LiveMessages, LogCondition, QueueExtent};
 
 /// A log whose dead records compaction is about to drop or copy. Its start offset will advance to at
@@ -90,6 +91,8 @@ impl Logs {
         for copy in copies {
             self.apply_copy(copy, targets);
         }
+        let staged = self.staging.values_mut().map(|staging| &mut staging.log);
+        self.logs.values_mut().chain(staged).for_each(Log::fold);
         for (queue, runs) in settled {
             runs.into_iter().for_each(|run| self.mark_settled(queue, run));
         }
@@ -107,7 +110,8 @@ impl Logs {
     }
 
     fn apply_copy(&mut self, copy: &Copied, targets: &[Arc<Segment>]) {
-        let Copied { queue, generation, base, location } = *copy;
+        let Copied { queue, generation, base, location, .. } = *copy;
+        let span = copy.span.as_deref().copied();
         let end = base.plus(u64::from(location.count));
         let target = targets.iter().find(|target| target.seq == location.segment);
         let target = target.expect("copies name the segments they were written to");
@@ -115,12 +119,12 @@ impl Logs {
         let log =
             self.logs.get_mut(&queue).filter(|log| log.lineage.includes(generation, base, end));
         if let Some(log) = log {
-            return log.relocate(base, location, target);
+            return log.relocate(IndexEntry { base, location }, span, target);
         }
         let staging = self.staging.get_mut(&queue);
         if let Some(staging) = staging.filter(|one| one.log.lineage.includes(generation, base, end))
         {
-            staging.log.relocate(base, location, target);
+            staging.log.relocate(IndexEntry { base, location }, span, target);
         }
     }
 }
@@ -141,7 +145,13 @@ fn retain(log: &mut Log, segment: SegmentSeq, unsettled: &[OffsetRange]) -> Opti
     let at = log.checkpointed.map_or(Offset(0), |(at, _)| at);
     let dead_bytes = |located: &IndexEntry| {
         let (length, count) = (located.location.length, located.location.count);
-        u64::from(length) * (u64::from(count) - overlap(located, unsettled)) / u64::from(count)
+        let messages = match log.span(located.base) {
+            Some(span) => span.message_bytes,
+            None if located.location.has_messages => length,
+            None => 0,
+        };
+        u64::from(length)
+            - (u64::from(messages) * overlap(located, unsettled)).div_ceil(count.into())
     };
     let needed =
         log.in_segment(segment).into_iter().filter(|one| one.end() > from && one.end() <= at);
@@ -182,7 +192,8 @@ fn plan(
         }
         if retain_from.is_some_and(|from| located.end() > from) {
             start = start.max(Some(log.start));
-            if located.location.has_messages {
+            // A stream's log knows which copies are dead.
+            if located.location.has_messages && !has_sparse_index(queue) {
                 settled.extend(settled_runs(&located, unsettled.unwrap_or_default()));
             }
             items.push(item(queue, log, located, Keep::Whole));
@@ -190,9 +201,14 @@ fn plan(
         }
         start = start.max(Some(located.end()));
         if located.location.has_messages {
-            items.extend(
-                parts_to_keep(&located, unsettled).map(|keep| item(queue, log, located, keep)),
-            );
+            let keep = parts_to_keep(&located, unsettled).map(|keep| {
+                match (keep, log.span(located.base)) {
+                    // The other records of a span are dead.
+                    (Keep::Whole, Some(span)) => Keep::Parts(vec![span.offsets()]),
+                    (keep, _) => keep,
+                }
+            });
+            items.extend(keep.map(|keep| item(queue, log, located, keep)));
         }
     }
     start.map(|start| PendingTrim { queue, root: log.lineage.root(), start, settled })
@@ -214,5 +230,13 @@ pub(super) fn parts_to_keep(
 }
 
 fn item(queue: QueueId, log: &Log, located: IndexEntry, keep: Keep) -> CopyItem {
-    CopyItem { queue, generation: log.lineage.at(located.base), located, keep, is_cold: false }
+    let span = log.span(located.base).copied().map(Box::new);
+    CopyItem {
+        queue,
+        generation: log.lineage.at(located.base),
+        located,
+        span,
+        keep,
+        is_cold: false,
+    }
 }

@@ -91,8 +91,8 @@ impl Logs {
             InFlightKind::Layout => {
                 advanced.insert(queue);
             }
-            InFlightKind::Install => {
-                if let Some(end) = self.install(queue, generation) {
+            InFlightKind::Install { staged } => {
+                if let Some(end) = self.install(queue, staged) {
                     progress.push(JournalEvent::Installed { queue, end });
                 }
             }

@@ -10,8 +10,8 @@ use bellwether_protocol::ids::{Offset, QueueId};
 use super::Logs;
 use super::compaction::{extent_of, parts_to_keep};
 use crate::index::IndexEntry;
-use crate::log::Log;
-use crate::read::ReadRequest;
+use crate::log::{Log, parts};
+use crate::read::{ReadRequest, Selection};
 use crate::segment::Segment;
 use crate::{CorruptionReport, LiveMessages, LogCondition};
 
@@ -57,15 +57,29 @@ impl Logs {
             let (needed, dead): (Vec<_>, Vec<_>) =
                 affected_batches(log, segment, corrupt_ranges).into_iter().partition(is_needed);
             // A follower that is this far behind gets a snapshot, and so never reads these batches.
-            let behind = dead.iter().map(IndexEntry::end).max();
+            // Any span may hold some.
+            let (spans, needed): (Vec<_>, Vec<_>) =
+                needed.into_iter().partition(|located| log.span(located.base).is_some());
+            let behind = dead.iter().chain(&spans).map(IndexEntry::end).max();
             log.start = log.start.max(behind.unwrap_or(Offset(0)));
             requests.extend(reads(need.queue, segment, &needed));
+            for span in spans.iter().filter_map(|outline| log.span(outline.base)) {
+                let ranges =
+                    parts(&span.outline(), unsettled.unwrap_or(&[span.offsets()])).collect();
+                let read = ReadRequest::in_span(
+                    need.queue,
+                    Arc::clone(segment),
+                    *span,
+                    Selection::Messages(ranges),
+                );
+                requests.push((need.queue, read));
+            }
         }
         requests
     }
 }
 
-/// The batches of a log that overlap the corrupt ranges, ascending.
+/// The batches and spans of a log that overlap the corrupt ranges, ascending.
 fn affected_batches(
     log: &Log,
     segment: &Segment,
@@ -75,6 +89,7 @@ fn affected_batches(
     there.retain(|located| {
         let from = u64::from(located.location.position);
         let end = from + u64::from(located.location.length);
+        let end = log.span(located.base).map_or(end, |span| span.end_position.into());
         corrupt_ranges.iter().any(|harm| harm.start < end && from < harm.end)
     });
     there
@@ -85,13 +100,16 @@ fn reads(
     segment: &Arc<Segment>,
     needed: &[IndexEntry],
 ) -> impl Iterator<Item = (QueueId, ReadRequest)> {
-    let mut requests: Vec<ReadRequest> = Vec::new();
+    let mut requests: Vec<(u64, Vec<_>)> = Vec::new();
     for located in needed {
-        let wanted = (Arc::clone(segment), *located);
-        match requests.last_mut().filter(|request| request.bytes() < VERIFY_BYTES_MAX) {
-            Some(request) => request.wanted.push(wanted),
-            None => requests.push(ReadRequest { queue, wanted: vec![wanted] }),
+        let (length, batch) = (u64::from(located.location.length), (Arc::clone(segment), *located));
+        match requests.last_mut().filter(|(bytes, _)| *bytes < VERIFY_BYTES_MAX) {
+            Some((bytes, wanted)) => {
+                *bytes += length;
+                wanted.push(batch);
+            }
+            None => requests.push((length, vec![batch])),
         }
     }
-    requests.into_iter().map(move |request| (queue, request))
+    requests.into_iter().map(move |(_, wanted)| (queue, ReadRequest::of_batches(queue, wanted)))
 }

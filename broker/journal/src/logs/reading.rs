@@ -5,8 +5,8 @@ use bellwether_log::Batch;
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 
 use super::Logs;
-use crate::log::Log;
-use crate::read::ReadRequest;
+use crate::log::{Log, parts};
+use crate::read::{ReadRequest, Selection, prefix};
 use crate::{LogCondition, ReadResult};
 
 impl Logs {
@@ -47,7 +47,8 @@ impl Logs {
     }
 
     /// The offset up to which the batches that hold the ascending `ranges` fit into `bytes_max`.
-    /// The first batch always fits. Batches that are not yet on disk are not counted.
+    /// The first batch always fits. Batches that are not yet on disk are not counted, and a span
+    /// of a stream counts as one batch.
     #[must_use]
     pub fn end_within_budget(
         &self,
@@ -102,26 +103,17 @@ impl Logs {
         end: Offset,
         bytes_max: usize,
     ) -> ReadResult {
-        let mut wanted = Vec::new();
-        let mut bytes = 0;
-        let mut next = Offset(0);
-        'ranges: for range in ranges {
-            next = next.max(range.first);
-            while next < range.end.min(end) {
-                let Some(located) = log.find(next) else { break 'ranges };
-                let length = located.location.length as usize;
-                if bytes > 0 && bytes + length > bytes_max {
-                    break 'ranges;
-                }
-                bytes += length;
-                next = located.end();
-                wanted.push((log.segment(located.location.segment), located));
-            }
+        let batches = prefix(ranges, bytes_max, |next| log.find_batch(next).filter(|_| next < end));
+        if !batches.is_empty() {
+            let wanted = batches.into_iter().map(|one| (log.segment(one.location.segment), one));
+            return ReadResult::OnDisk(ReadRequest::of_batches(queue, wanted.collect()));
         }
-        if wanted.is_empty() {
-            ReadResult::Gone
-        } else {
-            ReadResult::OnDisk(ReadRequest { queue, wanted })
-        }
+        let first = ranges.iter().find(|range| range.count() > 0);
+        let Some(span) = first.and_then(|range| log.span(range.first)) else {
+            return ReadResult::Gone;
+        };
+        let selection =
+            Selection::Prefix { ranges: parts(&span.outline(), ranges).collect(), bytes_max };
+        ReadResult::OnDisk(ReadRequest::in_span(queue, log.segment(span.segment), *span, selection))
     }
 }

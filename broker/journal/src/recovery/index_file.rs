@@ -1,12 +1,13 @@
-//! Index files: the entry list of a sealed segment, which saves recovery from scanning the segment.
-//! An index file is only an optimization. It is not synced, is verified by checksum, and is rebuilt
-//! if missing.
+//! Index files: the entry list of a sealed segment, which saves recovery and a stream's reads from
+//! scanning the segment. An index file is only an optimization. It is not synced, is verified by
+//! checksum, and is rebuilt if missing.
 //!
 //! ```text
 //! | magic: 8 | crc32c of the rest: u32 | nonce: 16 | length of the segment: u64 | count: u32 | (entry: 56 | position: u32) × count |
 //! ```
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::scan::ScannedEntry;
@@ -17,6 +18,9 @@ use crate::segment::index_file_name;
 const MAGIC: [u8; 8] = *b"BWindex1";
 const HEAD_BYTES: usize = 40;
 const LINE_BYTES: usize = ENTRY_BYTES + 4;
+
+/// The lines that a partial read holds in memory at once.
+const CHUNK_LINES: u64 = 1024;
 
 pub fn write(
     disk: &dyn Disk,
@@ -58,10 +62,41 @@ pub fn read(file: &Arc<dyn DiskFile>, nonce: &Nonce, length: u64) -> Option<Vec<
     if !(whole && same && as_long && complete) {
         return None;
     }
-    lines
-        .map(|line| {
-            let header = EntryHeader::decode(line)?;
-            Some(ScannedEntry { header, position: u32_at(line, ENTRY_BYTES) })
-        })
-        .collect()
+    lines.map(decode_line).collect()
+}
+
+/// Calls `each` for the entries at `positions`. The caller must verify them, because the checksum
+/// covers only the whole file.
+pub fn read_part(
+    file: &Arc<dyn DiskFile>,
+    positions: Range<u32>,
+    mut each: impl FnMut(&ScannedEntry),
+) -> io::Result<()> {
+    let at = |line: u64| HEAD_BYTES as u64 + line * LINE_BYTES as u64;
+    let lines = file.length()?.saturating_sub(at(0)) / LINE_BYTES as u64;
+    let (mut low, mut high) = (0, lines);
+    while low < high {
+        let (middle, mut position) = (u64::midpoint(low, high), [0; 4]);
+        file.read_at(&mut position, at(middle) + ENTRY_BYTES as u64)?;
+        match u32::from_be_bytes(position) < positions.start {
+            true => low = middle + 1,
+            false => high = middle,
+        }
+    }
+    let mut chunk = Vec::new();
+    for first in (low..lines).step_by(CHUNK_LINES as usize) {
+        chunk.resize(CHUNK_LINES.min(lines - first) as usize * LINE_BYTES, 0);
+        file.read_at(&mut chunk, at(first))?;
+        for entry in chunk.chunks_exact(LINE_BYTES).filter_map(decode_line) {
+            if entry.position >= positions.end {
+                return Ok(());
+            }
+            each(&entry);
+        }
+    }
+    Ok(())
+}
+
+fn decode_line(line: &[u8]) -> Option<ScannedEntry> {
+    Some(ScannedEntry { header: EntryHeader::decode(line)?, position: u32_at(line, ENTRY_BYTES) })
 }

@@ -2,6 +2,8 @@
 //! highest version determines which batches make up a log. Then the batches are added. Finally each
 //! log is checked for gaps and corruption.
 
+mod unfold;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -89,7 +91,7 @@ impl LogBuilder {
             queues.entry(register.header.queue).or_default().push(*register);
         }
         for (queue, registers) in queues {
-            if let Some(building) = self.build(&registers)? {
+            if let Some(building) = self.build(queue, &registers)? {
                 self.logs.insert(queue, building);
             }
         }
@@ -98,17 +100,21 @@ impl LogBuilder {
 
     /// Builds a log from its metadata records, which ascend by version. `None` if the log was
     /// dropped.
-    fn build(&self, registers: &[MetadataRef]) -> Result<Option<PartialLog>, NewerFormat> {
+    fn build(
+        &self,
+        queue: QueueId,
+        registers: &[MetadataRef],
+    ) -> Result<Option<PartialLog>, NewerFormat> {
         let Some(top) = registers.last() else { return Ok(None) };
         let mut building = match self.read(top) {
             Ok((LogLayout::Dropped, _)) => return Ok(None),
             Ok((LogLayout::Live { lineage, epochs }, checkpoint)) => {
-                PartialLog::new(lineage, epochs, checkpoint)
+                PartialLog::new(queue, lineage, epochs, checkpoint)
             }
             Err(MetadataError::Newer(newer)) => return Err(newer),
             Err(MetadataError::Malformed(_)) if top.is_tombstone() => return Ok(None),
             Err(MetadataError::Malformed(what)) => {
-                return Ok(Some(self.build_corrupt(registers, what)));
+                return Ok(Some(self.build_corrupt(queue, registers, what)));
             }
         };
         if building.checkpoint.is_none() {
@@ -131,15 +137,15 @@ impl LogBuilder {
 
     /// Builds a log whose newest metadata record is unreadable. The layout from an older record is
     /// kept as evidence.
-    fn build_corrupt(&self, registers: &[MetadataRef], what: String) -> PartialLog {
+    fn build_corrupt(&self, queue: QueueId, registers: &[MetadataRef], what: String) -> PartialLog {
         let older = registers.iter().rev().find_map(|register| match self.read(register) {
             Ok((LogLayout::Live { lineage, epochs }, _)) => {
-                Some(PartialLog::new(lineage, epochs, None))
+                Some(PartialLog::new(queue, lineage, epochs, None))
             }
             Ok((LogLayout::Dropped, _)) | Err(_) => None,
         });
         let newest = registers.last().map_or(Stamp(0), |top| top.header.generation);
-        let mut building = older.unwrap_or_else(|| PartialLog::unknown(newest, self.store));
+        let mut building = older.unwrap_or_else(|| PartialLog::unknown(queue, newest, self.store));
         building.damage = Some(what);
         building
     }
@@ -282,7 +288,10 @@ impl LogBuilder {
             let known = self.metadata.iter().filter(|one| one.header.queue == header.queue);
             let newest = known.map(|one| one.header.version).max();
             if newest.is_none_or(|newest| header.version > newest) {
-                self.logs.insert(header.queue, PartialLog::unknown(header.generation, self.store));
+                self.logs.insert(
+                    header.queue,
+                    PartialLog::unknown(header.queue, header.generation, self.store),
+                );
             }
         }
     }
@@ -290,12 +299,17 @@ impl LogBuilder {
 
 impl PartialLog {
     /// A log of which nothing is known except that it existed.
-    fn unknown(generation: Stamp, store: StoreId) -> PartialLog {
-        PartialLog::new(Lineage::new(generation, store), EpochHistory::default(), None)
+    fn unknown(queue: QueueId, generation: Stamp, store: StoreId) -> PartialLog {
+        PartialLog::new(queue, Lineage::new(generation, store), EpochHistory::default(), None)
     }
 
-    fn new(lineage: Lineage, epochs: EpochHistory, checkpoint: Option<Checkpoint>) -> PartialLog {
-        let mut log = Log::new(lineage);
+    fn new(
+        queue: QueueId,
+        lineage: Lineage,
+        epochs: EpochHistory,
+        checkpoint: Option<Checkpoint>,
+    ) -> PartialLog {
+        let mut log = Log::new(queue, lineage);
         log.epochs = epochs;
         PartialLog { log, checkpoint, epochs: BTreeMap::new(), damage: None }
     }

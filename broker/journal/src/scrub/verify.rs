@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::ScrubTarget;
+use crate::disk::DiskFile;
 use crate::disk::{is_media_error, read_skipping_bad_pages};
 use crate::format::{BLOCK, GroupHeader, Nonce, SegmentHeader, frame_group};
 use crate::recovery::scan::{check_payload, directory};

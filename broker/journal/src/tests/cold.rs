@@ -79,5 +79,5 @@ fn stored_directory_with_a_cold_segment_opens() {
         created.write_at(&[IoSlice::new(&content)], 0).unwrap();
     }
     assert_eq!(cold_segments(&disk).len(), 1);
-    assert_holds(&Fixture::on(disk, config()), 3);
+    assert_eq!(Fixture::on(disk, config()).bodies(queue(50), range(0, 3)), [0, 1, 2].map(body));
 }

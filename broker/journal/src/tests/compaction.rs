@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bytes::Bytes;
 
-use super::fixture::{Fixture, config, enqueue, queue, range, settle};
+use super::fixture::{Fixture, config, enqueue, finish, queue, range, settle, sparse};
 use crate::disk::crash::CrashDisk;
 use crate::metadata_index::SHORT_LIVED_LOGS_MAX;
 use crate::{CompactionRequest, DiskLevel, JournalConfig, LiveMessages, ReadResult};
 
 /// The log whose messages these tests declare long-lived.
 pub fn stream() -> QueueId {
-    queue(50)
+    sparse(50)
 }
 
 pub fn tight() -> JournalConfig {
@@ -122,7 +122,8 @@ fn a_message_that_is_settled_while_it_is_copied_does_not_count_as_live() {
     let mut fixture = compact_short_lived_logs(kept, &["settled", "kept"]);
     fixture.logs.mark_settled(kept, range(0, 1));
     wait_until_a_segment_is_freed(&mut fixture);
-    assert_eq!(fixture.logs.live_bytes(kept), fixture.logs.stored_bytes(kept, range(1, 2)));
+    let stored = finish(fixture.logs.read_live(kept, &[range(1, 2)], 1));
+    assert_eq!(fixture.logs.live_bytes(kept), stored[0].bytes().len() as u64);
     assert_eq!(fixture.bodies(kept, range(1, 2)), ["kept"]);
 }
 

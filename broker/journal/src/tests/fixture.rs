@@ -27,6 +27,11 @@ pub fn queue(number: u8) -> QueueId {
     QueueId(Uuid::from_u128(0x1000 + u128::from(number)))
 }
 
+/// Like `queue`, with the id of a stream.
+pub fn sparse(number: u8) -> QueueId {
+    QueueId(Uuid::from_u128(0xd << 76 | 0b10 << 62 | queue(number).0.as_u128()))
+}
+
 /// The store id of a log that was rebuilt from a snapshot.
 pub fn store() -> StoreId {
     StoreId(Uuid::from_u128(0x2000))

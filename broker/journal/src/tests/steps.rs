@@ -388,3 +388,44 @@ fn a_queue_removed_before_its_snapshot_is_installed_stays_removed() {
     assert_eq!(logs.durably_removed(&[orders]), [orders]);
     assert!(!Fixture::on(disk.restarted(), config()).logs.contains(orders));
 }
+
+/// The kept and the staged message share a segment, which is compacted before, during or after the
+/// install. A power loss at any time leaves the old log or the whole new one (G1).
+#[test]
+fn a_snapshot_that_extends_the_log_survives_compaction_and_power_loss() {
+    for commit_in_round in 0..10 {
+        let disk = CrashDisk::default();
+        let (mut logs, mut steps) = begin_with(&disk, eager());
+        let (orders, at) = (queue(1), Offset(5));
+        let batches = [message(orders, 1, 0, "kept"), message(orders, 1, 3, "staged")];
+        logs.create(orders);
+        logs.append(batches[0].clone());
+        let epochs = logs.epochs(orders).clone();
+        logs.stage_snapshot(orders, store(), at, at, epochs, Bytes::from_static(b"state"));
+        logs.extend_with_snapshot(orders);
+        logs.stage_live(batches[1].clone());
+        fill_with_short_lived_queue(&mut logs);
+        for number in 0..14 {
+            if number == commit_in_round {
+                logs.commit_snapshot(orders);
+            }
+            if let Some(compaction) = round(&mut logs, &mut steps) {
+                logs.compact(compaction, &[]);
+            }
+            let crashed = Fixture::on(disk.image(0), config());
+            assert_eq!(crashed.logs.end(orders), logs.end(orders));
+            assert_eq!(crashed.bodies(orders, range(0, 1)), ["kept"]);
+            if logs.end(orders) == at {
+                assert_eq!(crashed.logs.start(orders), at);
+                assert_eq!(crashed.bodies(orders, range(3, 4)), ["staged"]);
+            }
+        }
+        assert!(is_freed(&disk, "segment-00000000"));
+        for batch in &batches {
+            let read = super::fixture::finish(logs.read_live(orders, &[batch.offsets()], 1));
+            assert_eq!(read, slice::from_ref(batch));
+        }
+        let stored = batches.iter().map(|batch| batch.bytes().len() as u64);
+        assert_eq!(logs.live_bytes(orders), stored.sum::<u64>());
+    }
+}

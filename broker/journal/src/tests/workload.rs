@@ -7,7 +7,7 @@ use bellwether_log::{Batch, EpochHistory, Record};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId};
 use bytes::Bytes;
 
-use super::fixture::{Fixture, bodies_in, enqueue, finish, message, queue, settle, store};
+use super::fixture::{Fixture, bodies_in, enqueue, finish, message, queue, settle, sparse, store};
 use crate::disk::crash::SplitMix64;
 use crate::{Checkpoint, CompactionRequest, JournalEvent, LiveMessages, LogCondition, ReadResult};
 
@@ -118,7 +118,7 @@ impl Workload {
     }
 
     fn step(&mut self) {
-        let queue = queue(1 + self.rng.below(4) as u8);
+        let queue = [queue(1), queue(2), sparse(3), sparse(4)][self.rng.below(4) as usize];
         if !self.model.contains_key(&queue) {
             self.fixture.logs.create(queue);
             self.model.insert(queue, Expected { epoch: 1, ..Expected::default() });
@@ -128,8 +128,9 @@ impl Workload {
             0..55 => self.publish(queue),
             55..75 => self.settle(queue),
             75..82 => self.truncate(queue),
-            82..92 => self.checkpoint(queue),
-            92..97 => self.snapshot(queue),
+            82..89 => self.checkpoint(queue),
+            89..94 => self.incremental_snapshot(queue),
+            94..97 => self.snapshot(queue),
             _ => {
                 self.fixture.logs.remove(queue);
                 self.model.remove(&queue);
@@ -168,6 +169,8 @@ impl Workload {
             return;
         }
         let first = self.rng.below(unsettled.len() as u64) as usize;
+        // A stream loses its oldest messages first.
+        let first = if crate::has_sparse_index(queue) { 0 } else { first };
         let range = OffsetRange::new(unsettled[first], unsettled[first].plus(1));
         let (epoch, end) = (expected.epoch, expected.end);
         self.append(settle(queue, epoch, end.0, &[range]));
@@ -196,6 +199,46 @@ impl Workload {
         self.fixture.logs.checkpoint(queue, at, high_watermark, state);
     }
 
+    /// Extends the log, whose last appends may still be in flight. Half of the transfers last long
+    /// enough for compaction, and then continue with a later state.
+    fn incremental_snapshot(&mut self, queue: QueueId) {
+        let Expected { end, epoch, .. } = self.model[&queue];
+        let (mut at, epoch) = (end.plus(10), epoch + 1);
+        let mut epochs = self.fixture.logs.epochs(queue).clone();
+        epochs.append(Epoch(epoch), end);
+        let state = |at| Bytes::from(format!("snapshot at {at}"));
+        self.fixture.logs.stage_snapshot(queue, store(), at, at, epochs.clone(), state(at));
+        self.fixture.logs.extend_with_snapshot(queue);
+        let mut batches = self.stage_some(queue, epoch, end);
+        if self.rng.percent(50) {
+            self.sync();
+            if self.failed || self.rng.percent(30) {
+                return self.fixture.logs.abandon_snapshot(queue);
+            }
+            at = end.plus(20);
+            self.fixture.logs.restage_snapshot(queue, at, epochs, state(at));
+            batches.extend(self.stage_some(queue, epoch, end.plus(10)));
+        }
+        self.fixture.logs.commit_snapshot(queue);
+        let expected = self.model.get_mut(&queue).unwrap();
+        batches.append(&mut expected.batches);
+        let checkpoint = Some(Checkpoint { at, high_watermark: at, state: state(at) });
+        *expected = Expected { batches, floor: at, end: at, epoch, checkpoint, committed: at };
+        self.await_install(queue);
+    }
+
+    /// Stages up to five messages from `first` on.
+    fn stage_some(&mut self, queue: QueueId, epoch: u64, first: Offset) -> BTreeMap<Offset, Batch> {
+        let mut batches = BTreeMap::new();
+        for offset in 0..self.rng.below(6) {
+            self.bodies += 1;
+            let batch = message(queue, epoch, first.0 + offset, &format!("live {}", self.bodies));
+            self.fixture.logs.stage_live(batch.clone());
+            batches.insert(batch.base(), batch);
+        }
+        batches
+    }
+
     fn snapshot(&mut self, queue: QueueId) {
         self.sync();
         if self.failed {
@@ -207,16 +250,15 @@ impl Workload {
         let epochs = EpochHistory::new(vec![(Epoch(epoch), Offset(0))]).unwrap();
         let state = Bytes::from(format!("snapshot at {at}"));
         self.fixture.logs.stage_snapshot(queue, store(), at, at, epochs, state.clone());
-        let mut batches = BTreeMap::new();
-        for offset in 0..self.rng.below(6) {
-            self.bodies += 1;
-            let batch = message(queue, epoch, at.0 - 50 + offset, &format!("live {}", self.bodies));
-            self.fixture.logs.stage_live(batch.clone());
-            batches.insert(batch.base(), batch);
-        }
+        let batches = self.stage_some(queue, epoch, Offset(at.0 - 50));
+        let expected = self.model.get_mut(&queue).unwrap();
         self.fixture.logs.commit_snapshot(queue);
         let checkpoint = Some(Checkpoint { at, high_watermark: at, state });
         *expected = Expected { batches, floor: at, end: at, epoch, checkpoint, committed: at };
+        self.await_install(queue);
+    }
+
+    fn await_install(&mut self, queue: QueueId) {
         self.installing = Some(queue);
         self.sync_until_done(|one| matches!(one, JournalEvent::Installed { .. }));
         self.installing = None;

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bellwether_log::Batch;
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{Offset, QueueId};
 use tracing::{debug, warn};
 
 use super::copy_of;
@@ -20,13 +20,16 @@ use super::group_commit::{Group, Origin};
 use super::segments::Segments;
 use crate::DiskLevel;
 use crate::format::{SegmentSeq, Stamp};
+use crate::index::IndexEntry;
+use crate::log::{overlap, parts};
 use crate::log_metadata;
 use crate::log_metadata::{LogLayout, MetadataRecord};
 use crate::metadata_index::{MetadataIndex, MetadataRef};
-use crate::read::{ReadError, read, read_batch};
+use crate::read::{ReadError, holds_messages_in, read, read_batch, read_batches};
 use crate::recovery::SealedSegment;
 use crate::segment::Segment;
 use crate::shared::{Completion, Copied, CopyItem, ENTRY_COST, Entry, Keep, Shared};
+use crate::span::Span;
 
 /// Bytes copied per group, about one millisecond of work.
 const COPY_BYTES_MAX: u64 = 1024 * 1024;
@@ -70,6 +73,8 @@ pub struct Copying {
     /// The same for the cold segment.
     ready_cold: VecDeque<(Origin, Entry)>,
     copied: Vec<(usize, Copied)>,
+    /// The queue and the base of the span that the last of `copied` came from.
+    last_source: Option<(QueueId, Offset)>,
     /// The segments that received the copies.
     targets: Vec<Arc<Segment>>,
 }
@@ -169,6 +174,7 @@ impl Compactor {
                 ready: VecDeque::new(),
                 ready_cold: VecDeque::new(),
                 copied: Vec::new(),
+                last_source: None,
                 targets: Vec::new(),
             });
         }
@@ -258,9 +264,29 @@ impl Compactor {
         copying.ready.append(&mut copying.ready_cold);
     }
 
-    /// Records a durable copy.
-    pub fn record_copy(&mut self, shard: usize, copied: Copied, target: &Arc<Segment>) {
+    /// Records a durable copy. Those from the span at `source` become a span again, so that the
+    /// shard need not handle each batch.
+    pub fn record_copy(
+        &mut self,
+        shard: usize,
+        mut copied: Copied,
+        source: Option<Offset>,
+        target: &Arc<Segment>,
+    ) {
         let CompactionState::Copying(copying) = &mut self.state else { return };
+        let source = source.map(|base| (copied.queue, base));
+        let has_same_source = std::mem::replace(&mut copying.last_source, source) == source;
+        if source.is_some() {
+            let batch = IndexEntry { base: copied.base, location: copied.location };
+            let mut span = Span::of(&batch, copied.generation);
+            let last = copying.copied.last().filter(|_| has_same_source);
+            if let Some(joined) = last.and_then(|(_, last)| last.span.as_ref()?.joined(&span)) {
+                copying.copied.pop();
+                span = joined;
+            }
+            let IndexEntry { base, location } = span.outline();
+            copied = Copied { base, location, span: Some(Box::new(span)), ..copied };
+        }
         copying.copied.push((shard, copied));
         if copying.targets.iter().all(|known| known.seq != target.seq) {
             copying.targets.push(Arc::clone(target));
@@ -351,13 +377,14 @@ impl Copying {
             && let Some((shard, item)) = self.items.pop_front()
         {
             let failed = |error| Some((Some(shard), item.queue, error));
-            let batch = read_batch(segment, item.queue, &item.located).map_err(failed)?;
-            for part in kept(segment, &batch, &item).map_err(failed)? {
+            let span = item.span.as_ref().map(|span| span.base);
+            let copies = item.read(segment).map_err(failed)?;
+            for part in copies {
                 let entry = copy_of(&part, item.generation);
                 bytes += entry.cost();
-                let messages = item.located.location.has_messages;
+                let messages = part.kind().holds_messages();
                 let ready = if item.is_cold { &mut self.ready_cold } else { &mut self.ready };
-                ready.push_back((Origin::Copy { shard, messages }, entry));
+                ready.push_back((Origin::Copy { shard, messages, span }, entry));
             }
         }
         // Copy metadata records last, and only those that are still current by then.
@@ -374,34 +401,57 @@ impl Copying {
 
 impl CopyItem {
     fn copies(&self) -> u64 {
-        match &self.keep {
-            Keep::Whole => 1,
-            Keep::Parts(parts) => parts.len() as u64,
+        match (&self.keep, &self.span) {
+            (Keep::Whole, None) => 1,
+            (Keep::Whole, Some(span)) => span.batches.into(),
+            (Keep::Parts(parts), None) => parts.len() as u64,
+            (Keep::Parts(_), Some(span)) => self.kept_share(span.message_batches.into()),
         }
     }
 
     fn bytes(&self) -> u64 {
-        let length = u64::from(self.located.location.length);
-        match &self.keep {
-            Keep::Whole => length,
-            Keep::Parts(parts) => {
-                let kept: u64 = parts.iter().map(|part| part.count()).sum();
-                length * kept / u64::from(self.located.location.count.max(1))
+        match (&self.keep, &self.span) {
+            (Keep::Parts(_), Some(span)) => self.kept_share(span.message_bytes.into()),
+            (Keep::Whole | Keep::Parts(_), _) => {
+                self.kept_share(self.located.location.length.into())
             }
         }
     }
-}
 
-fn kept(segment: &Segment, batch: &Batch, item: &CopyItem) -> Result<Vec<Batch>, ReadError> {
-    match &item.keep {
-        Keep::Whole => Ok(vec![batch.clone()]),
-        Keep::Parts(parts) => {
-            let cut = parts.iter().map(|part| batch.slice(*part)).collect::<Result<_, _>>();
-            cut.map_err(|error| ReadError::Damaged {
-                segment: segment.seq.0,
-                position: u64::from(item.located.location.position),
-                what: error.to_string(),
-            })
+    fn kept_share(&self, total: u64) -> u64 {
+        let Keep::Parts(parts) = &self.keep else { return total };
+        let kept: u64 = parts.iter().map(|part| part.count()).sum();
+        total * kept / u64::from(self.located.location.count.max(1))
+    }
+
+    /// Reads the batches to write. A span is read at once, so that its copies stay in order.
+    fn read(&self, segment: &Segment) -> Result<Vec<Batch>, ReadError> {
+        let Some(span) = &self.span else {
+            return self.kept(read_batch(segment, self.queue, &self.located)?, &self.located);
+        };
+        let mut wanted = span.list(segment, self.queue)?;
+        if let Keep::Parts(ranges) = &self.keep {
+            wanted.retain(|located| holds_messages_in(located, ranges));
+        }
+        let mut copies = Vec::with_capacity(wanted.len());
+        for (batch, located) in read_batches(segment, self.queue, &wanted)?.into_iter().zip(&wanted)
+        {
+            copies.extend(self.kept(batch, located)?);
+        }
+        Ok(copies)
+    }
+
+    fn kept(&self, batch: Batch, located: &IndexEntry) -> Result<Vec<Batch>, ReadError> {
+        match &self.keep {
+            Keep::Parts(ranges) if overlap(located, ranges) < batch.count().into() => {
+                let cut = parts(located, ranges).map(|part| batch.slice(part));
+                cut.collect::<Result<_, _>>().map_err(|error| ReadError::Damaged {
+                    segment: located.location.segment.0,
+                    position: u64::from(located.location.position),
+                    what: error.to_string(),
+                })
+            }
+            Keep::Whole | Keep::Parts(_) => Ok(vec![batch]),
         }
     }
 }

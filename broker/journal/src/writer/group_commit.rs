@@ -2,6 +2,7 @@
 
 use std::io::{self, IoSlice};
 
+use bellwether_protocol::ids::Offset;
 use bytes::Bytes;
 
 use crate::disk::DiskFile;
@@ -21,6 +22,8 @@ pub enum Origin {
     Copy {
         shard: usize,
         messages: bool,
+        /// The base of the span that the batch belongs to.
+        span: Option<Offset>,
     },
     /// A metadata record copied by the compactor.
     Metadata,

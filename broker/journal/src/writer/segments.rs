@@ -21,20 +21,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::StoreId;
-use rustix::io::Errno;
 use tracing::{debug, error, info, warn};
 
 use super::group_commit::{Group, ZEROS_MAX};
 use crate::DiskLevel;
 use crate::data_dir::mark_sync_failed;
-use crate::disk::{Disk, DiskFile, is_media_error, is_out_of_space};
+use crate::disk::{Disk, DiskFile, is_media_error, is_out_of_space, is_starved};
 use crate::format::{BLOCK, FORMAT, Nonce, SegmentHeader, SegmentSeq, frame_group};
 use crate::metrics::JournalMetrics;
 use crate::recovery::index_file;
 use crate::recovery::scan::ScannedEntry;
 use crate::recovery::{ReopenedSegment, SealedSegment};
 use crate::scrub::ScrubTarget;
-use crate::segment::{Segment, index_file_name, number_in, segment_name, spare_name};
+use crate::segment::{
+    Segment, SegmentCaches, index_file_name, number_in, segment_name, spare_name,
+};
 
 /// Target number of spare files: the next segment plus one in reserve, so that settles, checkpoints
 /// and deletes still have space after publishes have filled the disk.
@@ -65,6 +66,7 @@ pub fn entry_bytes_max(segment_bytes: u64) -> u64 {
 
 pub struct Segments {
     disk: Arc<dyn Disk>,
+    caches: Arc<SegmentCaches>,
     store: StoreId,
     segment_bytes: u64,
     pub disk_low_bytes: u64,
@@ -98,7 +100,6 @@ struct ActiveSegment {
     /// Everything before this position has been written since the file was created, if only with
     /// zeros.
     written: u64,
-    entries: Vec<ScannedEntry>,
     /// Size of the last zero fill. 0 after a large group.
     zero_fill_bytes: u64,
     /// Whether a sync marker is written at `position`.
@@ -107,13 +108,13 @@ struct ActiveSegment {
 
 impl ActiveSegment {
     fn write(&mut self, group: &Group, zeros: u64) -> io::Result<(Vec<u32>, u64)> {
-        let ActiveSegment { segment, nonce, position, written, entries, marked, .. } = self;
+        let ActiveSegment { segment, nonce, position, written, marked, .. } = self;
         *marked = false;
-        let positions = group.write(&*segment.file, *nonce, *position, zeros)?;
+        let positions = group.write(&segment.file, *nonce, *position, zeros)?;
         let end = *position + group.length();
         *written = (end + zeros).max(*written);
         let lines = group.headers.iter().zip(&positions);
-        entries.extend(
+        segment.add_entries(
             lines.map(|(header, position)| ScannedEntry { header: *header, position: *position }),
         );
         let length = end - *position;
@@ -149,6 +150,7 @@ struct Spare {
 
 /// The files that recovery found.
 pub struct RecoveredSegments {
+    pub caches: Arc<SegmentCaches>,
     pub sealed: Vec<SealedSegment>,
     pub reopened: Option<ReopenedSegment>,
     pub spares: Vec<String>,
@@ -182,13 +184,14 @@ impl Segments {
             None => {
                 let make = || make_spare(&*disk, &mut made, segment_bytes);
                 let spare = spares.pop_front().map_or_else(make, Ok)?;
-                activate_first(&*disk, store, start.next_seq, &spare)?
+                activate_first(&*disk, &start.caches, store, start.next_seq, &spare)?
             }
         };
         let next_seq = start.next_seq.max(SegmentSeq(active.segment.seq.0 + 1));
         let free_bytes = disk.free_bytes()?;
         Ok(Segments {
             disk,
+            caches: start.caches,
             store,
             segment_bytes,
             disk_low_bytes,
@@ -317,7 +320,7 @@ impl Segments {
         file: Arc<dyn DiskFile>,
     ) -> io::Result<ActiveSegment> {
         let name = (format, self.store, self.next_seq);
-        let next = activate(&*self.disk, name, spare, file, &mut self.sync_failed)?;
+        let next = activate(&*self.disk, &self.caches, name, spare, file, &mut self.sync_failed)?;
         self.next_seq = SegmentSeq(self.next_seq.0 + 1);
         Ok(next)
     }
@@ -326,10 +329,13 @@ impl Segments {
     fn add_sealed(&mut self, last: ActiveSegment) {
         let length = last.position + BLOCK;
         let seq = last.segment.seq;
-        if let Err(error) = index_file::write(&*self.disk, seq, &last.nonce, length, &last.entries)
-        {
+        let write = |entries: &[ScannedEntry]| {
+            index_file::write(&*self.disk, seq, &last.nonce, length, entries)
+        };
+        if let Err(error) = write(last.segment.open_entries().as_deref().unwrap_or_default()) {
             warn!(segment = seq.0, %error, "index file not written");
         }
+        last.segment.seal();
         let sealed = SealedSegment { segment: last.segment, length, corrupt: false };
         self.sealed.insert(seq, sealed);
         self.changed = true;
@@ -342,6 +348,17 @@ impl Segments {
 
     /// Rewrites the original header of a sealed segment.
     pub fn write_header(&mut self, segment: &Segment) -> io::Result<()> {
+        if let Err(error) = segment.file.pin() {
+            // The next scrub pass reports the header again.
+            warn!(segment = segment.seq.0, %error, "could not open a corrupt segment");
+            return Ok(());
+        }
+        let written = self.write_pinned_header(segment);
+        segment.file.unpin();
+        written
+    }
+
+    fn write_pinned_header(&mut self, segment: &Segment) -> io::Result<()> {
         let Some(header) = segment.header else { return Ok(()) };
         match segment.file.write_at(&[IoSlice::new(&header.encode())], 0) {
             Ok(()) => {}
@@ -369,6 +386,10 @@ impl Segments {
             );
         }
         let name = segment_name(seq);
+        if let Err(error) = sealed.segment.file.detach() {
+            debug!(segment = seq.0, %error, "freed segment not opened; pending reads will be retried");
+        }
+        sealed.segment.listings().forget_scan();
         // Do not recycle a file that still has a reader, who would see another segment's bytes. Do
         // not recycle a corrupt file either.
         let wanted = self.spares.len() < SPARES_MAX && !sealed.corrupt;
@@ -498,12 +519,6 @@ impl Segments {
     }
 }
 
-/// Whether the process or the machine has run out of file descriptors.
-fn is_starved(error: &io::Error) -> bool {
-    let errno = Errno::from_io_error(error);
-    matches!(errno, Some(Errno::MFILE | Errno::NFILE))
-}
-
 fn make_spare(disk: &dyn Disk, next: &mut u32, bytes: u64) -> io::Result<Spare> {
     let name = spare_name(*next);
     *next = next.wrapping_add(1);
@@ -522,13 +537,14 @@ fn make_spare(disk: &dyn Disk, next: &mut u32, bytes: u64) -> io::Result<Spare> 
 /// Like `activate`, at startup, when nothing else would mark the directory after a failed sync.
 fn activate_first(
     disk: &dyn Disk,
+    caches: &Arc<SegmentCaches>,
     store: StoreId,
     seq: SegmentSeq,
     spare: &Spare,
 ) -> io::Result<ActiveSegment> {
     let file = disk.open(&spare.name)?;
     let mut sync_failed = false;
-    let active = activate(disk, (FORMAT, store, seq), spare, file, &mut sync_failed);
+    let active = activate(disk, caches, (FORMAT, store, seq), spare, file, &mut sync_failed);
     if let (Err(error), true) = (&active, sync_failed) {
         mark_sync_failed(disk, &error.to_string());
     }
@@ -539,6 +555,7 @@ fn activate_first(
 /// file's old contents can never be read as part of the segment.
 fn activate(
     disk: &dyn Disk,
+    caches: &Arc<SegmentCaches>,
     (format, store, seq): (u32, StoreId, SegmentSeq),
     spare: &Spare,
     file: Arc<dyn DiskFile>,
@@ -551,15 +568,14 @@ fn activate(
     file.sync().inspect_err(|_| *sync_failed = true)?;
     disk.rename(name, &segment_name(seq))?;
     disk.sync_dir().inspect_err(|_| *sync_failed = true)?;
-    let segment = Segment::new(seq, file, Some(header));
-    let (position, entries, zero_fill_bytes, marked) = (BLOCK, Vec::new(), 0, false);
+    let segment = Segment::new(seq, Some(file), Some(header), caches);
+    let (position, zero_fill_bytes, marked) = (BLOCK, 0, false);
     Ok(ActiveSegment {
         segment,
         nonce,
         position,
         capacity: *length,
         written: *written,
-        entries,
         zero_fill_bytes,
         marked,
     })
@@ -583,6 +599,7 @@ mod tests {
     fn zero_fill_doubles_for_small_groups_and_is_skipped_for_large_ones() {
         let disk = Arc::new(CrashDisk::default());
         let start = RecoveredSegments {
+            caches: SegmentCaches::new(disk.clone()),
             sealed: Vec::new(),
             reopened: None,
             spares: Vec::new(),

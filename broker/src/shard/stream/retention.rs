@@ -4,6 +4,7 @@
 
 use std::time::{Duration, Instant};
 
+use bellwether_journal::Excess;
 use bellwether_log::{Batch, Record};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
@@ -38,10 +39,6 @@ pub(super) struct Retention {
     /// The same in log time, which comes sooner if the log clock adds downtime meanwhile.
     age_check_ms: u64,
     size_check_at: Option<Instant>,
-    /// The stored bytes of the retained messages below the log offset `counted_to`. The journal's
-    /// live bytes are only an estimate, which can be too high after a compaction.
-    bytes: u64,
-    counted_to: Offset,
     /// The stream was within its size limit when it ended at this stream offset.
     size_checked_to: Offset,
 }
@@ -63,9 +60,7 @@ impl Retention {
             true => end_within(log, ctx, TRIM_BYTES_MAX).map(|end| end.min(self.expired_below)),
             false => self.check_size(log, ctx),
         };
-        if let Some((first, below)) = log.machine().oldest().zip(below) {
-            let counted = OffsetRange::new(first, below.min(self.counted_to).max(first));
-            self.bytes -= ctx.logs.stored_bytes(log.id(), counted);
+        if let Some(below) = below {
             self.trim_end = log.append(ctx, &Record::Trim { below });
         }
         Ok(())
@@ -114,7 +109,7 @@ impl Retention {
     }
 
     /// The log offset below which messages must go for the stream to approach its size limit.
-    fn check_size(&mut self, log: &ReplicatedLog, ctx: &ShardContext) -> Option<Offset> {
+    fn check_size(&mut self, log: &ReplicatedLog, ctx: &mut ShardContext) -> Option<Offset> {
         let max = log.definition().limits.max_bytes?;
         let end = log.machine().stream_offsets().end;
         if self.size_checked_to == end || self.size_check_at.is_some_and(|at| ctx.now < at) {
@@ -122,15 +117,15 @@ impl Retention {
         }
         // Uncommitted messages may be lost, so they must not displace any.
         let first = log.machine().oldest()?;
-        let from = self.counted_to.max(first);
-        self.counted_to = log.machine().applied().min(ctx.logs.durable(log.id())).max(from);
-        self.bytes += ctx.logs.stored_bytes(log.id(), OffsetRange::new(from, self.counted_to));
-        let excess = self.bytes.saturating_sub(max);
-        let oldest = ctx.logs.stored_bytes(log.id(), OffsetRange::new(first, first.plus(1)));
-        if excess > 0 && oldest <= excess {
-            return end_within(log, ctx, excess.min(TRIM_BYTES_MAX));
+        let counted_to = log.machine().applied().min(ctx.logs.durable(log.id())).max(first);
+        match ctx.logs.excess(log.id(), OffsetRange::new(first, counted_to), max, TRIM_BYTES_MAX) {
+            Excess::Below(below) => return Some(below.min(end_within(log, ctx, TRIM_BYTES_MAX)?)),
+            Excess::Unknown(Some(request)) => {
+                ctx.read_on_disk(log.id(), ReadPurpose::Verify, request)
+            }
+            Excess::None if counted_to == log.machine().applied() => self.size_checked_to = end,
+            Excess::None | Excess::Unknown(None) => {}
         }
-        self.size_checked_to = log.machine().to_stream_offset(self.counted_to);
         self.size_check_at = Some(ctx.now + SIZE_INTERVAL);
         None
     }

@@ -69,6 +69,14 @@ impl Gauge {
 pub struct Seconds(AtomicU64);
 
 impl Seconds {
+    /// Replaces the value if `value` is longer.
+    pub fn raise(&self, value: Duration) {
+        if value > self.get() {
+            self.0
+                .fetch_max(u64::try_from(value.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        }
+    }
+
     /// Replaces the value.
     pub fn set(&self, value: Duration) {
         self.0.store(u64::try_from(value.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -235,6 +243,10 @@ metrics! {
     Gauge reply_queues "bellwether_exclusive_queues" "Reply queues owned by this broker's connections.";
     Gauge publish_bytes_in_flight "bellwether_publish_bytes_in_flight" "Bytes of publishes received and not yet confirmed or refused.";
     Gauge memory_above_limit "bellwether_memory_above_limit" "1 while producers get no credit because the memory limit is exceeded.";
+    Gauge consumers_awaiting_memory "bellwether_consumers_awaiting_memory" "Consumers whose next delivery waits because unread deliveries have used up their memory.";
+    Gauge connections_stalled "bellwether_client_connections_stalled" "Client connections that have hardly read their pending output for 2 s.";
+    Counter connections_evicted "bellwether_client_connections_evicted_total" "Stalled client connections that were closed to free memory.";
+    Gauge index_overruns "bellwether_index_overruns" "Replicas on this broker that exceed their share of the full queue_indexes pool. Those that lead refuse publishes.";
     Gauge queues_led "bellwether_queues_led" "Queues led by this broker.";
     Counter queues_deleted "bellwether_queues_deleted_total" "Queues that were deleted while this broker led them.";
     Gauge queues_stopped "bellwether_queues_stopped" "Queues that this broker stopped serving to avoid breaking a guarantee. Investigate any value above 0.";
@@ -279,6 +291,7 @@ metrics! {
     Gauge journal_segments_damaged "bellwether_journal_segments_damaged" "Corrupt segment files that are not yet emptied. They are kept while a replica on this broker is corrupt.";
     Counter scrub_bytes "bellwether_scrub_bytes_total" "Bytes of segments read by the scrub to verify their checksums.";
     Counter scrub_passes "bellwether_scrub_passes_total" "Completed scrub passes over the data directory.";
+    Seconds shard_turn_max "bellwether_shard_turn_max_seconds" "The longest time since startup for which a shard worked without a break, delaying all of its queues.";
     Counter damage_found "bellwether_damage_found_total" "Corrupt locations in synced data found by the scrub or at startup. Check the disk.";
     Counter damaged_copies "bellwether_damaged_copies_total" "Replicas with corrupt live data, found by the scrub, a read or a restart, that were discarded and fetched again.";
     Gauge damaged_copies_kept "bellwether_damaged_copies_kept" "Corrupt replicas on this broker that remain in use, as far as they are readable, because no other in-sync replica is known to be available.";

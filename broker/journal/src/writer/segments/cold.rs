@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::{SPARES, Segments, is_starved};
+use crate::disk::DiskFile;
 use crate::format::{COLD_FORMAT, SegmentSeq};
 use crate::segment::Segment;
 use crate::writer::group_commit::Group;

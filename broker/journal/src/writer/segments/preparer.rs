@@ -61,7 +61,7 @@ impl Preparer {
         let from = segments.active.written.max(segments.active.position + BLOCK);
         let end = segments.active.capacity;
         if from < end {
-            segments.active.written = write_zeros(&*segments.active.segment.file, from, end)?;
+            segments.active.written = write_zeros(&segments.active.segment.file, from, end)?;
             return segments.sync().map(|()| true);
         }
         if let Some(spare) = segments.spares.iter_mut().find(|spare| spare.written < spare.length) {

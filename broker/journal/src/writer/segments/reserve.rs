@@ -14,7 +14,7 @@ use super::{
     ActiveSegment, OVERHEAD, RecoveredSegments, SPARES, Segments, Spare, is_starved, make_spare,
 };
 use crate::data_dir::mark_if_failed;
-use crate::disk::{Disk, is_out_of_space};
+use crate::disk::{Disk, DiskFile, is_out_of_space};
 use crate::format::BLOCK;
 use crate::recovery::ReopenedSegment;
 use crate::segment::index_file_name;
@@ -124,13 +124,14 @@ pub(super) fn resume(
         start.sealed.push(last);
         return Ok(None);
     };
+    last.segment.file.pin()?;
+    last.segment.add_entries(entries);
     Ok(Some(ActiveSegment {
         capacity: last.segment.file.length()?,
         segment: last.segment,
         nonce: header.nonce,
         position: last.length - BLOCK,
         written: last.length,
-        entries,
         zero_fill_bytes: 0,
         marked: true,
     }))

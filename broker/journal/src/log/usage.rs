@@ -1,0 +1,142 @@
+//! A log's live bytes, in total and by segment. The compactor sees each segment's sum over all logs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bellwether_protocol::ids::OffsetRange;
+
+use crate::format::SegmentSeq;
+use crate::segment::Segment;
+
+/// The disk space of unsettled messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Live {
+    pub bytes: u64,
+    /// The directory entries of a stream's batches. If they counted as dead, compaction would copy
+    /// a long stream of small batches again and again.
+    pub framing: u64,
+}
+
+impl Live {
+    pub fn bytes(bytes: u64) -> Live {
+        Live { bytes, framing: 0 }
+    }
+}
+
+/// *Invariant:* `bytes` is the sum over the segments.
+#[derive(Debug, Default)]
+pub struct Usage {
+    segments: BTreeMap<SegmentSeq, SegmentUsage>,
+    bytes: u64,
+}
+
+#[derive(Debug)]
+struct SegmentUsage {
+    segment: Arc<Segment>,
+    live: Live,
+    /// Set while the segment is being compacted: the messages that were settled since the plan. The
+    /// segment's messages bound its length.
+    settled_since_plan: Option<Vec<OffsetRange>>,
+}
+
+impl SegmentUsage {
+    /// Returns the bytes subtracted, which never exceed those added.
+    fn subtract(&mut self, gone: Live) -> u64 {
+        let (bytes, framing) = (
+            gone.bytes.min(self.live.bytes),
+            gone.framing.min(self.live.framing),
+        );
+        self.live = Live {
+            bytes: self.live.bytes - bytes,
+            framing: self.live.framing - framing,
+        };
+        self.segment.subtract_live(bytes + framing);
+        bytes
+    }
+}
+
+impl Drop for SegmentUsage {
+    /// Subtracts this log's bytes from the segment's live count.
+    fn drop(&mut self) {
+        self.subtract(self.live);
+    }
+}
+
+impl Usage {
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The segment, if the log has used it.
+    pub fn segment(&self, seq: SegmentSeq) -> Option<&Arc<Segment>> {
+        self.segments.get(&seq).map(|share| &share.segment)
+    }
+
+    pub fn add(&mut self, segment: &Arc<Segment>, live: Live) {
+        let share = self
+            .segments
+            .entry(segment.seq)
+            .or_insert_with(|| SegmentUsage {
+                segment: Arc::clone(segment),
+                live: Live::default(),
+                settled_since_plan: None,
+            });
+        share.live.bytes += live.bytes;
+        share.live.framing += live.framing;
+        self.bytes += live.bytes;
+        segment.add_live(live.bytes + live.framing);
+    }
+
+    pub fn subtract(&mut self, seq: SegmentSeq, gone: Live) {
+        self.bytes -= self
+            .segments
+            .get_mut(&seq)
+            .map_or(0, |share| share.subtract(gone));
+    }
+
+    /// Subtracts the `bytes` of settled messages, and remembers them for a running compaction.
+    pub fn settle(&mut self, seq: SegmentSeq, messages: OffsetRange, bytes: u64) {
+        let Some(share) = self.segments.get_mut(&seq) else {
+            return;
+        };
+        self.bytes -= share.subtract(Live::bytes(bytes));
+        if let Some(settled) = &mut share.settled_since_plan {
+            settled.push(messages);
+        }
+    }
+
+    /// Replaces the live bytes of all segments with the sums of `parts`.
+    pub fn recount(&mut self, parts: impl Iterator<Item = (SegmentSeq, Live)>) {
+        for share in self.segments.values_mut() {
+            self.bytes -= share.subtract(share.live);
+        }
+        for (seq, live) in parts {
+            if let Some(segment) = self.segment(seq).cloned() {
+                self.add(&segment, live);
+            }
+        }
+    }
+
+    /// Takes over another log's segments.
+    pub fn absorb(&mut self, other: Usage) {
+        other
+            .segments
+            .values()
+            .for_each(|share| self.add(&share.segment, share.live));
+    }
+
+    /// Records that the segment's live data is about to be copied.
+    pub fn plan_compaction(&mut self, seq: SegmentSeq) {
+        if let Some(share) = self.segments.get_mut(&seq) {
+            share.settled_since_plan = Some(Vec::new());
+        }
+    }
+
+    /// Forgets a segment. Returns the messages that were settled since the plan, or `None` if the
+    /// log has not used the segment.
+    pub fn release(&mut self, seq: SegmentSeq) -> Option<Vec<OffsetRange>> {
+        let mut share = self.segments.remove(&seq)?;
+        self.bytes -= share.live.bytes;
+        Some(share.settled_since_plan.take().unwrap_or_default())
+    }
+}
