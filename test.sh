@@ -134,6 +134,11 @@ if [ $# -eq 0 ] && [ "$tier" != quick ]; then
         skip "Upgrade from the previous release: only with --full"
     fi
     step "HTTP API and web UI" integration-tests/management/run.sh
+    if integration-tests/image/run.sh --supported; then
+        step "The image's entry point" integration-tests/image/run.sh
+    else
+        skip "The image's entry point: it needs root, namespaces and overlayfs"
+    fi
     step "Chaos" "$target/debug/chaos" --seed 1 --minutes 0.3 --faults kill,pause,term,zk-kill
     step "Demo" "$BELLWETHER_BIN" demo --json
 fi

@@ -1,5 +1,6 @@
 # The broker image: docker build -f deploy/Dockerfile -t bellwether .
 # It runs `bellwether serve`. Pass settings as BELLWETHER_* variables, or as flags after `serve`.
+# Without any cluster setting the broker is standalone, in place of RabbitMQ: see docs/docker.md.
 
 FROM rust:1.90-bookworm AS build
 WORKDIR /build
@@ -8,16 +9,26 @@ COPY . .
 RUN CARGO_PROFILE_RELEASE_DEBUG=line-tables-only cargo build --release --locked -p bellwether-cli && objcopy --compress-debug-sections target/release/bellwether
 
 FROM debian:bookworm-slim
-# Only the health check uses curl, so its version is not pinned.
+# Only the health checks use curl, so its version is not pinned.
 # hadolint ignore=DL3008
 RUN apt-get update && apt-get install --yes --no-install-recommends curl && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 10001 bellwether \
-    && useradd --uid 10001 --gid 10001 --home-dir /var/lib/bellwether --no-create-home --shell /usr/sbin/nologin bellwether \
-    && install -d -o 10001 -g 10001 -m 0750 /var/lib/bellwether
+    && useradd --uid 10001 --gid 10001 --home-dir /var/lib/bellwether --no-create-home --shell /usr/sbin/nologin bellwether
 COPY --from=build /build/target/release/bellwether /usr/bin/bellwether
+COPY deploy/rabbitmq-checks.sh /usr/local/bin/rabbitmqctl
+# The binary acts as the entry point under these two names (cli/src/image/). /var/lib/rabbitmq must
+# not be a VOLUME, because the entry point puts the data there whenever it is mounted.
+RUN ln -s /usr/bin/bellwether /usr/local/bin/bellwether-entrypoint \
+    && ln -s /usr/bin/bellwether /usr/local/bin/rabbitmq-server \
+    && chmod 0755 /usr/local/bin/rabbitmqctl \
+    && ln -s rabbitmqctl /usr/local/bin/rabbitmq-diagnostics \
+    && ln -s rabbitmqctl /usr/local/bin/rabbitmq-plugins \
+    && install -d -o 10001 -g 10001 -m 0750 /var/lib/bellwether \
+    && install -d -o 10001 -g 10001 -m 1777 /var/lib/rabbitmq /var/lib/rabbitmq/mnesia \
+    && install -d /etc/rabbitmq/conf.d
 USER 10001:10001
-# Mount a persistent volume here. A broker that loses its data directory restarts empty and rebuilds
-# its replicas from the other brokers.
+# Mount a persistent volume here. A broker that loses its data directory restarts empty. In a
+# cluster, it then rebuilds its replicas from the other brokers.
 VOLUME /var/lib/bellwether
 # Listen on all interfaces. Published ports and network rules control access, also to the metrics.
 ENV BELLWETHER_DATA=/var/lib/bellwether/data \
@@ -33,5 +44,5 @@ HEALTHCHECK --interval=5s --timeout=3s --start-period=60s CMD ["curl", "--fail",
 # On SIGTERM the broker hands over its leaderships. Allow more than --drain-timeout, as in `docker
 # stop --time 40`.
 STOPSIGNAL SIGTERM
-ENTRYPOINT ["/usr/bin/bellwether"]
+ENTRYPOINT ["/usr/local/bin/bellwether-entrypoint"]
 CMD ["serve"]

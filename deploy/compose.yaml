@@ -49,6 +49,8 @@ x-broker: &broker
     nofile: 65536
 
 x-broker-environment: &broker-environment
+  # A broker that lacks its other settings must fail, instead of starting on its own.
+  BELLWETHER_STANDALONE: "false"
   BELLWETHER_ZOOKEEPER: zk1:2181,zk2:2181,zk3:2181/bellwether
   BELLWETHER_SESSION_TIMEOUT_MS: "2000"
   # No TLS: the ports are published on loopback only, and the networks are private to this project.

@@ -37,7 +37,7 @@ java -Xmx192m -Dorg.slf4j.simpleLogger.defaultLogLevel=warn -cp /usr/share/java/
 
 step "What the image says of itself"
 is "its user" 10001:10001 "$(said .Docker.Config.User)"
-is "its program" "[/usr/bin/bellwether] [serve]" "$(said .Docker.Config.Entrypoint) $(said .Docker.Config.Cmd)"
+is "its program" "[/usr/local/bin/bellwether-entrypoint] [serve]" "$(said .Docker.Config.Entrypoint) $(said .Docker.Config.Cmd)"
 is "its volume" "map[/var/lib/bellwether:{}]" "$(said .Docker.Config.Volumes)"
 is "its signal" SIGTERM "$(said .Docker.Config.StopSignal)"
 health="$(said .Docker.Config.Healthcheck.Test)"
@@ -54,7 +54,7 @@ inside bellwether --version
 # Its process is the child of buildah's that runs the program.
 broker() { pgrep -f '^/usr/bin/bellwether serve' | tail -n 1; }
 start() {
-    inside /usr/bin/bellwether serve --id 1 --zookeeper 127.0.0.1:2181/bellwether --insecure --advertise 127.0.0.1 --peer-advertise 127.0.0.1 >>"$folder/broker.log" 2>&1 &
+    inside /usr/local/bin/bellwether-entrypoint serve --id 1 --zookeeper 127.0.0.1:2181/bellwether --insecure --advertise 127.0.0.1 --peer-advertise 127.0.0.1 >>"$folder/broker.log" 2>&1 &
     running=$!
     # shellcheck disable=SC2086
     until_so "healthy, as the image's own check says" inside $(sed 's/^\[CMD \(.*\)\]$/\1/' <<<"$health")
@@ -68,6 +68,7 @@ stop() {
 
 step "A broker: healthy when it serves, and stopped by the image's signal with a hand-over"
 start
+inside rabbitmq-diagnostics -q ping
 inside bellwether queue declare orders --replicas 1
 seq 1 100 | inside bellwether publish --queue orders
 stop

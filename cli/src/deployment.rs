@@ -94,7 +94,10 @@ fn the_image_runs_a_broker_as_a_non_root_user_on_the_exposed_ports() {
     assert_eq!(user, "USER 10001:10001");
     let entry = dockerfile.lines().find(|line| line.starts_with("COPY --from=build")).unwrap();
     assert!(entry.ends_with("/usr/bin/bellwether"), "{entry}");
-    assert!(dockerfile.contains("ENTRYPOINT [\"/usr/bin/bellwether\"]\nCMD [\"serve\"]"));
+    assert!(
+        dockerfile
+            .contains("ENTRYPOINT [\"/usr/local/bin/bellwether-entrypoint\"]\nCMD [\"serve\"]")
+    );
 }
 
 #[test]
@@ -138,6 +141,7 @@ fn compose_references_resolve_and_published_ports_match_the_listeners() {
             brokers.insert(*matches.get_one::<u32>("id").unwrap()),
             "{name}: duplicate broker id"
         );
+        assert_eq!(matches.get_one::<bool>("standalone"), Some(&false), "{name}");
         let amqp = words(&service["ports"]).remove(1);
         assert!(amqp.ends_with(&format!(":{}", port(&matches, "amqp_listen"))), "{name}: {amqp}");
         let published = words(&service["ports"]).remove(0);
@@ -286,11 +290,15 @@ fn the_stateful_set_arguments_parse_and_all_ports_agree() {
         String::from_utf8(bash.unwrap().stdout).unwrap().lines().map(str::to_owned).collect();
     let command = CommandLine::command().mut_subcommand("serve", |serve| file.beneath(serve));
     let variables = image_variables(&text("deploy/Dockerfile"));
-    let of_image = flags_of_variables(variables.iter().map(|(n, v)| (n.as_str(), v.as_str())));
-    let line = std::iter::once("bellwether".to_owned()).chain(line).chain(of_image);
+    let own = container["env"].as_sequence().unwrap().iter();
+    let own = own.map(|one| (one["name"].as_str().unwrap(), one["value"].as_str().unwrap()));
+    let flags =
+        flags_of_variables(variables.iter().map(|(n, v)| (n.as_str(), v.as_str())).chain(own));
+    let line = std::iter::once("bellwether".to_owned()).chain(line).chain(flags);
     let matches = command.try_get_matches_from(line).unwrap();
     let matches = matches.subcommand_matches("serve").unwrap();
     assert_eq!(matches.get_one::<u32>("id"), Some(&3));
+    assert_eq!(matches.get_one::<bool>("standalone"), Some(&false));
 
     let ports: Vec<(&str, u64)> = [
         ("clients", "listen"),

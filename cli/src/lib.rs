@@ -10,6 +10,7 @@ mod deployment;
 #[cfg(test)]
 mod documentation;
 mod escape;
+mod image;
 mod local;
 mod manual;
 mod outcome;
@@ -36,7 +37,11 @@ use outcome::{Failure, report};
 /// Parses the command line, runs the command and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
-    let understood = match args::parse_args(&std::env::args_os().collect::<Vec<_>>()) {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    if let Some(command_line) = image::command_line(&arguments) {
+        return report(image::enter(&command_line));
+    }
+    let understood = match args::parse_args(&arguments) {
         Ok(understood) => understood,
         // This also handles `--help` and `--version`, which print to standard output and succeed.
         Err(error) => return exit_with(&error),
@@ -103,6 +108,7 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
         Command::Migrate(args) => commands::migrate::run(*args, &matches).await,
         Command::Elections(args) => commands::elections::run(args).await,
         Command::Recover(args) => commands::recover::run(args).await,
+        Command::Setup(args) => commands::setup::run(&args),
         Command::Certs(args) => commands::certs::run(&args),
         Command::Bench(args) => commands::bench::run(args).await,
         Command::Completions(args) => manual::completions(&args, CommandLine::command()),

@@ -15,7 +15,7 @@ use bellwether_protocol::names::UserName;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::auth::{Delegation, Login, PasswordError, User, loggable_name};
+use crate::auth::{Delegation, Login, PasswordError, User, loggable_name, remote_guest_refusal};
 pub use crate::listener::Duplex;
 use crate::listener::admission::Admission;
 use crate::metadata::Catalog;
@@ -208,10 +208,14 @@ impl Gateway {
     }
 
     fn refuse(&self, user: Option<&UserName>, peer: HttpPeer) -> LoginError {
+        let hint = remote_guest_refusal(user, Some(peer.login_address()));
         self.metrics.logins_failed.increment();
         if let Some(times) = self.login.login_failure_log.record() {
             let user = user.map(|user| loggable_name(user.as_str()));
-            warn!(user, from = ?Some(peer.address), times, "login failed");
+            warn!(user, from = ?Some(peer.address), times, hint, "login failed");
+        }
+        if let Some(hint) = hint {
+            return LoginError::Refused(hint);
         }
         // An operator who has not turned logins on may not know that this port needs a user.
         LoginError::Refused(match self.login.required || self.admits_guest {

@@ -31,10 +31,10 @@ const OTHER_VARIABLES: [&str; 12] = [
 /// Minimum similarity, from 0 to 1, for a "did you mean" suggestion.
 const SUGGESTION_THRESHOLD: f64 = 0.75;
 /// Settings whose values `--print-config` redacts.
-const SECRETS: [&str; 2] = ["zookeeper-auth", "metadata-secret"];
+const SECRETS: [&str; 3] = ["zookeeper-auth", "metadata-secret", "default-password"];
 /// Settings that hold an address, which `--print-config` redacts if it includes a login.
 const ADDRESSES: [&str; 2] = ["zookeeper", "otlp-endpoint"];
-/// Keyword values of the settings in `SECRETS`, which are safe to show.
+/// Keyword values of `zookeeper-auth`, which are safe to show.
 const NON_SECRET_VALUES: [&str; 2] = ["certificate", "open"];
 
 /// Why the config file or the environment was rejected.
@@ -98,7 +98,8 @@ impl FileLayer {
         FileLayer { values: Vec::new() }
     }
 
-    fn contains(&self, key: &str) -> bool {
+    /// Whether the file sets `key`.
+    pub fn contains(&self, key: &str) -> bool {
         self.values.iter().any(|(known, _)| known == key)
     }
 }
@@ -133,7 +134,7 @@ pub fn display_value(key: &str, value: Option<&String>) -> String {
 }
 
 fn is_secret(key: &str, value: &str) -> bool {
-    (SECRETS.contains(&key) && !NON_SECRET_VALUES.contains(&value))
+    (SECRETS.contains(&key) && !(key == "zookeeper-auth" && NON_SECRET_VALUES.contains(&value)))
         || (ADDRESSES.contains(&key) && value.contains('@'))
         || redact(value) != value
 }

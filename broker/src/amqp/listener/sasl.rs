@@ -9,7 +9,9 @@ use bytes::Bytes;
 use tracing::warn;
 
 use super::Gate;
-use crate::auth::{LoginProof, Origin, PasswordError, User, Users, loggable_name};
+use crate::auth::{
+    LoginProof, Origin, PasswordError, User, Users, loggable_name, remote_guest_refusal,
+};
 use crate::config::AmqpConfig;
 
 /// The user name and password that AMQP clients use by default.
@@ -138,12 +140,13 @@ impl Authenticator<'_> {
     }
 
     fn refuse(&self, user: Option<&UserName>, why: &str) -> LoginError {
+        let hint = remote_guest_refusal(user, self.origin.address);
         self.gate.metrics.logins_failed.increment();
         if let Some(times) = self.gate.login.login_failure_log.record() {
             let user = user.map(|user| loggable_name(user.as_str()));
-            warn!(user, from = ?self.origin.address, times, "login failed");
+            warn!(user, from = ?self.origin.address, times, hint, "login failed");
         }
-        let text = format!("Login was refused: {why}");
+        let text = format!("Login was refused: {}", hint.unwrap_or(why));
         LoginError::Refused(Exception::new(ReplyCode::AccessRefused, text))
     }
 }

@@ -179,7 +179,9 @@ impl Planner {
 /// The file's password for `guest` is probably the public one, even if the present one is not.
 fn restrict_guest(update: &mut AccountUpdate, current: &Account) {
     let is_new_password = update.secret.is_some() && update.secret != current.secret;
-    if update.user.as_str() == GUEST && is_new_password {
+    // An operator who admits the public password from anywhere has already accepted that risk.
+    let is_public = || current.secret.as_ref().is_some_and(|secret| secret.verify_password(GUEST));
+    if update.user.as_str() == GUEST && is_new_password && !is_public() {
         update.loopback_only.get_or_insert(true);
     }
 }

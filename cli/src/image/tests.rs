@@ -1,0 +1,103 @@
+//! Tests of the `rabbitmq.conf` reader. integration-tests/image/ runs the entry point itself.
+
+use super::*;
+
+fn translated(text: &str) -> Result<Plan, String> {
+    let variables = Variables::from([("NAME".to_owned(), "shop".to_owned())]);
+    let mut plan = Plan::default();
+    translate::apply(&conf::parse("a.conf", text, &variables)?, &Given::default(), &mut plan)?;
+    Ok(plan)
+}
+
+fn error(text: &str) -> String {
+    translated(text).err().unwrap_or_else(|| panic!("{text:?} was accepted"))
+}
+
+#[test]
+fn the_image_defaults_are_those_of_the_dockerfile() {
+    let dockerfile = include_str!("../../../deploy/Dockerfile");
+    for (key, value) in given::IMAGE_DEFAULTS {
+        assert!(dockerfile.contains(&format!("{}={value} ", layers::variable_of(key))), "{key}");
+    }
+}
+
+#[test]
+fn keys_become_settings() {
+    for (text, key, value) in [
+        ("default_vhost=a=b c # comment", "default-vhost", "a=b c"),
+        ("default_vhost = 'a#b' # comment", "default-vhost", "a#b"),
+        ("default_vhost = \"a\"", "default-vhost", "\"a\""),
+        ("default_vhost = $(NAME)-$(NAME)$", "default-vhost", "shop-shop$"),
+        ("default_vhost = a\ndefault_vhost = b", "default-vhost", "b"),
+        ("\u{feff}# Windows\r\n\tdefault_vhost = a \r\n", "default-vhost", "a"),
+        ("# comment\rdefault_vhost = a\r", "default-vhost", "a"),
+        ("default_user = guest", "default-password", "guest"),
+        ("listeners.tcp.1 = :::5673", "amqp-listen", "[::]:5673"),
+        ("listeners.tcp.a = 1\nlisteners.tcp.default = 2", "amqp-listen", "0.0.0.0:2"),
+        ("management.tcp.port = 80\nmanagement.tcp.ip = ::1", "http-listen", "[::1]:80"),
+        ("management.load_definitions = /d.json", "definitions", "/d.json"),
+        ("definitions.local.path = /d.json", "definitions", "/d.json"),
+        ("default_pass = True", "default-password", "True"),
+        ("proxy_protocol = True", "amqp-proxy-protocol", "true"),
+    ] {
+        assert!(layers::keys().contains(&key.to_owned()), "{key}");
+        let plan = translated(&format!("{text}\ndefault_user = guest")).unwrap();
+        assert_eq!(plan.settings[key], value, "{text:?}");
+    }
+}
+
+#[test]
+fn settings_that_protect_the_broker_or_form_a_cluster_are_refused() {
+    for (line, advice) in [
+        ("listeners.ssl.default = 5671", "BELLWETHER_TLS_CERT"),
+        ("ssl_options.verify = verify_peer", "BELLWETHER_TLS_CERT"),
+        ("management.listener.ssl = true", "BELLWETHER_TLS_CERT"),
+        ("listeners.tcp = none", "IP:PORT"),
+        ("auth_backends.1 = ldap", "logins"),
+        ("auth_mechanisms.1 = EXTERNAL", "logins"),
+        ("management.oauth_enabled = true", "logins"),
+        ("management.disable_basic_auth = true", "logins"),
+        ("default_user_tags.administrator = false", "logins"),
+        ("default_permissions.write = ^$", "logins"),
+        ("loopback_users.admin = true", "logins"),
+        ("loopback_users.guest = true\ndefault_user = guest", "logins"),
+        ("loopback_users.guest = false", "RABBITMQ_DEFAULT_USER"),
+        ("definitions.import_backend = https", "local_filesystem"),
+        ("cluster_formation.peer_discovery_backend = k8s", "BELLWETHER_ZOOKEEPER"),
+    ] {
+        let (error, key) = (error(line), line.split(' ').next().unwrap());
+        assert!(error.starts_with(&format!("{key} (a.conf, line 1) ")), "{error}");
+        assert!(error.contains(advice), "{error}");
+    }
+}
+
+#[test]
+fn settings_that_change_nothing_are_accepted_and_the_others_are_named() {
+    let text = "heartbeat = 30\nloopback_users.guest = false\nauth_backends.1 = internal\n\
+                management.listener.ssl = false\ndefault_user = a\ndefault_pass = b";
+    assert_eq!(translated(text).unwrap().warnings, ["ignoring heartbeat (a.conf, line 1)"]);
+}
+
+#[test]
+fn errors_give_the_line_and_never_the_value() {
+    for line in [
+        "default_pass hunter2",
+        "default_pass: hunter2==",
+        "default_pass = 'hunter'2",
+        "default_pass = #hunter2",
+        "default_pass = $(hunter2)",
+        "default_pass = hunter\0",
+        "default_pass = encrypted:hunter2",
+        "include hunter.conf",
+        &format!("default_pass = {}", "hunter$(NAME)".repeat(500)),
+    ] {
+        let error = error(&format!("default_user = a\r\n{line}"));
+        assert!(error.contains("a.conf, line 2") && !error.contains("hunter"), "{error}");
+    }
+}
+
+#[test]
+fn half_of_a_first_user_is_refused() {
+    assert!(error("default_user = admin").contains("RABBITMQ_DEFAULT_PASS"));
+    assert!(error("default_pass = secret").contains("RABBITMQ_DEFAULT_USER"));
+}
