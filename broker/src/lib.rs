@@ -24,4 +24,7 @@ pub mod telemetry;
 // For the fuzz target.
 #[doc(hidden)]
 pub use listener::proxy;
+pub use metadata::copy::PUBLIC_SECRET;
+pub use server::initialize::{Hooks, Initialize, LocalAccess};
+pub use server::standalone::{Coordination, FirstUser, StandaloneError, is_standalone_dir};
 pub use server::{BrokerError, run};

@@ -50,6 +50,8 @@ pub struct BrokerConfig {
     /// Data directory of the journal. Change it to give the journal its own disk. Default:
     /// `bellwether-data`.
     pub data: PathBuf,
+    /// Whether this is a standalone broker, whose queues are complete with one replica. Default: no.
+    pub standalone: bool,
     /// The expected cluster id, used to create a new cluster or checked against an existing one.
     /// Needed when certificates are issued before the first start. Default: any.
     pub cluster: Option<ClusterId>,
@@ -76,6 +78,8 @@ pub struct BrokerConfig {
     /// Whether the operator has accepted that anyone who reaches ZooKeeper can change the users.
     /// Exposed as a metric. Default: no.
     pub coordinator_open: bool,
+    /// The setting and address of each port that other machines can use without a login.
+    pub open_ports: Vec<(String, String)>,
 }
 
 /// Advertised addresses as `host:port`, with the ports that were actually bound.
@@ -98,8 +102,8 @@ pub struct Listeners {
     pub amqp: Vec<AmqpListener>,
     /// For the management API and the web UI. Empty if they are disabled.
     pub http: Vec<HttpListener>,
-    /// For other brokers.
-    pub peer: TcpListener,
+    /// For other brokers. A standalone broker has none.
+    pub peer: Option<TcpListener>,
     /// For `/metrics`, `/healthz` and `/readyz`, if enabled.
     pub admin: Option<TcpListener>,
     /// Certificates of the client and peer ports. A port without one uses plaintext.
@@ -280,6 +284,7 @@ impl BrokerConfig {
         BrokerConfig {
             id,
             rack: None,
+            standalone: false,
             cluster_name: None,
             data,
             cluster: None,
@@ -292,6 +297,7 @@ impl BrokerConfig {
             shards: default_shards(),
             login_required: false,
             coordinator_open: false,
+            open_ports: Vec::new(),
         }
     }
 

@@ -158,7 +158,7 @@ impl Peers {
     )]
     pub fn start(
         config: PeersConfig,
-        listener: TcpListener,
+        listener: Option<TcpListener>,
         incarnations: watch::Receiver<Option<IncarnationSession>>,
         starting: watch::Receiver<Option<BrokerLife>>,
         shards: Arc<dyn ShardPort>,
@@ -181,7 +181,7 @@ impl Peers {
 
     fn start_with(
         config: PeersConfig,
-        listener: TcpListener,
+        listener: Option<TcpListener>,
         dependencies: Dependencies,
     ) -> Arc<Peers> {
         let Dependencies { probes, journal, me, shards, leases, metrics, tracker, shutdown } =
@@ -211,7 +211,9 @@ impl Peers {
             rejection_log: SharedLogRateLimiter::default(),
             relay_handler: OnceLock::new(),
         });
-        shared.tracker.spawn(accept::accept(shared.clone(), listener));
+        if let Some(listener) = listener {
+            shared.tracker.spawn(accept::accept(shared.clone(), listener));
+        }
         shared.tracker.spawn(reachability::monitor(shared.clone()));
         Arc::new(Peers { shared })
     }
@@ -367,9 +369,12 @@ impl PeerLinks for Peers {
         fetch: u64,
     ) -> FetchGuard {
         let unwanted = self.shared.shutdown.child_token();
-        let fetching = snapshot_fetch::fetch(self.shared.clone(), from, queue, epoch, fetch);
-        self.shared.tracker.spawn(unwanted.clone().run_until_cancelled_owned(fetching));
-        unwanted.into()
+        let guard = FetchGuard::from(unwanted.clone());
+        let (shared, needed_from) = (self.shared.clone(), guard.needed_from.clone());
+        let fetch =
+            snapshot_fetch::Fetch { shared, from, queue, epoch, ticket: fetch, needed_from };
+        self.shared.tracker.spawn(unwanted.run_until_cancelled_owned(fetch.run()));
+        guard
     }
 }
 

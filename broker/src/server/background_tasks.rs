@@ -37,21 +37,22 @@ pub(super) async fn become_ready(
     lag_limit: Duration,
     stop: CancellationToken,
 ) {
-    let mut changes = catalog.changes();
-    loop {
-        let shown = catalog.addresses().iter().any(|known| known.broker == catalog.me());
-        if shown && catalog.is_complete() {
-            break;
-        }
-        tokio::select! {
-            changed = changes.changed() => if changed.is_err() { return },
-            () = stop.cancelled() => return,
-        }
+    if stop.run_until_cancelled(until_registered(&catalog)).await.is_none() {
+        return;
     }
     health.clear(&HealthIssue::Starting);
     tokio::select! {
         () = catch_up(&catalog, lag_limit) => health.clear(&HealthIssue::CatchingUp),
         () = stop.cancelled() => {}
+    }
+}
+
+/// Waits until the catalog is complete and lists this broker.
+pub(super) async fn until_registered(catalog: &Catalog) {
+    let mut changes = catalog.changes();
+    let is_listed = || catalog.addresses().iter().any(|known| known.broker == catalog.me());
+    while !(is_listed() && catalog.is_complete()) {
+        changes.changed().await.expect("the catalog holds the sender");
     }
 }
 

@@ -8,11 +8,13 @@ mod degraded;
 pub(crate) mod disk_stall;
 #[cfg(test)]
 pub(crate) mod format_compatibility;
+pub(crate) mod initialize;
 mod joining;
 pub(crate) mod liveness;
 mod relay;
 mod reload;
 mod shutdown;
+pub(crate) mod standalone;
 mod statistics;
 
 use std::sync::Arc;
@@ -38,7 +40,7 @@ use crate::cluster_time::ClusterTime;
 use crate::config::reload::LiveConfig;
 use crate::config::{BrokerConfig, Listeners};
 use crate::dead_letter;
-use crate::gateway::{self, Gateway, StartHttp};
+use crate::gateway::{self, Gateway};
 use crate::http::{Health, HealthIssue, Scraper};
 use crate::listener::fd_limit;
 use crate::metadata::copy::{Counted, reader, saver};
@@ -54,7 +56,9 @@ use crate::telemetry::memory;
 use crate::telemetry::memory::PoolLimits;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::{ExportError, Exporter, Traces};
+use initialize::{Hooks, serve_when_ready};
 use reload::ReloadTargets;
+use standalone::{Coordination, StandaloneError};
 
 use background_tasks::{
     admin, become_ready, broadcast_session_state, update_journal_metrics, update_queue_metrics,
@@ -72,6 +76,10 @@ pub enum BrokerError {
     Session(#[from] SessionError),
     #[error(transparent)]
     Traces(#[from] ExportError),
+    #[error(transparent)]
+    Standalone(#[from] StandaloneError),
+    #[error("{0}")]
+    Initialize(String),
     #[error("{what}: {error}")]
     Io { what: &'static str, error: std::io::Error },
     #[error("a broker task failed: {0}. Please report this bug")]
@@ -95,24 +103,24 @@ impl BrokerError {
 #[inline(never)]
 pub fn run(
     live: LiveConfig,
-    connector: Arc<dyn Connector>,
+    coordination: Coordination,
     metadata_secret: Option<String>,
     listeners: Listeners,
-    start_http: StartHttp,
+    hooks: Hooks,
     health: Arc<Health>,
     shutdown: CancellationToken,
 ) -> futures::future::LocalBoxFuture<'static, Result<(), BrokerError>> {
     // The compiler generates an async function's code in the crate that polls it. Boxing the future
     // keeps the broker's tasks in this crate, where they are optimised fully and compiled once.
-    Box::pin(serve(live, connector, metadata_secret, listeners, start_http, health, shutdown))
+    Box::pin(serve(live, coordination, metadata_secret, listeners, hooks, health, shutdown))
 }
 
 async fn serve(
     live: LiveConfig,
-    connector: Arc<dyn Connector>,
+    coordination: Coordination,
     metadata_secret: Option<String>,
     listeners: Listeners,
-    start_http: StartHttp,
+    hooks: Hooks,
     health: Arc<Health>,
     shutdown: CancellationToken,
 ) -> Result<(), BrokerError> {
@@ -125,7 +133,9 @@ async fn serve(
     set_memory_limits(&config, &metrics);
     metrics.coordinator_open.set(u64::from(config.coordinator_open));
     let scraper = Arc::new(Scraper::new(metrics.clone(), &config.telemetry));
-    let connector: Arc<dyn Connector> = Arc::new(Timed::new(connector, metrics.clone()));
+    if hooks.initialize.is_some() {
+        health.raise(HealthIssue::Importing);
+    }
     let tracker = TaskTracker::new();
     let stop = CancellationToken::new();
     if let Some(listener) = listeners.admin {
@@ -137,14 +147,18 @@ async fn serve(
     let dir = journal.data_dir();
     let local_queues: Vec<QueueId> = recovered.iter().map(|log| log.queue).collect();
     let copy = joining::open_copy(&journal, metadata_secret).await?;
+    let (connector, mut store_failure) = coordination.open(&config, &journal, &copy).await?;
+    let connector: Arc<dyn Connector> = Arc::new(Timed::new(connector, metrics.clone()));
     let connector: Arc<dyn Connector> = Arc::new(Counted { inner: connector, copy: copy.clone() });
     let logs = (&journal, &mut recovered[..]);
     let (coordinator, cluster) = tokio::select! {
         begun = joining::join(&config, &connector, logs, copy.clone(), health.clone()) => begun?,
+        error = &mut store_failure => return Err(error.into()),
         never = joining::keep_beating(&live.liveness) => match never {},
         () = shutdown.cancelled() => return Ok(()),
     };
     dir.claim(cluster)?;
+    standalone::finish_move(&config, &journal)?;
     let sources = memory::Sources { metrics: metrics.clone(), journal: journal.metrics() };
     tracker.spawn(memory::watch(sources, stop.clone()));
     let disk_free_warn = config.limits.bounds.disk_free_warn;
@@ -358,6 +372,9 @@ async fn serve(
     .with_login(config.login_required);
     let _relay_service = dialer.serve(service.clone(), &tracker, &stop);
     let admission = service.new_admission();
+    let initializing =
+        initialize::run(hooks.initialize, service.clone(), config.standalone, &health);
+    let awaited = config.standalone.then(|| health.clone());
     if !listeners.http.is_empty() {
         let gateway = Gateway {
             catalog: service.catalog.clone(),
@@ -368,8 +385,9 @@ async fn serve(
             admits_guest: config.amqp.guest,
             config: live.config.clone(),
         };
-        let (http, transport) = (start_http(gateway.clone()), service.transport());
-        tracker.spawn(gateway::serve(listeners.http, transport, gateway, http, stop.clone()));
+        let (http, transport) = ((hooks.start_http)(gateway.clone()), service.transport());
+        let server = gateway::serve(listeners.http, transport, gateway, http, stop.clone());
+        tracker.spawn(serve_when_ready(awaited.clone(), stop.clone(), server));
     }
     let server = client_ports::serve(
         listeners.client,
@@ -380,12 +398,14 @@ async fn serve(
         live.config.clone(),
         stop.clone(),
     );
-    let serving = tracker.spawn(server);
+    let serving = tracker.spawn(serve_when_ready(awaited, stop.clone(), server));
 
     let mut session_task = session_task;
-    let ended = tokio::select! {
-        () = shutdown.cancelled() => None,
-        ended = &mut session_task => Some(ended),
+    let (ended, outcome) = tokio::select! {
+        () = shutdown.cancelled() => (None, Ok(())),
+        ended = &mut session_task => (Some(ended), Ok(())),
+        Err(error) = initializing => (None, Err(error)),
+        error = store_failure => (None, Err(error.into())),
     };
     if ended.is_none() {
         health.raise(HealthIssue::Stopping);
@@ -397,6 +417,7 @@ async fn serve(
     stop.cancel();
     shut_down(last_life, serving, &tracker, thread).await;
     save_copy(&copy).await;
+    outcome?;
     let ended = match ended {
         Some(ended) => ended,
         None => session_task.await,
@@ -453,6 +474,7 @@ fn pool_limits(config: &BrokerConfig) -> PoolLimits {
 async fn open_journal(
     config: &BrokerConfig,
 ) -> Result<(Journal, Vec<bellwether_journal::RecoveredLog>), BrokerError> {
+    standalone::record_mode(config)?;
     let mut journal = JournalConfig::new(&config.data);
     journal.segment_bytes = config.storage.segment_bytes;
     journal.dead_bytes_max = config.storage.dead_bytes_max;
@@ -466,7 +488,15 @@ async fn open_journal(
     tokio::task::spawn_blocking(move || Journal::open(journal, id))
         .await
         .map_err(|error| BrokerError::Defect(error.to_string()))?
-        .map_err(BrokerError::from)
+        .map_err(|error| match error {
+            OpenError::Damaged { what, .. } if config.standalone => {
+                StandaloneError::Untrusted(what).into()
+            }
+            OpenError::SyncFailed { what, .. } if config.standalone => {
+                StandaloneError::Untrusted(format!("a sync failed ({what})")).into()
+            }
+            error => error.into(),
+        })
 }
 
 fn start_journal(
@@ -513,6 +543,7 @@ fn record(
         slow: None,
         clock_skew_ms: None,
         clock_disputed: false,
+        open_ports: config.open_ports.clone(),
         feature_level: FEATURE_LEVEL,
         unknown: UnknownFields::new(),
     }

@@ -117,14 +117,14 @@ impl Row {
     }
 
     fn state(&self) -> QueueState {
-        let QueueRecord { declared, summary, live_in_sync } = &self.record;
+        let QueueRecord { summary, live_in_sync, replicas_needed, .. } = &self.record;
         if summary.leader.is_none() {
             QueueState::NoLeader
         } else if self.activity.is_none() {
             QueueState::Unknown
         } else if *live_in_sync < usize::from(summary.min_isr) {
             QueueState::BelowMinIsr
-        } else if *live_in_sync < usize::from(declared.replicas_wanted) {
+        } else if *live_in_sync < usize::from(*replicas_needed) {
             QueueState::UnderReplicated
         } else {
             QueueState::Running

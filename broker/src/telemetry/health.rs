@@ -10,6 +10,8 @@ pub enum HealthIssue {
     /// Not registered yet: recovering the journal, waiting for the coordinator, or waiting for the
     /// previous incarnation's registration to expire.
     Starting,
+    /// The definitions file has not been imported yet.
+    Importing,
     /// Handing over leaderships and shutting down.
     Stopping,
     /// The coordinator session has expired and has no successor yet. A session that is only
@@ -37,6 +39,7 @@ impl HealthIssue {
     fn is_permanent(&self) -> bool {
         match self {
             HealthIssue::Starting
+            | HealthIssue::Importing
             | HealthIssue::Stopping
             | HealthIssue::NoSession
             | HealthIssue::CoordinatorStateLost
@@ -60,6 +63,7 @@ impl fmt::Display for HealthIssue {
             HealthIssue::Starting => {
                 f.write_str("starting: not registered with the coordinator yet")
             }
+HealthIssue::Importing => f.write_str("starting: the definitions are not imported yet"),
             HealthIssue::Stopping => f.write_str("stopping: handing over its queues"),
             HealthIssue::NoSession => f.write_str("no coordinator session"),
             HealthIssue::CoordinatorStateLost => f.write_str(

@@ -202,7 +202,9 @@ impl LocalBroker {
         let ready = process.ready(&self.spec).await?;
         // Remember the bound ports so that a restart reuses them.
         self.spec.listen = ready.clients;
-        self.spec.peer_listen = ready.brokers;
+        if let Some(brokers) = ready.brokers {
+            self.spec.peer_listen = brokers;
+        }
         self.spec.amqp_listen = ready.amqp;
         self.spec.http_listen = ready.http;
         if let Some(admin) = ready.admin {

@@ -269,17 +269,27 @@ fn check_password_ports<'a>(
 /// The validated listeners, each with its resolved address.
 pub struct Checked<'a> {
     client: (SocketAddr, ListenerSpec<'a>),
-    peer: (SocketAddr, ListenerSpec<'a>),
+    peer: Option<(SocketAddr, ListenerSpec<'a>)>,
     admin: Option<(SocketAddr, ListenerSpec<'a>)>,
     amqp: Vec<(SocketAddr, ListenerSpec<'a>)>,
     http: Vec<(SocketAddr, ListenerSpec<'a>)>,
 }
 
 impl Checked<'_> {
+    /// The setting and address of each port that other machines can use without authenticating.
+    pub fn without_login(&self) -> Vec<(String, String)> {
+        let ports = [Some(&self.client), self.peer.as_ref(), self.admin.as_ref()];
+        let ports = ports.into_iter().flatten();
+        ports
+            .filter(|(address, spec)| !address.ip().is_loopback() && !spec.guard.authenticated)
+            .map(|(_, spec)| (spec.flag.trim_start_matches('-').to_owned(), spec.listen.to_owned()))
+            .collect()
+    }
+
     /// Refuses two listeners on one port, which a start finds out by binding them.
     pub fn check_distinct(&self) -> Result<(), AddressError> {
         let optional = self.admin.iter().chain(&self.amqp).chain(&self.http);
-        let all: Vec<_> = [&self.client, &self.peer].into_iter().chain(optional).collect();
+        let all: Vec<_> = [&self.client].into_iter().chain(&self.peer).chain(optional).collect();
         for (index, (address, second)) in all.iter().enumerate() {
             let port = address.port();
             let same = all[..index].iter().find(|(other, _)| port != 0 && other == address);
@@ -302,6 +312,7 @@ pub fn check<'a>(settings: &'a Settings, tls: &Tls) -> Result<Checked<'a>, Addre
     let login = settings.is_login_required();
     let amqp_specs = check_amqp(settings, tls.client().is_some())?;
     let http = check_http(settings, tls.client().is_some())?;
+    let is_standalone = settings.is_standalone();
     let settings = &settings.network;
     let insecure = settings.insecure;
     let authenticated = login || certificates == ClientCertificates::Required;
@@ -342,7 +353,7 @@ pub fn check<'a>(settings: &'a Settings, tls: &Tls) -> Result<Checked<'a>, Addre
     });
 
     let client = (client.check()?, client);
-    let peer = (peer.check()?, peer);
+    let peer = if is_standalone { None } else { Some((peer.check()?, peer)) };
     let admin = match admin {
         Some(door) => Some((door.check()?, door)),
         None => None,
@@ -355,7 +366,11 @@ pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses
     let Checked { client, peer, admin, amqp: amqp_specs, http: http_specs } =
         check(settings, &tls)?;
     let (client, client_told) = client.1.bind(client.0).await?;
-    let (peer, peer_told) = peer.1.bind(peer.0).await?;
+    let peer = match peer {
+        Some((address, spec)) => Some(spec.bind(address).await?),
+        None => None,
+    };
+    let (peer, peer_told) = peer.unzip();
     let admin = match admin {
         Some((address, door)) => Some(door.bind(address).await?.0),
         None => None,
@@ -369,7 +384,7 @@ pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses
         let socket = spec.bind(address).await?.0;
         http.push(HttpListener { socket, tls: spec.guard.tls, plaintext_login });
     }
-    let addresses = Addresses { client: client_told, peer: peer_told };
+    let addresses = Addresses { client: client_told, peer: peer_told.unwrap_or_default() };
     Ok((Listeners { client, amqp, http, peer, admin, tls }, addresses))
 }
 

@@ -22,8 +22,8 @@ pub fn connector(args: &ServeArgs) -> Result<Arc<dyn Connector>, Failure> {
     let Some(ensemble) = &args.settings.zookeeper else {
         return Err(Failure::usage(
             "no ZooKeeper ensemble: set --zookeeper h1:2181,h2:2181/chroot, BELLWETHER_ZOOKEEPER \
-             or `zookeeper = …` in the config file; to try a cluster without ZooKeeper, use \
-             `bellwether dev`",
+             or `zookeeper = …` in the config file; without ZooKeeper, run one broker with \
+             --standalone, or try a cluster with `bellwether dev`",
         ));
     };
     let config = ZooKeeperConfig::new(ensemble, timeout)
@@ -37,7 +37,8 @@ pub fn connector(args: &ServeArgs) -> Result<Arc<dyn Connector>, Failure> {
     if auth.is_none() && args.settings.is_login_required() && !config.is_on_this_machine() {
         return Err(Failure::usage(missing_auth_message(&config)));
     }
-    if args.settings.is_coordinator_open() {
+    // `open_ports` warns about an ensemble on other machines.
+    if args.settings.is_coordinator_open() && config.is_on_this_machine() {
         tracing::warn!(
             "--zookeeper-auth open: clients must log in, but anyone who can reach {config} can \
              modify all metadata and create administrators"
@@ -49,6 +50,9 @@ pub fn connector(args: &ServeArgs) -> Result<Arc<dyn Connector>, Failure> {
 /// The secret that encrypts the password verifiers in the broker's metadata copy.
 pub fn metadata_secret(args: &ServeArgs) -> Option<String> {
     let settings = &args.settings;
+    if settings.is_standalone() || args.embedded_coordinator.is_some() {
+        return Some(bellwether_broker::PUBLIC_SECRET.to_owned());
+    }
     let login = settings.zookeeper_auth.as_deref().filter(|auth| auth.contains(':'));
     let secret = settings.metadata_secret.as_deref().filter(|it| !it.is_empty()).or(login);
     if secret.is_none() && settings.zookeeper.is_some() && settings.is_login_required() {

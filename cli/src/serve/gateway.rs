@@ -38,8 +38,9 @@ fn describe(listeners: &Listeners) -> Vec<Listener> {
     let amqp = listeners.amqp.iter().map(|l| (if l.tls { "amqp/ssl" } else { "amqp" }, &l.socket));
     let http = listeners.http.iter().map(|l| (if l.tls { "https" } else { "http" }, &l.socket));
     let metrics = listeners.admin.iter().map(|socket| ("http/prometheus", socket));
-    let always = [("bellwether", &listeners.client), ("clustering", &listeners.peer)];
-    let all = amqp.chain(http).chain(metrics).chain(always);
+    let peer = listeners.peer.iter().map(|socket| ("clustering", socket));
+    let all =
+        amqp.chain(http).chain(metrics).chain([("bellwether", &listeners.client)]).chain(peer);
     all.filter_map(|(protocol, socket)| {
         Some(Listener { protocol, address: socket.local_addr().ok()? })
     })

@@ -8,10 +8,12 @@ pub mod layers;
 mod log_filter;
 pub mod logs;
 mod notify;
+mod open_ports;
 pub mod ready;
 pub mod reconfigure;
 mod reload;
 pub mod settings;
+pub mod standalone;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -25,6 +27,7 @@ use std::time::Duration;
 use bellwether_broker::config::reload::LiveConfig;
 use bellwether_broker::config::{Addresses, BrokerConfig};
 use bellwether_broker::http::Health;
+use bellwether_broker::{Coordination, Hooks};
 use bellwether_protocol::ids::BrokerId;
 use clap::{ArgMatches, Args};
 use tokio::sync::watch;
@@ -32,6 +35,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use crate::commands::backup::at_start;
 use crate::commands::table::print_warning;
 use crate::outcome::Failure;
 use crate::signals::{SignalRequest, Signals, parent_exit_token};
@@ -77,7 +81,7 @@ pub struct ServeArgs {
 
 /// Runs a broker until it is stopped.
 pub async fn run(
-    args: ServeArgs,
+    mut args: ServeArgs,
     matches: &ArgMatches,
     file: &FileLayer,
     arguments: Vec<OsString>,
@@ -85,7 +89,8 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let variables = || std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     layers::check_environment(variables()).map_err(Failure::usage)?;
-    let warnings = [warnings.to_vec(), layers::environment_warnings(variables())].concat();
+    let mut warnings = [warnings.to_vec(), layers::environment_warnings(variables())].concat();
+    warnings.extend(standalone::resolve(&mut args)?);
     if args.print_config {
         std::io::stdout().write_all(layers::print(matches, file).as_bytes())?;
         warnings.iter().for_each(|warning| print_warning(warning));
@@ -127,6 +132,7 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
             settings.data.display()
         )));
     }
+    drop(settings.startup.definitions.as_deref().map(at_start::prepare).transpose()?);
     match &settings.zookeeper {
         Some(ensemble) => {
             drop(coordination::connector(args)?);
@@ -134,6 +140,7 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
                 print_warning(&warning);
             }
         }
+        None if settings.is_standalone() => drop(standalone::first_user(settings)?),
         None => print_warning("zookeeper is not set; a broker needs it to start"),
     }
     if settings.id.is_none() {
@@ -146,6 +153,9 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
     let tls = settings.tls.open(BrokerId(settings.id.unwrap_or_default()))?;
     settings.tls.cluster(&tls)?;
     let listeners = addresses::check(settings, &tls).map_err(Failure::usage)?;
+    for port in open_ports::find(settings, &listeners) {
+        print_warning(&open_ports::warning(&port));
+    }
     listeners.check_distinct().map_err(Failure::usage)
 }
 
@@ -184,20 +194,28 @@ async fn start(
     let Some(id) = settings.id else {
         return Err(Failure::usage(
             "no broker id: set --id N, BELLWETHER_ID or `id = N` in the config file; the id must \
-             be unique in the cluster",
+             be unique in the cluster. To run one broker by itself, pass --standalone",
         ));
     };
-    let connector = coordination::connector(args)?;
+    let coordination = match settings.is_standalone() {
+        true => Coordination::Standalone(standalone::first_user(settings)?),
+        false => Coordination::Cluster(coordination::connector(args)?),
+    };
+    let initialize = settings.startup.definitions.as_deref().map(at_start::prepare).transpose()?;
     // Validate as much as possible before binding any port.
     check_values(settings)?;
     let tls = settings.tls.open(BrokerId(id))?;
     let cluster = settings.tls.cluster(&tls)?;
+    let checked = addresses::check(settings, &tls).map_err(Failure::usage)?;
+    let open_ports = open_ports::find(settings, &checked);
+    open_ports.iter().for_each(|port| warn!("{}", open_ports::warning(port)));
     let (listeners, addresses) =
         addresses::bind(settings, tls).await.map_err(|error| match error {
             addresses::AddressError::CannotBind { .. } => Failure::not_done(error),
             wrong => Failure::usage(wrong),
         })?;
     let mut config: BrokerConfig = settings.broker(BrokerId(id), addresses);
+    config.open_ports = open_ports;
     config.cluster = cluster;
     config.amqp.guest = args.amqp_guest;
     let ready = Ready::new(&config, &listeners);
@@ -223,10 +241,10 @@ async fn start(
     let secret = coordination::metadata_secret(args);
     let broker = bellwether_broker::run(
         live,
-        connector,
+        coordination,
         secret,
         listeners,
-        http,
+        Hooks { start_http: http, initialize },
         health.clone(),
         shutdown.clone(),
     );
@@ -313,6 +331,8 @@ fn announce(ready: &Ready) {
         https = ready.https,
         "ready"
     );
+    // Test containers and scripts that were written for RabbitMQ wait for these words.
+    info!("Server startup complete");
     let mut out = std::io::stdout().lock();
     if let Err(error) = writeln!(out, "{ready}").and_then(|()| out.flush()) {
         warn!(%error, "cannot write the ready line to standard output");

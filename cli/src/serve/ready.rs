@@ -12,7 +12,8 @@ use tokio::net::TcpListener;
 pub struct Ready {
     pub id: u32,
     pub clients: String,
-    pub brokers: String,
+    /// A standalone broker has no peer port.
+    pub brokers: Option<String>,
     pub admin: Option<String>,
     /// The first AMQP port without TLS.
     pub amqp: Option<String>,
@@ -38,7 +39,7 @@ impl Ready {
         Ready {
             id: config.id.0,
             clients: config.addresses.client.clone(),
-            brokers: config.addresses.peer.clone(),
+            brokers: listeners.peer.as_ref().map(|_| config.addresses.peer.clone()),
             admin: listeners.admin.as_ref().and_then(bound),
             amqp: amqp(false),
             amqps: amqp(true),
@@ -50,12 +51,9 @@ impl Ready {
 
 impl fmt::Display for Ready {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "broker {} is ready: clients {}, brokers {}",
-            self.id, self.clients, self.brokers
-        )?;
+        write!(f, "broker {} is ready: clients {}", self.id, self.clients)?;
         for (name, address) in [
+            ("brokers", &self.brokers),
             ("admin", &self.admin),
             ("amqp", &self.amqp),
             ("amqps", &self.amqps),
@@ -85,7 +83,7 @@ impl FromStr for Ready {
         Ok(Ready {
             id: id.parse().map_err(drop)?,
             clients: find("clients ").ok_or(())?,
-            brokers: find("brokers ").ok_or(())?,
+            brokers: find("brokers "),
             admin: find("admin "),
             amqp: find("amqp "),
             amqps: find("amqps "),
@@ -101,12 +99,12 @@ mod tests {
 
     #[test]
     fn the_ready_line_round_trips() {
-        for present in 0..32 {
+        for present in 0..64 {
             let port = |bit: u8| (present & bit != 0).then(|| format!("127.0.0.1:1{bit}"));
             let ready = Ready {
                 id: 7,
                 clients: "127.0.0.1:1".into(),
-                brokers: "127.0.0.1:2".into(),
+                brokers: port(32),
                 admin: port(1),
                 amqp: port(2),
                 amqps: port(4),

@@ -15,16 +15,18 @@ use super::state_machine::{
 };
 use super::store::Store;
 use super::tree::{Change, SessionId, Tree};
-use crate::coordinator::{Document, Path, Version, Write, WriteError};
+use super::write_log::Appender;
+use crate::coordinator::{Document, Path, ReadError, Version, Write, WriteError};
 use crate::session::CHANGES_MAX;
 
-/// How often sessions are checked for expiry, and so how late an expiry can be.
+/// The shortest interval between checks for expired sessions.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
 #[derive(Debug)]
 pub(crate) struct Hub {
     started: Instant,
     state: Mutex<State>,
+    log: Option<Appender>,
 }
 
 #[derive(Debug)]
@@ -74,6 +76,7 @@ impl Hub {
     pub(crate) fn start(
         tree: Tree,
         store: Option<Store>,
+        log: Option<Appender>,
         shortest: Duration,
         longest: Duration,
     ) -> Arc<Hub> {
@@ -86,8 +89,11 @@ impl Hub {
             replies_to_lose: 0,
             requests_to_lose: 0,
         };
-        let hub = Arc::new(Hub { started: Instant::now(), state: Mutex::new(state) });
-        tokio::spawn(run_expiry_loop(Arc::downgrade(&hub)));
+        let hub = Arc::new(Hub { started: Instant::now(), state: Mutex::new(state), log });
+        tokio::spawn(run_expiry_loop(
+            Arc::downgrade(&hub),
+            EXPIRY_CHECK_INTERVAL.max(shortest / 16),
+        ));
         hub
     }
 
@@ -129,6 +135,14 @@ impl Hub {
         );
         drop(state);
         Ok((Connection { hub: Arc::clone(self), id, session, secret, timeout, closed }, changes))
+    }
+
+    /// Returns `answer` once the tree that it came from is durable.
+    pub(crate) async fn when_saved<T>(&self, answer: T) -> Result<T, ReadError> {
+        if let Some(log) = &self.log {
+            log.until_saved().await?;
+        }
+        Ok(answer)
     }
 
     pub(crate) fn go_offline(&self) {
@@ -296,6 +310,9 @@ impl Connection {
             conflict: refused.conflict,
         })?;
         state.persist(&changes)?;
+        if let Some(log) = &self.hub.log {
+            log.append(&changes);
+        }
         let notices = state.core.notify(&changes);
         if state.replies_to_lose > 0 {
             state.replies_to_lose -= 1;
@@ -327,8 +344,8 @@ impl Drop for Connection {
     }
 }
 
-async fn run_expiry_loop(hub: std::sync::Weak<Hub>) {
-    let mut ticks = tokio::time::interval(EXPIRY_CHECK_INTERVAL);
+async fn run_expiry_loop(hub: std::sync::Weak<Hub>, interval: Duration) {
+    let mut ticks = tokio::time::interval(interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;

@@ -65,11 +65,11 @@ impl From<SessionGone> for ReadError {
 #[async_trait]
 impl Link for LocalLink {
     async fn read_many(&self, paths: Vec<Path>) -> Result<Vec<Option<Document>>, ReadError> {
-        Ok(self.connection.read_many(&paths)?)
+        self.connection.hub.when_saved(self.connection.read_many(&paths)?).await
     }
 
     async fn children(&self, path: Path) -> Result<Vec<String>, ReadError> {
-        Ok(self.connection.children(&path)?)
+        self.connection.hub.when_saved(self.connection.children(&path)?).await
     }
 
     async fn sync(&self) -> Result<(), ReadError> {
@@ -77,7 +77,8 @@ impl Link for LocalLink {
     }
 
     async fn write(&self, writes: Vec<Write>) -> Result<Vec<Option<Version>>, WriteError> {
-        self.connection.write(&writes)
+        let saved = self.connection.hub.when_saved(self.connection.write(&writes)).await;
+        saved.map_err(|error| WriteError::Undecided(error.to_string()))?
     }
 
     async fn watch(&self, prefix: Path) -> Result<(), ReadError> {

@@ -1,5 +1,5 @@
 //! The embedded coordinator: ZooKeeper's contract in a single process, with fault injection, for
-//! `dev`, `demo`, tests and simulation. It is not replicated, so it is not for production.
+//! standalone brokers, `dev`, `demo`, tests and simulation. It is not replicated.
 
 mod frames;
 mod hub;
@@ -10,6 +10,7 @@ mod state_machine;
 mod stepped;
 mod store;
 mod tree;
+mod write_log;
 
 use std::io;
 use std::path::PathBuf;
@@ -27,6 +28,7 @@ pub use self::stepped::{SessionHandle, SteppedCoordinator, WatchEvent, Written};
 use self::store::Store;
 pub use self::store::StoreError;
 use self::tree::Tree;
+pub use self::write_log::{Documents, Edits, WriteLog};
 use crate::coordinator::{ConnectError, Connector, Coordinator};
 use crate::session;
 use state_machine::WatchMode;
@@ -69,7 +71,7 @@ impl Embedded {
             None => (None, Tree::default()),
         };
         Ok(Embedded {
-            hub: Hub::start(tree, store, config.shortest_timeout, config.longest_timeout),
+            hub: Hub::start(tree, store, None, config.shortest_timeout, config.longest_timeout),
         })
     }
 
@@ -159,6 +161,21 @@ impl Faults {
 pub struct InProcessConnector {
     hub: Arc<Hub>,
     timeout: Duration,
+}
+
+impl InProcessConnector {
+    /// Starts a coordinator that only this process can reach, on the current runtime. It holds
+    /// `documents`, and the caller stores its writes.
+    #[must_use]
+    pub fn with_log(documents: Documents, timeout: Duration) -> (InProcessConnector, WriteLog) {
+        let mut tree = Tree::default();
+        for (path, (version, bytes)) in documents {
+            tree.restore(path, bytes, version);
+        }
+        let (appender, log) = write_log::channel();
+        let hub = Hub::start(tree, None, Some(appender), timeout, timeout);
+        (InProcessConnector { hub, timeout }, log)
+    }
 }
 
 #[async_trait]

@@ -87,6 +87,10 @@ async fn keep_attached(shared: Arc<Shared>, first: Attached, mut flushes: Flushe
             reason = relay(&shared, link.as_ref(), &mut changes, &mut flushes) => reason,
             () = shared.released.cancelled() => return,
         };
+        // An in-process link closes at once, so a close can make both branches ready.
+        if shared.released.is_cancelled() {
+            return;
+        }
         shared.state.send_replace(SessionState::Detached);
         // Requests still queued on the old link must not run after the next link is up.
         link.disconnect();

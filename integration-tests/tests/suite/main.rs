@@ -6,4 +6,5 @@ mod features;
 mod guarantees;
 mod preload;
 mod python_client;
+mod standalone;
 mod statistics;

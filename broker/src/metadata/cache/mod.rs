@@ -118,10 +118,12 @@ impl Catalog {
     ) -> (Catalog, impl Future<Output = ()> + Send + use<>) {
         let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
         let (changed, _) = watch::channel(0);
+        let mut tree = Tree::default();
+        tree.is_standalone = settings.borrow().standalone;
         let shared = Arc::new(Shared {
             verified_passwords,
             users: ArcSwap::from_pointee(users::empty_users()),
-            tree: RwLock::new(Tree::default()),
+            tree: RwLock::new(tree),
             complete: AtomicBool::new(false),
             up_to_date: AtomicBool::new(false),
             routing_version: AtomicU64::new(0),

@@ -83,6 +83,7 @@ pub(crate) struct Changes {
 /// The cached contents of the coordinator's tree.
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
+    pub is_standalone: bool,
     pub routing: RoutingTable,
     /// Incremented on every change to `routing`.
     pub routing_version: u64,
@@ -132,6 +133,12 @@ pub(crate) struct Tree {
 pub(crate) type PendingStores = Option<Box<[(BrokerId, Option<StoreId>)]>>;
 
 impl Tree {
+    /// The replicas and the `min_isr` with which a queue is healthy. A standalone broker keeps the
+    /// declared values for the time when it joins a cluster.
+    pub fn replication_target(&self, definition: &QueueDefinition) -> (u8, u8) {
+        if self.is_standalone { (1, 1) } else { (definition.replicas_wanted, definition.min_isr) }
+    }
+
     /// Applies the result of reading `path`. `synced` means that the read followed a sync on its
     /// session.
     pub fn apply(

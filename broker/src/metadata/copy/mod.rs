@@ -9,6 +9,7 @@
 mod counted;
 mod file;
 pub(crate) mod reader;
+mod replace;
 pub(crate) mod saver;
 mod secrets;
 #[cfg(test)]
@@ -34,6 +35,7 @@ use tokio::sync::Notify;
 pub(crate) use self::counted::Counted;
 use self::file::CopyFile;
 pub(crate) use self::file::NAMES as FILE_NAMES;
+pub use self::secrets::PUBLIC_SECRET;
 use self::secrets::Secrets;
 use crate::names::QueueKind;
 

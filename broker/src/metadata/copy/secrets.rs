@@ -17,6 +17,10 @@ use zeroize::Zeroizing;
 /// The secret may be a password, so a guess must cost as much as one against a verifier.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
 
+/// The secret of brokers whose coordinator keeps the verifiers unencrypted on the same disk. Every
+/// broker can decrypt such a copy, so the passwords survive a move onto ZooKeeper.
+pub const PUBLIC_SECRET: &str = "";
+
 pub(super) struct Secrets {
     key: Option<LessSafeKey>,
 }
@@ -25,9 +29,14 @@ impl Secrets {
     pub fn new(secret: Option<&str>, salt: &[u8]) -> Secrets {
         let derive = |secret: &str| {
             let mut key = Zeroizing::new([0; 32]);
+            let (iterations, salt) = if secret == PUBLIC_SECRET {
+                (NonZeroU32::MIN, &[][..])
+            } else {
+                (ITERATIONS, salt)
+            };
             pbkdf2::derive(
                 pbkdf2::PBKDF2_HMAC_SHA256,
-                ITERATIONS,
+                iterations,
                 salt,
                 secret.as_bytes(),
                 &mut *key,
@@ -62,8 +71,15 @@ impl Secrets {
         Value::Secret { redacted, sealed }
     }
 
-    /// Leaves `value` as it is unless it was encrypted with this key.
+    /// Leaves `value` as it is unless it was encrypted with this key or the public one.
     pub fn decrypt(&self, path: &str, value: &mut Value) {
+        self.try_key(path, value);
+        if matches!(value, Value::Secret { .. }) {
+            Secrets::new(Some(PUBLIC_SECRET), &[]).try_key(path, value);
+        }
+    }
+
+    fn try_key(&self, path: &str, value: &mut Value) {
         let (Some(key), Value::Secret { sealed: Some(sealed), .. }) = (&self.key, &*value) else {
             return;
         };

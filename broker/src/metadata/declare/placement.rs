@@ -38,7 +38,8 @@ impl Declarations {
         let records: Vec<&Arc<BrokerRecord>> =
             chosen.iter().filter_map(|broker| tree.broker_by_id(*broker)).collect();
         let found = u8::try_from(records.len()).expect("at most REPLICAS_MAX were requested");
-        let warning = check_broker_count(options, found, &candidates)?;
+        let warning =
+            check_broker_count(options, found, &candidates)?.filter(|_| !tree.is_standalone);
         let lost = options.dead_letters.exchange.as_ref().filter(|exchange| {
             !exchange.is_default() && tree.routing.exchange(host, exchange).is_none()
         });

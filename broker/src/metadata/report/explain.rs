@@ -114,7 +114,7 @@ impl Catalog {
                 (state.history.uncleared_unclean_election().is_some(), &mut attention.tainted),
                 (live.count() < usize::from(state.min_isr), &mut attention.below_min_isr),
                 (
-                    state.isr.len() < usize::from(definition.replicas_wanted),
+                    state.isr.len() < usize::from(tree.replication_target(definition).0),
                     &mut attention.under_replicated,
                 ),
             ];
@@ -161,6 +161,7 @@ fn condition(
 ) -> QueueCondition {
     let is_live = |incarnation: &BrokerLife| live.is_none_or(|live| live.contains(incarnation));
     let registered = tree.brokers.values().filter(|record| is_live(&record.incarnation));
+    let (replicas_wanted, min_isr_wanted) = tree.replication_target(definition);
     let past = &state.history;
     QueueCondition {
         queue: summary(definition, state),
@@ -168,8 +169,8 @@ fn condition(
         fresh: live.is_some(),
         leader: state.leader,
         isr: state.isr.clone(),
-        replicas_wanted: definition.replicas_wanted,
-        min_isr_wanted: definition.min_isr,
+        replicas_wanted,
+        min_isr_wanted,
         live: registered
             .map(|record| LiveBroker {
                 life: record.incarnation,

@@ -23,6 +23,8 @@ pub struct QueueRecord {
     pub summary: QueueSummary,
     /// The in-sync replicas whose brokers are live.
     pub live_in_sync: usize,
+    /// The replicas with which the queue is healthy.
+    pub replicas_needed: u8,
 }
 
 impl Catalog {
@@ -102,5 +104,7 @@ fn record(tree: &Tree, id: QueueId) -> Option<QueueRecord> {
     let summary = current_summary(tree, tree.queue(id)?);
     let live = summary.in_sync.iter().filter(|broker| tree.broker_by_id(**broker).is_some());
     let live_in_sync = live.count();
-    Some(QueueRecord { declared: Arc::clone(tree.as_declared(id)?), summary, live_in_sync })
+    let declared = Arc::clone(tree.as_declared(id)?);
+    let (replicas_needed, _) = tree.replication_target(&declared);
+    Some(QueueRecord { declared, summary, live_in_sync, replicas_needed })
 }

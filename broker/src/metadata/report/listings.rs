@@ -161,7 +161,7 @@ impl Catalog {
                 None => without_leader += 1,
             }
             under_replicated +=
-                u64::from(state.isr.len() < usize::from(definition.replicas_wanted));
+                u64::from(state.isr.len() < usize::from(tree.replication_target(definition).0));
         }
         ClusterStatus {
             cluster: self.cluster(),

@@ -259,7 +259,7 @@ fn broker_views(tree: &Tree, given_up: impl Fn(BrokerId) -> bool) -> Vec<BrokerV
 fn queue_views(tree: &Tree) -> Vec<QueueView<'_>> {
     let view = |id: &QueueId| {
         let (definition, state, version) = tree.queue(*id)?;
-        let (wanted, min_isr) = (definition.replicas_wanted, definition.min_isr);
+        let (wanted, min_isr) = tree.replication_target(definition);
         Some(QueueView { queue: *id, wanted, min_isr, state, version })
     };
     // An ephemeral queue stays on the broker of its connection.

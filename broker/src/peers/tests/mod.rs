@@ -149,7 +149,7 @@ impl Broker {
             tracker: TaskTracker::new(),
             shutdown: shutdown.clone(),
         };
-        let peers = Peers::start_with(config, listener, dependencies);
+        let peers = Peers::start_with(config, Some(listener), dependencies);
         Broker { peers, address, me, inputs, frames: VecDeque::new(), leases, shutdown }
     }
 
@@ -254,6 +254,7 @@ fn record(broker: u32, address: SocketAddr) -> BrokerRecord {
         slow: None,
         clock_skew_ms: None,
         clock_disputed: false,
+        open_ports: Vec::new(),
         feature_level: FEATURE_LEVEL,
         unknown: UnknownFields::new(),
     }

@@ -27,11 +27,11 @@ use crate::outcome::Failure;
 
 use crate::signals::Signals;
 use amqp::AmqpJson;
-pub use document::Definitions;
 use document::{
     BindingJson, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP, FORMAT_WITH_EXTENSIONS,
-    FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of, parse,
+    FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of,
 };
+pub use document::{Definitions, parse};
 use plan::{Plan, plan};
 use policies::PolicyJson;
 pub use restore::Planned;

@@ -1,5 +1,6 @@
 //! `bellwether backup` and `bellwether restore`, for definitions, messages or a whole cluster.
 
+pub mod at_start;
 mod cluster;
 pub mod data;
 pub mod definitions;

@@ -29,6 +29,11 @@ pub enum LoginMode {
 }
 
 impl LoginSettings {
+    /// Whether the operator has asked to admit anonymous clients.
+    pub fn is_off(&self) -> bool {
+        self.login == Some(LoginMode::Off)
+    }
+
     /// Whether anonymous clients are refused. If clients use TLS, `insecure` alone does not disable
     /// login.
     pub fn is_required(&self, network: &NetworkSettings, tls: bool) -> bool {

@@ -10,6 +10,7 @@ mod login;
 mod monitoring;
 mod quotas;
 mod ranges;
+mod startup;
 mod tls;
 
 use std::path::PathBuf;
@@ -33,7 +34,7 @@ pub use login::LoginSettings;
 pub struct Settings {
     /// Broker id, unique in the cluster and stable across restarts
     ///
-    /// Required. A second broker with the same id is refused.
+    /// Required in a cluster. A second broker with the same id is refused.
     #[arg(long, value_name = "N", env = "BELLWETHER_ID")]
     pub id: Option<u32>,
     /// Failure domain of this broker, such as a rack or availability zone
@@ -102,6 +103,8 @@ pub struct Settings {
     /// level or known target gets a warning.
     #[arg(long, value_name = "FILTER", env = "BELLWETHER_LOG")]
     pub log: Option<String>,
+    #[command(flatten)]
+    pub startup: startup::StartupSettings,
     #[command(flatten)]
     pub network: NetworkSettings,
     #[command(flatten)]
@@ -385,11 +388,16 @@ pub enum LogFormat {
 }
 
 impl Settings {
+    /// Whether the broker is standalone, once `standalone::resolve` has consulted the data directory.
+    pub fn is_standalone(&self) -> bool {
+        self.startup.standalone == Some(true)
+    }
+
     /// Whether anonymous clients are refused. During a TLS rollout, `tls = "accept"` together with
     /// `insecure` keeps login optional for clients that did not need it before.
     pub fn is_login_required(&self) -> bool {
         let tls = self.tls.tls_cert.is_some() && !self.tls.accepts_plaintext_clients();
-        self.login.is_required(&self.network, tls)
+        self.is_standalone() || self.login.is_required(&self.network, tls)
     }
 
     /// Whether clients must log in although the operator has explicitly left ZooKeeper
@@ -401,6 +409,7 @@ impl Settings {
     /// Builds the broker's configuration, with `addresses` as its advertised addresses.
     pub fn broker(&self, id: BrokerId, addresses: Addresses) -> BrokerConfig {
         let mut config = BrokerConfig::new(id, self.data.clone(), addresses);
+        config.standalone = self.is_standalone();
         config.rack.clone_from(&self.rack);
         config.cluster_name.clone_from(&self.cluster_name);
         config.timing = self.timing.to_timing();

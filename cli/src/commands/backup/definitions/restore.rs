@@ -1,6 +1,8 @@
 //! The stages of a definitions restore: compare, check, create the objects, and restore the users.
 
-use bellwether_client::Client;
+use std::path::Path;
+
+use bellwether_client::{Client, UserName};
 
 use super::document::Definitions;
 use super::plan::{Plan, conflict_message, plan};
@@ -25,15 +27,27 @@ impl<'a> Planned<'a> {
         client: &'a Client,
         wanted: &'a Definitions,
     ) -> Result<Planned<'a>, Failure> {
+        let user = args.client.login.user.as_ref();
+        Planned::compare(&args.file, user, args.replace, client, wanted).await
+    }
+
+    /// Like [`Planned::new`]. `user` is the client's login, and `replace` overwrites users that differ.
+    pub async fn compare(
+        file: &Path,
+        user: Option<&UserName>,
+        replace: bool,
+        client: &'a Client,
+        wanted: &'a Definitions,
+    ) -> Result<Planned<'a>, Failure> {
         let found = read_cluster(client, client.virtual_host().as_str()).await?;
         let mut plan = plan(wanted, &found);
         if let Some(wanted) = &wanted.users {
-            let in_file = |why: String| Failure::Usage(format!("{}: {why}", args.file.display()));
+            let in_file = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
             let found = users::read(client).await?;
             plan.users = users::plan(wanted, &found).map_err(in_file)?;
-            let ordered = users::order(&mut plan.users, &found, args.client.login.user.as_ref());
+            let ordered = users::order(&mut plan.users, &found, user);
             plan.differences.extend(ordered.err());
-            if !args.replace {
+            if !replace {
                 let differences = plan.users.iter().filter_map(UserAction::difference);
                 let advised = |reason| format!("{reason} (pass --replace to overwrite the user)");
                 plan.differences.extend(differences.map(advised));
@@ -56,8 +70,13 @@ impl<'a> Planned<'a> {
 
     /// Checks and creates everything but the users.
     pub async fn create(&mut self) -> Result<(), Failure> {
+        self.create_with(print_notice).await
+    }
+
+    /// Like [`Planned::create`], but passes the remarks to `report`.
+    pub async fn create_with(&mut self, report: fn(&str)) -> Result<(), Failure> {
         self.check(true).await?;
-        self.print_remarks();
+        self.plan.remarks.iter().for_each(|remark| report(remark));
         apply::apply(self.client, &self.plan, &self.wanted.amqp).await
     }
 

@@ -1,0 +1,95 @@
+//! Initialization: work that the broker's own process does as a client, such as importing
+//! definitions, before the broker reports ready.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use bellwether_protocol::client::LoginStart;
+use bellwether_protocol::ids::BrokerId;
+use futures::future::LocalBoxFuture;
+use tokio_util::sync::CancellationToken;
+use tracing::warn;
+
+use super::BrokerError;
+use super::background_tasks::until_registered;
+use crate::auth::Delegation;
+use crate::gateway::StartHttp;
+use crate::listener::Duplex;
+use crate::native::{self, Service};
+use crate::telemetry::health::{Health, HealthIssue};
+
+const PIPE_BYTES: usize = 64 * 1024;
+
+/// The parts of a broker that are its own clients, and live outside this crate.
+pub struct Hooks {
+    pub start_http: StartHttp,
+    pub initialize: Option<Initialize>,
+}
+
+/// Runs once the broker has registered. An error stops the broker.
+pub type Initialize = Box<dyn FnOnce(LocalAccess) -> LocalBoxFuture<'static, Result<(), String>>>;
+
+/// Opens sessions with full access. They use pipes within this process, which no port leads to.
+pub struct LocalAccess {
+    service: Arc<Service>,
+    done: CancellationToken,
+}
+
+impl LocalAccess {
+    #[must_use]
+    pub fn broker(&self) -> BrokerId {
+        self.service.catalog.me()
+    }
+
+    /// A stream that carries the client protocol, and the login for its hello.
+    #[must_use]
+    pub fn dial(&self) -> (Box<dyn Duplex>, LoginStart) {
+        let (near, far) = tokio::io::duplex(PIPE_BYTES);
+        tokio::spawn(native::serve_relay(Box::new(far), self.service.clone(), self.done.clone()));
+        let (user, from) = ("startup".to_owned(), Ipv4Addr::LOCALHOST.into());
+        (Box::new(near), Delegation { user, credentials_id: None, from, secured: true }.to_login())
+    }
+}
+
+impl fmt::Debug for LocalAccess {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LocalAccess").finish_non_exhaustive()
+    }
+}
+
+/// Runs `initialize`, and then lets the broker report ready.
+pub(super) async fn run(
+    initialize: Option<Initialize>,
+    service: Service,
+    is_standalone: bool,
+    health: &Health,
+) -> Result<(), BrokerError> {
+    let catalog = service.catalog.clone();
+    until_registered(&catalog).await;
+    if let Some(initialize) = initialize {
+        let (service, done) = (Arc::new(service.with_guest(true)), CancellationToken::new());
+        let _ends_sessions = done.clone().drop_guard();
+        initialize(LocalAccess { service, done }).await.map_err(BrokerError::Initialize)?;
+    }
+    if is_standalone && catalog.users().is_ok_and(|users| users.names().next().is_none()) {
+        warn!(
+            "this broker has no user, so no client can log in. To create the first, start it again with --default-user NAME, and the password in BELLWETHER_DEFAULT_PASSWORD or --default-password-file FILE"
+        );
+    }
+    health.clear(&HealthIssue::Importing);
+    Ok(())
+}
+
+/// Holds back a standalone broker's clients until it is ready, because scripts take an answer on
+/// its ports for readiness. A broker in a cluster may already lead queues, and must serve them.
+pub(super) async fn serve_when_ready(
+    standalone: Option<Arc<Health>>,
+    stop: CancellationToken,
+    serve: impl Future<Output = ()>,
+) {
+    if let Some(health) = standalone {
+        stop.run_until_cancelled(health.until_ready()).await;
+    }
+    serve.await;
+}
