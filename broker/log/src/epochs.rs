@@ -77,6 +77,14 @@ impl EpochHistory {
         self.starts.truncate(kept);
     }
 
+    /// Whether two logs that both reach `end` hold the same records below it. An epoch has one
+    /// leader (G2), so an epoch and an offset identify a record.
+    #[must_use]
+    pub fn agrees_below(&self, other: &EpochHistory, end: Offset) -> bool {
+        let is_below = |(_, start): &&(Epoch, Offset)| *start < end;
+        self.starts.iter().take_while(is_below).eq(other.starts.iter().take_while(is_below))
+    }
+
     /// The largest epoch not above `epoch`, and its end offset in a log that ends at `log_end`.
     /// This is the leader's answer to a follower whose last epoch is `epoch`. `None` if there is no
     /// such epoch.
@@ -108,6 +116,15 @@ mod tests {
         assert_eq!(leader.end_of(Epoch(5), end), Some((Epoch(3), Offset(25))));
         assert_eq!(leader.end_of(Epoch(6), end), Some((Epoch(6), Offset(40))));
         assert_eq!(leader.end_of(Epoch(9), end), Some((Epoch(6), Offset(40))));
+    }
+
+    #[test]
+    fn logs_agree_up_to_the_first_epoch_that_only_one_of_them_has() {
+        let (one, other) = (history(&[(1, 0), (3, 10)]), history(&[(1, 0), (2, 7), (3, 10)]));
+        for (end, agrees) in [(0, true), (7, true), (8, false), (20, false)] {
+            assert_eq!(one.agrees_below(&other, Offset(end)), agrees);
+            assert_eq!(other.agrees_below(&one, Offset(end)), agrees);
+        }
     }
 
     #[test]

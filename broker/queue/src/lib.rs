@@ -28,6 +28,7 @@ mod first_deliveries;
 mod groups;
 mod guard;
 mod index;
+mod index_memory;
 mod index_rebuild;
 mod inspect;
 mod leader;
@@ -590,6 +591,14 @@ impl Queue {
     #[must_use]
     pub fn retained(&self) -> u64 {
         self.state.unsettled.len() + self.state.dead_letters.count()
+    }
+
+    /// All retained messages, at about a bit each however many runs they form.
+    #[must_use]
+    pub fn retained_set(&self) -> OffsetSet {
+        let mut retained = self.state.unsettled.clone();
+        retained.extend(self.state.dead_letters.runs(ALL_OFFSETS));
+        retained
     }
 
     /// All retained messages, in runs.

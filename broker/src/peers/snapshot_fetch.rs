@@ -1,5 +1,6 @@
 //! Snapshot transfer, receiving side: fetches a queue's snapshot from its leader, and resumes
-//! the transfer if its connection breaks.
+//! the transfer if its connection breaks. It skips the messages that the replica already has by
+//! resuming after them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::dial::{DialError, dial};
 use super::handshake::Framed;
 use super::transport::Stream;
 use crate::shard::input::{PeerEvent, ShardInput};
-use crate::shard::ports::SnapshotPart;
+use crate::shard::ports::{NeededFrom, SnapshotPart};
 use crate::telemetry::memory::{MemoryCharge, Pool};
 
 /// The largest queue state accepted. 100,000 producers with maximum-length names take a tenth of
@@ -31,12 +32,27 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const RESUME_ATTEMPTS_MAX: u32 = 5;
 const RESUME_DELAY: Duration = Duration::from_millis(500);
 
+/// The unneeded bytes that are cheaper to receive than a second connection.
+const UNNEEDED_BYTES_MAX: usize = 256 * 1024;
+/// That limit grows by this factor after each attempt to skip. Releases before 0.1.2 refuse them all.
+const SKIP_BACKOFF: usize = 16;
+
+/// One fetch of a snapshot from the leader `from`.
+pub(super) struct Fetch {
+    pub shared: Arc<Shared>,
+    pub from: BrokerLife,
+    pub queue: QueueId,
+    pub epoch: Epoch,
+    pub ticket: u64,
+    pub needed_from: NeededFrom,
+}
+
 /// How far a transfer has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Progress {
     /// The snapshot's offset.
     at: Offset,
-    /// The end of the last batch that was passed to the shard.
+    /// The end of the last batch that was passed to the shard or skipped.
     received_to: Offset,
 }
 
@@ -76,77 +92,133 @@ impl FetchError {
     }
 }
 
-/// Fetches a snapshot and streams it to the queue's shard, ending with `End` or `Failed`.
-pub(super) async fn fetch(
-    shared: Arc<Shared>,
-    from: BrokerLife,
-    queue: QueueId,
-    epoch: Epoch,
-    fetch: u64,
-) {
-    let Ok(_turn) = shared.fetches.acquire().await else { return };
-    let (mut progress, mut attempts) = (None, 0);
-    let fetched = loop {
-        let before = progress;
-        let fetched = fetch_one(&shared, from, (queue, epoch), fetch, &mut progress).await;
-        attempts = if progress == before { attempts + 1 } else { 0 };
-        let may_resume = progress.is_some() && attempts < RESUME_ATTEMPTS_MAX;
-        match fetched {
-            Err(error) if may_resume && error.is_interruption() => {
-                tracing::info!(%queue, leader = %from, %error, "resuming an interrupted snapshot");
-                tokio::time::sleep(RESUME_DELAY).await;
+impl Fetch {
+    /// Fetches the snapshot and streams it to the queue's shard, ending with `End` or `Failed`.
+    pub async fn run(self) {
+        let Fetch { shared, from, queue, .. } = &self;
+        let Ok(_turn) = shared.fetches.acquire().await else { return };
+        let (mut progress, mut attempts) = (None, 0);
+        let fetched = loop {
+            let before = progress;
+            let fetched = self.attempt(&mut progress).await;
+            attempts = if progress == before { attempts + 1 } else { 0 };
+            let may_resume = progress.is_some() && attempts < RESUME_ATTEMPTS_MAX;
+            match fetched {
+                Err(error) if may_resume && error.is_interruption() => {
+                    tracing::info!(%queue, leader = %from, %error, "resuming an interrupted snapshot");
+                    tokio::time::sleep(RESUME_DELAY).await;
+                }
+                fetched => break fetched,
             }
-            fetched => break fetched,
-        }
-    };
-    let part = match fetched {
-        Ok(()) => {
-            shared.metrics.snapshots_received.increment();
-            SnapshotPart::End
-        }
-        Err(error) => {
-            tracing::warn!(%queue, leader = %from, %error, "could not fetch a snapshot");
-            SnapshotPart::Failed(error.to_string())
-        }
-    };
-    send_to_shard(&shared, queue, fetch, part).await;
-}
-
-async fn send_to_shard(shared: &Shared, queue: QueueId, fetch: u64, part: SnapshotPart) {
-    let news = PeerEvent::Snapshot { queue, fetch, part };
-    shared.shards.send(shared.shards.shard_of(queue), ShardInput::Peer(news)).await;
-}
-
-async fn fetch_one(
-    shared: &Shared,
-    from: BrokerLife,
-    (queue, epoch): (QueueId, Epoch),
-    fetch: u64,
-    progress: &mut Option<Progress>,
-) -> Result<(), FetchError> {
-    let me = shared.me.borrow().filter(|me| me.ready).ok_or(FetchError::NotReady)?;
-    let target = shared.target_of(from.broker).ok_or(FetchError::NoAddress)?;
-    let (mut framed, theirs) = dial(shared, &me, &target, Purpose::Snapshot).await?;
-    if theirs.life != from {
-        return Err(FetchError::OtherIncarnation);
+        };
+        let part = match fetched {
+            Ok(()) => {
+                shared.metrics.snapshots_received.increment();
+                SnapshotPart::End
+            }
+            Err(error) => {
+                tracing::warn!(%queue, leader = %from, %error, "could not fetch a snapshot");
+                SnapshotPart::Failed(error.to_string())
+            }
+        };
+        self.send_to_shard(part).await;
     }
-    let mut held = MemoryCharge::new(&shared.metrics, Pool::Snapshots, 0);
-    if let Some(Progress { at, received_to }) = progress {
-        let resume = PeerFrame::SnapshotResume { queue, epoch, at: *at, from: *received_to };
-        framed.write(&resume).await.map_err(CodecError::from)?;
-        return receive_batches(shared, &mut framed, (queue, fetch), received_to, &mut held).await;
+
+    async fn attempt(&self, progress: &mut Option<Progress>) -> Result<(), FetchError> {
+        if let Some(progress) = progress {
+            let (framed, first) = self.resume(progress).await?;
+            return self.receive_batches(framed, first, progress).await;
+        }
+        let ask = PeerFrame::SnapshotAsk { queue: self.queue, epoch: self.epoch };
+        let (mut framed, PeerFrame::SnapshotStart { at, high_watermark, state_bytes, epochs }) =
+            self.request(ask).await?
+        else {
+            return Err(FetchError::UnexpectedFrame);
+        };
+        let mut held = MemoryCharge::new(&self.shared.metrics, Pool::Snapshots, 0);
+        let state = receive_state(&mut framed, state_bytes, &mut held).await?;
+        self.send_to_shard(SnapshotPart::Head { at, high_watermark, epochs, state }).await;
+        drop(held);
+        let progress = progress.insert(Progress { at, received_to: Offset(0) });
+        let first = next_frame(&mut framed).await?;
+        self.receive_batches(framed, first, progress).await
     }
-    framed.write(&PeerFrame::SnapshotAsk { queue, epoch }).await.map_err(CodecError::from)?;
-    let PeerFrame::SnapshotStart { at, high_watermark, state_bytes, epochs } =
-        next_frame(&mut framed).await?
-    else {
-        return Err(FetchError::UnexpectedFrame);
-    };
-    let state = receive_state(&mut framed, state_bytes, &mut held).await?;
-    send_to_shard(shared, queue, fetch, SnapshotPart::Head { at, high_watermark, epochs, state })
-        .await;
-    let received_to = &mut progress.insert(Progress { at, received_to: Offset(0) }).received_to;
-    receive_batches(shared, &mut framed, (queue, fetch), received_to, &mut held).await
+
+    /// Requests the batches that are neither received nor already on this replica.
+    async fn resume(
+        &self,
+        progress: &mut Progress,
+    ) -> Result<(Framed<Stream>, PeerFrame), FetchError> {
+        let Fetch { queue, epoch, .. } = *self;
+        let (at, from) = (progress.at, progress.received_to.max(self.needed_from.get()));
+        let answered = self.request(PeerFrame::SnapshotResume { queue, epoch, at, from }).await?;
+        progress.received_to = from;
+        Ok(answered)
+    }
+
+    /// Sends `request` on a new connection. Returns the connection and the answer's first frame.
+    async fn request(&self, request: PeerFrame) -> Result<(Framed<Stream>, PeerFrame), FetchError> {
+        let shared = &self.shared;
+        let me = shared.me.borrow().filter(|me| me.ready).ok_or(FetchError::NotReady)?;
+        let target = shared.target_of(self.from.broker).ok_or(FetchError::NoAddress)?;
+        let (mut framed, theirs) = dial(shared, &me, &target, Purpose::Snapshot).await?;
+        if theirs.life != self.from {
+            return Err(FetchError::OtherIncarnation);
+        }
+        framed.write(&request).await.map_err(CodecError::from)?;
+        let first = next_frame(&mut framed).await?;
+        Ok((framed, first))
+    }
+
+    /// Passes complete batches to the shard. A full mailbox applies backpressure to the leader.
+    async fn receive_batches(
+        &self,
+        mut framed: Framed<Stream>,
+        mut frame: PeerFrame,
+        progress: &mut Progress,
+    ) -> Result<(), FetchError> {
+        let mut held = MemoryCharge::new(&self.shared.metrics, Pool::Snapshots, 0);
+        let mut buffer = BytesMut::new();
+        let (mut received_bytes, mut skip_after) = (0, UNNEEDED_BYTES_MAX);
+        loop {
+            let part = match frame {
+                PeerFrame::SnapshotPart(part) => part,
+                PeerFrame::SnapshotEnd if buffer.is_empty() => return Ok(()),
+                PeerFrame::SnapshotEnd => return Err(FetchError::Ended),
+                _ => return Err(FetchError::UnexpectedFrame),
+            };
+            received_bytes += part.len();
+            buffer.extend_from_slice(&part);
+            held.set(buffer.len() as u64);
+            if let Some(last) = last_complete_batch(&buffer)? {
+                let batches = buffer.split_to(last.end).freeze();
+                let last =
+                    Batch::decode(&mut batches.slice(last)).map_err(|_| FetchError::NotBatch)?;
+                progress.received_to = last.end();
+                self.send_to_shard(SnapshotPart::Live(batches)).await;
+                self.shared.wait_for_journal(|| false).await;
+            }
+            if received_bytes >= skip_after && self.needed_from.get() > progress.received_to {
+                skip_after = received_bytes.saturating_mul(SKIP_BACKOFF);
+                // This connection stays open until the next has answered, in case it never does.
+                match self.resume(progress).await {
+                    Ok(resumed) => {
+                        (framed, frame) = resumed;
+                        buffer.clear();
+                        continue;
+                    }
+                    Err(error) => tracing::debug!(%error, "could not skip a part of a snapshot"),
+                }
+            }
+            frame = next_frame(&mut framed).await?;
+        }
+    }
+
+    async fn send_to_shard(&self, part: SnapshotPart) {
+        let event = PeerEvent::Snapshot { queue: self.queue, fetch: self.ticket, part };
+        let shards = &self.shared.shards;
+        shards.send(shards.shard_of(self.queue), ShardInput::Peer(event)).await;
+    }
 }
 
 async fn receive_state(
@@ -166,33 +238,6 @@ async fn receive_state(
         held.set(state.len() as u64);
     }
     if state.len() as u64 > bytes { Err(FetchError::UnexpectedFrame) } else { Ok(state.freeze()) }
-}
-
-/// Passes complete batches to the shard. A full mailbox applies backpressure to the leader.
-async fn receive_batches(
-    shared: &Shared,
-    framed: &mut Framed<Stream>,
-    (queue, fetch): (QueueId, u64),
-    received_to: &mut Offset,
-    held: &mut MemoryCharge,
-) -> Result<(), FetchError> {
-    let mut buffer = BytesMut::new();
-    loop {
-        match next_frame(framed).await? {
-            PeerFrame::SnapshotPart(part) => buffer.extend_from_slice(&part),
-            PeerFrame::SnapshotEnd if buffer.is_empty() => return Ok(()),
-            PeerFrame::SnapshotEnd => return Err(FetchError::Ended),
-            _ => return Err(FetchError::UnexpectedFrame),
-        }
-        held.set(buffer.len() as u64);
-        if let Some(last) = last_complete_batch(&buffer)? {
-            let batches = buffer.split_to(last.end).freeze();
-            let last = Batch::decode(&mut batches.slice(last)).map_err(|_| FetchError::NotBatch)?;
-            *received_to = last.end();
-            send_to_shard(shared, queue, fetch, SnapshotPart::Live(batches)).await;
-            shared.wait_for_journal(|| false).await;
-        }
-    }
 }
 
 /// The position of the last complete batch.

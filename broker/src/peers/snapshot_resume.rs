@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange, QueueId};
+use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, QueueId};
+use bellwether_queue::OffsetSet;
 
 /// The transfers that can be resumed. The oldest is forgotten first.
 const TRANSFERS_MAX: usize = 64;
@@ -23,7 +24,7 @@ pub(super) struct TransferId {
 }
 
 /// The messages that a snapshot holds. Each connection that sends them has a reference.
-type LiveRanges = Arc<[OffsetRange]>;
+type LiveRanges = Arc<OffsetSet>;
 
 /// The recent transfers.
 #[derive(Clone, Default)]
@@ -37,7 +38,7 @@ pub(super) struct Transfer {
 }
 
 impl Resumable {
-    pub fn begin(&self, id: TransferId, live: Vec<OffsetRange>) -> Transfer {
+    pub fn begin(&self, id: TransferId, live: OffsetSet) -> Transfer {
         let (mut all, live) = (self.lock(), LiveRanges::from(live));
         all.retain(|(other, _)| (other.to.broker, other.queue) != (id.to.broker, id.queue));
         if all.len() == TRANSFERS_MAX {

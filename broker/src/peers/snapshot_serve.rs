@@ -10,6 +10,7 @@ use bellwether_protocol::CodecError;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange, QueueId};
 use bellwether_protocol::peer::{CHUNK_BYTES_MAX, PeerFrame};
+use bellwether_queue::OffsetSet;
 use bytes::{Bytes, BytesMut};
 use tokio::sync::oneshot;
 
@@ -22,6 +23,8 @@ use crate::shard::ports::{SnapshotBatches, SnapshotHead};
 
 /// Ranges requested from the shard at once: enough for many chunks, and cheap to copy.
 const RANGES_PER_READ: usize = 1_024;
+/// Bounds the search for the end of a range, which may span a whole stream.
+const OFFSETS_PER_READ: u64 = 1 << 20;
 
 /// How long the receiver may take to close after the last frame.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +82,8 @@ pub(super) async fn serve(shared: &Arc<Shared>, mut framed: Framed<Stream>, to: 
                 tracing::debug!(%error, "could not send the refusal to the fetching broker");
             }
         }
-        // A broker with a full disk takes only the head. Any other receiver logs its own failure.
+        // A broker with a full disk takes only the head, and one that skips ahead reconnects. Any
+        // other receiver logs its own failure.
         Err(ServeError::Codec(CodecError::Io(error))) => {
             tracing::debug!(%to, %error, "the fetching broker closed the snapshot connection");
         }
@@ -130,14 +134,15 @@ impl Sender<'_> {
     async fn send_live(
         &mut self,
         queue: QueueId,
-        live: &[OffsetRange],
+        live: &OffsetSet,
         mut from: Offset,
     ) -> Result<(), ServeError> {
         loop {
-            let left = &live[live.partition_point(|range| range.end <= from)..];
-            let mut ranges = left[..left.len().min(RANGES_PER_READ)].to_vec();
-            let Some(asked_to) = ranges.last().map(|range| range.end) else { return Ok(()) };
-            ranges[0].first = ranges[0].first.max(from);
+            let left = OffsetRange::new(from, Offset(u64::MAX));
+            let Some(next) = live.next_run(left, 1) else { return Ok(()) };
+            let window = OffsetRange::new(next.first, next.first.plus(OFFSETS_PER_READ));
+            let ranges: Vec<OffsetRange> = live.runs(window).take(RANGES_PER_READ).collect();
+            let asked_to = ranges.last().map_or(next.end, |range| range.end);
             let (batches, published_bytes) = read_batches(self.shared, queue, ranges).await?;
             let before = self.published_bytes.replace(published_bytes).unwrap_or(published_bytes);
             self.exempt_bytes += published_bytes.saturating_sub(before) * EXEMPT_PER_PUBLISHED_BYTE;

@@ -11,6 +11,8 @@ bellwether_log::guards! {
     // Snapshots and log replacement.
     OldSnapshotDropped: "a part of an abandoned or outdated snapshot is dropped",
     SnapshotRefused: "a snapshot that is incomplete, inconsistent or below the local high watermark is not installed",
+    SnapshotExtendsLog: "a snapshot keeps the messages of a log that is a prefix of the leader's",
+    SnapshotContinued: "a snapshot keeps the messages of an interrupted one with the same history",
     NothingWhileInstalling: "nothing is appended, truncated or fetched while a snapshot is being installed",
     GoneNeedsSnapshot: "a follower whose next records are gone is told to fetch a snapshot",
     // Corruption.
@@ -27,6 +29,7 @@ bellwether_log::guards! {
     RegisterWrittenAgain: "a checkpoint that is corrupt on disk is rewritten",
     FailedStoreStops: "a journal failure stops every replica",
     // Followers.
+    ObsoleteLogDiscarded: "a follower with a full disk discards an out-of-sync log whose messages are gone",
     FullOutboxWaits: "nothing is streamed to a follower whose outbox is full",
     // Clients.
     PublishHeld: "a publish is held until the leadership is decided",

@@ -1,13 +1,16 @@
 //! Ports: the narrow interfaces through which a shard reaches the rest of the broker, and which the
 //! simulator replaces.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, QueueId, StoreId};
 use bellwether_protocol::peer::PeerFrame;
+use bellwether_queue::OffsetSet;
 use bellwether_replication::CasOutcome;
 use bytes::Bytes;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -88,11 +91,28 @@ pub trait RelayPort: Send + Sync {
 #[must_use = "dropping it cancels the fetch"]
 pub struct FetchGuard {
     _cancel_on_drop: Option<DropGuard>,
+    pub needed_from: NeededFrom,
 }
 
 impl From<CancellationToken> for FetchGuard {
     fn from(unwanted: CancellationToken) -> FetchGuard {
-        FetchGuard { _cancel_on_drop: Some(unwanted.drop_guard()) }
+        FetchGuard { _cancel_on_drop: Some(unwanted.drop_guard()), ..FetchGuard::default() }
+    }
+}
+
+/// The offset below which the fetching replica already has a snapshot's messages. The shard sets it
+/// once it has seen the head. The transfer may skip ahead to it, but need not.
+#[derive(Clone, Debug, Default)]
+pub struct NeededFrom(Arc<AtomicU64>);
+
+impl NeededFrom {
+    pub fn set(&self, offset: Offset) {
+        self.0.store(offset.0, Relaxed);
+    }
+
+    #[must_use]
+    pub fn get(&self) -> Offset {
+        Offset(self.0.load(Relaxed))
     }
 }
 
@@ -125,8 +145,8 @@ pub struct SnapshotHead {
     pub state: Bytes,
     /// The epochs of the log up to `at`.
     pub epochs: Vec<(Epoch, Offset)>,
-    /// The ranges of messages that are still needed. Their batches follow.
-    pub live: Vec<OffsetRange>,
+    /// The messages that are still needed. Their batches follow.
+    pub live: OffsetSet,
 }
 
 /// A part of a snapshot that is being fetched.

@@ -20,7 +20,7 @@ impl World {
         let pause = self.random.between(20_000, 900_000);
         self.schedule.after(pause, SimEvent::Fault);
         let node = self.random.between(0, self.nodes.len() as u64 - 1) as usize;
-        if self.maybe_degrade(node) {
+        if self.maybe_degrade(node) || self.maybe_fill_for_good(node) {
             return;
         }
         if self.shape.spares > 0 && self.random.chance(10) {

@@ -28,6 +28,7 @@ pub mod full_broker;
 pub mod group_rule;
 pub mod guards;
 mod hosting;
+pub mod large_logs;
 mod links;
 mod log_maintenance;
 pub mod mode;

@@ -162,7 +162,9 @@ impl ScheduleRule {
         if self.split_in.take().is_some_and(|before| before != epoch) {
             self.used.insert(Feature::SplitInterrupted);
         }
-        let is_front = |id: &MessageId| id.is_large() && !self.last_of_publish.contains(id);
+        let is_front = |id: &MessageId| {
+            id.is_large() && id.delay_ms().is_some() && !self.last_of_publish.contains(id)
+        };
         if messages.last().is_some_and(|(_, id)| is_front(id)) {
             self.split_in = Some(epoch);
             self.used.insert(Feature::Split);

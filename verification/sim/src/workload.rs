@@ -26,6 +26,9 @@ const STREAM: u64 = 0x5c4e_d01e_6a09_e667;
 /// The percentage of scheduled publishes that are large enough to be split into several records.
 const LARGE_PERCENT: u64 = 4;
 
+/// The percentage of large messages in a history with large logs.
+const LARGE_LOG_PERCENT: u64 = 60;
+
 /// The features that a history uses. The default is none.
 #[derive(Clone, Debug, Default)]
 pub struct Workload {
@@ -44,12 +47,25 @@ pub struct Workload {
     /// The queue is a stream. Its retention is `max_bytes`, `max_age_ms` or both.
     pub is_stream: bool,
     pub max_age_ms: Option<u64>,
+    /// See [`crate::large_logs`].
+    pub has_large_logs: bool,
 }
 
 impl Workload {
     /// The workload of the full-broker history of `seed`.
     #[must_use]
     pub fn of(seed: u64) -> Workload {
+        let mut workload = Workload::features_of(seed);
+        workload.has_large_logs = crate::large_logs::is_used(seed);
+        if workload.has_large_logs && workload.is_stream {
+            // The stream outlasts a broker's absence, and with an age limit it outgrows a small disk.
+            workload.max_age_ms = workload.max_age_ms.map(|_| 6_000);
+            workload.max_bytes = workload.max_age_ms.is_none().then_some(200_000);
+        }
+        workload
+    }
+
+    fn features_of(seed: u64) -> Workload {
         let mut random = Random::new(seed ^ STREAM);
         if seed < FIRST_SEED || random.chance(50) {
             let is_stream = seed >= FIRST_STREAM_SEED && random.chance(50);
@@ -108,6 +124,11 @@ impl Workload {
 
     /// Gives the messages of a new publish their delays, groups and sizes.
     pub(crate) fn assign(&self, ids: &mut [MessageId]) {
+        if self.has_large_logs && !self.has_schedules() {
+            for id in ids.iter_mut() {
+                *id = id.with(0, 0, Random::new(id.0).chance(LARGE_LOG_PERCENT));
+            }
+        }
         let Some(first) = ids.first().filter(|_| !self.is_basic()) else { return };
         let mut random = Random::new(Random::new(self.seed).number() ^ first.0);
         let is_large = self.has_schedules() && random.chance(LARGE_PERCENT);
@@ -127,6 +148,7 @@ impl fmt::Display for Workload {
         let Workload { scheduled_percent, delay_ms_max, groups, .. } = self;
         let parts = [
             self.is_stream.then(|| "a stream".to_owned()),
+            self.has_large_logs.then(|| "large logs".to_owned()),
             self.max_age_ms.map(|limit| format!("max_age {limit} ms")),
             self.has_schedules()
                 .then(|| format!("{scheduled_percent}% scheduled for up to {delay_ms_max} ms")),

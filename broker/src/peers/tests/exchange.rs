@@ -186,7 +186,7 @@ async fn snapshot_is_transferred_over_its_own_connection() {
         high_watermark: Offset(10),
         state: state.clone(),
         epochs: vec![(Epoch(1), Offset(0))],
-        live,
+        live: live.into_iter().collect(),
     };
     assert!(reply.await.send(Ok(head)).is_ok());
     // Reply with one batch at a time, as for large batches.
@@ -226,7 +226,8 @@ async fn serve_head(leader: &mut Broker) {
         _ => None,
     });
     let (at, state) = (Offset(10), Bytes::from_static(b"state"));
-    let (epochs, live) = (vec![(Epoch(1), Offset(0))], vec![OffsetRange::new(Offset(0), at)]);
+    let (epochs, live) =
+        (vec![(Epoch(1), Offset(0))], [OffsetRange::new(Offset(0), at)].into_iter().collect());
     assert!(
         reply.await.send(Ok(SnapshotHead { at, high_watermark: at, state, epochs, live })).is_ok()
     );
@@ -275,6 +276,52 @@ async fn interrupted_snapshot_resumes_after_its_last_complete_batch() {
     serve_batch(&mut leader, None).await;
     assert_eq!(serve_batch(&mut leader, Some((batches[1].clone(), 0))).await, batches[0].end());
     assert_eq!(received_batches(&mut follower).await, batches);
+}
+
+/// Accepts the next snapshot connection as broker 1, and returns it with its request.
+async fn accept_fetch(listener: &TcpListener) -> (Played, PeerFrame) {
+    let hello = PeerHello { purpose: Purpose::Snapshot, ..hello_of(1, 1, CLUSTER) };
+    let mut played = Played::accepts(listener, &hello).await;
+    let request = played.next().await;
+    (played, request)
+}
+
+/// A release before 0.1.2 closes the connection on which it is asked to resume.
+#[tokio::test]
+async fn fetch_skips_what_the_replica_has_unless_the_leader_cannot_resume() {
+    for can_resume in [true, false] {
+        let mut follower = Broker::start(2).await;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        follower.dials(1, listener.local_addr().unwrap());
+        let _link = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
+        follower.next_up(Side::Dialed).await;
+        let (queue, epoch, at, from) = (queue(1), Epoch(1), Offset(10), Offset(9));
+        let wanted = follower.peers.fetch_snapshot(incarnation_of(1, 1), queue, epoch, 1);
+        wanted.needed_from.set(from);
+
+        let batches = [batch_of(queue, 0, 300_000), batch_of(queue, 9, 10)];
+        let mut unneeded = batches[0].bytes().clone();
+        let (mut serving, _) = accept_fetch(&listener).await;
+        let start =
+            PeerFrame::SnapshotStart { at, high_watermark: at, state_bytes: 0, epochs: Vec::new() };
+        serving.framed.write(&start).await.unwrap();
+        serving
+            .framed
+            .write(&PeerFrame::SnapshotPart(unneeded.split_to(256 * 1024)))
+            .await
+            .unwrap();
+        let (second, request) = accept_fetch(&listener).await;
+        assert_eq!(request, PeerFrame::SnapshotResume { queue, epoch, at, from });
+        if can_resume {
+            serving = second;
+        } else {
+            drop(second);
+            serving.framed.write(&PeerFrame::SnapshotPart(unneeded)).await.unwrap();
+        }
+        serving.framed.write(&PeerFrame::SnapshotPart(batches[1].bytes().clone())).await.unwrap();
+        serving.framed.write(&PeerFrame::SnapshotEnd).await.unwrap();
+        assert_eq!(received_batches(&mut follower).await, batches[usize::from(can_resume)..]);
+    }
 }
 
 /// At the limit alone, the last batch would take ten minutes, and the tail would be compacted.

@@ -81,7 +81,10 @@ impl ReplicatedLog {
                 }
             }
             Effect::Truncate { to } => return self.truncate(ctx, to).map(FollowUp::Step),
-            Effect::AppendEpochStart { epoch: _ } => self.append_epoch_start(ctx),
+            Effect::AppendEpochStart { epoch: _ } => {
+                self.abandon_snapshot(ctx);
+                self.append_epoch_start(ctx);
+            }
             Effect::HighWatermark { end: _ } => self.on_high_watermark_moved(),
             Effect::Lead { epoch } => {
                 self.begin_term(ctx, epoch);
@@ -101,6 +104,7 @@ impl ReplicatedLog {
                 log_in_burst!(ctx.log_bursts.isr_changed, ctx.now, queue = %self.definition.name, from = ?ids(&from), to = ?ids(&to), "the in-sync set changed");
             }
             Effect::Stopped { why } => {
+                self.abandon_snapshot(ctx);
                 ctx.environment.metrics.queues_stopped.add(1);
                 tracing::error!(queue = %self.definition.name, queue.id = %queue, %why, "the queue's replica stopped on this broker");
                 return Some(FollowUp::StopLeading);
@@ -129,6 +133,7 @@ impl ReplicatedLog {
     }
 
     fn truncate(&mut self, ctx: &mut ShardContext, to: Offset) -> Option<Event> {
+        self.abandon_snapshot(ctx);
         let cut = ctx.logs.truncate(self.id, to);
         // A pending read may include uncommitted records that were just truncated.
         self.applying_from_disk = None;

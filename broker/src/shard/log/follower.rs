@@ -41,8 +41,13 @@ impl ReplicatedLog {
             };
             match self.replica.admit(ctx.now, from, run.epoch, batch.base()) {
                 Admit::From(end) if batch.end() <= end => {}
-                Admit::From(_) if !self.admit_by_space(ctx, run.epoch, &batch) => {}
                 Admit::From(end) => {
+                    if let Some(fetch) = self.prefer_snapshot(ctx, run.high_watermark) {
+                        return Some(fetch);
+                    }
+                    if !self.admit_by_space(ctx, run.epoch, &batch) {
+                        break;
+                    }
                     let (epoch, base) = (batch.epoch(), batch.base());
                     let epochs = ctx.logs.epochs(self.id);
                     if let Err(invalid) = batch.validate_append(self.id, run.epoch, end, epochs) {

@@ -18,10 +18,12 @@ mod effects;
 mod follower;
 mod followers;
 mod import;
+mod index_memory;
 mod isolation;
 mod publish;
 mod reindex;
 mod snapshot;
+mod snapshot_holdings;
 mod space;
 mod status;
 mod takeover;
@@ -52,6 +54,7 @@ pub(super) use confirm::{SettleId, UnknownSettle, Waiter};
 use corruption::Corruption;
 pub(super) use delete::DeleteRequest;
 pub(super) use effects::FollowUp;
+use index_memory::IndexMemory;
 pub(super) use publish::{Arrival, PublishRules, retried_for_amqp};
 use snapshot::SnapshotFetch;
 use space::SpaceShortage;
@@ -88,6 +91,7 @@ pub(crate) struct ReplicatedLog {
     snapshot: SnapshotFetch,
     space: SpaceShortage,
     corruption: Corruption,
+    index_memory: IndexMemory,
     /// Traffic counted while this process led the queue.
     counters: QueueCounters,
     /// The cause of the pending election, for metrics.
@@ -122,6 +126,7 @@ impl ReplicatedLog {
             snapshot: SnapshotFetch::default(),
             space: SpaceShortage::default(),
             corruption: Corruption::default(),
+            index_memory: IndexMemory::new(&ctx.environment.metrics),
             counters: QueueCounters::default(),
             trigger: ElectionTrigger::default(),
             commit_recorded_at: None,

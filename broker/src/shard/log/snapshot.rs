@@ -1,24 +1,30 @@
 //! Snapshots: a leader serves them, and a follower installs one to replace a log that is too far
-//! behind.
+//! behind. The follower keeps the messages that it [already has](super::snapshot_holdings).
 //!
 //! A follower installs a snapshot only while it is waiting for one. A late second snapshot could
 //! otherwise remove records that it has already reported durable (guarantee G1).
 
-use bellwether_journal::ENTRY_COST;
 use bellwether_log::{Batch, EpochHistory};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange};
-use bellwether_queue::Queue;
+use bellwether_protocol::peer::PeerFrame;
+use bellwether_queue::{OffsetSet, Queue};
 use bellwether_replication::Event;
 use bytes::Bytes;
 
 use super::ReplicatedLog;
+use super::snapshot_holdings::{Holdings, Target};
+use crate::names::QueueKind;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
 use crate::shard::ports::{FetchGuard, SnapshotBatches, SnapshotHead, SnapshotPart};
 
 /// Maximum bytes of live batches per read.
 const LIVE_BYTES_MAX: usize = 1024 * 1024;
+
+/// How often in a row a follower turns down its leader's log, or an older snapshot, in order to
+/// continue an interrupted transfer. That takes a few seconds, after which it accepts either (G10).
+const REFUSALS_MAX: u8 = 12;
 
 /// The state of a follower's snapshot fetch.
 #[derive(Default)]
@@ -27,23 +33,45 @@ pub(super) struct SnapshotFetch {
     ticket: u64,
     /// Cancels the fetch when dropped.
     guard: Option<FetchGuard>,
-    incoming: Option<IncomingSnapshot>,
+    incoming: Option<Box<IncomingSnapshot>>,
 }
 
 /// A snapshot being fetched. It is staged in the journal and replaces the log atomically.
 struct IncomingSnapshot {
     epoch: Epoch,
-    at: Offset,
-    epochs: Vec<(Epoch, Offset)>,
-    machine: Queue,
-    /// The end of the last staged batch. The next one must start at or after it.
-    staged_to: Offset,
-    /// The disk space of the staged batches.
-    staged_bytes: u64,
-    /// The number of unsettled messages not yet received.
-    missing: u64,
+    target: Target,
+    holdings: Holdings,
+    /// The end of the last batch of this fetch. The next one must start at or after it.
+    received_to: Offset,
+    phase: Phase,
+    /// The refusals since a batch was last staged.
+    refusals: u8,
+    /// Corruption that was found during the install, in a log that the snapshot extends.
+    corruption: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Receiving,
+    /// The fetch has ended, and the staged batches wait for the next one.
+    Interrupted,
     /// The snapshot is committed to the journal, and is installed once that is durable.
-    complete: bool,
+    Installing,
+}
+
+impl IncomingSnapshot {
+    /// Counts a refusal, if one is left.
+    fn try_refuse(&mut self) -> bool {
+        self.refusals = self.refusals.saturating_add(1);
+        self.refusals <= REFUSALS_MAX
+    }
+}
+
+impl SnapshotFetch {
+    fn receiving(&mut self) -> Result<&mut IncomingSnapshot, String> {
+        let incoming = self.incoming.as_deref_mut().filter(|one| one.phase == Phase::Receiving);
+        incoming.ok_or_else(|| "the snapshot has no head".to_owned())
+    }
 }
 
 impl ReplicatedLog {
@@ -69,7 +97,7 @@ impl ReplicatedLog {
             high_watermark: at,
             state: Bytes::from(self.machine.checkpoint()),
             epochs: epochs.collect(),
-            live: self.machine.unsettled_in(OffsetRange::new(Offset(0), at)),
+            live: self.machine.retained_set(),
         })
     }
 
@@ -95,7 +123,7 @@ impl ReplicatedLog {
         epoch: Epoch,
     ) {
         tracing::debug!(queue = %self.definition.name, leader = %leader, "fetching a snapshot");
-        self.abandon_snapshot(ctx);
+        self.interrupt_snapshot(ctx);
         // Use a new ticket, so that late parts of an earlier fetch are dropped.
         self.snapshot.ticket = ctx.next_ticket();
         self.snapshot.guard = Some(ctx.environment.peers.fetch_snapshot(
@@ -109,12 +137,12 @@ impl ReplicatedLog {
     /// Whether a snapshot is being installed. That cannot be cancelled, and nothing else may change
     /// the log meanwhile, or it would diverge from the journal.
     pub fn is_installing(&self) -> bool {
-        self.snapshot.incoming.as_ref().is_some_and(|incoming| incoming.complete)
+        self.snapshot.incoming.as_ref().is_some_and(|incoming| incoming.phase == Phase::Installing)
     }
 
-    /// Whether any part of a snapshot has arrived and is not installed yet.
+    /// Whether a snapshot is arriving or being installed.
     pub fn is_receiving_snapshot(&self) -> bool {
-        self.snapshot.incoming.is_some()
+        self.snapshot.incoming.as_ref().is_some_and(|incoming| incoming.phase != Phase::Interrupted)
     }
 
     #[cfg(test)]
@@ -122,6 +150,44 @@ impl ReplicatedLog {
         self.snapshot.ticket
     }
 
+    #[cfg(test)]
+    pub fn needed_from(&self) -> Option<Offset> {
+        self.snapshot.guard.as_ref().map(|guard| guard.needed_from.get())
+    }
+
+    /// Keeps the staged batches for the next fetch, from whichever leader.
+    fn interrupt_snapshot(&mut self, ctx: &mut ShardContext) {
+        match &mut self.snapshot.incoming {
+            Some(one) if one.phase != Phase::Installing && one.holdings.has_staged() => {
+                one.phase = Phase::Interrupted;
+            }
+            Some(_) | None => self.abandon_snapshot(ctx),
+        }
+    }
+
+    /// Call this before appending a streamed batch. A new leader may have the log that its predecessor
+    /// lacked, and would send the staged messages again. Returns the event that fetches the rest of the
+    /// snapshot instead, or else abandons the snapshot.
+    #[must_use]
+    pub(super) fn prefer_snapshot(
+        &mut self,
+        ctx: &mut ShardContext,
+        high_watermark: Offset,
+    ) -> Option<Event> {
+        self.snapshot.incoming.as_ref()?;
+        let (leader, epoch) = self.replica.followed_leader()?;
+        // No leader relies on the reports of a replica that lacks a committed record (G1).
+        let is_behind = self.replica.log().end < high_watermark && !self.is_in_isr();
+        let incoming = self.snapshot.incoming.as_mut()?;
+        if is_behind && incoming.holdings.has_staged() && incoming.try_refuse() {
+            ctx.send_to_leader(leader, PeerFrame::Unsubscribe(vec![(self.id, epoch)]));
+            return Some(Event::SnapshotNeeded { from: leader, epoch });
+        }
+        self.cancel_snapshot(ctx);
+        None
+    }
+
+    /// Discards the staged batches. They depend on the log, so call this before changing it.
     pub(super) fn abandon_snapshot(&mut self, ctx: &mut ShardContext) {
         if !self.is_installing() {
             ctx.logs.abandon_snapshot(self.id);
@@ -154,7 +220,7 @@ impl ReplicatedLog {
         let Some(epoch) = self.replica.snapshot_epoch() else {
             ctx.guards.held(Guard::OldSnapshotDropped);
             self.snapshot.guard = None;
-            self.abandon_snapshot(ctx);
+            self.interrupt_snapshot(ctx);
             return None;
         };
         let taken = match part {
@@ -164,14 +230,16 @@ impl ReplicatedLog {
                     Err(why) => Err(why),
                 }
             }
-            SnapshotPart::Live(batches) => self.stage_live(ctx, batches),
-            SnapshotPart::End => self.commit(ctx),
+            SnapshotPart::Live(batches) => {
+                self.stage_live(ctx, batches).inspect_err(|_| self.abandon_snapshot(ctx))
+            }
+            SnapshotPart::End => self.commit(ctx).inspect_err(|_| self.abandon_snapshot(ctx)),
             SnapshotPart::Failed(why) => Err(why),
         };
         let why = taken.err()?;
         ctx.guards.held(Guard::SnapshotRefused);
         tracing::warn!(queue = %self.definition.name, %why, "failed to fetch a snapshot; retrying");
-        self.abandon_snapshot(ctx);
+        self.interrupt_snapshot(ctx);
         Some(Event::SnapshotFailed { epoch })
     }
 
@@ -199,49 +267,116 @@ impl ReplicatedLog {
                 state.len()
             ));
         }
-        if !self.admit_snapshot(ctx, epoch, &machine) {
+        let target = Target { at, epochs: history, live: machine.retained_set(), machine };
+        let (holdings, refusals) = self.choose_holdings(ctx, &target, state.len())?;
+        let missing = target.live.count_in(OffsetRange::new(holdings.end(), at));
+        if !self.admit_snapshot(ctx, epoch, missing) {
             self.cancel_snapshot(ctx);
-            return Ok(self.discard_if_obsolete(ctx, &machine));
+            return Ok(self.discard_if_obsolete(ctx, &target.machine));
         }
-        let store = self.replica.member().store;
-        ctx.logs.stage_snapshot(self.id, store, at, high_watermark, history, state);
-        let missing = machine.retained();
-        let (staged_to, staged_bytes, complete) = (Offset(0), 0, false);
-        self.snapshot.incoming = Some(IncomingSnapshot {
+        self.stage_state(ctx, &target, &holdings, state);
+        if let Some(guard) = &self.snapshot.guard {
+            guard.needed_from.set(holdings.end());
+        }
+        self.snapshot.incoming = Some(Box::new(IncomingSnapshot {
             epoch,
-            at,
-            epochs,
-            machine,
-            staged_to,
-            staged_bytes,
-            missing,
-            complete,
-        });
+            target,
+            holdings,
+            received_to: Offset(0),
+            phase: Phase::Receiving,
+            refusals,
+            corruption: None,
+        }));
         Ok(None)
+    }
+
+    /// What `target` builds on: an interrupted transfer, or else the local log, or else nothing. Also
+    /// returns the refusals so far.
+    fn choose_holdings(
+        &mut self,
+        ctx: &ShardContext,
+        target: &Target,
+        state_bytes: usize,
+    ) -> Result<(Holdings, u8), String> {
+        let can_extend = !self.replica.awaits_snapshot()
+            && ctx.logs.can_extend(self.id, target.epochs.starts().len(), state_bytes);
+        let is_usable = |holdings: &Holdings, epochs: &EpochHistory| {
+            (can_extend || !holdings.extends_log())
+                && holdings.is_worth_keeping(target)
+                && holdings.can_serve(target, epochs, &self.machine)
+        };
+        if let Some(mut earlier) =
+            self.snapshot.incoming.take().filter(|one| one.holdings.has_staged())
+        {
+            if is_usable(&earlier.holdings, &earlier.target.epochs) {
+                return Ok((earlier.holdings, earlier.refusals));
+            }
+            // A new leader learns only with its first commit how far its predecessor had come.
+            let (at, earlier_at) = (target.at, earlier.target.at);
+            let lags = at < earlier_at && earlier.target.epochs.agrees_below(&target.epochs, at);
+            if lags && earlier.try_refuse() {
+                self.snapshot.incoming = Some(earlier);
+                return Err(format!(
+                    "the snapshot ends at {at}, before the interrupted one at {earlier_at}"
+                ));
+            }
+        }
+        let log = self.replica.log();
+        let of_log = Some(Holdings::of_log(log.end)).filter(|one| is_usable(one, &log.epochs));
+        Ok((of_log.unwrap_or_default(), 0))
+    }
+
+    fn stage_state(
+        &self,
+        ctx: &mut ShardContext,
+        target: &Target,
+        holdings: &Holdings,
+        state: Bytes,
+    ) {
+        let (at, epochs) = (target.at, target.epochs.clone());
+        if holdings.has_staged() {
+            ctx.guards.held(Guard::SnapshotContinued);
+            return ctx.logs.restage_snapshot(self.id, at, epochs, state);
+        }
+        ctx.logs.stage_snapshot(self.id, self.replica.member().store, at, at, epochs, state);
+        if holdings.extends_log() {
+            ctx.guards.held(Guard::SnapshotExtendsLog);
+            ctx.logs.extend_with_snapshot(self.id);
+            // Without a current checkpoint, compaction would keep the log's settled messages as live.
+            let applied = self.machine.applied();
+            if ctx.logs.checkpointed(self.id).is_none_or(|(last, _)| last < applied) {
+                let committed = self.replica.log().high_watermark.max(applied);
+                ctx.logs.checkpoint(self.id, applied, committed, self.machine.checkpoint().into());
+            }
+        }
     }
 
     fn stage_live(&mut self, ctx: &mut ShardContext, mut batches: Bytes) -> Result<(), String> {
         let headroom = self.snapshot_headroom(ctx);
-        let Some(incoming) = &mut self.snapshot.incoming else {
-            return Err("the snapshot has no head".to_owned());
-        };
+        let incoming = self.snapshot.receiving()?;
         while !batches.is_empty() {
-            let batch = Batch::decode(&mut batches).map_err(|error| error.to_string())?;
+            let mut batch = Batch::decode(&mut batches).map_err(|error| error.to_string())?;
             let base = batch.base();
             batch
                 .validate_received(self.id, incoming.epoch)
                 .map_err(|invalid| format!("invalid batch at {base}: {invalid}"))?;
-            if base < incoming.staged_to || batch.end() > incoming.at {
+            if base < incoming.received_to || batch.end() > incoming.target.at {
                 return Err(format!("the batch at {base} is outside the snapshot or a duplicate"));
             }
-            let brought = incoming.machine.unsettled_in(batch.offsets()).into_iter();
-            incoming.missing -= brought.map(OffsetRange::count).sum::<u64>();
-            incoming.staged_to = batch.end();
-            let bytes = batch.bytes().len() as u64 + ENTRY_COST;
-            incoming.staged_bytes += bytes;
-            if !ctx.logs.has_space_for(bytes, headroom) {
-                let (epoch, messages) = (incoming.epoch, incoming.machine.retained());
-                let each = incoming.staged_bytes / (messages - incoming.missing).max(1);
+            incoming.received_to = batch.end();
+            let needed_from = incoming.holdings.end();
+            if batch.end() <= needed_from {
+                continue;
+            }
+            if base < needed_from {
+                // The last leader's compaction had cut this batch into fragments.
+                let rest = batch.slice(OffsetRange::new(needed_from, batch.end()));
+                batch = rest.map_err(|error| error.to_string())?;
+            }
+            incoming.refusals = 0;
+            if !ctx.logs.has_space_for(incoming.holdings.add(&batch), headroom) {
+                let messages = incoming.holdings.beyond_log(&incoming.target);
+                let (epoch, each) = (incoming.epoch, incoming.holdings.message_bytes());
                 self.cancel_snapshot(ctx);
                 self.pause_snapshot(ctx, epoch, messages, each);
                 return Ok(());
@@ -252,34 +387,63 @@ impl ReplicatedLog {
     }
 
     fn commit(&mut self, ctx: &mut ShardContext) -> Result<(), String> {
-        let Some(incoming) = &mut self.snapshot.incoming else {
-            return Err("the snapshot has no head".to_owned());
-        };
-        if incoming.missing > 0 {
-            let missing = incoming.missing;
+        let is_intact = self.is_intact(ctx);
+        let incoming = self.snapshot.receiving()?;
+        let missing = incoming.holdings.missing(&incoming.target, &self.machine).len();
+        if missing > 0 {
             return Err(format!(
                 "the snapshot lacks {missing} unsettled messages that its state lists"
             ));
         }
+        if incoming.holdings.extends_log() && !is_intact {
+            return Err("the log that the snapshot extends is damaged".to_owned());
+        }
         if self.force_reply.is_some() {
             return Err("an operator has forced this replica to lead with its own log".to_owned());
         }
-        incoming.complete = true;
+        incoming.phase = Phase::Installing;
         ctx.logs.commit_snapshot(self.id);
         Ok(())
     }
 
-    /// Switches to the snapshot's state once it has durably replaced the log.
+    /// Remembers corruption that the running install will not remove. It may never be reported again,
+    /// and the replica must not join the ISR with it (G1).
+    pub fn defer_corruption(&mut self, what: &str) {
+        if let Some(incoming) = &mut self.snapshot.incoming
+            && incoming.phase == Phase::Installing
+            && incoming.holdings.extends_log()
+        {
+            incoming.corruption = Some(what.to_owned());
+        }
+    }
+
+    /// Switches to the snapshot's state once it has durably replaced the log. The caller must step the
+    /// event, and then report the deferred corruption.
     #[must_use]
-    pub fn snapshot_installed(&mut self, end: Offset) -> Option<Event> {
-        let incoming =
-            self.snapshot.incoming.take_if(|incoming| incoming.complete && incoming.at == end)?;
-        tracing::info!(queue = %self.definition.name, end = %end, "a snapshot replaced the log");
-        self.machine = incoming.machine;
+    pub fn snapshot_installed(
+        &mut self,
+        ctx: &mut ShardContext,
+        end: Offset,
+    ) -> Option<(Event, Option<String>)> {
+        let incoming = &mut self.snapshot.incoming;
+        let IncomingSnapshot { target, holdings, corruption, .. } =
+            *incoming.take_if(|one| one.phase == Phase::Installing && one.target.at == end)?;
+        let fetched = holdings.beyond_log(&target);
+        tracing::info!(queue = %self.definition.name, end = %end, kept = target.live.len() - fetched, fetched, "a snapshot replaced the log");
+        if QueueKind::of(self.id).is_stream() {
+            // Retention removes a prefix, however many runs it has.
+            let first = target.live.first().unwrap_or(end);
+            ctx.logs.mark_settled(self.id, OffsetRange::new(Offset(0), first));
+        } else {
+            for run in holdings.obsolete(&target, &self.machine).iter().flat_map(OffsetSet::iter) {
+                ctx.logs.mark_settled(self.id, run);
+            }
+        }
+        self.machine = target.machine;
         self.corruption.clear();
         (self.applying_from_disk, self.indexing_from_disk) = (None, None);
-        let IncomingSnapshot { at, epochs, .. } = incoming;
-        Some(Event::SnapshotInstalled { at, epochs })
+        let epochs = target.epochs.starts().to_vec();
+        Some((Event::SnapshotInstalled { at: end, epochs }, corruption))
     }
 }
 

@@ -21,6 +21,7 @@ use bellwether_replication::Event;
 
 use super::ReplicatedLog;
 use crate::shard::context::ShardContext;
+use crate::shard::guard::Guard;
 use crate::telemetry::metrics::Metrics;
 
 /// The time between two probes of one queue, if few replicas are paused.
@@ -121,15 +122,15 @@ impl ReplicatedLog {
         fits
     }
 
-    /// Whether the snapshot with the state `leaders` may be staged. If not, the follower is paused.
+    /// Whether a snapshot's `missing` messages may be staged. If not, the follower is paused.
     pub(super) fn admit_snapshot(
         &mut self,
         ctx: &ShardContext,
         epoch: Epoch,
-        leaders: &Queue,
+        missing: u64,
     ) -> bool {
         let measured = self.space.message_bytes.filter(|(_, until)| ctx.now < *until);
-        let bytes = measured.map_or(0, |(each, _)| snapshot_bytes(leaders, each));
+        let bytes = measured.map_or(0, |(each, _)| missing.saturating_mul(each));
         if let Some(pause) = self.space.pause.as_mut().filter(|pause| pause.epoch == epoch) {
             pause.needed_bytes = pause.needed_bytes.min(bytes);
             return false;
@@ -174,14 +175,14 @@ impl ReplicatedLog {
             return None;
         }
         let held = self.machine.retained() + end.0.saturating_sub(self.machine.applied().0);
-        let kept = leaders.unsettled_in(OffsetRange::new(Offset(0), end));
-        let kept: u64 = kept.into_iter().map(OffsetRange::count).sum();
+        let kept = leaders.retained_set().count_in(OffsetRange::new(Offset(0), end));
         let each = stored / held.max(1);
         let needed = snapshot_bytes(leaders, each).saturating_add(resume_bytes_min(ctx));
         let fits = needed <= stored || ctx.logs.has_space_for(needed - stored, Headroom::Ample);
         if kept >= held || kept > held / 2 && !fits {
             return None;
         }
+        ctx.guards.held(Guard::ObsoleteLogDiscarded);
         let message_bytes = Some((each, ctx.now + ESTIMATE_LIFETIME));
         self.space = SpaceShortage { pause: None, message_bytes };
         self.indexing_from_disk = None;
@@ -209,11 +210,11 @@ impl ReplicatedLog {
         ctx.logs.has_space_for(bytes.max(resume_bytes_min(ctx)), self.snapshot_headroom(ctx))
     }
 
-    fn is_intact(&self, ctx: &ShardContext) -> bool {
+    pub(super) fn is_intact(&self, ctx: &ShardContext) -> bool {
         ctx.logs.condition(self.id) == Some(&LogCondition::Ok) && !self.is_retained_corrupt()
     }
 
-    fn is_in_isr(&self) -> bool {
+    pub(super) fn is_in_isr(&self) -> bool {
         self.replica.state().is_some_and(|(state, _)| state.isr.contains(&self.replica.member()))
     }
 

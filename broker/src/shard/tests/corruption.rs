@@ -24,7 +24,7 @@ impl World {
         self.shard.end_turn();
     }
 
-    fn report_corruption(&mut self) {
+    pub(super) fn report_corruption(&mut self) {
         let what = "a bit has flipped".to_owned();
         self.shard.handle_input(ShardInput::CorruptionFound { queue: QUEUE, what });
         self.shard.end_turn();

@@ -269,7 +269,7 @@ fn checkpoint_and_end() -> (Bytes, Offset) {
     (queue.checkpoint().into(), queue.applied())
 }
 
-fn live(batches: &[Batch]) -> SnapshotPart {
+pub(super) fn live(batches: &[Batch]) -> SnapshotPart {
     let bytes: Vec<u8> = batches.iter().flat_map(|batch| batch.bytes().to_vec()).collect();
     SnapshotPart::Live(bytes.into())
 }

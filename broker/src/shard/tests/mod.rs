@@ -14,6 +14,7 @@ mod deleting;
 mod delivery_window;
 mod expiring;
 mod full_disk;
+mod incremental_snapshots;
 mod invalid_peer;
 pub(super) mod isolation;
 mod keyed;

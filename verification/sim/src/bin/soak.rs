@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use bellwether_sim::Outcome;
 use bellwether_sim::counts::Counts;
 use bellwether_sim::mode::Mode;
-use bellwether_sim::wall_clocks;
 use bellwether_sim::workload::{self, Workload};
+use bellwether_sim::{large_logs, wall_clocks};
 use clap::{Parser, ValueEnum};
 
 /// Simulates clusters under faults, one history per seed.
@@ -39,6 +39,10 @@ struct Arguments {
     /// none, and are skipped.
     #[arg(long, requires = "whole")]
     clocks: bool,
+    /// Run only the seeds whose histories have large logs, slow snapshots and disks that stay full.
+    /// Seeds below 1,500,000,000 have none, and are skipped.
+    #[arg(long, requires = "whole")]
+    large_logs: bool,
     /// Simulate queue deletions instead: tombstones, with disks that are swapped, restored and
     /// lost.
     #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover"])]
@@ -82,7 +86,10 @@ impl Arguments {
         };
         let clocks = self.clocks;
         let first = first.max(if clocks { wall_clocks::FIRST_SEED } else { lowest });
+        let large_logs = self.large_logs;
+        let first = first.max(if large_logs { large_logs::FIRST_SEED } else { 0 });
         let seeds = (first..u64::MAX)
+            .filter(move |seed| !large_logs || large_logs::is_used(*seed))
             .filter(move |seed| is_wanted(Workload::of(*seed)))
             .filter(move |seed| !clocks || wall_clocks::is_used(*seed))
             .take(self.histories.map_or(usize::MAX, |histories| histories as usize));

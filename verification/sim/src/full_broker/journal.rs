@@ -18,6 +18,8 @@ use crate::random::Random;
 pub struct Store {
     pub(super) id: StoreId,
     disk: CrashDisk,
+    /// The capacity that remains when all faults have ended.
+    limit: Option<u64>,
 }
 
 /// The free space below which publishes are refused.
@@ -44,7 +46,7 @@ impl Store {
     pub(crate) fn empty(broker: BrokerId, id: StoreId) -> Store {
         let disk = CrashDisk::default();
         DataDir::initialize(&disk, broker, id).expect("an empty disk can be initialized");
-        Store { id, disk }
+        Store { id, disk, limit: None }
     }
 
     /// Opens the journal, as a starting process does.
@@ -66,11 +68,24 @@ impl Store {
 
     /// Simulates another program filling the disk or freeing space. The journal keeps its reserve.
     pub(super) fn set_free_space(&self, free_space: FreeSpace) {
-        self.disk.set_capacity(match free_space {
+        let capacity = match free_space {
             FreeSpace::Enough => None,
             FreeSpace::Little => Some(self.disk.used() + LOW_BYTES - 1),
             FreeSpace::None => Some(self.disk.used()),
-        });
+        };
+        self.disk.set_capacity(capacity.into_iter().chain(self.limit).min());
+    }
+
+    /// Limits the disk to what is in use, and returns the limit. It leaves what a journal with
+    /// `retained` bytes of messages needs in order to accept publishes: the current segment, two spares,
+    /// and one for what compaction leaves.
+    pub(crate) fn limit_for_good(&mut self, retained: u64) -> u64 {
+        let needed = 4 * config().segment_bytes + LOW_BYTES + 2 * retained;
+        *self.limit.get_or_insert(self.disk.used().max(needed))
+    }
+
+    pub(crate) fn is_limited(&self) -> bool {
+        self.limit.is_some()
     }
 
     /// A checksum of all bytes in the store.
@@ -85,6 +100,8 @@ impl Store {
 
     /// The store after a crash: all synced data, and a random part of the rest, torn anywhere.
     pub(super) fn crashed(&self, random: &mut Random) -> Store {
-        Store { id: self.id, disk: self.disk.image(random.number()) }
+        let store = Store { disk: self.disk.image(random.number()), ..*self };
+        store.set_free_space(FreeSpace::Enough);
+        store
     }
 }

@@ -11,8 +11,8 @@
 //!   history.
 //! - After a power loss, any unsynced sectors survive, not only a prefix, and file names may revert
 //!   to their last sync.
-//! - On a full disk, appends use up the reserve and then wait. A process always starts with free
-//!   space.
+//! - On a full disk, appends use up the reserve and then wait. A process starts with free space,
+//!   unless its disk is full for good: see [`crate::large_logs`].
 //! - Some histories use scheduled messages and groups, or a stream: see [`crate::workload`].
 //! - Some histories have wrong wall clocks: see [`crate::wall_clocks`].
 //! - A bit flip makes a read report corruption, so the first read finds it, not the startup.
@@ -29,6 +29,7 @@ mod probes;
 mod process;
 mod requeue_order;
 mod shadow;
+mod snapshot_arrival;
 mod snapshots;
 
 pub use journal::Store;

@@ -8,7 +8,9 @@ use std::time::Instant;
 
 use bellwether_broker::cluster_time::Timeline;
 use bellwether_broker::shard::browse::{BrowseReply, BrowseResult};
-use bellwether_broker::shard::ports::{ClockAndIds, FetchGuard, PeerLinks, RelayPort, SendOutcome};
+use bellwether_broker::shard::ports::{
+    ClockAndIds, FetchGuard, NeededFrom, PeerLinks, RelayPort, SendOutcome,
+};
 use bellwether_broker::shard::{BackgroundIo, ReadPurpose};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
@@ -79,6 +81,8 @@ pub(super) struct Inner {
     /// Pending disk reads. An entry without a request is the retry of a read that found corruption.
     pub reads: BTreeMap<u64, (QueueId, ReadPurpose, Option<ReadRequest>)>,
     pub next_read: u64,
+    /// The latest snapshot fetch.
+    pub fetch: (u64, NeededFrom),
     /// Compare-and-sets from an incarnation that has ended.
     pub unsent: Vec<(Version, QueueState)>,
     /// The current incarnation.
@@ -163,7 +167,9 @@ impl PeerLinks for SimPeers {
         self.0.emit(Output::FetchSnapshot { leader: from, epoch, fetch });
         // Dropping the guard does not cancel the fetch, as if the whole snapshot were already in
         // flight.
-        FetchGuard::default()
+        let guard = FetchGuard::default();
+        self.0.lock().fetch = (fetch, guard.needed_from.clone());
+        guard
     }
 }
 

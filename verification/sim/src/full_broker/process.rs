@@ -34,6 +34,7 @@ use super::facts::{DiskMonitor, Reported};
 use super::journal::Store;
 use super::links::Link;
 use super::ports::{Requests, SimBackgroundIo, SimClockAndIds, SimPeers, SimRelays};
+use super::snapshot_arrival::Arrivals;
 use super::snapshots::OutgoingSnapshot;
 use crate::client_protocol::ClientId;
 use crate::disk::{Disk, FreeSpace};
@@ -69,6 +70,7 @@ pub struct FullBroker {
     pub(super) consumers: BTreeMap<u64, Consumer>,
     pub(super) probes: Vec<(Epoch, super::probes::Probe)>,
     pub(super) outgoing: Vec<OutgoingSnapshot>,
+    pub(super) arrivals: Arrivals,
     /// The latest state version received. The catalog never goes back to an older one.
     known: Option<Version>,
     /// Incarnations that a state named as leader. `gone` holds those that have ended.
@@ -151,6 +153,7 @@ impl FullBroker {
             consumers: BTreeMap::new(),
             probes: Vec::new(),
             outgoing: Vec::new(),
+            arrivals: Arrivals::default(),
             known: None,
             named: BTreeSet::new(),
             gone: BTreeSet::new(),
@@ -170,6 +173,7 @@ impl FullBroker {
         if let Some(what) = full_broker.lost_by_the_journal(disk).filter(|_| !installed) {
             full_broker.asked.emit(Output::Fact(Fact::Lost { what }));
         }
+        full_broker.check_retained_messages();
         full_broker.note_durable(disk);
         full_broker
     }
@@ -205,6 +209,10 @@ impl FullBroker {
 
     pub(crate) fn store(&self) -> &Store {
         &self.store
+    }
+
+    pub(crate) fn store_mut(&mut self) -> &mut Store {
+        &mut self.store
     }
 
     pub(crate) fn incarnation(&self) -> Option<BrokerLife> {
@@ -361,6 +369,7 @@ impl FullBroker {
         self.poll_disk();
         self.sockets_drain();
         self.outboxes_drain();
+        self.continue_arrival();
         self.turn(disk, WakeReason::Tick);
     }
 
@@ -509,6 +518,7 @@ fn record_of(incarnation: BrokerLife, disk_stalls: bool) -> BrokerRecord {
         slow: None,
         clock_skew_ms: None,
         clock_disputed: false,
+        open_ports: Vec::new(),
         feature_level: FEATURE_LEVEL,
         unknown: UnknownFields::new(),
     }

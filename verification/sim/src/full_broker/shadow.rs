@@ -62,6 +62,9 @@ impl FullBroker {
         let (store, durable) = (logs.store(self.queue), logs.durable(self.queue));
         let installs = self.shard.installs(self.queue);
         let installed = std::mem::replace(&mut self.installing, installs) && !installs;
+        if installed {
+            self.check_retained_messages();
+        }
         if self.shadowed != Some(store) || installed {
             // A snapshot replaced the log, or a new log was created.
             self.shadowed = Some(store);

@@ -1,14 +1,13 @@
 //! Snapshot transfer between full brokers. The leader's shard is asked for one part at a time, as
-//! by a production connection, and the fetching shard receives the snapshot in parts.
+//! by a production connection.
 
 use std::collections::BTreeMap;
 
-use bellwether_broker::shard::input::{PeerEvent, ShardInput};
-use bellwether_broker::shard::ports::{SnapshotBatches, SnapshotHead, SnapshotPart};
+use bellwether_broker::shard::input::ShardInput;
+use bellwether_broker::shard::ports::{SnapshotBatches, SnapshotHead};
 use bellwether_log::{Batch, EpochHistory};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerLife, Epoch, OffsetRange};
-use bytes::{Bytes, BytesMut};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::process::FullBroker;
@@ -72,7 +71,7 @@ impl FullBroker {
         match outgoing.waits_for {
             WaitsFor::Head(mut reply) => match reply.try_recv() {
                 Ok(Ok(head)) => {
-                    let left = head.live.clone();
+                    let left = head.live.iter().collect();
                     self.ask_for_more(
                         outgoing.to,
                         outgoing.epoch,
@@ -141,18 +140,6 @@ impl FullBroker {
             waits_for: WaitsFor::More(Box::new(sending)),
         })
     }
-
-    /// Passes the result of a fetch to the shard.
-    pub(super) fn snapshot(&mut self, fetch: u64, image: Option<Box<Image>>) {
-        let parts = match image {
-            Some(image) => parts_of(*image),
-            None => vec![SnapshotPart::Failed("the connection broke".to_owned())],
-        };
-        for part in parts {
-            let update = PeerEvent::Snapshot { queue: self.queue, fetch, part };
-            self.mailbox.push_back(ShardInput::Peer(update));
-        }
-    }
 }
 
 fn image_of(head: SnapshotHead, live: Vec<Batch>) -> Image {
@@ -165,20 +152,4 @@ fn image_of(head: SnapshotHead, live: Vec<Batch>) -> Image {
         epochs: EpochHistory::new(epochs).expect("a prefix of an epoch history is valid"),
         checkpoint: Some(Checkpoint { at, high_watermark, state: state.to_vec() }),
     }
-}
-
-fn parts_of(image: Image) -> Vec<SnapshotPart> {
-    let Image { end, live, epochs, checkpoint, .. } = image;
-    let Some(Checkpoint { high_watermark, state, .. }) = checkpoint else { return Vec::new() };
-    let epochs = epochs.starts().to_vec();
-    let state = Bytes::from(state);
-    let mut parts = vec![SnapshotPart::Head { at: end, high_watermark, epochs, state }];
-    let live: Vec<&Batch> = live.values().collect();
-    for some in live.chunks(RANGES_PER_READ) {
-        let mut bytes = BytesMut::new();
-        some.iter().for_each(|batch| bytes.extend_from_slice(batch.bytes()));
-        parts.push(SnapshotPart::Live(bytes.freeze()));
-    }
-    parts.push(SnapshotPart::End);
-    parts
 }
