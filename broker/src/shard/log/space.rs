@@ -204,10 +204,19 @@ impl ReplicatedLog {
     }
 
     fn can_resume(&self, ctx: &ShardContext, bytes: u64) -> bool {
+        if self.is_quarantined(ctx) {
+            // Nothing else frees this log's space, so take any snapshot that fits. One without
+            // messages is a checkpoint, which the reserve is for (G10).
+            return bytes == 0 || ctx.logs.has_space_for(bytes, Headroom::Minimal);
+        }
         if self.is_needed_for_min_isr() {
             return ctx.logs.has_space_for(bytes, Headroom::Minimal);
         }
         ctx.logs.has_space_for(bytes.max(resume_bytes_min(ctx)), self.snapshot_headroom(ctx))
+    }
+
+    fn is_quarantined(&self, ctx: &ShardContext) -> bool {
+        matches!(ctx.logs.condition(self.id), Some(LogCondition::Corrupt(_)))
     }
 
     pub(super) fn is_intact(&self, ctx: &ShardContext) -> bool {
