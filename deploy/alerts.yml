@@ -282,6 +282,24 @@ groups:
           summary: "A broker has reached its memory limit"
           description: "{{ $labels.instance }} has blocked its producers for five minutes."
           runbook_url: docs/runbooks.md#bellwethermemoryfull
+      - alert: BellwetherIndexMemoryFull
+        expr: 'bellwether_index_overruns{job="bellwether"} > 0'
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Queues have used up a broker's memory for indexes"
+          description: "{{ $value }} replicas on {{ $labels.instance }} exceed their share of the index memory. Those that lead refuse publishes."
+          runbook_url: docs/runbooks.md#bellwetherindexmemoryfull
+      - alert: BellwetherClientsEvicted
+        expr: 'increase(bellwether_client_connections_evicted_total{job="bellwether"}[10m]) > 0'
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A broker closes stalled clients to free memory"
+          description: "{{ $labels.instance }} has closed connections that did not read their deliveries."
+          runbook_url: docs/runbooks.md#bellwetherclientsevicted
       - alert: BellwetherFileDescriptorsRunOut
         expr: 'process_open_fds{job="bellwether"} / process_max_fds{job="bellwether"} > 0.9'
         for: 5m

@@ -20,6 +20,7 @@ use crate::commands::publish::PublishArgs;
 use crate::commands::queue::QueueArgs;
 use crate::commands::recover::RecoverArgs;
 use crate::commands::request::RequestArgs;
+use crate::commands::setup::SetupArgs;
 use crate::commands::stats::connections::ConnectionArgs;
 use crate::commands::stats::consumers::ConsumerArgs;
 use crate::commands::stream::StreamArgs;
@@ -50,6 +51,8 @@ pub enum Command {
     Dev(DevArgs),
     /// Run a broker
     Serve(Box<ServeArgs>),
+    /// Write the certificates and configuration files of a secure cluster and its ZooKeeper
+    Setup(SetupArgs),
     /// Publish messages
     Publish(PublishArgs),
     /// Consume messages from a queue and write them to standard output

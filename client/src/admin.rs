@@ -5,7 +5,7 @@ use std::time::Duration;
 use bellwether_protocol::client::stats::{BlockedTransfer, BrokerConditions};
 use bellwether_protocol::client::{
     Attention, ClusterStatus, Drain, ElectionReport, MoveProgress, Number, PlannedMove,
-    QueueCondition, QueueSummary, Recover, ReplicaStatus, Request, Response, Stuck,
+    QueueCondition, QueueSummary, Recover, ReplicaStatus, Request, Response, Stuck, Troubled,
 };
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{BrokerId, ClusterId, Epoch, Offset};
@@ -235,6 +235,23 @@ impl Client {
         match self.cluster.call_broker(broker, Request::BlockedTransfers { limit }, timeout).await?
         {
             Response::BlockedTransfers(list) => Ok(list),
+            other => Err(unexpected(&other).into()),
+        }
+    }
+
+    /// Names up to `limit` queues whose replicas overrun their share of one broker's memory for
+    /// indexes. Those that the broker leads refuse publishes.
+    ///
+    /// # Errors
+    /// As for [`Self::health_report`]. An older broker refuses the request.
+    pub async fn index_overruns(
+        &self,
+        broker: &BrokerAddress,
+        limit: u32,
+        timeout: Duration,
+    ) -> Result<Troubled, QueryError> {
+        match self.cluster.call_broker(broker, Request::IndexOverruns { limit }, timeout).await? {
+            Response::IndexOverruns(queues) => Ok(queues),
             other => Err(unexpected(&other).into()),
         }
     }

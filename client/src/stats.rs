@@ -19,7 +19,7 @@
 pub use bellwether_protocol::client::stats::{
     BlockedTransfer, BrokerCondition, BrokerConditions, BrokerFacts, BrokerStats, ChannelStats,
     Churn, ClientProtocol, ClientQuery, ClientSort, ConnectionStats, ConsumerStats, ExchangeStats,
-    HISTORY_POINTS_MAX, HISTORY_STEP_MS, HistoryPoint, Meter, NameFilter, Overview, Page,
+    HISTORY_POINTS_MAX, HISTORY_STEP_MS, HistoryPoint, Meter, NameFilter, OpenPort, Overview, Page,
     QueueActivity, QueueDetail, QueueQuery, QueueSort, QueueState, QueueStats, Rate, Rates,
     ReplicaLag, Totals, Traffic, VirtualHostStats,
 };

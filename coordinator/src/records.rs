@@ -84,6 +84,9 @@ pub struct BrokerRecord {
     /// Whether clocks disagree so that no majority of the brokers shares a time. Older versions
     /// omit this.
     pub clock_disputed: bool,
+    /// The setting and address of each port that other machines can use without a login. Older
+    /// versions omit this.
+    pub open_ports: Vec<(String, String)>,
     /// The [`FEATURE_LEVEL`] of its version. Older versions omit this: they support only direct and
     /// fanout exchanges, bindings by routing key, and delivery to all consumers.
     pub feature_level: u32,

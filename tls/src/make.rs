@@ -109,6 +109,19 @@ impl Authority {
         self.sign(params)
     }
 
+    /// Issues a certificate for a ZooKeeper server at `host`, which also presents it when it dials
+    /// the other servers of its ensemble.
+    ///
+    /// # Errors
+    /// [`MakeError`].
+    pub fn ensemble_member(&self, host: &str, validity: Duration) -> Result<Pair, MakeError> {
+        let mut params = params(host, validity)?;
+        params.subject_alt_names = subject_alt_names(&[host.to_owned()])?;
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(params)
+    }
+
     /// Issues a client certificate with the common name `name`.
     ///
     /// # Errors

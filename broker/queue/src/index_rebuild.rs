@@ -19,13 +19,6 @@ impl Queue {
         self.state.index.missing_from().is_none()
     }
 
-    /// An estimate of the index's memory.
-    #[must_use]
-    pub fn index_bytes(&self) -> u64 {
-        self.state.index.bytes(self.state.scheduled.len())
-            + self.state.dead_letters.backlogs().memory_bytes()
-    }
-
     /// The next messages to pass to [`Queue::rebuild_index`]. Empty once the index is complete.
     #[must_use]
     pub fn unindexed(&mut self) -> Vec<OffsetRange> {

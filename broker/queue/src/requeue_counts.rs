@@ -11,6 +11,11 @@ use crate::ranges::merged;
 pub struct RequeueCounts(RangeMap<u32>);
 
 impl RequeueCounts {
+    /// The number of ranges with equal counts.
+    pub(crate) fn range_count(&self) -> usize {
+        self.0.len()
+    }
+
     /// The count at `offset`, and the end of the run of offsets that share it.
     #[must_use]
     pub fn at(&self, offset: Offset) -> (u32, Offset) {

@@ -38,6 +38,11 @@ struct Run {
 }
 
 impl Sizes {
+    /// The number of runs of equal size.
+    pub fn run_count(&self) -> usize {
+        self.runs
+    }
+
     pub fn is_empty(&self) -> bool {
         self.chunks.is_empty()
     }

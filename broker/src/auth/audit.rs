@@ -133,6 +133,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::ReplicaStatus { .. }
         | Request::Elections { .. }
         | Request::BlockedTransfers { .. }
+        | Request::IndexOverruns { .. }
         | Request::Attention { .. }
         | Request::ListUsers
         | Request::Browse(_)

@@ -226,6 +226,7 @@ pub fn record(incarnation: BrokerLife) -> BrokerRecord {
         slow: None,
         clock_skew_ms: None,
         clock_disputed: false,
+        open_ports: Vec::new(),
         feature_level: FEATURE_LEVEL,
         unknown: UnknownFields::new(),
     }

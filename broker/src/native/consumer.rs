@@ -16,6 +16,7 @@ use bellwether_protocol::stream::ReaderAttached;
 use super::Service;
 use super::outbox::{Delivery, Outbox};
 use crate::shard::input::{ConsumerKey, ConsumerSink, Lease, ReadPermit};
+use crate::telemetry::memory::{PermitWaiter, PlaceInLine};
 
 /// An emptied list of unwritten runs keeps room for this many.
 const UNWRITTEN_KEPT_MAX: usize = 64;
@@ -39,6 +40,7 @@ pub(super) struct ClientConsumer {
     closed: AtomicBool,
     /// The highest [`bellwether_protocol::client::Settle::number`] received so far.
     last_settle_number: AtomicU64,
+    place: PlaceInLine,
     outbox: Arc<Outbox>,
     service: Arc<Service>,
 }
@@ -66,6 +68,7 @@ impl ClientConsumer {
             unwritten: Mutex::default(),
             closed: AtomicBool::new(false),
             last_settle_number: AtomicU64::new(0),
+            place: PlaceInLine::default(),
             outbox,
             service,
         })
@@ -144,6 +147,11 @@ impl ClientConsumer {
         }
     }
 
+    /// Asks for the broker's permit to read `bytes`. Without it, the consumer is resumed later.
+    pub fn take_permit(&self, bytes: u64) -> bool {
+        self.service.metrics.memory.permit_delivery((self, &self.weak_self), bytes)
+    }
+
     fn take_attach_request(&self) -> Option<RequestId> {
         self.attach_request.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
@@ -152,6 +160,18 @@ impl ClientConsumer {
 fn closed_failure(id: RequestId) -> BrokerFrame {
     let text = "the consumer was closed; its unsettled messages are requeued";
     BrokerFrame::Failure { id, error: ErrorBody::not_done(ErrorCode::Stale, text) }
+}
+
+impl PermitWaiter for ClientConsumer {
+    fn place(&self) -> &PlaceInLine {
+        &self.place
+    }
+
+    fn resume(&self) {
+        if let Some(consumer) = self.weak_self.upgrade() {
+            self.outbox.resume(consumer);
+        }
+    }
 }
 
 impl ConsumerSink for ClientConsumer {
@@ -186,6 +206,10 @@ impl ConsumerSink for ClientConsumer {
 
     fn has_capacity(&self) -> bool {
         self.weak_self.upgrade().is_some_and(|outlet| self.outbox.has_capacity_for(outlet))
+    }
+
+    fn permit_cached(&self, bytes: u64) -> bool {
+        self.take_permit(bytes)
     }
 
     fn reserve_read(&self, bytes: u64) -> Option<ReadPermit> {

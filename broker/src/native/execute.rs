@@ -179,6 +179,7 @@ pub(super) async fn execute(
         | Request::BrokerConditions { .. }
         | Request::Recover(_)
         | Request::BlockedTransfers { .. }
+        | Request::IndexOverruns { .. }
         | Request::Attention { .. } => operator_requests::execute(service, host, request).await,
         Request::AttachProducer { .. }
         | Request::DetachProducer { .. }

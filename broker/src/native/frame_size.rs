@@ -35,7 +35,13 @@ fn conditions_size(conditions: &BrokerConditions) -> usize {
     let racks = conditions.critical_racks.iter();
     let queues = racks.clone().flat_map(|(_, queues)| &queues.first);
     let queues = queues.map(|(host, queue)| entry_size([host.as_str(), queue.as_str()]));
-    brokers.chain(queues).chain(racks.map(|(rack, _)| entry_size([rack.as_str()]))).sum()
+    let ports = conditions.open_ports.iter();
+    let ports = ports.map(|port| entry_size([port.setting.as_str(), port.address.as_str()]));
+    brokers
+        .chain(queues)
+        .chain(ports)
+        .chain(racks.map(|(rack, _)| entry_size([rack.as_str()])))
+        .sum()
 }
 
 fn accounts_size(response: &AccountResponse) -> usize {
@@ -201,6 +207,11 @@ fn response_size(response: &Response) -> usize {
             });
             queues.sum::<usize>() + stopped.sum::<usize>()
         }
+        Response::IndexOverruns(queues) => queues
+            .first
+            .iter()
+            .map(|(host, queue)| entry_size([host.as_str(), queue.as_str()]))
+            .sum(),
         Response::BlockedTransfers(list) => {
             let texts = list.iter().map(|one| {
                 [

@@ -236,9 +236,10 @@ fn source(request: &Request) -> Option<Source> {
         // A close is audited, which lookups are not.
         Request::Stats(StatsRequest::CloseConnection { .. }) => None,
         Request::Stats(_) => Some(Source::Statistics),
-        Request::Browse(_) | Request::BlockedTransfers { .. } | Request::Attention { .. } => {
-            Some(Source::Shards)
-        }
+        Request::Browse(_)
+        | Request::BlockedTransfers { .. }
+        | Request::IndexOverruns { .. }
+        | Request::Attention { .. } => Some(Source::Shards),
         // An import is no read, but its pages need the same limits.
         Request::Backup(request) => matches!(
             request.step,

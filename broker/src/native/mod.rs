@@ -25,6 +25,7 @@ mod execute;
 mod frame_size;
 mod handshake;
 mod inbox;
+mod index_overruns;
 mod listing;
 mod lookups;
 mod operator_requests;

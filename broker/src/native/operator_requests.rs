@@ -54,6 +54,9 @@ pub(super) async fn execute(
             let queue = declarations.recover(host, recover).await?;
             Ok(Response::Recovered(Box::new(queue)))
         }
+        Request::IndexOverruns { limit } => {
+            super::index_overruns::list(service, limit).await.map(Response::IndexOverruns)
+        }
         Request::BlockedTransfers { limit } => {
             super::blocked_transfers::list(service, limit).await.map(Response::BlockedTransfers)
         }

@@ -93,7 +93,17 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
 
     /// Runs until the connection closes or the client stops reading.
     pub async fn run(mut self) {
-        let ended = self.write_all().await;
+        let outbox = Arc::clone(&self.outbox);
+        // A relay connection carries many clients, and its other end closes the stalled ones.
+        if !self.service.serves_relay {
+            self.service.metrics.memory.clients.track(&outbox);
+        }
+        let ended = tokio::select! {
+            biased;
+            ended = self.write_all() => ended,
+            // A shutdown could wait for the client, and keep the memory meanwhile.
+            () = outbox.evicted() => return self.inbox.add(|events| events.writer_stopped = true),
+        };
         if let Err(error) = ended {
             tracing::debug!(%error, "could not write to a client connection");
         }
@@ -159,6 +169,8 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
     /// Called when nothing is queued. Keeps a grown buffer for reuse, unless the client is idle or
     /// memory is short.
     fn shrink_buffer(&mut self, idle: bool) {
+        // Charge it first, so that idle buffers never hold more than the pool's limit.
+        self.held.set(self.encoded_peak as u64);
         let short = self.service.metrics.memory.is_full(Pool::Outboxes);
         if self.encoded_peak > IDLE_BUFFER_BYTES_MAX && (idle || short) {
             (self.encoded, self.encoded_peak) = (BytesMut::new(), 0);
@@ -258,6 +270,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             match step? {
                 Step::Wrote { bytes, flushed } => {
                     self.advance(bytes);
+                    self.outbox.record_written(bytes);
                     if flushed {
                         self.unflushed.clear();
                     }

@@ -113,7 +113,7 @@ impl Relay {
     ) -> Relay {
         let inner = Inner {
             leaders: Leaders::start(cluster, shutdown.clone()),
-            links: Links::new(dialer, shutdown.clone()),
+            links: Links::new(dialer, Arc::clone(&metrics), shutdown.clone()),
             subscriptions: takeover::Subscriptions::default(),
             metrics,
             shutdown,

@@ -91,6 +91,11 @@ impl<'a> BatchSlicer<'a> {
     }
 }
 
+/// The average size of the first batch's messages. A delivery can be cut down to about that.
+pub(crate) fn message_bytes(batches: &[Batch]) -> u64 {
+    batches.first().map_or(0, |it| it.bytes().len() as u64 / (it.end().0 - it.base().0).max(1))
+}
+
 /// The timestamp of an enqueue. Clients and backups add a scheduled message's delay to it to get
 /// the due time, so that one moves with every correction of the clock.
 pub(crate) fn unix_ms(clock: &ClockOffsets, enqueue: &Enqueue) -> u64 {

@@ -334,8 +334,13 @@ pub trait ConsumerSink: Send + Sync {
     fn has_capacity(&self) -> bool {
         true
     }
-    /// Counts a disk read of `bytes` against the connection until the result is dropped. `None`
-    /// pauses delivery until [`ShardInput::Drained`].
+    /// Whether the broker has memory for a delivery of cached messages of `bytes` each. If not,
+    /// delivery pauses until [`ShardInput::Drained`].
+    fn permit_cached(&self, _bytes: u64) -> bool {
+        true
+    }
+    /// Counts a disk read of `bytes` against the connection and the broker until the result is
+    /// dropped. `None` pauses delivery until [`ShardInput::Drained`].
     fn reserve_read(&self, _bytes: u64) -> Option<ReadPermit> {
         Some(Box::new(()))
     }

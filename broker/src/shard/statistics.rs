@@ -5,7 +5,7 @@ use std::time::Instant;
 use bellwether_journal::ReadResult;
 use bellwether_protocol::client::stats::{QueueActivity, ReplicaLag, Traffic};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
-use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::names::{QueueName, VirtualHost};
 use tokio::sync::oneshot;
 
 use super::context::ShardContext;
@@ -33,6 +33,8 @@ pub enum StatisticsQuery {
     Consumers(oneshot::Sender<Vec<ConsumerSample>>),
     /// Lists up to the given number of blocked transfer targets.
     BlockedTargets(usize, oneshot::Sender<Vec<BlockedTarget>>),
+    /// Lists the replicas, followers included, that overrun their share of the index memory.
+    IndexOverruns(oneshot::Sender<Vec<(VirtualHost, QueueName)>>),
 }
 
 /// One queue at its leader.
@@ -80,6 +82,12 @@ impl Shard {
                 let each =
                     all.filter_map(|it| Some(it.service()?.blocked_targets(it.log(), ctx.now)));
                 send_reply(reply, each.flatten().take(limit).collect());
+            }
+            StatisticsQuery::IndexOverruns(reply) => {
+                let logs = all.map(|queue| queue.log()).filter(|log| log.overruns_index_memory());
+                let names =
+                    logs.map(|log| (log.definition().virtual_host.clone(), log.name().clone()));
+                send_reply(reply, names.collect());
             }
             StatisticsQuery::Consumers(reply) => {
                 send_reply(reply, all.flat_map(|queue| consumer_samples(queue)).collect());

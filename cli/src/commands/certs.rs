@@ -17,10 +17,10 @@ use crate::outcome::Failure;
 use crate::text_file;
 
 /// Validity of the CA. It is long because replacing a CA means updating every broker and client.
-const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+pub(super) const CA_VALIDITY: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// The file that holds the cluster id embedded in broker certificates.
-const CLUSTER_ID: &str = "cluster-id";
+pub(super) const CLUSTER_ID: &str = "cluster-id";
 
 /// Generate TLS certificates
 #[derive(Args, Debug)]
@@ -109,7 +109,7 @@ fn check_file_name(name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn refused(error: MakeError) -> Failure {
+pub(super) fn refused(error: MakeError) -> Failure {
     match error {
         MakeError::Name(..) | MakeError::Revocation(_) => Failure::usage(error),
         MakeError::Authority(_) | MakeError::Failed(_) => Failure::not_done(error),
@@ -240,7 +240,7 @@ fn write_new(path: &Path, text: &str) -> Result<(), Failure> {
 }
 
 /// Replaces a file atomically: a concurrent reader sees either the old or the new contents.
-fn replace(path: &Path, text: &str) -> Result<(), Failure> {
+pub(super) fn replace(path: &Path, text: &str) -> Result<(), Failure> {
     let beside = path.with_extension("new");
     let opened = std::fs::OpenOptions::new()
         .write(true)
@@ -255,7 +255,7 @@ fn replace(path: &Path, text: &str) -> Result<(), Failure> {
     written.and_then(|()| std::fs::rename(&beside, path)).map_err(|error| failed(path, &error))
 }
 
-fn failed(path: &Path, error: &std::io::Error) -> Failure {
+pub(super) fn failed(path: &Path, error: &std::io::Error) -> Failure {
     Failure::not_done(format!("{}: {error}", path.display()))
 }
 

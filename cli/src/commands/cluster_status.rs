@@ -2,7 +2,8 @@
 
 use bellwether_client::{BrokerId, Client, ClusterStatus, Drain, MoveProgress};
 use bellwether_management::operations::blocked_transfers::BlockedTransfers;
-use bellwether_management::operations::replica_moves;
+use bellwether_management::operations::index_overruns::IndexOverruns;
+use bellwether_management::operations::{open_ports, replica_moves};
 use serde_json::json;
 
 use super::table::{counted, grouped, print_json, print_line, print_table, table};
@@ -14,15 +15,17 @@ pub async fn run(client: &Client, json: bool, check: bool) -> Result<(), Failure
     let status = client.cluster_status().await?;
     // JSON output can list more queue names than is readable in a terminal.
     let named = if json { health::NAMED_JSON_MAX } else { health::NAMED_MAX };
-    let (answers, conditions, transfers) = tokio::join!(
+    let (answers, conditions, transfers, overruns) = tokio::join!(
         health::query_brokers(client, &status, named),
         health::Conditions::query(client, None, named),
         BlockedTransfers::query(client, &status),
+        IndexOverruns::query(client, &status, named),
     );
     let stuck = blocked_moves::lines(&blocked_moves::query(client, None).await?, &status, None);
     let view = health::HealthView::new(&status, &answers, stuck)
         .with_conditions(conditions?)
-        .with_transfers(transfers);
+        .with_transfers(transfers)
+        .with_overruns(overruns);
     let moves = replica_moves::query(client, &status).await;
     if json {
         print_json(&as_json(&status, &view, moves))?
@@ -71,12 +74,16 @@ fn as_json(
     });
     let racks = view.conditions.registered.critical_racks.iter();
     let racks = racks.map(|(rack, queues)| json!({ "rack": rack, "queues": queues.count }));
+    let ports = view.conditions.registered.open_ports.iter().map(
+        |port| json!({ "broker": port.broker.0, "setting": port.setting, "address": port.address }),
+    );
     json!({
         "cluster": status.cluster.to_string(),
         "attention": health::lines(view),
         "brokers": brokers.collect::<Vec<_>>(),
         "absent": absent.collect::<Vec<_>>(),
         "critical_racks": racks.collect::<Vec<_>>(),
+        "open_ports": ports.collect::<Vec<_>>(),
         "blocked_transfers": view.transfers.as_json(),
         "controller": status.controller.map(|broker| broker.0),
         "coordinator_connected": status.coordinator_connected,
@@ -138,6 +145,10 @@ fn print(
     }
     if !troubles.is_empty() {
         print_line("")?;
+    }
+    let ports = open_ports::lines(&view.conditions.registered.open_ports);
+    if !ports.is_empty() {
+        print_line(&format!("Security warnings:\n  - {}\n", ports.join("\n  - ")))?;
     }
     let connected = if status.coordinator_connected { "connected" } else { "NOT CONNECTED" };
     let controller = status

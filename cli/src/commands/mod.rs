@@ -41,6 +41,7 @@ mod rebuild;
 pub mod recover;
 pub mod request;
 mod scheduled;
+pub mod setup;
 pub mod stats;
 pub mod stream;
 pub mod table;

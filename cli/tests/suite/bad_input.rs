@@ -229,3 +229,21 @@ fn the_help_lists_the_exit_codes() {
     let help = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success() && help.contains("Exit codes:") && help.contains("3  unknown"));
 }
+
+#[test]
+fn each_port_that_other_machines_can_use_without_a_login_gets_a_warning() {
+    let warned = |flags: &str| -> Vec<String> {
+        let line = format!("serve --print-config --id 1 --insecure --admin-insecure {flags}");
+        let output = bellwether(&line.split(' ').collect::<Vec<_>>(), &[]);
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.success(), "{error}");
+        let warnings = error.split("other machines can use ").skip(1);
+        warnings.map(|rest| rest.split(' ').next().unwrap().to_owned()).collect()
+    };
+    let remote = "--listen 192.0.2.1:1 --amqp-listen 192.0.2.1:2 --zookeeper 192.0.2.1:3/a";
+    let all = warned(&format!("{remote} --peer-listen 192.0.2.1:4 --admin-listen 0.0.0.0:5"));
+    assert_eq!(all, ["listen", "peer-listen", "admin-listen", "zookeeper"]);
+    assert_eq!(warned(&format!("{remote} --login required --zookeeper-auth open")), ["zookeeper"]);
+    assert_eq!(warned(&format!("{remote} --login required --zookeeper-auth u:p")), [""; 0]);
+    assert_eq!(warned("--zookeeper localhost:3/a --admin-listen 127.0.0.1:5"), [""; 0]);
+}

@@ -105,11 +105,24 @@ impl Owner {
 /// ZooKeeper's ACL scheme for certificate logins.
 const X509: &str = "x509";
 
+/// The ACL of a session's znodes. It names a password login explicitly, because ZooKeeper's `auth`
+/// scheme stands for all identities of the session, and would admit its TLS certificate alone.
+pub(super) fn acl_for(login: Option<&Login>) -> [zk::Acl; 1] {
+    let id = match login {
+        None => zk::AuthId::anyone(),
+        Some(Login::Digest(digest)) => zk::AuthId::new("digest", &identity(digest)),
+        Some(Login::Sasl(digest)) => zk::AuthId::new("sasl", &digest.user),
+        Some(Login::Certificate) => zk::AuthId::authed(),
+    };
+    [zk::Acl::new(zk::Permission::ALL, id)]
+}
+
 /// Restricts the tree below the chroot to `owner`, over one session.
 pub(super) struct AclEnforcer<'a> {
     pub(super) client: &'a zk::Client,
     pub(super) chroot: &'a str,
     pub(super) owner: &'a Owner,
+    pub(super) acl: &'a [zk::Acl],
     /// The timeout of one response. The whole walk has none.
     pub(super) timeout: Duration,
 }
@@ -284,8 +297,7 @@ impl AclEnforcer<'_> {
     }
 
     async fn set(&self, open: &[(Path, Access)]) -> Result<(), DialError> {
-        let list = zk::Acls::creator_all();
-        let set = open.iter().map(|(path, _)| self.client.set_acl(&path.0, &list, None));
+        let set = open.iter().map(|(path, _)| self.client.set_acl(&path.0, self.acl, None));
         for ((path, access), set) in open.iter().zip(self.with_timeout(join_all(set)).await?) {
             match (set, access) {
                 (Ok(_) | Err(zk::Error::NoNode), _) => {}

@@ -57,7 +57,7 @@ pub(super) async fn ensure(
     client: &zk::Client,
     config: &ZooKeeperConfig,
     chroot: &str,
-    acls: zk::Acls<'static>,
+    acls: zk::Acls<'_>,
 ) -> Result<(), DialError> {
     let failed = |path: &str, error: zk::Error| match error {
         zk::Error::NoAuth => DialError::Invalid(format!("not allowed to create the chroot {path}")),

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use rand::seq::SliceRandom;
 use zookeeper_client as zk;
 
-use super::acl::{AclEnforcer, Owner};
+use super::acl::{AclEnforcer, Owner, acl_for};
 use super::config::host_of;
 use super::link::{Worker, ZooKeeperLink};
 use super::tunnel::NO_CERTIFICATE_HINT;
@@ -169,10 +169,6 @@ impl ZooKeeperDialer {
         Ok(client)
     }
 
-    fn acls(&self) -> zk::Acls<'static> {
-        if self.config.login().is_some() { zk::Acls::creator_all() } else { zk::Acls::anyone_all() }
-    }
-
     /// Enters the chroot, after preparing it if this is the session's `first` connection.
     async fn enter_chroot(&self, client: zk::Client, first: bool) -> Result<zk::Client, DialError> {
         let timeout = self.connect_timeout();
@@ -190,13 +186,14 @@ impl ZooKeeperDialer {
             Some(login) => Some(Owner::of(login, &client, timeout).await?),
             None => None,
         };
+        let acl = acl_for(self.config.login());
         if first {
-            let ensuring = chroot::ensure(&client, &self.config, &chroot, self.acls());
+            let ensuring = chroot::ensure(&client, &self.config, &chroot, zk::Acls::new(&acl));
             tokio::time::timeout(timeout, ensuring).await.map_err(silent)??;
         }
         let client = client.chroot(chroot.clone()).map_err(|_| chroot::rejected(&chroot))?;
         if let Some(owner) = &owner {
-            AclEnforcer { client: &client, chroot: &chroot, owner, timeout }
+            AclEnforcer { client: &client, chroot: &chroot, owner, acl: &acl, timeout }
                 .restrict_tree()
                 .await?;
         }
@@ -256,7 +253,8 @@ impl Dialer for ZooKeeperDialer {
                         timeout_requested: self.config.session_timeout(),
                         chroot_bytes: client.path().trim_end_matches('/').len(),
                     };
-                    let (link, changes) = ZooKeeperLink::new(worker, client, self.acls());
+                    let (link, changes) =
+                        ZooKeeperLink::new(worker, client, acl_for(self.config.login()));
                     return Ok(Attached { link: Arc::new(link), info, changes });
                 }
                 Err(error @ (DialError::Unreachable(_) | DialError::Invalid(_))) => {

@@ -75,24 +75,30 @@ impl Drop for Worker {
     }
 }
 
-#[derive(Debug)]
 pub(crate) struct ZooKeeperLink {
     worker: Worker,
     /// `None` once the session is closing. The library closes it when the last clone is dropped.
     client: Mutex<Option<zk::Client>>,
     states: zk::StateWatcher,
-    acls: zk::Acls<'static>,
+    acls: [zk::Acl; 1],
     /// The watched prefixes, each with a channel to flush its watcher.
     watched: Mutex<HashMap<Path, mpsc::Sender<oneshot::Sender<()>>>>,
     changes: mpsc::Sender<Path>,
     cut: CancellationToken,
 }
 
+/// Leaves out the ACL, which holds the hash of a password.
+impl std::fmt::Debug for ZooKeeperLink {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ZooKeeperLink").field("client", &self.client).finish_non_exhaustive()
+    }
+}
+
 impl ZooKeeperLink {
     pub(crate) fn new(
         worker: Worker,
         client: zk::Client,
-        acls: zk::Acls<'static>,
+        acls: [zk::Acl; 1],
     ) -> (Self, mpsc::Receiver<Path>) {
         let (changes, changed) = mpsc::channel(CHANGES_MAX);
         let states = client.state_watcher();
@@ -137,7 +143,7 @@ impl ZooKeeperLink {
         let committed = async {
             let mut multi = client.new_multi_writer();
             for (index, write) in writes.iter().enumerate() {
-                add(&mut multi, write, self.acls).map_err(|error| {
+                add(&mut multi, write, zk::Acls::new(&self.acls)).map_err(|error| {
                     write_error(zk::MultiWriteError::OperationFailed { index, source: error })
                 })?;
             }
@@ -150,7 +156,7 @@ impl ZooKeeperLink {
 fn add(
     multi: &mut zk::MultiWriter<'_>,
     write: &Write,
-    acls: zk::Acls<'static>,
+    acls: zk::Acls<'_>,
 ) -> Result<(), zk::Error> {
     match write {
         Write::Create { path, bytes, ephemeral } => {

@@ -12,6 +12,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::blocked_transfers::BlockedTransfers;
 use super::conditions::{Conditions, Degradation};
+use super::index_overruns::IndexOverruns;
 use super::text::{brokers, grouped};
 
 /// Per-broker timeout, so that one frozen broker cannot block the whole report.
@@ -125,6 +126,7 @@ pub struct HealthView<'a> {
     stuck: Vec<String>,
     pub conditions: Conditions,
     pub transfers: BlockedTransfers,
+    overruns: IndexOverruns,
 }
 
 impl<'a> HealthView<'a> {
@@ -150,6 +152,7 @@ impl<'a> HealthView<'a> {
             stuck,
             conditions: Conditions::default(),
             transfers: BlockedTransfers::default(),
+            overruns: IndexOverruns::default(),
         }
     }
 
@@ -162,6 +165,11 @@ impl<'a> HealthView<'a> {
     #[must_use]
     pub fn with_transfers(self, transfers: BlockedTransfers) -> HealthView<'a> {
         HealthView { transfers, ..self }
+    }
+
+    #[must_use]
+    pub fn with_overruns(self, overruns: IndexOverruns) -> HealthView<'a> {
+        HealthView { overruns, ..self }
     }
 
     /// The issues, most severe first. Empty when the cluster is healthy.
@@ -208,8 +216,9 @@ impl<'a> HealthView<'a> {
         all.extend(degraded(Critical, |one| matches!(one, DiskFull { .. })));
         all.extend(on_brokers(Warning, |one| one.disk_low && !one.disk_full, LOW_DISK));
         all.extend(on_brokers(Critical, |one| one.memory_above_limit, MEMORY));
-        all.extend(heard.iter().filter_map(|one| certificate_issue(one)).map(warning));
         let has_answered = |broker| heard.iter().any(|one| one.broker == broker);
+        all.extend(self.overruns.issues(has_answered));
+        all.extend(heard.iter().filter_map(|one| certificate_issue(one)).map(warning));
         all.extend(self.transfers.lines(has_answered).into_iter().map(warning));
         all.extend(self.critical_racks());
         all

@@ -312,6 +312,11 @@ pub enum Request {
     FinalizeUpgrade,
     /// Asks the controller how far its replica moves have come.
     MoveProgress,
+    /// Lists this broker's replicas that overrun their share of its memory for indexes.
+    IndexOverruns {
+        /// Maximum number of names.
+        limit: u32,
+    },
     /// Lists the blocked transfer targets of the queues that this broker leads.
     BlockedTransfers {
         /// Maximum number of entries.

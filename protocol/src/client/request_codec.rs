@@ -68,6 +68,7 @@ mod request_kind {
     pub(super) const STUCK: u8 = 56;
     pub(super) const BROKER_CONDITIONS: u8 = 57;
     pub(super) const BLOCKED_TRANSFERS: u8 = 58;
+    pub(super) const INDEX_OVERRUNS: u8 = 55;
     pub(super) const CLEAR_TAINT: u8 = 44;
     pub(super) const RETIRE: u8 = 45;
     pub(super) const FINALIZE_UPGRADE: u8 = 108;
@@ -211,6 +212,7 @@ impl Wire for Request {
             Request::DeletePolicy { policy } => put_variant(out, kind::DELETE_POLICY, &[policy]),
             Request::ListPolicies => put_variant(out, kind::LIST_POLICIES, &[]),
             Request::FinalizeUpgrade => put_variant(out, kind::FINALIZE_UPGRADE, &[]),
+            Request::IndexOverruns { limit } => put_variant(out, kind::INDEX_OVERRUNS, &[limit]),
             Request::BlockedTransfers { limit } => {
                 put_variant(out, kind::BLOCKED_TRANSFERS, &[limit])
             }
@@ -239,7 +241,7 @@ impl Wire for Request {
         let mut items = Items::begin(reader)?;
         let request = match items.next("request kind")? {
             kind @ 1..=8 => take_topology_request(&mut items, kind)?,
-            kind @ (18..=22 | 57 | 58) => take_diagnostic_request(&mut items, kind)?,
+            kind @ (18..=22 | 55 | 57 | 58) => take_diagnostic_request(&mut items, kind)?,
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
             kind @ 112..=121 => Request::Stats(take_stats_request(&mut items, kind)?),
@@ -515,6 +517,9 @@ fn take_diagnostic_request(items: &mut Items<'_>, kind: u8) -> Result<Request, F
             limit: items.next("Elections.limit")?,
         },
         kind::RECOVER => Request::Recover(items.fields()?),
+        kind::INDEX_OVERRUNS => {
+            Request::IndexOverruns { limit: items.next("IndexOverruns.limit")? }
+        }
         kind::BLOCKED_TRANSFERS => {
             Request::BlockedTransfers { limit: items.next("BlockedTransfers.limit")? }
         }

@@ -74,6 +74,8 @@ pub enum Response {
     Counted(Vec<Number>),
     /// The progress of replica moves.
     MoveProgress(super::MoveProgress),
+    /// The broker's replicas that overrun their share of its memory for indexes.
+    IndexOverruns(super::Troubled),
     /// The blocked transfer targets of the queues that the broker leads.
     BlockedTransfers(Vec<super::stats::BlockedTransfer>),
     /// The live brokers' racks and degradations.

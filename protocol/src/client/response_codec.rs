@@ -80,6 +80,7 @@ mod response_kind {
     pub(super) const STUCK: u8 = 56;
     pub(super) const BROKER_CONDITIONS: u8 = 57;
     pub(super) const BLOCKED_TRANSFERS: u8 = 58;
+    pub(super) const INDEX_OVERRUNS: u8 = 55;
     pub(super) const EXCLUSIVE: u8 = 80;
     pub(super) const POLICIES: u8 = 83;
     pub(super) const SETTINGS: u8 = 30;
@@ -126,6 +127,7 @@ impl Wire for Response {
             Response::UpgradeFinalized { previous, format } => {
                 put_variant(out, kind::UPGRADE_FINALIZED, &[previous, format]);
             }
+            Response::IndexOverruns(queues) => put_variant(out, kind::INDEX_OVERRUNS, &[queues]),
             Response::BlockedTransfers(list) => put_variant(out, kind::BLOCKED_TRANSFERS, &[list]),
             Response::BrokerConditions(conditions) => {
                 put_struct_variant(out, kind::BROKER_CONDITIONS, conditions);
@@ -199,6 +201,7 @@ impl Wire for Response {
                 previous: items.next("UpgradeFinalized.previous")?,
                 format: items.next("UpgradeFinalized.format")?,
             },
+            kind::INDEX_OVERRUNS => Response::IndexOverruns(items.next("IndexOverruns.queues")?),
             kind::BLOCKED_TRANSFERS => {
                 Response::BlockedTransfers(items.next("BlockedTransfers.transfers")?)
             }

@@ -14,11 +14,6 @@ use bellwether_protocol::ids::{Offset, OffsetRange};
 use due_times::DueTimes;
 use groups::GroupIndex;
 
-/// The memory per scheduled message, per message behind a head, and per group.
-const DUE_TIME_BYTES: u64 = 8;
-const MEMBER_BYTES: u64 = 22;
-const GROUP_BYTES: u64 = 100;
-
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Index {
     pub due_times: DueTimes,
@@ -39,13 +34,6 @@ impl Index {
 
     pub fn set_missing_from(&mut self, from: Option<Offset>) {
         self.missing_from = from;
-    }
-
-    /// An estimate of the memory, with this many `scheduled` messages.
-    pub fn bytes(&self, scheduled: u64) -> u64 {
-        let groups = &self.groups;
-        let grouped = groups.behind().len() * MEMBER_BYTES + groups.len() as u64 * GROUP_BYTES;
-        scheduled * DUE_TIME_BYTES + grouped
     }
 
     /// Indexes a record that was just applied, unless the rebuild must reach it first.

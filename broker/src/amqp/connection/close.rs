@@ -60,6 +60,9 @@ impl Connection {
             self.say_goodbye(CLOSE_TIMEOUT).await;
         }
         self.socket.is_broken |= !matches!(ending, Ending::Requested);
+        if self.socket.is_broken {
+            self.free_output();
+        }
         let (closing, client) = (self.cx.client.service.closing(), self.cx.client.clone());
         let give_up = async {
             closing.cancelled().await;

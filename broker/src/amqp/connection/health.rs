@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use bellwether_amqp::{Exception, ReplyCode, encode_heartbeat};
-use bytes::BytesMut;
 
 use super::Connection;
 use crate::publish::RETRY_TIMEOUT;
@@ -65,7 +64,7 @@ impl Connection {
         }
         self.unread_since = None;
         if since(self.socket.wrote_at) >= CHECK_INTERVAL / 2 {
-            self.cx.output = BytesMut::new();
+            self.free_output();
             self.cx.unwritten.shrink();
         }
         if since(self.socket.read_at) >= CHECK_INTERVAL / 2 {

@@ -7,8 +7,10 @@
 
 mod close;
 mod context;
+mod flood;
 mod health;
 mod listing;
+mod output_memory;
 mod publishing;
 mod socket;
 mod unwritten;
@@ -29,6 +31,7 @@ use tokio::sync::watch;
 use close::Ending;
 use context::Capabilities;
 pub(super) use context::{Context, Waker};
+use output_memory::OutputMemory;
 use socket::{Socket, Transfer};
 use user::SavedLogin;
 
@@ -85,7 +88,9 @@ pub(super) struct Connection {
     /// This connection's share of the broker's unconfirmed bytes.
     counted_bytes: u64,
     input_memory: MemoryCharge,
-    output_memory: MemoryCharge,
+    output_memory: OutputMemory,
+    /// Reading is paused until then, after a flood of methods.
+    flooded_until: Option<Instant>,
 }
 
 impl Connection {
@@ -123,6 +128,7 @@ impl Connection {
         };
         Connection {
             registration: stats.map(|stats| listing::register(stats, &cx)),
+            output_memory: OutputMemory::new(&cx),
             cx,
             socket: Socket::new(stream, opened.read_buffer, now),
             channels: FxHashMap::default(),
@@ -141,7 +147,7 @@ impl Connection {
             late_failure: None,
             counted_bytes: 0,
             input_memory: MemoryCharge::new(&service.metrics, Pool::Connections, 0),
-            output_memory: MemoryCharge::new(&service.metrics, Pool::Outboxes, 0),
+            flooded_until: None,
         }
     }
 
@@ -155,7 +161,8 @@ impl Connection {
                 stepped = applied.map_err(Ending::from).and_then(|()| self.handle_input());
                 continue;
             }
-            if let Err(ending) = stepped.and_then(|()| self.advance().map_err(Ending::Failed)) {
+            let advanced = stepped.and_then(|()| self.advance().map_err(Ending::Failed));
+            if let Err(ending) = advanced.and_then(|()| self.check_evicted()) {
                 break ending;
             }
             let reads = self.may_read();
@@ -173,7 +180,7 @@ impl Connection {
     /// Waits for the next event and handles it.
     async fn wait(&mut self, reads: bool) -> Result<(), Ending> {
         let timers = self.timed.values().copied().chain(self.cx.outbound.wake_at());
-        let wake_at = timers.fold(self.next_check, Instant::min);
+        let wake_at = timers.chain(self.flooded_until).fold(self.next_check, Instant::min);
         let (socket, cx) = (&mut self.socket, &mut self.cx);
         let publishes = cx.outbound.bytes() > 0;
         let transfer = tokio::select! {
@@ -195,6 +202,7 @@ impl Connection {
             () = tokio::time::sleep_until(wake_at.into()) => None,
         };
         self.cx.now = Instant::now();
+        self.flooded_until.take_if(|until| *until <= self.cx.now);
         if !reads {
             self.cx.paused_at = self.cx.now;
         }
@@ -209,6 +217,7 @@ impl Connection {
                     self.cx.delivery_bytes = self.cx.delivery_bytes.saturating_sub(bytes);
                     self.cx.unwritten.advance(self.socket.written);
                     self.cx.delivers &= !self.socket.is_broken;
+                    self.shrink_output();
                     break;
                 }
                 // The loop handles this input once it has applied the changes.
@@ -234,17 +243,19 @@ impl Connection {
         self.cx.backlog_bytes < BACKLOG_BYTES_MAX
             && (unread < UNREAD_BYTES_LOW_MEMORY || unread < UNREAD_BYTES_MAX && !is_memory_low())
             && self.full.is_empty()
+            && self.flooded_until.is_none()
             && !self.has_too_many_publishes()
     }
 
     /// Handles all complete frames of the input.
     fn handle_input(&mut self) -> Result<(), Ending> {
-        let mut last = 0;
+        let (mut last, mut answered) = (0, 0);
         while let Some(frame) = decode_frame(&mut self.socket.input, self.cx.frame_max)? {
             let number = match frame {
                 Frame::Heartbeat => continue,
                 Frame::Method { channel: 0, payload } => {
                     self.handle_control(payload)?;
+                    answered += 1;
                     continue;
                 }
                 Frame::Method { channel, .. }
@@ -255,8 +266,15 @@ impl Connection {
                 self.touch(number)?;
             }
             if let Some(channel) = self.channels.get_mut(&number) {
+                let (is_method, output) =
+                    (matches!(frame, Frame::Method { .. }), self.cx.output.len());
                 channel.receive(frame, &mut self.cx)?;
+                answered += u32::from(is_method && self.cx.output.len() > output);
             }
+        }
+        if let Some(until) = flood::pause_until(self.cx.now, answered) {
+            self.flooded_until = Some(until);
+            self.socket.shrink();
         }
         Ok(())
     }
@@ -305,7 +323,7 @@ impl Connection {
         self.handle_commands()?;
         self.check_health()?;
         self.input_memory.set((self.socket.input.capacity() + self.cx.backlog_bytes) as u64);
-        self.output_memory.set(self.cx.output.capacity() as u64);
+        self.account_output();
         Ok(())
     }
 

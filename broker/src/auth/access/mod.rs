@@ -203,6 +203,7 @@ impl Rights {
             | Request::Elections { queue: None, .. }
             | Request::CountObjects
             | Request::BlockedTransfers { .. }
+            | Request::IndexOverruns { .. }
             | Request::Attention { .. } => {
                 self.require_tag(&[UserTag::Administrator, UserTag::Monitoring], "view the cluster")
             }

@@ -120,6 +120,7 @@ fn needs(request: &Request) -> Needs {
         | Request::ReplicaStatus { count: true, .. }
         | Request::Elections { queue: None, .. }
         | Request::BlockedTransfers { .. }
+        | Request::IndexOverruns { .. }
         | Request::Attention { .. } => AnyTag,
         Request::DeclareExclusive
         | Request::DeclareEphemeral { queue: None, .. }
@@ -248,6 +249,7 @@ fn requests() -> Vec<Request> {
         Request::Elections { queue: None, limit: 1 },
         Request::Recover(recover),
         Request::BlockedTransfers { limit: 1 },
+        Request::IndexOverruns { limit: 1 },
         Request::Attention { limit: 1 },
         Request::AddUser { user: u(), credentials: credentials.clone(), tags: Vec::new() },
         Request::SetPassword { user: u(), credentials },
@@ -316,7 +318,7 @@ fn requests() -> Vec<Request> {
 fn each_request_is_denied_by_default_and_allowed_by_exactly_its_permissions() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 62, "add new request kinds to `requests()` and update this count");
+    assert_eq!(kinds.len(), 63, "add new request kinds to `requests()` and update this count");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

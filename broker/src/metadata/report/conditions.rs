@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::client::Troubled;
-use bellwether_protocol::client::stats::{BrokerCondition, BrokerConditions};
+use bellwether_protocol::client::stats::{BrokerCondition, BrokerConditions, OpenPort};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::{QueueName, VirtualHost};
@@ -39,6 +39,9 @@ impl Catalog {
             Some(id) => racks.group(tree.queue(id).map(|(one, state, _)| (&**one, state)), limit),
             None => racks.group(redundant_queues(&tree), limit),
         };
+        if only.is_none() {
+            conditions.open_ports = records.values().copied().flat_map(open_ports).collect();
+        }
         Ok(conditions)
     }
 
@@ -64,6 +67,11 @@ pub(super) fn condition_of(record: &BrokerRecord) -> BrokerCondition {
     condition.disk_full = record.disk_full;
     condition.disk_stalled = record.disk_stalls;
     condition
+}
+
+fn open_ports(record: &BrokerRecord) -> impl Iterator<Item = OpenPort> {
+    let ports = record.open_ports.iter().cloned();
+    ports.map(|(setting, address)| OpenPort::new(record.incarnation.broker, setting, address))
 }
 
 /// One record per broker, although two of its incarnations may briefly be registered together.

@@ -78,3 +78,17 @@ async fn a_degradation_is_known_from_the_registration_alone() {
     assert!(shown.disk_full && !shown.disk_stalled && !shown.clock_disputed);
     assert_eq!(world.catalog.describe_broker(BrokerId(2)).condition, *shown);
 }
+
+#[tokio::test]
+async fn open_ports_are_left_out_of_an_answer_that_needs_no_monitoring_tag() {
+    let world = TestBroker::new().await;
+    world.declare("orders").await;
+    let open_ports = vec![("listen".to_owned(), "h:1".to_owned())];
+    register_with(&*world.session, BrokerRecord { open_ports, ..record(incarnation_of(2)) }).await;
+    world.until("broker 2 is live", |catalog| catalog.addresses().len() == 2).await;
+    let ports = |only: Option<&str>| {
+        world.catalog.broker_conditions(&host(), only.map(queue).as_ref(), 0).unwrap().open_ports
+    };
+    assert!(matches!(&ports(None)[..], [port] if port.broker.0 == 2 && port.address == "h:1"));
+    assert_eq!(ports(Some("orders")), []);
+}

@@ -1,12 +1,13 @@
 //! Backpressure on deliveries. The limits hold for the whole connection, however many consumers it
 //! has: `outbox-bytes-max` of unwritten deliveries, and twice that in disk reads. One message per
-//! shard may cross each limit.
+//! shard may cross each limit. Each read also needs one of the broker's delivery permits.
 
 use std::sync::Arc;
 
 use super::{ClientConsumer, Delivery, Item, Outbox, OutboxState, Pool};
+use crate::telemetry::memory::ClientOutput;
 
-/// A disk read that counts against its connection until this is dropped.
+/// A disk read that counts against its connection and the broker until this is dropped.
 pub(in crate::native) struct PendingRead {
     outbox: Arc<Outbox>,
     bytes: usize,
@@ -38,8 +39,33 @@ impl Outbox {
             waiting.paused_reads.push(consumer);
             return None;
         }
-        waiting.reading_bytes += bytes;
+        drop(waiting);
+        if !consumer.take_permit(bytes as u64) {
+            return None;
+        }
+        self.waiting().reading_bytes += bytes;
+        self.metrics.memory.permits.reading.add(bytes as u64);
         Some(PendingRead { outbox: Arc::clone(self), bytes })
+    }
+
+    /// Resumes a consumer that waited for a permit, as soon as this outbox has capacity.
+    pub fn resume(&self, consumer: Arc<ClientConsumer>) {
+        let mut waiting = self.waiting();
+        if !waiting.abandoned {
+            waiting.paused_consumers.push(consumer);
+        }
+        drop(waiting);
+        self.arrived.notify_one();
+    }
+
+    /// Counts bytes that the socket has accepted.
+    pub fn record_written(&self, bytes: usize) {
+        self.written.add(bytes as u64);
+    }
+
+    /// Waits until the connection must close to free memory. Only the writer calls this.
+    pub async fn evicted(&self) {
+        self.evicted.notified().await;
     }
 
     /// Queues a delivery. Returns `false` if the shard must pause until the outbox drains.
@@ -50,7 +76,7 @@ impl Outbox {
         }
         let bytes = delivery.bytes();
         waiting.delivery_bytes += bytes;
-        self.delivery_pool().add(bytes as u64);
+        self.charge_deliveries(bytes);
         let has_room = waiting.delivery_bytes < self.delivery_bytes_max();
         if !has_room {
             waiting.paused_consumers.push(Arc::clone(&delivery.outlet));
@@ -67,7 +93,7 @@ impl Outbox {
         let mut waiting = self.waiting();
         let gone = bytes.min(waiting.delivery_bytes);
         waiting.delivery_bytes -= gone;
-        self.delivery_pool().subtract(gone as u64);
+        self.discharge_deliveries(gone);
         self.take_resumed(&mut waiting)
     }
 
@@ -84,7 +110,7 @@ impl Outbox {
         let mut waiting = self.waiting();
         if !waiting.abandoned {
             waiting.delivery_bytes += bytes;
-            self.delivery_pool().add(bytes as u64);
+            self.charge_deliveries(bytes);
         }
     }
 
@@ -100,6 +126,20 @@ impl Outbox {
         resumed
     }
 
+    fn charge_deliveries(&self, bytes: usize) {
+        self.metrics.memory.held(Pool::Outboxes).add(bytes as u64);
+        if self.is_relay {
+            self.metrics.memory.permits.relayed.add(bytes as u64);
+        }
+    }
+
+    pub(super) fn discharge_deliveries(&self, bytes: usize) {
+        self.metrics.memory.held(Pool::Outboxes).subtract(bytes as u64);
+        if self.is_relay {
+            self.metrics.memory.permits.relayed.subtract(bytes as u64);
+        }
+    }
+
     /// Delivery bytes at which shards pause. Zero while the shared pool is full, so every consumer
     /// still makes progress, one run at a time.
     fn delivery_bytes_max(&self) -> usize {
@@ -107,8 +147,23 @@ impl Outbox {
     }
 }
 
+impl ClientOutput for Outbox {
+    fn unread_bytes(&self) -> u64 {
+        self.waiting().delivery_bytes as u64
+    }
+
+    fn written_bytes(&self) -> u64 {
+        self.written.get()
+    }
+
+    fn evict(&self) {
+        self.evicted.notify_one();
+    }
+}
+
 impl Drop for PendingRead {
     fn drop(&mut self) {
+        self.outbox.metrics.memory.permits.reading.subtract(self.bytes as u64);
         let mut waiting = self.outbox.waiting();
         waiting.reading_bytes = waiting.reading_bytes.saturating_sub(self.bytes);
         if waiting.reading_bytes > self.outbox.delivery_bytes_max || waiting.paused_reads.is_empty()

@@ -22,7 +22,7 @@ use super::{
 use crate::shard::input::Lease;
 use crate::stats::RateMeter;
 use crate::telemetry::memory::Pool;
-use crate::telemetry::metrics::{Gauge, Metrics};
+use crate::telemetry::metrics::{Counter, Gauge, Metrics};
 
 /// A queued frame or delivery.
 pub(super) enum Item {
@@ -97,6 +97,10 @@ pub(super) struct Outbox {
     delivery_bytes_max: usize,
     /// Multiplies the limits on non-delivery frames.
     factor: usize,
+    is_relay: bool,
+    /// The bytes that the socket has accepted.
+    written: Counter,
+    evicted: Notify,
     metrics: Arc<Metrics>,
 }
 
@@ -125,25 +129,23 @@ impl Outbox {
             delivered: Mutex::default(),
             delivery_bytes_max,
             factor: 1,
+            is_relay: false,
+            written: Counter::default(),
+            evicted: Notify::new(),
             metrics,
         }
     }
 
     /// Raises the limits on unread frames for a relay connection.
     pub fn for_relay(self) -> Outbox {
-        Outbox { factor: RELAY_OUTBOX_FACTOR, ..self }
+        Outbox { factor: RELAY_OUTBOX_FACTOR, is_relay: true, ..self }
     }
 
     pub fn delivery_meter(&self) -> MutexGuard<'_, RateMeter> {
         self.delivered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The memory pool for deliveries in all outboxes.
-    fn delivery_pool(&self) -> &Gauge {
-        self.metrics.memory.held(Pool::Outboxes)
-    }
-
-    /// The memory pool for all other frames in all outboxes.
+    /// The memory pool for the non-delivery frames in all outboxes.
     fn response_pool(&self) -> &Gauge {
         self.metrics.memory.held(Pool::Answers)
     }
@@ -276,7 +278,7 @@ impl Outbox {
             &mut *self.waiting(),
             OutboxState { abandoned: true, ..OutboxState::default() },
         );
-        self.delivery_pool().subtract(dropped.delivery_bytes as u64);
+        self.discharge_deliveries(dropped.delivery_bytes);
         self.response_pool().subtract((dropped.frame_bytes + dropped.taken_bytes) as u64);
         self.metrics.memory.answers_read.notify_one();
         drop(dropped);

@@ -210,6 +210,21 @@ async fn full_outbox_pool_still_lets_each_consumer_receive_one_run_at_a_time() {
 }
 
 #[tokio::test]
+async fn reads_wait_for_the_brokers_permit_and_resume_when_memory_is_free() {
+    let mut world = World::with(timing(), Limits::default()).await;
+    let memory = &Arc::clone(&world.metrics).memory;
+    memory.set_limits(PoolLimits::split(100 * MIB, MIB, MIB));
+    memory.held(Pool::Outboxes).add(24 * MIB);
+    let consumer = world.attach_consumer().await;
+    let read = consumer.sink.reserve_read(MIB).expect("the ceiling is 25 MiB");
+    assert!(consumer.sink.reserve_read(MIB).is_none() && !consumer.sink.permit_cached(MIB));
+    drop(read);
+    memory.call_waiting_consumers();
+    world.expect_drained().await;
+    assert!(consumer.sink.permit_cached(MIB));
+}
+
+#[tokio::test]
 async fn broker_wide_producer_and_consumer_limits_are_enforced_and_named() {
     let bounds = Bounds { producers_max: 1, consumers_max: 1, ..Bounds::default() };
     let mut world = World::with(timing(), limits(bounds)).await;

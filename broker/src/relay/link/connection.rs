@@ -5,8 +5,8 @@ use std::io;
 use std::time::Duration;
 
 use bellwether_protocol::client::{
-    BrokerFrame, ClientFrame, Hello, RelayRequest, RelayRequeue, Request, Response, Settle,
-    VERSIONS,
+    BrokerFrame, ClientFrame, DeliveredRun, Hello, RelayRequest, RelayRequeue, Request, Response,
+    Settle, VERSIONS,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, RequestId};
@@ -22,6 +22,7 @@ use crate::listener::Duplex;
 use crate::relay::direct::LINK_NAME_PREFIX;
 use crate::relay::state::{Event, Output};
 use crate::relay::{RelayDialer, retry};
+use crate::telemetry::memory::{Memory, Pool};
 
 /// The time allowed for dialling and the handshake together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -103,12 +104,21 @@ impl Connection {
     }
 
     /// Serves `link` until the connection fails or is idle.
-    pub async fn serve(self, link: &Link) -> io::Result<()> {
+    pub async fn serve(self, link: &Link, memory: &Memory, is_remote: bool) -> io::Result<()> {
         let Connection { stream, mut reader, heartbeat } = self;
         let (mut input, output) = tokio::io::split(stream);
         let read = async {
             loop {
-                handle_frame(link, reader.next(&mut input).await?)?;
+                let mut frame = reader.next(&mut input).await?;
+                if let BrokerFrame::Deliver(deliver) = &mut frame {
+                    // A local leader has already taken this broker's permit.
+                    if is_remote {
+                        let bytes = deliver.runs.iter().map(|run| run.messages.len() as u64).sum();
+                        memory.admit_relayed(bytes).await;
+                    }
+                    detach_small_runs(&mut deliver.runs, memory);
+                }
+                handle_frame(link, frame)?;
             }
         };
         tokio::select! {
@@ -138,16 +148,19 @@ impl FrameReader {
     }
 }
 
+/// While memory is short, no run may keep more allocated than it is charged for.
+fn detach_small_runs(runs: &mut [DeliveredRun], memory: &Memory) {
+    let shared_min = if memory.is_full(Pool::Outboxes) { READ_BYTES } else { SHARED_RUN_BYTES_MIN };
+    for run in runs.iter_mut().filter(|run| run.messages.len() < shared_min) {
+        run.messages = run.messages.detached();
+    }
+}
+
 fn handle_frame(link: &Link, frame: BrokerFrame) -> io::Result<()> {
     match frame {
         BrokerFrame::Response { id, response } => handle_answer(link, id, Ok(response)),
         BrokerFrame::Failure { id, error } => handle_answer(link, id, Err(error)),
-        BrokerFrame::Deliver(mut deliver) => {
-            for run in &mut deliver.runs {
-                if run.messages.len() < SHARED_RUN_BYTES_MIN {
-                    run.messages = run.messages.detached();
-                }
-            }
+        BrokerFrame::Deliver(deliver) => {
             notify(link, deliver.consumer, Event::Delivered(deliver.epoch, deliver.runs));
         }
         BrokerFrame::Settled { consumer, up_to } => notify(link, consumer, Event::Settled(up_to)),

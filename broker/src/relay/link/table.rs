@@ -15,6 +15,7 @@ use super::connection::Connection;
 use super::{Closure, Link};
 use crate::relay::{RelayDialer, retry};
 use crate::telemetry::log_rate_limit::SharedLogRateLimiter;
+use crate::telemetry::metrics::Metrics;
 
 /// A link that could not connect stays in the table for this long and fails its callers at once.
 /// Otherwise each of thousands of subscriptions would dial a dead leader.
@@ -25,15 +26,20 @@ type Key = (BrokerLife, VirtualHost);
 /// Dials links on demand. A link removes itself when it fails or is idle.
 pub(in crate::relay) struct Links {
     dialer: Arc<dyn RelayDialer>,
+    metrics: Arc<Metrics>,
     open: Mutex<HashMap<Key, Arc<Link>>>,
     shutdown: CancellationToken,
     losses: SharedLogRateLimiter,
 }
 
 impl Links {
-    pub fn new(dialer: Arc<dyn RelayDialer>, shutdown: CancellationToken) -> Arc<Links> {
+    pub fn new(
+        dialer: Arc<dyn RelayDialer>,
+        metrics: Arc<Metrics>,
+        shutdown: CancellationToken,
+    ) -> Arc<Links> {
         let losses = SharedLogRateLimiter::default();
-        Arc::new(Links { dialer, open: Mutex::default(), shutdown, losses })
+        Arc::new(Links { dialer, metrics, open: Mutex::default(), shutdown, losses })
     }
 
     /// The link to `broker` for `host`, which may still be connecting.
@@ -82,7 +88,8 @@ impl Links {
                 return (closure, ErrorBody::not_done(ErrorCode::NotLeader, text));
             }
         };
-        let text = match connection.serve(link).await {
+        let is_remote = self.dialer.origin() != Some(broker);
+        let text = match connection.serve(link, &self.metrics.memory, is_remote).await {
             Ok(()) => format!("the idle link to broker {broker} was closed"),
             Err(error) => {
                 let is_used = !link.state().is_unused();

@@ -285,6 +285,14 @@ impl SubscriptionState {
         });
     }
 
+    /// Frees the inbox of a subscription that is about to close. The detach returns its messages,
+    /// and a cursor does not pass them (G17).
+    pub fn discard_inbox(&mut self) {
+        for offsets in std::mem::take(&mut self.inbox).offsets() {
+            self.read.iter_mut().for_each(|terms| terms.on_requeued(offsets.first));
+        }
+    }
+
     /// Returns the inbox to the queue, and tells whether it held anything. It does nothing while
     /// deliveries may be in transit, because they would overtake the returned messages (G5).
     pub fn release_inbox(&mut self) -> bool {

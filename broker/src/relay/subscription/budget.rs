@@ -19,6 +19,7 @@ const BUDGET_BYTES_LOW_MEMORY: u64 = 128 * 1024;
 pub struct InboxBudget {
     state: Mutex<State>,
     is_exhausted: AtomicBool,
+    is_revoked: AtomicBool,
 }
 
 #[derive(Default)]
@@ -37,6 +38,25 @@ impl InboxBudget {
         let mut state = self.lock();
         state.blocked_bytes = state.bytes;
         self.set_exhausted(state, false);
+    }
+
+    /// The bytes in all inboxes.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.lock().bytes.max(0).cast_unsigned()
+    }
+
+    /// Closes every window for good, and discards what has arrived or still arrives. Closing the
+    /// subscriptions would free it too, but needs links that may be waiting for this memory.
+    pub fn revoke(&self) {
+        self.is_revoked.store(true, Ordering::Release);
+        update_members(self.lock());
+    }
+
+    /// Whether [`InboxBudget::revoke`] was called. The connection must then close.
+    #[must_use]
+    pub fn is_revoked(&self) -> bool {
+        self.is_revoked.load(Ordering::Acquire)
     }
 
     pub(super) fn is_exhausted(&self) -> bool {
@@ -70,14 +90,18 @@ impl InboxBudget {
         if !is_exhausted && !state.members.is_empty() {
             state.members.rotate_left(1);
         }
-        let members: Vec<Arc<Shared>> = state.members.iter().filter_map(Weak::upgrade).collect();
-        drop(state);
-        for member in members {
-            member.update(|_| ());
-        }
+        update_members(state);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn update_members(state: MutexGuard<'_, State>) {
+    let members: Vec<Arc<Shared>> = state.members.iter().filter_map(Weak::upgrade).collect();
+    drop(state);
+    for member in members {
+        member.update(|_| ());
     }
 }

@@ -91,6 +91,9 @@ impl Shared {
         let mut locked = self.lock();
         let (places, bytes_before) = (locked.state.places(), locked.state.inbox_bytes());
         let result = change(&mut locked.state);
+        if self.budget.is_revoked() {
+            locked.state.discard_inbox();
+        }
         if locked.state.places() != places {
             locked.placed_at = Some(Instant::now());
         }
@@ -209,7 +212,7 @@ impl Shared {
 
     fn window(&self) -> u64 {
         match self.is_memory_low() {
-            _ if self.budget.is_exhausted() => 0,
+            _ if self.budget.is_exhausted() || self.budget.is_revoked() => 0,
             true => WINDOW_BYTES_LOW_MEMORY,
             false => WINDOW_BYTES,
         }

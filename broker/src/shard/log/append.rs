@@ -18,6 +18,9 @@ impl ReplicatedLog {
         let base = ctx.logs.end(self.id);
         let end = self.append_batch(ctx, record);
         self.machine.appended(base, record);
+        if let Record::Enqueue(enqueue) = record {
+            self.charge_admitted(enqueue, end);
+        }
         end
     }
 

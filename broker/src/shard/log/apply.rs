@@ -50,6 +50,7 @@ impl ReplicatedLog {
             }
             self.apply_one(ctx, batch).map_err(Fault)?;
         }
+        self.charge_indexes(ctx);
         self.observe_time(ctx);
         // No progress was made, and retrying would loop forever.
         if self.machine.applied() == before && before < high_watermark {

@@ -18,7 +18,6 @@ use crate::names::amqp_producer::is_amqp_producer;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
 use crate::shard::input::QueuePublish;
-use crate::telemetry::memory::Pool;
 
 /// Maximum publishes held until a new leader serves, which takes one round trip to its followers.
 /// Further ones get a retryable error.
@@ -28,12 +27,6 @@ const HELD_PUBLISHES_MAX: usize = 4096;
 /// read costs a whole record. Such a publish is never coalesced, so its sequence numbers are exact
 /// and a leader that has only its first records can tell where a retry continues (G7).
 const SCHEDULED_RECORD_BYTES: usize = 8 * 1024;
-
-/// The memory pool for queue indexes may exceed its limit by `1 / OVERRUN_DIVISOR`.
-const OVERRUN_DIVISOR: u64 = 4;
-
-/// One queue may use `1 / QUEUE_SHARE_DIVISOR` of the remaining overrun.
-const QUEUE_SHARE_DIVISOR: u64 = 4;
 
 /// What a kind of queue decides about a publish.
 pub(crate) trait PublishRules: Sync {
@@ -321,13 +314,8 @@ impl ReplicatedLog {
                 ),
             ));
         }
-        if self.exceeds_memory_share(ctx) {
-            return Err(ErrorBody::not_done(
-                ErrorCode::QueueFull,
-                format!(
-                    "the broker that leads queue {name} is out of memory for indexing its backlog (queue_indexes); consume messages or raise the broker's memory-limit, then send again"
-                ),
-            ));
+        if self.overruns_index_memory() {
+            return Err(self.index_memory_error());
         }
         if self.is_disk_too_full(ctx) || !ctx.logs.has_space_for(0, Headroom::Ample) {
             let class = self.definition.class;
@@ -379,16 +367,6 @@ impl ReplicatedLog {
         };
         let spared = state.isr.len().saturating_sub(usize::from(state.min_isr));
         full.map(|record| record.incarnation.broker).filter(is_another_member).nth(spared)
-    }
-
-    /// Whether the memory pool for queue indexes is exhausted and this queue exceeds its share.
-    /// Other queues keep accepting publishes, but the share shrinks as the overrun grows.
-    fn exceeds_memory_share(&self, ctx: &ShardContext) -> bool {
-        let memory = &ctx.environment.metrics.memory;
-        let Some(limit) = memory.limit_of(Pool::Queues) else { return false };
-        let Some(over) = memory.held(Pool::Queues).get().checked_sub(limit) else { return false };
-        let share = (limit / OVERRUN_DIVISOR).saturating_sub(over) / QUEUE_SHARE_DIVISOR;
-        ctx.logs.index_bytes(self.id) + self.machine.index_bytes() >= share
     }
 
     /// Whether the disk is too full for publishes to a queue of this class.

@@ -13,7 +13,7 @@ use bellwether_queue::{ConsumerState, OffsetSet};
 
 use super::gaps::Gaps;
 use crate::shard::background_io::ReadPurpose;
-use crate::shard::batch_slicer::{BatchSlicer, split_by_key};
+use crate::shard::batch_slicer::{BatchSlicer, message_bytes, split_by_key};
 use crate::shard::context::ShardContext;
 use crate::shard::input::{AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, ReadPermit};
 use crate::shard::log::{Fault, ReplicatedLog};
@@ -227,6 +227,9 @@ impl Reader {
         let limit = if is_memory_low(ctx) { READ_BYTES_LOW_MEMORY } else { READ_BYTES_MAX };
         let limit = log.read_bytes_max(limit).min(self.bytes_left().try_into().unwrap_or(limit));
         match ctx.logs.read_live(log.id(), &ranges, limit) {
+            ReadResult::Ready(batches) if !self.sink.permit_cached(message_bytes(&batches)) => {
+                self.outbox_full = true;
+            }
             ReadResult::Ready(batches) => {
                 self.send(log, ctx, &batches)?;
                 // The other readers and queues have their turn first.

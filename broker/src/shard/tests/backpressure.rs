@@ -1,7 +1,7 @@
 //! Backpressure when a broker runs short of memory or disk space.
 
 use bellwether_journal::DiskLevel;
-use bellwether_protocol::message::MessageBlock;
+use bellwether_protocol::message::{MessageBlock, Properties, Schedule};
 use bytes::Bytes;
 
 use super::isolation::OutcomeRecorder;
@@ -18,40 +18,62 @@ async fn small_broker() -> (World, Arc<Metrics>) {
     (world, metrics)
 }
 
-/// One abandoned queue with millions of messages must not block every producer on the broker.
-#[tokio::test]
-async fn full_queue_memory_rejects_publishes_only_to_large_queues() {
-    let (mut world, metrics) = small_broker().await;
-    let limit = metrics.memory.limit_of(Pool::Queues).unwrap();
-    metrics.memory.held(Pool::Queues).set(limit);
-    let producer = Arc::new(OutcomeRecorder::default());
-    let mut stored = 0;
-    let refused = loop {
-        world.publishes_for(&producer, stored);
-        world.until(|_| producer.has_heard()).await;
-        match producer.sent().pop().unwrap() {
-            (_, None) => stored += 1,
-            (_, Some(refused)) => break refused,
-        }
-    };
-    assert_eq!(refused, (ErrorCode::QueueFull, Outcome::NotDone));
-    assert!(stored > 10, "a small queue should accept publishes, but stored only {stored}");
-    metrics.memory.held(Pool::Queues).set(limit - 1);
-    world.publishes_for(&producer, stored);
-    world.until(|_| producer.has_heard()).await;
-    assert_eq!(producer.sent(), [(stored, None)]);
+/// Messages that take 8 bytes of index each.
+fn scheduled(count: usize) -> MessageBlock {
+    let (mut messages, later) = (MessageBlock::builder(), Some(Schedule::After(3_600_000)));
+    for _ in 0..count {
+        messages.push_scheduled(None, b"body", Properties::default(), later);
+    }
+    messages.finish()
 }
 
-/// Otherwise a hundred small queues could exhaust the memory together.
-#[tokio::test]
-async fn many_queues_that_fill_the_memory_together_are_all_refused_more() {
-    let (mut world, metrics) = small_broker().await;
-    let limit = metrics.memory.limit_of(Pool::Queues).unwrap();
-    metrics.memory.held(Pool::Queues).set(limit + limit / 4);
+/// Publishes `step` messages at a time, and returns how many were stored before the refusal.
+async fn fill(world: &mut World, step: usize) -> usize {
     let producer = Arc::new(OutcomeRecorder::default());
-    world.publishes_for(&producer, 0);
-    world.until(|_| producer.has_heard()).await;
-    assert_eq!(producer.sent(), [(0, Some((ErrorCode::QueueFull, Outcome::NotDone)))]);
+    for publishes in 0..200 {
+        world.publishes_all_for(&producer, 0, scheduled(step));
+        world.until(|_| producer.has_heard()).await;
+        if let (_, Some(refused)) = producer.sent().pop().unwrap() {
+            assert_eq!(refused, (ErrorCode::QueueFull, Outcome::NotDone));
+            return publishes * step;
+        }
+    }
+    panic!("no publish was refused");
+}
+
+/// One abandoned queue must not block every producer, and many small ones must not exhaust the
+/// memory together.
+#[tokio::test]
+async fn many_queues_keep_their_reserve_of_a_full_pool_and_get_no_more() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    let memory = &world.shard.context.environment.metrics.clone().memory;
+    // The pool has 1,600,000 bytes, and its margin 400,000.
+    memory.set_limits(PoolLimits::split(6_400_000, 1, 1));
+    memory.held(Pool::Queues).add(3_200_000);
+    memory.replicas.set(1_000_000);
+    assert_eq!(fill(&mut world, 50).await, 100);
+    memory.replicas.set(10);
+    assert_eq!(fill(&mut world, 1_000).await, 5_000);
+    memory.held(Pool::Queues).subtract(1_600_000);
+    // The whole margin is left now, and the queue stops at a fifth of it: a quarter of the rest.
+    assert_eq!(fill(&mut world, 1_000).await, 5_000);
+}
+
+/// The follower confirms nothing, so no record is applied.
+#[tokio::test]
+async fn indexes_are_charged_at_admission_and_released_with_the_replica() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1, 2]), 0);
+    world.is_followed().await;
+    let memory = &world.shard.context.environment.metrics.clone().memory;
+    memory.set_limits(PoolLimits::split(64 * 1024, 1, 1));
+    let producer = Arc::new(OutcomeRecorder::default());
+    (0..3).for_each(|token| world.publishes_all_for(&producer, token, scheduled(1_100)));
+    assert_eq!(producer.sent(), [(2, Some((ErrorCode::QueueFull, Outcome::NotDone)))]);
+    drop(world);
+    assert_eq!((memory.held(Pool::Queues).get(), memory.replicas.get()), (0, 0));
 }
 
 /// G7 and G11: the confirm was lost, and memory ran out before the resend arrived.
@@ -65,13 +87,14 @@ async fn a_stored_message_is_never_refused_as_not_done_for_lack_of_memory() {
         world.until(|_| producer.has_heard()).await;
         (producer.sent().pop().unwrap().1, world.end())
     };
-    let (refusal, end) = publish(1, 2).await;
+    let (refusal, end) = publish(1, 200).await;
     assert_eq!(refusal, None);
     let limit = metrics.memory.limit_of(Pool::Queues).unwrap();
     metrics.memory.held(Pool::Queues).set(2 * limit);
-    assert_eq!(publish(1, 2).await, (None, end));
-    assert_eq!(publish(2, 2).await, (Some((ErrorCode::QueueFull, Outcome::Unknown)), end));
-    assert_eq!(publish(3, 1).await, (Some((ErrorCode::QueueFull, Outcome::NotDone)), end));
+    metrics.memory.replicas.set(1_000_000);
+    assert_eq!(publish(1, 200).await, (None, end));
+    assert_eq!(publish(200, 2).await, (Some((ErrorCode::QueueFull, Outcome::Unknown)), end));
+    assert_eq!(publish(201, 1).await, (Some((ErrorCode::QueueFull, Outcome::NotDone)), end));
 }
 
 /// Settles and deletes also need disk space, and only they can free more (guarantee G10).

@@ -3,6 +3,8 @@
 //! granted until consumers have drained the queues.
 
 mod monitor;
+mod permits;
+mod stalled;
 mod system;
 
 use std::sync::OnceLock;
@@ -13,6 +15,8 @@ use tokio::sync::Notify;
 use super::metrics::Gauge;
 
 pub(crate) use monitor::{Sources, watch};
+pub(crate) use permits::{PermitWaiter, PlaceInLine};
+pub(crate) use stalled::ClientOutput;
 pub use system::{MachineMemory, machine_memory};
 
 const KIB: u64 = 1024;
@@ -85,7 +89,7 @@ pools! {
     Frames "large_frames";
     /// Connections that have not completed the handshake.
     Handshakes "handshakes";
-    /// The index of where each queue's messages are on disk: a few bytes per batch.
+    /// The indexes of each queue's messages: their locations on disk, times, groups and counts.
     Queues "queue_indexes";
 }
 
@@ -146,6 +150,10 @@ pub struct Memory {
     /// Notified when a client has read responses, which may free capacity in their pool. Has one
     /// waiter at a time.
     pub(crate) answers_read: Notify,
+    pub(crate) permits: permits::Permits,
+    pub(crate) clients: stalled::StalledClients,
+    /// The replicas that share [`Pool::Queues`].
+    pub(crate) replicas: Gauge,
 }
 
 impl Memory {
@@ -234,6 +242,12 @@ impl MemoryCharge {
     ) -> MemoryCharge {
         metrics.memory.held(pool).add(bytes);
         MemoryCharge { metrics: metrics.clone(), pool, bytes }
+    }
+
+    /// The bytes charged.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 
     /// Changes the charge to `bytes`.

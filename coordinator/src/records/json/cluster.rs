@@ -45,6 +45,8 @@ struct BrokerJson {
     clock_skew_ms: Option<i64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     clock_disputed: bool,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    open_ports: Vec<(String, String)>,
     #[serde(default, skip_serializing_if = "says_nothing")]
     model: u32,
     #[serde(flatten)]
@@ -114,6 +116,7 @@ impl From<&BrokerRecord> for BrokerJson {
             slow: record.slow.clone(),
             clock_skew_ms: record.clock_skew_ms,
             clock_disputed: record.clock_disputed,
+            open_ports: record.open_ports.clone(),
             model: record.feature_level,
             unknown: record.unknown.clone(),
         }
@@ -143,6 +146,7 @@ impl TryFrom<BrokerJson> for BrokerRecord {
             slow: json.slow,
             clock_skew_ms: json.clock_skew_ms,
             clock_disputed: json.clock_disputed,
+            open_ports: json.open_ports,
             feature_level: json.model,
             unknown: json.unknown,
         })

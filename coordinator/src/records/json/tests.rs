@@ -121,6 +121,7 @@ fn every_record_round_trips() {
         slow: Some("its syncs take 200 ms".to_owned()),
         clock_skew_ms: Some(-90_000),
         clock_disputed: true,
+        open_ports: vec![("listen".into(), "h:1".into())],
         feature_level: 1,
         unknown: unknown.clone(),
     };

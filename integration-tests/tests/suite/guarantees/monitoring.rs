@@ -349,7 +349,7 @@ fn streams_and_scheduled_messages_need_no_consumer() {
 
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 43] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 45] = [
     ("BrokerDown", &[("up", "0+0x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
     ("QueueBelowMinIsr", &[("bellwether_queues_below_min_isr", "1+0x180")]),
@@ -402,6 +402,8 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 43] = [
     ("DeliveriesHeldBack", &[("bellwether_queues_without_lease", "3+0x180")]),
     ("NoController", &[("bellwether_controller", "0+0x180")]),
     ("MemoryFull", &[("bellwether_memory_above_limit", "1+0x180")]),
+    ("IndexMemoryFull", &[("bellwether_index_overruns", "1+0x180")]),
+    ("ClientsEvicted", &[("bellwether_client_connections_evicted_total", "0+1x180")]),
     (
         "FileDescriptorsRunOut",
         &[("process_open_fds", "95+0x180"), ("process_max_fds", "100+0x180")],

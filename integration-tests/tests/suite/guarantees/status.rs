@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use bellwether_integration_tests::binary;
 use bellwether_integration_tests::broker::{BrokerOptions, Failing};
 use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::process::Process;
 use serde_json::json;
 
 use super::scenario::{Scenario, TIMEOUT};
@@ -106,4 +108,27 @@ async fn racks_are_shown_and_one_that_holds_two_of_three_replicas_is_an_issue() 
     let status = scenario.run_cli_json(STATUS).await.json();
     assert_eq!(status["brokers"][1]["rack"], "zone-1");
     assert_eq!(status["critical_racks"], json!([{ "rack": "zone-1", "queues": 1 }]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_port_without_a_login_is_named_in_the_log_and_the_status_of_a_healthy_cluster() {
+    let (scenario, dir) =
+        (Scenario::with(BrokerOptions::default()).await, tempfile::tempdir().unwrap());
+    let mut serve = std::process::Command::new(binary::bellwether().unwrap());
+    serve.args([
+        "serve",
+        "--id=4",
+        "--prepare-bytes=0",
+        "--zookeeper",
+        &scenario.cluster.zookeeper(),
+    ]);
+    serve.args(["--listen=127.0.0.1:0", "--peer-listen=127.0.0.1:0", "--admin-listen=0.0.0.0:0"]);
+    serve.args(["--admin-insecure", "--data"]).arg(dir.path().join("data"));
+    let broker = Process::start("broker 4", &serve, &dir.path().join("log")).unwrap();
+    let texts = ["The cluster is healthy", "No login on admin-listen of broker 4 (0.0.0.0:0)"];
+    wait_for_output(&scenario, STATUS, &texts).await;
+    let expected = json!([{ "broker": 4, "setting": "admin-listen", "address": "0.0.0.0:0" }]);
+    assert_eq!(scenario.run_cli_json(STATUS).await.json()["open_ports"], expected);
+    let log = broker.tail();
+    assert!(log.contains("can use admin-listen 0.0.0.0:0 without a login"), "{log}");
 }

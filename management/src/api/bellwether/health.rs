@@ -9,8 +9,9 @@ use crate::api::{Answer, Route};
 use crate::operations::blocked_transfers::BlockedTransfers;
 use crate::operations::conditions::Conditions;
 use crate::operations::health::{HealthView, Issue, Severity, Subject, query_brokers};
-use crate::operations::replica_moves;
+use crate::operations::index_overruns::IndexOverruns;
 use crate::operations::text::grouped;
+use crate::operations::{open_ports, replica_moves};
 
 /// Maximum number of queues named per issue. The rest are only counted.
 const NAMED_MAX: u32 = 5;
@@ -29,22 +30,29 @@ pub(super) fn routes() -> Vec<Route> {
 async fn list(caller: Caller) -> Answer {
     let client = caller.any_client().await?;
     let status = client.cluster_status().await?;
-    let (reports, stuck, conditions, transfers) = tokio::join!(
+    let (reports, stuck, conditions, transfers, overruns) = tokio::join!(
         query_brokers(&client, &status, NAMED_MAX),
         client.stuck(None, NAMED_MAX),
         Conditions::query(&client, None, NAMED_MAX),
         BlockedTransfers::query(&client, &status),
+        IndexOverruns::query(&client, &status, NAMED_MAX),
     );
     let moves = replica_moves::query(&client, &status).await;
+    let conditions = conditions?;
+    // Containers open the metrics port for their probes, which deserves no permanent warning here.
+    let ports = conditions.registered.open_ports.iter();
+    let ports = open_ports::lines(ports.filter(|port| port.setting != open_ports::METRICS_SETTING));
     let mut issues = HealthView::new(&status, &reports, Vec::new())
-        .with_conditions(conditions?)
+        .with_conditions(conditions)
         .with_transfers(transfers)
+        .with_overruns(overruns)
         .issues();
     // Replicas that were never created are already listed as under-replicated queues.
     issues.extend(stuck?.queues.into_iter().filter(|one| !one.missing).map(blocked_move));
-    issues.extend(moves.map(|progress| Issue {
+    let notes = moves.iter().map(replica_moves::describe).chain(ports);
+    issues.extend(notes.map(|text| Issue {
         severity: Severity::Warning,
-        text: replica_moves::describe(&progress),
+        text,
         subject: Subject::Cluster,
     }));
     issues.sort_by_key(|issue| issue.severity != Severity::Critical);

@@ -14,6 +14,24 @@ record! {
         /// name, each with those queues.
         critical_racks: Vec<(String, Troubled)>,
     }
+    added {
+        /// The ports that other machines can use without a login. Empty in an answer about one
+        /// queue, which needs no monitoring tag.
+        open_ports: Vec<OpenPort>,
+    }
+}
+
+record! {
+    /// A port that other machines can use without a login.
+    OpenPort {
+        /// The broker that reports it.
+        broker: BrokerId,
+        /// The setting that names it: `listen`, `peer-listen`, `admin-listen` or `zookeeper`.
+        setting: String,
+        /// The address in that setting.
+        address: String,
+    }
+    with_defaults {}
 }
 
 record! {

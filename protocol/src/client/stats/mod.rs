@@ -61,7 +61,7 @@ mod transfers;
 pub use clients::{ChannelStats, ClientProtocol, ConnectionStats, ConsumerStats};
 pub(super) use codec::{put_stats_request, put_stats_response};
 pub(super) use codec::{take_stats_request, take_stats_response};
-pub use conditions::{BrokerCondition, BrokerConditions};
+pub use conditions::{BrokerCondition, BrokerConditions, OpenPort};
 pub use overview::{
     BrokerFacts, BrokerStats, Churn, ExchangeStats, Meter, Overview, Totals, VirtualHostStats,
 };

@@ -427,8 +427,13 @@ fn responses() -> Vec<(&'static str, Response)> {
                 std::time::Duration::from_millis(100),
             )),
         ),
+        (
+            "IndexOverruns",
+            Response::IndexOverruns(Troubled { count: 2, first: vec![(name("/"), name("a"))] }),
+        ),
         ("BlockedTransfers", Response::BlockedTransfers(vec![super::stats::blocked_transfer()])),
         ("BrokerConditions", Response::BrokerConditions(super::stats::broker_conditions())),
+        ("BrokerConditionsWithOpenPorts", Response::BrokerConditions(super::stats::open_ports())),
         ("UpgradeFinalized", Response::UpgradeFinalized { previous: 7, format: 8 }),
         ("ProducerAttached", Response::ProducerAttached { routes: false }),
         ("ProducerAttachedTold", Response::ProducerAttached { routes: true }),

@@ -495,6 +495,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         ),
         ("DryRun", Request::DryRun(DryRun::ChangeSetting { key: "k".to_owned() })),
         ("Attention", Request::Attention { limit: 10 }),
+        ("IndexOverruns", Request::IndexOverruns { limit: 5 }),
         ("BlockedTransfers", Request::BlockedTransfers { limit: 5 }),
         ("BrokerConditions", Request::BrokerConditions { queue: None, limit: 5 }),
         ("MoveProgress", Request::MoveProgress),

@@ -108,6 +108,12 @@ pub fn broker_conditions() -> BrokerConditions {
     conditions
 }
 
+pub fn open_ports() -> BrokerConditions {
+    let mut conditions = broker_conditions();
+    conditions.open_ports = vec![OpenPort::new(BrokerId(1), "listen".into(), "h:1".into())];
+    conditions
+}
+
 pub fn blocked_transfer() -> BlockedTransfer {
     let mut blocked = BlockedTransfer::new(name("/"), name("a"), name("b"));
     (blocked.messages, blocked.blocked_ms, blocked.why) = (7, 9, "full".to_owned());

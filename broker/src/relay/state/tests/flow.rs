@@ -151,3 +151,23 @@ fn messages_whose_claim_failed_are_not_counted_as_held() {
     fixture.settle(Settlement::Ack, 1..4);
     assert_eq!(fixture.state.held(), 1);
 }
+
+/// G17: a new leader takes what a reader does not claim for settled, unless it is told otherwise.
+#[test]
+fn discarded_messages_are_not_settled_and_hold_back_the_cursor() {
+    use bellwether_protocol::ids::Offset;
+    use bellwether_protocol::stream::{ReadProgress, ReadTerms};
+
+    let mut fixture = Fixture::new(PUSH);
+    let (queue, epoch, next) = (fixture.state.queue, Epoch(1), Offset(0));
+    let progress = Some(ReadProgress { queue, epoch, next, is_active: true, requeued: None });
+    fixture.state.set_read_terms(Some(Box::new(ReadTerms { progress, ..ReadTerms::default() })));
+    fixture.deliver(run(0..5));
+    fixture.state.take(2).unwrap();
+    fixture.state.discard_inbox();
+    assert_eq!((fixture.state.inbox_bytes(), fixture.output()), (0, vec![]));
+    let claim = fixture.request().claim;
+    let terms = fixture.state.read_terms(claim.as_ref()).unwrap();
+    assert_eq!(claim.unwrap().ranges, ranges(&[(0, 2)]));
+    assert_eq!(terms.progress.unwrap().requeued, Some(Offset(2)));
+}

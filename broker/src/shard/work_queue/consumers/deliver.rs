@@ -9,6 +9,7 @@ use bellwether_queue::Effect;
 use super::consumer::{DELIVER_BYTES_LOW_MEMORY, Delivery};
 use super::{Consumers, ack_timeout};
 use crate::shard::background_io::ReadPurpose;
+use crate::shard::batch_slicer::message_bytes;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
 use crate::shard::input::ConsumerKey;
@@ -144,7 +145,10 @@ impl Consumers {
             return Ok(None);
         }
         match ctx.logs.read_live(log.id(), ranges, limit) {
-            ReadResult::Ready(batches) => Ok(Some(batches)),
+            ReadResult::Ready(batches) => {
+                consumer.outbox_full = !consumer.sink.permit_cached(message_bytes(&batches));
+                Ok((!consumer.outbox_full).then_some(batches))
+            }
             ReadResult::OnDisk(request) => {
                 let Some(permit) = consumer.sink.reserve_read(request.bytes()) else {
                     consumer.outbox_full = true;

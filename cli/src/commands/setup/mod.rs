@@ -1,0 +1,187 @@
+//! `bellwether setup`: writes the certificates, passwords and configuration files of a secure
+//! cluster and its ZooKeeper ensemble, one directory per process. It contacts no machine.
+//!
+//! A repeated run keeps the CAs, the passwords and the machines' configuration files.
+
+mod authorities;
+mod directory;
+mod machines;
+#[cfg(test)]
+mod tests;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bellwether_tls::BrokerName;
+use clap::Args;
+use uuid::Uuid;
+
+use super::certs::refused;
+use super::table::{print_line, print_warning};
+use crate::outcome::Failure;
+use authorities::{Authorities, random_password};
+use directory::Directory;
+use machines::{Host, Machines};
+
+/// The file that records which host has which id.
+const MACHINES: &str = "machines.txt";
+
+/// Flags of `setup`.
+#[derive(Args, Debug)]
+pub struct SetupArgs {
+    /// Host name or IP address of each broker, as clients and other brokers reach it. To add a
+    /// broker later, repeat the command with its host at the end
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',', required = true)]
+    brokers: Vec<Host>,
+    /// Host name or IP address of each ZooKeeper server [default: the first three brokers, or the
+    /// first if there are fewer]
+    #[arg(long, value_name = "HOST,…", value_delimiter = ',')]
+    zookeeper_servers: Vec<Host>,
+    /// Id of the existing cluster or standalone broker that will use the files [default: a new id]
+    #[arg(long, value_name = "UUID")]
+    cluster_id: Option<Uuid>,
+    /// Directory to write: a new one, or that of an earlier run
+    #[arg(long, value_name = "DIR", default_value = "cluster")]
+    dir: PathBuf,
+    /// Validity of the certificates, in days
+    #[arg(long, value_name = "DAYS", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
+    days: u32,
+    /// Replace the certificates and keys of an earlier run with new ones from the same CAs
+    #[arg(long)]
+    renew: bool,
+}
+
+/// Writes the files, and says where they belong.
+pub fn run(args: &SetupArgs) -> Result<(), Failure> {
+    let machines = Machines::new(&args.brokers, &args.zookeeper_servers)?;
+    write(args, &machines)?;
+    if machines.brokers.len() < 3 || machines.servers.len() < 3 {
+        print_warning(
+            "surviving the loss of a machine takes three brokers and three ZooKeeper servers",
+        );
+    }
+    print_line(&format!("Copy these directories from {} to their machines:", args.dir.display()))?;
+    machines.list().lines().try_for_each(|line| print_line(&format!("  {line}")))?;
+    print_line(
+        "operator/ has the settings and the password for administering the cluster.\n\
+         authority/ has the keys of the CAs. Keep it offline.\n\
+         For the next steps, see \"Setting up a cluster\" in deployment.md.",
+    )
+}
+
+fn write(args: &SetupArgs, machines: &Machines<'_>) -> Result<(), Failure> {
+    // The operator's settings must work from any working directory.
+    let root = Directory::new(&std::path::absolute(&args.dir)?);
+    let writer = Writer {
+        authorities: authorities(args, &root, machines)?,
+        machines,
+        validity: Duration::from_secs(u64::from(args.days) * 24 * 3600),
+        renew: args.renew,
+    };
+    let cluster = writer.authorities.cluster;
+    if args.cluster_id.is_some_and(|given| given != cluster) {
+        return Err(Failure::usage(format!(
+            "{} was written for cluster {cluster}: use another --dir for this --cluster-id",
+            args.dir.display()
+        )));
+    }
+    root.write(MACHINES, &machines.list())?;
+    for (id, host) in (1..).zip(machines.servers) {
+        writer.server(&root.child(&format!("zookeeper-{id}")), id, host)?;
+    }
+    for (id, host) in (1..).zip(machines.brokers) {
+        writer.broker(&root.child(&format!("broker-{id}")), id, host)?;
+    }
+    writer.operator(&root.child("operator"))
+}
+
+/// Creates the CAs in an empty directory, or opens those of an earlier run for the same machines.
+fn authorities(
+    args: &SetupArgs,
+    root: &Directory,
+    machines: &Machines<'_>,
+) -> Result<Authorities, Failure> {
+    let (dir, shown) = (root.child("authority"), args.dir.display());
+    if root.has(MACHINES) {
+        let earlier = root.read(MACHINES)?;
+        if machines.list().starts_with(&earlier) {
+            return Authorities::open(&dir);
+        }
+        return Err(Failure::usage(format!(
+            "{shown} was written for other machines ({}). Name the same --zookeeper-servers and \
+             --brokers in the same order, with new brokers last, or use another --dir for a new \
+             cluster",
+            earlier.trim().replace('\n', ", ")
+        )));
+    }
+    if args.renew {
+        return Err(Failure::usage(format!(
+            "--renew needs the --dir of an earlier run, but {shown} has no {MACHINES}"
+        )));
+    }
+    if !root.is_empty()? {
+        return Err(Failure::usage(format!("{shown} has other files: use a new or empty --dir")));
+    }
+    Authorities::create(&dir, args.cluster_id.unwrap_or_else(Uuid::new_v4))
+}
+
+struct Writer<'a> {
+    authorities: Authorities,
+    machines: &'a Machines<'a>,
+    validity: Duration,
+    renew: bool,
+}
+
+impl Writer<'_> {
+    fn server(&self, dir: &Directory, id: u32, host: &Host) -> Result<(), Failure> {
+        if self.renew || !dir.has("server.pem") {
+            let pair = self.authorities.ensemble.ensemble_member(&host.certified(), self.validity);
+            let pair = pair.map_err(refused)?;
+            dir.write("server.pem", &(pair.key + &pair.certificate))?;
+        }
+        self.authorities.write_certificates(dir)?;
+        dir.write_if_missing("myid", &format!("{id}\n"))?;
+        dir.write_if_missing("zookeeper.service", &machines::server_unit())?;
+        dir.write_if_missing("zoo.cfg", &self.machines.server_config(host))
+    }
+
+    fn broker(&self, dir: &Directory, id: u32, host: &Host) -> Result<(), Failure> {
+        let Authorities { cluster, brokers, login, .. } = &self.authorities;
+        if self.needs_pair(dir, "broker") {
+            let name = BrokerName { cluster: *cluster, broker: id };
+            let pair = brokers.broker(name, &[host.certified()], self.validity);
+            dir.write_pair("broker", &pair.map_err(refused)?)?;
+        }
+        self.authorities.write_certificates(dir)?;
+        dir.write_if_missing("bellwether.toml", &self.machines.broker_config(id, host, login))
+    }
+
+    fn operator(&self, dir: &Directory) -> Result<(), Failure> {
+        if self.needs_pair(dir, "zookeeper-client") {
+            let pair = self.authorities.brokers.client("zookeeper-client", self.validity);
+            dir.write_pair("zookeeper-client", &pair.map_err(refused)?)?;
+        }
+        self.authorities.write_certificates(dir)?;
+        dir.write_if_missing("admin.password", &format!("{}\n", random_password()))?;
+        let path = |name| dir.path(name).display().to_string();
+        let variables = [
+            ("CONNECT", self.machines.connect()),
+            ("CONNECT_TLS_CA", path("ca.crt")),
+            ("USER", "admin".to_owned()),
+            ("PASSWORD_FILE", path("admin.password")),
+            ("ZOOKEEPER", self.machines.ensemble()),
+            ("ZOOKEEPER_AUTH", self.authorities.login.clone()),
+            ("ZOOKEEPER_TLS_CA", path("zookeeper-ca.crt")),
+            ("ZOOKEEPER_TLS_CERT", path("zookeeper-client.crt")),
+            ("ZOOKEEPER_TLS_KEY", path("zookeeper-client.key")),
+        ];
+        let lines = variables.map(|(name, value)| {
+            format!("export BELLWETHER_{name}='{}'\n", value.replace('\'', r"'\''"))
+        });
+        dir.write("env", &format!("# `bellwether setup` rewrites this file.\n{}", lines.concat()))
+    }
+
+    fn needs_pair(&self, dir: &Directory, name: &str) -> bool {
+        self.renew || ["crt", "key"].iter().any(|kind| !dir.has(&format!("{name}.{kind}")))
+    }
+}

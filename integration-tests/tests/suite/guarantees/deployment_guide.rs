@@ -1,0 +1,252 @@
+//! Follows "Setting up a cluster" in `docs/deployment.md`, then loses and rebuilds the ensemble.
+//!
+//! Each machine is a loopback address and a directory that stands for `/`. The test moves the
+//! generated files to those directories and to free ports, and starts the units in place of systemd.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use bellwether_integration_tests::binary;
+use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::ports::Port;
+use bellwether_integration_tests::process::Process;
+use serde_json::{Value, json};
+
+const GUIDE: &str = include_str!("../../../../docs/deployment.md");
+const BROKER_UNIT: &str = include_str!("../../../../deploy/systemd/bellwether.service");
+const PORTS: [u16; 7] = [7400, 7410, 5671, 15671, 2281, 2888, 3888];
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Saves start-up time and disk space.
+const JAVA_OPTIONS: &str =
+    "-Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Dzookeeper.preAllocSize=1024";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn secure_cluster_of_the_guide_starts_and_is_rebuilt_with_its_passwords() -> Result<()> {
+    let [setup, server, broker, administrator, application] = &blocks("Setting up a cluster")[..]
+    else {
+        panic!("the guide has other steps")
+    };
+    let site = Site::new()?;
+    site.shell(setup).await?;
+    site.relocate()?;
+    let servers = site.install(server).await?;
+    let brokers = site.install(broker).await?;
+    await_ready(&brokers, &servers).await?;
+    let status = site.shell(administrator).await?;
+    ensure!(status.contains("The cluster is healthy") && !status.contains("No login"), "{status}");
+    site.operate(&format!("echo plums | {{\n{application}}}")).await?;
+    site.as_shop("plums", "queue declare orders").await?;
+    site.as_shop("plums", "publish --queue orders kept").await?;
+    check_logins(&site).await?;
+    check_ensemble_certificates(&site).await?;
+
+    drop(servers);
+    for id in 1..=3 {
+        fs::remove_dir_all(site.root(id).join("var/lib/zookeeper/version-2"))?;
+    }
+    let _servers = site.install(server).await?;
+    let rebuild = &blocks("If ZooKeeper loses its data")[0];
+    let (preview, _) = rebuild.trim_end().rsplit_once('\n').context("no preview")?;
+    eventually("all brokers to wait for the rebuild", TIMEOUT, async || {
+        let shown = site.shell(preview).await?;
+        ensure!(shown.contains("repeat this command with --yes"), "{shown}");
+        Ok(())
+    })
+    .await?;
+    let rebuilt = site.shell(rebuild).await?;
+    ensure!(rebuilt.contains("was rebuilt") && !rebuilt.contains("No password"), "{rebuilt}");
+    eventually("a healthy cluster", TIMEOUT, async || {
+        let status = site.operate("bellwether cluster status --check --json").await?;
+        let status: Value = serde_json::from_str(&status)?;
+        ensure!(status["brokers"][2]["id"] == 3 && status["open_ports"] == json!([]), "{status}");
+        Ok(())
+    })
+    .await?;
+    assert_eq!(site.as_shop("plums", "get orders --wait 30s").await?.trim(), "kept");
+    check_logins(&site).await
+}
+
+/// The shell blocks between `heading` and the next heading, with loopback addresses as hosts.
+fn blocks(heading: &str) -> Vec<String> {
+    let (_, rest) = GUIDE.split_once(&format!("## {heading}\n")).expect("no such heading");
+    let section = rest.split("\n##").next().unwrap_or_default();
+    let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    let local =
+        |text: String, id| text.replace(&format!("mq{id}.example"), &format!("127.0.0.{id}"));
+    blocks.map(|block| (1..=3).fold(block.to_owned(), local)).collect()
+}
+
+async fn await_ready(brokers: &[Process], servers: &[Process]) -> Result<()> {
+    let ready = eventually("the brokers", TIMEOUT, async || {
+        brokers.iter().map(Process::tail).try_for_each(|log| {
+            ensure!(log.contains("is ready") && log.contains(", amqps "), "{log}");
+            ensure!(log.contains(", https ") && !log.contains("without a login"), "{log}");
+            Ok(())
+        })
+    });
+    ready.await.with_context(|| servers[0].tail())
+}
+
+fn assert_refused(outcome: Result<String>, cause: &str) {
+    let error = outcome.expect_err(cause).root_cause().to_string();
+    assert!(error.contains(cause), "{error}");
+}
+
+/// Neither the brokers nor ZooKeeper serve a caller who lacks the password.
+async fn check_logins(site: &Site) -> Result<()> {
+    assert_refused(site.as_shop("pears", "queue list").await, "password");
+    let add = "echo secret | bellwether user add other --tag administrator";
+    let anonymous = format!("unset BELLWETHER_USER BELLWETHER_PASSWORD_FILE; {add}");
+    assert_refused(site.operate(&anonymous).await, "login");
+    let direct =
+        format!("unset BELLWETHER_ZOOKEEPER_AUTH; {add} --zookeeper $BELLWETHER_ZOOKEEPER");
+    assert_refused(site.operate(&direct).await, "zookeeper-auth");
+    let users = site.operate("bellwether user list --zookeeper $BELLWETHER_ZOOKEEPER").await?;
+    ensure!(users.contains("shop") && !users.contains("other"), "{users}");
+    Ok(())
+}
+
+/// ZooKeeper's client and election ports speak TLS, and each admits only its own CA's certificates.
+async fn check_ensemble_certificates(site: &Site) -> Result<()> {
+    let server = "-cert zookeeper-2/server.pem";
+    let broker = "-cert broker-1/broker.crt -key broker-1/broker.key";
+    for (port, admitted, other) in [(2281, broker, server), (3888, server, broker)] {
+        // With TLS 1.2, a refused certificate fails the client's handshake.
+        let dial = format!(
+            "cd cluster; openssl s_client -tls1_2 -brief -verify_return_error \
+             -CAfile operator/zookeeper-ca.crt -connect 127.0.0.1:{}",
+            site.port(port).context("no such port")?
+        );
+        for identity in [other, "", admitted] {
+            let shown = site.shell(&format!("{dial} {identity} 2>&1 || true")).await?;
+            let is_admitted = shown.contains("CONNECTION ESTABLISHED");
+            ensure!(is_admitted == (identity == admitted), "port {port}, {identity:?}: {shown}");
+        }
+    }
+    Ok(())
+}
+
+/// The operator's working directory and the three machines.
+struct Site {
+    dir: tempfile::TempDir,
+    ports: Vec<Port>,
+    binary: PathBuf,
+}
+
+impl Site {
+    fn new() -> Result<Site> {
+        let ports = PORTS.iter().map(|_| Port::take()).collect::<Result<_>>()?;
+        let binary = binary::bellwether()?.canonicalize()?;
+        let site = Site { dir: tempfile::tempdir()?, ports, binary };
+        // What the Debian packages install.
+        for root in (1..=3).map(|id| site.root(id)) {
+            for dir in ["etc/bellwether", "etc/zookeeper/conf", "etc/systemd/system"] {
+                fs::create_dir_all(root.join(dir))?;
+            }
+            fs::create_dir_all(root.join("var/lib/zookeeper"))?;
+            let id = root.join("etc/zookeeper/conf/myid");
+            std::os::unix::fs::symlink(id, root.join("var/lib/zookeeper/myid"))?;
+            fs::write(root.join("etc/systemd/system/bellwether.service"), BROKER_UNIT)?;
+        }
+        Ok(site)
+    }
+
+    fn root(&self, id: u32) -> PathBuf {
+        self.dir.path().join(format!("machine-{id}"))
+    }
+
+    fn port(&self, documented: u16) -> Option<u16> {
+        PORTS.iter().position(|port| *port == documented).map(|at| self.ports[at].number())
+    }
+
+    fn on_machine(&self, id: u32, text: &str) -> String {
+        let root = self.root(id).display().to_string();
+        text.replace("/var/lib/", &format!("{root}/var/lib/"))
+            .replace("/etc/", &format!("{root}/etc/"))
+    }
+
+    fn with_free_ports(&self, file: &Path) -> Result<String> {
+        let is_separator = |letter: char| !letter.is_ascii_alphanumeric();
+        let replace = |piece: &str| {
+            let word = piece.trim_end_matches(is_separator);
+            let port = word.parse().ok().and_then(|port| self.port(port));
+            port.map_or_else(|| piece.to_owned(), |port| piece.replace(word, &port.to_string()))
+        };
+        let text = fs::read_to_string(file)?.replace("127.0.0.1:7420", "127.0.0.1:0");
+        Ok(text.split_inclusive(is_separator).map(replace).collect())
+    }
+
+    fn relocate(&self) -> Result<()> {
+        let generated = self.dir.path().join("cluster");
+        for id in 1..=3 {
+            for name in [format!("broker-{id}/bellwether.toml"), format!("zookeeper-{id}/zoo.cfg")]
+            {
+                let file = generated.join(name);
+                fs::write(&file, self.on_machine(id, &self.with_free_ports(&file)?))?;
+            }
+        }
+        let file = generated.join("operator/env");
+        Ok(fs::write(&file, self.with_free_ports(&file)?)?)
+    }
+
+    /// Runs a block on each machine as the current user, and returns the services that it enables.
+    async fn install(&self, block: &str) -> Result<Vec<Process>> {
+        let mut services = Vec::new();
+        for id in 1..=3 {
+            for line in block.trim().lines() {
+                let line = line.trim().strip_prefix("sudo ").context("a command without sudo")?;
+                if let Some(unit) = line.strip_prefix("systemctl enable --now ") {
+                    services.push(self.start(id, unit)?);
+                } else if line.starts_with("install ") {
+                    let line = line.replace("-g zookeeper", "").replace("-g bellwether", "");
+                    let line = self.on_machine(id, &line.replace("-1/", &format!("-{id}/")));
+                    self.shell(&format!("cd cluster; {line}")).await?;
+                } else {
+                    ensure!(line.starts_with("apt-get install "), "an unknown step: {line}");
+                }
+            }
+        }
+        Ok(services)
+    }
+
+    fn start(&self, id: u32, unit: &str) -> Result<Process> {
+        let root = self.root(id);
+        let text = fs::read_to_string(root.join(format!("etc/systemd/system/{unit}.service")))?;
+        let line = text.lines().find_map(|line| line.strip_prefix("ExecStart="));
+        let mut words = line.context("no ExecStart")?.split(' ');
+        let mut command = match words.next().context("no program")? {
+            "/usr/bin/bellwether" => Command::new(&self.binary),
+            program => Command::new(program),
+        };
+        command.args(words.map(|word| self.on_machine(id, word)));
+        command.env("BELLWETHER_PREPARE_BYTES", "0").env("JAVA_TOOL_OPTIONS", JAVA_OPTIONS);
+        Process::start(unit, &command, &root.join(format!("{unit}.log")))
+    }
+
+    /// Returns the script's standard output, or fails with all its output.
+    async fn shell(&self, script: &str) -> Result<String> {
+        let mut shell = tokio::process::Command::new("sh");
+        shell.args(["-euc", &format!("bellwether() {{ \"$0\" \"$@\"; }}\n{script}")]);
+        shell.arg(&self.binary).current_dir(self.dir.path()).stdin(Stdio::null());
+        let output = tokio::time::timeout(TIMEOUT, shell.kill_on_drop(true).output()).await??;
+        let (out, error) = (String::from_utf8(output.stdout)?, String::from_utf8(output.stderr)?);
+        match output.status.success() {
+            true => Ok(out),
+            false => Err(anyhow::anyhow!("{out}{error}").context(script.to_owned())),
+        }
+    }
+
+    async fn operate(&self, script: &str) -> Result<String> {
+        self.shell(&format!(". cluster/operator/env\n{script}")).await
+    }
+
+    async fn as_shop(&self, password: &str, command: &str) -> Result<String> {
+        self.operate(&format!(
+            "echo {password} | bellwether {command} --user shop --password-file -"
+        ))
+        .await
+    }
+}
