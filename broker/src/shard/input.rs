@@ -244,6 +244,8 @@ pub enum QueueUpdate {
     /// counts as durable, because a rebuild of the coordinator could not restore the queue (G1).
     DefinitionUnsaved(QueueId),
     DefinitionSaved(QueueId),
+    /// The disk refused the definition for this reason, so the replica must stop.
+    DefinitionFailed(QueueId, String),
     /// The queue's tombstone was read, so its local data is deleted.
     Deleted(QueueId),
     /// The coordinator has neither state nor tombstone. The replica stops and keeps its data.

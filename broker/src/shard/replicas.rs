@@ -16,6 +16,7 @@ use bellwether_replication::{Event, Identity, LogState, Replica};
 use super::input::{LiveBrokers, QueueUpdate};
 use super::queue::LocalQueue;
 use super::turn::Shard;
+use crate::telemetry::health::HealthIssue;
 
 impl Shard {
     /// Removes the local replica. The metadata refresh recreates it if the replica set includes
@@ -32,6 +33,10 @@ impl Shard {
     pub(super) fn apply_queue_update(&mut self, update: QueueUpdate) {
         match update {
             QueueUpdate::DefinitionUnsaved(id) => _ = self.unsaved.entry(id).or_default(),
+            QueueUpdate::DefinitionFailed(id, why) => {
+                self.context.environment.health.raise(HealthIssue::StoreFailed(why.clone()));
+                self.with_queue(id, |queue, ctx| queue.step(ctx, Event::StoreFailed { why }));
+            }
             QueueUpdate::DefinitionSaved(id) => {
                 if self.unsaved.swap_remove(&id) == Some(true) {
                     self.with_log(id, |log, ctx| {

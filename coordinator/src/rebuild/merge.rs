@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bellwether_protocol::ids::{BrokerId, QueueId};
 
 use super::RebuildError;
-use super::copy::{Documents, Position, Value, edit};
+use super::copy::{Documents, Edits, Position, Revision, Value, edit};
 use super::report::Report;
 use crate::coordinator::Path;
 use crate::paths::{self, PathKind};
@@ -36,7 +36,9 @@ impl<'a> Merged<'a> {
             return Err(RebuildError::OtherLineage);
         }
         let mut merged = Merged { source, position, documents: Documents::new(), reports: vec![] };
-        merged.documents = replay(source, reports.iter().filter(|it| merged.trusts(it)));
+        let (trusted, suspects): (Vec<_>, Vec<_>) =
+            reports.iter().partition(|it| merged.trusts(it));
+        merged.documents = newest_documents(source, &trusted, &suspects);
         for report in reports {
             let joined = report.copy.position.map_or(0, |position| position.generation);
             if position.generation <= joined.max(1) || merged.has_store_of(report)? {
@@ -99,16 +101,40 @@ impl<'a> Merged<'a> {
     }
 }
 
+/// Normally the copy of `source`. But a broker that has just returned writes before it has read what
+/// it missed, and its copy is then older than the outdated tree. That shows as revisions which no
+/// trusted broker wrote, and only a suspect's copy has those.
+fn newest_documents(source: &Report, trusted: &[&Report], suspects: &[&Report]) -> Documents {
+    let later = writes_after(source.copy.revision, trusted.iter().copied());
+    let revisions = Vec::from_iter(source.copy.revision.iter().chain(later.iter().map(|it| &it.0)));
+    let is_gap = |pair: &[&Revision]| pair[1].number.0.wrapping_sub(pair[0].number.0) > 1;
+    let newer = suspects.iter().filter(|it| it.copy.revision > source.copy.revision);
+    let newest = newer.max_by_key(|it| it.copy.revision);
+    let Some((gap, base)) = revisions.windows(2).rposition(is_gap).zip(newest) else {
+        return replay(source, trusted.iter().copied());
+    };
+    let mut documents = replay(base, suspects.iter().copied());
+    later[gap..].iter().for_each(|(_, edits)| edit(&mut documents, edits.clone()));
+    documents
+}
+
 /// The documents of `base` after the later writes of `writers`.
 pub(super) fn replay<'a>(base: &Report, writers: impl Iterator<Item = &'a Report>) -> Documents {
-    let mut writes = Vec::from_iter(writers.flat_map(|report| &report.copy.writes));
-    writes.retain(|(revision, _)| Some(*revision) > base.copy.revision);
-    writes.sort_by_key(|(revision, _)| *revision);
     let mut documents = base.copy.documents.clone();
-    for (_, edits) in writes {
+    for (_, edits) in writes_after(base.copy.revision, writers) {
         edit(&mut documents, edits.clone());
     }
     documents
+}
+
+fn writes_after<'a>(
+    after: Option<Revision>,
+    writers: impl Iterator<Item = &'a Report>,
+) -> Vec<&'a (Revision, Edits)> {
+    let mut writes = Vec::from_iter(writers.flat_map(|report| &report.copy.writes));
+    writes.retain(|(revision, _)| Some(*revision) > after);
+    writes.sort_by_key(|(revision, _)| *revision);
+    writes
 }
 
 pub(super) fn parsed<T>(

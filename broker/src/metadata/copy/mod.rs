@@ -188,10 +188,13 @@ impl MetadataCopy {
         {
             position.stamp = stamp;
         }
-        if !edits.is_empty() && state.unsaved_bytes < UNSAVED_BYTES_MAX {
-            state.unsaved_bytes += bytes;
+        if state.unsaved_bytes < UNSAVED_BYTES_MAX {
+            if !edits.is_empty() {
+                self.changed.notify_one();
+            }
+            // Even without edits, because a rebuild looks for revisions that nobody accounts for.
+            state.unsaved_bytes += bytes + size_of::<Change>();
             state.unsaved.push(Change::Written(revision, edits));
-            self.changed.notify_one();
         }
     }
 

@@ -1,8 +1,10 @@
 //! Saves the metadata copy in the background, and releases the replicas that wait for it.
 
+use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bellwether_protocol::ids::QueueId;
 use tracing::{error, info};
 
 use super::MetadataCopy;
@@ -38,10 +40,21 @@ pub(crate) async fn run(copy: Arc<MetadataCopy>, shards: Arc<dyn ShardPort>) {
             Ok(()) | Err(_) => {}
         }
         has_failed = saved.is_err();
-        // Even after a failure: a leader on a full disk must commit before it can hand over (G18).
         for id in held {
-            let update = ShardInput::Queues(vec![QueueUpdate::DefinitionSaved(id)]);
+            let update = ShardInput::Queues(vec![outcome(id, &saved)]);
             shards.send(shards.shard_of(id), update).await;
         }
+    }
+}
+
+/// A replica on a full disk goes on, because a leader must commit before it can hand over (G18).
+/// That leader refuses publishes, so whichever leader confirms one has saved the definition (G1).
+pub(super) fn outcome(id: QueueId, saved: &io::Result<()>) -> QueueUpdate {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    match saved {
+        Err(error) if !matches!(error.kind(), StorageFull | QuotaExceeded) => {
+            QueueUpdate::DefinitionFailed(id, format!("the metadata copy cannot be saved: {error}"))
+        }
+        Ok(()) | Err(_) => QueueUpdate::DefinitionSaved(id),
     }
 }

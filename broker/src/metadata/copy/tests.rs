@@ -84,6 +84,20 @@ fn corruption_gives_an_older_copy_and_a_failed_sync_is_not_retried() {
     assert!(file.save(read(6, 1)).is_err() && disk.syncs() == syncs);
 }
 
+#[test]
+fn failed_sync_stops_a_new_replica_and_a_full_disk_does_not() {
+    use crate::shard::input::QueueUpdate::{DefinitionFailed, DefinitionSaved};
+    let (disk, id) = (CrashDisk::default(), QueueId(Uuid::nil()));
+    let mut file = open_file(&disk);
+    file.save(read(1, 10)).unwrap();
+    disk.set_capacity(Some(disk.used()));
+    let full = file.save(read(2, 2_000_000));
+    assert!(full.is_err() && matches!(saver::outcome(id, &full), DefinitionSaved(_)));
+    disk.set_capacity(None);
+    disk.fail_next_sync();
+    assert!(matches!(saver::outcome(id, &file.save(read(4, 1))), DefinitionFailed(..)));
+}
+
 #[tokio::test]
 async fn copy_of_format_1_opens_and_gives_its_verifiers_only_to_the_right_key() {
     let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/metadata-copy-format-1");

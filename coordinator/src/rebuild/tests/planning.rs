@@ -71,6 +71,25 @@ fn writes_after_the_newest_copy_apply_in_order_and_older_copies_add_nothing() {
     assert_eq!(Vec::from_iter(users), [user("new")]);
 }
 
+/// Broker 1 returns after the backup, and ZooKeeper is rolled back before it has read the tree.
+#[test]
+fn copy_of_a_broker_that_had_just_returned_brings_back_no_withdrawn_user() {
+    let user = |name| paths::users().child(name);
+    let users = |written| {
+        let mut reports = healthy();
+        copy::edit(&mut reports[0].copy.documents, vec![set(user("old"), "{}")]);
+        reports[0].copy.apply(Change::Written(revision(written), vec![set(user("new"), "{}")]));
+        for report in &mut reports[1..] {
+            report.copy.position.as_mut().unwrap().followed_outdated = true;
+        }
+        let all = plan(&reports).documents.into_keys();
+        Vec::from_iter(all.filter(|it| it.is_within(&paths::users())))
+    };
+    assert_eq!(users(4), [user("new")]);
+    // It missed nothing, so the others' higher revisions are of the outdated tree.
+    assert_eq!(users(2), [user("new"), user("old")]);
+}
+
 #[test]
 fn log_brings_its_queue_back_unless_it_has_a_tombstone_or_its_store_was_given_up() {
     let mut reports = healthy();
