@@ -26,6 +26,8 @@ pub(super) struct Driver {
     pub(super) deadline: Duration,
     /// The default target queue. Publishing at its leader saves a hop.
     pub(super) home: Option<QueueName>,
+    /// The leader of that queue at the last lookup.
+    pub(super) leader: Option<BrokerId>,
     /// The queue that stores every message without routing, if any.
     pub(super) import_queue: Option<QueueName>,
     /// If set, nothing is sent to a broker that does not support mandatory publishing.
@@ -34,7 +36,7 @@ pub(super) struct Driver {
 
 impl Driver {
     /// Attaches for the first time.
-    pub(super) async fn start(&self) -> Result<Arc<Link>, CallError> {
+    pub(super) async fn start(&mut self) -> Result<Arc<Link>, CallError> {
         let at = self.find_leader(Target::Anywhere).await;
         self.attach(at).await.map_err(|unattached| match unattached {
             AttachError::Unsupported(text) => {
@@ -141,10 +143,11 @@ impl Driver {
     /// Reattaches, retrying indefinitely while messages expire at their deadlines. Returns `None`
     /// if the producer is finished.
     async fn reattach(
-        &self,
+        &mut self,
         hops: &mut Backoff,
         redirected_by: &mut Vec<BrokerId>,
     ) -> Option<Arc<Link>> {
+        let pipe = Arc::clone(&self.pipe);
         let attaching = async {
             let mut at = Target::Anywhere;
             if let Some(away) = self.pipe.take_redirect() {
@@ -194,8 +197,8 @@ impl Driver {
             }
         };
         let finished = async {
-            while self.pipe.work() != Work::Finished {
-                self.pipe.wait_for_work().await;
+            while pipe.work() != Work::Finished {
+                pipe.wait_for_work().await;
             }
         };
         tokio::select! {
@@ -245,15 +248,26 @@ impl Driver {
 
     /// The leader of the default target queue, if it is found quickly and `at` does not avoid it.
     /// Otherwise `at`.
-    async fn find_leader(&self, at: Target) -> Target {
+    async fn find_leader(&mut self, at: Target) -> Target {
         let Some(queue) = self.home.clone() else { return at };
-        let asking = self.cluster.call(Request::DescribeQueue { queue }, at.clone());
-        match tokio::time::timeout(LEADER_LOOKUP_TIMEOUT, asking).await {
-            Ok(Ok(found)) if !matches!(at, Target::Avoiding(it) if it == found.link.broker()) => {
-                Target::Broker(found.link.broker_address())
+        let began = tokio::time::Instant::now();
+        while began.elapsed() < HANDOVER_WAIT_MAX {
+            let asking =
+                self.cluster.call(Request::DescribeQueue { queue: queue.clone() }, at.clone());
+            let Ok(Ok(found)) = tokio::time::timeout(LEADER_LOOKUP_TIMEOUT, asking).await else {
+                break;
+            };
+            let leader = found.link.broker();
+            let has_led_before = self.leader.replace(leader) == Some(leader);
+            if !matches!(at, Target::Avoiding(it) if it == leader) {
+                return Target::Broker(found.link.broker_address());
             }
-            Ok(_) | Err(_) => at,
+            if !has_led_before {
+                break;
+            }
+            tokio::time::sleep(HANDOVER_POLL_INTERVAL).await;
         }
+        at
     }
 }
 
@@ -299,6 +313,11 @@ impl PrepareRequest for Attach<'_> {
 
 /// How long to look for the leader before using any broker.
 const LEADER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long a broker that sent the producer away may go on leading. A producer that gives up may
+/// attach to a follower, and then pays for an extra hop with every message.
+const HANDOVER_WAIT_MAX: Duration = Duration::from_secs(1);
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Generates a unique producer name, which brokers use to deduplicate retries.
 pub(super) fn random_name(client: &str) -> ProducerName {

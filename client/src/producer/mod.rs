@@ -174,7 +174,8 @@ impl ProducerBuilder {
             true => QueueName::new(address.routing_key.as_str()).ok(),
             false => None,
         };
-        let driver = Driver {
+        let mut driver = Driver {
+            leader: None,
             cluster: Arc::clone(&self.cluster),
             pipe: Arc::clone(&pipe),
             name: name.clone(),

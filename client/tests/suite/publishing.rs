@@ -344,6 +344,30 @@ async fn a_mandatory_producer_skips_older_brokers() {
     assert!(attached > 0 && attached == detached, "{attached} attaches, {detached} detaches");
 }
 
+/// Otherwise the producer would stay at a follower, which costs an extra hop.
+#[tokio::test]
+async fn producer_that_its_leader_sends_away_waits_for_the_successor() {
+    let [slow, successor] = brokers().await;
+    let mut fixture = attached(&slow).await;
+    let _receipt = fixture.producer.send("1").await.unwrap();
+    fixture.session.publishes(1).await;
+    let error = ErrorBody::not_done(ErrorCode::NotLeader, "slow");
+    fixture.session.fail_publish(fixture.handle, 1, 1, error).await;
+    let mut session = successor.accept().await;
+    let (id, _) = session.request().await;
+    session.redirect(id, Some(slow.address())).await;
+    loop {
+        match fixture.session.request().await {
+            (id, Request::DescribeQueue { queue }) => {
+                break fixture.session.describe(id, &queue, 7).await;
+            }
+            (id, _) => fixture.session.respond(id, Response::Done).await,
+        }
+    }
+    let (_, request) = session.request().await;
+    assert!(matches!(request, Request::DescribeQueue { .. }), "{request:?}");
+}
+
 #[tokio::test]
 async fn after_not_leader_from_the_only_broker_a_producer_reattaches_to_it() {
     let [broker] = brokers().await;
