@@ -5,6 +5,7 @@ mod cache;
 mod compaction;
 mod completions;
 mod corruption;
+mod deferred;
 mod memory;
 mod reading;
 mod snapshot;
@@ -43,6 +44,8 @@ pub struct Logs {
     /// Entries buffered since the last flush.
     buffered: Vec<Entry>,
     buffered_bytes: u64,
+    /// How many of the buffered entries may wait for a later flush.
+    deferred: usize,
     /// Memory cost of all entries in `in_flight`.
     in_flight_bytes: u64,
     /// One item per entry that is buffered or flushed but not yet reported durable, oldest first.
@@ -105,6 +108,7 @@ impl Logs {
             staging: FxHashMap::default(),
             buffered: Vec::new(),
             buffered_bytes: 0,
+            deferred: 0,
             in_flight_bytes: 0,
             in_flight: VecDeque::new(),
             cache: Cache::new(config.cache_bytes / shards),
@@ -363,7 +367,7 @@ impl Logs {
         self.disk_level() != DiskLevel::Ok || free > 0 && free < self.shared.disk_warn_bytes
     }
 
-    /// Hands all buffered entries to the journal thread. Call it once per turn.
+    /// Hands all buffered entries to the journal thread.
     pub fn flush(&mut self) {
         self.report_cache_bytes();
         if self.buffered.is_empty() {
@@ -372,6 +376,7 @@ impl Logs {
         let entries = std::mem::take(&mut self.buffered);
         self.shared.metrics.waiting_bytes.fetch_add(self.buffered_bytes, Relaxed);
         self.buffered_bytes = 0;
+        self.deferred = 0;
         self.shared.send(Work::Entries { shard: self.shard, entries });
     }
 

@@ -265,7 +265,7 @@ impl ShardContext {
 
     /// Sends all output buffered during the turn.
     pub fn flush(&mut self) {
-        self.logs.flush();
+        self.logs.flush_if_needed();
         for (_, (origin, outcomes)) in self.outcomes.drain(..) {
             origin.outcomes(outcomes);
         }

@@ -141,6 +141,11 @@ impl LocalQueue {
             self.log.append_clock_offset(ctx);
             service.append_pending(&mut self.log, ctx);
         }
+        if let Some(end) = self.log.end_without_sync(ctx) {
+            let durable = self.log.on_durable(ctx, end);
+            let effects = self.log.step(ctx, durable);
+            self.perform(ctx, effects);
+        }
         self.apply_committed(ctx);
         let indexed = self.log.continue_indexing(ctx);
         self.stop_on_fault(ctx, indexed);
@@ -157,6 +162,7 @@ impl LocalQueue {
             log.stream_to_followers(ctx);
             service.deliver(log, ctx)
         });
+        ctx.has_more_work |= self.log.end_without_sync(ctx).is_some();
     }
 
     /// Handles a finished disk read. During a read the log may be truncated or replaced, or the

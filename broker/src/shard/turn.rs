@@ -115,6 +115,7 @@ impl Shard {
         if wake_reason == WakeReason::Tick || paused {
             self.last_tick = Some(now);
             self.tick(paused);
+            self.context.logs.flush();
         }
         self.handle_journal_progress();
         for answer in completions {

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use crate::shared::{Shared, Work};
 
-/// The longest delay. About one confirm round trip on fast disks.
-const LINGER_MAX: Duration = Duration::from_micros(500);
+/// One step of the delay. About one confirm round trip on fast disks.
+const LINGER_STEP: Duration = Duration::from_micros(500);
+/// The delay goes on for at most this many steps, while each brings more settles.
+const LINGER_STEPS_MAX: usize = 4;
 
 #[derive(Default)]
 pub struct SettleLinger {
@@ -19,8 +21,13 @@ pub struct SettleLinger {
 impl SettleLinger {
     /// Waits briefly for more work if `work` holds only settles, and adds it.
     pub fn wait(&self, shared: &Shared, work: &mut Vec<Work>) {
-        if self.enabled && work.iter().all(Work::can_wait) {
-            shared.wait_for_urgent_work(LINGER_MAX);
+        let mut seen = 0;
+        for _ in 0..LINGER_STEPS_MAX {
+            if !self.enabled || seen == work.len() || !work.iter().all(Work::can_wait) {
+                return;
+            }
+            seen = work.len();
+            shared.wait_for_urgent_work(LINGER_STEP);
             work.append(&mut shared.take_work(Duration::ZERO).0);
         }
     }

@@ -50,13 +50,27 @@ impl ReplicatedLog {
         let window = self.window_for(ctx, base, record);
         let batch = Batch::encode_with_window(self.id, epoch, base, record, window);
         let end = batch.end();
-        ctx.logs.append(batch);
+        match QueueKind::of(self.id).is_ephemeral() {
+            true => ctx.logs.append_deferred(batch),
+            false => ctx.logs.append(batch),
+        }
         if let (Record::DeadLetter { .. }, Some(term)) = (record, &mut self.term) {
             term.dead_letters_end = end;
         }
         self.replica.record_appended(ctx.now, end);
         ctx.touch(self.id);
         end
+    }
+
+    /// The end of the records that may commit before their sync, if there are any. A restart deletes
+    /// an ephemeral queue, so a sync protects nothing (G1).
+    pub fn end_without_sync(&self, ctx: &ShardContext) -> Option<Offset> {
+        let log = self.replica.log();
+        let is_allowed = QueueKind::of(self.id).is_ephemeral()
+            && log.durable < log.end
+            && self.replica.leader_epoch().is_some()
+            && ctx.logs.may_run_ahead();
+        is_allowed.then_some(log.end)
     }
 
     /// Where the log continues after the last unclean election, if there was one.

@@ -287,12 +287,13 @@ async fn get_and_counts_see_earlier_publishes_and_requeues() {
 }
 
 #[tokio::test]
-async fn counts_wait_for_a_new_ephemeral_queue_to_serve() {
+async fn new_ephemeral_queue_answers_counts_without_a_sync() {
     let (mut world, queue) = (World::new(), crate::names::ephemeral::id(BrokerId(1), 1));
     world.reads_of(queue, state(Some(1), &[1]), 0);
     let (reply, mut counts) = oneshot::channel();
     world.shard.handle_input(ShardInput::Counts { queue, touch: false, committed: false, reply });
-    world.until(|world| !world.shard.queues[&queue].service_as::<WorkQueue>().has_barriers()).await;
+    world.shard.end_turn();
+    assert!(!world.shard.queues[&queue].service_as::<WorkQueue>().has_barriers());
     assert!(world.shard.queues[&queue].log().replica().serving_epoch().is_some());
     assert_eq!(counts.try_recv().unwrap().unwrap(), RelayCounts::default());
 }

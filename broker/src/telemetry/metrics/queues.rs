@@ -176,7 +176,7 @@ pub const QUEUE_METRICS: &[Column<QueueSample, u64>] = &[
         queue_family(
             "bellwether_queue_ready_messages",
             Kind::Gauge,
-            "Messages waiting for a consumer.",
+            "Messages waiting for a consumer, including delayed ones.",
         ),
         |queue| queue.counts.ready,
     ),

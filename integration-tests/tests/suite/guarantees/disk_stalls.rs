@@ -55,6 +55,28 @@ impl Scenario {
     }
 }
 
+/// G1: only a queue that a restart deletes may confirm before its sync.
+#[tokio::test(flavor = "multi_thread")]
+async fn ephemeral_queue_needs_no_sync_until_its_backlog_for_the_disk_is_large() {
+    let session_timeout = Duration::from_secs(30);
+    let options = BrokerOptions { slow_disk: true, session_timeout, ..BrokerOptions::default() };
+    let mut scenario = Scenario::with(options).await;
+    let address = scenario.cluster.broker(1).address();
+    let client = bellwether_client::Client::connect([address]).await.unwrap();
+    let queue = client.ephemeral_queue().await.unwrap();
+    let mut consumer = queue.consumer().start().await.unwrap();
+    let producer = client.producer().to_queue(queue.name()).start().await.unwrap();
+    scenario.cluster.broker(1).disk_stalls().unwrap();
+    producer.send("small").await.unwrap().await.unwrap();
+    consumer.next().await.unwrap().unwrap().ack().await.unwrap();
+
+    let large = producer.send(vec![0_u8; 3 << 20]).await.unwrap();
+    let mut large = std::pin::pin!(large);
+    assert!(tokio::time::timeout(Duration::from_millis(500), &mut large).await.is_err());
+    scenario.cluster.broker(1).disk_is_well().unwrap();
+    large.await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_with_a_stalled_disk_resigns_keeps_its_session_and_leads_again_later() {
     let mut scenario = Scenario::with_disks_that_stall().await;

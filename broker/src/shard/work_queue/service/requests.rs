@@ -179,7 +179,7 @@ impl WorkQueue {
         if log.is_isolated(ctx) {
             return send_reply(reply, Err(log.isolated_error(ctx)));
         }
-        // A new ephemeral queue serves after one local sync, which is sooner than any retry.
+        // A new ephemeral queue serves after at most one local sync, which is sooner than any retry.
         let serves_soon = log.is_serving() || QueueKind::of(log.id()).is_ephemeral();
         if !log.may_append() || !serves_soon {
             return send_reply(reply, Err(log.not_leader(ctx)));
