@@ -51,9 +51,10 @@ fn every_guarantee_holds_with_waves() {
 
 /// Seeds that together reach every shard guard that the simulator can trigger. `sim-soak --whole
 /// --cover` finds new ones.
-const COVER: [u64; 20] = [
+const COVER: [u64; 23] = [
     1228164, 1228074, 1228065, 1228040, 1228027, 1228026, 1228024, 1228022, 1228021, 1228020,
     1228018, 1228012, 1228011, 1228010, 1228008, 1228007, 1228004, 1228002, 1228001, 1228000,
+    1500002853, 1500002868, 1500003219,
 ];
 
 #[test]
@@ -131,6 +132,12 @@ fn stream_regression_seeds_violate_no_guarantee() {
     run_and_check(200_210_088, Liveness);
     // A reader resumes at an offset that retention has removed and its cursor has passed.
     run_and_check(200_310_742, Liveness);
+}
+
+/// Only a snapshot frees the corrupt log, so the replica must not wait for more space than that takes.
+#[test]
+fn corrupt_replica_on_a_disk_that_stays_full_is_rebuilt_once_its_stream_is_empty() {
+    run_and_check(1_500_002_844, Liveness);
 }
 
 #[test]
