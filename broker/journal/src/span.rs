@@ -54,13 +54,7 @@ pub struct Span {
 impl Span {
     /// The span of one batch.
     pub fn of(entry: &IndexEntry, generation: Stamp) -> Span {
-        let Location {
-            segment,
-            position,
-            length,
-            count,
-            has_messages,
-        } = entry.location;
+        let Location { segment, position, length, count, has_messages } = entry.location;
         Span {
             base: entry.base,
             segment,
@@ -88,25 +82,9 @@ impl Span {
 
     /// The span as if it were one batch. That can be read only if it is one.
     pub fn outline(&self) -> IndexEntry {
-        let Span {
-            base,
-            segment,
-            position,
-            count,
-            bytes: length,
-            ..
-        } = *self;
+        let Span { base, segment, position, count, bytes: length, .. } = *self;
         let has_messages = self.message_batches > 0;
-        IndexEntry {
-            base,
-            location: Location {
-                segment,
-                position,
-                length,
-                count,
-                has_messages,
-            },
-        }
+        IndexEntry { base, location: Location { segment, position, length, count, has_messages } }
     }
 
     /// The share of `total` that falls on the messages from `from` on. It is an estimate if `from`
@@ -147,20 +125,9 @@ impl Span {
 
 /// A hash of everything that the index knows of a batch.
 fn fingerprint(entry: &IndexEntry) -> u64 {
-    let Location {
-        position,
-        length,
-        count,
-        has_messages,
-        ..
-    } = entry.location;
+    let Location { position, length, count, has_messages, .. } = entry.location;
     let pair = |high: u32, low: u32| u64::from(high) << 32 | u64::from(low);
-    let words = [
-        entry.base.0,
-        pair(position, length),
-        pair(count, has_messages.into()),
-        0,
-    ];
+    let words = [entry.base.0, pair(position, length), pair(count, has_messages.into()), 0];
     words.into_iter().fold(1, |hash: u64, word| {
         let mixed = (hash ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         mixed ^ mixed >> 32

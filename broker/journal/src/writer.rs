@@ -89,9 +89,7 @@ impl Writer {
         let compactor = Compactor::new(config.dead_bytes_max);
         let preparer = Preparer::new(config.prepare_bytes);
         let queue = VecDeque::new();
-        shared
-            .writable_bytes
-            .store(segments.writable_bytes(), Relaxed);
+        shared.writable_bytes.store(segments.writable_bytes(), Relaxed);
         Writer {
             shared,
             segments,
@@ -147,11 +145,7 @@ impl Writer {
                 last_work = Instant::now();
             }
             let idle = last_work.elapsed() >= TICK;
-            idle_wait = if idle && self.prepare()? {
-                Duration::ZERO
-            } else {
-                TICK
-            };
+            idle_wait = if idle && self.prepare()? { Duration::ZERO } else { TICK };
             self.now = Instant::now();
             // A request that arrives after this round's sync needs a sync of its own.
             let wants_probe = self.shared.take_probe_request();
@@ -204,20 +198,11 @@ impl Writer {
 
     /// The second half of a round: syncs the group and notifies the shards.
     fn sync(&mut self, written: Written) -> io::Result<()> {
-        let Written {
-            group,
-            positions,
-            bytes,
-            write_time,
-        } = written;
+        let Written { group, positions, bytes, write_time } = written;
         let began = Instant::now();
         self.segments.sync()?;
-        self.shared
-            .metrics
-            .record_sync(began.elapsed(), group.len() as u64, bytes);
-        self.shared
-            .metrics
-            .add_to_sync_totals(write_time + began.elapsed());
+        self.shared.metrics.record_sync(began.elapsed(), group.len() as u64, bytes);
+        self.shared.metrics.add_to_sync_totals(write_time + began.elapsed());
         // Write the sync marker before notifying anyone. If the broker were killed in between,
         // corruption of this group would look like a torn write.
         self.segments.write_sync_marker()?;
@@ -228,24 +213,14 @@ impl Writer {
     fn accept(&mut self, work: Work) -> io::Result<()> {
         match work {
             Work::Entries { shard, entries } => {
-                self.queue
-                    .extend(entries.into_iter().map(|entry| Queued::Entry(shard, entry)));
+                self.queue.extend(entries.into_iter().map(|entry| Queued::Entry(shard, entry)));
             }
-            Work::Plan {
-                shard,
-                segment,
-                items,
-            } => {
-                self.queue.push_back(Queued::Plan {
-                    shard,
-                    segment,
-                    items,
-                });
+            Work::Plan { shard, segment, items } => {
+                self.queue.push_back(Queued::Plan { shard, segment, items });
             }
-            Work::Corrupt {
-                segment,
-                corrupt_ranges,
-            } => self.handle_corruption(segment, corrupt_ranges)?,
+            Work::Corrupt { segment, corrupt_ranges } => {
+                self.handle_corruption(segment, corrupt_ranges)?
+            }
             Work::SyncFailed(error) => self.segments.record_sync_result(Err(error))?,
             Work::Released { segment } => {
                 if self.compactor.record_release(segment) {
@@ -276,12 +251,7 @@ impl Writer {
         }
         let began = Instant::now();
         let (positions, bytes) = self.segments.write(&group)?;
-        Ok(Some(Written {
-            group,
-            positions,
-            bytes,
-            write_time: began.elapsed(),
-        }))
+        Ok(Some(Written { group, positions, bytes, write_time: began.elapsed() }))
     }
 
     /// The size of the entry that the last group had no space for.
@@ -294,10 +264,7 @@ impl Writer {
 
     /// Tells the shards how much more they may append.
     fn report_writable_bytes(&self) {
-        let bytes = self
-            .segments
-            .writable_bytes()
-            .saturating_sub(self.compactor.bytes_to_copy());
+        let bytes = self.segments.writable_bytes().saturating_sub(self.compactor.bytes_to_copy());
         self.shared.writable_bytes.store(bytes, Relaxed);
     }
 
@@ -316,19 +283,14 @@ impl Writer {
                     self.queue.push_front(next);
                     break;
                 }
-                Queued::Plan {
-                    shard,
-                    segment,
-                    items,
-                } => {
+                Queued::Plan { shard, segment, items } => {
                     self.compactor.add_plan(shard, segment, items);
                 }
             }
         }
         // Each group carries a few compaction copies, so compaction progresses under load and never
         // delays an append for long.
-        self.compactor
-            .prepare(self.now, &self.shared, &self.metadata, &mut self.segments);
+        self.compactor.prepare(self.now, &self.shared, &self.metadata, &mut self.segments);
         self.compactor.add_copies_to(&mut group);
         group
     }
@@ -340,11 +302,7 @@ impl Writer {
             let (origin, header) = (group.origins[index], group.headers[index]);
             match origin {
                 Origin::Shard(shard) => placed[shard].push(*position),
-                Origin::Copy {
-                    shard,
-                    messages: has_messages,
-                    span,
-                } => {
+                Origin::Copy { shard, messages: has_messages, span } => {
                     let (generation, base) = (header.generation, header.base);
                     let location = Location {
                         segment: segment.seq,
@@ -353,45 +311,23 @@ impl Writer {
                         count: header.count,
                         has_messages,
                     };
-                    let copied = Copied {
-                        queue: header.queue,
-                        generation,
-                        base,
-                        location,
-                        span: None,
-                    };
+                    let copied =
+                        Copied { queue: header.queue, generation, base, location, span: None };
                     self.compactor.record_copy(shard, copied, span, segment);
-                    self.shared
-                        .metrics
-                        .moved_bytes
-                        .fetch_add(u64::from(header.length), Relaxed);
+                    self.shared.metrics.moved_bytes.fetch_add(u64::from(header.length), Relaxed);
                 }
                 Origin::Metadata => {}
             }
             if header.is_metadata() {
                 let position = *position;
-                self.metadata.insert(MetadataRef {
-                    header,
-                    segment: segment.seq,
-                    position,
-                });
+                self.metadata.insert(MetadataRef { header, segment: segment.seq, position });
             }
         }
         self.report_writable_bytes();
-        self.shared
-            .metrics
-            .waiting_bytes
-            .fetch_sub(group.cost, Relaxed);
-        let told = placed
-            .into_iter()
-            .enumerate()
-            .filter(|(_, positions)| !positions.is_empty());
-        let outcome = |positions| Completion::Durable {
-            segment: Arc::clone(segment),
-            positions,
-        };
-        self.shared
-            .notify_shards(told.map(|(shard, positions)| (shard, outcome(positions))));
+        self.shared.metrics.waiting_bytes.fetch_sub(group.cost, Relaxed);
+        let told = placed.into_iter().enumerate().filter(|(_, positions)| !positions.is_empty());
+        let outcome = |positions| Completion::Durable { segment: Arc::clone(segment), positions };
+        self.shared.notify_shards(told.map(|(shard, positions)| (shard, outcome(positions))));
     }
 
     /// Writes one group of the copies that wait for the cold segment. Without a cold segment they
@@ -407,9 +343,7 @@ impl Writer {
         self.compactor.add_cold_copies_to(&mut group);
         let began = Instant::now();
         let (segment, positions, bytes) = self.segments.write_cold(&group)?;
-        self.shared
-            .metrics
-            .record_sync(began.elapsed(), group.len() as u64, bytes);
+        self.shared.metrics.record_sync(began.elapsed(), group.len() as u64, bytes);
         self.complete_group(&segment, group, &positions);
         Ok(())
     }
@@ -419,13 +353,8 @@ impl Writer {
     fn advance_compaction(&mut self) -> io::Result<()> {
         self.write_cold_copies()?;
         if let Some((segment, by_shard, targets)) = self.compactor.finish(&self.metadata) {
-            let outcome = |copies| Completion::Moved {
-                segment,
-                targets: targets.clone(),
-                copies,
-            };
-            self.shared
-                .notify_shards(by_shard.into_iter().map(outcome).enumerate());
+            let outcome = |copies| Completion::Moved { segment, targets: targets.clone(), copies };
+            self.shared.notify_shards(by_shard.into_iter().map(outcome).enumerate());
         }
         Ok(())
     }
@@ -458,16 +387,13 @@ impl Writer {
                 ),
             }
             let shards = 0..self.shared.shards();
-            self.shared
-                .notify_shards(shards.map(|shard| (shard, Completion::Disk(level))));
+            self.shared.notify_shards(shards.map(|shard| (shard, Completion::Disk(level))));
         }
         if level != DiskLevel::Ok {
             self.segments.seal_cold()?;
         }
         if level == DiskLevel::Ok
-            && self
-                .metadata
-                .has_many_short_lived_logs(self.segments.active().seq)
+            && self.metadata.has_many_short_lived_logs(self.segments.active().seq)
         {
             // Only a sealed segment can be compacted. If the roll fails, a later round retries.
             self.segments.roll()?;
@@ -489,22 +415,11 @@ impl Writer {
             && let Some(segment) = self
                 .compactor
                 .choose_segment(self.now, &self.segments, level, has_corrupt_logs)
-                .or_else(|| {
-                    self.compactor
-                        .choose_short_lived(&self.segments, &self.metadata)
-                })
+                .or_else(|| self.compactor.choose_short_lived(&self.segments, &self.metadata))
         {
-            self.compactor
-                .start_planning(segment.seq, self.shared.shards());
+            self.compactor.start_planning(segment.seq, self.shared.shards());
             let shards = 0..self.shared.shards();
-            let outcome = |shard| {
-                (
-                    shard,
-                    Completion::Compact {
-                        segment: Arc::clone(&segment),
-                    },
-                )
-            };
+            let outcome = |shard| (shard, Completion::Compact { segment: Arc::clone(&segment) });
             self.shared.notify_shards(shards.map(outcome));
         }
         if matches!(self.compactor.state, CompactionState::Idle) {
@@ -519,10 +434,7 @@ impl Writer {
         });
         let mut refused: u64 = costs.sum();
         loop {
-            self.shared
-                .metrics
-                .waiting_bytes
-                .fetch_sub(refused, Relaxed);
+            self.shared.metrics.waiting_bytes.fetch_sub(refused, Relaxed);
             self.shared.take_probe_request();
             let (work, stopping) = self.shared.take_work(TICK);
             if stopping {
@@ -546,8 +458,5 @@ const COPY: EntryKind = EntryKind::Copy;
 /// Builds the entry for a copied batch, which keeps the generation of its original.
 fn copy_of(batch: &bellwether_log::Batch, generation: Stamp) -> Entry {
     let header = crate::logs::batch_header(COPY, generation, batch);
-    Entry {
-        header,
-        payload: batch.bytes().clone(),
-    }
+    Entry { header, payload: batch.bytes().clone() }
 }

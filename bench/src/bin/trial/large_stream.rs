@@ -65,15 +65,9 @@ pub async fn run(mut cluster: Cluster, options: &Options) -> Result<bool> {
     let driver = cluster.driver().await?;
     driver.declare_queue(QUEUE, 3, None).await?;
     // The limit is never reached, but each new leader has to check it.
-    driver
-        .client()
-        .declare_stream(STREAM, StreamOptions::default().max_bytes(1 << 40))
-        .await?;
+    driver.client().declare_stream(STREAM, StreamOptions::default().max_bytes(1 << 40)).await?;
     for exchange in EXCHANGES {
-        driver
-            .client()
-            .declare_exchange(exchange, ExchangeKind::Fanout)
-            .await?;
+        driver.client().declare_exchange(exchange, ExchangeKind::Fanout).await?;
         driver.client().bind(exchange, STREAM, "").await?;
     }
     let small = measure(&mut cluster, options.batches, options).await?;
@@ -110,14 +104,8 @@ async fn measure(cluster: &mut Cluster, batches: u64, options: &Options) -> Resu
         missing = missing.saturating_sub(STEP_MESSAGES);
     }
     let bytes = driver.client().describe_stream(STREAM).await?.bytes;
-    ensure!(
-        bytes > batches * BATCH_HEADER_BYTES,
-        "some messages share a batch"
-    );
-    println!(
-        "filled to {batches} batches and {bytes} bytes in {:.0?}",
-        began.elapsed()
-    );
+    ensure!(bytes > batches * BATCH_HEADER_BYTES, "some messages share a batch");
+    println!("filled to {batches} batches and {bytes} bytes in {:.0?}", began.elapsed());
 
     let resident_mib = resident_mib(cluster)?;
     let index_kib = worst(cluster, INDEX_BYTES).await? / 1024.0;
@@ -155,10 +143,7 @@ async fn step(cluster: &mut Cluster, messages: u64) -> Result<()> {
     }
     publisher.close().await?;
     for confirm in confirms {
-        ensure!(
-            matches!(confirm.await, Confirm::Ack),
-            "a message was not confirmed"
-        );
+        ensure!(matches!(confirm.await, Confirm::Ack), "a message was not confirmed");
     }
     let large = |_| Ok(Message::new(Bytes::from_static(&QUEUE_BODY)));
     phases::publish_rate(cluster, QUEUE, Limit::Messages(STEP_QUEUE_MESSAGES), large).await?;
@@ -205,18 +190,10 @@ async fn start(cluster: &mut Cluster, id: u32) -> Result<()> {
 /// Reads the first `messages` back, and returns the rate.
 async fn replay(cluster: &Cluster, messages: u64) -> Result<f64> {
     let (driver, began) = (cluster.driver().await?, Instant::now());
-    let mut reader = driver
-        .client()
-        .reader(STREAM)
-        .from(StreamPosition::First)
-        .start()
-        .await?;
+    let mut reader = driver.client().reader(STREAM).from(StreamPosition::First).start().await?;
     for expected in 0..messages {
         let offset = reader.next().await?.offset();
-        ensure!(
-            offset == expected,
-            "the reader expected offset {expected} and got {offset}"
-        );
+        ensure!(offset == expected, "the reader expected offset {expected} and got {offset}");
     }
     Ok((messages as f64 / began.elapsed().as_secs_f64()).round())
 }
@@ -228,11 +205,7 @@ fn resident_mib(cluster: &mut Cluster) -> Result<f64> {
 /// The highest value of a metric among the running brokers.
 async fn worst(cluster: &mut Cluster, metric: &str) -> Result<f64> {
     let mut worst = 0.0;
-    for broker in cluster
-        .brokers()
-        .iter()
-        .filter(|broker| broker.is_running())
-    {
+    for broker in cluster.brokers().iter().filter(|broker| broker.is_running()) {
         worst = f64::max(worst, broker.metric(metric).await?);
     }
     Ok(worst)

@@ -110,9 +110,7 @@ fn main() -> Result<ExitCode> {
         .with_writer(std::io::stderr)
         .init();
     let options = Options::parse();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let clean = runtime.block_on(async {
         tokio::select! {
             ended = run(options) => ended,
@@ -122,11 +120,7 @@ fn main() -> Result<ExitCode> {
             }
         }
     })?;
-    Ok(if clean {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::from(VIOLATED)
-    })
+    Ok(if clean { ExitCode::SUCCESS } else { ExitCode::from(VIOLATED) })
 }
 
 /// Returns `false` if a guarantee was violated.
@@ -134,26 +128,15 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
     if let Trial::Degraded(options) = &trial {
         return degraded::run(options, dir.as_deref()).await;
     }
-    let mut setup = Setup {
-        folder: dir.clone(),
-        ..Setup::default()
-    };
+    let mut setup = Setup { folder: dir.clone(), ..Setup::default() };
     if let Trial::BitFlips(_) = trial {
-        setup
-            .options
-            .arguments
-            .extend(bit_flips::BROKER_FLAGS.map(str::to_owned));
+        setup.options.arguments.extend(bit_flips::BROKER_FLAGS.map(str::to_owned));
     }
     if let Trial::LargeStream(_) = trial {
-        setup
-            .options
-            .arguments
-            .extend(large_stream::BROKER_FLAGS.map(str::to_owned));
+        setup.options.arguments.extend(large_stream::BROKER_FLAGS.map(str::to_owned));
     }
-    setup.options.amqp = matches!(
-        trial,
-        Trial::AmqpFailover(_) | Trial::AmqpLongChurn(_) | Trial::LargeStream(_)
-    );
+    setup.options.amqp =
+        matches!(trial, Trial::AmqpFailover(_) | Trial::AmqpLongChurn(_) | Trial::LargeStream(_));
     setup.options.http = matches!(trial, Trial::Management(_));
     if let Trial::Scale(options) = &trial {
         options.configure(&mut setup)?;
@@ -163,9 +146,8 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         setup.options.prepare_segments = true;
     }
     let cluster = Cluster::start_with(setup).await?;
-    let recorder = Arc::new(Recorder::new(
-        dir.as_ref().map(|dir| dir.join("history.txt")).as_deref(),
-    )?);
+    let recorder =
+        Arc::new(Recorder::new(dir.as_ref().map(|dir| dir.join("history.txt")).as_deref())?);
     match trial {
         Trial::KillLeader(options) => {
             failover::run(cluster, recorder, failover::Case::KillLeader, &options).await

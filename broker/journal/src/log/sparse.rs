@@ -88,10 +88,7 @@ impl Sparse {
         if staged.spans.bytes() > self.spans.bytes() {
             std::mem::swap(&mut self.spans, &mut staged.spans);
         }
-        staged
-            .spans
-            .starting_at(Offset(0))
-            .for_each(|span| self.spans.insert(*span));
+        staged.spans.starting_at(Offset(0)).for_each(|span| self.spans.insert(*span));
     }
 
     /// Turns the batches below `at` into spans.
@@ -102,10 +99,7 @@ impl Sparse {
             usage.subtract(next.segment, self.live(&next));
             match open.and_then(|open| self.joined(&open, &next, dense)) {
                 Some(joined) => open = Some(joined),
-                None => open
-                    .replace(next)
-                    .into_iter()
-                    .for_each(|full| self.insert(full, usage)),
+                None => open.replace(next).into_iter().for_each(|full| self.insert(full, usage)),
             }
         }
         open.into_iter().for_each(|last| self.insert(last, usage));
@@ -120,10 +114,7 @@ impl Sparse {
                 continue;
             };
             for seam in [span.end(), span.base] {
-                let pair = self
-                    .spans
-                    .before(seam)
-                    .zip(self.spans.starting_at(seam).next());
+                let pair = self.spans.before(seam).zip(self.spans.starting_at(seam).next());
                 if let Some((&left, &right)) = pair
                     && let Some(joined) = self.joined(&left, &right, dense)
                 {
@@ -140,10 +131,7 @@ impl Sparse {
         if below <= self.settled_below {
             return;
         }
-        for span in self
-            .walk(dense, self.settled_below)
-            .take_while(|span| span.base < below)
-        {
+        for span in self.walk(dense, self.settled_below).take_while(|span| span.base < below) {
             let (before, after) = (self.live(&span), live_from(&span, below));
             let (bytes, framing) = (before.bytes - after.bytes, before.framing - after.framing);
             usage.subtract(span.segment, Live { bytes, framing });
@@ -155,56 +143,40 @@ impl Sparse {
     /// Recomputes the live bytes, with exactly the messages below `below` dead.
     pub fn recount(&mut self, below: Offset, dense: &Index, usage: &mut Usage) {
         self.settled_below = below;
-        usage.recount(
-            self.walk(dense, below)
-                .map(|span| (span.segment, self.live(&span))),
-        );
+        usage.recount(self.walk(dense, below).map(|span| (span.segment, self.live(&span))));
     }
 
     /// The place for the batch sizes of a span. It replaces that of any other span.
     pub fn sizes_of(&mut self, span: &Span) -> &BatchSizes {
         self.measured.take_if(|(known, _)| known != span);
-        &self
-            .measured
-            .get_or_insert_with(|| (*span, Arc::new(OnceLock::new())))
-            .1
+        &self.measured.get_or_insert_with(|| (*span, Arc::new(OnceLock::new()))).1
     }
 
     /// Records an appended batch that recovery found below the checkpoint.
     pub fn note_appended(&mut self, batch: &IndexEntry) {
         let before = self.appended.filter(|before| before.end == batch.base);
-        self.appended = Some(OffsetRange::new(
-            before.map_or(batch.base, |run| run.first),
-            batch.end(),
-        ));
+        self.appended =
+            Some(OffsetRange::new(before.map_or(batch.base, |run| run.first), batch.end()));
     }
 
     /// The lowest offset from which the recovered appended batches are contiguous up to `end`.
     pub fn contiguous_before(&self, end: Offset) -> Offset {
-        self.appended
-            .filter(|run| run.end == end)
-            .map_or(end, |run| run.first)
+        self.appended.filter(|run| run.end == end).map_or(end, |run| run.first)
     }
 
     fn add(&mut self, span: Span, usage: &mut Usage) {
         let segment = usage.segment(span.segment).cloned();
-        usage.add(
-            &segment.expect("every segment in the index has a usage entry"),
-            self.live(&span),
-        );
+        usage
+            .add(&segment.expect("every segment in the index has a usage entry"), self.live(&span));
         self.spans.insert(span);
     }
 
     fn joined(&self, left: &Span, right: &Span, dense: &Index) -> Option<Span> {
         let are_neighbours = left.end() == right.base
-            || self
-                .walk(dense, left.end())
-                .next()
-                .is_none_or(|next| next.base >= right.base);
+            || self.walk(dense, left.end()).next().is_none_or(|next| next.base >= right.base);
         // Joining dead batches with live ones would turn an exact size into an estimate.
         let is_dead = |span: &Span| span.end() <= self.settled_below;
-        left.joined(right)
-            .filter(|_| are_neighbours && is_dead(left) == is_dead(right))
+        left.joined(right).filter(|_| are_neighbours && is_dead(left) == is_dead(right))
     }
 }
 

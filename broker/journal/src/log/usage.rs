@@ -42,14 +42,9 @@ struct SegmentUsage {
 impl SegmentUsage {
     /// Returns the bytes subtracted, which never exceed those added.
     fn subtract(&mut self, gone: Live) -> u64 {
-        let (bytes, framing) = (
-            gone.bytes.min(self.live.bytes),
-            gone.framing.min(self.live.framing),
-        );
-        self.live = Live {
-            bytes: self.live.bytes - bytes,
-            framing: self.live.framing - framing,
-        };
+        let (bytes, framing) =
+            (gone.bytes.min(self.live.bytes), gone.framing.min(self.live.framing));
+        self.live = Live { bytes: self.live.bytes - bytes, framing: self.live.framing - framing };
         self.segment.subtract_live(bytes + framing);
         bytes
     }
@@ -73,14 +68,11 @@ impl Usage {
     }
 
     pub fn add(&mut self, segment: &Arc<Segment>, live: Live) {
-        let share = self
-            .segments
-            .entry(segment.seq)
-            .or_insert_with(|| SegmentUsage {
-                segment: Arc::clone(segment),
-                live: Live::default(),
-                settled_since_plan: None,
-            });
+        let share = self.segments.entry(segment.seq).or_insert_with(|| SegmentUsage {
+            segment: Arc::clone(segment),
+            live: Live::default(),
+            settled_since_plan: None,
+        });
         share.live.bytes += live.bytes;
         share.live.framing += live.framing;
         self.bytes += live.bytes;
@@ -88,10 +80,7 @@ impl Usage {
     }
 
     pub fn subtract(&mut self, seq: SegmentSeq, gone: Live) {
-        self.bytes -= self
-            .segments
-            .get_mut(&seq)
-            .map_or(0, |share| share.subtract(gone));
+        self.bytes -= self.segments.get_mut(&seq).map_or(0, |share| share.subtract(gone));
     }
 
     /// Subtracts the `bytes` of settled messages, and remembers them for a running compaction.
@@ -119,10 +108,7 @@ impl Usage {
 
     /// Takes over another log's segments.
     pub fn absorb(&mut self, other: Usage) {
-        other
-            .segments
-            .values()
-            .for_each(|share| self.add(&share.segment, share.live));
+        other.segments.values().for_each(|share| self.add(&share.segment, share.live));
     }
 
     /// Records that the segment's live data is about to be copied.

@@ -26,11 +26,7 @@ type PooledFile = (Option<String>, Arc<dyn DiskFile>);
 
 impl FilePool {
     pub fn new(disk: Arc<dyn Disk>) -> FilePool {
-        FilePool {
-            disk,
-            open: Mutex::default(),
-            returned: Condvar::new(),
-        }
+        FilePool { disk, open: Mutex::default(), returned: Condvar::new() }
     }
 
     /// Runs `action` on a file, which must not use the pool itself.
@@ -49,9 +45,7 @@ impl FilePool {
     fn borrow(&self, name: &str, stays_open: bool) -> io::Result<Arc<dyn DiskFile>> {
         let mut open = locked(&self.open);
         let file = loop {
-            let known = open
-                .iter()
-                .position(|(known, _)| known.as_deref() == Some(name));
+            let known = open.iter().position(|(known, _)| known.as_deref() == Some(name));
             if let Some((_, file)) = known.and_then(|at| open.remove(at)) {
                 break file;
             }
@@ -64,12 +58,7 @@ impl FilePool {
             }
             match open.iter().position(is_idle) {
                 Some(at) => drop(open.remove(at)),
-                None => {
-                    open = self
-                        .returned
-                        .wait(open)
-                        .unwrap_or_else(PoisonError::into_inner)
-                }
+                None => open = self.returned.wait(open).unwrap_or_else(PoisonError::into_inner),
             }
         };
         open.push_back((stays_open.then(|| name.to_owned()), Arc::clone(&file)));
@@ -137,8 +126,7 @@ impl SegmentFile {
     /// Pins the file before it loses its name. If that fails, pending reads are told to retry.
     pub fn detach(&self) -> io::Result<()> {
         let mut handle = self.handle.write().unwrap_or_else(PoisonError::into_inner);
-        self.pin_locked(&mut handle)
-            .inspect_err(|_| *handle = Handle::Lost)
+        self.pin_locked(&mut handle).inspect_err(|_| *handle = Handle::Lost)
     }
 
     pub fn unpin(&self) {

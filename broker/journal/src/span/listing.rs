@@ -89,9 +89,7 @@ impl Span {
         let mut batches = Vec::with_capacity(self.batches.into());
         let read = segment.with_index_file(|file| {
             let positions = self.position..self.end_position;
-            index_file::read_part(file, positions, |one| {
-                batches.extend(self.member(queue, one))
-            })
+            index_file::read_part(file, positions, |one| batches.extend(self.member(queue, one)))
         });
         if read.is_ok()
             && batches.iter().map(fingerprint).fold(0, u64::wrapping_add) == self.fingerprint
@@ -99,11 +97,7 @@ impl Span {
             batches.sort_by_key(|batch| batch.base);
             return Ok(batches);
         }
-        debug!(
-            segment = segment.seq.0,
-            ?read,
-            "reading a segment's whole entry list for one span"
-        );
+        debug!(segment = segment.seq.0, ?read, "reading a segment's whole entry list for one span");
         let entries = all_entries(segment).map_err(|error| read_error(segment, 0, error))?;
         self.list_among(queue, &entries)
     }
@@ -116,29 +110,16 @@ impl Span {
     ) -> Result<Vec<IndexEntry>, ReadError> {
         let [from, end] = [self.position, self.end_position]
             .map(|position| entries.partition_point(|one| one.position < position));
-        let mut batches: Vec<IndexEntry> = entries[from..end]
-            .iter()
-            .filter_map(|one| self.member(queue, one))
-            .collect();
+        let mut batches: Vec<IndexEntry> =
+            entries[from..end].iter().filter_map(|one| self.member(queue, one)).collect();
         // An abandoned compaction leaves further copies of the same records, or of their ends.
         batches.sort_by_key(|batch| (batch.base, Reverse(batch.end())));
         batches.dedup_by(|later, earlier| later.end() <= earlier.end());
-        let messages = batches
-            .iter()
-            .filter(|batch| batch.location.has_messages)
-            .count();
+        let messages = batches.iter().filter(|batch| batch.location.has_messages).count();
         if batches.len() < self.batches.into() || messages < self.message_batches.into() {
-            let what = format!(
-                "only {} of {} batches are listed",
-                batches.len(),
-                self.batches
-            );
+            let what = format!("only {} of {} batches are listed", batches.len(), self.batches);
             let (segment, position) = (self.segment.0, self.position.into());
-            return Err(ReadError::Damaged {
-                segment,
-                position,
-                what,
-            });
+            return Err(ReadError::Damaged { segment, position, what });
         }
         Ok(batches)
     }
@@ -158,10 +139,7 @@ impl Span {
             count: header.count,
             has_messages: kind.holds_messages(),
         };
-        Some(IndexEntry {
-            base: header.base,
-            location,
-        })
+        Some(IndexEntry { base: header.base, location })
     }
 }
 
@@ -177,32 +155,17 @@ pub fn all_entries(segment: &Segment) -> io::Result<Arc<[ScannedEntry]>> {
     let length = segment.file.length()?;
     match segment.with_index_file(|file| Ok(index_file::read(file, &nonce, length))) {
         Ok(Some(entries)) => return Ok(entries.into()),
-        read => debug!(
-            segment = segment.seq.0,
-            ?read,
-            "no valid index file; scanning the segment"
-        ),
+        read => debug!(segment = segment.seq.0, ?read, "no valid index file; scanning the segment"),
     }
     *scanned = None;
     let mut bytes = vec![0; length as usize];
     let read = |into: &mut [u8], position| segment.file.read_at(into, position);
     let unreadable = read_skipping_bad_pages(&mut bytes, 0, read)?;
-    let mut scan = scan::scan(
-        &bytes.into(),
-        &nonce,
-        &ScanHints {
-            synced: length,
-            unreadable,
-        },
-    );
+    let mut scan = scan::scan(&bytes.into(), &nonce, &ScanHints { synced: length, unreadable });
     // List corrupt batches too. Reading one reports it, and the others stay readable.
-    scan.entries
-        .extend(scan.corruptions.iter().filter_map(|one| {
-            Some(ScannedEntry {
-                header: one.header?,
-                position: one.position as u32,
-            })
-        }));
+    scan.entries.extend(scan.corruptions.iter().filter_map(|one| {
+        Some(ScannedEntry { header: one.header?, position: one.position as u32 })
+    }));
     scan.entries.sort_by_key(|one| one.position);
     let entries: Arc<[ScannedEntry]> = scan.entries.into();
     *scanned = Some((segment.seq, Arc::clone(&entries)));

@@ -33,16 +33,12 @@ impl SpanTable {
 
     /// The span that reaches over `offset`, or else the first one after it.
     pub fn find_from(&self, offset: Offset) -> Option<&Span> {
-        self.find(offset)
-            .or_else(|| self.starting_at(offset).next())
+        self.find(offset).or_else(|| self.starting_at(offset).next())
     }
 
     /// The last span that begins below `offset`.
     pub fn before(&self, offset: Offset) -> Option<&Span> {
-        self.by_base
-            .range(..offset)
-            .next_back()
-            .map(|(_, span)| span)
+        self.by_base.range(..offset).next_back().map(|(_, span)| span)
     }
 
     /// The spans that begin at or after `offset`, ascending.
@@ -52,9 +48,7 @@ impl SpanTable {
 
     /// The spans in a segment, ascending.
     pub fn in_segment(&self, segment: SegmentSeq) -> impl Iterator<Item = &Span> {
-        let there = self
-            .by_segment
-            .range((segment, Offset(0))..=(segment, Offset(u64::MAX)));
+        let there = self.by_segment.range((segment, Offset(0))..=(segment, Offset(u64::MAX)));
         there.map(|(_, base)| &self.by_base[base])
     }
 

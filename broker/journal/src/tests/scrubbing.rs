@@ -21,10 +21,7 @@ use crate::{JournalConfig, JournalEvent, LiveMessages, LogCondition, QueueExtent
 
 /// The tests drive their own scrubber. This rate keeps the journal's scrubber out of the way.
 fn scrubbed() -> JournalConfig {
-    JournalConfig {
-        scrub_bytes_per_second: 1,
-        ..config()
-    }
+    JournalConfig { scrub_bytes_per_second: 1, ..config() }
 }
 
 /// A journal, its scrubber, and a stand-in for the shard that knows the unsettled ranges.
@@ -55,21 +52,12 @@ impl ScrubTest {
         fixture.logs.append(settle(queue(1), 1, 6, &[range(0, 3)]));
         fixture.wait_durable(queue(1));
         fixture.logs.mark_settled(queue(1), range(0, 3));
-        ScrubTest::over(
-            fixture,
-            vec![(queue(1), range(3, 6)), (queue(2), range(0, 6))],
-        )
+        ScrubTest::over(fixture, vec![(queue(1), range(3, 6)), (queue(2), range(0, 6))])
     }
 
     fn over(fixture: Fixture, unsettled: Vec<(QueueId, OffsetRange)>) -> ScrubTest {
         let scrub = fixture.scrub();
-        ScrubTest {
-            fixture,
-            scrub,
-            unsettled,
-            corrupt: Vec::new(),
-            rewritten: Vec::new(),
-        }
+        ScrubTest { fixture, scrub, unsettled, corrupt: Vec::new(), rewritten: Vec::new() }
     }
 
     fn disk(&self) -> &CrashDisk {
@@ -80,9 +68,7 @@ impl ScrubTest {
     fn flip_bit_in(&self, text: &str) -> String {
         for name in self.disk().list_files().unwrap() {
             let content = self.disk().content(&name);
-            let at = content
-                .windows(text.len())
-                .position(|window| window == text.as_bytes());
+            let at = content.windows(text.len()).position(|window| window == text.as_bytes());
             if let Some(at) = at {
                 self.disk().flip_bit(&name, at as u64 * 8 + 3);
                 return name;
@@ -95,10 +81,7 @@ impl ScrubTest {
     fn until(&mut self, what: &str, is: impl Fn(&ScrubTest) -> bool) {
         let deadline = std::time::Instant::now() + super::fixture::TIMEOUT;
         while !is(self) {
-            assert!(
-                std::time::Instant::now() < deadline,
-                "timed out waiting for: {what}"
-            );
+            assert!(std::time::Instant::now() < deadline, "timed out waiting for: {what}");
             assert!(self.scrub.run_pass(&mut |_| true));
             for event in self.fixture.poll_events_briefly() {
                 self.handle_event(event);
@@ -144,26 +127,17 @@ impl ScrubTest {
         let mut live = Vec::new();
         for need in needs {
             self.checkpoint(need.queue);
-            let of_queue = self
-                .unsettled
-                .iter()
-                .filter(|(queue, _)| *queue == need.queue);
+            let of_queue = self.unsettled.iter().filter(|(queue, _)| *queue == need.queue);
             let unsettled = of_queue.map(|(_, range)| *range).collect();
             let is_long_lived = need.queue == stream();
-            live.push(LiveMessages {
-                queue: need.queue,
-                unsettled,
-                is_long_lived,
-            });
+            live.push(LiveMessages { queue: need.queue, unsettled, is_long_lived });
         }
         live
     }
 
     fn checkpoint(&mut self, queue: QueueId) {
         let at = self.fixture.logs.durable(queue);
-        self.fixture
-            .logs
-            .checkpoint(queue, at, at, Bytes::from_static(b"state"));
+        self.fixture.logs.checkpoint(queue, at, at, Bytes::from_static(b"state"));
     }
 
     fn found(&self) -> u64 {
@@ -171,22 +145,12 @@ impl ScrubTest {
     }
 
     fn is_gone(&self, name: &str) -> bool {
-        !self
-            .disk()
-            .list_files()
-            .unwrap()
-            .iter()
-            .any(|one| one == name)
+        !self.disk().list_files().unwrap().iter().any(|one| one == name)
     }
 
     /// Checks that no log was quarantined and that every unsettled message survives a restart.
     fn assert_intact(self) {
-        let ScrubTest {
-            fixture,
-            unsettled,
-            corrupt,
-            ..
-        } = self;
+        let ScrubTest { fixture, unsettled, corrupt, .. } = self;
         assert_eq!(corrupt, [], "no replica may be quarantined");
         let fixture = fixture.restart();
         for log in &fixture.recovered {
@@ -194,9 +158,8 @@ impl ScrubTest {
         }
         for (number, (of, range)) in (1..).zip(unsettled) {
             let bodies = fixture.bodies(of, range);
-            let wanted: Vec<String> = (range.first.0..range.end.0)
-                .map(|r| format!("body {r} of {number}"))
-                .collect();
+            let wanted: Vec<String> =
+                (range.first.0..range.end.0).map(|r| format!("body {r} of {number}")).collect();
             assert_eq!(bodies, wanted);
         }
     }
@@ -213,20 +176,11 @@ fn distinct_corrupt_queues(test: &ScrubTest) -> Vec<QueueId> {
 fn a_bit_flip_in_an_unsettled_message_is_detected_without_a_read() {
     let mut test = ScrubTest::begin();
     test.flip_bit_in("body 4 of 2");
-    test.until("the corruption is detected", |test| {
-        !test.corrupt.is_empty()
-    });
-    assert_eq!(
-        distinct_corrupt_queues(&test),
-        [queue(2)],
-        "only queue 2 is affected"
-    );
+    test.until("the corruption is detected", |test| !test.corrupt.is_empty());
+    assert_eq!(distinct_corrupt_queues(&test), [queue(2)], "only queue 2 is affected");
     assert!(test.found() >= 1);
     // The journal writes nothing more to a corrupt segment.
-    assert_eq!(
-        test.fixture.logs.condition(queue(1)),
-        Some(&LogCondition::Ok)
-    );
+    assert_eq!(test.fixture.logs.condition(queue(1)), Some(&LogCondition::Ok));
     test.fixture.publish(queue(1), 1, "after");
     test.fixture.wait_durable(queue(1));
     assert_eq!(test.fixture.bodies(queue(1), range(3, 6)).len(), 3);
@@ -253,9 +207,7 @@ fn a_corrupt_settled_record_is_not_streamed_to_followers() {
     let mut test = ScrubTest::begin();
     test.flip_bit_in("body 1 of 1");
     let start = |test: &ScrubTest| test.fixture.logs.start(queue(1));
-    test.until("the log starts after the corrupt record", |test| {
-        start(test) >= Offset(2)
-    });
+    test.until("the log starts after the corrupt record", |test| start(test) >= Offset(2));
     let read = test.fixture.logs.read(queue(1), Offset(1), 1);
     assert!(matches!(read, crate::ReadResult::Gone), "{read:?}");
 }
@@ -264,14 +216,7 @@ fn a_corrupt_settled_record_is_not_streamed_to_followers() {
 fn corrupt_segment_framing_costs_no_replica() {
     let group = group_of("body 3 of 2");
     // The segment header and its padding, then a group's header, directory, padding and trailer.
-    for at in [
-        20,
-        300,
-        group + 9,
-        group + 70,
-        group + 512 - 121,
-        group + 512 - 30,
-    ] {
+    for at in [20, 300, group + 9, group + 70, group + 512 - 121, group + 512 - 30] {
         let mut test = ScrubTest::begin();
         let name = "segment-00000000";
         test.disk().flip_bit(name, at * 8 + 1);
@@ -284,15 +229,9 @@ fn corrupt_segment_framing_costs_no_replica() {
 /// The start of the one-block group that contains `text`.
 fn group_of(text: &str) -> u64 {
     let content = ScrubTest::begin().disk().content("segment-00000000");
-    let at = content
-        .windows(text.len())
-        .position(|window| window == text.as_bytes())
-        .unwrap();
+    let at = content.windows(text.len()).position(|window| window == text.as_bytes()).unwrap();
     let begin = at / 512 * 512;
-    assert!(
-        content[begin..].starts_with(b"BWgr"),
-        "a group of one block"
-    );
+    assert!(content[begin..].starts_with(b"BWgr"), "a group of one block");
     begin as u64
 }
 
@@ -302,23 +241,13 @@ fn an_unreadable_sector_is_handled_like_other_corrupt_data() {
     let mut test = ScrubTest::begin();
     // At first the scrubber sees only the header of a new segment. A compaction request would then
     // rewrite the log metadata records before they are found to be lost.
-    test.until("the scrub sees the page", |test| {
-        test.scrub.target_end(0) >= 4096
-    });
+    test.until("the scrub sees the page", |test| test.scrub.target_end(0) >= 4096);
     // The page holds the segment header, both layout records and the first messages. Those of queue
     // 1 are all settled.
     test.disk().make_unreadable("segment-00000000", 0);
-    test.until("the corruption is detected", |test| {
-        !test.corrupt.is_empty()
-    });
-    test.until("the metadata of queue 1 is rewritten", |test| {
-        test.rewritten.contains(&queue(1))
-    });
-    assert_eq!(
-        distinct_corrupt_queues(&test),
-        [queue(2)],
-        "only queue 2 is affected"
-    );
+    test.until("the corruption is detected", |test| !test.corrupt.is_empty());
+    test.until("the metadata of queue 1 is rewritten", |test| test.rewritten.contains(&queue(1)));
+    assert_eq!(distinct_corrupt_queues(&test), [queue(2)], "only queue 2 is affected");
     assert!(
         test.fixture.logs.start(queue(1)) >= Offset(2),
         "the log must start after the unreadable records"
@@ -334,11 +263,7 @@ fn an_unreadable_identity_file_is_rewritten() {
     let mut test = ScrubTest::begin();
     test.disk().make_unreadable("store.json", 0);
     test.until("the identity file is rewritten", |test| {
-        test.disk()
-            .open("store.json")
-            .unwrap()
-            .read_at(&mut [0], 0)
-            .is_ok()
+        test.disk().open("store.json").unwrap().read_at(&mut [0], 0).is_ok()
     });
 }
 
@@ -349,9 +274,7 @@ fn a_failed_directory_sync_during_a_scrub_fails_the_journal() {
     test.disk().flip_bit("store.json", 12 * 8);
     test.disk().fail_sync_after(1);
     assert!(test.scrub.run_pass(&mut |_| true));
-    test.fixture.until("the journal fails", |_, one| {
-        matches!(one, JournalEvent::Failed { .. })
-    });
+    test.fixture.until("the journal fails", |_, one| matches!(one, JournalEvent::Failed { .. }));
     assert!(!test.is_gone("failed"));
 }
 
@@ -360,9 +283,7 @@ fn a_failed_directory_sync_during_a_scrub_fails_the_journal() {
 fn a_corrupt_checkpoint_is_rewritten() {
     let mut test = ScrubTest::begin();
     let state = Bytes::from_static(b"what the queue was");
-    test.fixture
-        .logs
-        .checkpoint(queue(2), Offset(2), Offset(2), state);
+    test.fixture.logs.checkpoint(queue(2), Offset(2), Offset(2), state);
     test.fixture.wait_durable(queue(2));
     test.fixture.publish(queue(2), 1, "body 6 of 2");
     test.fixture.wait_durable(queue(2));
@@ -385,14 +306,10 @@ fn a_removed_log_stays_removed_after_a_bit_flip_in_its_tombstone() {
     let name = "segment-00000000";
     let content = test.disk().content(name);
     let is_layout = |block: &[u8]| block.starts_with(b"BWgr") && block[64] == 3;
-    let dropped = content
-        .chunks(512)
-        .rposition(is_layout)
-        .expect("a layout record is on the disk")
-        * 512;
+    let dropped =
+        content.chunks(512).rposition(is_layout).expect("a layout record is on the disk") * 512;
     let entries = u64::from(crate::format::u32_at(&content, dropped + 44));
-    test.disk()
-        .flip_bit(name, (dropped as u64 + 64 + entries * 56 + 6) * 8);
+    test.disk().flip_bit(name, (dropped as u64 + 64 + entries * 56 + 6) * 8);
     test.until("the segment is emptied", |test| test.is_gone(name));
     let fixture = test.fixture.restart();
     assert!(fixture.recovered.iter().all(|log| log.queue != queue(2)));
@@ -405,41 +322,28 @@ fn sealed_segments_and_auxiliary_files_are_scrubbed() {
     let orders = queue(1);
     fixture.logs.create(orders);
     for number in 0..200 {
-        fixture.publish(
-            orders,
-            1,
-            &format!("body {number} of 1 {}", "x".repeat(500)),
-        );
+        fixture.publish(orders, 1, &format!("body {number} of 1 {}", "x".repeat(500)));
         fixture.wait_durable(orders);
     }
     let mut test = ScrubTest::over(fixture, vec![(orders, range(0, 200))]);
     let index_file = "index-00000000";
     test.until("a segment is sealed", |test| !test.is_gone(index_file));
-    test.until("the scrubber sees the sealed segment", |test| {
-        test.scrub.has_sealed_target(0)
-    });
+    test.until("the scrubber sees the sealed segment", |test| test.scrub.has_sealed_target(0));
     test.disk().flip_bit(index_file, 333);
     test.until("the index file is removed", |test| test.is_gone(index_file));
     let name = test.disk().content("store.json");
     test.disk().flip_bit("store.json", 12 * 8);
-    test.until("the identity file is rewritten", |test| {
-        test.disk().content("store.json") == name
-    });
+    test.until("the identity file is rewritten", |test| test.disk().content("store.json") == name);
     assert_eq!(test.found(), 2);
     assert_eq!(test.corrupt, []);
     test.flip_bit_in("body 3 of 1");
-    test.until("the corruption is detected", |test| {
-        !test.corrupt.is_empty()
-    });
+    test.until("the corruption is detected", |test| !test.corrupt.is_empty());
 }
 
 /// Otherwise every busy broker would warn its operator about a healthy disk.
 #[test]
 fn a_segment_freed_during_a_scrub_is_not_reported_corrupt() {
-    let longer = JournalConfig {
-        segment_bytes: 1024 * 1024,
-        ..scrubbed()
-    };
+    let longer = JournalConfig { segment_bytes: 1024 * 1024, ..scrubbed() };
     let mut fixture = Fixture::on(CrashDisk::default(), longer);
     fixture.logs.create(queue(1));
     // Write more than the scrubber reads at once.
@@ -453,20 +357,13 @@ fn a_segment_freed_during_a_scrub_is_not_reported_corrupt() {
     let caches = SegmentCaches::new(Arc::new(fixture.disk.clone()));
     let mut segment = Some(Segment::new(seq, None, Some(header), &caches));
     let held = segment.as_ref().map(Arc::downgrade).unwrap();
-    let target = ScrubTarget {
-        seq,
-        segment: held,
-        synced_end: 400_000 / 512 * 512,
-        sealed: true,
-    };
+    let target = ScrubTarget { seq, segment: held, synced_end: 400_000 / 512 * 512, sealed: true };
     let mut corruptions = Vec::new();
     let mut frees = |_| {
         segment = None;
         true
     };
-    let walked = SegmentVerifier { target: &target }
-        .run(&mut frees, &mut corruptions)
-        .unwrap();
+    let walked = SegmentVerifier { target: &target }.run(&mut frees, &mut corruptions).unwrap();
     assert_eq!((walked, corruptions), (VerifyOutcome::Gone, Vec::new()));
 }
 
@@ -489,14 +386,8 @@ fn the_last_replica_keeps_working_and_its_corrupt_segment_is_kept() {
         test.fixture.publish(queue(2), 1, &format!("after {round}"));
         test.fixture.wait_durable(queue(2));
     }
-    assert_eq!(
-        test.fixture.logs.condition(queue(2)),
-        Some(&LogCondition::Ok)
-    );
-    assert!(
-        !test.is_gone(&name),
-        "the segment must be kept for manual repair"
-    );
+    assert_eq!(test.fixture.logs.condition(queue(2)), Some(&LogCondition::Ok));
+    assert!(!test.is_gone(&name), "the segment must be kept for manual repair");
 }
 
 /// A bit flip in any synced byte of a segment is detected, and the reported range contains it.
@@ -506,10 +397,7 @@ fn every_single_bit_flip_is_detected() {
     test.fixture.stop();
     let (disk, name) = (test.disk(), "segment-00000000");
     let content = disk.content(name);
-    let last = content
-        .iter()
-        .rposition(|byte| *byte != 0)
-        .expect("something was written");
+    let last = content.iter().rposition(|byte| *byte != 0).expect("something was written");
     // The last block is the sync marker, which holds no data that must be kept.
     let synced_end = last as u64 / 512 * 512;
     assert!(synced_end > 10 * 512);
@@ -518,22 +406,13 @@ fn every_single_bit_flip_is_detected() {
         let disk = disk.restarted();
         disk.flip_bit(name, bit);
         let seq = SegmentSeq(0);
-        let segment = Segment::new(
-            seq,
-            None,
-            Some(header),
-            &SegmentCaches::new(Arc::new(disk.clone())),
-        );
-        let target = ScrubTarget {
-            seq,
-            segment: Arc::downgrade(&segment),
-            synced_end,
-            sealed: false,
-        };
+        let segment =
+            Segment::new(seq, None, Some(header), &SegmentCaches::new(Arc::new(disk.clone())));
+        let target =
+            ScrubTarget { seq, segment: Arc::downgrade(&segment), synced_end, sealed: false };
         let mut corruptions = Vec::new();
-        let walked = SegmentVerifier { target: &target }
-            .run(&mut |_| true, &mut corruptions)
-            .unwrap();
+        let walked =
+            SegmentVerifier { target: &target }.run(&mut |_| true, &mut corruptions).unwrap();
         assert_eq!(
             (walked, corruptions.len()),
             (VerifyOutcome::Complete, 1),
@@ -549,23 +428,15 @@ fn every_single_bit_flip_is_detected() {
 
 #[test]
 fn bit_flip_in_the_open_cold_segment_is_found_and_the_segment_replaced() {
-    let config = JournalConfig {
-        scrub_bytes_per_second: 1,
-        ..tight()
-    };
+    let config = JournalConfig { scrub_bytes_per_second: 1, ..tight() };
     let fixture = stream_beside_a_busy_queue(config, 10);
-    let [cold] = &cold_segments(&fixture.disk)[..] else {
-        panic!("expected one cold segment")
-    };
+    let [cold] = &cold_segments(&fixture.disk)[..] else { panic!("expected one cold segment") };
     let mut test = ScrubTest::over(fixture, vec![(stream(), range(0, 10))]);
     // The first group's header, which its trailer repeats.
     test.disk().flip_bit(cold, (512 + 30) * 8);
     test.until("the cold segment is replaced", |test| test.is_gone(cold));
     assert_eq!((test.found(), test.corrupt.as_slice()), (1, [].as_slice()));
-    assert_eq!(
-        test.fixture.restart().bodies(stream(), range(0, 10)).len(),
-        10
-    );
+    assert_eq!(test.fixture.restart().bodies(stream(), range(0, 10)).len(), 10);
 }
 
 #[test]
@@ -581,9 +452,7 @@ fn corruption_in_a_span_costs_the_replica_only_if_the_message_is_retained() {
         test.checkpoint(stream());
         test.fixture.logs.mark_settled(stream(), range(0, 3));
         let name = test.flip_bit_in(hit);
-        test.until("a verdict", |test| {
-            test.is_gone(&name) || !test.corrupt.is_empty()
-        });
+        test.until("a verdict", |test| test.is_gone(&name) || !test.corrupt.is_empty());
         assert_eq!(test.corrupt.contains(&stream()), is_retained);
     }
 }

@@ -33,29 +33,16 @@ struct Store {
 
 impl Store {
     fn open(disk: CrashDisk, dead_bytes_max: u64) -> Store {
-        let config = JournalConfig {
-            dead_bytes_max,
-            cache_bytes: 0,
-            ..config()
-        };
+        let config = JournalConfig { dead_bytes_max, cache_bytes: 0, ..config() };
         let (journal, _) = Journal::open_on(Arc::new(disk.clone()), config, BROKER).unwrap();
         let metrics = journal.metrics();
-        let (mut logs, steps) = journal
-            .start_stepped(1, |_| 0, |_| {}, Instant::now())
-            .unwrap();
+        let (mut logs, steps) = journal.start_stepped(1, |_| 0, |_| {}, Instant::now()).unwrap();
         let mut logs = logs.remove(0);
         if !logs.contains(stream()) {
             logs.create(stream());
         }
         assert_eq!(logs.condition(stream()), Some(&LogCondition::Ok));
-        Store {
-            disk,
-            logs,
-            steps,
-            metrics,
-            messages: Vec::new(),
-            rng: SplitMix64(5),
-        }
+        Store { disk, logs, steps, metrics, messages: Vec::new(), rng: SplitMix64(5) }
     }
 
     fn filled(dead_bytes_max: u64, bursts: u64) -> Store {
@@ -66,10 +53,7 @@ impl Store {
 
     fn after_power_loss(&self, image: u64, dead_bytes_max: u64) -> Store {
         let store = Store::open(self.disk.image(image), dead_bytes_max);
-        Store {
-            messages: self.messages.clone(),
-            ..store
-        }
+        Store { messages: self.messages.clone(), ..store }
     }
 
     /// Appends bursts of small messages and other records, between the messages of deleted queues.
@@ -82,21 +66,16 @@ impl Store {
                 let batch = message(stream(), 1, self.logs.end(stream()).0, &body);
                 self.logs.append(batch.clone());
                 if self.rng.percent(30) {
-                    self.logs
-                        .append(settle(stream(), 1, batch.end().0, &[range(0, 1)]));
+                    self.logs.append(settle(stream(), 1, batch.end().0, &[range(0, 1)]));
                 }
                 burst.push(batch);
             }
             self.logs.create(queue(1));
-            self.logs
-                .append(message(queue(1), 1, 0, &"x".repeat(25_000)));
+            self.logs.append(message(queue(1), 1, 0, &"x".repeat(25_000)));
             self.logs.remove(queue(1));
             self.rounds(4);
-            self.messages.extend(
-                burst
-                    .into_iter()
-                    .filter(|one| one.end() <= self.logs.durable(stream())),
-            );
+            self.messages
+                .extend(burst.into_iter().filter(|one| one.end() <= self.logs.durable(stream())));
         }
         self.checkpoint();
         self.rounds(2);
@@ -111,11 +90,7 @@ impl Store {
                 if let JournalEvent::Compact(request) = event {
                     self.checkpoint();
                     let (queue, unsettled) = (stream(), vec![self.retained()]);
-                    let live = LiveMessages {
-                        queue,
-                        unsettled,
-                        is_long_lived: true,
-                    };
+                    let live = LiveMessages { queue, unsettled, is_long_lived: true };
                     self.logs.compact(request, &[live]);
                 }
             }
@@ -124,8 +99,7 @@ impl Store {
 
     fn checkpoint(&mut self) {
         let at = self.logs.durable(stream());
-        self.logs
-            .checkpoint(stream(), at, at, Bytes::from_static(b"state"));
+        self.logs.checkpoint(stream(), at, at, Bytes::from_static(b"state"));
     }
 
     fn retained(&self) -> OffsetRange {
@@ -134,19 +108,14 @@ impl Store {
     }
 
     fn read(&self, nth: usize) -> ReadResult {
-        self.logs
-            .read_live(stream(), &[self.messages[nth].offsets()], 1)
+        self.logs.read_live(stream(), &[self.messages[nth].offsets()], 1)
     }
 
     fn assert_intact(&self) {
         let ranges: Vec<_> = self.messages.iter().map(Batch::offsets).collect();
         let mut read = Vec::new();
         while read.len() < ranges.len() {
-            read.extend(finish(self.logs.read_live(
-                stream(),
-                &ranges[read.len()..],
-                4096,
-            )));
+            read.extend(finish(self.logs.read_live(stream(), &ranges[read.len()..], 4096)));
         }
         assert_eq!(read, self.messages);
     }
@@ -154,10 +123,7 @@ impl Store {
     /// Removes messages as retention does, until nothing is in excess.
     fn trim_to(&mut self, bytes_max: u64) {
         loop {
-            match self
-                .logs
-                .excess(stream(), self.retained(), bytes_max, 10_000)
-            {
+            match self.logs.excess(stream(), self.retained(), bytes_max, 10_000) {
                 Excess::None => return,
                 Excess::Below(below) => self.messages.retain(|batch| batch.base() >= below),
                 Excess::Unknown(request) => assert_eq!(request.unwrap().run().unwrap(), []),
@@ -183,19 +149,11 @@ fn bytes_of(batches: &[Batch]) -> u64 {
 fn a_stream_takes_a_few_index_entries_per_segment_through_compaction_and_recovery() {
     for dead_bytes_max in [NO_COMPACTION, 256 * 1024] {
         let store = Store::filled(dead_bytes_max, 100);
-        assert_eq!(
-            store.metrics.moved_bytes.load(Relaxed) > 0,
-            dead_bytes_max != NO_COMPACTION
-        );
+        assert_eq!(store.metrics.moved_bytes.load(Relaxed) > 0, dead_bytes_max != NO_COMPACTION);
         for store in [store.after_power_loss(0, dead_bytes_max), store] {
-            let (bytes, segments) = (
-                store.logs.index_bytes(stream()),
-                store.metrics.segments.load(Relaxed),
-            );
-            assert!(
-                bytes < 512 * segments,
-                "{bytes} bytes for {segments} segments"
-            );
+            let (bytes, segments) =
+                (store.logs.index_bytes(stream()), store.metrics.segments.load(Relaxed));
+            assert!(bytes < 512 * segments, "{bytes} bytes for {segments} segments");
             assert_eq!(store.logs.live_bytes(stream()), bytes_of(&store.messages));
             store.assert_intact();
         }
@@ -222,11 +180,7 @@ fn spans_survive_power_loss_in_every_call_of_a_compaction() {
         store.assert_intact();
         let store = store.after_power_loss(call, 0);
         store.assert_intact();
-        assert_eq!(
-            store.logs.live_bytes(stream()),
-            bytes_of(&store.messages),
-            "call {call}"
-        );
+        assert_eq!(store.logs.live_bytes(stream()), bytes_of(&store.messages), "call {call}");
     }
 }
 
@@ -258,14 +212,9 @@ fn the_size_limit_is_exact_inside_a_span() {
 fn uncommitted_messages_displace_none() {
     let mut store = Store::filled(NO_COMPACTION, 1);
     let (committed, bytes_max) = (store.retained(), bytes_of(&store.messages));
-    store
-        .logs
-        .append(message(stream(), 1, committed.end.0, &"x".repeat(9_000)));
+    store.logs.append(message(stream(), 1, committed.end.0, &"x".repeat(9_000)));
     store.rounds(2);
-    assert!(matches!(
-        store.logs.excess(stream(), committed, bytes_max, u64::MAX),
-        Excess::None
-    ));
+    assert!(matches!(store.logs.excess(stream(), committed, bytes_max, u64::MAX), Excess::None));
 }
 
 /// G1: index files are not synced, and the scrubber and a full disk delete them.
@@ -288,15 +237,8 @@ fn a_missing_or_corrupt_index_file_costs_no_message() {
 fn a_span_that_cannot_be_listed_is_reported_as_corrupt() {
     let store = Store::filled(NO_COMPACTION, 4);
     store.disk.remove("index-00000000").unwrap();
-    store
-        .disk
-        .open("segment-00000000")
-        .unwrap()
-        .truncate(1024)
-        .unwrap();
-    let ReadResult::OnDisk(request) = store.read(0) else {
-        panic!("nothing is cached")
-    };
+    store.disk.open("segment-00000000").unwrap().truncate(1024).unwrap();
+    let ReadResult::OnDisk(request) = store.read(0) else { panic!("nothing is cached") };
     assert!(matches!(request.run(), Err(ReadError::Damaged { .. })));
 }
 
@@ -306,11 +248,7 @@ fn open_files_are_bounded() {
     assert!(store.index_files().len() > 2 * OPEN_FILES_MAX);
     for store in [store.after_power_loss(0, NO_COMPACTION), store] {
         store.assert_intact();
-        assert!(
-            store.disk.open_files() <= OPEN_FILES_MAX + 1,
-            "{}",
-            store.disk.open_files()
-        );
+        assert!(store.disk.open_files() <= OPEN_FILES_MAX + 1, "{}", store.disk.open_files());
     }
 }
 
@@ -328,9 +266,7 @@ fn a_read_succeeds_after_its_closed_segment_was_freed() {
 fn a_read_without_a_file_descriptor_can_be_retried() {
     let store = Store::filled(NO_COMPACTION, 4);
     store.disk.set_no_descriptors(true);
-    let ReadResult::OnDisk(request) = store.read(0) else {
-        panic!("nothing is cached")
-    };
+    let ReadResult::OnDisk(request) = store.read(0) else { panic!("nothing is cached") };
     assert!(request.run().unwrap_err().is_transient());
     store.disk.set_no_descriptors(false);
     store.assert_intact();

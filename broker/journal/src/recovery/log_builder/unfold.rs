@@ -21,55 +21,35 @@ impl LogBuilder {
             let Some(building) = self.logs.get_mut(&header.queue) else {
                 continue;
             };
-            while building
-                .log
-                .lineage
-                .includes(header.generation, header.base, header.end())
+            while building.log.lineage.includes(header.generation, header.base, header.end())
                 && let Some(span) = building.log.take_span_within(header.base, header.end())
             {
-                taken
-                    .entry(span.segment)
-                    .or_default()
-                    .push((header.queue, span));
+                taken.entry(span.segment).or_default().push((header.queue, span));
             }
         }
-        taken
-            .into_iter()
-            .try_for_each(|(seq, spans)| self.unfold(seq, &spans))
+        taken.into_iter().try_for_each(|(seq, spans)| self.unfold(seq, &spans))
     }
 
     /// Folds the batches that were added since the last call.
     pub fn fold(&mut self) {
-        let streams = self
-            .logs
-            .iter_mut()
-            .filter(|(queue, _)| has_sparse_index(**queue));
+        let streams = self.logs.iter_mut().filter(|(queue, _)| has_sparse_index(**queue));
         streams.for_each(|(_, building)| building.log.fold());
     }
 
     fn unfold(&mut self, seq: SegmentSeq, spans: &[(QueueId, Span)]) -> io::Result<()> {
         let segment = &self.segments[&seq];
-        let mut by_queue: HashMap<QueueId, Vec<ScannedEntry>> = spans
-            .iter()
-            .map(|(queue, _)| (*queue, Vec::new()))
-            .collect();
+        let mut by_queue: HashMap<QueueId, Vec<ScannedEntry>> =
+            spans.iter().map(|(queue, _)| (*queue, Vec::new())).collect();
         for entry in all_entries(segment)?.iter() {
-            by_queue
-                .entry(entry.header.queue)
-                .and_modify(|entries| entries.push(*entry));
+            by_queue.entry(entry.header.queue).and_modify(|entries| entries.push(*entry));
         }
         // On a full disk the segment may be appended to again, so its scan must not be kept.
         segment.listings().forget_scan();
         for (queue, span) in spans {
-            let building = self
-                .logs
-                .get_mut(queue)
-                .expect("the span was taken from this log");
+            let building = self.logs.get_mut(queue).expect("the span was taken from this log");
             match span.list_among(*queue, &by_queue[queue]) {
                 Ok(batches) => batches.iter().for_each(|batch| {
-                    building
-                        .log
-                        .add_recovered(batch.base, segment, batch.location, true);
+                    building.log.add_recovered(batch.base, segment, batch.location, true);
                 }),
                 Err(error) => building.damage = Some(error.to_string()),
             }
