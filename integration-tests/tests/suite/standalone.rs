@@ -238,6 +238,30 @@ async fn failed_sync_and_corruption_are_reported_and_lose_nothing() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn queue_whose_only_log_is_corrupt_can_be_deleted_and_declared_again() -> Result<()> {
+    let machine = Machine::new()?;
+    let mut broker = machine.serve(FIRST_START, vec![]).await?;
+    machine.fill("orders").await?;
+    machine.fill("other").await?;
+    broker.kill()?;
+    let files = fs::read_dir(machine.path("data"))?.flatten();
+    let segments = files.filter(|file| file.file_name().to_string_lossy().starts_with("segment"));
+    let first = segments.map(|file| file.path()).min().context("there is no segment")?;
+    let at = fs::read(&first)?.windows(4).position(|it| it == b"kept").context("no message")?;
+    fs::File::options().write(true).open(first)?.write_all_at(b"lost", at as u64)?;
+
+    let mut broker = machine.serve("", vec![]).await?;
+    machine.logged("log found corrupt").await?;
+    assert!(machine.admin("queue delete orders --if-empty --timeout 1s").await.is_err());
+    machine.admin("queue delete orders").await?;
+    machine.fill("orders").await?;
+    broker.kill()?;
+    let _broker = machine.serve("", vec![]).await?;
+    assert_eq!((machine.messages("orders").await?, machine.messages("other").await?), (1, 1));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn directory_of_dev_moves_with_its_messages_and_passwords() -> Result<()> {
     let machine = Machine::new()?;
     let ports = "--base-port 0 --amqp-base-port 0 --http-base-port 0";

@@ -1,6 +1,6 @@
 //! Queue deletion, fenced like an election. Only a leader that has stopped serving the queue
 //! deletes it, conditional on the state version under which it leads. That leader is always told
-//! the outcome eventually.
+//! the outcome eventually. The one exception is a standalone broker's queue whose leader has ended.
 //!
 //! The tombstone lists every store in the cluster, including former ones, read after a sync. An
 //! unreadable store record fails the delete. The write checks that the queue state is unchanged and
@@ -73,8 +73,22 @@ impl Declarations {
         let (declarations, tombstone) = (self.clone(), tombstone(queue, host, name));
         // Run every step in a separate task, because the caller may be dropped at any point.
         let condition = DeleteCondition::Unless { used: if_unused, not_empty: if_empty };
-        tokio::spawn(declarations.begin_delete(tombstone, condition, result_tx));
+        match self.permit_without_leader(queue).filter(|_| !if_unused && !if_empty) {
+            Some(permit) => tokio::spawn(declarations.execute_delete(tombstone, permit, result_tx)),
+            None => tokio::spawn(declarations.begin_delete(tombstone, condition, result_tx)),
+        };
         decided.await.map_err(|_| shutting_down(name))?
+    }
+
+    /// A standalone broker's queue whose log was corrupt at the start never gets a leader again,
+    /// and would keep its name forever. No other process can be serving it, and an election would
+    /// change the state's version, so nothing is confirmed after the delete (G1, G8).
+    fn permit_without_leader(&self, queue: QueueId) -> Option<DeletePermit> {
+        let tree = self.catalog.tree();
+        let (_, state, version) = tree.queue(queue).filter(|_| tree.is_standalone)?;
+        let has_ended = state.leader? != tree.broker_by_id(self.catalog.me())?.incarnation;
+        let permit = DeletePermit { version, epoch: state.epoch, declared: None };
+        (has_ended && QueueKind::of(queue).is_replicated()).then_some(permit)
     }
 
     pub(crate) async fn begin_delete(
