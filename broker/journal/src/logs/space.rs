@@ -26,6 +26,14 @@ impl Logs {
         bytes.saturating_add(waiting + kept) <= self.shared.writable_bytes.load(Relaxed)
     }
 
+    /// Whether `bytes` more would leave half a segment of the reserve, even if another program took
+    /// all free space before the waiting entries are written.
+    #[must_use]
+    pub fn is_covered_by_reserve(&self, bytes: u64) -> bool {
+        let waiting = self.shared.metrics.waiting_bytes.load(Relaxed) + self.buffered_bytes;
+        bytes + waiting <= self.segment_bytes() / 2 * 3
+    }
+
     /// Asks compaction to free the dead bytes that it keeps while the disk is not low.
     pub fn request_space(&self) {
         self.shared.is_space_wanted.store(true, Relaxed);

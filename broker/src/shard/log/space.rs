@@ -72,6 +72,9 @@ impl ReplicatedLog {
         };
         let Pause { needed_bytes, frees_space, next_probe, .. } = **self.space.pause.as_ref()?;
         if self.can_resume(ctx, needed_bytes) || frees_space && self.is_needed_for_min_isr() {
+            if !ctx.logs.is_covered_by_reserve(ctx.logs.segment_bytes()) && !self.is_in_isr() {
+                return None;
+            }
             tracing::info!(queue = %self.definition.name, "there is disk space again; the replica resumes");
             self.space.pause = None;
             self.cancel_snapshot(ctx);
@@ -118,6 +121,11 @@ impl ReplicatedLog {
             };
         if !fits {
             self.pause(ctx, epoch, bytes).frees_space = !batch.kind().holds_messages();
+        } else if !ctx.logs.is_covered_by_reserve(bytes) && !self.is_in_isr() {
+            // No confirm waits for this replica, so it can receive small segments faster than the
+            // journal measures the disk. It resumes once the journal has caught up.
+            self.pause_quietly(ctx, epoch, bytes);
+            return false;
         }
         fits
     }
@@ -197,6 +205,10 @@ impl ReplicatedLog {
 
     fn pause(&mut self, ctx: &ShardContext, epoch: Epoch, needed_bytes: u64) -> &mut Pause {
         tracing::warn!(queue = %self.definition.name, needed_bytes, "the disk is full; the replica pauses until there is space");
+        self.pause_quietly(ctx, epoch, needed_bytes)
+    }
+
+    fn pause_quietly(&mut self, ctx: &ShardContext, epoch: Epoch, needed_bytes: u64) -> &mut Pause {
         let metrics = ctx.environment.metrics.clone();
         metrics.replicas_awaiting_space.add(1);
         let pause = Pause { epoch, needed_bytes, frees_space: false, next_probe: ctx.now, metrics };

@@ -140,6 +140,12 @@ fn corrupt_replica_on_a_disk_that_stays_full_is_rebuilt_once_its_stream_is_empty
     run_and_check(1_500_002_844, Liveness);
 }
 
+/// G10, G18: the disk fills while several segments of entries are on their way to the follower.
+#[test]
+fn follower_that_catches_up_does_not_use_up_the_reserve() {
+    run_and_check(1_700_000_280, Liveness);
+}
+
 #[test]
 fn same_seed_gives_the_same_history() {
     for (seed, mode) in [(3, Liveness), (4, Safety)] {
