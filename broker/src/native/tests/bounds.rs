@@ -214,9 +214,9 @@ async fn reads_wait_for_the_brokers_permit_and_resume_when_memory_is_free() {
     let mut world = World::with(timing(), Limits::default()).await;
     let memory = &Arc::clone(&world.metrics).memory;
     memory.set_limits(PoolLimits::split(100 * MIB, MIB, MIB));
-    memory.held(Pool::Outboxes).add(24 * MIB);
+    memory.held(Pool::Outboxes).add(19 * MIB);
     let consumer = world.attach_consumer().await;
-    let read = consumer.sink.reserve_read(MIB).expect("the ceiling is 25 MiB");
+    let read = consumer.sink.reserve_read(MIB).expect("the ceiling is 20 MiB");
     assert!(consumer.sink.reserve_read(MIB).is_none() && !consumer.sink.permit_cached(MIB));
     drop(read);
     memory.call_waiting_consumers();

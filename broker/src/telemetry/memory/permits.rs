@@ -152,11 +152,11 @@ impl Memory {
     }
 
     /// Reply queues and idle write buffers may fill the pool to its limit for good, so both
-    /// ceilings lie above it.
+    /// ceilings lie above it. They leave room for a full cache and for the consumers themselves.
     fn ceiling(&self, size: Size) -> u64 {
         self.limit_of(Pool::Outboxes).map_or(u64::MAX, |limit| match size {
-            Size::Large => limit / 3 * 5,
-            Size::Small => limit / 3 * 7,
+            Size::Large => limit / 3 * 4,
+            Size::Small => limit / 3 * 5,
         })
     }
 }
@@ -212,7 +212,7 @@ mod tests {
         }
     }
 
-    /// The ceilings are 25 and 35 MiB.
+    /// The ceilings are 20 and 25 MiB.
     fn holding(bytes: u64) -> Memory {
         let memory = Memory::default();
         memory.set_limits(PoolLimits::split(100 * MIB, MIB, MIB));
@@ -226,16 +226,16 @@ mod tests {
 
     #[test]
     fn small_deliveries_pass_waiting_large_ones_up_to_their_own_ceiling() {
-        let (memory, large, small) = (holding(25 * MIB), Arc::default(), Arc::default());
+        let (memory, large, small) = (holding(20 * MIB), Arc::default(), Arc::default());
         assert!(!asks(&memory, &large, MIB));
         assert!(asks(&memory, &small, 100));
-        memory.permits.reading.set(10 * MIB);
+        memory.permits.reading.set(5 * MIB);
         assert!(!asks(&memory, &small, 100));
     }
 
     #[test]
     fn consumers_are_called_in_order_and_keep_their_place() {
-        let memory = holding(25 * MIB);
+        let memory = holding(20 * MIB);
         let all: [Arc<Consumer>; 3] = Default::default();
         let call = || {
             memory.call_waiting_consumers();
@@ -244,7 +244,7 @@ mod tests {
         assert!(!asks(&memory, &Arc::default(), MIB), "this one leaves while it waits");
         assert!([0, 1, 0].iter().all(|at| !asks(&memory, &all[*at], MIB)));
         assert_eq!(call(), [0, 0, 0]);
-        memory.held(Pool::Outboxes).set(24 * MIB);
+        memory.held(Pool::Outboxes).set(19 * MIB);
         assert!(!asks(&memory, &all[2], MIB), "a newcomer must not overtake");
         assert_eq!(call(), [1, 0, 0]);
         memory.permits.reading.set(MIB);
@@ -257,7 +257,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_link_waits_a_bounded_time_and_never_for_other_links() {
-        let (memory, started) = (holding(25 * MIB), Instant::now());
+        let (memory, started) = (holding(20 * MIB), Instant::now());
         memory.admit_relayed(MIB).await;
         assert_eq!((started.elapsed(), memory.take_delivery_pressure()), (LINK_WAIT_MAX, true));
         memory.permits.relayed.set(1);
