@@ -22,7 +22,7 @@ use crate::commands::table::{counted, print_json, print_line, print_notice, prin
 use crate::outcome::Failure;
 use crate::signals::Signals;
 
-const NOT_KEPT: &str = "the messages are published anew, and may move between queues before all \
+const NOT_KEPT: &str = "the messages are republished, and may move between queues before all \
     are restored. They lose their exchange, routing key, timestamp, priority, TTL and requeue \
     count, pending dead letters become ordinary messages, and streams lose their offsets and cursors";
 
@@ -142,7 +142,7 @@ impl<'a> Restore<'a> {
 
     fn print_report(&self, unfinished: &[String]) -> Result<(), Failure> {
         let Restore { args, found, verdicts, resumed, .. } = self;
-        // A message that is published anew starts its TTL again.
+        // A message that is republished starts its TTL again.
         let expired = |count: u64| if self.progress.imports { count } else { 0 };
         if args.client.json {
             let queue = |(name, saved): (&String, &SavedQueue)| -> Value {
