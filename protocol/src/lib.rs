@@ -7,6 +7,7 @@ pub mod client;
 pub mod codec;
 pub mod delayed_exchange;
 pub mod error;
+pub mod federation;
 pub mod frame;
 pub mod groups;
 pub mod hash_exchange;

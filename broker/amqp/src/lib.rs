@@ -16,15 +16,15 @@ mod table;
 mod wire;
 
 pub use arguments::{
-    ARGUMENTS_JSON_BYTES_MAX, STANDARD_EXCHANGES, arguments_json, binding_arguments,
-    check_not_reading, consumer_priority, consumer_timeout_ms, exchange_arguments,
-    exchange_options, field_json, hash_exchange, is_delayed, queue_options, read_terms,
+    ARGUMENTS_JSON_BYTES_MAX, STANDARD_EXCHANGES, arguments_json, binding_arguments, binding_hops,
+    check_not_reading, consumer_priority, consumer_timeout_ms, downstream_of, exchange_arguments,
+    exchange_options, field_json, hash_exchange, is_delayed, queue_options, read_terms, table_of,
 };
 pub use exception::{Exception, ReplyCode};
 pub use frame::{
     ContentHeader, FRAME_OVERHEAD, Frame, PROTOCOL_HEADER, decode_frame, encode_content,
     encode_heartbeat,
 };
-pub use method::{Method, encode_deliver};
+pub use method::{LINK_CAPABILITY, Method, encode_deliver};
 pub use properties::BasicProperties;
 pub use table::{Field, TABLE_DEPTH_MAX, Table};

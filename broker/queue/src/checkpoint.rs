@@ -9,6 +9,7 @@ mod backlogs;
 mod backup;
 mod clock;
 mod cursors;
+mod links;
 
 use bellwether_log::{Attached, Consumers, DeliveryWindow, RemovalReason, Transfer, TransferRun};
 use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX, QueueId, Seq};
@@ -30,7 +31,7 @@ use crate::state::State;
 use crate::transfer_backlog::Backlogs;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 13;
+pub const CHECKPOINT_VERSION: u8 = 14;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -64,6 +65,8 @@ const VERSION_BACKLOGS: u8 = 11;
 const VERSION_CURSOR_GAPS: u8 = 12;
 /// Adds pauses and restores, in front of a checkpoint of an earlier version.
 const VERSION_BACKUP: u8 = 13;
+/// Adds the origins of links, in front of a checkpoint of an earlier version.
+const VERSION_LINKS: u8 = 14;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]
@@ -251,6 +254,7 @@ impl Queue {
             consumers,
             cursors,
             backup,
+            links,
         } = &self.state;
         let requeue_counts =
             requeue_counts.iter().map(|(range, count)| (range.first.0, range.end.0, count));
@@ -336,6 +340,10 @@ impl Queue {
             let head = postcard::to_extend(&backup, vec![VERSION_BACKUP]);
             bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
         }
+        if let Some(links) = links::encode(links) {
+            let head = postcard::to_extend(&links, vec![VERSION_LINKS]);
+            bytes.splice(..0, head.expect("writing to a Vec cannot fail"));
+        }
         bytes
     }
 
@@ -354,6 +362,13 @@ impl Queue {
     /// [`RestoreError`] if the bytes are not a valid checkpoint.
     pub fn restore(bytes: &[u8]) -> Result<Queue, RestoreError> {
         let malformed = |what: &str| RestoreError::Malformed(what.to_owned());
+        let (links, bytes) = match bytes {
+            [VERSION_LINKS, rest @ ..] => {
+                let mut rest = rest;
+                (take(&mut rest)?, rest)
+            }
+            _ => (links::LinksV14::default(), bytes),
+        };
         let (backup, bytes) = match bytes {
             [VERSION_BACKUP, rest @ ..] => {
                 let mut rest = rest;
@@ -468,6 +483,7 @@ impl Queue {
             consumers,
             cursors: cursors::decode(cursors, acked).ok_or_else(|| malformed("cursors"))?,
             backup: backup::decode(backup).ok_or_else(|| malformed("backup state"))?,
+            links: links::decode(links).ok_or_else(|| malformed("link origins"))?,
         };
         validate(&state)?;
         state.begin_rebuild();

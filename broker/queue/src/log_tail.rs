@@ -6,6 +6,7 @@ use bellwether_log::Enqueue;
 use bellwether_protocol::ids::{Offset, Seq};
 use bellwether_protocol::names::ProducerName;
 
+use crate::link_origins::LinkOrigins;
 use crate::state::State;
 
 #[derive(Debug)]
@@ -13,13 +14,20 @@ pub(crate) struct LogTail {
     /// The highest appended sequence number of each producer whose last enqueue is uncommitted, for
     /// deduplication. Bounded by the caller's limit on uncommitted records.
     appended: HashMap<ProducerName, Seq>,
+    /// The committed origins with the appended records applied.
+    links: LinkOrigins,
     time_ms: u64,
     end: Offset,
 }
 
 impl LogTail {
     pub fn new(state: &State) -> LogTail {
-        LogTail { appended: HashMap::new(), time_ms: state.time_ms, end: state.applied }
+        LogTail {
+            appended: HashMap::new(),
+            links: state.links.clone(),
+            time_ms: state.time_ms,
+            end: state.applied,
+        }
     }
 
     /// The log end offset.
@@ -36,6 +44,10 @@ impl LogTail {
         self.appended.get(name).copied()
     }
 
+    pub fn links(&self) -> &LinkOrigins {
+        &self.links
+    }
+
     pub fn extend_to(&mut self, end: Offset) {
         self.end = end;
     }
@@ -46,7 +58,9 @@ impl LogTail {
 
     pub fn on_appended(&mut self, enqueue: &Enqueue) {
         self.advance_time(enqueue.time_ms);
-        if let Some(mark) = &enqueue.producer {
+        if let Some(mark) = &enqueue.producer
+            && !self.links.record(enqueue)
+        {
             let last = Seq(mark.first.0 + u64::from(enqueue.messages.count()) - 1);
             self.appended.insert(mark.name.clone(), last);
         }

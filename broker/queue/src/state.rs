@@ -15,6 +15,7 @@ use crate::clock_offsets::ClockOffsets;
 use crate::dead_letters::{DeadLetters, TransferOutcome};
 use crate::expiry_index::ExpiryIndex;
 use crate::index::Index;
+use crate::link_origins::LinkOrigins;
 use crate::offset_set::OffsetSet;
 use crate::priorities::Priorities;
 use crate::producers::{ProducerState, Producers};
@@ -53,6 +54,7 @@ pub(crate) struct State {
     /// Message sizes, if the queue has a byte limit.
     pub sizes: Sizes,
     pub producers: Producers,
+    pub links: LinkOrigins,
     pub enqueued: u64,
     pub settled: u64,
     pub purged: u64,
@@ -190,7 +192,9 @@ impl State {
 
     fn enqueue(&mut self, base: Offset, enqueue: &Enqueue) -> Result<(), BrokenInvariant> {
         let count = u64::from(enqueue.messages.count());
-        if let Some(mark) = &enqueue.producer {
+        if let Some(mark) = &enqueue.producer
+            && !self.links.record(enqueue)
+        {
             let last_seq = Seq(mark.first.0 + count - 1);
             // After evicting a producer, a leader accepts its sequence numbers from 1 again. This
             // replica may still track it if it ran an earlier version, which evicts different

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
 use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms};
+use bellwether_protocol::federation::Downstream;
 use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 
@@ -23,6 +24,8 @@ pub(crate) struct Exchange {
     index: Index,
     /// Set for a delayed exchange.
     delay_queue: Option<QueueName>,
+    /// Set for an `x-federation-upstream` exchange.
+    downstream: Option<Box<Downstream>>,
     stamp: u64,
 }
 
@@ -89,6 +92,12 @@ impl Exchange {
         self.delay_queue = queue;
     }
 
+    pub fn set_downstream(&mut self, downstream: Option<Downstream>) {
+        let both = [self.downstream.as_deref(), downstream.as_ref()].into_iter().flatten();
+        self.stamp ^= both.fold(0, |all, one| all ^ stamp::of_downstream(one));
+        self.downstream = downstream.map(Box::new);
+    }
+
     /// The queue in which this message must wait before this exchange routes it.
     pub fn delay_queue_for(&self, message: Message<'_>) -> Option<&QueueName> {
         let queue = self.delay_queue.as_ref()?;
@@ -112,7 +121,7 @@ impl Exchange {
     /// Whether routing depends on more than the routing key.
     pub fn needs_message(&self) -> bool {
         match &self.index {
-            _ if self.delay_queue.is_some() => true,
+            _ if self.delay_queue.is_some() || self.downstream.is_some() => true,
             Index::Headers(_) => true,
             Index::Hash(index) => index.needs_message(),
             Index::None | Index::Direct(_) | Index::Fanout(_) | Index::Topic(_) => false,
@@ -157,6 +166,8 @@ impl Exchange {
             Index::Direct(by_key) => {
                 by_key.get(key).into_iter().flat_map(TargetCounts::iter).for_each(found);
             }
+            Index::Fanout(_)
+                if self.downstream.as_ref().is_some_and(|it| !it.wants(message.headers)) => {}
             Index::Fanout(targets) => targets.keys().for_each(found),
             Index::Topic(topics) => topics.matches(key, found),
             Index::Headers(index) => _ = index.matches(message.headers, found),

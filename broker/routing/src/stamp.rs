@@ -7,6 +7,7 @@
 //! or removing one of thousands takes one step.
 
 use bellwether_protocol::client::{Binding, Destination, ExchangeOptions};
+use bellwether_protocol::federation::Downstream;
 use bellwether_protocol::hash_exchange::{HashExchange, HashInput};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName};
@@ -79,6 +80,12 @@ pub(crate) fn of_exchange(
 /// The stamp that makes an exchange a delayed one.
 pub(crate) fn of_delay_queue(name: &QueueName) -> u64 {
     Hash::new().text(b"delay queue").text(name.as_str().as_bytes()).finalize()
+}
+
+/// The stamp that makes an exchange a federation upstream.
+pub(crate) fn of_downstream(Downstream { max_hops, cluster, virtual_host }: &Downstream) -> u64 {
+    let hash = Hash::new().text(b"downstream").text(&max_hops.to_be_bytes());
+    hash.text(cluster.as_bytes()).text(virtual_host.as_deref().unwrap_or("").as_bytes()).finalize()
 }
 
 /// The stamp of a binding. It hashes a target queue's id, so a queue redeclared under the same name

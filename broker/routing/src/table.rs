@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::slice;
 
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
+use bellwether_protocol::federation::Downstream;
 use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
@@ -231,6 +232,7 @@ impl RoutingTable {
         self.change_exchange(host, name, |exchange| {
             exchange.set_options(name, None, None);
             exchange.set_delay_queue(None);
+            exchange.set_downstream(None);
         });
     }
 
@@ -242,6 +244,16 @@ impl RoutingTable {
         queue: Option<QueueName>,
     ) {
         self.change_exchange(host, name, |exchange| exchange.set_delay_queue(queue));
+    }
+
+    /// Makes an existing fanout exchange route only what `downstream` wants, or everything.
+    pub fn set_downstream(
+        &mut self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        downstream: Option<Downstream>,
+    ) {
+        self.change_exchange(host, name, |exchange| exchange.set_downstream(downstream));
     }
 
     /// Adds a binding to `target`.

@@ -12,11 +12,13 @@
 mod channel;
 mod connection;
 mod errors;
+mod federated;
 pub mod listener;
 mod outbound;
 mod service;
 mod topology;
 
+pub(crate) use federated::{local_exchange, queue_arguments};
 pub(crate) use service::{Parts, Service};
 
 /// A name that no other client will generate or guess.

@@ -80,6 +80,8 @@ pub struct SubscribeOptions {
     pub exclusive: bool,
     /// The subscription receives only what [`Subscription::get`] requests.
     pub pulls: bool,
+    /// The id of the shovel or federation link that the subscription is for.
+    pub link: Option<u64>,
 }
 
 /// Messages taken from a [`Subscription`].

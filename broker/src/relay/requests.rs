@@ -85,7 +85,7 @@ impl Relay {
         Ok(messages)
     }
 
-    pub(super) async fn request_counts(
+    pub(crate) async fn request_counts(
         &self,
         host: &VirtualHost,
         queue: QueueId,

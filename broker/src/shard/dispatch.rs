@@ -18,8 +18,8 @@ impl Shard {
         match input {
             ShardInput::Publish(publishes) => self.publish(publishes),
             ShardInput::Attach(attach) => self.request(attach.queue, Request::Attach(attach, None)),
-            ShardInput::AttachRelayed { attach, exclusive, flow } => {
-                let relayed = Relayed::new(flow, attach.terms, exclusive);
+            ShardInput::AttachRelayed { attach, exclusive, flow, link } => {
+                let relayed = Relayed::new(flow, attach.terms, exclusive).of_link(link);
                 self.request(attach.queue, Request::Attach(attach, Some(relayed)));
             }
             ShardInput::AttachReader { attach, terms, flow } => {

@@ -15,13 +15,23 @@ pub(crate) struct Relayed {
     flow: Flow,
     pulls: bool,
     exclusive: bool,
+    /// The id of the shovel or federation link that it consumes for.
+    link: Option<u64>,
     /// Bytes of message blocks sent on this attachment.
     bytes_sent: u64,
 }
 
 impl Relayed {
     pub fn new(flow: Flow, terms: ConsumerTerms, exclusive: bool) -> Relayed {
-        Relayed { flow, pulls: terms.pulls, exclusive, bytes_sent: 0 }
+        Relayed { flow, pulls: terms.pulls, exclusive, link: None, bytes_sent: 0 }
+    }
+
+    pub fn of_link(self, link: Option<u64>) -> Relayed {
+        Relayed { link, ..self }
+    }
+
+    pub fn link(&self) -> Option<u64> {
+        self.link
     }
 
     pub fn is_passive(&self) -> bool {

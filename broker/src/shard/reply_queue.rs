@@ -209,7 +209,7 @@ impl ReplyQueue {
             }
             Request::Counts { reply, .. } => {
                 let (ready, consumers) = (self.machine.waiting(), self.active.count());
-                send_reply(reply, Ok(RelayCounts { ready, consumers }));
+                send_reply(reply, Ok(RelayCounts { ready, consumers, ..RelayCounts::default() }));
             }
             Request::Detach(consumer) | Request::Close { consumer, .. } => self.detach(consumer)?,
             Request::Settle(settle) => self.settle(&settle),

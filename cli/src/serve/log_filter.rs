@@ -30,6 +30,7 @@ const TARGETS: &[&str] = &[
     "bellwether_coordinator",
     "bellwether_definitions",
     "bellwether_journal",
+    "bellwether_link",
     "bellwether_management",
     "bellwether_migrate",
     "bellwether_tls",

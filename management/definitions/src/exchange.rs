@@ -1,13 +1,15 @@
 //! Exchanges in RabbitMQ's JSON form.
 
 use bellwether_amqp::{
-    STANDARD_EXCHANGES, exchange_arguments, exchange_options, hash_exchange, is_delayed,
+    STANDARD_EXCHANGES, downstream_of, exchange_arguments, exchange_options, hash_exchange,
+    is_delayed,
 };
 use bellwether_client::{
     AmqpDeclaration, Client, DeclareError, DryRun, ExchangeName, ExchangeOptions, QueueName,
     VirtualHost,
 };
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT, delay_queue_of};
+use bellwether_protocol::federation::UPSTREAM_TYPE;
 use bellwether_protocol::hash_exchange::{HashExchange, TYPE_ARGUMENT};
 use serde_json::{Map, Value, json};
 
@@ -84,6 +86,9 @@ impl Exchange {
     /// The type's name in AMQP.
     #[must_use]
     pub fn type_name(&self) -> &'static str {
+        if downstream_of(&self.arguments).is_some() {
+            return UPSTREAM_TYPE;
+        }
         if is_delayed(&self.arguments) { DELAYED_TYPE } else { self.routing_type() }
     }
 

@@ -3,15 +3,12 @@
 use bellwether_amqp::message::{Imported, import};
 use bellwether_amqp::{BasicProperties, Exception};
 use bellwether_client::{InvalidMessage, Message};
+use bellwether_link::without_redelivery_headers;
 use bellwether_protocol::message::size_limit_needed;
 use bytes::{Bytes, BytesMut};
 
 use crate::source::Delivery;
 use crate::stream::{SOURCE_OFFSET, STREAM_OFFSET};
-
-/// The headers that a quorum queue adds to a redelivery. They describe deliveries at the source,
-/// often those of an interrupted migration.
-const REDELIVERY_HEADERS: [&str; 2] = ["x-delivery-count", "x-acquired-count"];
 
 /// A message in native form.
 #[derive(Debug)]
@@ -44,7 +41,7 @@ pub(crate) fn convert(
             "it needs a message-bytes-max of {needed}, and Bellwether's is {bytes_max}"
         ));
     }
-    Ok(Converted { exchange, routing_key, imported, body: body.into() })
+    Ok(Converted { exchange, routing_key, imported, body })
 }
 
 impl Converted {
@@ -76,18 +73,6 @@ fn with_source_offset(encoded: &Bytes) -> Result<Bytes, Exception> {
     if let Some(offset) = headers.remove(STREAM_OFFSET) {
         headers.set(SOURCE_OFFSET, offset);
     }
-    let mut edited = BytesMut::with_capacity(encoded.len());
-    properties.encode(&mut edited);
-    Ok(edited.freeze())
-}
-
-fn without_redelivery_headers(encoded: Bytes) -> Result<Bytes, Exception> {
-    let mut properties = BasicProperties::decode(&encoded)?;
-    let Some(headers) = &mut properties.headers else { return Ok(encoded) };
-    if REDELIVERY_HEADERS.map(|name| headers.remove(name)).iter().all(Option::is_none) {
-        return Ok(encoded);
-    }
-    properties.headers.take_if(|headers| headers.is_empty());
     let mut edited = BytesMut::with_capacity(encoded.len());
     properties.encode(&mut edited);
     Ok(edited.freeze())

@@ -10,7 +10,7 @@ use bellwether_client::{
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use futures::{StreamExt, TryStreamExt};
 
-use crate::source::{Connection, Source, SourceCounts, SourceError};
+use crate::source::{CONNECTION_NAME, Connection, Source, SourceCounts, SourceError};
 use crate::stream;
 
 /// Target queues that are checked at once.
@@ -113,7 +113,7 @@ pub async fn plan(
         })
         .collect();
     let own_name = format!("bellwether-{}", client.cluster_id().await?);
-    let mut connection = source.connect().await?;
+    let mut connection = source.connect_as(CONNECTION_NAME).await?;
     let is_same_place = connection.server.cluster_name() == Some(&own_name)
         && source.virtual_host() == client.virtual_host().as_str();
     let found = async {

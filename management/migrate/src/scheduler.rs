@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::job::{Context, Job, Options, StaleConsumer};
 use crate::plan::Plan;
 use crate::progress::{Progress, QueueState};
-use crate::source::{Connection, Source};
+use crate::source::{CONNECTION_NAME, Connection, Source};
 use crate::target::{NativeTarget, Problem, Room, Target};
 use crate::transfer::{NOT_DELIVERING, Transfer};
 
@@ -151,7 +151,7 @@ async fn prepare<T: Target>(
 
 async fn connect(context: &Context<'_>, due: Instant) -> Result<Connection, Problem> {
     sleep_until(due).await;
-    let connected = context.source.connect().await;
+    let connected = context.source.connect_as(CONNECTION_NAME).await;
     if connected.as_ref().is_err_and(|error| error.is_transient()) {
         // The worker pauses too, or a long list of queues would flood a source that is starting.
         tokio::time::sleep(RETRY_INTERVAL).await;

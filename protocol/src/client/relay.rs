@@ -79,6 +79,9 @@ pub enum RelayRequest {
     },
     /// Attaches a reader of a stream. Answered with `ReaderAttached`.
     Read(RelayAttach, Box<ReadTerms>),
+    /// `Attach` or `Reattach` for the consumer of the shovel or federation link with this id. A
+    /// link has one consumer at a time, whose messages return without counting as requeued.
+    AttachLink(RelayAttach, Option<ConsumerHistory>, u64),
 }
 
 /// Requeues deliveries of a relayed consumer.
@@ -173,4 +176,8 @@ pub struct RelayCounts {
     pub ready: u64,
     /// Consumers, excluding relayed ones that pull or are cancelled.
     pub consumers: u32,
+    /// No message is ready, and a consumer whose priority is not negative has capacity.
+    pub has_demand: bool,
+    /// For a stream, the offset of its next message.
+    pub stream_end: u64,
 }

@@ -17,7 +17,7 @@ wire_struct!(RelayAttach { consumer, queue, claim, priority, pulls, exclusive, f
 wire_struct!(Announcement { definition, binding, source_kind });
 wire_struct!(AddedBinding { queue, page, version, binding, source_kind });
 wire_struct!(Flow { prefetch, bytes_total, cancelled });
-wire_struct!(RelayCounts { ready, consumers });
+wire_struct!(RelayCounts { ready, consumers; has_demand, stream_end });
 wire_struct!(RelayRequeue { consumer, number, epoch, cause, ranges });
 wire_enum!(RequeueCause "requeue cause" { Failed = 1, Returned = 2, Unsent = 3 });
 
@@ -69,6 +69,14 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
                 &[consumer, queue, claim, priority, pulls, exclusive, flow, history],
             );
         }
+        RelayRequest::AttachLink(attach, history, link) => {
+            let RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow } = attach;
+            put_variant(
+                out,
+                kind::ATTACH,
+                &[consumer, queue, claim, priority, pulls, exclusive, flow, history, link],
+            );
+        }
         RelayRequest::AwaitConsumers { queue, leader, epoch } => {
             put_variant(out, kind::AWAIT_CONSUMERS, &[queue, leader, epoch]);
         }
@@ -83,9 +91,11 @@ pub(super) fn take_relay_request(
         kind::ATTACH => {
             let mut attach: RelayAttach = items.fields()?;
             attach.claim = check_claim(attach.claim)?;
-            match items.next_or_default("RelayAttach.history")? {
-                Some(history) => RelayRequest::Reattach(attach, history),
-                None => RelayRequest::Attach(attach),
+            let history = items.next_or_default("RelayAttach.history")?;
+            match (history, items.next_or_default("RelayAttach.link")?) {
+                (history, Some(link)) => RelayRequest::AttachLink(attach, history, link),
+                (Some(history), None) => RelayRequest::Reattach(attach, history),
+                (None, None) => RelayRequest::Attach(attach),
             }
         }
         kind::READ => {

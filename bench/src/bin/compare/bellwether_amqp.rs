@@ -6,6 +6,7 @@ use bellwether_bench::amqp;
 use bellwether_bench::churn::Servers;
 use bellwether_bench::system::{self, Launch, Queue};
 use bellwether_bench::workload::{Exchange, Workload};
+use bellwether_client::{Component, Parameter};
 use bellwether_integration_tests::amqp::Endpoint;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 
@@ -17,6 +18,12 @@ pub struct BellwetherAmqp {
 }
 
 impl BellwetherAmqp {
+    pub async fn add_shovel(&self, name: &str, definition: String) -> Result<()> {
+        let parameter = Parameter::new(Component::Shovel, name.parse()?, definition);
+        self.cluster.driver().await?.client().put_parameter(parameter).await?;
+        Ok(())
+    }
+
     async fn leader_of(&self, queue: &Queue) -> Result<&Endpoint> {
         let leader = self.cluster.leader_of(&queue.name).await?;
         Ok(&self.servers.endpoints[leader as usize - 1])

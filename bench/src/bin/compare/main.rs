@@ -7,6 +7,7 @@ mod nats;
 mod rabbitmq;
 mod records;
 mod rounds;
+mod shovel;
 mod show;
 mod trials;
 
@@ -96,6 +97,10 @@ struct Options {
     /// cycles, declare-bind-delete cycles and the memory of an idle connection
     #[arg(long, conflicts_with = "in_memory")]
     churn: bool,
+    /// After the rounds, measures a shovel between two clusters of bellwether-amqp and of rabbitmq,
+    /// with a backlog of --messages
+    #[arg(long, conflicts_with = "in_memory")]
+    shovel: bool,
     /// The directory for results: runs.jsonl, summary.jsonl, the tables in report.md, and charts
     #[arg(long, value_name = "FOLDER", default_value = "target/bench")]
     results: PathBuf,
@@ -158,8 +163,11 @@ async fn main() -> Result<ExitCode> {
 /// Runs the comparison and prints the report. Returns `false` if anything failed.
 async fn compare(options: &Options) -> Result<bool> {
     let programs = binary::target_folder().join("peers");
-    let mut needed =
-        if options.rounds > 0 || options.churn { options.systems.clone() } else { Vec::new() };
+    let mut needed = if options.rounds > 0 || options.churn || options.shovel {
+        options.systems.clone()
+    } else {
+        Vec::new()
+    };
     if !options.trials.is_empty() {
         needed.push(System::Bellwether);
     }
@@ -201,6 +209,12 @@ async fn compare(options: &Options) -> Result<bool> {
                 pair_time: Duration::from_secs(options.pair_seconds),
             };
             rounds::turn(turn, &mut record).await?;
+        }
+    }
+    for system in options.systems.iter().filter(|_| options.shovel) {
+        if let Some(report) = shovel::run(*system, options.messages, &programs).await? {
+            println!("{report}");
+            reports.add(report)?;
         }
     }
     for trial in &options.trials {

@@ -26,7 +26,8 @@ pub struct RabbitMq {
     queue_type: &'static str,
     // Dropped last, in this order.
     _running: Vec<Process>,
-    _nodes: Vec<Node>,
+    nodes: Vec<Node>,
+    installation: Installation,
     _dir: TempDir,
 }
 
@@ -37,12 +38,12 @@ struct Node {
 }
 
 /// The locations of the package's programs and of this cluster's files.
-struct Installation<'a> {
+struct Installation {
     /// The server's scripts.
     programs: PathBuf,
     /// The `PATH`, in which an Erlang bundled with the server comes first.
     path: OsString,
-    dir: &'a Path,
+    dir: PathBuf,
     /// The port of this cluster's own Erlang port mapper (epmd).
     epmd_port: Port,
 }
@@ -51,29 +52,8 @@ impl system::Cluster for RabbitMq {
     type Producer = amqp::Producer;
     type Consumer = amqp::Consumer;
 
-    async fn start(Launch { system, programs, .. }: Launch<'_>) -> Result<RabbitMq> {
-        let dir = tempfile::Builder::new().prefix("bellwether-bench-rabbitmq-").tempdir()?;
-        let installation = Installation::of(&programs.join("rabbitmq"), dir.path())?;
-        let node = |number| {
-            let name = format!("bench{number}@localhost");
-            anyhow::Ok(Node { name, client: Port::take()?, peers: Port::take()? })
-        };
-        let nodes = (1..=3).map(node).collect::<Result<Vec<_>>>()?;
-        let mut running = vec![installation.start_epmd()?];
-        installation.configure(&nodes)?;
-        for node in &nodes {
-            running.push(installation.start(node)?);
-        }
-        let processes = running.iter().map(Process::id).collect();
-        installation.wait_for(&nodes).await.with_context(|| running[1].tail())?;
-        for (node, process) in nodes.iter().zip(&running[1..]) {
-            node.wait_for_listener().await.with_context(|| process.tail())?;
-        }
-        let version =
-            installation.run_tool(&nodes[0], "rabbitmq-diagnostics", &["server_version"]).await?;
-        let servers = Servers { endpoints: nodes.iter().map(Node::endpoint).collect(), processes };
-        let queue_type = if system == System::RabbitMqClassic { "classic" } else { amqp::QUORUM };
-        Ok(RabbitMq { servers, version, queue_type, _running: running, _nodes: nodes, _dir: dir })
+    async fn start(launch: Launch<'_>) -> Result<RabbitMq> {
+        RabbitMq::start_with(launch, "").await
     }
 
     fn version(&self) -> String {
@@ -117,20 +97,62 @@ impl system::Cluster for RabbitMq {
 }
 
 impl RabbitMq {
+    /// Starts the nodes with these plug-ins, separated by commas.
+    pub async fn start_with(
+        Launch { system, programs, .. }: Launch<'_>,
+        plugins: &str,
+    ) -> Result<RabbitMq> {
+        let dir = tempfile::Builder::new().prefix("bellwether-bench-rabbitmq-").tempdir()?;
+        let installation = Installation::of(&programs.join("rabbitmq"), dir.path())?;
+        let node = |number| {
+            let name = format!("bench{number}@localhost");
+            anyhow::Ok(Node { name, client: Port::take()?, peers: Port::take()? })
+        };
+        let nodes = (1..=3).map(node).collect::<Result<Vec<_>>>()?;
+        let mut running = vec![installation.start_epmd()?];
+        installation.configure(&nodes, plugins)?;
+        for node in &nodes {
+            running.push(installation.start(node)?);
+        }
+        let processes = running.iter().map(Process::id).collect();
+        installation.wait_for(&nodes).await.with_context(|| running[1].tail())?;
+        for (node, process) in nodes.iter().zip(&running[1..]) {
+            node.wait_for_listener().await.with_context(|| process.tail())?;
+        }
+        let version =
+            installation.run_tool(&nodes[0], "rabbitmq-diagnostics", &["server_version"]).await?;
+        let servers = Servers { endpoints: nodes.iter().map(Node::endpoint).collect(), processes };
+        let queue_type = if system == System::RabbitMqClassic { "classic" } else { amqp::QUORUM };
+        Ok(RabbitMq {
+            servers,
+            version,
+            queue_type,
+            _running: running,
+            nodes,
+            installation,
+            _dir: dir,
+        })
+    }
+
+    pub async fn add_shovel(&self, name: &str, definition: String) -> Result<()> {
+        let arguments = ["set_parameter", "shovel", name, &definition];
+        self.installation.run_tool(&self.nodes[0], "rabbitmqctl", &arguments).await.map(drop)
+    }
+
     /// The node that declares a queue, and therefore leads it.
     fn leader_of(&self, queue: &Queue) -> &Endpoint {
         &self.servers.endpoints[queue.number % 3]
     }
 }
 
-impl<'a> Installation<'a> {
-    fn of(package: &Path, dir: &'a Path) -> Result<Installation<'a>> {
+impl Installation {
+    fn of(package: &Path, dir: &Path) -> Result<Installation> {
         let programs = package.join("programs").canonicalize();
         let programs = programs.context("RabbitMQ is not installed: run bench/compare.sh")?;
         let path = std::env::var_os("PATH").unwrap_or_default();
         let path = [package.join("bin")].into_iter().chain(std::env::split_paths(&path));
         let path = std::env::join_paths(path)?;
-        Ok(Installation { programs, path, dir, epmd_port: Port::take()? })
+        Ok(Installation { programs, path, dir: dir.to_owned(), epmd_port: Port::take()? })
     }
 
     fn start_epmd(&self) -> Result<Process> {
@@ -140,9 +162,9 @@ impl<'a> Installation<'a> {
         Process::start("Erlang's port mapper", &command, &self.dir.join("epmd.log"))
     }
 
-    /// Writes the files that all nodes share: the node list, an empty plugin list and the Erlang
+    /// Writes the files that all nodes share: the node list, the plugin list and the Erlang
     /// cookie.
-    fn configure(&self, nodes: &[Node]) -> Result<()> {
+    fn configure(&self, nodes: &[Node], plugins: &str) -> Result<()> {
         use std::os::unix::fs::PermissionsExt;
         let mut config = "cluster_formation.peer_discovery_backend = classic_config\n\
                           log.console = true\nlog.console.level = warning\nlog.file = false\n"
@@ -152,7 +174,7 @@ impl<'a> Installation<'a> {
             config += &format!("cluster_formation.classic_config.nodes.{number} = {}\n", node.name);
         }
         std::fs::write(self.dir.join("rabbitmq.conf"), config)?;
-        std::fs::write(self.dir.join("plugins"), "[].\n")?;
+        std::fs::write(self.dir.join("plugins"), format!("[{plugins}].\n"))?;
         let secret = self.dir.join(".erlang.cookie");
         std::fs::write(&secret, format!("{:016x}", rand::random::<u64>()))?;
         Ok(std::fs::set_permissions(secret, std::fs::Permissions::from_mode(0o400))?)
@@ -162,7 +184,7 @@ impl<'a> Installation<'a> {
         let mut command = Command::new(self.programs.join(program));
         command
             .env("PATH", &self.path)
-            .env("HOME", self.dir)
+            .env("HOME", &self.dir)
             .env("ERL_EPMD_PORT", self.epmd_port.number().to_string())
             // Ignore the settings of any RabbitMQ installed on this machine.
             .env("RABBITMQ_CONF_ENV_FILE", "/dev/null");

@@ -2,6 +2,7 @@
 
 use bellwether_protocol::client::ExchangeKind;
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
+use bellwether_protocol::federation::UPSTREAM_TYPE;
 use bellwether_protocol::hash_exchange::{HashExchange, HashInput, TYPE_ARGUMENT};
 use serde_json::{Map, Value};
 
@@ -19,7 +20,7 @@ pub fn exchange_arguments(kind: &str, arguments: &Table) -> Result<Map<String, V
             "argument '{TYPE_ARGUMENT}' is reserved; give the type as the exchange's type"
         )));
     }
-    if HashExchange::named(kind).is_none() && kind != DELAYED_TYPE {
+    if HashExchange::named(kind).is_none() && ![DELAYED_TYPE, UPSTREAM_TYPE].contains(&kind) {
         return arguments_json(arguments);
     }
     let mut typed = arguments.clone();
@@ -41,6 +42,9 @@ pub fn hash_exchange(
     stored: &Map<String, Value>,
 ) -> Result<Option<HashExchange>, Exception> {
     let Some(mut name) = stored.get(TYPE_ARGUMENT) else { return Ok(None) };
+    if name == UPSTREAM_TYPE && kind == ExchangeKind::Fanout {
+        return Ok(None);
+    }
     if is_delayed(stored) {
         name = stored.get(DELAYED_TYPE_ARGUMENT).unwrap_or(&Value::Null);
         if name == kind.name() {

@@ -4,6 +4,7 @@
 //! Unknown ones are accepted. Every error is `PRECONDITION_FAILED`, which closes only the channel.
 
 mod exchange_type;
+mod federation;
 mod json;
 mod queue;
 pub(crate) mod reader;
@@ -15,7 +16,8 @@ use std::ops::RangeInclusive;
 use bellwether_protocol::message::TTL_MS_MAX;
 
 pub use self::exchange_type::{exchange_arguments, hash_exchange, is_delayed};
-pub use self::json::{ARGUMENTS_JSON_BYTES_MAX, arguments_json, field_json};
+pub use self::federation::{binding_hops, downstream_of};
+pub use self::json::{ARGUMENTS_JSON_BYTES_MAX, arguments_json, field_json, table_of};
 pub use self::queue::queue_options;
 pub use self::reader::{check_not_reading, read_terms};
 pub use self::routing::{STANDARD_EXCHANGES, binding_arguments, exchange_options};

@@ -3,10 +3,12 @@
 use bellwether_protocol::arguments::{Arguments, InvalidArguments, X_MATCH};
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
+use bellwether_protocol::federation::{BOUND_FROM, UPSTREAM_TYPE};
 use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::names::ExchangeName;
 
+use super::federation::stored_path;
 use super::{Lookup, decimal, precondition_failed};
 use crate::{Exception, Field, Table};
 
@@ -39,6 +41,7 @@ pub fn exchange_options(
                 let reason = "it must name the exchange type to route by, such as direct";
                 arguments.invalid(DELAYED_TYPE_ARGUMENT, reason)
             })?,
+        UPSTREAM_TYPE => ExchangeKind::Fanout.name(),
         other => other,
     };
     let as_fanout = HashExchange::named(kind).map(|_| ExchangeKind::Fanout);
@@ -54,7 +57,8 @@ pub fn exchange_options(
     Ok(ExchangeOptions { kind, internal, auto_delete, alternate })
 }
 
-/// The arguments of a binding to an exchange of `kind`. Only headers exchanges use them.
+/// The arguments of a binding to an exchange of `kind`. Only headers exchanges route by them, and
+/// the others keep only what federation needs.
 ///
 /// Returns `None` for a legal binding that can match no message: `x-match` is `any`, and there is
 /// no header to match.
@@ -65,7 +69,7 @@ pub fn binding_arguments(
     match kind {
         ExchangeKind::Headers => headers_binding(arguments),
         ExchangeKind::Direct | ExchangeKind::Fanout | ExchangeKind::Topic => {
-            Ok(Some(Arguments::default()))
+            checked(Headers(stored_path(arguments).into_iter().collect()))
         }
     }
 }
@@ -75,12 +79,13 @@ fn headers_binding(table: &Table) -> Result<Option<Arguments>, Exception> {
     let mode = arguments.choice(X_MATCH, &["all", "any", "all-with-x", "any-with-x"])?;
     let matches_x_headers = mode.is_some_and(|mode| mode.ends_with("-with-x"));
     let mut headers = Headers::default();
+    headers.0.extend(stored_path(table).filter(|_| !matches_x_headers));
     for (name, field) in &table.0 {
         match comparable(field) {
             Some(value) => {
                 headers.0.entry(name.clone()).or_insert(value);
             }
-            None if name.starts_with("x-") && !matches_x_headers => {}
+            None if name == BOUND_FROM || name.starts_with("x-") && !matches_x_headers => {}
             None => {
                 let kind = field.type_name();
                 let reason = format!(
@@ -90,6 +95,10 @@ fn headers_binding(table: &Table) -> Result<Option<Arguments>, Exception> {
             }
         }
     }
+    checked(headers)
+}
+
+fn checked(headers: Headers) -> Result<Option<Arguments>, Exception> {
     match Arguments::try_from(headers) {
         Ok(arguments) => Ok(Some(arguments)),
         Err(InvalidArguments::Nothing { .. }) => Ok(None),

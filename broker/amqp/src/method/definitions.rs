@@ -207,6 +207,18 @@ methods! {
     TxCommitOk(90, 21, "tx.commit-ok");
     TxRollback(90, 30, "tx.rollback");
     TxRollbackOk(90, 31, "tx.rollback-ok");
+
+    // Bellwether's own class: see `LINK_CAPABILITY` and docs/link-guarantees.md.
+    LinkSelect(200, 10, "link.select") { name: String };
+    LinkSelectOk(200, 11, "link.select-ok") { enabled: bool };
+    LinkPosition(200, 20, "link.position") {
+        origin: String, session: u64, stored_s: u64, id: u64, resent: bool
+    };
+    LinkRefused(200, 30, "link.refused") { reason: String, is_stale: bool };
+    LinkResume(200, 40, "link.resume");
+    LinkRepeated(200, 50, "link.repeated") { messages: u64 };
+    LinkInspect(200, 60, "link.inspect") { queue: String };
+    LinkInspectOk(200, 61, "link.inspect-ok") { backlog: u64, has_demand: bool };
 }
 
 #[cfg(test)]

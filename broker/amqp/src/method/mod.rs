@@ -15,6 +15,9 @@ use crate::frame::{BASIC_CLASS, METHOD, put_frame};
 use crate::wire::{Reader, put_short_text};
 use crate::{Exception, ReplyCode};
 
+/// The capability of a server that knows the methods of the class `link`.
+pub const LINK_CAPABILITY: &str = "bellwether.link";
+
 const DELIVER_METHOD: u16 = 60;
 
 impl Method {

@@ -74,6 +74,24 @@ impl Queue {
         Ok(ranges)
     }
 
+    /// Makes all that a link holds ready again, marked as redelivered. A link's failure says nothing
+    /// about its messages, so neither the delivery limit nor a retry delay applies (guarantee G19).
+    pub fn return_uncounted(&mut self, key: u64) {
+        let held = self.held_by(key);
+        self.recall(key, &held);
+        if let Some(serving) = &mut self.serving {
+            held.into_iter().for_each(|run| serving.window.mark(run));
+        }
+    }
+
+    /// Whether a consumer waits for messages. Those with a negative priority do not count: they
+    /// include federation links, which would keep each other busy.
+    #[must_use]
+    pub fn has_demand(&self) -> bool {
+        let next = self.serving.as_ref().and_then(|serving| serving.consumers().next());
+        self.ready() == 0 && next.is_some_and(|(_, consumer, _)| consumer.terms().priority >= 0)
+    }
+
     /// Like [`Queue::recall`], for all that a consumer holds except the ascending `delivered`.
     pub fn recall_except(&mut self, key: u64, delivered: &[OffsetRange]) {
         let consumer = self.serving.as_ref().and_then(|serving| serving.consumers().get(key));

@@ -14,6 +14,7 @@ mod groups_model;
 mod guarantees;
 mod lengths;
 mod limits;
+mod links;
 mod model;
 mod order;
 mod priorities;

@@ -58,17 +58,21 @@ impl Channel {
             priority: consumer_priority(arguments)?,
             exclusive,
             pulls: false,
+            link: self.link.as_mut().map(|link| link.begin_consuming(cx)),
         };
         let (client, waker) =
             (cx.client.clone(), cx.consumer_waker(self.id, self.consumers.is_first(false))?);
         // The queue's kind, which is not known yet, decides which of the two applies.
-        let as_reader = match (no_ack, own_prefetch) {
+        let mut as_reader = match (no_ack, own_prefetch) {
             (true, _) => Err(not_for_streams("automatic acknowledgement", &name)),
             (_, 0) => {
                 Err(precondition(format!("consumer prefetch count is not set for stream '{name}'")))
             }
             _ => read_terms(arguments, rand::random()),
         };
+        if let (Ok(terms), Some(link)) = (&mut as_reader, &self.link) {
+            terms.cursor.get_or_insert_with(|| link.name.clone());
+        }
         let uses = Uses { stream: as_reader.map(Box::new), queue: check_not_reading(arguments) };
         self.start(cx, async move {
             let consumer = subscribe(&client, name, (options, uses), waker).await?;
@@ -175,8 +179,13 @@ impl Channel {
         let client = cx.client.clone();
         self.start(cx, async move {
             requeues.await;
-            let options =
-                SubscribeOptions { prefetch: u32::MAX, priority: 0, exclusive: false, pulls: true };
+            let options = SubscribeOptions {
+                prefetch: u32::MAX,
+                priority: 0,
+                exclusive: false,
+                pulls: true,
+                link: None,
+            };
             let puller = match puller {
                 Ok(known) => known,
                 Err(waker) => {

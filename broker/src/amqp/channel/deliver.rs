@@ -47,7 +47,12 @@ impl Channel {
             return false;
         };
         let max = max.min(self.consumers.shared.room_for(slot, consumer));
-        let Some(taken) = (max > 0).then(|| subscription.take(max)).flatten() else { return false };
+        let taken = match &mut self.link {
+            _ if max == 0 => None,
+            Some(link) => link.take(self.id, consumer, max, cx),
+            None => subscription.take(max),
+        };
+        let Some(taken) = taken else { return false };
         let (consumer_tag, no_ack, channel) = (tag.clone(), *no_ack, self.id.number);
         let is_stream = QueueKind::of(consumer.queue).is_stream();
         let first_tag = self.record_delivery(slot, &taken, no_ack, cx);

@@ -135,6 +135,12 @@ impl Channel {
             Method::AccessRequest { .. } => {
                 self.reply(Method::AccessRequestOk { ticket: 1 }, false, cx)
             }
+            Method::LinkSelect { name } => self.select_link(name, cx),
+            Method::LinkInspect { queue } => self.inspect_queue(queue, cx),
+            Method::LinkResume => self.selected_link().map(|link| link.resume()),
+            Method::LinkPosition { origin, session, stored_s, id, resent } => self
+                .selected_link()?
+                .set_position((origin, *session, *stored_s), (*id, *resent), cx),
             // Some clients answer a cancel notification.
             Method::BasicCancelOk { .. } => Ok(()),
             Method::ChannelFlow { .. } => unsupported("active=false"),

@@ -6,6 +6,7 @@ mod consume;
 mod consumers;
 mod deliver;
 mod inspect;
+mod link;
 mod methods;
 mod publish;
 mod routes;
@@ -23,6 +24,7 @@ use futures::FutureExt;
 
 use confirms::Confirms;
 use consumers::{Consumer, Consumers};
+use link::LinkChannel;
 use publish::Incoming;
 use routes::Flushed;
 pub(super) use routes::Routes;
@@ -100,6 +102,7 @@ pub(super) struct Channel {
     confirms: Confirms,
     transaction: Option<Transaction>,
     consumers: Consumers,
+    link: Option<Box<LinkChannel>>,
     meters: ClientMeters,
 }
 
@@ -121,6 +124,7 @@ impl Channel {
             confirms: Confirms::default(),
             transaction: None,
             consumers: Consumers::default(),
+            link: None,
             meters: ClientMeters::default(),
         }
     }
@@ -199,6 +203,9 @@ impl Channel {
             cx.wake_when_drained(self.id);
         }
         self.consumers.shared.expire_reservation(cx.now);
+        if let Some(link) = &mut self.link {
+            link.wake_at = None;
+        }
         self.deliver(cx);
         self.consumers.send_settles();
         self.consumers.share_prefetch(cx.now);
@@ -227,7 +234,8 @@ impl Channel {
             Some(Wait::Output(_) | Wait::Commit | Wait::Operation) | None => None,
         };
         let publishing = [barrier, self.confirms.wake_at(), self.incoming.deadline()];
-        let consuming = [self.consumers.shared.wake_at, self.consumers.timeout_check_at];
+        let link = self.link.as_ref().and_then(|link| link.wake_at);
+        let consuming = [link, self.consumers.shared.wake_at, self.consumers.timeout_check_at];
         publishing.into_iter().chain(consuming).flatten().min()
     }
 

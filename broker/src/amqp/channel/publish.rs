@@ -232,6 +232,7 @@ impl Channel {
         let foreign = imported.user_id.take().filter(|user| user != cx.login.as_bytes());
         if let Some(claimed) = &foreign
             && !cx.client.rights.may_impersonate()
+            && !cx.is_unrestricted_link
         {
             let (claimed, login) = (String::from_utf8_lossy(claimed), &cx.login);
             return Err(precondition(format!(
@@ -323,6 +324,13 @@ impl Channel {
     pub(super) fn publish(&mut self, publish: &Publish, body: &[u8], cx: &mut Context) {
         let Imported { headers, properties, .. } = &publish.properties.imported;
         let tag = self.confirms.add();
+        let needs_queue = publish.address.mandatory || publish.address.is_uncertain;
+        if let Some(link) = &mut self.link
+            && link.refuses(self.id, &publish.route, needs_queue, cx)
+        {
+            return self.finish_one(tag, false);
+        }
+        let stamp = self.link.as_mut().and_then(|link| link.next_stamp());
         cx.published.0 += 1;
         cx.published.1 += body.len() as u64;
         cx.exchange_counts.add(&publish.route.exchange, 1, publish.route.queues.len());
@@ -331,7 +339,7 @@ impl Channel {
             return self.drop_unroutable(publish, body, tag, cx);
         }
         let message = Message { headers: headers.as_deref(), properties: *properties, body };
-        cx.outbound.publish(cx.now, (self.id, tag), &publish.route, &message);
+        cx.outbound.publish_stamped(cx.now, (self.id, tag), &publish.route, &message, stamp);
     }
 
     /// The return precedes the confirm, as clients expect.
@@ -359,8 +367,12 @@ impl Channel {
                 out.extend_from_slice(&publish.properties.encoded);
             });
         }
+        self.finish_one(tag, !address.is_uncertain);
+    }
+
+    fn finish_one(&mut self, tag: Option<u64>, stored: bool) {
         let tags = tag.map(|tag| tag..tag + 1).into_iter().collect();
-        self.finish(&Receipt { channel: self.id, messages: 1, tags }, !address.is_uncertain);
+        self.finish(&Receipt { channel: self.id, messages: 1, tags }, stored);
     }
 }
 

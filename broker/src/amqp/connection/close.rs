@@ -171,7 +171,10 @@ impl Connection {
         }
         let releases: Vec<_> =
             self.channels.values_mut().map(|one| one.release(&self.cx)).collect();
-        let stored = self.run_until(deadline, |this| this.cx.outbound.bytes() == 0);
+        // What a link has not had confirmed stays at its source.
+        let stored = self.run_until(deadline, |this| {
+            this.cx.outbound.bytes() == 0 || this.cx.outbound.serves_link()
+        });
         tokio::join!(join_all(releases), stored);
         // A declaration that is still running may add an exclusive queue.
         while self.cx.operations.next().await.is_some() {}

@@ -81,9 +81,10 @@ impl Connection {
         self.counted_bytes = self.cx.outbound.bytes();
     }
 
-    fn finish_publishes(&mut self, Finished { receipt, created_at, refusal }: Finished) {
+    fn finish_publishes(&mut self, finished: Finished) {
+        let Finished { ref receipt, created_at, ref refusal, .. } = finished;
         let metrics = &self.cx.client.service.metrics;
-        match &refusal {
+        match refusal {
             None => {
                 metrics.confirmed_messages.add(receipt.messages);
                 metrics.confirm_seconds.observe_many(self.cx.now - created_at, receipt.messages);
@@ -96,7 +97,8 @@ impl Connection {
             }
         }
         if let Some(channel) = self.channels.get_mut(&receipt.channel.number) {
-            channel.finish(&receipt, refusal.is_none());
+            channel.report_to_link(&finished, &mut self.cx);
+            channel.finish(receipt, refusal.is_none());
             self.touched.insert(receipt.channel.number);
         }
     }
@@ -115,7 +117,9 @@ impl Connection {
             cx.blocked_by_memory && cx.client.service.metrics.memory.is_above_limit();
         let reason = match (cx.blocked_by_memory, cx.outbound.is_out_of_space()) {
             (true, _) => Some("low on memory"),
-            (false, true) => Some("low on disk or memory at a queue's leader"),
+            (false, true) => {
+                cx.outbound.link_refusal().or(Some("low on disk or memory at a queue's leader"))
+            }
             (false, false) => None,
         };
         if std::mem::replace(&mut self.is_blocked, reason.is_some()) == reason.is_some() {

@@ -20,8 +20,8 @@ const FRAME_MIN: u32 = 4096;
 /// The capability of a client that wants `connection.close` after a failed login.
 pub(super) const AUTHENTICATION_FAILURE_CLOSE: &str = "authentication_failure_close";
 
-/// RabbitMQ's extensions of the protocol, all of which this broker supports.
-const CAPABILITIES: [&str; 9] = [
+/// RabbitMQ's extensions of the protocol, all of which this broker supports, and its own.
+const CAPABILITIES: [&str; 10] = [
     "publisher_confirms",
     "exchange_exchange_bindings",
     "basic.nack",
@@ -31,6 +31,7 @@ const CAPABILITIES: [&str; 9] = [
     AUTHENTICATION_FAILURE_CLOSE,
     "per_consumer_qos",
     "direct_reply_to",
+    bellwether_amqp::LINK_CAPABILITY,
 ];
 
 /// The limits that both sides have agreed on.

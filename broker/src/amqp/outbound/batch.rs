@@ -11,6 +11,7 @@ use bellwether_protocol::message::{
 };
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
+use super::Stamp;
 use crate::publish::RunLimit;
 
 /// A batch is sealed at this size. Larger records must be read whole for any one message.
@@ -50,12 +51,18 @@ pub(super) struct Open {
     pub route: Arc<Route>,
     pub receipt: Receipt,
     pub messages: MessageBlockBuilder,
+    pub stamp: Option<Stamp>,
 }
 
 impl Open {
     pub fn new(channel: ChannelId, route: Arc<Route>) -> Open {
         let receipt = Receipt { channel, messages: 0, tags: Vec::new() };
-        Open { route, receipt, messages: MessageBlock::builder() }
+        Open { route, receipt, messages: MessageBlock::builder(), stamp: None }
+    }
+
+    /// Whether a message with this stamp continues the batch's ids.
+    pub fn is_followed_by(&self, stamp: Option<Stamp>) -> bool {
+        self.stamp.map(|first| first.plus(self.receipt.messages)) == stamp
     }
 
     pub fn accepts(&self, channel: ChannelId, route: &Arc<Route>, bytes: usize) -> bool {
@@ -84,10 +91,17 @@ pub(super) struct Sealed {
     pub first: Seq,
     pub messages: MessageBlock,
     pub created_at: Instant,
+    /// For a link's batch, what the queues get instead of the connection's name and number.
+    pub stamp: Option<Stamp>,
 }
 
 impl Sealed {
+    /// The first sequence number that the queues get.
+    pub fn first_sent(&self) -> Seq {
+        self.stamp.map_or(self.first, |stamp| Seq(stamp.id))
+    }
+
     pub fn last(&self) -> Seq {
-        Seq(self.first.0 + u64::from(self.messages.count()) - 1)
+        Seq(self.first_sent().0 + u64::from(self.messages.count()) - 1)
     }
 }

@@ -71,6 +71,10 @@ impl Lane {
         self.tokens.push_back(token);
     }
 
+    pub fn batch_of(&self, token: u64) -> Option<&Arc<Sealed>> {
+        self.batches.get(self.position(token)?)
+    }
+
     /// Removes the batch of an attempt that the queue has committed.
     pub fn stored(&mut self, token: u64) -> Option<Arc<Sealed>> {
         let at = self.position(token)?;

@@ -4,6 +4,7 @@
 mod batch;
 mod dead_letters;
 mod lane;
+mod link;
 mod producers;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,8 @@ pub(super) use batch::{ChannelId, Receipt, Route};
 use batch::{Open, Sealed};
 use dead_letters::DEAD_LETTER_TOKENS;
 use lane::Lane;
+pub(super) use link::Stamp;
+use link::is_final_for_link;
 use producers::Producer;
 pub(super) use producers::ProducerPool;
 
@@ -54,6 +57,8 @@ pub(super) struct Finished {
     pub created_at: Instant,
     /// Why a queue refused it, if one did.
     pub refusal: Option<ErrorBody>,
+    /// A queue could not tell whether it had these messages of a link, and got them anyway.
+    pub may_repeat: bool,
 }
 
 struct Pending {
@@ -80,6 +85,8 @@ pub(super) struct Outbound {
     /// Queues that refuse publishes for lack of disk space or memory.
     out_of_space: FxHashSet<QueueId>,
     dead_letters: Option<Box<Outbound>>,
+    /// Set on a link's connection: why a queue last had no space.
+    link_refusal: Option<String>,
 }
 
 impl Outbound {
@@ -97,6 +104,7 @@ impl Outbound {
             bytes: 0,
             out_of_space: FxHashSet::default(),
             dead_letters: None,
+            link_refusal: None,
         }
     }
 
@@ -104,16 +112,31 @@ impl Outbound {
     pub fn publish(
         &mut self,
         now: Instant,
-        (channel, tag): (ChannelId, Option<u64>),
+        receipt: (ChannelId, Option<u64>),
         route: &Arc<Route>,
         message: &Message<'_>,
     ) {
+        self.publish_stamped(now, receipt, route, message, None);
+    }
+
+    /// Like [`Outbound::publish`]. With `stamp`, the queues deduplicate the message by that.
+    pub fn publish_stamped(
+        &mut self,
+        now: Instant,
+        (channel, tag): (ChannelId, Option<u64>),
+        route: &Arc<Route>,
+        message: &Message<'_>,
+        stamp: Option<Stamp>,
+    ) {
         let open = self.lanes.get(&route.queues[0]).and_then(|lane| lane.open);
         let accepts = |at: &usize| {
-            self.open[*at].as_ref().is_some_and(|b| b.accepts(channel, route, message.body.len()))
+            self.open[*at].as_ref().is_some_and(|b| {
+                b.accepts(channel, route, message.body.len()) && b.is_followed_by(stamp)
+            })
         };
         let at = open.filter(accepts).unwrap_or_else(|| self.open_batch(now, channel, route));
         let batch = self.open[at].as_mut().expect("lanes name only unsealed batches");
+        batch.stamp = batch.stamp.or(stamp);
         let before = batch.messages.len();
         // Brokers that cannot read keyed blocks cannot be in a cluster that serves AMQP.
         batch.messages.push_key(&batch.route.routing_key, &route.routing_key);
@@ -137,7 +160,9 @@ impl Outbound {
     }
 
     fn seal(&mut self, now: Instant, at: usize) {
-        let Some(Open { route, receipt, mut messages }) = self.open[at].take() else { return };
+        let Some(Open { route, receipt, mut messages, stamp }) = self.open[at].take() else {
+            return;
+        };
         let of_dead_letters = self.sends_dead_letters();
         let producer = self.producer.get_or_insert_with(|| self.pool.take(of_dead_letters));
         let first = producer.next;
@@ -147,9 +172,9 @@ impl Outbound {
         let keys = messages.encoded_keys().map_or(0, |keys| keys.len() as u64);
         self.bytes += keys;
         let bytes = messages.len() as u64 + keys + LANE_ENTRY_BYTES * unanswered;
-        let finished = Finished { receipt, created_at: now, refusal: None };
+        let finished = Finished { receipt, created_at: now, refusal: None, may_repeat: false };
         self.pending.insert(first.0, Pending { finished, unanswered, bytes });
-        let batch = Arc::new(Sealed { route, first, messages, created_at: now });
+        let batch = Arc::new(Sealed { route, first, messages, created_at: now, stamp });
         for queue in &batch.route.queues {
             let lane = self.lanes.entry(*queue).or_default();
             lane.open = None;
@@ -196,17 +221,21 @@ impl Outbound {
         let Some(to) = leader else { return };
         while let Some((batch, previous)) = lane.next(now) {
             self.last_token += 1;
+            let name = batch.stamp.map_or_else(|| producer.name.clone(), |it| it.producer.name());
+            let is_reported =
+                || self.pending.get(&batch.first.0).is_some_and(|it| it.finished.may_repeat);
             let attempt = Dispatch {
                 to,
                 token: self.last_token,
                 queue,
-                producer: Some(producer.name.clone()),
-                previous: previous.unwrap_or(Seq(batch.first.0 - 1)),
+                producer: Some(name),
+                previous: previous.unwrap_or(Seq(batch.first_sent().0 - 1)),
                 chained: previous.is_some(),
-                first: batch.first,
+                first: batch.first_sent(),
                 // The flag makes a queue refuse a producer that it may have forgotten. A queue that
                 // stored this batch forgets its producer only after a week or 100,000 newer ones.
-                resent: false,
+                // Only a link may have sent its messages long before.
+                resent: batch.stamp.is_some_and(|stamp| stamp.resent && !is_reported()),
                 age_ms: None,
                 unsure: false,
                 exchange: batch.route.exchange.clone(),
@@ -222,12 +251,17 @@ impl Outbound {
         }
     }
 
-    /// Answers the batches of a deleted queue. As in RabbitMQ, they count as confirmed.
+    /// Answers the batches of a deleted queue. As in RabbitMQ, they count as confirmed, but a
+    /// link keeps the messages that had no other queue.
     fn drop_lane(&mut self, queue: QueueId) {
         let Some((batches, tokens)) = self.lanes.get_mut(&queue).map(Lane::clear) else { return };
         self.forget(tokens);
         for batch in batches {
-            self.answer(queue, &batch, None);
+            let is_lost = self.serves_link()
+                && batch.route.queues.len() == 1
+                && !QueueKind::of(queue).is_reply();
+            let refusal = || ErrorBody::not_done(ErrorCode::NoSuchQueue, "the queue was deleted");
+            self.answer(queue, &batch, is_lost.then(refusal));
         }
     }
 
@@ -250,9 +284,16 @@ impl Outbound {
             return;
         };
         self.unsent.insert(queue);
+        if error.code == ErrorCode::ProducerForgotten
+            && let Some(batch) = lane.batch_of(token)
+            && let Some(pending) = self.pending.get_mut(&batch.first.0)
+        {
+            pending.finished.may_repeat = true;
+        }
+        let for_link = self.link_refusal.as_mut().and_then(|why| is_final_for_link(&error, why));
         if error.code == ErrorCode::NoSuchQueue && QueueKind::of(queue).is_reply() {
             self.drop_lane(queue);
-        } else if !is_final(&error, queue, leaders) {
+        } else if !for_link.unwrap_or_else(|| is_final(&error, queue, leaders)) {
             let abandoned = lane.failed(token, now);
             self.forget(abandoned);
             if matches!(error.code, ErrorCode::DiskFull | ErrorCode::QueueFull) {

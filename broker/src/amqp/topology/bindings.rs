@@ -6,6 +6,7 @@ use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
 use bellwether_protocol::arguments::Arguments;
 use bellwether_protocol::client::{Binding, Destination, Request};
 use bellwether_protocol::error::ErrorCode;
+use bellwether_protocol::federation::BOUND_FROM;
 
 use super::exchanges::named_exchange;
 use super::{Client, with_retries};
@@ -109,7 +110,12 @@ impl Client {
                 self.find_exchange(name).await?.ok_or_else(|| missing(name.as_str()))?;
             }
         }
-        let arguments = binding_arguments(source.kind, arguments)?;
+        let mut arguments = arguments.clone();
+        if arguments.get(BOUND_FROM).is_some() && !self.service.catalog.supports_links() {
+            // An older broker could not unbind it.
+            arguments.remove(BOUND_FROM);
+        }
+        let arguments = binding_arguments(source.kind, &arguments)?;
         Ok(arguments.map(|arguments| Binding { arguments, ..binding }))
     }
 }

@@ -224,7 +224,7 @@ impl Client {
     }
 
     /// Checks a passive declare.
-    fn permit_passive(&self, name: &str) -> Result<(), Exception> {
+    pub fn permit_passive(&self, name: &str) -> Result<(), Exception> {
         let text = || format!("the user has no permission on '{name}' in vhost '{}'", self.host);
         let refusal = || ErrorBody::not_done(ErrorCode::AccessRefused, text());
         self.permit(self.rights.may_check_existence(name).then_some(()).ok_or_else(refusal))

@@ -58,7 +58,7 @@ impl Client {
     /// A passive declare.
     pub(super) async fn check_queue(&self, name: &str) -> Result<Method, Exception> {
         if name == DIRECT_REPLY_TO {
-            return Ok(declare_ok(name, RelayCounts { ready: 0, consumers: 1 }));
+            return Ok(declare_ok(name, RelayCounts { consumers: 1, ..RelayCounts::default() }));
         }
         let name = queue_name(name)?;
         self.permit_passive_queue(&name)?;

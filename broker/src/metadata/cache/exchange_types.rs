@@ -3,6 +3,7 @@
 use bellwether_coordinator::records::{AmqpDeclaration, ExchangeRecord};
 use bellwether_protocol::client::ExchangeOptions;
 use bellwether_protocol::delayed_exchange::DELAYED_TYPE;
+use bellwether_protocol::federation::{Downstream, UPSTREAM_TYPE};
 use bellwether_protocol::hash_exchange::HashExchange;
 
 /// The hash exchange that was declared, or `None` for another exchange. A declaration is validated
@@ -23,6 +24,10 @@ pub(in crate::metadata) fn is_delayed(amqp: Option<&AmqpDeclaration>) -> bool {
     amqp.is_some_and(|amqp| bellwether_amqp::is_delayed(&amqp.arguments))
 }
 
+pub(in crate::metadata) fn downstream_of(amqp: Option<&AmqpDeclaration>) -> Option<Downstream> {
+    bellwether_amqp::downstream_of(&amqp?.arguments)
+}
+
 /// The name of the type that an exchange routes by.
 pub fn routing_type(options: &ExchangeOptions, amqp: Option<&AmqpDeclaration>) -> &'static str {
     declared_hash(options, amqp).map_or(options.kind.name(), |hash| hash.name())
@@ -30,5 +35,8 @@ pub fn routing_type(options: &ExchangeOptions, amqp: Option<&AmqpDeclaration>) -
 
 /// The name of the type that an exchange was declared with.
 pub fn declared_type(options: &ExchangeOptions, amqp: Option<&AmqpDeclaration>) -> &'static str {
+    if downstream_of(amqp).is_some() {
+        return UPSTREAM_TYPE;
+    }
     if is_delayed(amqp) { DELAYED_TYPE } else { routing_type(options, amqp) }
 }

@@ -7,6 +7,7 @@ mod announced;
 pub(super) mod effective;
 pub(super) mod exchange_types;
 mod features;
+mod federation;
 mod feed;
 mod format;
 mod leaders;
@@ -171,6 +172,11 @@ impl Catalog {
     /// exist.
     pub(crate) fn is_up_to_date(&self) -> bool {
         self.shared.in_touch() && self.shared.up_to_date.load(Ordering::Acquire)
+    }
+
+    /// The broker's present configuration.
+    pub(crate) fn broker_config(&self) -> Arc<BrokerConfig> {
+        self.shared.settings.borrow().clone()
     }
 
     /// The cluster's id.

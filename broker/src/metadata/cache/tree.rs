@@ -9,8 +9,8 @@ use bellwether_coordinator::coordinator::{Document, Path, Version};
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::records::{
     BindingsRecord, BrokerRecord, ClusterRecord, ControllerRecord, DrainRecord, ExchangeRecord,
-    NameRecord, PoliciesRecord, QueueDefinition, QueueState, RecordError, StoreRecord,
-    TombstoneRecord, VirtualHostRecord,
+    NameRecord, ParametersRecord, PoliciesRecord, QueueDefinition, QueueState, RecordError,
+    StoreRecord, TombstoneRecord, VirtualHostRecord,
 };
 use bellwether_protocol::client::{Destination, Drain, VirtualHostOptions};
 use bellwether_protocol::delayed_exchange::delay_queue_of;
@@ -21,7 +21,7 @@ use tracing::{error, warn};
 
 use self::bindings::with_destination;
 use self::load::Load;
-use super::exchange_types::{hash_of, is_delayed};
+use super::exchange_types::{downstream_of, hash_of, is_delayed};
 use super::format::ClusterFormat;
 use super::policies::Policies;
 use super::recent_deletes::RecentDeletes;
@@ -124,6 +124,8 @@ pub(crate) struct Tree {
     pub format: ClusterFormat,
     pub users: UserEntries,
     pub policies: Policies,
+    /// Has no empty record.
+    pub parameters: BTreeMap<VirtualHost, Arc<ParametersRecord>>,
     /// The virtual hosts that were added.
     pub virtual_hosts: HashMap<VirtualHost, VirtualHostOptions>,
 }
@@ -253,6 +255,13 @@ impl Tree {
                 let record = bytes.map(PoliciesRecord::parse).transpose()?;
                 self.policies.replace(&host, record);
                 self.apply_policies(&host, changes);
+            }
+            PathKind::Parameters(host) => {
+                let record = bytes.map(ParametersRecord::parse).transpose()?;
+                match record.filter(|record| !record.parameters.is_empty()) {
+                    Some(record) => self.parameters.insert(host, Arc::new(record)),
+                    None => self.parameters.remove(&host),
+                };
             }
             PathKind::VirtualHost(host) => {
                 let record = bytes.map(VirtualHostRecord::parse).transpose()?;
@@ -430,8 +439,10 @@ impl Tree {
         let (options, hash) = (now.map(|record| &record.options), now.and_then(hash_of));
         let delays =
             |record: Option<&ExchangeRecord>| is_delayed(record.and_then(|it| it.amqp.as_ref()));
+        let downstream = |record: Option<&ExchangeRecord>| downstream_of(record?.amqp.as_ref());
         if options != before.as_ref().map(|record| &record.options)
             || delays(now) != delays(before.as_ref())
+            || downstream(now) != downstream(before.as_ref())
             || hash != before.as_ref().and_then(hash_of)
         {
             match options.map(|options| self.policies.exchange(host, name, options).0) {
@@ -439,6 +450,7 @@ impl Tree {
                 None => self.routing.remove_exchange(host, name),
             }
             self.routing.set_delay_queue(host, name, delay_queue_of(name).filter(|_| delays(now)));
+            self.routing.set_downstream(host, name, downstream(now));
             self.bump_routing_version(changes);
         }
         let [bound_before, bound] =
@@ -599,6 +611,7 @@ impl Tree {
             .chain(tombstones)
             .chain(self.users.paths())
             .chain(self.policies.paths())
+            .chain(self.parameters.keys().map(paths::parameters))
             .chain(self.virtual_hosts.keys().map(paths::virtual_host))
             .filter(|path| !listed.contains(path))
             .collect()

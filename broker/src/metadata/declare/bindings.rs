@@ -21,6 +21,7 @@ use bellwether_coordinator::records::{
 use bellwether_protocol::client::{Binding, Destination, ExchangeKind};
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::federation::BOUND_FROM;
 use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use bytes::Bytes;
@@ -367,7 +368,7 @@ pub fn check_arguments(
     }
     match kind {
         ExchangeKind::Headers => Ok(()),
-        _ if arguments.is_empty() => Ok(()),
+        _ if arguments.iter().all(|(name, _)| name == BOUND_FROM) => Ok(()),
         kind => {
             let kind = hash.map_or(kind.name(), HashExchange::name);
             let text = format!(

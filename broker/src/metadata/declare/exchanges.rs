@@ -12,7 +12,7 @@ use bellwether_coordinator::coordinator::{
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     AmqpDeclaration, ClusterRecord, ExchangeRecord, FEATURE_LEVEL_EXCHANGES,
-    FEATURE_LEVEL_HASH_EXCHANGES, FEATURE_LEVEL_SCHEDULES, format_of,
+    FEATURE_LEVEL_HASH_EXCHANGES, FEATURE_LEVEL_LINKS, FEATURE_LEVEL_SCHEDULES, format_of,
 };
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -442,6 +442,9 @@ pub(super) fn exchange_feature_level(
     if is_delayed(Some(amqp)) {
         super::delay_queues::checked_name(name)?;
         return Ok(Some((FEATURE_LEVEL_SCHEDULES, "delayed exchanges")));
+    }
+    if bellwether_amqp::downstream_of(&amqp.arguments).is_some() {
+        return Ok(Some((FEATURE_LEVEL_LINKS, "federation")));
     }
     Ok(hash.map(|_| (FEATURE_LEVEL_HASH_EXCHANGES, "hash exchanges")))
 }

@@ -36,12 +36,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     ) {
         let service = Arc::clone(&self.service);
         match request {
-            RelayRequest::Attach(attach) => self.attach_relayed(id, attach, None, None).await,
+            RelayRequest::Attach(attach) => self.attach_relayed(id, attach, None, None, None).await,
             RelayRequest::Read(attach, terms) => {
-                self.attach_relayed(id, attach, None, Some(terms)).await
+                self.attach_relayed(id, attach, None, Some(terms), None).await
             }
             RelayRequest::Reattach(attach, history) => {
-                self.attach_relayed(id, attach, Some(history), None).await;
+                self.attach_relayed(id, attach, Some(history), None, None).await;
+            }
+            RelayRequest::AttachLink(attach, history, link) => {
+                self.attach_relayed(id, attach, history, None, Some(link)).await;
             }
             RelayRequest::AwaitConsumers { queue, leader, epoch } => {
                 self.answer_later(id, async move {
@@ -118,6 +121,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         wanted: RelayAttach,
         history: Option<ConsumerHistory>,
         read: Option<Box<ReadTerms>>,
+        link: Option<u64>,
     ) {
         let RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow } = wanted;
         let terms = ConsumerTerms { pulls, ..ConsumerTerms::default() };
@@ -145,7 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Some(terms) => {
                 ShardInput::AttachReader { attach: Box::new(attach), terms, flow: Some(flow) }
             }
-            None => ShardInput::AttachRelayed { attach, exclusive, flow },
+            None => ShardInput::AttachRelayed { attach, exclusive, flow, link },
         };
         service.send_to(queue, input).await;
         self.requests.spawn(async move {

@@ -91,7 +91,8 @@ impl World {
     }
 }
 
-const THREE_READY: Result<RelayCounts, ErrorBody> = Ok(RelayCounts { ready: 3, consumers: 0 });
+const THREE_READY: Result<RelayCounts, ErrorBody> =
+    Ok(RelayCounts { ready: 3, consumers: 0, has_demand: false, stream_end: 0 });
 
 #[tokio::test]
 async fn client_connections_refuse_relay_requests() {

@@ -117,12 +117,14 @@ impl Link {
         attach: RelayAttach,
         history: Option<ConsumerHistory>,
         read: Option<Box<ReadTerms>>,
+        link_id: Option<u64>,
     ) {
         let pending = Pending::Attach(attach.consumer);
-        let request = match (read, history) {
-            (Some(terms), _) => RelayRequest::Read(attach, terms),
-            (None, Some(history)) => RelayRequest::Reattach(attach, history),
-            (None, None) => RelayRequest::Attach(attach),
+        let request = match (read, history, link_id) {
+            (Some(terms), ..) => RelayRequest::Read(attach, terms),
+            (None, history, Some(id)) => RelayRequest::AttachLink(attach, history, id),
+            (None, Some(history), None) => RelayRequest::Reattach(attach, history),
+            (None, None, None) => RelayRequest::Attach(attach),
         };
         self.submit(Request::Relay(request), pending);
     }

@@ -15,16 +15,16 @@ mod settles;
 #[cfg(test)]
 pub(super) mod tests;
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use bellwether_protocol::client::{
     Claim, ConsumerAttached, DeliveredRun, Flow, RelayAttach, RequeueCause, SETTLE_RANGES_MAX,
     Settlement,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
+use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId};
 use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
-use bellwether_queue::merged;
+use bellwether_queue::{LINK_MESSAGES_REMEMBERED, merged};
 
 use super::{SubscribeOptions, Taken};
 use ids::Ids;
@@ -258,6 +258,25 @@ impl SubscriptionState {
         }
         let run = self.inbox.pop(max_messages)?;
         Some(Taken { first_id: self.ids.assign(inbox::offsets_of(&run)), run })
+    }
+
+    /// Takes messages only if they were delivered in one of `epochs`, and no more than a link's
+    /// target remembers. Any message without a committed ack may be delivered again (G19).
+    pub fn take_for_link(&mut self, max: u32, epochs: &RangeInclusive<Epoch>) -> Option<Taken> {
+        self.epoch.filter(|epoch| epochs.contains(epoch))?;
+        let settling: u64 = self.settles.claimable().map(|range| range.count()).sum();
+        let room = LINK_MESSAGES_REMEMBERED.saturating_sub(self.ids.count() + settling);
+        self.take(max.min(room as u32))
+    }
+
+    pub fn link_id(&self) -> Option<u64> {
+        self.options.link
+    }
+
+    /// For a reader of a stream, the offset of its first message that was not taken.
+    pub fn read_position(&self) -> Option<Offset> {
+        let next = self.read.as_ref()?.progress?.next;
+        Some(self.inbox.offsets().next().map_or(next, |run| run.first))
     }
 
     pub fn settle(&mut self, settlement: Settlement, ids: &[Range<u64>]) {

@@ -78,6 +78,7 @@ async fn keep_attached(shared: &Arc<Shared>) -> ErrorBody {
         }
         if !retry::is_transient(&error, queue)
             && (error.code == ErrorCode::NoSuchQueue
+                || shared.read(SubscriptionState::link_id).is_some()
                 || !shared.read(SubscriptionState::has_ever_attached)
                 || refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_MAX)
         {

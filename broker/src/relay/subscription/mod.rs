@@ -6,12 +6,12 @@ mod driver;
 mod pull;
 mod shared;
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{ConsumerHandle, QueueId};
+use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::stream::ReadTerms;
 use tokio::time::timeout;
@@ -96,6 +96,19 @@ impl Subscription {
     #[must_use]
     pub fn take(&self, max_messages: u32) -> Option<Taken> {
         self.shared().update(|state| state.take(max_messages))
+    }
+
+    /// Like [`Subscription::take`], for messages that were delivered in one of `epochs`. It also
+    /// holds messages back while too many acks are uncommitted. `wake` is not called for either.
+    #[must_use]
+    pub fn take_for_link(&self, max: u32, epochs: &RangeInclusive<Epoch>) -> Option<Taken> {
+        self.shared().update(|state| state.take_for_link(max, epochs))
+    }
+
+    /// For a reader of a stream, the offset of its first message that was not taken.
+    #[must_use]
+    pub fn read_position(&self) -> Option<Offset> {
+        self.shared().read(SubscriptionState::read_position)
     }
 
     /// Settles taken messages, in any order. Ids that are settled already or whose claim was lost

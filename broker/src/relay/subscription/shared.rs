@@ -151,8 +151,9 @@ impl Shared {
                     was_served: locked.state.was_served(),
                 });
                 let read = locked.state.read_terms(request.claim.as_ref());
+                let link_id = locked.state.link_id();
                 drop(locked);
-                link.attach(request, history, read);
+                link.attach(request, history, read, link_id);
             }
             Err(error) => self.handle_event(attachment, Event::Lost(error)),
         }

@@ -252,7 +252,7 @@ impl Far {
 }
 
 fn counts(ready: u64) -> Response {
-    Response::RelayCounts(RelayCounts { ready, consumers: 0 })
+    Response::RelayCounts(RelayCounts { ready, ..RelayCounts::default() })
 }
 
 /// Returns once every other task is blocked, which is when the paused clock advances.

@@ -20,6 +20,7 @@ mod followers;
 mod import;
 mod index_memory;
 mod isolation;
+mod link_publish;
 mod publish;
 mod reindex;
 mod snapshot;

@@ -10,7 +10,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, Offset, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ProducerName, RoutingKey};
-use bellwether_queue::{Admission, DEAD_LETTERS_MAX};
+use bellwether_queue::{Admission, DEAD_LETTERS_MAX, LinkProducer};
 
 use super::coalesce::{FollowingPublishes, coalesce};
 use super::{ReplicatedLog, Waiter};
@@ -123,7 +123,10 @@ impl ReplicatedLog {
             let error = retried_for_amqp(error, publish.producer.as_ref());
             return ctx.outcome(&publish.origin, publish.token, Err(error));
         }
-        self.deduplicate_and_append(ctx, publish, following);
+        match publish.producer.as_ref().and_then(LinkProducer::of) {
+            Some(producer) => self.publish_from_link(ctx, producer, publish),
+            None => self.deduplicate_and_append(ctx, publish, following),
+        }
     }
 
     fn deduplicate_and_append(
@@ -230,7 +233,12 @@ impl ReplicatedLog {
             && self.machine.counts().dead_letters_waiting < DEAD_LETTERS_MAX
     }
 
-    fn enqueue(&mut self, ctx: &mut ShardContext, publish: &QueuePublish, skip: u32) -> Offset {
+    pub(super) fn enqueue(
+        &mut self,
+        ctx: &mut ShardContext,
+        publish: &QueuePublish,
+        skip: u32,
+    ) -> Offset {
         let mut enqueue = self.enqueue_record(ctx, publish, skip);
         if enqueue.attributes.len() > 1 && enqueue.has_due_times() {
             let (count, bytes) = (enqueue.messages.count(), enqueue.messages.len());

@@ -128,7 +128,9 @@ impl Service for Stream {
             Request::Counts { reply, .. } => {
                 let (ready, consumers) = (log.machine().retained(), self.consumer_count());
                 let known = log.check_leads(ctx).and_then(|()| log.check_takeover_is_over());
-                send_reply(reply, known.map(|()| RelayCounts { ready, consumers }));
+                let stream_end = log.machine().stream_offsets().end.0;
+                let counts = RelayCounts { ready, consumers, has_demand: false, stream_end };
+                send_reply(reply, known.map(|()| counts));
             }
             Request::Backlog(request, reply) => self.answer_operator(log, ctx, *request, reply),
             Request::Backup(input) => match input.step {

@@ -166,7 +166,7 @@ impl Served {
             sink: inbox.clone(),
             reply,
         };
-        self.input(ShardInput::AttachRelayed { attach, exclusive, flow });
+        self.input(ShardInput::AttachRelayed { attach, link: None, exclusive, flow });
         answer.try_recv().unwrap().map(|()| inbox).map_err(|error| error.code)
     }
 
@@ -419,7 +419,12 @@ async fn a_relay_that_reconnects_at_once_keeps_its_messages() {
         sink: again.clone(),
         reply,
     };
-    queue.input(ShardInput::AttachRelayed { attach, exclusive: false, flow: prefetch(2) });
+    queue.input(ShardInput::AttachRelayed {
+        attach,
+        link: None,
+        exclusive: false,
+        flow: prefetch(2),
+    });
     queue.commit().await;
     assert_eq!(answer.try_recv().unwrap(), Ok(()));
     assert_eq!((again.take(), other.take()), (vec![], vec![]));

@@ -78,7 +78,7 @@ impl Served {
         };
         let (exclusive, flow) = (wanted.exclusive, prefetch(2));
         self.input(match wanted.relayed {
-            true => ShardInput::AttachRelayed { attach, exclusive, flow },
+            true => ShardInput::AttachRelayed { attach, link: None, exclusive, flow },
             false => ShardInput::Attach(attach),
         });
         (inbox, answer)

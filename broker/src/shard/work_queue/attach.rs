@@ -142,7 +142,10 @@ impl AttachHandler<'_> {
         // Its claim would fail, and its client would get them a second time (G6).
         let is_early =
             relayed.is_some() && attach.claim.is_some() && log.machine().has_uncommitted_requeues();
+        // A returning runner is refused instead, because the takeover would wait for it.
+        let waits_for_rival = self.consumers.has_rival_of(relayed) && !is_returning(attach);
         is_early
+            || waits_for_rival
             || log.must_log_consumer_first(ctx.now, relayed.is_some())
             || waits_for_takeover(log, attach, relayed)
     }

@@ -115,7 +115,11 @@ impl Barriers {
                 }
                 Read::Counts { reply, .. } => {
                     let ready = log.machine().waiting();
-                    send_reply(reply, Ok(RelayCounts { ready, consumers: consumers.count() }));
+                    let (consumers, has_demand) = (consumers.count(), log.machine().has_demand());
+                    send_reply(
+                        reply,
+                        Ok(RelayCounts { ready, consumers, has_demand, stream_end: 0 }),
+                    );
                 }
             }
         }

@@ -10,6 +10,7 @@ mod exclusive;
 mod failover;
 mod interop;
 mod keys;
+mod linked_clusters;
 mod migrate;
 mod options;
 mod partitions;

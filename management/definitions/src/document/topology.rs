@@ -2,6 +2,7 @@
 
 use bellwether_client::{Destination, ExchangeName, QueueName};
 use bellwether_protocol::delayed_exchange::DELAYED_TYPE;
+use bellwether_protocol::federation::UPSTREAM_TYPE;
 use bellwether_protocol::hash_exchange::HashExchange;
 
 use super::{BindingRow, RESERVED_PREFIX, Reader, Row, insert_once};
@@ -106,5 +107,6 @@ impl Reader {
 fn is_unsupported_plugin(exchange_type: &str) -> bool {
     exchange_type.starts_with("x-")
         && exchange_type != DELAYED_TYPE
+        && exchange_type != UPSTREAM_TYPE
         && HashExchange::named(exchange_type).is_none()
 }

@@ -246,7 +246,23 @@ fn responses() -> Vec<(&'static str, Response)> {
             },
         ),
         ("Purged", Response::Purged { messages: 300 }),
-        ("RelayCounts", Response::RelayCounts(RelayCounts { ready: 12, consumers: 2 })),
+        (
+            "RelayCounts",
+            Response::RelayCounts(RelayCounts {
+                ready: 12,
+                consumers: 2,
+                ..RelayCounts::default()
+            }),
+        ),
+        (
+            "RelayCountsForLinks",
+            Response::RelayCounts(RelayCounts {
+                ready: 0,
+                consumers: 2,
+                has_demand: true,
+                stream_end: 9,
+            }),
+        ),
         (
             "AmqpDeclarations",
             Response::AmqpDeclarations(vec![(

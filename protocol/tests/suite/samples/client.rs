@@ -618,6 +618,7 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
     let added = AddedBinding { queue, page: 2, version: 5, binding, source_kind };
     vec![
         ("RelayReattach", RelayRequest::Reattach(attach.clone(), HISTORY)),
+        ("RelayAttachLink", RelayRequest::AttachLink(attach.clone(), None, 7)),
         ("RelayRead", RelayRequest::Read(attach.clone(), Box::new(read_terms()))),
         ("RelayAttach", RelayRequest::Attach(attach)),
         ("RelayAwaitConsumers", RelayRequest::AwaitConsumers { queue, leader, epoch: Epoch(3) }),

@@ -15,7 +15,7 @@ use super::*;
 
 pub(in crate::relay) const QUEUE: QueueId = QueueId(Uuid::from_u128(1));
 pub(in crate::relay) const PUSH: SubscribeOptions =
-    SubscribeOptions { prefetch: 100, priority: 0, exclusive: false, pulls: false };
+    SubscribeOptions { prefetch: 100, priority: 0, exclusive: false, pulls: false, link: None };
 
 const WINDOW: u64 = 100_000;
 

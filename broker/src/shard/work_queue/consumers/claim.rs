@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bellwether_journal::ReadResult;
 use bellwether_log::EpochHistory;
 use bellwether_protocol::client::{Claim, ConsumerAttached};
-use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 
 use super::consumer::Consumer;
@@ -27,6 +27,9 @@ impl Consumers {
         relayed: Option<Relayed>,
     ) -> Result<ConsumerAttached, ErrorBody> {
         let (key, terms) = (attach.consumer, attach.terms);
+        if self.has_rival_of(relayed.as_ref()) {
+            return Err(ErrorBody::not_done(ErrorCode::InUse, "the link has another runner"));
+        }
         // An operator may move messages beside an exclusive consumer.
         if !terms.chooses() {
             self.active.admit(relayed.as_ref())?;
@@ -53,6 +56,7 @@ impl Consumers {
         (consumer.pulls, consumer.relayed) = (terms.pulls.then(Pulls::default), relayed);
         self.natives += usize::from(relayed.is_none());
         self.active.add(key, relayed.as_ref());
+        self.links.extend(relayed.and_then(|relayed| relayed.link()));
         self.attached.insert(key, consumer);
         Ok(attached)
     }

@@ -32,6 +32,8 @@ pub(super) struct Consumers {
     active: ActiveConsumers,
     /// The consumers whose pull may be ready to complete.
     pulling: BTreeSet<ConsumerKey>,
+    /// The ids of the links that have a consumer.
+    links: BTreeSet<u64>,
 }
 
 /// What kind of consumer has stopped counting as one.
@@ -65,6 +67,12 @@ impl Consumers {
         self.attached.contains_key(&key)
     }
 
+    /// Whether another runner of this consumer's link is attached. The messages that it holds must
+    /// not be overtaken (guarantee G19).
+    pub fn has_rival_of(&self, relayed: Option<&Relayed>) -> bool {
+        relayed.and_then(Relayed::link).is_some_and(|link| self.links.contains(&link))
+    }
+
     /// Whether the consumer is attached and has no held detach.
     pub fn is_staying(&self, key: ConsumerKey) -> bool {
         self.attached.get(&key).is_some_and(|consumer| !consumer.detaching)
@@ -85,6 +93,10 @@ impl Consumers {
         self.recall_unsent(log, key);
         let Consumer { relayed, .. } = self.attached.remove(&key)?;
         self.natives -= usize::from(relayed.is_none());
+        if let Some(link) = relayed.and_then(|relayed| relayed.link()) {
+            self.links.remove(&link);
+            log.machine_mut().return_uncounted(key.0);
+        }
         Some(match (self.active.remove(key, relayed.as_ref()), relayed) {
             (true, Some(_)) => Departure::Relayed,
             (true, None) => Departure::Native,

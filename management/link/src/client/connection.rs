@@ -1,11 +1,11 @@
-//! A connection to the source with one channel: assembles frames into replies and deliveries.
+//! A connection to the server with one channel: assembles frames into replies and deliveries.
 
 use std::time::Duration;
 
-use bellwether_amqp::{ContentHeader, Field, Frame, Method, ReplyCode, Table};
+use bellwether_amqp::{ContentHeader, Field, Frame, Method, ReplyCode, Table, encode_content};
 use bytes::Bytes;
 
-use super::SourceError;
+use super::AmqpError;
 use super::handshake::Server;
 use super::transport::Transport;
 
@@ -16,24 +16,28 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(70);
 /// The longest wait for `connection.close-ok`, on which nothing depends.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) struct Connection {
+pub struct Connection {
     pub server: Server,
     /// Larger bodies are discarded as they arrive.
     pub body_bytes_max: usize,
     pub(super) transport: Transport,
+    /// The reason in `connection.blocked`, while the server blocks publishing.
+    pub blocked: Option<String>,
+    pub(super) frame_max: usize,
+    has_published: bool,
     is_channel_open: bool,
     /// The message whose content is arriving.
     partial: Option<Partial>,
 }
 
-pub(crate) enum Event {
+pub enum Event {
     Method(Method),
     Delivery(Delivery),
 }
 
-/// A message from `basic.deliver` or `basic.get-ok`.
+/// A message from `basic.deliver` or `basic.get-ok`, or for a publisher from `basic.return`.
 #[derive(Debug, Default)]
-pub(crate) struct Delivery {
+pub struct Delivery {
     pub tag: u64,
     pub redelivered: bool,
     pub exchange: String,
@@ -42,18 +46,20 @@ pub(crate) struct Delivery {
     pub properties: Bytes,
     pub body_size: u64,
     /// Empty if `body_size` is above [`Connection::body_bytes_max`].
-    pub body: Vec<u8>,
+    pub body: Bytes,
 }
 
 struct Partial {
     delivery: Delivery,
     /// The body bytes still to come. `None` before the content header.
     missing: Option<u64>,
+    /// The start of a body that spans several frames.
+    received: Vec<u8>,
 }
 
-/// A source queue's counts. Unacked messages are not included.
+/// A server queue's counts. Unacked messages are not included.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SourceCounts {
+pub struct QueueCounts {
     pub messages: u64,
     pub consumers: u32,
 }
@@ -61,11 +67,20 @@ pub(crate) struct SourceCounts {
 impl Connection {
     pub(super) fn new(transport: Transport) -> Connection {
         let server = Server::default();
-        Connection { server, body_bytes_max: 0, transport, is_channel_open: false, partial: None }
+        Connection {
+            server,
+            body_bytes_max: 0,
+            transport,
+            blocked: None,
+            frame_max: 0,
+            has_published: false,
+            is_channel_open: false,
+            partial: None,
+        }
     }
 
     /// Opens the channel, unless it is open.
-    pub async fn open_channel(&mut self) -> Result<(), SourceError> {
+    pub async fn open_channel(&mut self) -> Result<(), AmqpError> {
         if !self.is_channel_open {
             self.call(&Method::ChannelOpen).await?;
             self.is_channel_open = true;
@@ -79,7 +94,7 @@ impl Connection {
     /// It refuses a redeclare by naming the first difference, and compares `durable`, then
     /// `auto_delete`, then the arguments. The invalid argument keeps it from creating a queue that
     /// has just been deleted.
-    pub async fn is_auto_delete(&mut self, queue: &str) -> Result<bool, SourceError> {
+    pub async fn is_auto_delete(&mut self, queue: &str) -> Result<bool, AmqpError> {
         for durable in [true, false] {
             self.open_channel().await?;
             let redeclare = Method::QueueDeclare {
@@ -93,7 +108,7 @@ impl Connection {
             };
             let text = match self.call(&redeclare).await {
                 Ok(_) => break,
-                Err(SourceError::ChannelClosed { text, .. }) => text,
+                Err(AmqpError::ChannelClosed { text, .. }) => text,
                 Err(error) => return Err(error),
             };
             match text.strip_prefix("PRECONDITION_FAILED - inequivalent arg ") {
@@ -105,14 +120,14 @@ impl Connection {
     }
 
     /// Reads a queue's counts, and opens the channel if necessary.
-    pub async fn counts(&mut self, queue: &str) -> Result<SourceCounts, SourceError> {
+    pub async fn counts(&mut self, queue: &str) -> Result<QueueCounts, AmqpError> {
         self.open_channel().await?;
         self.request_counts(queue);
         match self.reply().await? {
             Method::QueueDeclareOk { message_count, consumer_count, .. } => {
-                Ok(SourceCounts { messages: message_count.into(), consumers: consumer_count })
+                Ok(QueueCounts { messages: message_count.into(), consumers: consumer_count })
             }
-            other => Err(SourceError::unexpected(&other)),
+            other => Err(AmqpError::unexpected(&other)),
         }
     }
 
@@ -135,7 +150,7 @@ impl Connection {
         queue: &str,
         prefetch_count: u16,
         arguments: Table,
-    ) -> Result<(), SourceError> {
+    ) -> Result<(), AmqpError> {
         self.call(&Method::BasicQos { prefetch_size: 0, prefetch_count, global: false }).await?;
         self.send(&Method::BasicConsume {
             queue: queue.to_owned(),
@@ -157,8 +172,22 @@ impl Connection {
         self.transport.send(CHANNEL, method);
     }
 
-    /// Closes the channel. The source has then handled all acks, and requeues what is unacked.
-    pub async fn close_channel(&mut self) -> Result<(), SourceError> {
+    pub fn publish(&mut self, message: &Delivery, mandatory: bool) {
+        let (exchange, routing_key) = (message.exchange.clone(), message.routing_key.clone());
+        self.send(&Method::BasicPublish { exchange, routing_key, mandatory, immediate: false });
+        encode_content(self.transport.output(), CHANNEL, self.frame_max, &message.body, |out| {
+            out.extend_from_slice(&message.properties);
+        });
+        self.has_published = true;
+    }
+
+    /// The output that the socket has not taken yet.
+    pub fn unsent_bytes(&self) -> usize {
+        self.transport.unsent_bytes()
+    }
+
+    /// Closes the channel. The server has then handled all acks, and requeues what is unacked.
+    pub async fn close_channel(&mut self) -> Result<(), AmqpError> {
         let (reply_code, reply_text) = (ReplyCode::Success.number(), String::new());
         self.send(&Method::ChannelClose { reply_code, reply_text, class_id: 0, method_id: 0 });
         self.body_bytes_max = 0;
@@ -167,21 +196,18 @@ impl Connection {
         Ok(())
     }
 
-    /// Closes the connection in the orderly way, so that the source logs no error.
+    /// Closes the connection in the orderly way, so that the server logs no error.
     pub async fn close(mut self) {
         let (reply_code, reply_text) = (ReplyCode::Success.number(), String::new());
         let close = Method::ConnectionClose { reply_code, reply_text, class_id: 0, method_id: 0 };
         self.transport.send(0, &close);
         if !matches!(tokio::time::timeout(CLOSE_TIMEOUT, self.reply()).await, Ok(Ok(_))) {
-            tracing::debug!("the source did not confirm the close of a connection");
+            tracing::debug!("the server did not confirm the close of a connection");
         }
     }
 
     /// Waits for `work` and meanwhile sends output and heartbeats.
-    pub async fn while_alive<T>(
-        &mut self,
-        work: impl Future<Output = T>,
-    ) -> Result<T, SourceError> {
+    pub async fn while_alive<T>(&mut self, work: impl Future<Output = T>) -> Result<T, AmqpError> {
         tokio::select! {
             done = work => Ok(done),
             error = self.transport.idle() => Err(error),
@@ -189,7 +215,7 @@ impl Connection {
     }
 
     /// The next method. Deliveries before it stay unacked.
-    pub async fn reply(&mut self) -> Result<Method, SourceError> {
+    pub async fn reply(&mut self) -> Result<Method, AmqpError> {
         let reply = async {
             loop {
                 if let Event::Method(method) = self.event(true).await? {
@@ -197,26 +223,42 @@ impl Connection {
                 }
             }
         };
-        let timed_out = |_| SourceError::Lost(format!("no reply within {REPLY_TIMEOUT:?}"));
+        let timed_out = |_| AmqpError::Lost(format!("no reply within {REPLY_TIMEOUT:?}"));
         tokio::time::timeout(REPLY_TIMEOUT, reply).await.map_err(timed_out)?
     }
 
     /// The next event. Without `reads`, only sends output and heartbeats. Cancel-safe.
-    pub async fn event(&mut self, reads: bool) -> Result<Event, SourceError> {
+    pub async fn event(&mut self, reads: bool) -> Result<Event, AmqpError> {
         if !reads {
             return Err(self.transport.idle().await);
         }
         loop {
-            let event = match self.transport.frame().await? {
+            if let Some(event) = self.buffered_event()? {
+                return Ok(event);
+            }
+            self.transfer(true).await?;
+        }
+    }
+
+    /// Waits until the output is written, or with `reads`, until input has arrived. Cancel-safe.
+    pub async fn transfer(&mut self, reads: bool) -> Result<(), AmqpError> {
+        self.transport.transfer(reads).await
+    }
+
+    /// The next event in the input that has arrived.
+    pub fn buffered_event(&mut self) -> Result<Option<Event>, AmqpError> {
+        while let Some(frame) = self.transport.buffered_frame()? {
+            let event = match frame {
                 Frame::Heartbeat => None,
                 Frame::Method { payload, .. } => self.handle_method(Method::decode(payload)?)?,
                 Frame::Header { payload, .. } => self.handle_header(payload)?,
-                Frame::Body { payload, .. } => self.handle_body(&payload)?,
+                Frame::Body { payload, .. } => self.handle_body(payload)?,
             };
-            if let Some(event) = event {
+            if event.is_some() {
                 return Ok(event);
             }
         }
+        Ok(None)
     }
 
     /// Whether a delivery has begun and is incomplete.
@@ -227,29 +269,36 @@ impl Connection {
     /// Gives up a failed connection, after sending any output that the socket takes at once.
     pub fn abandon(mut self) {
         if !matches!(futures::FutureExt::now_or_never(self.transport.flush()), Some(Ok(()))) {
-            tracing::debug!("a failed connection to the source had unsent output");
+            tracing::debug!("a failed connection to the server had unsent output");
         }
     }
 
-    async fn call(&mut self, method: &Method) -> Result<Method, SourceError> {
+    pub async fn call(&mut self, method: &Method) -> Result<Method, AmqpError> {
         self.send(method);
         self.reply().await
     }
 
-    fn handle_method(&mut self, method: Method) -> Result<Option<Event>, SourceError> {
+    fn handle_method(&mut self, method: Method) -> Result<Option<Event>, AmqpError> {
         match method {
             Method::ConnectionClose { reply_code: code, reply_text: text, .. } => {
                 self.transport.send(0, &Method::ConnectionCloseOk);
-                Err(SourceError::ConnectionClosed { code, text })
+                Err(AmqpError::ConnectionClosed { code, text })
             }
             Method::ChannelClose { reply_code: code, reply_text: text, .. } => {
                 self.send(&Method::ChannelCloseOk);
                 self.is_channel_open = false;
-                Err(SourceError::ChannelClosed { code, text })
+                Err(AmqpError::ChannelClosed { code, text })
             }
-            Method::ConnectionBlocked { .. } | Method::ConnectionUnblocked => Ok(None),
+            Method::ConnectionBlocked { reason } => {
+                self.blocked = Some(reason);
+                Ok(None)
+            }
+            Method::ConnectionUnblocked => {
+                self.blocked = None;
+                Ok(None)
+            }
             // Dropping the incomplete message would let the ack of a later one cover it.
-            other if self.partial.is_some() => Err(SourceError::unexpected(&other)),
+            other if self.partial.is_some() => Err(AmqpError::unexpected(&other)),
             Method::BasicDeliver {
                 delivery_tag: tag, redelivered, exchange, routing_key, ..
             }
@@ -258,31 +307,43 @@ impl Connection {
             } => {
                 let delivery =
                     Delivery { tag, redelivered, exchange, routing_key, ..Delivery::default() };
-                self.partial = Some(Partial { delivery, missing: None });
+                self.partial = Some(Partial { delivery, missing: None, received: Vec::new() });
+                Ok(None)
+            }
+            Method::BasicReturn { exchange, routing_key, .. } if self.has_published => {
+                let delivery = Delivery { exchange, routing_key, ..Delivery::default() };
+                self.partial = Some(Partial { delivery, missing: None, received: Vec::new() });
                 Ok(None)
             }
             other => Ok(Some(Event::Method(other))),
         }
     }
 
-    fn handle_header(&mut self, payload: Bytes) -> Result<Option<Event>, SourceError> {
-        let Some(Partial { delivery, missing: missing @ None }) = &mut self.partial else {
-            return Err(SourceError::Protocol("unexpected content header".to_owned()));
+    fn handle_header(&mut self, payload: Bytes) -> Result<Option<Event>, AmqpError> {
+        let Some(Partial { delivery, missing: missing @ None, .. }) = &mut self.partial else {
+            return Err(AmqpError::Protocol("unexpected content header".to_owned()));
         };
         let ContentHeader { body_size, properties } = ContentHeader::decode(payload)?;
         (delivery.body_size, delivery.properties) = (body_size, properties);
         *missing = Some(body_size);
-        self.handle_body(&[])
+        self.handle_body(Bytes::new())
     }
 
-    fn handle_body(&mut self, more: &[u8]) -> Result<Option<Event>, SourceError> {
-        let unexpected = || SourceError::Protocol("unexpected content body".to_owned());
-        let Some(Partial { delivery, missing: Some(missing) }) = &mut self.partial else {
+    fn handle_body(&mut self, more: Bytes) -> Result<Option<Event>, AmqpError> {
+        let unexpected = || AmqpError::Protocol("unexpected content body".to_owned());
+        let Some(Partial { delivery, missing: Some(missing), received }) = &mut self.partial else {
             return Err(unexpected());
         };
         *missing = missing.checked_sub(more.len() as u64).ok_or_else(unexpected)?;
         if delivery.body_size <= self.body_bytes_max as u64 {
-            delivery.body.extend_from_slice(more);
+            if more.len() as u64 == delivery.body_size {
+                delivery.body = more;
+            } else {
+                received.extend_from_slice(&more);
+                if *missing == 0 {
+                    delivery.body = std::mem::take(received).into_boxed_slice().into();
+                }
+            }
         }
         let complete = self.partial.take_if(|partial| partial.missing == Some(0));
         Ok(complete.map(|partial| Event::Delivery(partial.delivery)))

@@ -5,13 +5,13 @@ use std::str::FromStr;
 
 use percent_encoding::percent_decode_str;
 
-use super::InvalidSource;
+use super::InvalidEndpoint;
 
 const DEFAULT_HEARTBEAT_SECONDS: u16 = 30;
 
 /// A parsed URL. Neither its errors nor its `Display` and `Debug` forms show the login.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SourceUrl {
+pub struct Url {
     pub tls: bool,
     pub user: Option<String>,
     pub password: Option<String>,
@@ -22,26 +22,26 @@ pub struct SourceUrl {
     pub heartbeat_seconds: u16,
 }
 
-impl FromStr for SourceUrl {
-    type Err = InvalidSource;
+impl FromStr for Url {
+    type Err = InvalidEndpoint;
 
-    fn from_str(url: &str) -> Result<SourceUrl, InvalidSource> {
+    fn from_str(url: &str) -> Result<Url, InvalidEndpoint> {
         let (tls, rest) = match url.trim().split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("amqp") => (false, rest),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("amqps") => (true, rest),
-            _ => return Err(InvalidSource::Url("it must start with amqp:// or amqps://")),
+            _ => return Err(InvalidEndpoint::Url("it must start with amqp:// or amqps://")),
         };
         // Split at the last @, so that no part of a password can be taken for the host and shown.
         let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
         if login.contains(['/', '?']) {
             let why = "write / as %2F and ? as %3F in the login, and @ as %40 in the virtual host";
-            return Err(InvalidSource::Url(why));
+            return Err(InvalidEndpoint::Url(why));
         }
         let (user, password) = login.split_once(':').map_or((login, None), |(u, p)| (u, Some(p)));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (host, port) = parse_address(address)?;
-        Ok(SourceUrl {
+        Ok(Url {
             tls,
             user: Some(decode(user)?).filter(|user| !user.is_empty()),
             password: password.map(decode).transpose()?,
@@ -53,25 +53,25 @@ impl FromStr for SourceUrl {
     }
 }
 
-impl fmt::Display for SourceUrl {
+impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.host, self.port)
     }
 }
 
-impl fmt::Debug for SourceUrl {
+impl fmt::Debug for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-fn parse_address(address: &str) -> Result<(&str, Option<u16>), InvalidSource> {
+fn parse_address(address: &str) -> Result<(&str, Option<u16>), InvalidEndpoint> {
     let (host, port) = match address.rsplit_once(':').filter(|_| !address.ends_with(']')) {
         Some((host, port)) => (host, Some(port.parse().unwrap_or(0))),
         None => (address, None),
     };
     if port == Some(0) {
-        return Err(InvalidSource::Url("the port must be a number from 1 to 65535"));
+        return Err(InvalidEndpoint::Url("the port must be a number from 1 to 65535"));
     }
     let is_of_a_name = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
     let is_valid = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
@@ -80,30 +80,30 @@ fn parse_address(address: &str) -> Result<(&str, Option<u16>), InvalidSource> {
     };
     match is_valid {
         true => Ok((host, port)),
-        false => Err(InvalidSource::Url("it needs one host name or address, with IPv6 in [ ]")),
+        false => Err(InvalidEndpoint::Url("it needs one host name or address, with IPv6 in [ ]")),
     }
 }
 
-fn parse_query(query: &str) -> Result<u16, InvalidSource> {
+fn parse_query(query: &str) -> Result<u16, InvalidEndpoint> {
     if query.is_empty() {
         return Ok(DEFAULT_HEARTBEAT_SECONDS);
     }
     let seconds = query.strip_prefix("heartbeat=").and_then(|seconds| seconds.parse().ok());
     seconds
         .filter(|seconds| *seconds > 0)
-        .ok_or(InvalidSource::Url("the only parameter is heartbeat, with 1 to 65535 seconds"))
+        .ok_or(InvalidEndpoint::Url("the only parameter is heartbeat, with 1 to 65535 seconds"))
 }
 
-fn decode(part: &str) -> Result<String, InvalidSource> {
+fn decode(part: &str) -> Result<String, InvalidEndpoint> {
     let decoded = percent_decode_str(part).decode_utf8().map(String::from);
-    decoded.map_err(|_| InvalidSource::Url("its percent-encoding is not UTF-8"))
+    decoded.map_err(|_| InvalidEndpoint::Url("its percent-encoding is not UTF-8"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn parsed(url: &str) -> SourceUrl {
+    fn parsed(url: &str) -> Url {
         url.parse().unwrap()
     }
 
@@ -139,7 +139,7 @@ mod tests {
             "amqp://h?password=secret",
             "amqp://u:secret@h?heartbeat=0",
         ] {
-            let error = text.parse::<SourceUrl>().expect_err(text).to_string();
+            let error = text.parse::<Url>().expect_err(text).to_string();
             assert!(!error.contains("secret"), "{error}");
         }
     }

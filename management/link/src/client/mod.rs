@@ -1,4 +1,5 @@
-//! The source: where it is, how to log in, and what can go wrong with it.
+//! The AMQP 0-9-1 client of links and of `migrate`: where a server is, how to log in, and what can
+//! go wrong with it.
 
 mod connection;
 mod handshake;
@@ -16,45 +17,48 @@ use bellwether_tls::tokio_rustls::TlsConnector;
 use bellwether_tls::{Files, Revocations, Side, TlsError};
 use bellwether_tls::{client_config, explain, roots, system_roots};
 
-pub(crate) use connection::{Connection, Delivery, Event, SourceCounts};
-use transport::Transport;
-pub use url::SourceUrl;
+pub use connection::{Connection, Delivery, Event, QueueCounts};
+pub(crate) use handshake::Login;
+pub use handshake::Server;
+pub use transport::Socket;
+pub use url::Url;
 
-/// The limit for a TCP connect, and again for the TLS and AMQP handshakes.
+/// The limit for a TCP connect, and again for each of the TLS and AMQP handshakes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const GUEST: &str = "guest";
 
-/// An AMQP 0-9-1 broker to move messages from.
-pub struct Source {
-    url: SourceUrl,
+/// An AMQP 0-9-1 broker.
+pub struct Endpoint {
+    url: Url,
     tls: Option<(TlsConnector, ServerName<'static>)>,
     /// Log in with the client certificate instead of a password.
     external: bool,
     resolver: Resolver,
 }
 
-/// TLS options for an `amqps://` source. Files are in PEM format.
+/// TLS options for an `amqps://` server. Files are in PEM format.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SourceTls {
+pub struct TlsOptions {
     /// The CAs to trust instead of the system's.
     pub ca: Option<PathBuf>,
     /// A client certificate and its key.
     pub identity: Option<(PathBuf, PathBuf)>,
-    /// The name to expect in the source's certificate instead of the URL's host.
+    /// The name to expect in the server's certificate instead of the URL's host.
     pub server_name: Option<String>,
 }
 
-/// Why a source's settings are invalid.
+/// Why a server's settings are invalid.
 #[derive(Debug, thiserror::Error)]
-pub enum InvalidSource {
+pub enum InvalidEndpoint {
     #[error("the source URL is invalid: {0}")]
     Url(&'static str),
     #[error(transparent)]
     Tls(#[from] TlsError),
 }
 
-/// A failure on a connection to the source.
+/// A failure on a connection. It is displayed in the terms of `migrate`; see also [`AmqpError::at`].
 #[derive(Debug, thiserror::Error)]
-pub enum SourceError {
+pub enum AmqpError {
     #[error("the connection to the source failed: {0}")]
     Lost(String),
     #[error("TLS with the source failed: {0}")]
@@ -67,46 +71,50 @@ pub enum SourceError {
     Protocol(String),
 }
 
-impl Source {
+impl Endpoint {
     /// Loads the TLS files. A URL without a login stands for the client certificate if there is
     /// one, and otherwise for `guest`.
     ///
     /// # Errors
     /// If a file is invalid, or if the URL is not `amqps://` although there are TLS options.
-    pub fn new(url: SourceUrl, tls: &SourceTls) -> Result<Source, InvalidSource> {
-        if !url.tls && *tls != SourceTls::default() {
-            return Err(InvalidSource::Url("with TLS options it must start with amqps://"));
+    pub fn new(url: Url, tls: &TlsOptions) -> Result<Endpoint, InvalidEndpoint> {
+        if !url.tls && *tls != TlsOptions::default() {
+            return Err(InvalidEndpoint::Url("with TLS options it must start with amqps://"));
         }
         let external = tls.identity.is_some() && url.user.is_none() && url.password.is_none();
         let tls = url.tls.then(|| tls.load(&url.host)).transpose()?;
-        Ok(Source { url, tls, external, resolver: Resolver::default() })
+        Ok(Endpoint { url, tls, external, resolver: Resolver::default() })
     }
 
-    pub(crate) fn virtual_host(&self) -> &str {
+    pub fn virtual_host(&self) -> &str {
         &self.url.virtual_host
     }
 
-    pub(crate) fn heartbeat(&self) -> Duration {
+    pub fn heartbeat(&self) -> Duration {
         Duration::from_secs(self.url.heartbeat_seconds.into())
     }
 
-    pub(crate) async fn connect(&self) -> Result<Connection, SourceError> {
+    /// Connects under a name that the server shows in its lists.
+    pub async fn connect_as(&self, name: &str) -> Result<Connection, AmqpError> {
         let address = self.url.to_string();
         let socket = self.resolver.connect(&address, CONNECT_TIMEOUT).await;
-        let socket = socket.map_err(|error| SourceError::Lost(format!("{address}: {error}")))?;
-        let opening = async {
-            let transport = match &self.tls {
-                Some((tls, name)) => Transport::new(tls.connect(name.clone(), socket).await?),
-                None => Transport::new(socket),
-            };
-            handshake::open(transport, self).await
+        let socket = socket.map_err(|error| AmqpError::Lost(format!("{address}: {error}")))?;
+        let plain = [&self.url.user, &self.url.password].map(|it| it.as_deref().unwrap_or(GUEST));
+        let login = Login {
+            name,
+            address: &address,
+            plain: (!self.external).then_some(plain.into()),
+            virtual_host: self.virtual_host(),
+            heartbeat_seconds: self.url.heartbeat_seconds,
         };
-        let timed_out = |_| SourceError::Lost(format!("{address} did not finish the handshake"));
-        tokio::time::timeout(CONNECT_TIMEOUT, opening).await.map_err(timed_out)?
+        let Some((tls, name)) = &self.tls else { return login.open(Box::new(socket)).await };
+        let secured =
+            tokio::time::timeout(CONNECT_TIMEOUT, tls.connect(name.clone(), socket)).await;
+        login.open(Box::new(secured.map_err(|_| login.timed_out())??)).await
     }
 }
 
-impl SourceTls {
+impl TlsOptions {
     fn load(&self, host: &str) -> Result<(TlsConnector, ServerName<'static>), TlsError> {
         let name = self.server_name.as_deref().unwrap_or(host.trim_matches(['[', ']'])).to_owned();
         let name = ServerName::try_from(name.clone()).map_err(|_| TlsError::ServerName(name))?;
@@ -118,50 +126,61 @@ impl SourceTls {
     }
 }
 
-impl SourceError {
+impl AmqpError {
+    /// The failure in the terms of a link, whose `end` is the source or the target.
+    pub(crate) fn at(&self, end: &str) -> String {
+        const PARAMETERS: [(&str, &str); 4] = [
+            ("--from-tls-ca", "cacertfile"),
+            ("--from-tls-cert", "certfile"),
+            ("--from-tls-key", "keyfile"),
+            ("--from-tls-server-name", "server_name_indication"),
+        ];
+        let text = self.to_string().replacen("source", end, 1);
+        PARAMETERS.iter().fold(text, |text, (flag, parameter)| text.replace(flag, parameter))
+    }
+
     /// Whether the channel was closed with `code`.
-    pub(crate) fn is_refusal(&self, wanted: ReplyCode) -> bool {
-        matches!(self, SourceError::ChannelClosed { code, .. } if *code == wanted.number())
+    pub fn is_refusal(&self, wanted: ReplyCode) -> bool {
+        matches!(self, AmqpError::ChannelClosed { code, .. } if *code == wanted.number())
     }
 
     /// RabbitMQ answers 404 also for a queue whose node is down, with another text.
-    pub(crate) fn is_missing_queue(&self) -> bool {
+    pub fn is_missing_queue(&self) -> bool {
         self.is_refusal(ReplyCode::NotFound) && self.to_string().contains("no queue")
     }
 
     /// Whether a new connection may succeed without an operator's help.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         use ReplyCode::{AccessRefused, NotImplemented, ResourceLocked};
         match self {
-            SourceError::Lost(_) => true,
-            SourceError::Tls(_) | SourceError::Protocol(_) => false,
-            SourceError::ConnectionClosed { code, .. }
-            | SourceError::ChannelClosed { code, .. } => {
+            AmqpError::Lost(_) => true,
+            AmqpError::Tls(_) | AmqpError::Protocol(_) => false,
+            AmqpError::ConnectionClosed { code, .. } | AmqpError::ChannelClosed { code, .. } => {
                 let permanent = [AccessRefused, NotImplemented, ResourceLocked];
                 !self.is_missing_queue() && permanent.iter().all(|one| one.number() != *code)
             }
         }
     }
 
-    pub(crate) fn unexpected(method: &Method) -> SourceError {
-        SourceError::Protocol(format!("unexpected {}", method.name()))
+    pub fn unexpected(method: &Method) -> AmqpError {
+        AmqpError::Protocol(format!("unexpected {}", method.name()))
     }
 }
 
-impl From<io::Error> for SourceError {
-    fn from(error: io::Error) -> SourceError {
+impl From<io::Error> for AmqpError {
+    fn from(error: io::Error) -> AmqpError {
         match explain(&error, Side::Dialer) {
             // The explanations name the flags of a connection to Bellwether.
-            Some(why) => SourceError::Tls(
+            Some(why) => AmqpError::Tls(
                 why.replace("--tls-", "--from-tls-").replace("Omit the TLS options", "Use amqp://"),
             ),
-            None => SourceError::Lost(error.to_string()),
+            None => AmqpError::Lost(error.to_string()),
         }
     }
 }
 
-impl From<Exception> for SourceError {
-    fn from(exception: Exception) -> SourceError {
-        SourceError::Protocol(exception.text)
+impl From<Exception> for AmqpError {
+    fn from(exception: Exception) -> AmqpError {
+        AmqpError::Protocol(exception.text)
     }
 }

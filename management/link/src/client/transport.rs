@@ -7,19 +7,20 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep_until};
 
-use super::SourceError;
+use super::AmqpError;
 
 /// The largest frame to accept. It is above the negotiated size, because a content header cannot be
 /// split and RabbitMQ sends it whole.
 const FRAME_BYTES_MAX: usize = 1024 * 1024;
 const READ_BYTES: usize = 64 * 1024;
 
-pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+/// A byte stream to a server.
+pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
 
-/// Output is written while the transport waits in [`Transport::frame`] or [`Transport::idle`]. Both
-/// are cancel-safe.
+/// Output is written while the transport waits in [`Transport::transfer`] or [`Transport::idle`].
+/// Both are cancel-safe.
 pub(super) struct Transport {
     reader: ReadHalf<Box<dyn Socket>>,
     writer: Writer,
@@ -39,8 +40,8 @@ struct Writer {
 
 impl Transport {
     /// Starts a connection with the protocol header.
-    pub fn new(socket: impl Socket + 'static) -> Transport {
-        let (reader, socket) = tokio::io::split(Box::new(socket) as Box<dyn Socket>);
+    pub fn new(socket: Box<dyn Socket>) -> Transport {
+        let (reader, socket) = tokio::io::split(socket);
         let writer = Writer { socket, output: PROTOCOL_HEADER[..].into(), needs_flush: true };
         let (sent_at, received_at) = (Instant::now(), Instant::now());
         Transport { reader, writer, input: BytesMut::new(), heartbeat: None, sent_at, received_at }
@@ -51,21 +52,25 @@ impl Transport {
     }
 
     pub fn send(&mut self, channel: u16, method: &Method) {
-        method.encode(channel, &mut self.writer.output);
+        method.encode(channel, self.output());
+    }
+
+    /// The buffer to append frames to.
+    pub fn output(&mut self) -> &mut BytesMut {
         self.writer.needs_flush = true;
+        &mut self.writer.output
     }
 
-    pub async fn frame(&mut self) -> Result<Frame, SourceError> {
-        loop {
-            if let Some(frame) = decode_frame(&mut self.input, FRAME_BYTES_MAX)? {
-                return Ok(frame);
-            }
-            self.transfer(true).await?;
-        }
+    pub fn unsent_bytes(&self) -> usize {
+        self.writer.output.len()
     }
 
-    /// Keeps the connection alive without reading, which makes the source pause.
-    pub async fn idle(&mut self) -> SourceError {
+    pub fn buffered_frame(&mut self) -> Result<Option<Frame>, AmqpError> {
+        Ok(decode_frame(&mut self.input, FRAME_BYTES_MAX)?)
+    }
+
+    /// Keeps the connection alive without reading, which makes the server pause.
+    pub async fn idle(&mut self) -> AmqpError {
         loop {
             if let Err(error) = self.transfer(false).await {
                 return error;
@@ -73,12 +78,16 @@ impl Transport {
         }
     }
 
-    pub async fn flush(&mut self) -> Result<(), SourceError> {
+    pub async fn flush(&mut self) -> Result<(), AmqpError> {
         Ok(self.writer.flush().await?)
     }
 
-    async fn transfer(&mut self, reads: bool) -> Result<(), SourceError> {
-        self.input.reserve(READ_BYTES);
+    /// Waits until the output is written, or with `reads`, until input has arrived.
+    pub async fn transfer(&mut self, reads: bool) -> Result<(), AmqpError> {
+        // Deliveries share the buffer, so each would keep a new one alive.
+        if self.input.capacity() - self.input.len() < READ_BYTES / 16 {
+            self.input.reserve(READ_BYTES);
+        }
         let interval = self.heartbeat.unwrap_or_default();
         let beats = self.heartbeat.is_some();
         // Reading precedes the check for silence, so a pause on this side does not count as one.
@@ -94,12 +103,12 @@ impl Transport {
             }
             read = self.reader.read_buf(&mut self.input), if reads => {
                 if read? == 0 {
-                    return Err(SourceError::Lost("the socket was closed".to_owned()));
+                    return Err(AmqpError::Lost("the socket was closed".to_owned()));
                 }
                 self.received_at = Instant::now();
             }
             () = sleep_until(self.received_at + 2 * interval), if beats && reads => {
-                return Err(SourceError::Lost("two heartbeats were missed".to_owned()));
+                return Err(AmqpError::Lost("two heartbeats were missed".to_owned()));
             }
         }
         Ok(())

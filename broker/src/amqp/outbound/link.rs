@@ -1,0 +1,52 @@
+//! The publishes of a link's connection. They carry the ids that their source gave them (G19), and
+//! wait in their lanes while a queue is full, so that they keep their order.
+
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_queue::LinkProducer;
+
+use super::Outbound;
+
+/// What identifies a link's message, or the first one of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stamp {
+    pub producer: LinkProducer,
+    pub id: u64,
+    /// The message may have been sent before.
+    pub resent: bool,
+}
+
+impl Stamp {
+    /// The stamp of the message that is `count` places later.
+    pub fn plus(self, count: u64) -> Stamp {
+        Stamp { id: self.id + count, ..self }
+    }
+}
+
+impl Outbound {
+    /// Makes this the connection of a link, which resends whatever was not confirmed.
+    pub fn serve_link(&mut self) {
+        self.link_refusal.get_or_insert_default();
+    }
+
+    pub fn serves_link(&self) -> bool {
+        self.link_refusal.is_some()
+    }
+
+    /// Why a queue last had no space for a link's messages.
+    pub fn link_refusal(&self) -> Option<&str> {
+        self.link_refusal.as_deref()
+    }
+}
+
+/// Whether an error is final for a link, where that differs from other clients. Notes a lack of
+/// space in `refusal`.
+pub(super) fn is_final_for_link(error: &ErrorBody, refusal: &mut String) -> Option<bool> {
+    match error.code {
+        ErrorCode::QueueFull | ErrorCode::DiskFull => {
+            refusal.clone_from(&error.message);
+            Some(false)
+        }
+        ErrorCode::Stale => Some(true),
+        _ => None,
+    }
+}

@@ -1,0 +1,224 @@
+//! Links between two clusters lose, repeat and reorder nothing (G19).
+
+use anyhow::{Context, Result, ensure};
+use bellwether_amqp::{BasicProperties, Method, Table};
+use bellwether_client::{Component, Parameter};
+use bellwether_integration_tests::amqp::{Event, PASSWORD, Route, USER};
+use bellwether_integration_tests::binary;
+use bellwether_integration_tests::cluster::Cluster;
+use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::network::Link;
+use bellwether_protocol::client::stats::{LinkState, LinkStats};
+use serde_json::{Value, json};
+
+use super::{TIMEOUT, body, connect, start, table};
+
+const EXCHANGE: &str = "all";
+const ROUND: u32 = 600;
+
+/// The target runs the links, and reaches each of the source's brokers through a proxy.
+struct Sites {
+    source: Cluster,
+    target: Cluster,
+    proxies: Vec<Link>,
+    /// The names of the links, and of their queues on both sides.
+    queues: Vec<&'static str>,
+    published: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Cut,
+    KillSource(u32),
+    KillTarget(u32),
+}
+
+impl Sites {
+    async fn start() -> Result<Sites> {
+        let (mut source, target) = tokio::try_join!(start(), start())?;
+        connect(&mut source, 1).await?.declare_exchange(EXCHANGE, "fanout").await?;
+        let mut proxies = Vec::new();
+        for broker in source.brokers() {
+            let address: std::net::SocketAddr = broker.amqp_endpoint().address.parse()?;
+            proxies.push(Link::to(address.port())?);
+        }
+        Ok(Sites { source, target, proxies, queues: Vec::new(), published: 0 })
+    }
+
+    /// Adds a shovel from a new queue with these arguments, or without any from the exchange.
+    async fn link(&mut self, queue: &'static str, arguments: Option<Value>) -> Result<()> {
+        let uri =
+            |to: &Link| format!("amqp://{USER}:{PASSWORD}@127.0.0.1:{}?heartbeat=2", to.port());
+        let uris: Vec<_> = self.proxies.iter().map(uri).collect();
+        let mut shovel = json!({ "src-uri": uris, "dest-uri": "amqp://", "reconnect-delay": 1 });
+        shovel["dest-queue"] = queue.into();
+        if let Some(arguments) = arguments {
+            let mut connection = connect(&mut self.source, 1).await?;
+            connection.declare_queue(queue, table(&arguments)).await?;
+            connection.bind(EXCHANGE, queue, "").await?;
+            shovel["src-queue"] = queue.into();
+        } else {
+            shovel["src-exchange"] = EXCHANGE.into();
+        }
+        connect(&mut self.target, 1).await?.declare_queue(queue, Table::default()).await?;
+        let parameter = Parameter::new(Component::Shovel, queue.parse()?, shovel.to_string());
+        self.target.driver().await?.client().put_parameter(parameter).await?;
+        self.queues.push(queue);
+        Ok(())
+    }
+
+    /// Publishes the next numbers. Every third has a higher priority.
+    async fn publish(&mut self, broker: u32) -> Result<()> {
+        let mut connection = connect(&mut self.source, broker).await?;
+        for number in self.published..self.published + ROUND {
+            let priority = Some(u8::from(number % 3 == 0));
+            let properties = BasicProperties { priority, ..BasicProperties::default() };
+            connection.publish(
+                &Route::new(EXCHANGE, ""),
+                &properties,
+                number.to_string().as_bytes(),
+            );
+        }
+        self.published += ROUND;
+        loop {
+            let event = connection.expect_event().await?;
+            let Event::Method(Method::BasicAck { delivery_tag, .. }) = event else {
+                anyhow::bail!("a publish was answered with {event:?}");
+            };
+            if delivery_tag == u64::from(ROUND) {
+                return connection.close().await;
+            }
+        }
+    }
+
+    fn hold_acks(&self, held: bool) {
+        self.proxies.iter().for_each(|proxy| proxy.change(|lanes| lanes.there.held = held));
+    }
+
+    /// Waits until `holds` for each link and the messages that its target queue still lacks.
+    async fn until(&mut self, what: &str, holds: impl Fn(&LinkStats, u32) -> bool) -> Result<()> {
+        let driver = self.target.driver().await?;
+        eventually(what, TIMEOUT, async || {
+            let links = driver.client().links(None).await?;
+            for queue in &self.queues {
+                let link =
+                    links.iter().find(|link| link.name.as_str() == *queue).context("no link")?;
+                let stored = driver.client().describe(*queue).await?.counts.enqueued as u32;
+                ensure!(holds(link, self.published.saturating_sub(stored)), "{stored}: {link:?}");
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn until_moved(&mut self) -> Result<()> {
+        self.until("the links to move everything exactly once", |link, missing| {
+            let activity = link.activity.as_ref();
+            let activity = activity.map(|it| (it.exactly_once, it.pending, it.possible_duplicates));
+            (link.state, missing, activity) == (LinkState::Running, 0, Some((true, 0, 0)))
+        })
+        .await
+    }
+
+    /// Injects a fault while the target has stored messages whose acks have not reached the source.
+    async fn survive(&mut self, fault: Fault) -> Result<()> {
+        self.hold_acks(true);
+        self.publish(1).await?;
+        let is_down = |link: &LinkStats| link.state != LinkState::Running;
+        self.until("unacked messages", |link, missing| missing < ROUND || is_down(link)).await?;
+        match fault {
+            Fault::Cut => self.until("the cut to be noticed", |link, _| is_down(link)).await?,
+            Fault::KillSource(broker) => self.source.broker(broker).kill()?,
+            Fault::KillTarget(broker) => self.target.broker(broker).kill()?,
+        }
+        self.publish(if let Fault::KillSource(1) = fault { 2 } else { 1 }).await?;
+        self.hold_acks(false);
+        self.until_moved().await?;
+        restart(&mut self.source, &["plain", "priorities", "stream"]).await?;
+        restart(&mut self.target, &self.queues).await?;
+        self.until_moved().await
+    }
+
+    async fn received(&mut self, queue: &str) -> Result<Vec<u32>> {
+        let (mut connection, mut numbers) = (connect(&mut self.target, 1).await?, Vec::new());
+        let count = connection.queue_status(queue).await?.messages;
+        connection.consume_without_acks(queue).await?;
+        for _ in 0..count {
+            numbers.push(body(&connection.expect_message().await?).parse()?);
+        }
+        Ok(numbers)
+    }
+}
+
+async fn restart(cluster: &mut Cluster, queues: &[&str]) -> Result<()> {
+    for broker in cluster.brokers().iter_mut().filter(|broker| !broker.is_running()) {
+        broker.start()?;
+        broker.ready().await?;
+    }
+    cluster.whole(queues).await
+}
+
+fn by_priority(numbers: impl IntoIterator<Item = u32>) -> (Vec<u32>, Vec<u32>) {
+    numbers.into_iter().partition(|number| number % 3 == 0)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn links_survive_a_cut_and_the_death_of_every_broker_on_both_sides() -> Result<()> {
+    let mut sites = Sites::start().await?;
+    sites.link("plain", Some(json!({}))).await?;
+    // One counted requeue would drop a message of this queue.
+    sites
+        .link("priorities", Some(json!({ "x-queue-type": "quorum", "x-delivery-limit": 0 })))
+        .await?;
+    sites.link("stream", Some(json!({ "x-queue-type": "stream" }))).await?;
+    sites.link("tapped", None).await?;
+    sites.until_moved().await?;
+
+    let kills = (1..=3).flat_map(|broker| [Fault::KillSource(broker), Fault::KillTarget(broker)]);
+    let mut deduplicated = 0.0;
+    for fault in [Fault::Cut].into_iter().chain(kills) {
+        sites.survive(fault).await.with_context(|| format!("{fault:?}"))?;
+        for broker in sites.target.brokers() {
+            deduplicated += broker.metric("bellwether_duplicate_messages_total").await?;
+        }
+    }
+
+    assert!(deduplicated > 0.0, "no fault made a link resend");
+    let all = 0..sites.published;
+    for queue in ["plain", "stream", "tapped"] {
+        assert_eq!(sites.received(queue).await?, Vec::from_iter(all.clone()), "{queue}");
+    }
+    assert_eq!(by_priority(sites.received("priorities").await?), by_priority(all));
+    assert_eq!((sites.source.crashes()?, sites.target.crashes()?), (vec![], vec![]));
+    Ok(())
+}
+
+/// The recovered queue gives new messages the offsets of ones that the target already has.
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_of_a_force_recovered_source_are_not_taken_for_duplicates() -> Result<()> {
+    let mut sites = Sites::start().await?;
+    sites.link("plain", Some(json!({}))).await?;
+    sites.source.whole(&["plain"]).await?;
+    sites.source.broker(3).kill()?;
+    sites.publish(1).await?;
+    sites.until_moved().await?;
+
+    sites.source.broker(1).kill()?;
+    sites.source.broker(2).kill()?;
+    sites.source.broker(3).start()?;
+    let address = sites.source.broker(3).address();
+    eventually("the forced recovery", TIMEOUT, async || {
+        let mut command = tokio::process::Command::new(binary::bellwether()?);
+        command.args(["recover", "plain", "--force", "--yes", "--connect", &address]);
+        let output = command.env_remove("BELLWETHER_BIN").kill_on_drop(true).output().await?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    })
+    .await?;
+    restart(&mut sites.source, &["plain"]).await?;
+
+    sites.publish(1).await?;
+    sites.until_moved().await?;
+    assert_eq!(sites.received("plain").await?, Vec::from_iter(0..2 * ROUND));
+    Ok(())
+}

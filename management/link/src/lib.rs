@@ -1,0 +1,45 @@
+//! The link engine: moves messages from a *source* to a *target* for a shovel or a federation link.
+//!
+//! ```text
+//! source ──> rewrite ──> window ──> target        `runner` drives them, and reconnects either end
+//!   └── mirror: the bindings of an exchange source
+//! ```
+//!
+//! Both ends speak AMQP 0-9-1. A *native* end is a Bellwether cluster that also speaks the `link`
+//! class. Between two of those, the target deduplicates by the ids that the source gives (G19).
+//!
+//! *Invariants,* with [`AckMode::OnConfirm`]: a message is acked at the source only after the target
+//! has confirmed it. The engine never rejects or requeues a message, and stores nothing, so a runner
+//! may be dropped at any time or run twice.
+
+pub mod client;
+mod dial;
+mod host;
+mod mirror;
+mod names;
+mod rewrite;
+mod runner;
+mod source;
+mod spec;
+mod stall;
+mod status;
+mod target;
+#[cfg(test)]
+mod tests;
+mod uri;
+mod window;
+
+pub use client::Socket;
+pub use host::{Host, LocalExchange};
+pub use mirror::clean_up;
+pub use rewrite::without_redelivery_headers;
+pub use runner::{Ended, run};
+pub use spec::{
+    AckMode, DeleteAfter, FederatedExchange, FederatedQueue, Kind, Link, QueueEnd, Shovel,
+    ShovelSource, ShovelTarget,
+};
+pub use status::{Monitor, State, Status};
+pub use uri::{InvalidUri, Uri};
+
+/// A link stops reading from its source while it holds this many bytes.
+pub const WINDOW_BYTES_MAX: usize = 16 * 1024 * 1024;

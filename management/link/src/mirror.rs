@@ -1,0 +1,220 @@
+//! The mirror: keeps an exchange source's bindings equal to the wanted ones.
+//!
+//! ```text
+//! source exchange ──wanted bindings──> "<identity> A" ──> queue "<identity>"
+//! ```
+//!
+//! AMQP cannot list bindings, so a new connection replaces the exchange `A` to be rid of outdated
+//! ones. Meanwhile a second exchange, `B`, routes the same messages to the same queue.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bellwether_amqp::{Field, Method, ReplyCode, Table, binding_hops};
+use bellwether_protocol::federation::{
+    BOUND_FROM, DOWNSTREAM_HOST, DOWNSTREAM_NAME, MAX_HOPS, UPSTREAM_TYPE,
+};
+use tokio::time::{Instant, timeout};
+
+use crate::client::{AmqpError, Connection};
+use crate::dial::Context;
+use crate::{FederatedExchange, Host, Kind, Link, LocalExchange, ShovelSource, Uri};
+
+/// The local bindings are compared this often, plus this long for each thousand of them.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(200);
+/// All bindings are made again this often, in case the source exchange was declared anew.
+const REBIND_INTERVAL: Duration = Duration::from_secs(300);
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Routing keys and arguments, by their `Debug` form, because a table has no order.
+type Bindings = BTreeMap<String, (String, Table)>;
+
+pub(crate) struct Mirror {
+    exchange: String,
+    bound: Bindings,
+    compare_at: Instant,
+    rebind_at: Instant,
+}
+
+/// Deletes the queue that a removed link has behind its source exchange. Logs a failure.
+pub async fn clean_up(link: &Link, host: &dyn Host) {
+    let keeps = matches!(&link.kind, Kind::Exchange(exchange) if exchange.keeps_buffer);
+    if keeps || link.source_exchange().is_none() {
+        return;
+    }
+    let (cx, mut reason) = (Context::new(link, host), String::new());
+    for uri in &link.source {
+        reason = match timeout(CLEAN_UP_TIMEOUT, delete_all(&cx, uri)).await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => error.at("source"),
+            Err(_) => "the source did not answer".to_owned(),
+        };
+    }
+    tracing::warn!(queue = ?cx.identity, ?reason, "a removed link's queue is left at its source");
+}
+
+async fn delete_all(cx: &Context<'_>, uri: &Uri) -> Result<(), AmqpError> {
+    let mut connection = cx.connect(uri).await?;
+    let queue = cx.identity.clone();
+    let queue = Method::QueueDelete { queue, if_unused: false, if_empty: false, nowait: false };
+    for method in [delete(cx, 'A'), delete(cx, 'B'), queue] {
+        connection.call(&method).await?;
+    }
+    connection.close().await;
+    Ok(())
+}
+
+/// Declares the upstream exchange like the local one, unless it exists.
+pub(crate) async fn ensure_exchange(
+    cx: &Context<'_>,
+    connection: &mut Connection,
+    federated: &FederatedExchange,
+) -> Result<(), AmqpError> {
+    let local = cx.host.exchange(&federated.exchange).ok_or_else(unknown_exchange)?;
+    let name = &federated.upstream_exchange;
+    match connection.call(&declare(name, &local, true)).await {
+        Err(error) if error.is_refusal(ReplyCode::NotFound) => {}
+        found => return found.map(drop),
+    }
+    connection.open_channel().await?;
+    connection.call(&declare(name, &local, false)).await.map(drop)
+}
+
+impl Mirror {
+    /// Returns the mirror and the requests that set it up. Send them behind the `basic.consume`
+    /// that excludes other runners, because two at once could delete both exchanges.
+    pub fn start(
+        cx: &Context<'_>,
+        exchange: &str,
+        is_native: bool,
+    ) -> Result<(Mirror, Vec<Method>), AmqpError> {
+        let (bound, now) = (wanted(cx).ok_or_else(unknown_exchange)?, Instant::now());
+        let (exchange, rebind_at) = (exchange.to_owned(), now + REBIND_INTERVAL);
+        let mirror = Mirror { exchange, bound, compare_at: now, rebind_at };
+        let mut requests = Vec::new();
+        for (side, other) in [('B', 'A'), ('A', 'B')] {
+            requests.push(declare(
+                &name(cx, side),
+                &collector(cx, is_native && side == 'A'),
+                false,
+            ));
+            requests.push(Method::QueueBind {
+                queue: cx.identity.clone(),
+                exchange: name(cx, side),
+                routing_key: String::new(),
+                nowait: false,
+                arguments: Table::default(),
+            });
+            requests
+                .extend(mirror.bound.values().map(|one| mirror.change(name(cx, side), one, true)));
+            requests.push(delete(cx, other));
+        }
+        Ok((mirror, requests))
+    }
+
+    /// The requests that are due.
+    pub fn changes(&mut self, cx: &Context<'_>, now: Instant) -> Vec<Method> {
+        let Some(wanted) = (now >= self.compare_at).then(|| wanted(cx)).flatten() else {
+            return Vec::new();
+        };
+        let rebinds = now >= self.rebind_at;
+        let added = wanted.iter().filter(|(key, _)| rebinds || !self.bound.contains_key(*key));
+        let removed = self.bound.iter().filter(|(key, _)| !wanted.contains_key(*key));
+        let change =
+            |(key, one): (&String, _)| self.change(name(cx, 'A'), one, wanted.contains_key(key));
+        let requests = added.chain(removed).map(change).collect();
+        if rebinds {
+            self.rebind_at = now + REBIND_INTERVAL;
+        }
+        self.compare_at = now + COMPARE_INTERVAL * (1 + wanted.len() as u32 / 1_000);
+        self.bound = wanted;
+        requests
+    }
+
+    fn change(&self, destination: String, binding: &(String, Table), binds: bool) -> Method {
+        let ((routing_key, arguments), source) = (binding.clone(), self.exchange.clone());
+        let nowait = false;
+        match binds {
+            true => Method::ExchangeBind { destination, source, routing_key, nowait, arguments },
+            false => Method::ExchangeUnbind { destination, source, routing_key, nowait, arguments },
+        }
+    }
+}
+
+/// `None` while the local exchange is unknown.
+fn wanted(cx: &Context<'_>) -> Option<Bindings> {
+    let bindings = match &cx.link.kind {
+        Kind::Shovel(shovel) => match &shovel.from {
+            ShovelSource::Exchange { key, .. } => vec![(key.clone(), Table::default())],
+            ShovelSource::Queue(_) => Vec::new(),
+        },
+        Kind::Exchange(federated) => {
+            let local = cx.host.exchange(&federated.exchange)?.bindings.into_iter();
+            local.filter_map(|(key, how)| Some((key, onward(cx, federated, how)?))).collect()
+        }
+        Kind::Queue(_) => Vec::new(),
+    };
+    Some(bindings.into_iter().map(|binding| (format!("{binding:?}"), binding)).collect())
+}
+
+/// The arguments with which a local binding travels upstream, if it does. Each link lowers its
+/// hops, so the links of a cycle cannot keep each other's bindings alive.
+fn onward(cx: &Context<'_>, federated: &FederatedExchange, mut arguments: Table) -> Option<Table> {
+    let left = binding_hops(&arguments).map_or(u16::MAX, |hops| hops.saturating_sub(1));
+    let hops = i16::try_from(left.min(federated.max_hops)).unwrap_or(i16::MAX);
+    let origin = [
+        ("cluster-name", Field::text(&cx.cluster)),
+        ("vhost", Field::text(&cx.link.virtual_host)),
+        ("exchange", Field::text(&federated.exchange)),
+        ("hops", Field::I16(hops)),
+    ];
+    // In these modes the argument would become a header to match.
+    let mode = arguments.get("x-match").and_then(Field::as_str);
+    if !mode.is_some_and(|mode| mode.ends_with("-with-x")) {
+        arguments.set(BOUND_FROM, Field::Array(vec![Field::Table(origin.into_iter().collect())]));
+    }
+    (hops > 0).then_some(arguments)
+}
+
+/// The exchange between the source exchange and the queue. Another broker may lack the type that
+/// `filters`, so the link itself skips the same messages too.
+fn collector(cx: &Context<'_>, filters: bool) -> LocalExchange {
+    let (kind, arguments) = match &cx.link.kind {
+        Kind::Exchange(federated) if filters => {
+            let arguments = [
+                (MAX_HOPS, Field::I32(federated.max_hops.into())),
+                (DOWNSTREAM_NAME, Field::text(&cx.cluster)),
+                (DOWNSTREAM_HOST, Field::text(&cx.link.virtual_host)),
+            ];
+            (UPSTREAM_TYPE, arguments.into_iter().collect())
+        }
+        Kind::Exchange(_) | Kind::Shovel(_) | Kind::Queue(_) => ("fanout", Table::default()),
+    };
+    let (kind, bindings) = (kind.to_owned(), Vec::new());
+    LocalExchange { kind, durable: true, auto_delete: true, internal: true, arguments, bindings }
+}
+
+fn name(cx: &Context<'_>, side: char) -> String {
+    format!("{} {side}", cx.identity)
+}
+
+fn declare(name: &str, like: &LocalExchange, passive: bool) -> Method {
+    Method::ExchangeDeclare {
+        exchange: name.to_owned(),
+        kind: like.kind.clone(),
+        passive,
+        durable: like.durable,
+        auto_delete: like.auto_delete,
+        internal: like.internal,
+        nowait: false,
+        arguments: like.arguments.clone(),
+    }
+}
+
+fn delete(cx: &Context<'_>, side: char) -> Method {
+    Method::ExchangeDelete { exchange: name(cx, side), if_unused: false, nowait: false }
+}
+
+fn unknown_exchange() -> AmqpError {
+    AmqpError::Lost("this broker does not know the federated exchange".to_owned())
+}

@@ -1,0 +1,55 @@
+//! The names by which a link's ends know it. Every runner derives the same ones.
+
+use crate::{Kind, Link, ShovelSource, Uri};
+
+/// Leaves room for a checksum and a suffix within AMQP's 255 bytes.
+const NAME_BYTES_MAX: usize = 230;
+
+impl Link {
+    /// Whether this link has an upstream queue that its edited form, `new`, certainly does not use.
+    /// Another address may lead to the same cluster, so addresses do not count.
+    #[must_use]
+    pub fn leaves_behind(&self, new: &Link) -> bool {
+        let place = |link: &Link| {
+            let host =
+                link.source.first().and_then(Uri::virtual_host).unwrap_or(&link.virtual_host);
+            link.source_exchange().map(|_| (link.identity(""), host.to_owned()))
+        };
+        place(self).is_some() && place(self) != place(new)
+    }
+
+    /// Names the link's connections, its cursor in a stream, and its queue behind an exchange.
+    pub(crate) fn identity(&self, cluster: &str) -> String {
+        let Link { virtual_host: host, name, .. } = self;
+        bounded(match &self.kind {
+            Kind::Shovel(_) => format!("link: {name} -> {cluster}:{host}"),
+            Kind::Queue(queue) => format!("federation: {name} -> {cluster}:{host}:{}", queue.queue),
+            Kind::Exchange(exchange) => {
+                let (from, to) = (&exchange.upstream_exchange, &exchange.exchange);
+                format!("federation: {from} -> {cluster}:{host}:{to} ({name})")
+            }
+        })
+    }
+
+    pub(crate) fn source_exchange(&self) -> Option<&str> {
+        match &self.kind {
+            Kind::Shovel(shovel) => match &shovel.from {
+                ShovelSource::Exchange { name, .. } => Some(name),
+                ShovelSource::Queue(_) => None,
+            },
+            Kind::Exchange(exchange) => Some(&exchange.upstream_exchange),
+            Kind::Queue(_) => None,
+        }
+    }
+}
+
+fn bounded(mut name: String) -> String {
+    if name.len() <= NAME_BYTES_MAX {
+        return name;
+    }
+    let checksum = crc32c::crc32c(name.as_bytes());
+    while name.len() > NAME_BYTES_MAX {
+        name.pop();
+    }
+    format!("{name}~{checksum:08x}")
+}

@@ -1,0 +1,180 @@
+//! The pump: the loop that moves messages while the target is connected.
+
+use std::time::Duration;
+
+use bellwether_amqp::BasicProperties;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use super::{Failure, PAUSE_MIN, Runner};
+use crate::client::{AmqpError, Delivery};
+use crate::source::{STREAM_OFFSET, Source};
+use crate::stall::Stall;
+use crate::target::Notice;
+use crate::window::Stage;
+use crate::{State, WINDOW_BYTES_MAX};
+
+const TICK: Duration = Duration::from_millis(100);
+
+impl Runner<'_> {
+    /// Returns when the link has finished or drained, or needs a source. Cancel-safe.
+    pub(super) async fn pump(&mut self) -> Result<(), Failure> {
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            self.read_target()?;
+            self.read_source().map_err(Failure::Source)?;
+            self.regulate();
+            self.settle();
+            self.regulate();
+            self.send();
+            let (is_over, reads) = (self.is_over(), self.has_room());
+            let Some(target) = self.target.as_mut().filter(|_| !is_over) else { return Ok(()) };
+            tokio::select! {
+                moved = target.connection.transfer(true) => moved.map_err(Failure::Target)?,
+                moved = transfer(&mut self.source, reads) => moved.map_err(Failure::Source)?,
+                _ = ticks.tick() => self.tick(Instant::now()),
+            }
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        let is_drained = |source: &Source| self.is_stopping && source.is_closed();
+        self.remaining == Some(0)
+            || (self.is_stopping && self.stall.reason.is_some())
+            || (self.window.is_empty() && self.source.as_ref().is_none_or(is_drained))
+    }
+
+    fn has_room(&self) -> bool {
+        self.window.bytes() < self.cx.host.window_bytes().clamp(1, WINDOW_BYTES_MAX)
+            && self.source.as_ref().is_some_and(|source| source.has_room(&self.window))
+    }
+
+    fn read_target(&mut self) -> Result<(), Failure> {
+        let Some(target) = &mut self.target else { return Ok(()) };
+        while let Some(event) = target.connection.buffered_event().map_err(Failure::Target)? {
+            match target.handle(&self.cx, event, &mut self.window).map_err(Failure::Target)? {
+                Some(Notice::Refused(reason)) => self.stall.reason = Some(reason),
+                Some(Notice::Stale(reason)) => return Err(Failure::Stale(reason)),
+                Some(Notice::MayRepeat(messages)) => {
+                    let count = &mut self.monitor.edit().possible_duplicates;
+                    *count = count.saturating_add(messages);
+                }
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn read_source(&mut self) -> Result<(), AmqpError> {
+        let Some(source) = &mut self.source else { return Ok(()) };
+        while let Some(event) = source.connection.buffered_event()? {
+            // Once this is false it stays so, and no ack covers the deliveries that are left out.
+            let is_wanted =
+                self.remaining.is_none_or(|max| max > self.window.entries().len() as u64);
+            if let Some(entry) = source.handle(&self.cx, event)?.filter(|_| is_wanted) {
+                self.window.push(entry);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs before the acks, which would bring more messages, and after them, for an empty window.
+    fn regulate(&mut self) {
+        let (Some(source), Some(target)) = (&mut self.source, &self.target) else { return };
+        let wanted =
+            self.remaining.unwrap_or(u64::MAX).saturating_sub(self.window.entries().len() as u64);
+        let is_wanted = target.has_demand && !self.is_stopping;
+        source.regulate(if is_wanted { wanted } else { 0 }, &self.window);
+    }
+
+    /// Acks and counts the finished messages at the front of the window.
+    pub(super) fn settle(&mut self) {
+        let is_native = self.target.as_ref().is_some_and(|target| target.is_native);
+        // What cannot be acked comes again, and counts then.
+        let counts = self.source.is_some() || !self.cx.waits_for_confirms();
+        let (mut status, mut last) = (self.monitor.edit(), None);
+        while let Some(entry) = self.window.pop_finished() {
+            if counts && entry.stage == Stage::Confirmed {
+                let is_deduplicated = is_native && entry.position.is_some();
+                status.forwarded += 1;
+                let repeats = u64::from(entry.may_repeat && !is_deduplicated);
+                status.possible_duplicates = status.possible_duplicates.saturating_add(repeats);
+            }
+            self.remaining = self.remaining.map(|left| left.saturating_sub(counts.into()));
+            last = Some(entry.message);
+        }
+        status.pending = self.window.entries().len() as u64;
+        drop(status);
+        let Some(last) = last else { return };
+        (self.stall, self.pause) = (Stall::default(), PAUSE_MIN);
+        if let Some(target) = &mut self.target {
+            target.inspect(&self.cx, true);
+        }
+        if let Some(source) = &mut self.source {
+            source.ack_up_to(last.tag);
+            if source.needs_stream_offset() {
+                self.stream_offset = stream_offset(&last).or(self.stream_offset);
+            }
+        }
+    }
+
+    fn send(&mut self) {
+        let acks_when_sent = !self.cx.waits_for_confirms();
+        if self.source.is_none() {
+            self.window.shed(acks_when_sent);
+        }
+        let sent = self.target.as_mut().and_then(|target| target.send(&self.cx, &mut self.window));
+        if let (Some(tag), Some(source), true) = (sent, &mut self.source, acks_when_sent) {
+            source.ack_up_to(tag);
+        }
+    }
+
+    fn tick(&mut self, now: Instant) {
+        let Some(target) = &mut self.target else { return };
+        target.inspect(&self.cx, false);
+        if self.window.needs_rewind() && self.stall.take_retry(now) {
+            target.resume();
+            self.window.rewind();
+        }
+        if let Some(reason) = &target.connection.blocked {
+            self.stall.reason = Some(format!("the target blocks publishing: {reason}"));
+        }
+        if let Some(source) = &mut self.source {
+            source.tick(&self.cx, now);
+            let mut status = self.monitor.edit();
+            status.backlog = Some(source.backlog);
+            status.exactly_once =
+                source.is_native && target.is_native && self.cx.waits_for_confirms();
+        }
+        self.report(now);
+    }
+
+    fn report(&mut self, now: Instant) {
+        let first = self.window.entries().front();
+        match first.map(|entry| &entry.stage) {
+            Some(Stage::Unsendable(why)) => self.stall.reason = Some(why.clone()),
+            Some(_) => {}
+            None => self.stall = Stall::default(),
+        }
+        let is_ready = self.source.as_ref().is_some_and(|source| source.is_ready);
+        // Only progress ends a block, and not a new connection.
+        let stays =
+            self.stall.reason.is_some() && matches!(self.monitor.edit().state, State::Blocked(_));
+        match first.and_then(|_| self.stall.verdict(now)) {
+            Some(reason) => self.monitor.enter(self.cx.link, State::Blocked(reason)),
+            None if is_ready && !stays => self.monitor.enter(self.cx.link, State::Running),
+            None => {}
+        }
+    }
+}
+
+async fn transfer(source: &mut Option<Source>, reads: bool) -> Result<(), AmqpError> {
+    match source {
+        Some(source) => source.connection.transfer(reads).await,
+        None => std::future::pending().await,
+    }
+}
+
+fn stream_offset(message: &Delivery) -> Option<i64> {
+    BasicProperties::decode(&message.properties).ok()?.headers?.get(STREAM_OFFSET)?.as_integer()
+}

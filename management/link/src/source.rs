@@ -1,0 +1,265 @@
+//! The source end: sets up the queue to consume from, starts and cancels the consumer, and turns
+//! deliveries into the window's entries.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bellwether_amqp::{Field, Method, Table};
+use tokio::time::Instant;
+
+use crate::client::{AmqpError, Connection, Delivery, Event};
+use crate::dial::{Context, ensure_queue};
+use crate::mirror::{Mirror, ensure_exchange};
+use crate::rewrite::Rewrite;
+use crate::window::{Entry, Position, Stage, Window};
+use crate::{Kind, QueueEnd, ShovelSource, Uri};
+
+/// The default prefetch, which bounds the duplicates after a failure.
+const PREFETCH: u16 = 1_000;
+/// The default between native ends, where a failure repeats nothing. It fills a long round trip.
+const PREFETCH_NATIVE: u16 = 16_384;
+/// Requests that are sent without waiting for their replies.
+const REQUESTS_MAX: usize = 64;
+const COUNT_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const STREAM_OFFSET: &str = "x-stream-offset";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Intake {
+    Closed,
+    Opening,
+    Open,
+    Closing,
+}
+
+pub(crate) struct Source {
+    pub connection: Connection,
+    pub is_native: bool,
+    /// The queue's ready messages, as last seen.
+    pub backlog: u64,
+    /// The first requests are answered, so the consumer and its bindings exist.
+    pub is_ready: bool,
+    consumer: Consumer,
+    intake: Intake,
+    /// Bounded by twice the local exchange's bindings.
+    requests: VecDeque<Method>,
+    unanswered: usize,
+    count_at: Instant,
+    mirror: Option<Mirror>,
+    rewrite: Rewrite,
+    /// The next delivery's position.
+    position: Option<Position>,
+    acked: u64,
+}
+
+struct Consumer {
+    queue: QueueEnd,
+    tag: String,
+    arguments: Table,
+    prefetch: u16,
+    exclusive: bool,
+}
+
+impl Source {
+    /// Connects, and takes no message yet.
+    pub async fn open(
+        cx: &Context<'_>,
+        uris: (&Uri, &Uri),
+        is_target_native: bool,
+    ) -> Result<Source, AmqpError> {
+        let (mut connection, mut consumer) = (cx.connect(uris.0).await?, Consumer::of(cx));
+        if let Kind::Exchange(federated) = &cx.link.kind {
+            ensure_exchange(cx, &mut connection, federated).await?;
+        }
+        let backlog = ensure_queue(&mut connection, &consumer.queue).await?;
+        let is_native = cx.select_link(&mut connection).await?;
+        consumer.adapt(cx, is_native, is_target_native);
+        let mirror = cx.link.source_exchange().map(|name| Mirror::start(cx, name, is_native));
+        let (mirror, requests) = mirror.transpose()?.unzip();
+        Ok(Source {
+            rewrite: Rewrite::new(cx, uris, connection.server.cluster_name().unwrap_or_default()),
+            connection,
+            is_native,
+            backlog,
+            is_ready: false,
+            consumer,
+            intake: Intake::Closed,
+            requests: requests.unwrap_or_default().into(),
+            unanswered: 0,
+            count_at: Instant::now() + COUNT_INTERVAL,
+            mirror,
+            position: None,
+            acked: 0,
+        })
+    }
+
+    /// Whether this reads a stream that does not keep the link's position.
+    pub fn needs_stream_offset(&self) -> bool {
+        !self.is_native && self.consumer.arguments.get(STREAM_OFFSET).is_some()
+    }
+
+    pub fn continue_after(&mut self, offset: i64) {
+        self.consumer.arguments.set(STREAM_OFFSET, Field::I64(offset.saturating_add(1)));
+    }
+
+    /// Whether no more messages arrive.
+    pub fn is_closed(&self) -> bool {
+        self.intake == Intake::Closed
+    }
+
+    /// Whether the window may take more. The count matters if messages are acked early.
+    pub fn has_room(&self, window: &Window) -> bool {
+        window.entries().len() <= self.consumer.prefetch.into()
+    }
+
+    /// Consumes while more than 0 messages are `wanted`, and sends the waiting requests.
+    pub fn regulate(&mut self, wanted: u64, window: &Window) {
+        match self.intake {
+            // A native source serves the next consumer only when the last one holds nothing.
+            Intake::Closed if wanted > 0 && window.is_empty() => {
+                let prefetch_count = wanted.min(self.consumer.prefetch.into()) as u16;
+                self.request(&Method::BasicQos { prefetch_size: 0, prefetch_count, global: false });
+                self.request(&self.consumer.consume());
+                self.intake = Intake::Opening;
+            }
+            Intake::Open if wanted == 0 => {
+                let consumer_tag = self.consumer.tag.clone();
+                self.request(&Method::BasicCancel { consumer_tag, nowait: false });
+                self.intake = Intake::Closing;
+            }
+            Intake::Closed | Intake::Opening | Intake::Open | Intake::Closing => {}
+        }
+        while self.intake == Intake::Open
+            && self.unanswered < REQUESTS_MAX
+            && let Some(request) = self.requests.pop_front()
+        {
+            self.request(&request);
+        }
+        self.is_ready |= self.unanswered == 0;
+    }
+
+    pub fn tick(&mut self, cx: &Context<'_>, now: Instant) {
+        if self.unanswered > 0 || !self.requests.is_empty() {
+            return;
+        }
+        self.requests.extend(self.mirror.iter_mut().flat_map(|mirror| mirror.changes(cx, now)));
+        if now >= self.count_at {
+            let queue = &self.consumer.queue.name;
+            match self.is_native {
+                true => self.connection.send(&Method::LinkInspect { queue: queue.clone() }),
+                false => self.connection.request_counts(queue),
+            }
+            (self.unanswered, self.count_at) = (1, now + COUNT_INTERVAL);
+        }
+    }
+
+    pub fn ack_up_to(&mut self, delivery_tag: u64) {
+        if delivery_tag > self.acked {
+            self.connection.send(&Method::BasicAck { delivery_tag, multiple: true });
+            self.acked = delivery_tag;
+        }
+    }
+
+    /// Acks what was confirmed behind a held message, and waits until the source has all acks.
+    pub async fn close_channel(&mut self, window: &Window) -> Result<(), AmqpError> {
+        let finished = window.entries().iter().filter(|entry| entry.is_finished());
+        for delivery_tag in finished.map(|entry| entry.message.tag).filter(|tag| *tag > self.acked)
+        {
+            self.connection.send(&Method::BasicAck { delivery_tag, multiple: false });
+        }
+        self.connection.close_channel().await
+    }
+
+    pub fn handle(&mut self, cx: &Context<'_>, event: Event) -> Result<Option<Entry>, AmqpError> {
+        let method = match event {
+            Event::Delivery(delivery) => return Ok(Some(self.entry(cx, delivery))),
+            Event::Method(method) => method,
+        };
+        match method {
+            Method::LinkPosition { origin, session, stored_s, id, resent } => {
+                self.position =
+                    Some(Position { origin: origin.into(), session, stored_s, id, resent });
+                return Ok(None);
+            }
+            Method::BasicCancel { .. } => {
+                return Err(AmqpError::Lost("the consumer was cancelled".to_owned()));
+            }
+            _ if self.unanswered == 0 => return Err(AmqpError::unexpected(&method)),
+            Method::BasicConsumeOk { .. } => self.intake = Intake::Open,
+            Method::BasicCancelOk { .. } => self.intake = Intake::Closed,
+            Method::QueueDeclareOk { message_count, .. } => self.backlog = message_count.into(),
+            Method::LinkInspectOk { backlog, .. } => self.backlog = backlog,
+            _ => {}
+        }
+        self.unanswered -= 1;
+        Ok(None)
+    }
+
+    fn entry(&mut self, cx: &Context<'_>, mut message: Delivery) -> Entry {
+        let position = self.position.clone();
+        if let Some(next) = &mut self.position {
+            next.id = next.id.wrapping_add(1);
+        }
+        self.backlog = self.backlog.saturating_sub(1);
+        let (size, max) = (message.body_size, self.connection.body_bytes_max);
+        let stage = match self.rewrite.apply(cx.link, &mut message) {
+            Ok(false) => Stage::Skipped,
+            Ok(true) if size == message.body.len() as u64 => Stage::New,
+            Ok(true) => Stage::Unsendable(format!("a message has {size} bytes; {max} are allowed")),
+            Err(error) => Stage::Unsendable(format!("a message is malformed: {}", error.text)),
+        };
+        Entry { may_repeat: message.redelivered, message, position, stage }
+    }
+
+    fn request(&mut self, method: &Method) {
+        self.connection.send(method);
+        self.unanswered += 1;
+    }
+}
+
+impl Consumer {
+    fn of(cx: &Context<'_>) -> Consumer {
+        let mut queue = QueueEnd { name: cx.identity.clone(), ..QueueEnd::default() };
+        let (mut tag, mut arguments) = (cx.identity.clone(), Table::default());
+        match &cx.link.kind {
+            Kind::Shovel(shovel) => {
+                arguments.clone_from(&shovel.consumer_arguments);
+                if let ShovelSource::Queue(named) = &shovel.from {
+                    queue.clone_from(named);
+                }
+            }
+            Kind::Exchange(federated) => queue.arguments.clone_from(&federated.buffer_arguments),
+            Kind::Queue(federated) => {
+                queue.name.clone_from(&federated.upstream_queue);
+                queue.arguments = cx.host.queue_arguments(&federated.queue).unwrap_or_default();
+                tag = federated.consumer_tag.clone().filter(|own| !own.is_empty()).unwrap_or(tag);
+                arguments.set("x-priority", Field::I32(-1));
+            }
+        }
+        Consumer { queue, tag, arguments, prefetch: PREFETCH, exclusive: false }
+    }
+
+    fn adapt(&mut self, cx: &Context<'_>, is_native: bool, is_target_native: bool) {
+        // A federated queue should take little more than its consumers need.
+        if is_native && is_target_native && !matches!(cx.link.kind, Kind::Queue(_)) {
+            self.prefetch = PREFETCH_NATIVE;
+        }
+        self.prefetch = cx.link.prefetch.filter(|count| *count > 0).unwrap_or(self.prefetch);
+        // A native source keeps other runners away by itself.
+        self.exclusive = !is_native && cx.link.source_exchange().is_some();
+        if is_native {
+            self.arguments.set("x-consumer-timeout", Field::I64(0));
+        }
+    }
+
+    fn consume(&self) -> Method {
+        Method::BasicConsume {
+            queue: self.queue.name.clone(),
+            consumer_tag: self.tag.clone(),
+            no_local: false,
+            no_ack: false,
+            exclusive: self.exclusive,
+            nowait: false,
+            arguments: self.arguments.clone(),
+        }
+    }
+}

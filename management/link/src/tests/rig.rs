@@ -1,0 +1,203 @@
+//! The test rig: runs a shovel between two scripted servers that lack the `link` class.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bellwether_amqp::{BasicProperties, Frame, Method, Table, decode_frame, encode_content};
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::sync::{Mutex, mpsc};
+use tokio_util::sync::CancellationToken;
+
+use crate::*;
+
+pub struct Rig {
+    pub monitor: Monitor,
+    pub stop: CancellationToken,
+    dialled: mpsc::Sender<DuplexStream>,
+    pub waiting: Mutex<mpsc::Receiver<DuplexStream>>,
+}
+
+pub struct Server {
+    socket: DuplexStream,
+    input: BytesMut,
+    /// The tag and `multiple` flag of each ack.
+    pub acks: Vec<(u64, bool)>,
+}
+
+#[async_trait]
+impl Host for Rig {
+    async fn connect(&self) -> Result<Box<dyn Socket>, String> {
+        let (near, far) = tokio::io::duplex(1 << 16);
+        self.dialled.send(far).await.unwrap();
+        Ok(Box::new(near))
+    }
+
+    fn may_dial(&self, _: &str, _: u16) -> Result<(), String> {
+        Err("these tests open no socket".to_owned())
+    }
+
+    fn cluster_name(&self) -> String {
+        "here".to_owned()
+    }
+
+    fn window_bytes(&self) -> usize {
+        WINDOW_BYTES_MAX
+    }
+
+    fn exchange(&self, _: &str) -> Option<LocalExchange> {
+        None
+    }
+
+    fn queue_arguments(&self, _: &str) -> Option<Table> {
+        None
+    }
+}
+
+impl Rig {
+    /// Runs `script` with the source and the target, once the target has been sent `bodies`.
+    pub async fn run(
+        bodies: &[&'static str],
+        script: impl AsyncFnOnce(&Rig, Server, Server),
+    ) -> Status {
+        let (dialled, waiting) = mpsc::channel(8);
+        let (monitor, stop) = (Monitor::default(), CancellationToken::new());
+        let (rig, link) = (Rig { monitor, stop, dialled, waiting: waiting.into() }, shovel());
+        let script = async {
+            let mut target = rig.accept("confirm.select").await;
+            let mut source = rig.accept("basic.consume").await;
+            for (delivery_tag, body) in (1..).zip(bodies) {
+                let (consumer_tag, exchange, routing_key, redelivered) = Default::default();
+                let deliver = Method::BasicDeliver {
+                    consumer_tag,
+                    delivery_tag,
+                    redelivered,
+                    exchange,
+                    routing_key,
+                };
+                source.send(deliver, Some(body)).await;
+                assert_eq!(target.published().await, *body);
+            }
+            script(&rig, source, target).await;
+            rig.stop.cancel();
+        };
+        let both = futures::future::join(run(&link, &rig, &rig.monitor, &rig.stop), script);
+        tokio::time::timeout(Duration::from_secs(18), both).await.expect("the test hangs");
+        rig.monitor.status()
+    }
+
+    /// Serves the next connection up to the method `last`.
+    pub async fn accept(&self, last: &str) -> Server {
+        let mut socket = self.waiting.lock().await.recv().await.unwrap();
+        socket.read_exact(&mut [0; 8]).await.unwrap();
+        let mut server = Server { socket, input: BytesMut::new(), acks: Vec::new() };
+        let (version_major, server_properties, mechanisms, locales) = Default::default();
+        let start = Method::ConnectionStart {
+            version_major,
+            version_minor: 9,
+            server_properties,
+            mechanisms,
+            locales,
+        };
+        server.send(start, None).await;
+        server.until(last).await;
+        server
+    }
+}
+
+impl Server {
+    /// Gives the usual answers until the link has sent the method `name`.
+    pub async fn until(&mut self, name: &str) {
+        loop {
+            let Frame::Method { payload, .. } = self.frame().await else { continue };
+            let method = Method::decode(payload).unwrap();
+            if let Method::BasicAck { delivery_tag, multiple } = method {
+                self.acks.push((delivery_tag, multiple));
+            } else if let Some(reply) = reply_to(&method) {
+                self.send(reply, None).await;
+            }
+            if method.name() == name {
+                return;
+            }
+        }
+    }
+
+    /// The body of the next publish.
+    pub async fn published(&mut self) -> Bytes {
+        loop {
+            if let Frame::Body { payload, .. } = self.frame().await {
+                return payload;
+            }
+        }
+    }
+
+    pub async fn ack(&mut self, delivery_tag: u64) {
+        self.send(Method::BasicAck { delivery_tag, multiple: false }, None).await;
+    }
+
+    pub async fn nack_up_to(&mut self, delivery_tag: u64) {
+        self.send(Method::BasicNack { delivery_tag, multiple: true, requeue: false }, None).await;
+    }
+
+    pub async fn send(&mut self, method: Method, body: Option<&str>) {
+        let mut out = BytesMut::new();
+        method.encode(u16::from(method.id().0 != 10), &mut out);
+        if let Some(body) = body {
+            encode_content(&mut out, 1, 0, body.as_bytes(), |out| out.extend_from_slice(&[0, 0]));
+        }
+        self.socket.write_all(&out).await.unwrap();
+    }
+
+    async fn frame(&mut self) -> Frame {
+        loop {
+            if let Some(frame) = decode_frame(&mut self.input, 0).unwrap() {
+                return frame;
+            }
+            assert!(self.socket.read_buf(&mut self.input).await.unwrap() > 0, "the link hung up");
+        }
+    }
+}
+
+fn reply_to(method: &Method) -> Option<Method> {
+    let name = String::new();
+    Some(match method.name() {
+        "connection.start-ok" => {
+            Method::ConnectionTune { channel_max: 0, frame_max: 0, heartbeat: 0 }
+        }
+        "connection.open" => Method::ConnectionOpenOk,
+        "channel.open" => Method::ChannelOpenOk,
+        "channel.close" => Method::ChannelCloseOk,
+        "confirm.select" => Method::ConfirmSelectOk,
+        "queue.declare" => {
+            Method::QueueDeclareOk { queue: name, message_count: 0, consumer_count: 0 }
+        }
+        "basic.qos" => Method::BasicQosOk,
+        "basic.consume" => Method::BasicConsumeOk { consumer_tag: name },
+        "basic.cancel" => Method::BasicCancelOk { consumer_tag: name },
+        "connection.tune-ok" => return None,
+        other => panic!("the link sent {other}"),
+    })
+}
+
+fn shovel() -> Link {
+    let queue = QueueEnd { name: "q".to_owned(), ..QueueEnd::default() };
+    let shovel = Shovel {
+        from: ShovelSource::Queue(queue.clone()),
+        consumer_arguments: Table::default(),
+        delete_after: DeleteAfter::Never,
+        target: vec![Uri::default()],
+        to: ShovelTarget::Queue(queue),
+        add_forward_headers: false,
+        add_timestamp_header: false,
+        properties: BasicProperties::default(),
+    };
+    Link {
+        virtual_host: "/".to_owned(),
+        name: "test".to_owned(),
+        source: vec![Uri::default()],
+        kind: Kind::Shovel(Box::new(shovel)),
+        ack_mode: AckMode::OnConfirm,
+        prefetch: None,
+        reconnect_delay: Duration::from_secs(1),
+    }
+}
