@@ -399,6 +399,15 @@ groups:
           summary: "The cluster is near a queue, exchange or binding limit"
           description: "The cluster is at {{ $value | humanizePercentage }} of its limit for {{ $labels.kind }}. Declarations fail at the limit."
           runbook_url: docs/runbooks.md#bellwetherlimitnear
+      - alert: BellwetherLinkStalled
+        expr: 'max by (virtual_host, kind, link, target) (bellwether_link_running{job="bellwether"}) == 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A shovel or federation link is blocked or down"
+          description: "Link {{ $labels.link }} to {{ $labels.target }} in virtual host {{ $labels.virtual_host }} has not been running for 5 minutes."
+          runbook_url: docs/runbooks.md#bellwetherlinkstalled
       - alert: BellwetherScrapesIncomplete
         expr: 'increase(bellwether_metrics_scrapes_without_queues_total{job="bellwether"}[10m]) > 0'
         for: 10m

@@ -9,6 +9,7 @@ pub mod config;
 pub mod dead_letter;
 pub mod gateway;
 pub mod http;
+mod links;
 mod listener;
 pub mod metadata;
 pub mod names;

@@ -14,6 +14,7 @@ use crate::commands::consume::ConsumeArgs;
 use crate::commands::elections::ElectionsArgs;
 use crate::commands::exchange::ExchangeArgs;
 use crate::commands::get::GetArgs;
+use crate::commands::link::LinkArgs;
 use crate::commands::migrate::MigrateArgs;
 use crate::commands::policy::PolicyArgs;
 use crate::commands::publish::PublishArgs;
@@ -75,6 +76,8 @@ pub enum Command {
     Top(TopArgs),
     /// Manage policies, which apply options to queues and exchanges by name pattern
     Policy(PolicyArgs),
+    /// Manage shovels and federation, which move messages between clusters
+    Link(Box<LinkArgs>),
     /// Send a request to a queue and write the reply to standard output
     Request(RequestArgs),
     /// Manage users and permissions

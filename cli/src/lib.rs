@@ -99,6 +99,7 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
         Command::Consumer(args) => commands::stats::consumers::run(args).await,
         Command::Top(args) => commands::top::run(args).await,
         Command::Policy(args) => commands::policy::run(args).await,
+        Command::Link(args) => commands::link::run(*args).await,
         Command::Request(args) => commands::request::run(args).await,
         Command::User(args) => commands::user::run(args).await,
         Command::Vhost(args) => commands::vhost::run(args).await,

@@ -194,7 +194,10 @@ impl Client {
         }
     }
 
-    async fn call_accounts(&self, request: AccountRequest) -> Result<AccountResponse, ManageError> {
+    pub(crate) async fn call_accounts(
+        &self,
+        request: AccountRequest,
+    ) -> Result<AccountResponse, ManageError> {
         match self.call_if_supported(Request::Accounts(request)).await? {
             Some(Response::Accounts(response)) => Ok(response),
             Some(other) => Err(unexpected(&other).into()),
@@ -205,6 +208,6 @@ impl Client {
     }
 }
 
-fn unexpected_account(response: AccountResponse) -> ManageError {
+pub(crate) fn unexpected_account(response: AccountResponse) -> ManageError {
     unexpected(&Response::Accounts(response)).into()
 }

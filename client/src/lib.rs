@@ -58,6 +58,7 @@ mod lock;
 mod login;
 mod message;
 pub(crate) mod owned_queue;
+mod parameters;
 mod policies;
 mod producer;
 mod properties;
@@ -85,8 +86,8 @@ pub use bellwether_protocol::client::{
     StuckQueues, TaintCleared, TaintNote, Troubled, UserSummary, UserTag, Withheld,
 };
 pub use bellwether_protocol::client::{
-    Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, Put, PutOutcome, TopicPermission,
-    VirtualHostOptions, VirtualHostSummary, tag,
+    Account, AccountUpdate, ApplyTo, Component, Grant, Parameter, PolicyDetails, Put, PutOutcome,
+    TopicPermission, VirtualHostOptions, VirtualHostSummary, tag,
 };
 pub use bellwether_protocol::client::{
     CursorSummary, ScheduledMessage, ScheduledPage, StreamReport,
@@ -99,7 +100,8 @@ pub use bellwether_protocol::ids::{
     QueueId, StoreId,
 };
 pub use bellwether_protocol::names::{
-    CursorName, ExchangeName, PolicyName, QueueName, RoutingKey, UserName, VirtualHost,
+    CursorName, ExchangeName, ParameterName, PolicyName, QueueName, RoutingKey, UserName,
+    VirtualHost,
 };
 pub use bellwether_protocol::scram::{Credentials, InvalidPassword, Password};
 pub use bellwether_protocol::secret::{HashAlgorithm, InvalidSecret, PasswordHash, Secret};

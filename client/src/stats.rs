@@ -19,9 +19,9 @@
 pub use bellwether_protocol::client::stats::{
     BlockedTransfer, BrokerCondition, BrokerConditions, BrokerFacts, BrokerStats, ChannelStats,
     Churn, ClientProtocol, ClientQuery, ClientSort, ConnectionStats, ConsumerStats, ExchangeStats,
-    HISTORY_POINTS_MAX, HISTORY_STEP_MS, HistoryPoint, Meter, NameFilter, OpenPort, Overview, Page,
-    QueueActivity, QueueDetail, QueueQuery, QueueSort, QueueState, QueueStats, Rate, Rates,
-    ReplicaLag, Totals, Traffic, VirtualHostStats,
+    HISTORY_POINTS_MAX, HISTORY_STEP_MS, HistoryPoint, LinkActivity, LinkEnd, LinkKind, LinkState,
+    LinkStats, Meter, NameFilter, OpenPort, Overview, Page, QueueActivity, QueueDetail, QueueQuery,
+    QueueSort, QueueState, QueueStats, Rate, Rates, ReplicaLag, Totals, Traffic, VirtualHostStats,
 };
 use bellwether_protocol::client::stats::{StatsRequest, StatsResponse};
 use bellwether_protocol::client::{Request, Response};
@@ -127,6 +127,20 @@ impl Client {
             StatsResponse::Closed(existed) => Ok(existed),
             other => Err(mismatch(other)),
         }
+    }
+
+    /// Lists the shovels and federation links of one virtual host, or of all. A monitoring user sees
+    /// every link, and a policymaker those of its virtual hosts.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`].
+    pub async fn links(&self, host: Option<&VirtualHost>) -> Result<Vec<LinkStats>, QueryError> {
+        let request = |offset, _| StatsRequest::Links { virtual_host: host.cloned(), offset };
+        let page_of = |response| match response {
+            StatsResponse::Links(page) => Ok(page),
+            other => Err(other),
+        };
+        Ok(self.collect(0, None, request, page_of).await?.items)
     }
 
     /// Repeats a listing request until it has `limit` rows or all of them.

@@ -20,6 +20,7 @@
 //! /bindings/<hh>/<uuid>            the first bindings of one queue, and its page table
 //! /bindings/<hh>/<uuid>.<page>     further bindings of that queue
 //! /policies/<vhost>                all policies of a virtual host
+//! /parameters/<vhost>              its shovels and federation upstreams, with their passwords
 //! /vhosts/<vhost>                  description and tags of an added virtual host
 //! /vhost-deletions/<vhost>         empty; the virtual host is being deleted
 //! /deleted/<hh>/<uuid>             tombstones
@@ -104,6 +105,7 @@ pub enum PathKind {
     /// One page of a queue's bindings, with its number.
     Bindings(QueueId, u8),
     Policies(VirtualHost),
+    Parameters(VirtualHost),
     VirtualHost(VirtualHost),
     VirtualHostDeletion(VirtualHost),
     Deleted(QueueId),
@@ -324,6 +326,17 @@ pub fn policies(host: &VirtualHost) -> Path {
     all_policies().child(&encode(host.as_str()))
 }
 
+/// The directory of parameters. Its children are virtual hosts.
+#[must_use]
+pub fn all_parameters() -> Path {
+    root("parameters")
+}
+
+#[must_use]
+pub fn parameters(host: &VirtualHost) -> Path {
+    all_parameters().child(&encode(host.as_str()))
+}
+
 /// The directory of added virtual hosts.
 #[must_use]
 pub fn virtual_hosts() -> Path {
@@ -386,6 +399,7 @@ pub fn directories() -> Vec<Path> {
         exchanges(),
         all_bindings(),
         all_policies(),
+        all_parameters(),
         virtual_hosts(),
         virtual_host_deletions(),
         all_deleted(),
@@ -417,6 +431,7 @@ pub fn parse(path: &Path) -> Option<PathKind> {
             PathKind::Exchange(parse_host(host)?, ExchangeName::new(decode(name)?).ok()?)
         }
         ["policies", host] => PathKind::Policies(parse_host(host)?),
+        ["parameters", host] => PathKind::Parameters(parse_host(host)?),
         ["vhosts", host] => PathKind::VirtualHost(parse_host(host)?),
         ["vhost-deletions", host] => PathKind::VirtualHostDeletion(parse_host(host)?),
         ["bindings", _, page] => parse_bindings_page(page)?,

@@ -5,6 +5,7 @@
 mod compatibility;
 mod history;
 mod json;
+mod parameters;
 mod unknown_fields;
 
 pub use history::{
@@ -12,6 +13,7 @@ pub use history::{
     UncleanElection, WHY_CHARS_MAX, truncate_reason,
 };
 pub use json::{LimitsJson, OverflowJson, RecordError, arguments_from_json, arguments_to_json};
+pub use parameters::{ParametersRecord, StoredParameter, has_masked_password};
 pub use unknown_fields::{UnknownEntryFields, UnknownStateFields};
 
 use std::collections::BTreeMap;
@@ -139,6 +141,9 @@ pub const FEATURE_LEVEL_CLUSTER_TIME: u32 = 10;
 
 /// Adds cluster generations and the brokers' metadata copies, which belong to the same release.
 pub const FEATURE_LEVEL_REBUILD: u32 = FEATURE_LEVEL_CLUSTER_TIME;
+
+/// Adds shovels and federation, which belong to the same release.
+pub const FEATURE_LEVEL_LINKS: u32 = FEATURE_LEVEL_CLUSTER_TIME;
 
 /// The feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_CLUSTER_TIME;

@@ -3,7 +3,7 @@
 from amqpstorm import AMQPChannelError, UriConnection
 from harness import ClusterTest, eventually, segment
 
-QUEUES, EXCHANGES, BINDINGS = "/api/queues/%2F", "/api/exchanges/%2F", "/api/bindings/%2F"
+QUEUES, EXCHANGES, BINDINGS = ("/api/queues/%2F", "/api/exchanges/%2F", "/api/bindings/%2F")
 
 
 class Topology(ClusterTest):
@@ -151,9 +151,9 @@ class Topology(ClusterTest):
         self.expect(404, self.http.delete(path))
 
     def test_absent_features_list_nothing_and_refuse_writes(self):
-        for path in ("parameters", "operator-policies/%2F", "shovels", "feature-flags"):
+        for path in ("global-parameters", "operator-policies/%2F", "feature-flags"):
             self.assertEqual(self.expect(200, self.http.get(f"/api/{path}")), [])
-        refusal = self.expect(400, self.http.put("/api/parameters/shovel/%2F/s", {"value": {}}))
+        refusal = self.expect(400, self.http.put("/api/parameters/other/%2F/s", {"value": {}}))
         self.assertIn("not supported", refusal["reason"])
 
     def test_every_described_route_without_parameters_answers(self):

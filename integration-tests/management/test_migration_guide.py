@@ -70,7 +70,7 @@ class MigrationGuide(ClusterTest):
 
         text = GUIDE.read_text().replace("rabbit-1", amqp_address(source))
         blocks = re.findall(r"```sh\n(.*?)\s*```", text.replace("=...", f"={PASSWORD}"), re.DOTALL)
-        copy, check, follow = (block.strip() for block in blocks)
+        copy, check, follow, federate, unlink, back = (block.strip() for block in blocks)
         passwords = check.splitlines()[0]
         self.finish(self.start(RABBITMQCTL + copy))
         self.assertIn("jobs", self.finish(self.start(check)))
@@ -95,3 +95,20 @@ class MigrationGuide(ClusterTest):
         self.assertIsNone(new.basic_get("kept")[0])
         self.finish(self.start(once))
         self.assertEqual(new.basic_get("kept")[2], b"excluded")
+
+        (self.cluster.path / "rabbit.password").write_text(PASSWORD)
+        login = f"{passwords}\n{federate.splitlines()[0]}\n"
+        self.finish(self.start(login + federate))
+        old.basic_publish("", "jobs", "federated")
+        deliveries = new.consume("jobs", auto_ack=True, inactivity_timeout=TIMEOUT_SECONDS)
+        self.assertEqual(next(deliveries)[2], b"federated")
+        new.cancel()
+        self.finish(self.start(login + unlink))
+        eventually(
+            "the link has gone",
+            lambda: old.queue_declare("jobs", passive=True).method.consumer_count == 0,
+        )
+
+        new.basic_publish("", "jobs", "back")
+        self.finish(self.start(login + back))
+        self.assertEqual(eventually("it is back", lambda: old.basic_get("jobs", True)[2]), b"back")

@@ -143,6 +143,10 @@ name!(
     CursorName, "cursor name", may_be_empty: false
 );
 name!(
+    /// The name of a shovel, an upstream or an upstream set.
+    ParameterName, "parameter name", may_be_empty: false
+);
+name!(
     /// A login name.
     UserName, "user name", may_be_empty: false
 );

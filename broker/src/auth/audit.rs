@@ -166,9 +166,23 @@ fn account_event(request: &AccountRequest) -> Option<AuditEvent> {
         ),
         AccountRequest::Put { put, dry_run: false } => Some(put_event(put)),
         AccountRequest::DeleteVirtualHost(host) => event("delete virtual host", host.to_string()),
+        AccountRequest::ListParameters { secrets: true } => {
+            event("read the passwords of links", String::new())
+        }
+        AccountRequest::PutParameter { parameter, dry_run: false } => {
+            event("put parameter", parameter.to_string())
+        }
+        AccountRequest::DeleteParameter(component, name) => {
+            event("delete parameter", format!("{} {name}", component.name()))
+        }
+        AccountRequest::RestartLinks(component, name) => {
+            event("restart", format!("{} {name}", component.name()))
+        }
         AccountRequest::ListAccounts { secrets: false, .. }
         | AccountRequest::GetAccount { secrets: false, .. }
         | AccountRequest::Put { dry_run: true, .. }
+        | AccountRequest::ListParameters { secrets: false }
+        | AccountRequest::PutParameter { dry_run: true, .. }
         | AccountRequest::ListVirtualHosts { .. }
         | AccountRequest::GetVirtualHost(_)
         | AccountRequest::ListPolicyDetails => None,

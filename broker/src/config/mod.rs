@@ -10,12 +10,14 @@ use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use tokio::net::TcpListener;
 
 pub use crate::telemetry::traces::ratio::Ratio;
+pub use link_hosts::LinkHosts;
 pub use telemetry::TelemetryConfig;
 use tls::Tls;
 
 mod amqp;
 mod bounds;
 mod http;
+mod link_hosts;
 mod quotas;
 pub mod reload;
 pub(crate) mod telemetry;
@@ -57,6 +59,8 @@ pub struct BrokerConfig {
     pub cluster: Option<ClusterId>,
     /// The name under which the HTTP API and the web UI show the cluster. Default: from its id.
     pub cluster_name: Option<String>,
+    /// The hosts that shovels and federation links may dial. Default: all.
+    pub link_hosts: LinkHosts,
     /// Advertised addresses.
     pub addresses: Addresses,
     /// Timeouts and intervals.
@@ -286,6 +290,7 @@ impl BrokerConfig {
             rack: None,
             standalone: false,
             cluster_name: None,
+            link_hosts: LinkHosts::default(),
             data,
             cluster: None,
             addresses,

@@ -80,6 +80,7 @@ macro_rules! reloadable {
 /// (`session-timeout-ms`, the addresses) or fixed by the data on disk.
 pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
     "cluster-name" Immediately cluster_name;
+    "link-hosts" Immediately link_hosts;
     "lag-limit" Immediately timing.lag_limit;
     "leader-settle" Immediately timing.leader_settle;
     "slow-broker-threshold" Immediately timing.slow_broker_threshold;

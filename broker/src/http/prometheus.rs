@@ -3,6 +3,7 @@
 use std::fmt::{Display, Write as _};
 
 use crate::telemetry::memory::{Memory, Pool};
+use crate::telemetry::metrics::links::{self, LINK_METRICS};
 use crate::telemetry::metrics::memory::{LIMIT, POOL_METRICS};
 use crate::telemetry::metrics::process;
 use crate::telemetry::metrics::queues::{
@@ -19,6 +20,7 @@ pub fn render(metrics: &Metrics, sample: Option<&ShardSample>) -> String {
     if let Some(sample) = sample {
         page.queues(sample);
     }
+    page.table(LINK_METRICS, metrics.links.load().as_slice(), links::labels);
     page.memory(&metrics.memory);
     page.process();
     page.0

@@ -1,4 +1,5 @@
-//! Requests about accounts, virtual hosts and policy details. The caller has checked the tags.
+//! Requests about accounts, virtual hosts, policy details and parameters. The caller has checked
+//! the tags.
 
 use std::ops::Bound;
 use std::pin::pin;
@@ -6,7 +7,7 @@ use std::time::Duration;
 
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
-    Account, AccountRequest, AccountResponse, Put, PutOutcome, VirtualHostSummary,
+    Account, AccountRequest, AccountResponse, Component, Put, PutOutcome, VirtualHostSummary,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::QueueId;
@@ -17,7 +18,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::Service;
 use super::frame_size::account_size;
 use crate::auth::{Rights, Users};
-use crate::metadata::{Catalog, DeletionStep};
+use crate::links;
+use crate::metadata::{Catalog, DeletionStep, ParameterChange};
 use crate::names::QueueKind;
 
 /// A page of accounts ends once it has about this many bytes.
@@ -71,6 +73,22 @@ pub(super) async fn execute(
         AccountRequest::ListPolicyDetails => {
             AccountResponse::PolicyDetails(catalog.policy_details(host))
         }
+        AccountRequest::ListParameters { secrets } => {
+            AccountResponse::Parameters(links::list_parameters(catalog, host, secrets))
+        }
+        AccountRequest::PutParameter { parameter, dry_run } => {
+            let change = links::admit(catalog, host, rights, &parameter)?;
+            let key = (parameter.component, parameter.name.as_str());
+            change_parameter(service, host, key, change, dry_run).await?
+        }
+        AccountRequest::DeleteParameter(component, name) => {
+            let change = ParameterChange::Delete { revision: None };
+            change_parameter(service, host, (component, name.as_str()), change, false).await?
+        }
+        AccountRequest::RestartLinks(component, name) => {
+            let key = (component, name.as_str());
+            change_parameter(service, host, key, ParameterChange::Restart, false).await?
+        }
     })
 }
 
@@ -120,6 +138,20 @@ async fn execute_put(
         service.propagate().await;
     }
     Ok(outcome)
+}
+
+async fn change_parameter(
+    service: &Service,
+    host: &VirtualHost,
+    key: (Component, &str),
+    change: ParameterChange,
+    dry_run: bool,
+) -> Result<AccountResponse, ErrorBody> {
+    let outcome = service.declarations.change_parameter(host, key, change, dry_run).await?;
+    if !dry_run && outcome != PutOutcome::Unchanged {
+        service.propagate().await;
+    }
+    Ok(AccountResponse::Outcome(outcome))
 }
 
 async fn delete_virtual_host(

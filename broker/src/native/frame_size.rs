@@ -61,6 +61,9 @@ fn accounts_size(response: &AccountResponse) -> usize {
                 entry_size([one.policy.name.as_str(), &one.policy.pattern, source])
             })
             .sum(),
+        AccountResponse::Parameters(list) => {
+            list.iter().map(|one| entry_size([one.name.as_str(), &one.value])).sum()
+        }
         AccountResponse::Outcome(_) | AccountResponse::Deletion { .. } => 0,
     }
 }

@@ -227,6 +227,7 @@ fn source(request: &Request) -> Option<Source> {
             | AccountRequest::GetAccount { secrets: false, .. }
             | AccountRequest::ListVirtualHosts { .. }
             | AccountRequest::GetVirtualHost(_)
+            | AccountRequest::ListParameters { secrets: false }
             | AccountRequest::ListPolicyDetails,
         )
         | Request::ListPolicies

@@ -57,6 +57,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Request::ListCredentials
             | Request::Accounts(
                 AccountRequest::ListAccounts { secrets: true, .. }
+                | AccountRequest::ListParameters { secrets: true }
                 | AccountRequest::GetAccount { secrets: true, .. },
             ) if !self.secured => {
                 self.answer(id, Err(credentials_need_tls()));

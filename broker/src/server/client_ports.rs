@@ -22,16 +22,24 @@ pub(super) async fn serve(
     config: watch::Receiver<Arc<BrokerConfig>>,
     shutdown: CancellationToken,
 ) {
-    let gate = Gate {
-        catalog: service.catalog.clone(),
-        login: Arc::clone(&service.login),
-        admission: Arc::clone(&admission),
-        transport: service.transport(),
-        metrics: Arc::clone(&service.metrics),
-        config: config.clone(),
-    };
+    let gate = gate(&service, &admission, &config);
     tokio::join!(
         listener::serve(amqp, gate, sessions, shutdown.clone()),
         service.accept_clients(native, admission, config, shutdown),
     );
+}
+
+pub(super) fn gate(
+    service: &Service,
+    admission: &Arc<Admission>,
+    config: &watch::Receiver<Arc<BrokerConfig>>,
+) -> Gate {
+    Gate {
+        catalog: service.catalog.clone(),
+        login: Arc::clone(&service.login),
+        admission: Arc::clone(admission),
+        transport: service.transport(),
+        metrics: Arc::clone(&service.metrics),
+        config: config.clone(),
+    }
 }

@@ -42,6 +42,7 @@ use crate::config::{BrokerConfig, Listeners};
 use crate::dead_letter;
 use crate::gateway::{self, Gateway};
 use crate::http::{Health, HealthIssue, Scraper};
+use crate::links::{self, Supervisor};
 use crate::listener::fd_limit;
 use crate::metadata::copy::{Counted, reader, saver};
 use crate::metadata::{CatalogConfig, Declarations};
@@ -329,7 +330,9 @@ async fn serve(
         incarnations.clone(),
         stop.clone(),
     ));
+    let supervisor = Arc::new(Supervisor::default());
     let sources = stats::Sources {
+        links: supervisor.clone(),
         catalog: catalog.clone(),
         shards: Arc::new(shards.clone()),
         registry: Arc::new(statistics::registry(&config)),
@@ -372,6 +375,10 @@ async fn serve(
     .with_login(config.login_required);
     let _relay_service = dialer.serve(service.clone(), &tracker, &stop);
     let admission = service.new_admission();
+    let gate = client_ports::gate(&service, &admission, &live.config);
+    let port = amqp::listener::InternalPort::new(gate, sessions.clone(), stop.clone());
+    let context = links::Context::new(service.declarations.clone(), service.metrics.clone(), port);
+    tracker.spawn(stop.clone().run_until_cancelled_owned(supervisor.clone().run(context)));
     let initializing =
         initialize::run(hooks.initialize, service.clone(), config.standalone, &health);
     let awaited = config.standalone.then(|| health.clone());
@@ -410,7 +417,7 @@ async fn serve(
     if ended.is_none() {
         health.raise(HealthIssue::Stopping);
         let timeout = live.config.borrow().timing.drain_timeout;
-        drain(&shards, timeout).await;
+        tokio::join!(drain(&shards, timeout), supervisor.close(timeout));
     }
     sessions.close_connections().await;
     let last_life = incarnations.borrow().clone();

@@ -61,6 +61,9 @@ impl Statistics {
             StatsRequest::Report(ReportRequest::Clients { kind, query, from }) => {
                 StatsResponse::ClientReport(Box::new(self.client_report(kind, &query, from).await?))
             }
+            StatsRequest::Report(ReportRequest::Links(ids)) => {
+                StatsResponse::LinkReport(self.sources.links.report(&ids))
+            }
             StatsRequest::CloseConnection { name, reason } => {
                 StatsResponse::Closed(self.sources.registry.close(&name, reason))
             }
@@ -69,6 +72,7 @@ impl Statistics {
             | StatsRequest::Overview { .. }
             | StatsRequest::Connections(_)
             | StatsRequest::Channels(_)
+            | StatsRequest::Links { .. }
             | StatsRequest::Consumers(_) => {
                 let text = "a relay connection accepts only reports; use the client port";
                 return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));

@@ -14,6 +14,7 @@ mod clients;
 mod filter;
 mod heads;
 mod history;
+mod links;
 mod local;
 mod local_clients;
 mod meters;
@@ -33,6 +34,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{Semaphore, watch};
 
+pub use links::LinkDirectory;
 pub use meters::{ClientMeters, ExchangeCounts, RateMeter};
 pub use registry::{Command, Inspection, ListedConnection, Registration, Registry};
 pub use size::response_size;
@@ -56,6 +58,7 @@ pub struct Sources {
     pub catalog: Catalog,
     pub shards: Arc<dyn ShardPort>,
     pub registry: Arc<Registry>,
+    pub links: Arc<dyn LinkDirectory>,
     pub metrics: Arc<Metrics>,
     pub health: Arc<Health>,
     pub config: watch::Receiver<Arc<BrokerConfig>>,
@@ -116,6 +119,9 @@ impl Statistics {
             }
             StatsRequest::Channels(query) => Answer::Channels(self.list(rights, query).await?),
             StatsRequest::Consumers(query) => Answer::Consumers(self.list(rights, query).await?),
+            StatsRequest::Links { virtual_host, offset } => {
+                Answer::Links(self.links(rights, virtual_host.as_ref(), offset).await)
+            }
             StatsRequest::CloseConnection { name, reason } => {
                 Answer::Closed(self.close_connection(rights, name, reason).await?)
             }

@@ -1,8 +1,8 @@
 //! Size estimates, which keep responses below the frame limit and count them in the outbox.
 
 use bellwether_protocol::client::stats::{
-    BrokerReport, ChannelStats, ClientReport, ConnectionStats, ConsumerStats, Overview, Page,
-    QueueStats, StatsResponse,
+    BrokerReport, ChannelStats, ClientReport, ConnectionStats, ConsumerStats, LinkStats, Overview,
+    Page, QueueStats, StatsResponse,
 };
 use bellwether_protocol::names::{NAME_BYTES_MAX, QueueName, VirtualHost};
 
@@ -31,6 +31,15 @@ pub fn response_size(response: &StatsResponse) -> usize {
         StatsResponse::BrokerReport(report) => report.size(),
         StatsResponse::QueueReport(Some(report)) => NAMES + size_of_val(&*report.history),
         StatsResponse::ClientReport(report) => report.size(),
+        StatsResponse::Links(page) => page.size(),
+        StatsResponse::LinkReport(links) => links.iter().map(Size::size).sum(),
+    }
+}
+
+impl Size for LinkStats {
+    fn size(&self) -> usize {
+        let ends = [&self.source, &self.target].map(|end| end.uri.len() + end.resource().len());
+        size_of::<Self>() + NAMES + ends[0] + ends[1] + self.reason.as_ref().map_or(0, String::len)
     }
 }
 

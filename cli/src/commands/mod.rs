@@ -26,6 +26,7 @@ pub mod get;
 mod groups;
 pub mod health;
 mod limits;
+pub mod link;
 pub mod login;
 pub mod migrate;
 mod moving;

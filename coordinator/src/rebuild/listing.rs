@@ -23,6 +23,7 @@ pub fn copied() -> Vec<(Path, usize)> {
         (paths::all_stores(), 1),
         (paths::all_superseded(), 1),
         (paths::all_policies(), 1),
+        (paths::all_parameters(), 1),
         (paths::virtual_hosts(), 1),
         (paths::virtual_host_deletions(), 1),
         (paths::queues(), 2),

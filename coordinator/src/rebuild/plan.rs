@@ -36,6 +36,8 @@ pub struct Plan {
     pub queues: Vec<QueuePlan>,
     /// The users that lose their passwords.
     pub without_password: Vec<UserName>,
+    /// The virtual hosts whose links lose their passwords.
+    pub links_without_password: Vec<VirtualHost>,
     /// Some of those passwords are stored, but under another key than the broker now has.
     pub has_wrong_key: bool,
     pub documents: BTreeMap<Path, Bytes>,
@@ -76,6 +78,7 @@ impl Plan {
             suspects: suspects.map(|report| BrokerId(report.broker)).collect(),
             queues: Vec::new(),
             without_password: Vec::new(),
+            links_without_password: Vec::new(),
             has_wrong_key: false,
             documents: BTreeMap::new(),
         };
@@ -119,6 +122,9 @@ impl Plan {
                 (kind, Value::Secret { redacted, sealed }) => {
                     if let Some(PathKind::User(user)) = kind {
                         self.without_password.push(user);
+                        self.has_wrong_key |= sealed.is_some();
+                    } else if let Some(PathKind::Parameters(host)) = kind {
+                        self.links_without_password.push(host);
                         self.has_wrong_key |= sealed.is_some();
                     }
                     redacted.clone().map(Bytes::from)

@@ -29,6 +29,7 @@ fn round_trip(kind: &PathKind, document: &[u8]) -> Vec<u8> {
         PathKind::Controller => again!(ControllerRecord),
         PathKind::Settings => again!(SettingsRecord),
         PathKind::Policies(_) => again!(PoliciesRecord),
+        PathKind::Parameters(_) => again!(ParametersRecord),
         PathKind::VirtualHost(_) => again!(VirtualHostRecord),
         PathKind::VirtualHostDeletion(_) => document.to_vec(),
         PathKind::User(_) => again!(UserRecord),
@@ -101,13 +102,13 @@ fn format_10_documents_round_trip() {
     }
 }
 
-/// A slow broker with a wrong clock.
+/// A slow broker with a wrong clock, and a shovel.
 const FORMAT_11: &str = include_str!("../../fixtures/tree-format-11.json");
 
 #[test]
 fn format_11_documents_round_trip() {
     let documents = documents(FORMAT_11);
-    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_CLUSTER_TIME)), (2, 11));
+    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_CLUSTER_TIME)), (3, 11));
     for (kind, document) in documents {
         let again = round_trip(&kind, document.to_string().as_bytes());
         assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{kind:?}");

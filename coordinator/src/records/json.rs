@@ -57,7 +57,7 @@ macro_rules! document {
 
 use document;
 
-fn write<J: Serialize>(json: &J) -> Bytes {
+pub(super) fn write<J: Serialize>(json: &J) -> Bytes {
     // Cannot fail: records hold only string-keyed maps, numbers and strings, and the output is in
     // memory.
     Bytes::from(serde_json::to_vec(json).expect("a record is always valid JSON"))

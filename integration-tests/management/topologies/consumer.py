@@ -11,7 +11,7 @@ import pika  # type: ignore[import-untyped, import-not-found, unused-ignore]
 
 from .clients import POLL_SECONDS, Run
 from .history import Delivery, Session, Settle
-from .model import Queue
+from .model import TWIN, Queue
 
 # Few enough that no message reaches a quorum queue's default delivery limit of 20.
 DEPARTURES_MAX = 3
@@ -56,7 +56,7 @@ class Consumer:
         pulls = not self._queue.has_one_active_consumer and self._random.random() < 0.15
         tag = None if pulls else self._subscribe()
         while not self._run.stop.is_set():
-            if pulls and (got := self._channel.basic_get(self._queue.name))[0]:
+            if pulls and (got := self._channel.basic_get(self._queue.consumed_name))[0]:
                 self._receive(self._channel, *got)
             self._channel.connection.process_data_events(0 if self._held else POLL_SECONDS)
             if departure and (self._settles_left <= 0 if self._held else self._owes_departure):
@@ -74,13 +74,14 @@ class Consumer:
     def _subscribe(self) -> Any:
         self._channel.basic_qos(prefetch_count=self._random.choice([1, 4, 16]))
         arguments = CURSOR if self._queue.is_stream else None
-        return self._channel.basic_consume(self._queue.name, self._receive, arguments=arguments)
+        name = self._queue.consumed_name
+        return self._channel.basic_consume(name, self._receive, arguments=arguments)
 
     def _receive(self, _: Any, method: Any, properties: Any, body: bytes) -> None:
-        message, headers = self._run.history.publishes[body.decode()].message, properties.headers
+        message, headers = (self._run.history.publishes[body.decode()].message, properties.headers)
         # The newest death comes first. A retry may bring older ones with it.
         died = headers.get("x-death", [])[: self._queue.layer][::-1]
-        path = (*(death["queue"] for death in died), self._queue.name)
+        path = (*(death["queue"].removesuffix(TWIN) for death in died), self._queue.name)
         reasons = tuple(death["reason"] for death in died)
         delivery = Delivery(message.id, path, reasons, self._session, time.monotonic())
         delivery.is_redelivered = method.redelivered
@@ -99,7 +100,7 @@ class Consumer:
             choices += ["requeue"]
         tag = self._random.choice(list(self._held))
         delivery = self._held.pop(tag)
-        delivery.settle, delivery.released_at = self._random.choice(choices), time.monotonic()
+        delivery.settle, delivery.released_at = (self._random.choice(choices), time.monotonic())
         self._settles_left -= 1
         if delivery.settle == "ack":
             self._channel.basic_ack(tag)

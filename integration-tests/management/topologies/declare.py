@@ -4,25 +4,42 @@ from typing import Any
 
 from harness import Http
 
-from .model import Exchange, Topology
+from .model import TWIN, Exchange, Topology
 
 
 def declare(http: Http, vhost: str, topology: Topology) -> None:
     call(http, "PUT", f"vhosts/{vhost}", {})
     for queue in topology.queues.values():
         if queue.policy:
-            policy = {"pattern": f"^{queue.name}$", "definition": queue.policy}
+            policy = {"pattern": f"^{queue.name}({TWIN})?$", "definition": queue.policy}
             call(http, "PUT", f"policies/{vhost}/{queue.name}", policy)
     for queue in topology.queues.values():
         arguments = {f"x-{key}": value for key, value in queue.arguments.items()}
         arguments["x-queue-type"] = queue.type
-        call(http, "PUT", f"queues/{vhost}/{queue.name}", {"durable": True, "arguments": arguments})
+        for name in {queue.name, queue.consumed_name}:
+            call(http, "PUT", f"queues/{vhost}/{name}", {"durable": True, "arguments": arguments})
     for exchange in topology.exchanges.values():
         call(http, "PUT", f"exchanges/{vhost}/{exchange.name}", definition(exchange))
         for binding in exchange.bindings:
             kind = "q" if binding.destination in topology.queues else "e"
             path = f"bindings/{vhost}/e/{exchange.name}/{kind}/{binding.destination}"
             call(http, "POST", path, {"routing_key": binding.key, "arguments": binding.arguments})
+
+
+def start_links(http: Http, vhost: str, topology: Topology) -> None:
+    """Each shovel publishes through an exchange, so that dead letters keep their routing keys."""
+    for queue in (it for it in topology.queues.values() if it.is_linked):
+        twin, here = queue.consumed_name, f"amqp:///{vhost}"
+        call(http, "PUT", f"exchanges/{vhost}/{twin}", {"type": "fanout", "durable": True})
+        call(http, "POST", f"bindings/{vhost}/e/{twin}/q/{twin}", {})
+        value = {
+            "src-uri": here,
+            "src-queue": queue.name,
+            "src-consumer-args": {"x-stream-offset": "first"} if queue.is_stream else {},
+            "dest-uri": here,
+            "dest-exchange": twin,
+        }
+        call(http, "PUT", f"parameters/shovel/{vhost}/{queue.name}", {"value": value})
 
 
 def call(http: Http, method: str, path: str, body: Any = None) -> None:

@@ -103,6 +103,13 @@ def draw_topology(random: Random) -> Topology:
     return topology
 
 
+def draw_links(random: Random, topology: Topology) -> None:
+    """A twin with `reject-publish-dlx` would make a dead letter of every attempt."""
+    for queue in topology.queues.values():
+        is_suitable = queue.consumers > 0 and queue.options.get("overflow") != "reject-publish-dlx"
+        queue.is_linked = is_suitable and random.random() < 0.3
+
+
 def draw_message(random: Random, topology: Topology, publisher: str, number: int) -> Message:
     headers: dict[str, Any] = {name: random.choice(values) for name, values in HEADERS.items()}
     if random.random() < 0.4:

@@ -8,6 +8,8 @@ from typing import Any
 # These exchanges choose one destination, and the model accepts any.
 CHOOSING_TYPES = ("x-consistent-hash", "x-modulus-hash", "x-random")
 EXCHANGE_TYPES = ("direct", "fanout", "topic", "headers", *CHOOSING_TYPES)
+# Added to the name of a linked queue, it names the target of its shovel.
+TWIN = ".twin"
 
 
 @dataclass(frozen=True)
@@ -69,6 +71,13 @@ class Queue:
     layer: int = 0
     # Its consumers start only once all other queues have delivered their messages.
     is_neglected: bool = False
+    # A shovel moves its messages to a twin with the same options, where its consumers are. The
+    # rules take the two for one queue, so the shovel may not lose, repeat or reorder anything.
+    is_linked: bool = False
+
+    @property
+    def consumed_name(self) -> str:
+        return self.name + TWIN if self.is_linked else self.name
 
     @property
     def is_stream(self) -> bool:

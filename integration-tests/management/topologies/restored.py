@@ -6,7 +6,7 @@ from harness import eventually
 
 from . import clients
 from .accounts import Accounts
-from .declare import call
+from .declare import call, start_links
 from .scenario import PUBLISHERS, Scenario, running
 
 
@@ -30,6 +30,8 @@ class RestoredScenario(Scenario):
 
         self._back_up_and_restore()
 
+        # Like any consumer, a link must be stopped during a backup.
+        start_links(run.cluster.broker(1).http, run.vhost, topology)
         run.stop.clear()
         self._start_consumers(frozenset(topology.queues))
         self._wait("lost", lambda: Accounts(topology, run.history).missing())

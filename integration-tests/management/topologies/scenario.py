@@ -15,8 +15,8 @@ from harness import TIMEOUT_SECONDS, Cluster
 from . import clients
 from .accounts import Accounts
 from .consumer import consume
-from .declare import call, declare
-from .generate import draw_topology
+from .declare import call, declare, start_links
+from .generate import draw_links, draw_topology
 from .rules import violations
 
 PUBLISHERS = 3
@@ -30,6 +30,7 @@ class Scenario:
     def __init__(self, cluster: Cluster, seed: int, timeout: float = TIMEOUT_SECONDS) -> None:
         self._seed, self._timeout, self._random = seed, timeout, Random(seed)
         self._run = clients.Run(cluster, f"seed-{seed}", draw_topology(self._random))
+        draw_links(Random(f"{seed} links"), self._run.topology)
         self._pids = {broker.id: broker.pid for broker in cluster.brokers}
         self._threads: list[Thread] = []
         self._found: dict[str, list[str]] = {}
@@ -58,6 +59,7 @@ class Scenario:
     def _exercise(self) -> None:
         topology, history = self._run.topology, self._run.history
         neglected = frozenset(it.name for it in topology.queues.values() if it.is_neglected)
+        start_links(self._run.cluster.broker(1).http, self._run.vhost, topology)
         self._start_consumers(frozenset(topology.queues) - neglected)
         finite = [self._start(f"p{number}", clients.publish) for number in range(PUBLISHERS)]
         finite.append(self._start("scheduler", clients.publish_scheduled))
@@ -97,10 +99,11 @@ class Scenario:
         self._wait("stuck", lambda: waiting if len(history.publishes) < count else [], 0.01)
         victim = history.killed_broker = self._random.choice(list(self._pids))
         cluster.wait_for_restart(cluster.kill(victim))
-        history.restarted_at, self._pids[victim] = time.monotonic(), cluster.broker(victim).pid
+        history.restarted_at, self._pids[victim] = (time.monotonic(), cluster.broker(victim).pid)
 
     def _backlogs(self) -> list[str]:
-        names = [it.name for it in self._run.topology.queues.values() if not it.is_stream]
+        queues = [it for it in self._run.topology.queues.values() if not it.is_stream]
+        names = sorted({name for it in queues for name in (it.name, it.consumed_name)})
         with self._run.connection(self._random) as connection:
             status = partial(connection.channel().queue_declare, passive=True)
             return [name for name in names if status(name).method.message_count]

@@ -7,13 +7,13 @@ use serde_json::{Map, Value, json};
 use crate::cluster::{Cluster, Error, Snapshot};
 use crate::document::RESERVED_PREFIX;
 use crate::queue::OWN_ARGUMENTS;
-use crate::{Exchange, Queue, binding, grant, policy, user, vhost};
+use crate::{Exchange, Queue, binding, grant, parameter, policy, user, vhost};
 
 /// The RabbitMQ release whose format is written. Importers choose the default password hash by it.
 const FORMAT_VERSION: &str = "4.2.0";
 
 /// The sections whose objects belong to a virtual host.
-const HOST_SECTIONS: [&str; 4] = ["policies", "queues", "exchanges", "bindings"];
+const HOST_SECTIONS: [&str; 5] = ["parameters", "policies", "queues", "exchanges", "bindings"];
 
 /// All definitions, including the users with their password hashes.
 ///
@@ -28,7 +28,7 @@ pub async fn export_cluster(cluster: &impl Cluster) -> Result<Value, Error> {
     }
     let mut hosts = client.virtual_hosts().await?;
     hosts.retain(|host| !host.deleting);
-    let mut sections: [Vec<Value>; 4] = Default::default();
+    let mut sections: [Vec<Value>; 5] = Default::default();
     for host in &hosts {
         let found = read_sections(cluster, host).await?;
         sections.iter_mut().zip(found).for_each(|(all, rows)| all.extend(rows));
@@ -49,7 +49,7 @@ pub async fn export_cluster(cluster: &impl Cluster) -> Result<Value, Error> {
     Ok(document)
 }
 
-/// The policies, queues, exchanges and bindings of one virtual host.
+/// The parameters, policies, queues, exchanges and bindings of one virtual host.
 ///
 /// # Errors
 /// [`Error`] if the cluster cannot be read.
@@ -67,14 +67,13 @@ pub async fn export_virtual_host(
     Ok(document)
 }
 
-fn header(format: &str, sections: [Vec<Value>; 4]) -> Value {
+fn header(format: &str, sections: [Vec<Value>; 5]) -> Value {
     let mut document = json!({
         "rabbit_version": FORMAT_VERSION,
         "rabbitmq_version": FORMAT_VERSION,
         "product_name": "Bellwether",
         "product_version": env!("CARGO_PKG_VERSION"),
         "rabbitmq_definition_format": format,
-        "parameters": [],
     });
     for (name, rows) in HOST_SECTIONS.into_iter().zip(sections) {
         document[name] = rows.into();
@@ -97,11 +96,16 @@ fn permissions(account: &Account) -> impl Iterator<Item = Value> {
 async fn read_sections(
     cluster: &impl Cluster,
     summary: &VirtualHostSummary,
-) -> Result<[Vec<Value>; 4], Error> {
+) -> Result<[Vec<Value>; 5], Error> {
     let host = &summary.name;
     let client = cluster.client(host).await.map_err(Error::Unreadable)?;
     let Snapshot { policies, mut exchanges, mut queues, bindings, .. } =
         Snapshot::read(&client).await?;
+    let parameters = client.parameters(true).await?;
+    if parameters.iter().any(|one| one.is_masked) {
+        let why = "the passwords of links are exported only over TLS or loopback";
+        return Err(Error::Refused(why.to_owned()));
+    }
     exchanges.retain(|name, _| !name.as_str().starts_with(RESERVED_PREFIX));
     queues.retain(|name, _| !name.as_str().starts_with(RESERVED_PREFIX));
     let has_exchange =
@@ -115,6 +119,7 @@ async fn read_sections(
     });
     let default_type = summary.options.default_queue_type.as_deref().unwrap_or("classic");
     Ok([
+        parameters.iter().map(|one| parameter::to_json(one, host)).collect(),
         policies.values().map(|one| exported_policy(one, host)).collect(),
         queues.values().map(|one| exported_queue(one, host, default_type)).collect(),
         exchanges.values().map(|one| one.to_json(host)).collect(),

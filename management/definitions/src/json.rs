@@ -2,8 +2,9 @@
 
 use std::collections::HashSet;
 
+use bellwether_amqp::Exception;
 use bellwether_amqp::options::integer;
-use bellwether_amqp::{Exception, Field, Table};
+pub use bellwether_amqp::table_of as table;
 use bellwether_client::InvalidName;
 use serde_json::{Map, Value};
 
@@ -119,26 +120,6 @@ pub(crate) fn expected(what: &str, found: &Value) -> Invalid {
 
 pub(crate) fn boolean(value: &Value) -> Option<bool> {
     value.as_bool().or_else(|| value.as_str()?.parse().ok())
-}
-
-/// Converts a JSON object to an AMQP table. The JSON parser has limited its depth.
-#[must_use]
-pub fn table(object: &Map<String, Value>) -> Table {
-    object.iter().map(|(name, value)| (name.as_str(), field(value))).collect()
-}
-
-fn field(value: &Value) -> Field {
-    match value {
-        Value::Null => Field::Void,
-        Value::Bool(value) => Field::Bool(*value),
-        Value::Number(number) => match number.as_i64() {
-            Some(integer) => Field::I64(integer),
-            None => number.as_f64().map_or(Field::Void, Field::F64),
-        },
-        Value::String(text) => Field::text(text),
-        Value::Array(items) => Field::Array(items.iter().map(field).collect()),
-        Value::Object(object) => Field::Table(table(object)),
-    }
 }
 
 /// Describes the first entry that differs, in the words of RabbitMQ's `inequivalent arg` error.

@@ -1,11 +1,14 @@
 //! Policies in RabbitMQ's JSON form.
 
-use bellwether_amqp::options::{Kind, PolicySettings, Spec, integer};
+use bellwether_amqp::options::{
+    Kind, PolicySettings, Spec, UPSTREAM_KEYS, integer, key, upstream_choice,
+};
 use bellwether_client::{
     ApplyTo, ExchangeName, Policy, PolicyDetails, PolicyName, PolicyOptions, QueueLimits,
     VirtualHost,
 };
 use bellwether_coordinator::records::LimitsJson;
+use bellwether_coordinator::users::Pattern;
 use serde_json::{Map, Value, json};
 
 use crate::json::{Fields, Invalid, present};
@@ -111,6 +114,7 @@ pub fn to_json(details: &PolicyDetails, host: &VirtualHost) -> Value {
 #[must_use]
 pub fn definition(details: &PolicyDetails) -> Map<String, Value> {
     let mut definition = PolicySettings::of(details).settings.to_definition();
+    definition.extend(upstream_choice(details).map(|(key, value)| (key.to_owned(), value.into())));
     let alternate = details.policy.options.alternate.as_ref();
     definition.extend(present([(ALTERNATE, alternate.map(ExchangeName::as_str).into())]));
     definition
@@ -137,6 +141,7 @@ fn options(
     definition: &Map<String, Value>,
     apply_to: ApplyTo,
 ) -> Result<(PolicyOptions, Vec<String>), Invalid> {
+    check_upstreams(Fields(definition))?;
     let for_exchanges = matches!(apply_to, ApplyTo::All | ApplyTo::Exchanges);
     let for_queues = !matches!(apply_to, ApplyTo::Exchanges | ApplyTo::Streams);
     let mut remarks = Vec::new();
@@ -146,6 +151,7 @@ fn options(
             None if key == ALTERNATE => "the policy does not apply to exchanges",
             None => "it has no equivalent",
             Some(Kind::Ignored(why)) => why,
+            Some(Kind::Upstreams) => continue,
             Some(_) if apply_to == ApplyTo::Exchanges => "the policy does not apply to queues",
             Some(kind) => {
                 let read = kind.read(value).map_err(|why| Invalid(format!("{key:?} {why}")))?;
@@ -168,6 +174,20 @@ fn options(
         options.alternate = alternate.map(ExchangeName::new).transpose()?;
     }
     Ok((options, remarks))
+}
+
+fn check_upstreams(definition: Fields<'_>) -> Result<(), Invalid> {
+    let mut given = Vec::new();
+    for key in UPSTREAM_KEYS {
+        given.extend(definition.text(key)?.map(|value| (key, value)));
+    }
+    match given[..] {
+        [(key @ key::UPSTREAM_PATTERN, text)] => Pattern::new(&format!(".*(?:{text}).*"))
+            .map(drop)
+            .map_err(|error| Invalid(format!("{key:?} is invalid: {error}"))),
+        [] | [_] => Ok(()),
+        [(one, _), (two, _), ..] => Err(Invalid(format!("set {one:?} or {two:?}, not both"))),
+    }
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ pub enum Kind {
     Exchange,
     Queue,
     Binding,
-    /// A kind that only RabbitMQ has, such as a shovel.
+    /// A parameter such as a shovel, or a kind that only RabbitMQ has.
     Other(&'static str),
 }
 

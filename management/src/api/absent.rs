@@ -8,10 +8,7 @@ use super::listing::Listing;
 use super::{Answer, Route, scope};
 use crate::{ApiError, Caller};
 
-const LISTS: [&str; 18] = [
-    "/api/parameters",
-    "/api/parameters/{component}",
-    "/api/parameters/{component}/{vhost}",
+const LISTS: [&str; 11] = [
     "/api/global-parameters",
     "/api/operator-policies",
     "/api/operator-policies/{vhost}",
@@ -23,19 +20,10 @@ const LISTS: [&str; 18] = [
     "/api/deprecated-features",
     "/api/deprecated-features/used",
     "/api/extensions",
-    "/api/shovels",
-    "/api/shovels/{vhost}",
-    "/api/federation-links",
-    "/api/federation-links/{vhost}",
 ];
 
 /// The paths of single objects, and why none can be created.
-const OBJECTS: [(&str, &str); 5] = [
-    (
-        "/api/parameters/{component}/{vhost}/{name}",
-        "runtime parameters, shovels and federation are not supported; `bellwether migrate` moves \
-         messages from another broker",
-    ),
+const OBJECTS: [(&str, &str); 4] = [
     ("/api/global-parameters/{name}", "global parameters are not supported"),
     ("/api/operator-policies/{vhost}/{name}", "operator policies are not supported; use a policy"),
     (

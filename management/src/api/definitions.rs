@@ -148,6 +148,6 @@ fn example_report() -> Value {
         "dry_run": true,
         "changes": [{"action": "update", "kind": "policy", "vhost": "/", "name": "ttl", "detail": "priority"}],
         "unchanged": 12,
-        "notes": [{"kind": "shovel", "vhost": "/", "name": "log", "skipped": true, "text": "shovels are not supported"}],
+        "notes": [{"kind": "shovel", "vhost": "/", "name": "log", "skipped": true, "text": "src-uri is missing"}],
     })
 }

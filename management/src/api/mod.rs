@@ -12,11 +12,13 @@ mod exchanges;
 mod figures;
 mod health;
 mod input;
+mod links;
 mod listing;
 mod messages;
 mod nodes;
 mod openapi;
 mod overview;
+mod parameters;
 mod policies;
 mod queues;
 mod route;
@@ -52,6 +54,8 @@ fn all_routes() -> Vec<Route> {
         bindings::routes(),
         messages::routes(),
         policies::routes(),
+        parameters::routes(),
+        links::routes(),
         users::routes(),
         topics::routes(),
         clients::routes(),

@@ -127,6 +127,7 @@ pub struct HealthView<'a> {
     pub conditions: Conditions,
     pub transfers: BlockedTransfers,
     overruns: IndexOverruns,
+    link_issues: Vec<Issue>,
 }
 
 impl<'a> HealthView<'a> {
@@ -153,6 +154,7 @@ impl<'a> HealthView<'a> {
             conditions: Conditions::default(),
             transfers: BlockedTransfers::default(),
             overruns: IndexOverruns::default(),
+            link_issues: Vec::new(),
         }
     }
 
@@ -170,6 +172,11 @@ impl<'a> HealthView<'a> {
     #[must_use]
     pub fn with_overruns(self, overruns: IndexOverruns) -> HealthView<'a> {
         HealthView { overruns, ..self }
+    }
+
+    #[must_use]
+    pub fn with_links(self, link_issues: Vec<Issue>) -> HealthView<'a> {
+        HealthView { link_issues, ..self }
     }
 
     /// The issues, most severe first. Empty when the cluster is healthy.
@@ -218,6 +225,7 @@ impl<'a> HealthView<'a> {
         all.extend(on_brokers(Critical, |one| one.memory_above_limit, MEMORY));
         let has_answered = |broker| heard.iter().any(|one| one.broker == broker);
         all.extend(self.overruns.issues(has_answered));
+        all.extend_from_slice(&self.link_issues);
         all.extend(heard.iter().filter_map(|one| certificate_issue(one)).map(warning));
         all.extend(self.transfers.lines(has_answered).into_iter().map(warning));
         all.extend(self.critical_racks());

@@ -7,6 +7,7 @@ pub mod facts;
 pub mod groups;
 pub mod health;
 pub mod index_overruns;
+pub mod links;
 pub mod moving;
 pub mod open_ports;
 pub mod replica_moves;

@@ -7,6 +7,7 @@ import { connectionsPage } from "./pages/connections.js";
 import { definitionsPage } from "./pages/definitions.js";
 import { exchangePage } from "./pages/exchange.js";
 import { exchangesPage } from "./pages/exchanges.js";
+import { linksPage } from "./pages/links.js";
 import { overviewPage } from "./pages/overview.js";
 import { policiesPage } from "./pages/policies.js";
 import { queuePage } from "./pages/queue.js";
@@ -24,6 +25,7 @@ import { vhostsPage } from "./pages/vhosts.js";
  * @property {IconName} icon
  * @property {(first?: string, second?: string) => Page} open Takes the rest of the path.
  * @property {Parameters<typeof has>[0]} [tag] The tag that the section needs.
+ * @property {Parameters<typeof has>[0]} [orTag] Another tag that is enough.
  */
 
 /** @type {Section[]} */
@@ -48,6 +50,14 @@ const SECTIONS = [
     open: (name) => (name ? connectionPage(name) : connectionsPage()),
   },
   { path: "cluster", label: "Cluster", icon: "cluster", open: clusterPage, tag: "monitoring" },
+  {
+    path: "links",
+    label: "Links",
+    icon: "link",
+    open: linksPage,
+    tag: "policymaker",
+    orTag: "monitoring",
+  },
   { path: "policies", label: "Policies", icon: "policy", open: policiesPage, tag: "policymaker" },
   { path: "users", label: "Users", icon: "user", open: usersPage, tag: "administrator" },
   { path: "vhosts", label: "Virtual hosts", icon: "vhost", open: vhostsPage, tag: "administrator" },
@@ -62,7 +72,7 @@ const SECTIONS = [
 
 /** The sections that the user may open. */
 export function sections() {
-  return SECTIONS.filter(({ tag }) => !tag || has(tag));
+  return SECTIONS.filter(({ tag, orTag }) => !tag || has(tag) || (orTag && has(orTag)));
 }
 
 /**

@@ -266,4 +266,26 @@
  * @property {Group[]} retrying
  */
 
+/**
+ * @typedef {{ uri: string, queue: string | null, exchange: string | null }} LinkEnd
+ * @typedef {{ vhost: string, name: string, value: { uri: string | string[] } }} Upstream
+ *
+ * @typedef {object} Link
+ * @property {string} id
+ * @property {string} vhost
+ * @property {string} name
+ * @property {string} kind
+ * @property {string} state
+ * @property {LinkEnd} source
+ * @property {LinkEnd} target
+ * @property {string | null} reason
+ * @property {number | null} broker
+ * @property {number | null} since_ms
+ * @property {number | null} rate
+ * @property {number | null} backlog
+ * @property {number | null} pending
+ * @property {number | null} possible_duplicates
+ * @property {boolean | null} exactly_once
+ */
+
 export {};

@@ -1,17 +1,21 @@
-//! Requests about accounts, virtual hosts and policy details, and their responses. They use the
-//! request kinds 100 to 106 and the response kinds 100 to 104.
+//! Requests about accounts, virtual hosts, policy details and parameters, and their responses. They
+//! use the request kinds 46 to 49 and 100 to 106, and the response kinds 46 and 100 to 104.
 
 use bytes::BytesMut;
 
 use super::wire::unknown;
 use super::{
-    Account, AccountUpdate, Grant, PolicyDetails, PutOutcome, VirtualHostOptions,
-    VirtualHostSummary,
+    Account, AccountUpdate, Component, Grant, Parameter, PolicyDetails, PutOutcome,
+    VirtualHostOptions, VirtualHostSummary,
 };
 use crate::frame::FrameError;
-use crate::names::{UserName, VirtualHost};
+use crate::names::{ParameterName, UserName, VirtualHost};
 use crate::wire::{Items, put_variant};
 
+const LIST_PARAMETERS: u8 = 46;
+const PUT_PARAMETER: u8 = 47;
+const DELETE_PARAMETER: u8 = 48;
+const RESTART_LINKS: u8 = 49;
 const LIST_ACCOUNTS: u8 = 100;
 const GET_ACCOUNT: u8 = 101;
 const PUT: u8 = 102;
@@ -20,6 +24,7 @@ const DELETE_VIRTUAL_HOST: u8 = 104;
 const LIST_POLICY_DETAILS: u8 = 105;
 const GET_VIRTUAL_HOST: u8 = 106;
 
+const PARAMETERS: u8 = 46;
 const ACCOUNTS: u8 = 100;
 const OUTCOME: u8 = 101;
 const VIRTUAL_HOSTS: u8 = 102;
@@ -75,6 +80,22 @@ pub enum AccountRequest {
     DeleteVirtualHost(VirtualHost),
     /// Lists the policies of the connection's virtual host, by name.
     ListPolicyDetails,
+    /// Lists the parameters of the connection's virtual host.
+    ListParameters {
+        /// Include the passwords.
+        secrets: bool,
+    },
+    /// Creates or replaces a parameter.
+    PutParameter {
+        /// The parameter.
+        parameter: Box<Parameter>,
+        /// Only report what would happen.
+        dry_run: bool,
+    },
+    /// Deletes a parameter, which ends its links.
+    DeleteParameter(Component, ParameterName),
+    /// Restarts the links of a shovel or an upstream.
+    RestartLinks(Component, ParameterName),
 }
 
 /// The response to an [`AccountRequest`].
@@ -95,6 +116,8 @@ pub enum AccountResponse {
     },
     /// Policies, sorted by name.
     PolicyDetails(Vec<PolicyDetails>),
+    /// Parameters, sorted by component and name.
+    Parameters(Vec<Parameter>),
 }
 
 pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) {
@@ -119,6 +142,16 @@ pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) 
         AccountRequest::GetVirtualHost(name) => put_variant(out, GET_VIRTUAL_HOST, &[name]),
         AccountRequest::DeleteVirtualHost(name) => put_variant(out, DELETE_VIRTUAL_HOST, &[name]),
         AccountRequest::ListPolicyDetails => put_variant(out, LIST_POLICY_DETAILS, &[]),
+        AccountRequest::ListParameters { secrets } => put_variant(out, LIST_PARAMETERS, &[secrets]),
+        AccountRequest::PutParameter { parameter, dry_run } => {
+            put_variant(out, PUT_PARAMETER, &[parameter, dry_run]);
+        }
+        AccountRequest::DeleteParameter(component, name) => {
+            put_variant(out, DELETE_PARAMETER, &[component, name]);
+        }
+        AccountRequest::RestartLinks(component, name) => {
+            put_variant(out, RESTART_LINKS, &[component, name]);
+        }
     }
 }
 
@@ -147,6 +180,21 @@ pub(super) fn take_account_request(
             AccountRequest::DeleteVirtualHost(items.next("DeleteVirtualHost.name")?)
         }
         LIST_POLICY_DETAILS => AccountRequest::ListPolicyDetails,
+        LIST_PARAMETERS => {
+            AccountRequest::ListParameters { secrets: items.next("ListParameters.secrets")? }
+        }
+        PUT_PARAMETER => AccountRequest::PutParameter {
+            parameter: items.next("PutParameter.parameter")?,
+            dry_run: items.next("PutParameter.dry_run")?,
+        },
+        DELETE_PARAMETER => AccountRequest::DeleteParameter(
+            items.next("DeleteParameter.component")?,
+            items.next("DeleteParameter.name")?,
+        ),
+        RESTART_LINKS => AccountRequest::RestartLinks(
+            items.next("RestartLinks.component")?,
+            items.next("RestartLinks.name")?,
+        ),
         kind => return Err(unknown("request", kind)),
     })
 }
@@ -170,6 +218,7 @@ pub(super) fn put_account_response(out: &mut BytesMut, response: &AccountRespons
             put_variant(out, DELETION, &[existed, finished]);
         }
         AccountResponse::PolicyDetails(policies) => put_variant(out, POLICY_DETAILS, &[policies]),
+        AccountResponse::Parameters(parameters) => put_variant(out, PARAMETERS, &[parameters]),
     }
 }
 
@@ -186,6 +235,7 @@ pub(super) fn take_account_response(
             finished: items.next("VirtualHostDeletion.finished")?,
         },
         POLICY_DETAILS => AccountResponse::PolicyDetails(items.next("PolicyDetails.policies")?),
+        PARAMETERS => AccountResponse::Parameters(items.next("Parameters.parameters")?),
         kind => return Err(unknown("response", kind)),
     })
 }

@@ -14,6 +14,7 @@ mod frames;
 mod lifetime;
 mod login;
 mod move_progress;
+mod parameters;
 mod policies;
 mod quotas;
 mod relay;
@@ -60,6 +61,7 @@ pub use frames::{
 pub use lifetime::Lifetime;
 pub use login::{EXTERNAL, LoginData, LoginStart, PLAIN, Permissions, UserSummary, UserTag};
 pub use move_progress::MoveProgress;
+pub use parameters::{Component, Parameter};
 pub use policies::{Policy, PolicyOptions};
 pub use quotas::{Number, NumberOf};
 pub use relay::{

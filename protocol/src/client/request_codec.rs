@@ -244,7 +244,7 @@ impl Wire for Request {
             kind @ (18..=22 | 55 | 57 | 58) => take_diagnostic_request(&mut items, kind)?,
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
-            kind @ 112..=121 => Request::Stats(take_stats_request(&mut items, kind)?),
+            kind @ (75 | 76 | 112..=121) => Request::Stats(take_stats_request(&mut items, kind)?),
             kind @ (66 | 90..=95 | 107 | 109 | 111 | 122..=124) => {
                 Request::Relay(take_relay_request(&mut items, kind)?)
             }
@@ -256,7 +256,9 @@ impl Wire for Request {
                 Request::AttachReader(Box::new(attach))
             }
             kind @ (96..=99 | 126 | 127) => Request::Amqp(take_amqp_request(&mut items, kind)?),
-            kind @ 100..=106 => Request::Accounts(take_account_request(&mut items, kind)?),
+            kind @ (46..=49 | 100..=106) => {
+                Request::Accounts(take_account_request(&mut items, kind)?)
+            }
             DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),
             kind => take_other_request(&mut items, kind)?,
         };

@@ -193,7 +193,7 @@ impl Wire for Response {
             READER_ATTACHED => Response::ReaderAttached(items.fields()?),
             BACKUP => Response::Backup(items.next("Backup.result")?),
             kind @ 60..=63 => Response::Backlog(take_backlog_response(&mut items, kind)?),
-            kind @ 100..=104 => Response::Accounts(take_account_response(&mut items, kind)?),
+            kind @ (46 | 100..=104) => Response::Accounts(take_account_response(&mut items, kind)?),
             kind::USERS => Response::Users(items.next("Users.users")?),
             kind::CREDENTIALS => Response::Credentials(items.next("Credentials.users")?),
             kind::COUNTED => Response::Counted(items.next("Counted.numbers")?),
@@ -228,7 +228,7 @@ impl Wire for Response {
             kind::AMQP_DECLARATIONS => {
                 Response::AmqpDeclarations(items.next("AmqpDeclarations.page")?)
             }
-            kind @ 112..=121 => Response::Stats(take_stats_response(&mut items, kind)?),
+            kind @ (75 | 76 | 112..=121) => Response::Stats(take_stats_response(&mut items, kind)?),
             kind::RELAY_COUNTS => Response::RelayCounts(items.fields()?),
             kind::PULLED => Response::Pulled { total: items.next("Pulled.total")? },
             kind::CONSUMER_ATTACHED => Response::ConsumerAttached(items.fields()?),

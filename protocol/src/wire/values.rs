@@ -11,8 +11,8 @@ use crate::ids::{
     ProducerHandle, QueueId, RequestId, Seq, SeqRange, StoreId,
 };
 use crate::names::{
-    CursorName, ExchangeName, PolicyName, ProducerName, QueueName, RoutingKey, UserName,
-    VirtualHost,
+    CursorName, ExchangeName, ParameterName, PolicyName, ProducerName, QueueName, RoutingKey,
+    UserName, VirtualHost,
 };
 
 /// Maximum elements preallocated for a list. The list grows as elements are decoded, so a declared
@@ -104,7 +104,7 @@ macro_rules! wire_name {
         }
     )*};
 }
-wire_name!(CursorName);
+wire_name!(CursorName, ParameterName);
 wire_name!(VirtualHost, QueueName, ExchangeName, RoutingKey, ProducerName, PolicyName, UserName);
 
 /// Encoded as `T`. Large values are boxed to keep their containing types small.

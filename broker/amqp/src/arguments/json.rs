@@ -53,3 +53,23 @@ pub fn field_json(field: &Field) -> Value {
         Field::Void => Value::Null,
     }
 }
+
+/// Converts a JSON object to an AMQP table. The JSON parser has limited its depth.
+#[must_use]
+pub fn table_of(object: &Map<String, Value>) -> Table {
+    object.iter().map(|(name, value)| (name.as_str(), field_of(value))).collect()
+}
+
+fn field_of(value: &Value) -> Field {
+    match value {
+        Value::Null => Field::Void,
+        Value::Bool(value) => Field::Bool(*value),
+        Value::Number(number) => match number.as_i64() {
+            Some(integer) => Field::I64(integer),
+            None => number.as_f64().map_or(Field::Void, Field::F64),
+        },
+        Value::String(text) => Field::text(text),
+        Value::Array(items) => Field::Array(items.iter().map(field_of).collect()),
+        Value::Object(object) => Field::Table(table_of(object)),
+    }
+}

@@ -12,7 +12,9 @@ mod spec;
 mod tests;
 
 pub use native::DEFAULT_DELIVERY_LIMIT;
-pub use policy::PolicySettings;
+pub use policy::{PolicySettings, upstream_choice};
 pub use resolve::{default_delivery_limit, resolve};
 pub use settings::{Ignored, Settings};
-pub use spec::{ARGUMENT_PREFIX, Kind, QUEUE_TYPES, QueueType, SPECS, Spec, integer, key};
+pub use spec::{
+    ARGUMENT_PREFIX, Kind, QUEUE_TYPES, QueueType, SPECS, Spec, UPSTREAM_KEYS, integer, key,
+};

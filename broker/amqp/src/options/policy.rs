@@ -3,7 +3,7 @@
 use bellwether_protocol::client::{ApplyTo, Overflow, PolicyDetails, PolicyOptions, QueueLimits};
 use serde_json::{Map, Value};
 
-use super::{QueueType, Settings, Spec, key};
+use super::{QueueType, Settings, Spec, UPSTREAM_KEYS, key};
 
 /// What a policy gives to queues. The default is no policy.
 #[derive(Clone, Debug, Default)]
@@ -81,4 +81,12 @@ impl PolicySettings {
             alternate: None,
         }
     }
+}
+
+/// The key with which a policy chooses federation upstreams, and its value.
+#[must_use]
+pub fn upstream_choice(details: &PolicyDetails) -> Option<(&'static str, String)> {
+    let source: Value = details.source.as_deref()?.parse().ok()?;
+    let choice = |key| Some((key, source["definition"][key].as_str()?.to_owned()));
+    UPSTREAM_KEYS.into_iter().find_map(choice)
 }

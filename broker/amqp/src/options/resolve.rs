@@ -3,7 +3,9 @@
 use serde_json::Value;
 
 use super::spec::Rule;
-use super::{DEFAULT_DELIVERY_LIMIT, PolicySettings, QueueType, Settings, Spec, key};
+use super::{
+    DEFAULT_DELIVERY_LIMIT, PolicySettings, QueueType, Settings, Spec, UPSTREAM_KEYS, key,
+};
 
 /// The options in effect, key by key, without defaults. The caller has chosen a policy that applies
 /// to the queue: see [`PolicySettings::foreign_key`].
@@ -49,6 +51,10 @@ fn size(limit: &Value) -> u64 {
 fn disable_incomplete(kind: QueueType, settings: &mut Settings) {
     if kind != QueueType::Stream {
         settings.disable(key::MAX_AGE, "the queue is not a stream");
+    } else {
+        for key in UPSTREAM_KEYS {
+            settings.disable(key, "a stream cannot be federated; use a shovel");
+        }
     }
     if !settings.has(key::DEAD_LETTER_EXCHANGE) {
         for key in [key::DEAD_LETTER_KEY, key::DEAD_LETTER_STRATEGY] {

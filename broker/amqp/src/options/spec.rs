@@ -34,7 +34,13 @@ pub mod key {
     pub const RETRY_MIN: &str = "delayed-retry-min";
     pub const RETRY_TYPE: &str = "delayed-retry-type";
     pub const SINGLE_ACTIVE_CONSUMER: &str = "single-active-consumer";
+    pub const UPSTREAM: &str = "federation-upstream";
+    pub const UPSTREAM_PATTERN: &str = "federation-upstream-pattern";
+    pub const UPSTREAM_SET: &str = "federation-upstream-set";
 }
+
+/// The policy keys that choose upstreams. They apply to exchanges too.
+pub const UPSTREAM_KEYS: [&str; 3] = [key::UPSTREAM, key::UPSTREAM_PATTERN, key::UPSTREAM_SET];
 
 /// Decides which rules a queue follows. All types are stored and replicated alike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +91,8 @@ pub enum Kind {
     GroupBy,
     /// A number and a unit, such as `7D`.
     Interval,
+    /// Text that chooses federation upstreams. Only a policy can set it.
+    Upstreams,
     /// Any value, because the option has no effect. The text says why.
     Ignored(&'static str),
 }
@@ -139,7 +147,6 @@ const RETRY_TYPES: Kind = Kind::Choice(&["disabled", "all", "failed", "returned"
 const REPLICATED: &str = "queues are always replicated";
 const BALANCED: &str = "leaders are placed and balanced automatically";
 const ONE_FORMAT: &str = "all queues are stored on disk in one format";
-const NO_FEDERATION: &str = "federation is not supported";
 
 /// The queue arguments and policy keys of RabbitMQ 3.8 to 4.3, and `x-group-by`.
 pub const SPECS: &[Spec] = &[
@@ -175,9 +182,9 @@ pub const SPECS: &[Spec] = &[
     Spec { argument_types: Types::Classic, ..ignored("queue-version", ONE_FORMAT, Types::Queues) },
     ignored("max-in-memory-bytes", ONE_FORMAT, Types::Quorum),
     ignored("max-in-memory-length", ONE_FORMAT, Types::Quorum),
-    ignored("federation-upstream", NO_FEDERATION, Types::All),
-    ignored("federation-upstream-pattern", NO_FEDERATION, Types::All),
-    ignored("federation-upstream-set", NO_FEDERATION, Types::All),
+    lenient(key::UPSTREAM, Kind::Upstreams, Rule::Declared, Types::All),
+    lenient(key::UPSTREAM_PATTERN, Kind::Upstreams, Rule::Declared, Types::All),
+    lenient(key::UPSTREAM_SET, Kind::Upstreams, Rule::Declared, Types::All),
     ignored(
         "initial-cluster-size",
         "only the declaration of a stream sets its replicas",
@@ -198,6 +205,7 @@ impl Spec {
     #[must_use]
     pub fn of_argument(name: &str) -> Option<&'static Spec> {
         Spec::of_key(name.strip_prefix(ARGUMENT_PREFIX)?)
+            .filter(|spec| spec.kind != Kind::Upstreams)
     }
 
     /// The option that a policy key sets.
@@ -256,6 +264,7 @@ impl Kind {
                     ));
                 }
             },
+            Kind::Upstreams => text()?.into(),
             Kind::Ignored(_) => value.clone(),
         })
     }

@@ -36,6 +36,7 @@ pub(in crate::amqp) struct Context {
     pub client: Client,
     pub access: Access,
     pub login: String,
+    pub is_unrestricted_link: bool,
     pub capabilities: Capabilities,
     pub config: Arc<BrokerConfig>,
     pub frame_max: usize,

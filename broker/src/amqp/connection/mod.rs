@@ -96,6 +96,7 @@ pub(super) struct Connection {
 impl Connection {
     pub fn new(service: Arc<Service>, stream: Box<dyn Duplex>, opened: Opened) -> Connection {
         let stats = listing::describe(&service.registry, &opened);
+        let is_unrestricted_link = opened.is_unrestricted_link();
         let Opened { user, proof, logins, login, host, origin, frame_max, config, .. } = opened;
         let (now, access) = (Instant::now(), Access::new(user, host.clone()));
         let (rights, owned_max) =
@@ -104,6 +105,7 @@ impl Connection {
             client: Client::new(Arc::clone(&service), host, rights, origin.address, owned_max),
             access,
             login,
+            is_unrestricted_link,
             capabilities: Capabilities::of(&opened.client_properties),
             config,
             frame_max,

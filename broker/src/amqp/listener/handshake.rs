@@ -33,10 +33,18 @@ struct StartOk {
 }
 
 impl Handshake<'_> {
-    pub async fn run(mut self) -> Result<Opened, Failure> {
+    pub async fn run(self) -> Result<Opened, Failure> {
+        self.run_as(None).await
+    }
+
+    /// With a `known` identity, the client's credentials are ignored.
+    pub async fn run_as(mut self, known: Option<Identity>) -> Result<Opened, Failure> {
         self.wire.read_protocol_header().await?;
         let mut start = self.start().await?;
-        let identity = self.log_in(&start).await?;
+        let identity = match known {
+            Some(identity) => identity,
+            None => self.log_in(&start).await?,
+        };
         let Tuning { channel_max, frame_max, heartbeat } = self.tune().await?;
         let host = self.open(&identity).await?;
         Ok(Opened {

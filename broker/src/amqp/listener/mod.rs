@@ -9,6 +9,7 @@
 
 mod arrival;
 mod handshake;
+mod internal;
 mod negotiation;
 mod sasl;
 #[cfg(test)]
@@ -36,6 +37,7 @@ use crate::listener::admission::{Admission, ConnectionPermit};
 use crate::listener::transport::Transport;
 use crate::metadata::Catalog;
 use crate::telemetry::metrics::Metrics;
+pub(crate) use internal::InternalPort;
 
 /// The result of a successful handshake.
 pub struct Opened {

@@ -37,9 +37,30 @@ impl Rights {
             },
             AccountRequest::DeleteVirtualHost(_) => administrator("delete virtual hosts"),
             AccountRequest::ListPolicyDetails => self.may_view_policies(),
+            AccountRequest::ListParameters { secrets: true } => {
+                administrator("read the passwords of links")
+            }
+            AccountRequest::ListParameters { secrets: false } => self.may_view_links(),
+            AccountRequest::PutParameter { .. }
+            | AccountRequest::DeleteParameter(..)
+            | AccountRequest::RestartLinks(..) => match self.has_tag_here(&[tag::POLICYMAKER]) {
+                true => Ok(()),
+                false => administrator("change links where it is no policymaker"),
+            },
             // These show only the virtual hosts that the user may see.
             AccountRequest::ListVirtualHosts { .. } | AccountRequest::GetVirtualHost(_) => Ok(()),
         }
+    }
+
+    pub(crate) fn may_view_links(&self) -> Result<(), ErrorBody> {
+        if self.has_tag_here(&[tag::POLICYMAKER]) {
+            return Ok(());
+        }
+        self.require_tag(&[UserTag::Administrator, UserTag::Monitoring], "view links")
+    }
+
+    pub(crate) fn require_administrator(&self, to: &str) -> Result<(), ErrorBody> {
+        self.require_tag(&[UserTag::Administrator], to)
     }
 
     pub(super) fn may_change_policies(&self) -> Result<(), ErrorBody> {

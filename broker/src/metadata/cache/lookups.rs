@@ -29,6 +29,7 @@ impl Catalog {
             || tree.names.contains_key(host)
             || tree.routing.exchanges(host).next().is_some()
             || tree.policies.has_any(host)
+            || tree.parameters.contains_key(host)
             || tree.users.deletions.is_running(host)
             || tree.users.with_permissions(host).next().is_some()
     }

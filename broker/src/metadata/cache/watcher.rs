@@ -483,6 +483,7 @@ async fn watch(
         paths::exchanges(),
         paths::all_bindings(),
         paths::all_policies(),
+        paths::all_parameters(),
         paths::virtual_hosts(),
         paths::virtual_host_deletions(),
         paths::all_deleted(),

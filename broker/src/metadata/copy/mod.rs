@@ -232,6 +232,7 @@ fn is_copied(path: &Path) -> bool {
         | PathKind::Store(_)
         | PathKind::Exchange(..)
         | PathKind::Policies(_)
+        | PathKind::Parameters(_)
         | PathKind::VirtualHost(_)
         | PathKind::VirtualHostDeletion(_)
         | PathKind::Settings

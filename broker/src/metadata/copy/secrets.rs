@@ -1,4 +1,5 @@
-//! Encryption of the copy's secrets: the users' password verifiers and the seed of the decoy salts.
+//! Encryption of the copy's secrets: the users' password verifiers, the seed of the decoy salts and
+//! the links' passwords.
 //!
 //! ```text
 //! | nonce: 12 | the document, under ChaCha20-Poly1305 with its path as associated data | tag: 16 |
@@ -9,6 +10,7 @@ use std::num::NonZeroU32;
 use bellwether_coordinator::coordinator::Path;
 use bellwether_coordinator::paths;
 use bellwether_coordinator::rebuild::copy::Value;
+use bellwether_coordinator::records::ParametersRecord;
 use bellwether_coordinator::users::UserRecord;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::pbkdf2;
@@ -50,14 +52,17 @@ impl Secrets {
 
     /// The form in which a document may be stored.
     pub fn encrypt(&self, path: &Path, bytes: &[u8]) -> Value {
-        if *path != paths::login() && !path.is_within(&paths::users()) {
+        let redacted = if path.is_within(&paths::all_parameters()) {
+            ParametersRecord::parse(bytes).ok().map(|record| record.masked().to_bytes().to_vec())
+        } else if *path == paths::login() || path.is_within(&paths::users()) {
+            UserRecord::parse(bytes).ok().map(|user| {
+                // A field of a later version may be a secret too.
+                let (secret, unknown) = Default::default();
+                UserRecord { secret, unknown, ..user }.to_bytes().to_vec()
+            })
+        } else {
             return Value::Plain(bytes.to_vec());
-        }
-        let redacted = UserRecord::parse(bytes).ok().map(|user| {
-            // A field of a later version may be a secret too.
-            let (secret, unknown) = Default::default();
-            UserRecord { secret, unknown, ..user }.to_bytes().to_vec()
-        });
+        };
         if redacted.as_deref() == Some(bytes) {
             return Value::Plain(bytes.to_vec());
         }

@@ -158,3 +158,15 @@ async fn copy_starts_with_the_finalized_upgrade_and_then_follows_every_write() {
     copy.save().await.unwrap();
     assert_eq!(open_file(&disk.image(0)).copy().writes[0].1, [("/config".to_owned(), None)]);
 }
+
+#[test]
+fn link_passwords_are_stored_only_encrypted() {
+    let document = br#"{"parameters":[{"component":"federation-upstream","name":"west",
+        "value":{"uri":["amqp://ann:iris@west"]},"owner":null,"revision":1}]}"#;
+    let (secrets, path) = (Secrets::new(Some(""), &[]), paths::all_parameters().child("shop"));
+    let mut stored = secrets.encrypt(&path, document);
+    let Value::Secret { redacted: Some(masked), sealed: Some(_) } = &stored else { panic!() };
+    assert!(String::from_utf8_lossy(masked).contains(r#"["amqp://ann:***@west"]"#));
+    secrets.decrypt(&path.0, &mut stored);
+    assert!(matches!(stored, Value::Plain(bytes) if bytes == document));
+}

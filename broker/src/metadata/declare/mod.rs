@@ -22,6 +22,7 @@ pub(super) mod groups;
 mod message_moves;
 pub(super) mod message_options;
 pub(super) mod move_progress;
+pub(super) mod parameters;
 mod placement;
 pub(super) mod policies;
 mod queue_limits;

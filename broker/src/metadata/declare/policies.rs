@@ -69,6 +69,9 @@ pub(super) fn checked(details: impl Into<PolicyDetails>) -> Result<PolicyDetails
     Ok(details)
 }
 
+/// The write that applies a change and its outcome, or `None` if it is already applied.
+pub(super) type NextWrite = Result<Option<(Write, PutOutcome)>, ErrorBody>;
+
 /// A change to the policies of a virtual host.
 #[derive(Clone, Debug)]
 enum Change {
@@ -77,12 +80,7 @@ enum Change {
 }
 
 impl Change {
-    /// The write that applies the change and its outcome, or `None` if it is already applied.
-    fn to_write(
-        &self,
-        path: Path,
-        present: Option<&Document>,
-    ) -> Result<Option<(Write, PutOutcome)>, ErrorBody> {
+    fn to_write(&self, path: Path, present: Option<&Document>) -> NextWrite {
         let mut record = read(present).map_err(|error| exchanges::unreadable(&error))?;
         let name = match self {
             Change::Set(details) => &details.policy.name,
@@ -193,10 +191,23 @@ impl Declarations {
         deadline: Instant,
     ) -> Result<PutOutcome, ErrorBody> {
         let path = &paths::policies(at_start.host);
+        let to_write = |present: Option<&Document>| change.to_write(path.clone(), present);
+        self.change_host_document(at_start, path, &to_write, dry_run, deadline).await
+    }
+
+    /// Changes a document that belongs to a virtual host, and retries if another broker was faster.
+    pub(super) async fn change_host_document(
+        &self,
+        at_start: HostAtStart<'_>,
+        path: &Path,
+        to_write: &(dyn Fn(Option<&Document>) -> NextWrite + Sync),
+        dry_run: bool,
+        deadline: Instant,
+    ) -> Result<PutOutcome, ErrorBody> {
         let next = |session: Arc<dyn Coordinator>| async move {
-            // Another broker may have just changed the policies.
+            // Another broker may have just changed the document.
             session.sync().await?;
-            Ok(change.to_write(path.clone(), session.read(path).await?.as_ref()))
+            Ok(to_write(session.read(path).await?.as_ref()))
         };
         let done = |session| async move { Ok(matches!(next(session).await?, Ok(None))) };
         for _ in 0..RACES_MAX {

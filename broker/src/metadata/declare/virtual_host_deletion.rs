@@ -247,7 +247,7 @@ impl Declarations {
         Ok(true)
     }
 
-    /// The last write. It has at most 517 steps of 900 bytes, which is within the size limit.
+    /// The last write. It has at most 519 steps of 900 bytes, which is within the size limit.
     pub(in crate::metadata) async fn remove_directories(
         &self,
         host: &VirtualHost,
@@ -259,6 +259,7 @@ impl Declarations {
                 paths::names_in(host),
                 paths::exchanges_in(host),
                 paths::policies(host),
+                paths::parameters(host),
                 paths::virtual_host(host),
             ];
             for path in places {

@@ -4,6 +4,7 @@
 mod conditions;
 pub(super) mod explain;
 pub(super) mod inventory;
+pub(super) mod links;
 pub(super) mod listings;
 mod rebalance;
 mod virtual_hosts;

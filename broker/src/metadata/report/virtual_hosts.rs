@@ -15,6 +15,7 @@ impl Catalog {
         let names = (tree.virtual_hosts.keys().chain([&default]).chain(tree.names.keys()))
             .chain(tree.exchanges.keys().map(|(host, _)| host))
             .chain(tree.policies.hosts())
+            .chain(tree.parameters.keys())
             .chain(tree.users.hosts());
         names.collect::<BTreeSet<_>>().into_iter().cloned().collect()
     }

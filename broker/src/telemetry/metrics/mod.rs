@@ -2,6 +2,7 @@
 //! Names and units are stable. `bellwether serve --print-metrics` generates docs/metrics.md from
 //! the help strings.
 
+pub mod links;
 pub mod memory;
 pub mod process;
 pub mod queues;
@@ -177,6 +178,8 @@ macro_rules! metrics {
             $(#[doc = $help] pub $field: $kind,)*
             /// Memory use by pool.
             pub memory: super::memory::Memory,
+            /// The latest sample of the links that this broker runs.
+            pub links: links::LinkSamples,
         }
 
         impl Metrics {

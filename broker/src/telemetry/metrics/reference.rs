@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::queues::{
     CURSOR_METRICS, FOLLOWER_METRICS, QUEUE_METRICS, STREAM_METRICS, TOTAL_METRICS,
 };
-use super::{Metric, Metrics, memory, process};
+use super::{Metric, Metrics, links, memory, process};
 
 /// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -129,6 +129,12 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
             "Replication lag of the queues that the broker leads. The `follower` label is the id of the following\n\
              broker.",
             column_families(FOLLOWER_METRICS),
+        ),
+        (
+            "Links",
+            "Reported by the broker that runs a [shovel or federation link](links.md). `link` names the shovel or\n\
+             the upstream. Counters start at zero when the link restarts or moves.",
+            column_families(links::LINK_METRICS),
         ),
         (
             "Memory",

@@ -4,6 +4,7 @@
 mod amqp;
 mod apply;
 mod document;
+mod parameters;
 mod plan;
 mod policies;
 mod preflight;
@@ -29,9 +30,10 @@ use crate::signals::Signals;
 use amqp::AmqpJson;
 use document::{
     BindingJson, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP, FORMAT_WITH_EXTENSIONS,
-    FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of,
+    FORMAT_WITH_LINKS, FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of,
 };
 pub use document::{Definitions, parse};
+use parameters::ParameterJson;
 use plan::{Plan, plan};
 use policies::PolicyJson;
 pub use restore::Planned;
@@ -78,6 +80,7 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
         return print_json(&json!({
             "file": args.file, "virtual_host": virtual_host, "exchanges": exchanges.len(), "queues": queues.len(),
             "bindings": bindings.len(), "policies": policies.len(), "settings": settings.len(), "users": users,
+            "parameters": found.parameters.len(),
         }));
     }
     let of_cluster = match users {
@@ -105,6 +108,9 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         return super::rabbitmq::restore(&args, &text).await;
     }
     let mut wanted = parse(&text).map_err(in_file)?;
+    if args.without_links {
+        wanted.parameters.clear();
+    }
     if args.replace && !args.users {
         return Err(Failure::usage("--replace overwrites users, so it needs --users"));
     }
@@ -214,8 +220,10 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
     let bindings: BTreeSet<BindingJson> = bindings.filter(lasts).collect();
     let amqp = AmqpJson::read(client).await?;
     let virtual_host_options = VirtualHostJson::read(client).await?;
+    let parameters = ParameterJson::read(client).await?;
     let has_details = policies.values().any(PolicyJson::has_details);
     let format = match policies.is_empty() {
+        _ if !parameters.is_empty() => FORMAT_WITH_LINKS,
         _ if amqp.has_extensions() => FORMAT_WITH_EXTENSIONS,
         _ if has_details || virtual_host_options.is_some() => FORMAT_WITH_ACCOUNTS,
         _ if !amqp.is_empty() => FORMAT_WITH_AMQP,
@@ -230,6 +238,7 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
         queues,
         bindings,
         policies,
+        parameters,
         amqp,
         settings: client.settings().await?.into_iter().collect(),
         users: None,
@@ -242,9 +251,13 @@ fn print_report(plan: &Plan, dry_run: bool, json: bool) -> Result<(), Failure> {
         return print_json(&json!({
             "dry_run": dry_run, "exchanges": exchanges.len(), "queues": queues.len(),
             "bindings": bindings.len(), "policies": policies.len(), "settings": settings.len(), "users": users.len(),
+            "parameters": plan.parameters.len(),
         }));
     }
     let verb = if dry_run { "would create" } else { "created" };
+    for parameter in &plan.parameters {
+        print_line(&format!("{verb} {parameter:?}"))?;
+    }
     print_line(&format!(
         "{verb} {}, {}, {}, {}, {} and {} of the cluster; everything else already exists",
         of(exchanges.len(), "exchange"),

@@ -19,8 +19,11 @@ use crate::suggestions;
 /// Imports `file`. A virtual host that was chosen explicitly restricts the import to it.
 pub async fn restore(args: &RestoreArgs, file: &[u8]) -> Result<(), Failure> {
     let into = suggestions::adds_vhost().then_some(&args.client.vhost);
-    let document = Document::parse(file, into)
+    let mut document = Document::parse(file, into)
         .map_err(|why| Failure::Usage(format!("{}: {why}", args.file.display())))?;
+    if args.without_links {
+        document.remove_links();
+    }
     let cluster = Connections::open(&args.client).await?;
     let existing = if args.replace { Existing::Replace } else { Existing::Refuse };
     let plan = Import::plan(&cluster, document, existing, Login::Native).await?;

@@ -38,7 +38,9 @@ pub fn lines(Rebuild { cluster, plan, .. }: &Rebuild) -> Vec<String> {
             brokers(&plan.suspects)
         ));
     }
-    if !plan.without_password.is_empty() {
+    let links = plan.links_without_password.iter().map(|host| format!("the links of {host}"));
+    let lost = Vec::from_iter(plan.without_password.iter().map(ToString::to_string).chain(links));
+    if !lost.is_empty() {
         let why = match plan.has_wrong_key {
             true => {
                 "To keep the passwords, restart the brokers with the former metadata-secret or, \
@@ -46,7 +48,7 @@ pub fn lines(Rebuild { cluster, plan, .. }: &Rebuild) -> Vec<String> {
             }
             false => "The brokers had no metadata-secret, so set new passwords afterwards",
         };
-        lines.push(format!("No password: {}. {why}.", listed(&plan.without_password)));
+        lines.push(format!("No password: {}. {why}.", listed(&lost)));
     }
     lines
 }
@@ -77,6 +79,7 @@ pub fn json(Rebuild { cluster, plan, .. }: &Rebuild, is_rebuilt: bool) -> Value 
         "exchanges": exchanges,
         "users": users,
         "without_password": Vec::from_iter(plan.without_password.iter().map(|it| it.as_str())),
+        "links_without_password": Vec::from_iter(plan.links_without_password.iter().map(|it| it.as_str())),
     })
 }
 

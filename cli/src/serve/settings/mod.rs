@@ -16,7 +16,7 @@ mod tls;
 use std::path::PathBuf;
 
 use bellwether_broker::config::{
-    Addresses, BrokerConfig, FRAME_OVERHEAD_BYTES, Limits, Storage, Timing,
+    Addresses, BrokerConfig, FRAME_OVERHEAD_BYTES, Limits, LinkHosts, Storage, Timing,
 };
 use bellwether_protocol::ids::BrokerId;
 use clap::Args;
@@ -103,6 +103,12 @@ pub struct Settings {
     /// level or known target gets a warning.
     #[arg(long, value_name = "FILTER", env = "BELLWETHER_LOG")]
     pub log: Option<String>,
+    /// Hosts that shovels and federation links may dial, separated by commas, or `none`
+    ///
+    /// An entry is a name, `*.DOMAIN`, an IP address or `*`, with an optional `:PORT`. It is compared
+    /// with the host as the link's URI spells it. Running links to other hosts stop.
+    #[arg(long, value_name = "HOSTS", env = "BELLWETHER_LINK_HOSTS", default_value = "*")]
+    pub link_hosts: LinkHosts,
     #[command(flatten)]
     pub startup: startup::StartupSettings,
     #[command(flatten)]
@@ -412,6 +418,7 @@ impl Settings {
         config.standalone = self.is_standalone();
         config.rack.clone_from(&self.rack);
         config.cluster_name.clone_from(&self.cluster_name);
+        config.link_hosts.clone_from(&self.link_hosts);
         config.timing = self.timing.to_timing();
         config.storage = self.storage.to_storage();
         config.limits = self.limits.to_limits();

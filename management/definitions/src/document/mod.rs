@@ -11,8 +11,8 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{
-    Destination, ExchangeName, Grant, PolicyDetails, PolicyName, QueueName, TopicPermission,
-    UserName, VirtualHost, VirtualHostOptions,
+    Component, Destination, ExchangeName, Grant, ParameterName, PolicyDetails, PolicyName,
+    QueueName, TopicPermission, UserName, VirtualHost, VirtualHostOptions,
 };
 use serde::de::IgnoredAny;
 use serde_json::Value;
@@ -62,6 +62,7 @@ pub(crate) struct Host {
     pub exchanges: BTreeMap<ExchangeName, Exchange>,
     pub queues: BTreeMap<QueueName, Queue>,
     pub bindings: Vec<BindingRow>,
+    pub parameters: BTreeMap<(Component, ParameterName), Value>,
     /// The queues and exchanges that are left out, so that their bindings are too.
     pub skipped: BTreeSet<Destination>,
 }
@@ -86,6 +87,11 @@ impl Document {
                 && !keys.contains_key("virtual_host")
                 && keys.keys().any(|key| sections::is_known(key))
         })
+    }
+
+    /// Leaves out the shovels and upstreams, which would start to move messages.
+    pub fn remove_links(&mut self) {
+        self.hosts.values_mut().for_each(|host| host.parameters.clear());
     }
 
     /// Reads a file. With `into`, only that virtual host is imported, without users and

@@ -1,10 +1,11 @@
-//! What has no equivalent: parameters and limits. Only names are reported, because the values of
-//! shovels and upstreams contain passwords.
+//! Parameters and limits, most of which have no equivalent. Only names are reported, because values
+//! can contain passwords.
 
+use bellwether_client::{Component, ParameterName};
 use bellwether_protocol::names::NAME_BYTES_MAX;
 use serde_json::Value;
 
-use super::{Reader, Row};
+use super::{Reader, Row, insert_once};
 use crate::json::{Fields, Invalid};
 use crate::report::{Kind, Object};
 
@@ -12,12 +13,17 @@ const LIMITS: &str = "limits apply to the whole cluster here: see `bellwether cl
 
 impl Reader {
     pub(super) fn read_parameter(&mut self, row: Row<'_>) -> Result<(), Invalid> {
-        let (kind, why) = match row.fields.required("component")? {
-            "shovel" => {
-                ("shovel", "shovels are not supported; `bellwether migrate` moves messages")
-            }
-            "federation-upstream" => ("federation upstream", "federation is not supported"),
-            "federation-upstream-set" => ("federation upstream set", "federation is not supported"),
+        let component = row.fields.required("component")?;
+        if let Some(component) = Component::from_name(component) {
+            let Ok(name) = ParameterName::new(&row.object.name) else {
+                let object = Object { kind: Kind::Other(component.name()), ..row.object };
+                self.note(object.skipped("its name is empty, too long or has control characters"));
+                return Ok(());
+            };
+            let parameters = &mut self.host(&row.host).parameters;
+            return insert_once(parameters, (component, name), row.value["value"].clone());
+        }
+        let (kind, why) = match component {
             "operator_policy" => {
                 ("operator policy", "its limits do not apply; put them in a policy")
             }

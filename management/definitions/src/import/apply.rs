@@ -69,6 +69,11 @@ impl Run<'_> {
                 None => self.topology(&client, host, None).await?,
             }
         }
+        for host in &plan.hosts {
+            if !host.parameters.is_empty() {
+                self.chain(&cluster.client(&host.name).await?, &host.parameters, None).await?;
+            }
+        }
         for stage in &plan.accounts {
             self.stage(&root, stage, None).await?;
         }
@@ -169,6 +174,9 @@ async fn execute(client: &Client, operation: &Operation) -> Result<(), Failed> {
         Operation::Exchange(exchange) => exchange.declare(client).await?,
         Operation::Queue(queue) => queue.declare(client).await?,
         Operation::Bind(binding) => client.bind_with(binding.clone()).await?,
+        Operation::Parameter(parameter) => {
+            client.put_parameter(parameter.clone()).await.map(drop)?
+        }
         Operation::NameCluster(name) => {
             client.change_setting(crate::CLUSTER_NAME_SETTING, Some(name)).await?;
         }

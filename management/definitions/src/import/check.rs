@@ -74,6 +74,7 @@ impl Planner {
             Operation::Put(_)
             | Operation::Exchange(_)
             | Operation::Queue(_)
+            | Operation::Parameter(_)
             | Operation::NameCluster(_) => None,
         });
         let mut by_destination: BTreeMap<&Destination, Vec<records::Binding>> = BTreeMap::new();
@@ -131,7 +132,7 @@ async fn dry_run(client: &Client, operation: &Operation) -> Result<Option<Number
         Operation::Exchange(exchange) => exchange.dry_run(),
         Operation::Queue(queue) => queue.dry_run(),
         Operation::Bind(binding) => DryRun::Bind(binding.clone()),
-        Operation::NameCluster(_) => return Ok(None),
+        Operation::NameCluster(_) | Operation::Parameter(_) => return Ok(None),
     };
     match client.dry_run(operation).await? {
         DryRunAnswer::Accepted(quotas) => {

@@ -43,10 +43,10 @@ impl Planner {
             self.report.notes.push(object.remark(text));
         }
         let declarations = steps.into_iter().map(|step| vec![step]).collect();
-        HostPlan { name, puts, declarations, bindings, needs_access }
+        HostPlan { name, puts, declarations, bindings, parameters: Vec::new(), needs_access }
     }
 
-    fn has_full_access(&self, host: &VirtualHost) -> bool {
+    pub(super) fn has_full_access(&self, host: &VirtualHost) -> bool {
         self.importer.as_ref().is_none_or(|importer| {
             importer.grant(host).map(|grant| &grant.permissions).is_some_and(|may| {
                 [&may.configure, &may.write, &may.read].iter().all(|pattern| *pattern == ".*")

@@ -9,11 +9,12 @@ mod apply;
 mod check;
 mod cluster_name;
 mod host;
+mod parameters;
 
 use std::collections::BTreeMap;
 
 use bellwether_client::{
-    Account, Binding, Client, Put, UserName, VirtualHost, VirtualHostSummary, tag,
+    Account, Binding, Client, Parameter, Put, UserName, VirtualHost, VirtualHostSummary, tag,
 };
 
 use self::check::Usage;
@@ -68,6 +69,13 @@ enum Operation {
     Queue(Queue),
     Bind(Binding),
     NameCluster(String),
+    Parameter(Parameter),
+}
+
+impl From<Put> for Operation {
+    fn from(put: Put) -> Operation {
+        Operation::Put(put)
+    }
 }
 
 struct HostPlan {
@@ -76,6 +84,8 @@ struct HostPlan {
     puts: Vec<Step>,
     declarations: Stage,
     bindings: Stage,
+    /// They follow the topology of all virtual hosts, because a shovel declares missing queues.
+    parameters: Vec<Step>,
     /// Whether the importing user needs permissions there for the duration of the import. In
     /// RabbitMQ an administrator imports without any.
     needs_access: bool,
@@ -149,12 +159,14 @@ impl Planner {
         &mut self,
         cluster: &impl Cluster,
         name: VirtualHost,
-        host: Host,
+        mut host: Host,
         present: Option<&VirtualHostSummary>,
     ) -> Result<HostPlan, Error> {
         let client = connect(cluster, &name).await?;
         let found = Snapshot::read(&client).await?;
-        let plan = self.plan_host(name, host, present, &found);
+        let parameters = std::mem::take(&mut host.parameters);
+        let mut plan = self.plan_host(name, host, present, &found);
+        plan.parameters = self.plan_parameters(&client, parameters).await?;
         self.check_host(&client, &plan, &found).await?;
         Ok(plan)
     }
@@ -165,15 +177,20 @@ impl Planner {
         Step { object, operation }
     }
 
-    fn update(&mut self, object: Object, detail: String, put: Put) -> Step {
+    fn update(&mut self, object: Object, detail: String, put: impl Into<Operation>) -> Step {
         let change =
             Change { action: Action::Update, object: object.clone(), detail: Some(detail) };
         self.report.changes.push(change);
-        Step { object, operation: Operation::Put(put) }
+        Step { object, operation: put.into() }
     }
 
     /// Plans a put of an object that exists and has these `differences`.
-    fn replace(&mut self, object: Object, differences: &[&str], put: Put) -> Option<Step> {
+    fn replace(
+        &mut self,
+        object: Object,
+        differences: &[&str],
+        put: impl Into<Operation>,
+    ) -> Option<Step> {
         let detail = differences.join(", ");
         match self.existing {
             _ if differences.is_empty() => self.report.unchanged += 1,

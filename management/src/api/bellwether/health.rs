@@ -10,6 +10,7 @@ use crate::operations::blocked_transfers::BlockedTransfers;
 use crate::operations::conditions::Conditions;
 use crate::operations::health::{HealthView, Issue, Severity, Subject, query_brokers};
 use crate::operations::index_overruns::IndexOverruns;
+use crate::operations::links;
 use crate::operations::text::grouped;
 use crate::operations::{open_ports, replica_moves};
 
@@ -30,12 +31,13 @@ pub(super) fn routes() -> Vec<Route> {
 async fn list(caller: Caller) -> Answer {
     let client = caller.any_client().await?;
     let status = client.cluster_status().await?;
-    let (reports, stuck, conditions, transfers, overruns) = tokio::join!(
+    let (reports, stuck, conditions, transfers, overruns, links) = tokio::join!(
         query_brokers(&client, &status, NAMED_MAX),
         client.stuck(None, NAMED_MAX),
         Conditions::query(&client, None, NAMED_MAX),
         BlockedTransfers::query(&client, &status),
         IndexOverruns::query(&client, &status, NAMED_MAX),
+        links::issues(&client),
     );
     let moves = replica_moves::query(&client, &status).await;
     let conditions = conditions?;
@@ -46,6 +48,7 @@ async fn list(caller: Caller) -> Answer {
         .with_conditions(conditions)
         .with_transfers(transfers)
         .with_overruns(overruns)
+        .with_links(links)
         .issues();
     // Replicas that were never created are already listed as under-replicated queues.
     issues.extend(stuck?.queues.into_iter().filter(|one| !one.missing).map(blocked_move));

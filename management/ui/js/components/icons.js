@@ -10,6 +10,7 @@ const PATHS = {
   exchange: "M2 10h6M8 10l5-5.5h5M8 10h10M8 10l5 5.5h5",
   connection: "M7 2.5v4M13 2.5v4M5 6.5h10v3a5 5 0 0 1-10 0zM10 14.5v3",
   cluster: "M3 3.5h14v5H3zM3 11.5h14v5H3zM6 6h.1M6 14h.1",
+  link: "M3 6.5h14M14 3.5l3 3l-3 3M17 13.5H3M6 10.5l-3 3l3 3",
   policy: "M3 6h8M15 6h2M3 14h2M9 14h8M11 4h4v4h-4zM5 12h4v4H5z",
   user: "M10 3a3.2 3.2 0 1 0 0 6.4a3.2 3.2 0 0 0 0-6.4zM4 17c0-6 12-6 12 0",
   vhost: "M10 3l7.5 4L10 11L2.5 7zM2.5 12.5l7.5 4l7.5-4",

@@ -7,6 +7,8 @@ use crate::client::wire::unknown;
 use crate::frame::FrameError;
 use crate::wire::{Items, put_variant};
 
+const LINKS: u8 = 75;
+const LINK_REPORT: u8 = 76;
 const QUEUES: u8 = 112;
 const QUEUE: u8 = 113;
 const OVERVIEW: u8 = 114;
@@ -29,6 +31,10 @@ pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
         StatsRequest::CloseConnection { name, reason } => {
             put_variant(out, CLOSE_CONNECTION, &[name, reason]);
         }
+        StatsRequest::Links { virtual_host, offset } => {
+            put_variant(out, LINKS, &[virtual_host, offset]);
+        }
+        StatsRequest::Report(ReportRequest::Links(ids)) => put_variant(out, LINK_REPORT, &[ids]),
         StatsRequest::Report(ReportRequest::Broker) => put_variant(out, BROKER_REPORT, &[]),
         StatsRequest::Report(ReportRequest::Queue(id)) => put_variant(out, QUEUE_REPORT, &[id]),
         StatsRequest::Report(ReportRequest::Clients { kind, query, from }) => {
@@ -52,6 +58,11 @@ pub(crate) fn take_stats_request(
             name: items.next("CloseConnection.name")?,
             reason: items.next("CloseConnection.reason")?,
         },
+        LINKS => StatsRequest::Links {
+            virtual_host: items.next("LinkPage.virtual_host")?,
+            offset: items.next("LinkPage.offset")?,
+        },
+        LINK_REPORT => StatsRequest::Report(ReportRequest::Links(items.next("LinkReport.ids")?)),
         BROKER_REPORT => StatsRequest::Report(ReportRequest::Broker),
         QUEUE_REPORT => StatsRequest::Report(ReportRequest::Queue(items.next("QueueReport.id")?)),
         CLIENT_REPORT => StatsRequest::Report(ReportRequest::Clients {
@@ -72,6 +83,8 @@ pub(crate) fn put_stats_response(out: &mut BytesMut, response: &StatsResponse) {
         StatsResponse::Channels(page) => put_variant(out, CHANNELS, &[page]),
         StatsResponse::Consumers(page) => put_variant(out, CONSUMERS, &[page]),
         StatsResponse::Closed(existed) => put_variant(out, CLOSE_CONNECTION, &[existed]),
+        StatsResponse::Links(page) => put_variant(out, LINKS, &[page]),
+        StatsResponse::LinkReport(links) => put_variant(out, LINK_REPORT, &[links]),
         StatsResponse::BrokerReport(report) => put_variant(out, BROKER_REPORT, &[report]),
         StatsResponse::QueueReport(report) => put_variant(out, QUEUE_REPORT, &[report]),
         StatsResponse::ClientReport(report) => put_variant(out, CLIENT_REPORT, &[report]),
@@ -90,6 +103,8 @@ pub(crate) fn take_stats_response(
         CHANNELS => StatsResponse::Channels(items.next("ChannelPage")?),
         CONSUMERS => StatsResponse::Consumers(items.next("ConsumerPage")?),
         CLOSE_CONNECTION => StatsResponse::Closed(items.next("ConnectionClosed")?),
+        LINKS => StatsResponse::Links(items.next("LinkPage")?),
+        LINK_REPORT => StatsResponse::LinkReport(items.next("LinkReport")?),
         BROKER_REPORT => StatsResponse::BrokerReport(items.next("BrokerReport")?),
         QUEUE_REPORT => StatsResponse::QueueReport(items.next("QueueReport")?),
         CLIENT_REPORT => StatsResponse::ClientReport(items.next("ClientReport")?),

@@ -1,5 +1,5 @@
 //! Cluster-wide statistics: queues, brokers, connections, channels and consumers. Any broker
-//! answers for the whole cluster. The request and response kinds are 112 to 121.
+//! answers for the whole cluster. The request and response kinds are 75, 76 and 112 to 121.
 //!
 //! A figure that a broker did not supply is `None`, never 0.
 
@@ -51,6 +51,7 @@ macro_rules! record {
 mod clients;
 mod codec;
 mod conditions;
+mod links;
 mod overview;
 mod query;
 mod queues;
@@ -62,6 +63,7 @@ pub use clients::{ChannelStats, ClientProtocol, ConnectionStats, ConsumerStats};
 pub(super) use codec::{put_stats_request, put_stats_response};
 pub(super) use codec::{take_stats_request, take_stats_response};
 pub use conditions::{BrokerCondition, BrokerConditions, OpenPort};
+pub use links::{LinkActivity, LinkEnd, LinkKind, LinkState, LinkStats};
 pub use overview::{
     BrokerFacts, BrokerStats, Churn, ExchangeStats, Meter, Overview, Totals, VirtualHostStats,
 };
@@ -100,6 +102,13 @@ pub enum StatsRequest {
     Channels(ClientQuery),
     /// Lists consumers.
     Consumers(ClientQuery),
+    /// Lists shovels and federation links.
+    Links {
+        /// Restricts the listing to one virtual host.
+        virtual_host: Option<VirtualHost>,
+        /// The rows to skip.
+        offset: u32,
+    },
     /// Closes a client connection on any broker.
     CloseConnection {
         /// The connection's name.
@@ -134,4 +143,8 @@ pub enum StatsResponse {
     QueueReport(Option<Box<QueueReport>>),
     /// Some of one broker's connections, channels or consumers.
     ClientReport(Box<ClientReport>),
+    /// A page of links.
+    Links(Page<LinkStats>),
+    /// Those of the requested links that the broker runs.
+    LinkReport(Vec<LinkStats>),
 }

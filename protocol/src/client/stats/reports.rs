@@ -15,6 +15,8 @@ pub enum ReportRequest {
     Broker,
     /// Answered with [`QueueReport`].
     Queue(QueueId),
+    /// Asks for the links with these ids.
+    Links(Vec<String>),
     /// Answered with [`ClientReport`].
     Clients {
         /// What to list.

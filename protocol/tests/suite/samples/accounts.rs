@@ -28,6 +28,12 @@ fn details() -> PolicyDetails {
     details
 }
 
+fn parameter() -> Parameter {
+    let mut parameter = Parameter::new(Component::Shovel, name("s"), "{}".into());
+    parameter.owner = Some(name("ann"));
+    parameter
+}
+
 pub fn requests() -> Vec<(&'static str, Request)> {
     let put = |put| AccountRequest::Put { put: Box::new(put), dry_run: false };
     let mut update = AccountUpdate::new(name("ann"));
@@ -44,6 +50,13 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("DeleteVirtualHost", AccountRequest::DeleteVirtualHost(name("v"))),
         ("ListPolicyDetails", AccountRequest::ListPolicyDetails),
         ("GetVirtualHost", AccountRequest::GetVirtualHost(name("v"))),
+        ("ListParameters", AccountRequest::ListParameters { secrets: true }),
+        (
+            "PutParameter",
+            AccountRequest::PutParameter { parameter: Box::new(parameter()), dry_run: false },
+        ),
+        ("DeleteParameter", AccountRequest::DeleteParameter(Component::UpstreamSet, name("s"))),
+        ("RestartLinks", AccountRequest::RestartLinks(Component::Upstream, name("s"))),
     ];
     requests.map(|(name, request)| (name, Request::Accounts(request))).into()
 }
@@ -60,6 +73,7 @@ pub fn responses() -> Vec<(&'static str, Response)> {
         ("VirtualHosts", AccountResponse::VirtualHosts(vec![host])),
         ("VirtualHostDeletion", AccountResponse::Deletion { existed: true, finished: false }),
         ("PolicyDetails", AccountResponse::PolicyDetails(vec![details()])),
+        ("Parameters", AccountResponse::Parameters(vec![parameter()])),
     ];
     responses.map(|(name, response)| (name, Response::Accounts(response))).into()
 }

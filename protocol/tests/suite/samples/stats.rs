@@ -30,6 +30,8 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("BrokerReport", StatsRequest::Report(ReportRequest::Broker)),
         ("QueueReport", StatsRequest::Report(ReportRequest::Queue(queue()))),
         ("ClientReport", StatsRequest::Report(report)),
+        ("LinkPage", StatsRequest::Links { virtual_host: Some(name("/")), offset: 1 }),
+        ("LinkReport", StatsRequest::Report(ReportRequest::Links(vec!["a".into()]))),
     ];
     requests.map(|(name, request)| (name, Request::Stats(request))).into()
 }
@@ -53,6 +55,8 @@ pub fn responses() -> Vec<(&'static str, Response)> {
     let clients = ClientReport { waiting, next: Some(8), ..Default::default() };
     let consumer = ConsumerStats::new(BROKER, "c".into(), name("q"));
     let responses = [
+        ("LinkPage", StatsResponse::Links(page(link()))),
+        ("LinkReport", StatsResponse::LinkReport(vec![link()])),
         ("QueuePage", StatsResponse::Queues(page(stats))),
         ("QueueDetail", StatsResponse::Queue(Box::new(detail))),
         ("QueueDetailWithOptions", StatsResponse::Queue(Box::new(with_options))),
@@ -83,6 +87,12 @@ fn activity() -> QueueActivity {
     (activity.traffic.published, activity.traffic.delivered) = (20, 8);
     activity.rates = activity.traffic.rates(Duration::from_secs(5));
     activity
+}
+
+fn link() -> LinkStats {
+    let mut link = LinkStats::new(name("/"), LinkKind::Queue, "up".into());
+    (link.state, link.activity) = (LinkState::Running, Some(LinkActivity::default()));
+    link
 }
 
 fn history() -> Vec<HistoryPoint> {

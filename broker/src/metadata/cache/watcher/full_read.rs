@@ -26,8 +26,12 @@ impl Watcher {
         session.sync().await?;
         let mut listed = HashSet::new();
         // Virtual hosts and policies first, because the definitions sent to the shards include them.
-        for dir in [paths::virtual_hosts(), paths::virtual_host_deletions(), paths::all_policies()]
-        {
+        for dir in [
+            paths::virtual_hosts(),
+            paths::virtual_host_deletions(),
+            paths::all_policies(),
+            paths::all_parameters(),
+        ] {
             let hosts = session.children(&dir).await?.iter().map(|host| dir.child(host)).collect();
             self.read_listed(session, events, hosts, &mut listed).await?;
         }

@@ -1,5 +1,6 @@
 //! `restore --all`: checks the whole backup, restores one virtual host after another, and ends with
-//! the lowered limits and the users. No application can therefore log in before its data is back.
+//! the links, the lowered limits and the users. No application can therefore log in before its data
+//! is back, and no link touches a queue that is being filled.
 
 use bellwether_client::{Client, Put};
 use serde_json::json;
@@ -50,6 +51,14 @@ pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         own_permissions::with_all(&client, lacking, Box::pin(work)).await?;
     }
     let finish = async {
+        for Definitions { virtual_host, parameters, .. } in hosts.iter().map(|it| &it.definitions) {
+            if !parameters.is_empty() {
+                let links =
+                    Definitions { parameters: parameters.clone(), ..Definitions::default() };
+                let client = connector.connect(virtual_host).await?;
+                Planned::new(args, &client, &links).await?.create().await?;
+            }
+        }
         let client = connector.connect(&last.virtual_host).await?;
         let mut planned = Planned::new(args, &client, &last).await?;
         planned.create().await?;
@@ -67,6 +76,9 @@ fn read(args: &RestoreArgs) -> Result<(Vec<Host>, Definitions), Failure> {
         Manifest::read(&args.file)?.virtual_hosts.iter().enumerate()
     {
         let mut definitions = definitions::load(&definitions_path(&args.file, index), name)?;
+        if args.without_links {
+            definitions.parameters.clear();
+        }
         let users = definitions.users.take();
         if index == 0 {
             (last.virtual_host, last.users) = (name.clone(), users);
@@ -92,7 +104,8 @@ async fn restore_host(
     let define = async {
         // An empty virtual host exists only if it is added.
         client.put(Put::VirtualHost(client.virtual_host().clone(), None)).await?;
-        Planned::new(args, client, &host.definitions).await?.create().await
+        let wanted = Definitions { parameters: Vec::new(), ..host.definitions.clone() };
+        Planned::new(args, client, &wanted).await?.create().await
     };
     signals.interruptible(define).await?;
     let Some(messages) = &host.messages else { return Ok(()) };

@@ -53,6 +53,9 @@ pub async fn apply(client: &Client, plan: &Plan, amqp: &AmqpJson) -> Result<(), 
     for bound in &plan.bindings {
         restore.step(async || Ok(client.bind_with(bound.binding()?).await?)).await?;
     }
+    for one in &plan.parameters {
+        client.put_parameter(one.parameter()?).await?;
+    }
     for setting in last {
         restore.change_setting(setting).await?;
     }

@@ -12,6 +12,7 @@ use bellwether_coordinator::records::{LimitsJson, arguments_from_json, arguments
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::amqp::AmqpJson;
+use super::parameters::ParameterJson;
 use super::policies::PolicyJson;
 use super::syntax;
 use super::virtual_host::VirtualHostJson;
@@ -42,7 +43,9 @@ pub const FORMAT_WITH_ACCOUNTS: u32 = 9;
 /// Adds hash exchanges, delayed exchanges and grouped queues, which an older version would restore
 /// as ordinary ones.
 pub const FORMAT_WITH_EXTENSIONS: u32 = 10;
-pub const FORMAT_NEWEST: u32 = FORMAT_WITH_EXTENSIONS;
+/// Adds shovels and federation upstreams.
+pub const FORMAT_WITH_LINKS: u32 = 11;
+pub const FORMAT_NEWEST: u32 = FORMAT_WITH_LINKS;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
 /// in `syntax.rs`.
@@ -57,6 +60,8 @@ pub struct Definitions {
     pub bindings: BTreeSet<BindingJson>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<String, PolicyJson>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub parameters: Vec<ParameterJson>,
     #[serde(default, skip_serializing_if = "AmqpJson::is_empty")]
     pub amqp: AmqpJson,
     /// Cluster-wide settings.

@@ -7,6 +7,7 @@ use bellwether_client::{ExchangeKind, ExchangeOptions};
 
 use super::amqp::AmqpJson;
 use super::document::{BindingJson, Definitions, Exchange, Options};
+use super::parameters::ParameterJson;
 use super::policies::PolicyJson;
 use super::virtual_host::VirtualHostJson;
 use crate::commands::backup::users::UserAction;
@@ -25,6 +26,7 @@ pub struct Plan {
     pub queues: Vec<(String, Options)>,
     pub bindings: Vec<BindingJson>,
     pub policies: Vec<(String, PolicyJson)>,
+    pub parameters: Vec<ParameterJson>,
     pub settings: Vec<(String, String)>,
     pub users: Vec<UserAction>,
     pub differences: Vec<String>,
@@ -128,6 +130,17 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
             Some(there) => plan
                 .differences
                 .push(format!("policy {name} has {there} here and {policy} in the backup")),
+        }
+    }
+    for one in &wanted.parameters {
+        match found
+            .parameters
+            .iter()
+            .find(|it| it.component == one.component && it.name == one.name)
+        {
+            None => plan.parameters.push(one.clone()),
+            Some(there) if there.value == one.value => {}
+            Some(_) => plan.differences.push(format!("{one:?} differs from the one in the backup")),
         }
     }
     match (&wanted.virtual_host_options, &found.virtual_host_options) {

@@ -83,8 +83,15 @@ async fn check_puts(
         puts.push((format!("policy {name:?}"), Put::Policy(policy.details(name)?)));
     }
     puts.extend(plan.users.iter().filter_map(UserAction::extended_put));
+    let mut answers = Vec::new();
     for (what, put) in puts {
-        match client.check_put(put).await {
+        answers.push((what, client.check_put(put).await));
+    }
+    for one in &plan.parameters {
+        answers.push((format!("{one:?}"), client.check_parameter(one.parameter()?).await));
+    }
+    for (what, answer) in answers {
+        match answer {
             Ok(_) => {}
             Err(error @ (ManageError::Unavailable { .. } | ManageError::Unknown { .. })) => {
                 return Err(Failure::not_done(error));

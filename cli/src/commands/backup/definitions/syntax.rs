@@ -25,6 +25,7 @@ const DOCUMENT: Shape = Fields(&[
     (&["queues"], &Each(&QUEUE)),
     (&["bindings"], &Each(&BINDING)),
     (&["policies"], &Each(&POLICY)),
+    (&["parameters"], &Each(&Fields(&[(&["component", "name", "value", "owner"], &Any)]))),
     (&["amqp"], &Fields(&[(&["exchanges", "queues"], &Each(&AMQP_DECLARATION))])),
     (&["users"], &Each(&USER)),
 ]);

@@ -21,6 +21,7 @@ fn definitions() -> Definitions {
     };
     Definitions {
         format: FORMAT,
+        parameters: Vec::new(),
         virtual_host: "/".into(),
         exchanges: [("e".into(), Exchange::Plain("direct".into()))].into(),
         queues: [(
@@ -118,8 +119,8 @@ fn a_conflict_names_both_values() {
 fn a_backup_round_trips_and_a_newer_format_is_refused() {
     let text = serde_json::to_vec(&definitions()).unwrap();
     assert_eq!(parse(&text), Ok(definitions()));
-    let error = parse(br#"{"format": 11, "something": "else"}"#).unwrap_err();
-    assert!(error.contains("format 11") && error.contains("up to 10"), "{error}");
+    let error = parse(br#"{"format": 12, "something": "else"}"#).unwrap_err();
+    assert!(error.contains("format 12") && error.contains("up to 11"), "{error}");
     assert!(parse(b"[]").unwrap_err().contains("not a definitions backup"));
 }
 
@@ -330,4 +331,17 @@ fn a_backup_with_imported_users_and_policies_is_read_and_written_back() {
     assert_eq!(plan(&wanted, &wanted), Plan::default());
     let users = users::plan(wanted.users.as_ref().unwrap(), &BTreeMap::new()).unwrap();
     assert_eq!(users.iter().filter_map(UserAction::extended_put).count(), 3);
+}
+
+#[test]
+fn format_11_keeps_a_shovel_with_its_owner_and_a_conflict_shows_no_password() {
+    let wanted = parse(include_bytes!("../../../../fixtures/definitions-format-11.json")).unwrap();
+    let shovel = plan(&wanted, &Definitions::default()).parameters[0].parameter().unwrap();
+    assert!(shovel.value.contains("iris") && shovel.owner.unwrap().as_str() == "ann");
+    let mut found = wanted.clone();
+    found.parameters[0].value["src-queue"] = "other".into();
+    assert_eq!(
+        plan(&wanted, &found).differences,
+        [r#"shovel "orders" differs from the one in the backup"#]
+    );
 }

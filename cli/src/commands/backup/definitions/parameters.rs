@@ -1,0 +1,59 @@
+//! Shovels, upstreams and upstream sets in a definitions backup.
+
+use std::fmt;
+
+use bellwether_client::{Client, Component, Parameter, ParameterName, UserName};
+use bellwether_definitions::parameter;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::commands::table::print_warning;
+use crate::outcome::Failure;
+
+/// Its `Debug` form leaves out the value, which may hold passwords.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParameterJson {
+    pub component: String,
+    pub name: String,
+    pub value: Value,
+    /// Without one, the restoring user becomes the owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+}
+
+impl ParameterJson {
+    /// Reads the parameters of the client's virtual host.
+    pub async fn read(client: &Client) -> Result<Vec<ParameterJson>, Failure> {
+        let all = client.parameters(true).await.map_err(Failure::not_done)?;
+        if all.iter().any(|one| one.is_masked) {
+            print_warning(
+                "the passwords of links are masked, so those links can be neither saved in full nor \
+                 compared: only an administrator can read them, over TLS or loopback",
+            );
+        }
+        let json = |one: &Parameter| ParameterJson {
+            component: one.component.name().to_owned(),
+            name: one.name.to_string(),
+            value: parameter::value(one),
+            owner: one.owner.as_ref().map(ToString::to_string),
+        };
+        Ok(all.iter().map(json).collect())
+    }
+
+    pub fn parameter(&self) -> Result<Parameter, Failure> {
+        let unknown = || Failure::usage(format!("{self:?} has an unknown component"));
+        let component = Component::from_name(&self.component).ok_or_else(unknown)?;
+        let name = ParameterName::new(&self.name).map_err(Failure::usage)?;
+        let mut parameter = Parameter::new(component, name, self.value.to_string());
+        parameter.owner =
+            self.owner.as_ref().map(UserName::new).transpose().map_err(Failure::usage)?;
+        parameter.is_imported = true;
+        Ok(parameter)
+    }
+}
+
+impl fmt::Debug for ParameterJson {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {:?}", self.component, self.name)
+    }
+}

@@ -1,0 +1,109 @@
+//! `bellwether link`: defines, lists, restarts and deletes shovels and federation links.
+
+mod define;
+mod list;
+
+use bellwether_client::{Client, Component, Parameter, ParameterName, PutOutcome};
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::ClientArgs;
+use super::table::{print_json, print_line};
+use crate::outcome::Failure;
+use define::{FederateArgs, ShovelArgs, UpstreamArgs};
+
+/// Flags of `link`.
+#[derive(Args, Debug)]
+pub struct LinkArgs {
+    #[command(subcommand)]
+    command: LinkCommand,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Subcommand, Debug)]
+enum LinkCommand {
+    /// Show each link's state, rate and backlog
+    List {
+        /// List the links of all virtual hosts
+        #[arg(long)]
+        all_vhosts: bool,
+    },
+    /// Create or replace a shovel, which moves every message from a source to a target
+    Shovel(Box<ShovelArgs>),
+    /// Create or replace an upstream: a broker that exchanges and queues can be federated from
+    Upstream(UpstreamArgs),
+    /// Set a policy that federates exchanges or queues from an upstream
+    Federate(FederateArgs),
+    /// List the shovels, upstreams and upstream sets as they were defined, without passwords
+    Definitions,
+    /// Restart a shovel, or the links of an upstream
+    Restart(Named),
+    /// Delete a shovel, an upstream set, or an upstream with its links
+    Delete(Named),
+}
+
+#[derive(Args, Debug)]
+struct Named {
+    /// Name of the shovel, upstream or upstream set
+    name: ParameterName,
+    /// Which one is meant, if several have that name
+    #[arg(long, value_name = "KIND")]
+    #[arg(value_parser = ["shovel", "federation-upstream", "federation-upstream-set"])]
+    component: Option<String>,
+}
+
+/// Runs a `link` subcommand.
+pub async fn run(args: LinkArgs) -> Result<(), Failure> {
+    let (client, json) = (args.client.client().await?, args.client.json);
+    let (parameter, result) = match args.command {
+        LinkCommand::List { all_vhosts } => return list::status(&client, all_vhosts, json).await,
+        LinkCommand::Definitions => return list::definitions(&client, json).await,
+        LinkCommand::Federate(args) => return args.run(&client, json).await,
+        LinkCommand::Shovel(args) => put(&client, args.parameter(client.virtual_host())?).await?,
+        LinkCommand::Upstream(args) => put(&client, args.parameter()?).await?,
+        LinkCommand::Restart(named) => {
+            let found = named.find(&client).await?;
+            if found.component == Component::UpstreamSet {
+                return Err(Failure::usage("a set has no links of its own; name an upstream"));
+            }
+            client.restart_links(found.component, named.name).await?;
+            (found, "restarted")
+        }
+        LinkCommand::Delete(named) => {
+            let found = named.find(&client).await?;
+            client.delete_parameter(found.component, named.name).await?;
+            (found, "deleted")
+        }
+    };
+    let (component, name) = (parameter.component.name(), parameter.name.as_str());
+    match json {
+        true => print_json(&json!({ "component": component, "name": name, "result": result })),
+        false => print_line(&format!("{parameter} is {result}")),
+    }
+}
+
+async fn put(client: &Client, parameter: Parameter) -> Result<(Parameter, &'static str), Failure> {
+    let result = match client.put_parameter(parameter.clone()).await? {
+        PutOutcome::Created => "created",
+        PutOutcome::Updated => "updated",
+        _ => "unchanged",
+    };
+    Ok((parameter, result))
+}
+
+impl Named {
+    async fn find(&self, client: &Client) -> Result<Parameter, Failure> {
+        let (name, kind) = (&self.name, self.component.as_deref());
+        let mut all = client.parameters(false).await.map_err(Failure::not_done)?;
+        all.retain(|it| it.name == *name && kind.is_none_or(|kind| kind == it.component.name()));
+        match &all[..] {
+            [found] => Ok(found.clone()),
+            [] => Err(Failure::NotDone(format!(
+                "there is no {} {name}; see `bellwether link definitions`",
+                kind.unwrap_or("shovel or upstream")
+            ))),
+            _ => Err(Failure::usage(format!("several are named {name}; pass --component"))),
+        }
+    }
+}

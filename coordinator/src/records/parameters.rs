@@ -1,0 +1,126 @@
+//! Parameters: a virtual host's shovels and federation upstreams, and the masking of their
+//! passwords.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{RecordError, UnknownFields};
+
+/// The keys whose values are a URI or a list of URIs.
+const URI_KEYS: [&str; 3] = ["uri", "src-uri", "dest-uri"];
+
+/// `/parameters/<vhost>`
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParametersRecord {
+    /// Sorted by component and name.
+    pub parameters: Vec<StoredParameter>,
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+/// One parameter. Its `Debug` form leaves out the value.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredParameter {
+    pub component: String,
+    pub name: String,
+    pub value: Value,
+    /// The stored user whose permissions apply. `None` has full access.
+    pub owner: Option<String>,
+    /// A random number that each put and each restart replaces.
+    pub revision: u64,
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+impl ParametersRecord {
+    /// Serializes the record for the coordinator.
+    #[must_use]
+    pub fn to_bytes(&self) -> Bytes {
+        super::json::write(self)
+    }
+
+    /// Parses the output of [`Self::to_bytes`] from any version.
+    ///
+    /// # Errors
+    /// [`RecordError`] gives only the position, because the parser's message can quote a password.
+    pub fn parse(bytes: &[u8]) -> Result<ParametersRecord, RecordError> {
+        serde_json::from_slice(bytes).map_err(|error| RecordError {
+            what: "list of parameters",
+            reason: format!("it is invalid at column {}", error.column()),
+        })
+    }
+
+    /// The record without passwords, and without later versions' fields, which may hold some.
+    #[must_use]
+    pub fn masked(mut self) -> ParametersRecord {
+        self.unknown.clear();
+        for parameter in &mut self.parameters {
+            parameter.value = parameter.masked_value();
+            parameter.unknown.clear();
+        }
+        self
+    }
+}
+
+impl StoredParameter {
+    /// The value with `***` in place of each password.
+    #[must_use]
+    pub fn masked_value(&self) -> Value {
+        let mut value = self.value.clone();
+        for key in URI_KEYS {
+            value.get_mut(key).into_iter().for_each(mask);
+        }
+        value
+    }
+}
+
+impl fmt::Debug for StoredParameter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {:?}", self.component, self.name)
+    }
+}
+
+/// Whether `uri` comes from [`StoredParameter::masked_value`], and so cannot log in.
+#[must_use]
+pub fn has_masked_password(uri: &str) -> bool {
+    uri.contains(":***@")
+}
+
+fn mask(value: &mut Value) {
+    match value {
+        Value::String(uri) => *uri = masked_uri(uri),
+        Value::Array(uris) => uris.iter_mut().for_each(mask),
+        _ => {}
+    }
+}
+
+/// Masks up to the last `@`, because a password may lack its percent-encoding.
+fn masked_uri(uri: &str) -> String {
+    let start = uri.find("://").map_or(0, |at| at + "://".len());
+    let login = uri[start..].find(':').map(|at| start + at).zip(uri.rfind('@'));
+    match login.filter(|(colon, at)| colon < at) {
+        Some((colon, at)) => format!("{}:***{}", &uri[..colon], &uri[at..]),
+        None => uri.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn masking_removes_passwords_and_leaves_other_uris_alone() {
+        for (uri, masked) in [
+            ("amqp://ann:iris@h:1/v", "amqp://ann:***@h:1/v"),
+            ("amqp://ann:i@r/i:s@h", "amqp://ann:***@h"),
+            ("amqp://ann@h:1/v", "amqp://ann@h:1/v"),
+            ("amqp://", "amqp://"),
+        ] {
+            assert_eq!(masked_uri(uri), masked);
+            assert_eq!(has_masked_password(masked), uri != masked);
+        }
+    }
+}

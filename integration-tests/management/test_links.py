@@ -1,0 +1,164 @@
+"""Operating shovels and upstreams: access, secrets, placement, status, backups and the web UI."""
+
+import json
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+from urllib.request import urlopen
+
+from browser import BrowserTest
+from harness import Http, Response, eventually
+from queue_setup import QueueTest
+
+PASSWORD = "snowdrop"
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+class Links(QueueTest):
+    brokers = 3
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        super().setUpClass()
+        cls.cluster.add_user("mover", PASSWORD, "policymaker")
+
+    def remote(self) -> str:
+        return f"amqp://mover:{PASSWORD}@127.0.0.1:{urlsplit(self.cluster.broker(1).amqp_url).port}"
+
+    def put(
+        self, name: str, http: Http | None = None, uri: str = "amqp://", **more: str
+    ) -> Response:
+        """Defines a shovel from the queue `name` to `name.out`."""
+        value = {"src-uri": "amqp://", "src-queue": name}
+        value |= {"dest-uri": uri, "dest-queue": f"{name}.out"}
+        path = f"/api/parameters/shovel/%2F/{name}"
+        self.addCleanup(self.http.delete, path)
+        return (http or self.http).put(path, {"value": value, **more})
+
+    def link(self, name: str, state: str = "running", not_on: int = 0) -> Any:
+        def find() -> Any:
+            links = self.expect(200, self.http.get("/api/bellwether/links"))
+            found = (it for it in links if (it["name"], it["state"]) == (name, state))
+            return next((it for it in found if it["broker"] != not_on), None)
+
+        return eventually(f"{name} is {state}", find)
+
+    def test_a_local_end_has_only_its_owners_present_permissions(self) -> None:
+        self.cluster.add_user("viewer", PASSWORD, "management")
+        self.cluster.add_user("ann", PASSWORD, "policymaker", pattern="ann.*")
+        viewer, ann = (self.http.as_user(name, PASSWORD) for name in ("viewer", "ann"))
+        self.expect(401, self.put("ann", viewer))
+        self.expect(401, self.put("bob", ann))
+        self.expect(401, self.put("ann", ann, "amqp:///other"))
+        self.expect(401, self.put("ann", ann, owner="mover"))
+        with_file = self.remote().replace("amqp", "amqps") + f"?cacertfile={self.cluster.path}/ca"
+        self.expect(401, self.put("ann", ann, with_file))
+        self.expect(201, self.put("ann", ann))
+        self.link("ann")
+        for path in ("shovels", "parameters"):
+            self.assertEqual(self.expect(200, viewer.get(f"/api/{path}")), [])
+
+        self.cluster.cli("user", "passwd", "ann", stdin="another one\n")
+        self.publish("ann", "moved")
+        self.wait_for("ann.out", ["moved"])
+        self.expect(204, self.http.delete("/api/users/ann"))
+        eventually("it says why", lambda: "no user" in self.link("ann", "down")["reason"])
+
+    def test_only_an_administrator_sees_a_password(self) -> None:
+        self.expect(201, self.put("secret", uri=self.remote()))
+        self.link("secret")
+        path, mover = ("/api/parameters/shovel/%2F/secret", self.http.as_user("mover", PASSWORD))
+        self.assertIn(PASSWORD, str(self.http.get(path).json))
+        masked = self.expect(200, mover.get(path))
+        self.assertIn("masked", self.expect(400, mover.put(path, masked))["reason"])
+        shown = [str(masked), str(self.http.get("/api/shovels").json)]
+        shown += [self.cluster.cli("link", command) for command in ("list", "definitions")]
+        shown += [Path(broker.log).read_text() for broker in self.cluster.brokers]
+        self.assertNotIn(PASSWORD, "".join(shown))
+
+    def test_link_hosts_refuses_new_links_and_stops_running_ones(self) -> None:
+        self.expect(201, self.put("dials", uri=self.remote()))
+        self.link("dials")
+        self.cluster.cli("cluster", "config", "set", "link-hosts", "none")
+        self.assertIn("link-hosts", self.link("dials", "down")["reason"])
+        eventually("it is refused", lambda: self.put("dials", uri=self.remote()).status == 400)
+        self.cluster.cli("cluster", "config", "unset", "link-hosts")
+        self.link("dials")
+
+    def test_a_link_leaves_a_drained_broker_and_survives_a_killed_one(self) -> None:
+        self.expect(201, self.put("moving"))
+        first = self.link("moving")["broker"]
+        self.publish("moving", "1")
+        self.cluster.cli("cluster", "drain", str(first))
+        self.link("moving", not_on=first)
+        self.publish("moving", "2")
+        self.cluster.cli("cluster", "drain", str(first), "--undo")
+        eventually("it is back", lambda: self.link("moving")["broker"] == first)
+        self.cluster.wait_for_restart(self.cluster.kill(first))
+        self.publish("moving", "3")
+        self.wait_for("moving.out", ["1", "2", "3"])
+
+    def test_a_blocked_link_shows_in_the_list_the_metrics_and_the_health(self) -> None:
+        self.declare("full")
+        self.declare("full.out", max_length=1, overflow="reject-publish")
+        self.publish("full", "1", "2", "3")
+        self.expect(201, self.put("full"))
+        url = self.cluster.broker(self.link("full", "blocked")["broker"]).metrics_url
+        self.assertIn("shovel full has been blocked", self.cluster.cli("link", "list"))
+        labels = 'virtual_host="/",kind="shovel",link="full",source="full",target="full.out"'
+        series = f"bellwether_link_blocked{{{labels}}} 1".encode()
+        eventually("the metric is set", lambda: series in urlopen(url).read())
+        issue = b"The shovel full in virtual host / is blocked"
+        eventually("it is an issue", lambda: issue in self.http.get("/api/bellwether/health").body)
+
+    def test_links_return_from_a_backup_and_from_an_export(self) -> None:
+        def cli(*words: str) -> Any:
+            return json.loads(self.cluster.cli(*words, "--vhost=site", "--json"))
+
+        def delete_site() -> None:
+            self.expect(204, self.http.delete("/api/vhosts/site"))
+            self.assertEqual(cli("link", "definitions"), [])
+
+        cli("queue", "declare", "shared")
+        cli("link", "upstream", "west", f"--from={self.remote()}", "--set=max-hops=2")
+        cli("link", "federate", "all", "shared", "--apply-to=queues")
+        self.link("west")
+        defined, file = cli("link", "definitions"), str(self.cluster.path / "site.json")
+        exported = self.expect(200, self.http.get("/api/definitions/site"))
+        cli("backup", file)
+
+        delete_site()
+        self.assertEqual(cli("restore", file, "--without-links")["parameters"], 0)
+        self.assertEqual(cli("restore", file)["parameters"], 1)
+        self.link("west")
+
+        delete_site()
+        self.expect(204, self.http.post("/api/definitions", exported))
+        self.assertEqual(cli("link", "definitions"), defined)
+        self.link("west")
+        again = self.expect(200, self.http.post("/api/definitions?dry_run=true", exported))
+        self.assertEqual(again["changes"], [])
+        delete_site()
+
+
+class WebUiLinks(BrowserTest, QueueTest):
+    def test_create_restart_and_delete(self) -> None:
+        self.declare(MARKUP)
+        self.publish(MARKUP, "moved")
+        self.log_in()
+        self.visit("links")
+        self.browser.click("New shovel")
+        self.browser.fill(name=MARKUP, src__name=MARKUP, dest__name="out")
+        self.browser.submit()
+        self.browser.see(".badge", "running")
+        self.browser.see("td strong", MARKUP)
+        self.wait_for("out", ["moved"])
+        for action in ("Restart", "Delete"):
+            self.browser.click(action, "td button")
+            self.browser.submit()
+        self.browser.see(".empty", "No links")
+
+        self.browser.click("New upstream")
+        self.browser.fill(name="west", uri=self.cluster.broker(1).amqp_url)
+        self.browser.submit()
+        self.browser.see("td code", "guest:***@")

@@ -1,0 +1,76 @@
+//! Shovels and federation links: their status as JSON, and their health issues.
+
+use std::time::{Duration, SystemTime};
+
+use bellwether_client::stats::{LinkEnd, LinkState, LinkStats};
+use bellwether_client::{Client, ErrorCode, QueryError, VirtualHost};
+use serde_json::{Value, json};
+
+use super::health::{Issue, Severity, Subject};
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A link that is blocked or down for less than this is no issue yet: a failover takes that long.
+const GRACE_MS: u64 = 5_000;
+
+/// The links that get an issue of their own.
+const NAMED_MAX: usize = 5;
+
+/// Like [`Client::links`]. A cluster with a broker that is too old for the request has none.
+pub async fn list(
+    client: &Client,
+    host: Option<&VirtualHost>,
+) -> Result<Vec<LinkStats>, QueryError> {
+    match client.links(host).await {
+        Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. }) => Ok(Vec::new()),
+        listed => listed,
+    }
+}
+
+/// The links that need an operator.
+pub async fn issues(client: &Client) -> Vec<Issue> {
+    let mut texts = match tokio::time::timeout(QUERY_TIMEOUT, list(client, None)).await {
+        Ok(Ok(links)) => links.iter().filter_map(problem).collect(),
+        Ok(Err(error)) => vec![format!("The links could not be listed: {error}.")],
+        Err(_elapsed) => vec!["The links could not be listed in time.".to_owned()],
+    };
+    if texts.len() > NAMED_MAX {
+        let more = texts.split_off(NAMED_MAX).len();
+        texts.push(format!("More links that do not work: {more}. See `bellwether link list`."));
+    }
+    let issue = |text| Issue { severity: Severity::Warning, text, subject: Subject::Cluster };
+    texts.into_iter().map(issue).collect()
+}
+
+fn problem(link: &LinkStats) -> Option<String> {
+    let lasts = link.state != LinkState::Running && link.activity.as_ref()?.state_ms >= GRACE_MS;
+    let (host, state) = (&link.virtual_host, link.state.name());
+    let reason = link.reason.as_ref().filter(|_| lasts)?.replace(char::is_control, " ");
+    Some(format!("The {link} in virtual host {host} is {state}: {reason}."))
+}
+
+/// When the link entered its state, in Unix milliseconds by this machine's clock.
+#[must_use]
+pub fn since_ms(link: &LinkStats) -> Option<u64> {
+    let now_ms = u64::try_from(SystemTime::UNIX_EPOCH.elapsed().ok()?.as_millis()).ok()?;
+    now_ms.checked_sub(link.activity.as_ref()?.state_ms)
+}
+
+/// Figures that the link's broker did not supply are null.
+#[must_use]
+pub fn to_json(link: &LinkStats) -> Value {
+    let end = |LinkEnd { uri, queue, exchange, key, .. }: &LinkEnd| json!({ "uri": uri, "queue": queue, "exchange": exchange, "key": key });
+    let activity = link.activity.as_ref();
+    json!({
+        "id": link.id, "vhost": link.virtual_host.as_str(), "kind": link.kind.name(),
+        "name": link.name, "source": end(&link.source), "target": end(&link.target),
+        "broker": link.broker.map(|broker| broker.0), "state": link.state.name(),
+        "reason": link.reason, "since_ms": since_ms(link),
+        "forwarded": activity.map(|it| it.forwarded),
+        "rate": activity.map(|it| it.rate.per_second()),
+        "pending": activity.map(|it| it.pending),
+        "backlog": activity.and_then(|it| it.backlog),
+        "possible_duplicates": activity.map(|it| it.possible_duplicates),
+        "exactly_once": activity.map(|it| it.exactly_once),
+    })
+}

@@ -1,0 +1,80 @@
+//! Parameters: the definitions of shovels and federation upstreams, in RabbitMQ's form.
+
+use std::fmt;
+
+use crate::names::{ParameterName, UserName};
+use crate::wire::{wire_enum, wire_struct};
+
+/// What a parameter defines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Component {
+    /// A shovel.
+    Shovel,
+    /// A broker that policies can federate from.
+    Upstream,
+    /// A list of upstreams.
+    UpstreamSet,
+}
+
+wire_enum!(Component "component" { Shovel = 1, Upstream = 2, UpstreamSet = 3 });
+
+impl Component {
+    /// RabbitMQ's name for it.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Component::Shovel => "shovel",
+            Component::Upstream => "federation-upstream",
+            Component::UpstreamSet => "federation-upstream-set",
+        }
+    }
+
+    /// The inverse of [`Component::name`].
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Component> {
+        let all = [Component::Shovel, Component::Upstream, Component::UpstreamSet];
+        all.into_iter().find(|component| component.name() == name)
+    }
+}
+
+/// One definition. It prints as its component and name, because its value may hold passwords.
+#[derive(Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Parameter {
+    /// What it defines.
+    pub component: Component,
+    /// Unique within the component and the virtual host.
+    pub name: ParameterName,
+    /// The definition, as JSON.
+    pub value: String,
+    /// The user whose permissions apply to the ends in this cluster. In a put, `None` is the caller.
+    /// In a listing, it is a creator that needed no login.
+    pub owner: Option<UserName>,
+    /// In a listing: passwords in `value` are replaced by `***`.
+    pub is_masked: bool,
+    /// In a put: the owner and its permissions need not exist yet. The link waits for them.
+    pub is_imported: bool,
+}
+
+wire_struct!(Parameter { component, name, value, owner, is_masked, is_imported });
+
+impl Parameter {
+    /// A parameter that the caller will own.
+    #[must_use]
+    pub fn new(component: Component, name: ParameterName, value: String) -> Parameter {
+        Parameter { component, name, value, owner: None, is_masked: false, is_imported: false }
+    }
+}
+
+impl fmt::Display for Parameter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.component.name(), self.name)
+    }
+}
+
+impl fmt::Debug for Parameter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
