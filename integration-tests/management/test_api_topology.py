@@ -3,7 +3,7 @@
 from amqpstorm import AMQPChannelError, UriConnection
 from harness import ClusterTest, eventually, segment
 
-QUEUES, EXCHANGES, BINDINGS = ("/api/queues/%2F", "/api/exchanges/%2F", "/api/bindings/%2F")
+QUEUES, EXCHANGES, BINDINGS = "/api/queues/%2F", "/api/exchanges/%2F", "/api/bindings/%2F"
 
 
 class Topology(ClusterTest):

@@ -46,7 +46,7 @@ class Links(QueueTest):
     def test_a_local_end_has_only_its_owners_present_permissions(self) -> None:
         self.cluster.add_user("viewer", PASSWORD, "management")
         self.cluster.add_user("ann", PASSWORD, "policymaker", pattern="ann.*")
-        viewer, ann = (self.http.as_user(name, PASSWORD) for name in ("viewer", "ann"))
+        viewer, ann = self.http.as_user(name, PASSWORD) for name in ("viewer", "ann")
         self.expect(401, self.put("ann", viewer))
         self.expect(401, self.put("bob", ann))
         self.expect(401, self.put("ann", ann, "amqp:///other"))
@@ -67,7 +67,7 @@ class Links(QueueTest):
     def test_only_an_administrator_sees_a_password(self) -> None:
         self.expect(201, self.put("secret", uri=self.remote()))
         self.link("secret")
-        path, mover = ("/api/parameters/shovel/%2F/secret", self.http.as_user("mover", PASSWORD))
+        path, mover = "/api/parameters/shovel/%2F/secret", self.http.as_user("mover", PASSWORD)
         self.assertIn(PASSWORD, str(self.http.get(path).json))
         masked = self.expect(200, mover.get(path))
         self.assertIn("masked", self.expect(400, mover.put(path, masked))["reason"])

@@ -78,7 +78,7 @@ class Consumer:
         return self._channel.basic_consume(name, self._receive, arguments=arguments)
 
     def _receive(self, _: Any, method: Any, properties: Any, body: bytes) -> None:
-        message, headers = (self._run.history.publishes[body.decode()].message, properties.headers)
+        message, headers = self._run.history.publishes[body.decode()].message, properties.headers
         # The newest death comes first. A retry may bring older ones with it.
         died = headers.get("x-death", [])[: self._queue.layer][::-1]
         path = (*(death["queue"].removesuffix(TWIN) for death in died), self._queue.name)
@@ -100,7 +100,7 @@ class Consumer:
             choices += ["requeue"]
         tag = self._random.choice(list(self._held))
         delivery = self._held.pop(tag)
-        delivery.settle, delivery.released_at = (self._random.choice(choices), time.monotonic())
+        delivery.settle, delivery.released_at = self._random.choice(choices), time.monotonic()
         self._settles_left -= 1
         if delivery.settle == "ack":
             self._channel.basic_ack(tag)

@@ -99,7 +99,7 @@ class Scenario:
         self._wait("stuck", lambda: waiting if len(history.publishes) < count else [], 0.01)
         victim = history.killed_broker = self._random.choice(list(self._pids))
         cluster.wait_for_restart(cluster.kill(victim))
-        history.restarted_at, self._pids[victim] = (time.monotonic(), cluster.broker(victim).pid)
+        history.restarted_at, self._pids[victim] = time.monotonic(), cluster.broker(victim).pid
 
     def _backlogs(self) -> list[str]:
         queues = [it for it in self._run.topology.queues.values() if not it.is_stream]
