@@ -46,7 +46,7 @@ class Links(QueueTest):
     def test_a_local_end_has_only_its_owners_present_permissions(self) -> None:
         self.cluster.add_user("viewer", PASSWORD, "management")
         self.cluster.add_user("ann", PASSWORD, "policymaker", pattern="ann.*")
-        viewer, ann = self.http.as_user(name, PASSWORD) for name in ("viewer", "ann")
+        viewer, ann = (self.http.as_user(name, PASSWORD) for name in ("viewer", "ann"))
         self.expect(401, self.put("ann", viewer))
         self.expect(401, self.put("bob", ann))
         self.expect(401, self.put("ann", ann, "amqp:///other"))
