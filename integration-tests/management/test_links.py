@@ -1,13 +1,14 @@
 """Operating shovels and upstreams: access, secrets, placement, status, backups and the web UI."""
 
 import json
+import subprocess
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 from urllib.request import urlopen
 
 from browser import BrowserTest
-from harness import Http, Response, eventually
+from harness import Http, Response, binary, eventually, stop
 from queue_setup import QueueTest
 
 PASSWORD = "snowdrop"
@@ -110,6 +111,46 @@ class Links(QueueTest):
         eventually("the metric is set", lambda: series in urlopen(url).read())
         issue = b"The shovel full in virtual host / is blocked"
         eventually("it is an issue", lambda: issue in self.http.get("/api/bellwether/health").body)
+
+    def test_a_link_over_tls_needs_a_trusted_certificate(self) -> None:
+        certs = self.cluster.path / "certs"
+        for what in (["ca"], ["broker", "1"]):
+            command = [binary(), "certs", f"--dir={certs}", *what]
+            subprocess.run(command, check=True, capture_output=True)
+        command = [binary(), "serve", "--standalone", f"--data={self.cluster.path}/far"]
+        command += [f"--{port}=127.0.0.1:0" for port in ("listen", "amqp-listen", "http-listen")]
+        command += [f"--tls-cert={certs}/broker-1.crt", f"--tls-key={certs}/broker-1.key"]
+        command += ["--default-user=far", f"--default-password={PASSWORD}", "--prepare-bytes=0"]
+        far = subprocess.Popen(
+            command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+        )
+        self.addCleanup(stop, far)
+        assert far.stdout
+        address = far.stdout.readline().split("amqps ")[1].split(",")[0]
+        uri = f"amqps://far:{PASSWORD}@{address}"
+
+        self.expect(201, self.put("tls", uri=uri))
+        self.assertIn("certificate", self.link("tls", "down")["reason"])
+        self.expect(204, self.put("tls", uri=f"{uri}?cacertfile={certs}/ca.crt"))
+        self.link("tls")
+        self.publish("tls", "moved")
+        self.wait_for("tls", [])
+
+    def test_messages_of_a_restored_source_are_not_taken_for_duplicates(self) -> None:
+        file = str(self.cluster.path / "old.backup")
+        self.declare("old")
+        self.publish("old", "saved")
+        self.cluster.cli("backup", "--data", file, "--queue=old")
+        self.publish("old", "later")
+        self.expect(201, self.put("old"))
+        self.link("old")
+        self.wait_for("old.out", ["saved", "later"])
+
+        self.expect(204, self.http.delete("/api/queues/%2F/old"))
+        self.declare("old")
+        self.cluster.cli("restore", "--data", file)
+        self.publish("old", "new")
+        self.wait_for("old.out", ["saved", "later", "saved", "new"])
 
     def test_links_return_from_a_backup_and_from_an_export(self) -> None:
         def cli(*words: str) -> Any:

@@ -20,7 +20,7 @@ impl Shard {
             ShardInput::Attach(attach) => self.request(attach.queue, Request::Attach(attach, None)),
             ShardInput::AttachRelayed { attach, exclusive, flow, link } => {
                 let relayed = Relayed::new(flow, attach.terms, exclusive).of_link(link);
-                self.request(attach.queue, Request::Attach(attach, Some(relayed)));
+                self.request(attach.queue, Request::Attach(*attach, Some(relayed)));
             }
             ShardInput::AttachReader { attach, terms, flow } => {
                 let relayed = flow.map(|flow| Relayed::new(flow, attach.terms, false));

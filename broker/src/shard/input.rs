@@ -39,7 +39,7 @@ pub enum ShardInput {
     Attach(AttachConsumer),
     /// Attaches a consumer on behalf of an AMQP client. `attach.prefetch` equals `flow.prefetch`.
     /// Fails with `InUse` if the consumer or an attached one is exclusive and would not be alone.
-    AttachRelayed { attach: AttachConsumer, exclusive: bool, flow: Flow, link: Option<u64> },
+    AttachRelayed { attach: Box<AttachConsumer>, exclusive: bool, flow: Flow, link: Option<u64> },
     /// Attaches a reader of a stream. `flow` is set for a relayed one.
     AttachReader { attach: Box<AttachConsumer>, terms: Box<ReadTerms>, flow: Option<Flow> },
     /// Changes a relayed consumer's flow control. The reply follows every earlier delivery.

@@ -149,7 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Some(terms) => {
                 ShardInput::AttachReader { attach: Box::new(attach), terms, flow: Some(flow) }
             }
-            None => ShardInput::AttachRelayed { attach, exclusive, flow, link },
+            None => ShardInput::AttachRelayed { attach: Box::new(attach), exclusive, flow, link },
         };
         service.send_to(queue, input).await;
         self.requests.spawn(async move {

@@ -1,6 +1,6 @@
 //! Pauses and imports on a queue's leader.
 
-use bellwether_protocol::client::{BackupResponse, BackupStep, RESTORE_HOLDER};
+use bellwether_protocol::client::{BackupResponse, BackupStep, RESTORE_HOLDER, Settlement};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::saved::{Departure, DepartureReason, SavedPage, SavedRun, SavedState};
@@ -98,6 +98,26 @@ async fn pause_is_quiet_only_once_the_transfer_under_way_has_ended() {
     queue.input(ShardInput::TransferFinished { queue: queue.queue, carried });
     assert_eq!(queue.step(BackupStep::Pause(5)).await, QUIET);
     assert_eq!(queue.log().machine().retained(), 0);
+}
+
+#[tokio::test]
+async fn link_removes_no_message_once_the_pause_is_quiet() {
+    let mut queue = Served::new(|world| world.shard.handle_input(live_at(&[1, 2], true))).await;
+    queue.publish(3);
+    let link = queue.attach_link(1);
+    queue.pass(0).await;
+    assert_eq!(link.take(), [1, 2]);
+    assert_ne!(queue.step(BackupStep::Pause(5)).await, QUIET);
+    queue.settle(1, Settlement::Ack, 1);
+    queue.pass(2_000).await;
+    assert_eq!(queue.step(BackupStep::Pause(5)).await, QUIET);
+
+    queue.settle(1, Settlement::Ack, 2);
+    let next = queue.attach_link(2);
+    queue.pass(0).await;
+    assert_eq!((link.take(), next.take(), queue.log().machine().retained()), (vec![], vec![], 2));
+    queue.step(BackupStep::Resume(5)).await.unwrap();
+    assert_eq!(next.take(), [2, 3]);
 }
 
 #[tokio::test]

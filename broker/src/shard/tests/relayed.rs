@@ -153,7 +153,23 @@ impl Served {
         flow: Flow,
         exclusive: bool,
     ) -> Result<Arc<Inbox>, ErrorCode> {
-        let (inbox, (reply, mut answer)) = (Arc::new(Inbox::default()), oneshot::channel());
+        let (inbox, mut answer) = self.request_attach(key, (terms, flow), exclusive, None);
+        answer.try_recv().unwrap().map(|()| inbox).map_err(|error| error.code)
+    }
+
+    /// Attaches a runner of the only link, which may have to wait.
+    pub fn attach_link(&mut self, key: u64) -> Arc<Inbox> {
+        self.request_attach(key, (PUSH, prefetch(2)), false, Some(1)).0
+    }
+
+    fn request_attach(
+        &mut self,
+        key: u64,
+        (terms, flow): (ConsumerTerms, Flow),
+        exclusive: bool,
+        link: Option<u64>,
+    ) -> (Arc<Inbox>, oneshot::Receiver<Result<(), ErrorBody>>) {
+        let (inbox, (reply, answer)) = (Arc::new(Inbox::default()), oneshot::channel());
         let attach = AttachConsumer {
             history: None,
             queue: self.queue,
@@ -166,8 +182,8 @@ impl Served {
             sink: inbox.clone(),
             reply,
         };
-        self.input(ShardInput::AttachRelayed { attach, link: None, exclusive, flow });
-        answer.try_recv().unwrap().map(|()| inbox).map_err(|error| error.code)
+        self.input(ShardInput::AttachRelayed { attach: Box::new(attach), link, exclusive, flow });
+        (inbox, answer)
     }
 
     pub fn regulate(&mut self, key: u64, flow: Flow) {
@@ -251,6 +267,18 @@ async fn cancelled_consumer_keeps_what_it_was_sent_and_releases_the_rest() {
     queue.detach(1);
     queue.commit().await;
     assert_eq!((second.take(), queue.counts()), (vec![2], (0, 1)));
+}
+
+#[tokio::test]
+async fn second_runner_of_a_link_does_not_overtake_the_first() {
+    let mut queue = Served::new(|_| {}).await;
+    queue.publish(3);
+    queue.commit().await;
+    let (first, second) = (queue.attach_link(1), queue.attach_link(2));
+    assert_eq!((first.take(), second.take()), (vec![1, 2], vec![]));
+    queue.detach(1);
+    queue.commit().await;
+    assert_eq!(second.take(), [1, 2]);
 }
 
 #[tokio::test]
@@ -420,7 +448,7 @@ async fn a_relay_that_reconnects_at_once_keeps_its_messages() {
         reply,
     };
     queue.input(ShardInput::AttachRelayed {
-        attach,
+        attach: Box::new(attach),
         link: None,
         exclusive: false,
         flow: prefetch(2),

@@ -78,7 +78,9 @@ impl Served {
         };
         let (exclusive, flow) = (wanted.exclusive, prefetch(2));
         self.input(match wanted.relayed {
-            true => ShardInput::AttachRelayed { attach, link: None, exclusive, flow },
+            true => {
+                ShardInput::AttachRelayed { attach: Box::new(attach), link: None, exclusive, flow }
+            }
             false => ShardInput::Attach(attach),
         });
         (inbox, answer)

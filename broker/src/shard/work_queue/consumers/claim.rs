@@ -56,7 +56,7 @@ impl Consumers {
         (consumer.pulls, consumer.relayed) = (terms.pulls.then(Pulls::default), relayed);
         self.natives += usize::from(relayed.is_none());
         self.active.add(key, relayed.as_ref());
-        self.links.extend(relayed.and_then(|relayed| relayed.link()));
+        self.links.attached.extend(relayed.and_then(|relayed| Some((relayed.link()?, key))));
         self.attached.insert(key, consumer);
         Ok(attached)
     }

@@ -26,6 +26,7 @@ impl Consumers {
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
     ) -> Result<(), Fault> {
+        self.follow_pause(log);
         if !log.is_open() || !log.machine().wants_dispatch() {
             return Ok(());
         }

@@ -5,6 +5,7 @@ mod ack_timeout;
 mod claim;
 mod consumer;
 mod deliver;
+mod links;
 mod pull;
 mod revocations;
 
@@ -21,6 +22,7 @@ use crate::shard::log::{ReplicatedLog, SettleId};
 use crate::shard::relayed::{ActiveConsumers, Relayed};
 use crate::shard::service::ConsumerSample;
 use consumer::Consumer;
+use links::LinkConsumers;
 
 /// The consumers of one leader term.
 #[derive(Default)]
@@ -32,8 +34,7 @@ pub(super) struct Consumers {
     active: ActiveConsumers,
     /// The consumers whose pull may be ready to complete.
     pulling: BTreeSet<ConsumerKey>,
-    /// The ids of the links that have a consumer.
-    links: BTreeSet<u64>,
+    links: LinkConsumers,
 }
 
 /// What kind of consumer has stopped counting as one.
@@ -67,12 +68,6 @@ impl Consumers {
         self.attached.contains_key(&key)
     }
 
-    /// Whether another runner of this consumer's link is attached. The messages that it holds must
-    /// not be overtaken (guarantee G19).
-    pub fn has_rival_of(&self, relayed: Option<&Relayed>) -> bool {
-        relayed.and_then(Relayed::link).is_some_and(|link| self.links.contains(&link))
-    }
-
     /// Whether the consumer is attached and has no held detach.
     pub fn is_staying(&self, key: ConsumerKey) -> bool {
         self.attached.get(&key).is_some_and(|consumer| !consumer.detaching)
@@ -94,7 +89,7 @@ impl Consumers {
         let Consumer { relayed, .. } = self.attached.remove(&key)?;
         self.natives -= usize::from(relayed.is_none());
         if let Some(link) = relayed.and_then(|relayed| relayed.link()) {
-            self.links.remove(&link);
+            self.links.attached.remove(&link);
             log.machine_mut().return_uncounted(key.0);
         }
         Some(match (self.active.remove(key, relayed.as_ref()), relayed) {
@@ -140,7 +135,9 @@ impl Consumers {
     /// Pauses or resumes dispatch to this consumer according to its capacity.
     pub fn update_flow_control(&self, log: &mut ReplicatedLog, key: ConsumerKey) {
         let Some(consumer) = self.attached.get(&key) else { return };
-        match consumer.has_capacity(loses_overflow(log.definition())) {
+        let is_paused =
+            self.links.is_paused && consumer.relayed.is_some_and(|it| it.link().is_some());
+        match !is_paused && consumer.has_capacity(loses_overflow(log.definition())) {
             true => log.machine_mut().resume(key.0),
             false => log.machine_mut().pause(key.0),
         }

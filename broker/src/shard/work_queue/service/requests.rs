@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use bellwether_protocol::client::{BacklogRequest, BacklogResponse, Flow, RelayCounts};
+use bellwether_protocol::client::{BacklogRequest, BacklogResponse, BackupStep, Flow, RelayCounts};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::OffsetRange;
 
@@ -56,7 +56,14 @@ impl WorkQueue {
             Request::Purge(reply) => purge(log, ctx, reply),
             Request::Backlog(request, reply) => answer_backlog(log, ctx, *request, reply),
             Request::Backup(input) => {
-                log.answer_backup(ctx, *input, self.dead_letters.is_quiet(log))
+                let is_quiet = matches!(input.step, BackupStep::Pause(_))
+                    && self.consumers.drain_links(log, ctx.now)
+                    && self.dead_letters.is_quiet(log);
+                // The backup would otherwise save what a link has just moved in both queues.
+                if is_quiet && log.may_append() {
+                    self.settles.append(log, ctx);
+                }
+                log.answer_backup(ctx, *input, is_quiet);
             }
         }
         Ok(())
@@ -76,6 +83,10 @@ impl WorkQueue {
         }
         if let Err(error) = self.consumers.check_not_revoked(&settle) {
             return self.consumers.fail_settle((key, settle.number), error);
+        }
+        if let Err(error) = self.consumers.check_link_may_settle(log, key) {
+            self.consumers.close(key, error);
+            return self.detach(log, ctx, key);
         }
         if !self.moves.must_defer(&settle) {
             return self.settles.add(log, ctx, &mut self.consumers, &settle);
