@@ -3,6 +3,7 @@
 
 pub mod amqp;
 pub mod auth;
+mod clients;
 pub mod cluster;
 pub mod cluster_time;
 pub mod config;

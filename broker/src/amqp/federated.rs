@@ -7,7 +7,7 @@ use bellwether_protocol::client::Binding;
 use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 
-use super::topology::standard_exchange;
+use crate::clients::topology::standard_exchange;
 use crate::metadata::{Catalog, declared_type};
 
 /// The exchange and its bindings. `None` if it does not exist, or not all bindings are loaded.

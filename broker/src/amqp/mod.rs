@@ -11,17 +11,8 @@
 
 mod channel;
 mod connection;
-mod errors;
+mod failure;
 mod federated;
 pub mod listener;
-mod outbound;
-mod service;
-mod topology;
 
 pub(crate) use federated::{local_exchange, queue_arguments};
-pub(crate) use service::{Parts, Service};
-
-/// A name that no other client will generate or guess.
-fn generated_name(prefix: &str) -> String {
-    format!("{prefix}{:032x}", rand::random::<u128>())
-}

@@ -31,6 +31,7 @@ use tokio_util::task::TaskTracker;
 use tracing::info;
 
 use crate::amqp;
+use crate::clients;
 use crate::cluster::controller;
 use crate::cluster::session;
 use crate::cluster::session::{
@@ -344,7 +345,7 @@ async fn serve(
     };
     let statistics = Statistics::new(sources, relay.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(statistics.clone().keep_history()));
-    let parts = amqp::Parts {
+    let parts = clients::Parts {
         cluster_time,
         registry: statistics.registry().clone(),
         declarations: declarations.clone(),
@@ -354,7 +355,7 @@ async fn serve(
         metrics: metrics.clone(),
         incarnations: incarnations.clone(),
     };
-    let (sessions, links) = (amqp::Service::new(parts, stop.child_token()), peers.clone());
+    let (sessions, links) = (clients::Service::new(parts, stop.child_token()), peers.clone());
     let (dialed, session_timeout) = (peers.clone(), config.timing.session_timeout);
     let partitioned = move || dialed.partitioned(session_timeout);
     tracker.spawn(sessions.clone().watch_isolation(move || links.has_links(), partitioned));

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_amqp::Method;
 
-use crate::amqp::outbound::Receipt;
+use crate::clients::outbound::Receipt;
 
 /// How long a confirm waits for earlier publishes, so that one `multiple` frame covers them all.
 const OVERTAKE_DELAY: Duration = Duration::from_millis(20);
@@ -109,7 +109,7 @@ fn confirm(state: State, delivery_tag: u64, multiple: bool) -> Method {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::amqp::outbound::ChannelId;
+    use crate::clients::outbound::ChannelId;
 
     fn published(count: u64) -> Confirms {
         let mut confirms = Confirms { enabled: true, ..Confirms::default() };

@@ -12,7 +12,7 @@ use super::consumers::{Consumer, Outcome, Role};
 use super::unacked::{Run, Slot};
 use super::{Channel, Completion};
 use crate::amqp::connection::Context;
-use crate::amqp::outbound::ChannelId;
+use crate::clients::outbound::ChannelId;
 use crate::names::QueueKind;
 use crate::relay::Taken;
 

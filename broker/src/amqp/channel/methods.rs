@@ -8,7 +8,7 @@ use bellwether_protocol::client::{RequeueCause, Settlement};
 use super::consumers::ACK;
 use super::{Channel, Completion, State, Wait};
 use crate::amqp::connection::Context;
-use crate::amqp::errors::precondition;
+use crate::clients::errors::precondition;
 
 /// How long a method waits for the channel's earlier publishes. A failover takes far less.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);

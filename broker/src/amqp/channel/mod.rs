@@ -31,8 +31,8 @@ pub(super) use routes::Routes;
 use transaction::Transaction;
 
 use super::connection::Context;
-use super::errors::Failure;
-use super::outbound::{ChannelId, Receipt};
+use super::failure::Failure;
+use crate::clients::outbound::{ChannelId, Receipt};
 use crate::relay::Taken;
 use crate::stats::ClientMeters;
 

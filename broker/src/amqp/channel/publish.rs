@@ -14,8 +14,8 @@ use bytes::Bytes;
 use super::Channel;
 use super::routes::{Address, Flushed, Lookup};
 use crate::amqp::connection::Context;
-use crate::amqp::errors::precondition;
-use crate::amqp::outbound::{Message, Receipt, Route};
+use crate::clients::errors::precondition;
+use crate::clients::outbound::{Message, Receipt, Route};
 use crate::telemetry::memory::{MemoryCharge, Pool};
 
 /// The class and method of `basic.publish`.

@@ -11,10 +11,10 @@ use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_routing::Targets;
 use bytes::Bytes;
 
-use crate::amqp::errors::{self, exception, not_found};
-use crate::amqp::outbound::Route;
-use crate::amqp::topology::{Client, standard_exchange};
 use crate::auth::Access;
+use crate::clients::errors::{self, exception, not_found};
+use crate::clients::outbound::Route;
+use crate::clients::topology::{Client, standard_exchange};
 use crate::names::ephemeral;
 
 /// Maximum cached addresses. The cache is cleared when it is full.

@@ -7,7 +7,7 @@ use bellwether_amqp::Exception;
 use super::Channel;
 use super::consumers::{Consumer, Consumers};
 use crate::amqp::connection::Context;
-use crate::amqp::errors::precondition;
+use crate::clients::errors::precondition;
 use crate::metadata::Catalog;
 
 /// A timeout waits until the broker has been reading and handling the client's frames for this

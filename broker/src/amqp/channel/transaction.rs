@@ -12,7 +12,7 @@ use super::publish::Publish;
 use super::unacked::{Run, Slot};
 use super::{Channel, Completion, Wait};
 use crate::amqp::connection::Context;
-use crate::amqp::errors::precondition;
+use crate::clients::errors::precondition;
 use crate::names::QueueKind;
 use crate::publish::{LeaderLookup, Leadership};
 use crate::relay::Subscription;

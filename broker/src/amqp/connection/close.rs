@@ -11,8 +11,8 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Connection;
-use super::socket::Transfer;
-use crate::amqp::errors::Failure;
+use crate::amqp::failure::Failure;
+use crate::clients::socket::Transfer;
 use crate::publish::RETRY_TIMEOUT;
 
 /// How long a client may take to read the last frames, and to answer `connection.close`.

@@ -15,9 +15,9 @@ use tokio::sync::Notify;
 
 use super::unwritten::Unwritten;
 use crate::amqp::channel::{Completion, Routes};
-use crate::amqp::outbound::{ChannelId, Outbound};
-use crate::amqp::topology::Client;
 use crate::auth::Access;
+use crate::clients::outbound::{ChannelId, Outbound};
+use crate::clients::topology::Client;
 use crate::config::{BrokerConfig, Limits};
 use crate::shard::input::PublishOrigin;
 use crate::stats::{ClientMeters, ExchangeCounts};

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::Connection;
 use super::context::{Context, Inbox};
 use crate::amqp::listener::Opened;
-use crate::amqp::topology::Client;
+use crate::clients::topology::Client;
 use crate::stats::{Command, Inspection, ListedConnection, Registration, Registry};
 
 /// The client properties that are kept, as JSON. Client libraries send 300 to 600 bytes.

@@ -12,7 +12,6 @@ mod health;
 mod listing;
 mod output_memory;
 mod publishing;
-mod socket;
 mod unwritten;
 mod user;
 
@@ -22,7 +21,9 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use bellwether_amqp::{Exception, Frame, Method, ReplyCode, decode_frame};
+use bellwether_protocol::names::VirtualHost;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use rustc_hash::FxHashMap;
@@ -32,16 +33,16 @@ use close::Ending;
 use context::Capabilities;
 pub(super) use context::{Context, Waker};
 use output_memory::OutputMemory;
-use socket::{Socket, Transfer};
 use user::SavedLogin;
 
-use super::Service;
 use super::channel::{Channel, Routes};
-use super::errors::Failure;
-use super::listener::Opened;
-use super::outbound::Outbound;
-use super::topology::Client;
+use super::failure::Failure;
+use super::listener::{Opened, Sessions};
 use crate::auth::Access;
+use crate::clients::Service;
+use crate::clients::outbound::Outbound;
+use crate::clients::socket::{Socket, Transfer};
+use crate::clients::topology::Client;
 use crate::listener::Duplex;
 use crate::stats::Registration;
 use crate::telemetry::memory::{MemoryCharge, Pool};
@@ -91,6 +92,18 @@ pub(super) struct Connection {
     output_memory: OutputMemory,
     /// Reading is paused until then, after a flood of methods.
     flooded_until: Option<Instant>,
+}
+
+#[async_trait]
+impl Sessions for Service {
+    async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
+        Service::admit(self, host).await
+    }
+
+    async fn serve(self: Arc<Self>, socket: Box<dyn Duplex>, opened: Opened) {
+        let _open = self.track_connection();
+        Box::new(Connection::new(self, socket, opened)).run().await;
+    }
 }
 
 impl Connection {

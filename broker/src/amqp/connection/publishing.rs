@@ -10,8 +10,8 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::MessageBlock;
 
 use super::Connection;
-use crate::amqp::Service;
-use crate::amqp::outbound::{Finished, Leaders, Route};
+use crate::clients::Service;
+use crate::clients::outbound::{Finished, Leaders, Route};
 use crate::dead_letter::{Refused, dead_letter_refused};
 use crate::publish::{Dispatch, LeaderLookup, Leadership};
 use crate::shard::input::{PublishOrigin, ShardInput};

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use crate::amqp::outbound::ChannelId;
+use crate::clients::outbound::ChannelId;
 
 /// The unwritten deliveries that need an ack. The limit on the output bounds their number.
 #[derive(Default)]

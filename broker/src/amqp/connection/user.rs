@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bellwether_amqp::{Exception, ReplyCode};
 
 use super::Connection;
-use crate::amqp::errors::exception;
 use crate::auth::{Login, LoginProof};
+use crate::clients::errors::exception;
 
 /// What it takes to check a connection's login again.
 pub(super) struct SavedLogin {

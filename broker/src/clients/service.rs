@@ -4,21 +4,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use async_trait::async_trait;
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{info, warn};
 
-use super::connection::Connection;
-use super::listener::{Opened, Sessions};
 use super::outbound::ProducerPool;
 use super::topology::Client;
 use crate::cluster_time::ClusterTime;
-use crate::listener::Duplex;
 use crate::metadata::session::IncarnationSession;
 use crate::metadata::{Catalog, Declarations};
 use crate::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
@@ -51,15 +48,15 @@ pub struct Parts {
 
 /// Serves the connections that have completed the AMQP handshake.
 pub struct Service {
-    pub(super) catalog: Catalog,
-    pub(super) declarations: Declarations,
-    pub(super) shards: Arc<dyn ShardPort>,
-    pub(super) peers: Arc<dyn PeerPort>,
-    pub(super) relay: Relay,
-    pub(super) registry: Arc<Registry>,
-    pub(super) metrics: Arc<Metrics>,
-    pub(super) cluster_time: Arc<ClusterTime>,
-    pub(super) producers: Arc<ProducerPool>,
+    pub(crate) catalog: Catalog,
+    pub(crate) declarations: Declarations,
+    pub(crate) shards: Arc<dyn ShardPort>,
+    pub(crate) peers: Arc<dyn PeerPort>,
+    pub(crate) relay: Relay,
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) cluster_time: Arc<ClusterTime>,
+    pub(crate) producers: Arc<ProducerPool>,
     incarnations: watch::Receiver<Option<IncarnationSession>>,
     shutdown: CancellationToken,
     /// Cancelled while the broker is stopping or isolated.
@@ -135,7 +132,7 @@ impl Service {
     /// Fails if a partition separates this broker from the leader of one of these queues, so that
     /// the client tries another broker. Unreplicated queues do not count: they are down whenever
     /// their broker is cut off, which must not disconnect the clients of healthy brokers.
-    pub(super) fn check_leaders_reachable(
+    pub(crate) fn check_leaders_reachable(
         &self,
         mut queues: impl Iterator<Item = QueueId>,
     ) -> Result<(), Exception> {
@@ -175,20 +172,20 @@ impl Service {
     }
 
     /// A token of its own for one connection, so that connections share no lock when they poll it.
-    pub(super) fn closing(&self) -> CancellationToken {
+    pub(crate) fn closing(&self) -> CancellationToken {
         self.closing_token().child_token()
     }
 
-    pub(super) fn is_closing_connections(&self) -> bool {
+    pub(crate) fn is_closing_connections(&self) -> bool {
         self.closing_token().is_cancelled()
     }
 
     /// Whether connections are closed because this broker reaches none of its peers.
-    pub(super) fn is_isolated(&self) -> bool {
+    pub(crate) fn is_isolated(&self) -> bool {
         self.is_closing_connections() && !self.shutdown.is_cancelled()
     }
 
-    pub(super) fn closing_reason(&self) -> Exception {
+    pub(crate) fn closing_reason(&self) -> Exception {
         let text = match self.shutdown.is_cancelled() {
             true => "broker forced connection closure with reason 'shutdown'",
             false => "this broker is cut off from its cluster; connect to another broker",
@@ -196,16 +193,16 @@ impl Service {
         Exception::new(ReplyCode::ConnectionForced, text)
     }
 
-    pub(super) fn incarnation(&self) -> Option<BrokerLife> {
+    pub(crate) fn incarnation(&self) -> Option<BrokerLife> {
         self.incarnations.borrow().as_ref().map(|incarnation| incarnation.id)
     }
 
-    pub(super) fn channel_failed(&self, exception: &Exception, client: &Client) {
+    pub(crate) fn channel_failed(&self, exception: &Exception, client: &Client) {
         self.metrics.amqp_channel_errors.increment();
         self.log("channel", exception, client);
     }
 
-    pub(super) fn connection_failed(&self, exception: &Exception, client: &Client) {
+    pub(crate) fn connection_failed(&self, exception: &Exception, client: &Client) {
         if !self.shutdown.is_cancelled() {
             self.metrics.amqp_connection_errors.increment();
             self.log("connection", exception, client);
@@ -213,7 +210,7 @@ impl Service {
     }
 
     /// Logs a refusal of publishes for which the client asked for no confirm.
-    pub(super) fn unconfirmed_refused(&self, reason: &str, client: &Client) {
+    pub(crate) fn unconfirmed_refused(&self, reason: &str, client: &Client) {
         if let Some(times) = self.refusal_log.record() {
             let user = client.rights.user_name().map(|user| user.as_str());
             warn!(?reason, user, times, "refused AMQP publishes that were sent without confirms");
@@ -226,11 +223,9 @@ impl Service {
             info!(reason = ?exception.reply_text(), user, times, "closed an AMQP {closed}");
         }
     }
-}
 
-#[async_trait]
-impl Sessions for Service {
-    async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
+    /// Decides whether a client that has logged in may open `host` now.
+    pub(crate) async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
         if self.is_closing_connections() {
             return Err(self.closing_reason());
         }
@@ -252,8 +247,8 @@ impl Sessions for Service {
             .map_err(|error| Exception::new(ReplyCode::NotAllowed, error.message))
     }
 
-    async fn serve(self: Arc<Self>, socket: Box<dyn Duplex>, opened: Opened) {
-        let _open = self.connections.token();
-        Box::new(Connection::new(self, socket, opened)).run().await;
+    /// Makes a broker that is stopping wait for a connection, until the token is dropped.
+    pub(crate) fn track_connection(&self) -> TaskTrackerToken {
+        self.connections.token()
     }
 }

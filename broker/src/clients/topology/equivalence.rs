@@ -11,7 +11,7 @@ use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
 
-use crate::amqp::errors::precondition;
+use crate::clients::errors::precondition;
 use crate::metadata::{declared_type, routing_type};
 use crate::names::QueueKind;
 

@@ -15,9 +15,9 @@ use futures::TryFutureExt;
 use super::equivalence::{self, QueueFlags, declares_stream};
 use super::exchanges::{RESERVED_PREFIX, reserved};
 use super::{Client, with_retries};
-use crate::amqp::errors::{exception, not_for_streams, not_found, precondition, queue_name};
-use crate::amqp::generated_name;
 use crate::auth::ResourceKind;
+use crate::clients::errors::{exception, not_for_streams, not_found, precondition, queue_name};
+use crate::clients::generated_name;
 use crate::names::ephemeral::{self, NAME_PREFIX};
 use crate::names::{QueueKind, reply};
 

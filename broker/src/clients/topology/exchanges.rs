@@ -7,8 +7,8 @@ use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::names::ExchangeName;
 
 use super::{Client, equivalence, with_retries};
-use crate::amqp::errors::{exception, exchange_name, not_found, precondition};
 use crate::auth::ResourceKind;
+use crate::clients::errors::{exception, exchange_name, not_found, precondition};
 use crate::metadata::Unless;
 
 /// Only the broker creates queues and exchanges whose names begin with this.
@@ -144,7 +144,7 @@ impl Client {
 }
 
 /// The options of a standard exchange.
-pub(in crate::amqp) fn standard_exchange(name: &ExchangeName) -> Option<ExchangeOptions> {
+pub(crate) fn standard_exchange(name: &ExchangeName) -> Option<ExchangeOptions> {
     let (_, kind, internal) = STANDARD_EXCHANGES.into_iter().find(|one| one.0 == name.as_str())?;
     Some(ExchangeOptions { internal, ..kind.into() })
 }

@@ -17,7 +17,7 @@ const READ_BYTES_MAX: usize = 256 * 1024;
 const READ_BYTES_IDLE: usize = 2 * 1024;
 
 /// What the socket did.
-pub(super) enum Transfer {
+pub(crate) enum Transfer {
     /// Bytes were added to the input. The flag tells whether more are probably waiting.
     Read(bool),
     /// Bytes were removed from the output.
@@ -27,7 +27,7 @@ pub(super) enum Transfer {
 }
 
 /// A client's socket.
-pub(super) struct Socket {
+pub(crate) struct Socket {
     stream: Box<dyn Duplex>,
     pub input: BytesMut,
     read_bytes: usize,

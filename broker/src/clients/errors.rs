@@ -1,38 +1,11 @@
-//! AMQP exceptions: names as clients send them, and the reply codes for the broker's errors.
+//! Exceptions: names as clients send them, and the reply codes for the broker's errors.
 
-use bellwether_amqp::{Exception, Method, ReplyCode};
+use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, InvalidName, QueueName, RoutingKey, VirtualHost};
 
-/// An exception, with the class and method that caused it.
-#[derive(Clone, Debug)]
-pub(super) struct Failure {
-    pub exception: Exception,
-    pub method: (u16, u16),
-}
-
-impl Failure {
-    pub fn channel_close(&self) -> Method {
-        let (reply_code, reply_text) = (self.exception.code.number(), self.exception.reply_text());
-        let (class_id, method_id) = self.method;
-        Method::ChannelClose { reply_code, reply_text, class_id, method_id }
-    }
-
-    pub fn connection_close(&self) -> Method {
-        let (reply_code, reply_text) = (self.exception.code.number(), self.exception.reply_text());
-        let (class_id, method_id) = self.method;
-        Method::ConnectionClose { reply_code, reply_text, class_id, method_id }
-    }
-}
-
-impl From<Exception> for Failure {
-    fn from(exception: Exception) -> Failure {
-        Failure { exception, method: (0, 0) }
-    }
-}
-
 /// The exception for an error of the broker's core.
-pub(super) fn exception(error: ErrorBody) -> Exception {
+pub(crate) fn exception(error: ErrorBody) -> Exception {
     let code = match error.code {
         ErrorCode::NoSuchQueue | ErrorCode::NoSuchExchange => ReplyCode::NotFound,
         ErrorCode::AccessRefused | ErrorCode::NotAllowed => ReplyCode::AccessRefused,
@@ -51,29 +24,29 @@ pub(super) fn exception(error: ErrorBody) -> Exception {
     Exception::new(code, error.message)
 }
 
-pub(super) fn precondition(text: impl Into<String>) -> Exception {
+pub(crate) fn precondition(text: impl Into<String>) -> Exception {
     Exception::new(ReplyCode::PreconditionFailed, text)
 }
 
 /// As in RabbitMQ, this closes the connection.
-pub(super) fn not_for_streams(what: &str, stream: &QueueName) -> Exception {
+pub(crate) fn not_for_streams(what: &str, stream: &QueueName) -> Exception {
     Exception::new(ReplyCode::NotImplemented, format!("{what} not supported by stream '{stream}'"))
 }
 
 /// `kind` is "queue" or "exchange".
-pub(super) fn not_found(kind: &str, name: &str, host: &VirtualHost) -> Exception {
+pub(crate) fn not_found(kind: &str, name: &str, host: &VirtualHost) -> Exception {
     Exception::new(ReplyCode::NotFound, format!("no {kind} '{name}' in vhost '{host}'"))
 }
 
-pub(super) fn queue_name(name: &str) -> Result<QueueName, Exception> {
+pub(crate) fn queue_name(name: &str) -> Result<QueueName, Exception> {
     QueueName::new(without_line_breaks(name)).map_err(invalid)
 }
 
-pub(super) fn exchange_name(name: &str) -> Result<ExchangeName, Exception> {
+pub(crate) fn exchange_name(name: &str) -> Result<ExchangeName, Exception> {
     ExchangeName::new(without_line_breaks(name)).map_err(invalid)
 }
 
-pub(super) fn routing_key(key: &str) -> Result<RoutingKey, Exception> {
+pub(crate) fn routing_key(key: &str) -> Result<RoutingKey, Exception> {
     RoutingKey::new(key).map_err(invalid)
 }
 

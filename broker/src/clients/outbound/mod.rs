@@ -17,14 +17,14 @@ use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::{MessageBlock, Properties};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-pub(super) use batch::{ChannelId, Receipt, Route};
+pub(crate) use batch::{ChannelId, Receipt, Route};
 use batch::{Open, Sealed};
 use dead_letters::DEAD_LETTER_TOKENS;
 use lane::Lane;
-pub(super) use link::Stamp;
+pub(crate) use link::Stamp;
 use link::is_final_for_link;
 use producers::Producer;
-pub(super) use producers::ProducerPool;
+pub(crate) use producers::ProducerPool;
 
 use crate::dead_letter::Refused;
 use crate::names::QueueKind;
@@ -34,7 +34,7 @@ use crate::publish::{Dispatch, LeaderTerm, Leadership};
 const LANE_ENTRY_BYTES: u64 = 128;
 
 /// How the publishes reach their queues.
-pub(super) trait Leaders {
+pub(crate) trait Leaders {
     fn leader(&self, queue: QueueId) -> Leadership;
     /// Whether the queue's owner asked for publishes to be refused at its length limit.
     fn rejects_overflow(&self, queue: QueueId) -> bool;
@@ -45,14 +45,14 @@ pub(super) trait Leaders {
 }
 
 /// One message to publish.
-pub(super) struct Message<'a> {
+pub(crate) struct Message<'a> {
     pub headers: Option<&'a [u8]>,
     pub properties: Properties,
     pub body: &'a [u8],
 }
 
 /// A batch that all its queues have answered.
-pub(super) struct Finished {
+pub(crate) struct Finished {
     pub receipt: Receipt,
     pub created_at: Instant,
     /// Why a queue refused it, if one did.
@@ -69,7 +69,7 @@ struct Pending {
 }
 
 /// All unconfirmed publishes of a connection. The caller bounds them by [`Outbound::bytes`].
-pub(super) struct Outbound {
+pub(crate) struct Outbound {
     pool: Arc<ProducerPool>,
     producer: Option<Producer>,
     open: Vec<Option<Open>>,

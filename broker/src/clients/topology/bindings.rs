@@ -10,7 +10,7 @@ use bellwether_protocol::federation::BOUND_FROM;
 
 use super::exchanges::named_exchange;
 use super::{Client, with_retries};
-use crate::amqp::errors::{self, exception, not_found, queue_name};
+use crate::clients::errors::{self, exception, not_found, queue_name};
 
 impl Client {
     pub(super) async fn change_binding(&self, method: Method) -> Result<Method, Exception> {

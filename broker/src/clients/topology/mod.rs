@@ -18,7 +18,7 @@ use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::{QueueName, RoutingKey, VirtualHost};
 use tokio::time::Instant;
 
-pub(super) use exchanges::standard_exchange;
+pub(crate) use exchanges::standard_exchange;
 
 use super::Service;
 use super::errors::exception;
@@ -35,7 +35,7 @@ const COORDINATOR_RETRY: Duration = Duration::from_millis(50);
 
 /// The client of one connection: who it is, and the exclusive queues that it owns.
 #[derive(Clone)]
-pub(super) struct Client {
+pub(crate) struct Client {
     pub service: Arc<Service>,
     pub host: VirtualHost,
     pub rights: Arc<Rights>,
