@@ -2,7 +2,7 @@
 # Brings what a system needs to be measured by ./compare.sh, and says so. The peers' servers go into a folder and are not installed: as
 # packages they would start at once, and again with the machine. Does nothing for what is there already.
 #
-#   install.sh FOLDER bellwether|rabbitmq|nats
+#   install.sh FOLDER bellwether|rabbitmq|nats|mosquitto
 set -euo pipefail
 
 rabbitmq_version=4.2.4
@@ -110,9 +110,28 @@ fetch_nats() {
     echo "$nats_version" >"$folder/nats/ready"
 }
 
+# Unpacks the distribution's package, and installs the libraries that it depends on.
+unpack_mosquitto() {
+    local libraries
+    install_packages libmosquitto1
+    mapfile -t libraries < <(LC_ALL=C apt-cache depends mosquitto | awk '$1 == "Depends:" && $2 ~ /^lib/ { print $2 }')
+    install_packages --no-upgrade "${libraries[@]}"
+    echo "Unpacking the distribution's mosquitto"
+    rm -rf "$folder/mosquitto"
+    mkdir "$folder/mosquitto"
+    (
+        cd "$folder/mosquitto"
+        apt-get -o APT::Sandbox::User=root download -qq mosquitto
+        dpkg-deb --extract mosquitto_*.deb .
+        rm mosquitto_*.deb
+    )
+    echo distribution >"$folder/mosquitto/ready"
+}
+
 case "$2" in
     bellwether) exec "$(dirname "${BASH_SOURCE[0]}")/../integration-tests/install.sh" ;;
     rabbitmq) bring_rabbitmq ;;
     nats) bring_nats ;;
+    mosquitto) is_ready mosquitto distribution || unpack_mosquitto ;;
     *) echo "install.sh: there is no system $2" >&2; exit 2 ;;
 esac

@@ -1,6 +1,6 @@
 //! Benchmarks: the same workloads on every system, and the reports of their results.
 //!
-//! Each system implements [`system::Cluster`]. The drivers of other brokers are in the
+//! Each system implements [`system::Cluster`]. The driver of NATS is in the
 //! `bellwether-compare` binary, which is built only with the `peers` feature.
 
 pub mod amqp;
@@ -10,6 +10,7 @@ pub mod earlier;
 pub mod files;
 pub mod load;
 pub mod measured;
+pub mod rabbitmq;
 pub mod ratios;
 pub mod result;
 pub mod schedule;

@@ -88,6 +88,14 @@ pub struct Launch<'a> {
     pub binary: Option<&'a Path>,
 }
 
+/// Installs the programs that `install.sh` knows as `name`, if they are missing.
+pub fn install(name: &str, programs: &Path) -> Result<()> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("install.sh");
+    let installed = std::process::Command::new(script).arg(programs).arg(name).status()?;
+    anyhow::ensure!(installed.success(), "installing {name} failed; leave it out with --systems");
+    Ok(())
+}
+
 /// Three running servers. Dropping the value stops them.
 #[expect(async_fn_in_trait, reason = "one task drives a cluster, so futures need not be Send")]
 pub trait Cluster: Sized {

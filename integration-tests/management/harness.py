@@ -21,6 +21,7 @@ T = TypeVar("T")
 # Generous, because the tests share a few CPUs with debug builds.
 TIMEOUT_SECONDS = 60
 FREE_PORTS = ["--base-port", "0", "--amqp-base-port", "0", "--http-base-port", "0"]
+FREE_PORTS += ["--mqtt-base-port", "0", "--stomp-base-port", "0", "--websocket-base-port", "0"]
 
 
 def binary() -> str:
@@ -122,6 +123,9 @@ class Broker:
     pid: int
     address: str
     amqp_url: str
+    mqtt_url: str
+    stomp_url: str
+    websocket_url: str
     http_url: str
     metrics_url: str
     log: str

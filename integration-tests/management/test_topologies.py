@@ -7,7 +7,7 @@ from topologies.accounts import Accounts
 from topologies.history import Delivery, History, Publish, Session
 from topologies.model import Binding, Exchange, Message, Queue, Topology
 from topologies.restored import RestoredScenario
-from topologies.rules import violations
+from topologies.rules import missing_in_session, violations
 from topologies.scenario import Scenario
 
 
@@ -51,6 +51,19 @@ class Rules(unittest.TestCase):
 
     def missing(self, *excused: str) -> list[str]:
         return Accounts(self.topology, self.history).missing(frozenset(excused))
+
+    def test_the_mqtt_session_gets_exactly_the_messages_that_match(self) -> None:
+        self.topology.exchanges["amq.topic"] = Exchange("amq.topic", "topic")
+        for number, key in enumerate(["mail.eu", "order.eu"]):
+            message = Message("m", number, "amq.topic", key)
+            self.history.publishes[message.id] = Publish(message, 0, "confirmed")
+        self.history.session_prefix = "mail."
+        self.assertEqual(missing_in_session(self.history), ["m#0"])
+        self.history.session_messages.append("m#0")
+        self.assertEqual(missing_in_session(self.history), [])
+        self.expect()
+        self.history.session_messages.append("m#1")
+        self.expect("session_misrouted")
 
     def test_a_neglected_queue_excuses_only_its_own_copies(self) -> None:
         self.ack(0, "b")

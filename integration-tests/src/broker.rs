@@ -38,6 +38,8 @@ pub struct BrokerOptions {
     pub detours: bool,
     /// Whether it listens for AMQP clients. Release 0.1.0 does not know the flag.
     pub amqp: bool,
+    /// Whether it listens for MQTT, STOMP and WebSocket clients. Releases before 0.1.3 cannot.
+    pub mqtt_and_stomp: bool,
     /// Whether it serves the management API. Release 0.1.0 does not know the flag.
     pub http: bool,
     /// Whether it prepares journal segments, as `serve` does by default. That writes 640 MiB.
@@ -64,6 +66,7 @@ impl Default for BrokerOptions {
             wrong_clock: false,
             detours: false,
             amqp: false,
+            mqtt_and_stomp: false,
             http: false,
             prepare_segments: false,
             binary: None,
@@ -101,6 +104,9 @@ pub struct Broker {
     peer: Port,
     admin: Port,
     amqp: Port,
+    mqtt: Port,
+    stomp: Port,
+    websocket: Port,
     http: Port,
     zookeeper: String,
     options: BrokerOptions,
@@ -121,6 +127,9 @@ impl Broker {
             peer: Port::take()?,
             admin: Port::take()?,
             amqp: Port::take()?,
+            mqtt: Port::take()?,
+            stomp: Port::take()?,
+            websocket: Port::take()?,
             http: Port::take()?,
             zookeeper: zookeeper.to_owned(),
             options,
@@ -145,6 +154,24 @@ impl Broker {
     #[must_use]
     pub fn amqp_endpoint(&self) -> Endpoint {
         Endpoint::new(&self.amqp.address(), amqp::USER, amqp::PASSWORD)
+    }
+
+    /// Its MQTT port, with the same login.
+    #[must_use]
+    pub fn mqtt_endpoint(&self) -> Endpoint {
+        Endpoint { address: self.mqtt.address(), ..self.amqp_endpoint() }
+    }
+
+    /// Its STOMP port, with the same login.
+    #[must_use]
+    pub fn stomp_endpoint(&self) -> Endpoint {
+        Endpoint { address: self.stomp.address(), ..self.amqp_endpoint() }
+    }
+
+    /// The address of its WebSocket port.
+    #[must_use]
+    pub fn websocket_address(&self) -> String {
+        self.websocket.address()
     }
 
     /// The address of its management API.
@@ -268,6 +295,11 @@ impl Broker {
         }
         if self.options.amqp {
             command.args(["--amqp-listen", &self.amqp.address()]);
+        }
+        if self.options.mqtt_and_stomp {
+            command.args(["--mqtt-listen", &self.mqtt.address()]);
+            command.args(["--stomp-listen", &self.stomp.address()]);
+            command.args(["--websocket-listen", &self.websocket.address()]);
         }
         if self.options.http {
             command.args(["--http-listen", &self.http.address()]);

@@ -75,6 +75,13 @@ impl Setup {
         self.options.amqp = true;
         self
     }
+
+    /// Like [`Setup::with_amqp`], and adds MQTT, STOMP and WebSocket ports.
+    #[must_use]
+    pub fn with_mqtt_and_stomp(mut self) -> Setup {
+        self.options.mqtt_and_stomp = true;
+        self.with_amqp()
+    }
 }
 
 /// The cluster.
@@ -91,6 +98,7 @@ pub struct Cluster {
     /// Ids are never reused, because a retired broker would first have to be readmitted.
     last_id: u32,
     amqp_endpoints: watch::Sender<Vec<Endpoint>>,
+    mqtt_endpoints: watch::Sender<Vec<Endpoint>>,
     _temporary: Option<TempDir>,
 }
 
@@ -135,6 +143,7 @@ impl Cluster {
             disks: setup.disks,
             tls: setup.tls,
             amqp_endpoints: watch::Sender::default(),
+            mqtt_endpoints: watch::Sender::default(),
             _temporary: temporary,
         };
         for id in 1..=setup.brokers {
@@ -179,12 +188,13 @@ impl Cluster {
             network.join(Station::Broker(id), broker.peer_port())?;
         }
         self.brokers.push(broker);
-        self.update_amqp_endpoints();
+        self.update_endpoints();
         Ok(())
     }
 
-    fn update_amqp_endpoints(&self) {
+    fn update_endpoints(&self) {
         self.amqp_endpoints.send_replace(self.brokers.iter().map(Broker::amqp_endpoint).collect());
+        self.mqtt_endpoints.send_replace(self.brokers.iter().map(Broker::mqtt_endpoint).collect());
     }
 
     /// Starts every broker that is not running, and waits until all are ready.
@@ -213,7 +223,7 @@ impl Cluster {
         ensure!(!broker.is_running(), "broker {id} is running");
         std::fs::remove_dir_all(broker.data())?;
         self.brokers.retain(|broker| broker.id() != id);
-        self.update_amqp_endpoints();
+        self.update_endpoints();
         if let Some(network) = &mut self.network {
             network.leave(Station::Broker(id));
         }
@@ -235,6 +245,12 @@ impl Cluster {
     #[must_use]
     pub fn amqp_endpoints(&self) -> watch::Receiver<Vec<Endpoint>> {
         self.amqp_endpoints.subscribe()
+    }
+
+    /// Like [`Cluster::amqp_endpoints`], for MQTT.
+    #[must_use]
+    pub fn mqtt_endpoints(&self) -> watch::Receiver<Vec<Endpoint>> {
+        self.mqtt_endpoints.subscribe()
     }
 
     /// Connects a new client.

@@ -8,7 +8,7 @@ mod probe;
 mod produce;
 mod queues;
 mod round_trips;
-mod task_group;
+pub mod task_group;
 
 use std::time::{Duration, Instant};
 

@@ -10,7 +10,7 @@ from threading import Event
 from typing import Any
 
 import pika  # type: ignore[import-untyped, import-not-found, unused-ignore]
-from harness import Cluster
+from harness import Broker, Cluster
 
 from .generate import HEADERS, draw_message
 from .history import History, Publish
@@ -50,10 +50,17 @@ class Run:
                 connection.close()
 
     @contextmanager
+    def broker(self, random: Random) -> Iterator[Broker]:
+        """Any broker. The block ends early if the test has killed that broker."""
+        broker = random.choice(self.cluster.brokers)
+        with self._tolerating_kill(broker.id, time.monotonic()):
+            yield broker
+
+    @contextmanager
     def _tolerating_kill(self, broker: int, began: float) -> Iterator[None]:
         try:
             yield
-        except pika.exceptions.AMQPConnectionError:
+        except (pika.exceptions.AMQPConnectionError, ConnectionError):
             if broker != self.history.killed_broker or began > self.history.restarted_at:
                 raise
 

@@ -4,7 +4,7 @@ from typing import Any
 
 from harness import Http
 
-from .model import TWIN, Exchange, Topology
+from .model import TOPIC_EXCHANGE, TWIN, Exchange, Topology
 
 
 def declare(http: Http, vhost: str, topology: Topology) -> None:
@@ -19,7 +19,8 @@ def declare(http: Http, vhost: str, topology: Topology) -> None:
         for name in {queue.name, queue.consumed_name}:
             call(http, "PUT", f"queues/{vhost}/{name}", {"durable": True, "arguments": arguments})
     for exchange in topology.exchanges.values():
-        call(http, "PUT", f"exchanges/{vhost}/{exchange.name}", definition(exchange))
+        if exchange.name != TOPIC_EXCHANGE:
+            call(http, "PUT", f"exchanges/{vhost}/{exchange.name}", definition(exchange))
         for binding in exchange.bindings:
             kind = "q" if binding.destination in topology.queues else "e"
             path = f"bindings/{vhost}/e/{exchange.name}/{kind}/{binding.destination}"

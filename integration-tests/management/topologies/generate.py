@@ -4,7 +4,7 @@ from collections.abc import Callable
 from random import Random
 from typing import Any
 
-from .model import EXCHANGE_TYPES, Binding, Exchange, Message, Queue, Topology
+from .model import EXCHANGE_TYPES, TOPIC_EXCHANGE, Binding, Exchange, Message, Queue, Topology
 
 LAYERS = 3
 KEYS = ("order.eu", "order.us", "mail.eu")
@@ -108,6 +108,14 @@ def draw_links(random: Random, topology: Topology) -> None:
     for queue in topology.queues.values():
         is_suitable = queue.consumers > 0 and queue.options.get("overflow") != "reject-publish-dlx"
         queue.is_linked = is_suitable and random.random() < 0.3
+
+
+def draw_topic_exchange(random: Random, topology: Topology) -> None:
+    """Makes MQTT's exchange one more entry to the first layer."""
+    destinations = [*(it.name for it in topology.queues.values() if it.layer == 0), "x0-inner"]
+    bindings = [Binding(it, random.choice(PATTERNS)) for it in random.sample(destinations, 3)]
+    topology.exchanges[TOPIC_EXCHANGE] = Exchange(TOPIC_EXCHANGE, "topic", bindings=bindings)
+    topology.entries.append(TOPIC_EXCHANGE)
 
 
 def draw_message(random: Random, topology: Topology, publisher: str, number: int) -> Message:

@@ -62,6 +62,9 @@ class History:
     errors: list[str] = field(default_factory=list)
     killed_broker: int | None = None
     restarted_at: float = math.inf
+    # The start of the routing keys that a persistent MQTT session subscribes to, and what it got.
+    session_prefix: str | None = None
+    session_messages: list[str] = field(default_factory=list)
 
     def progressed_at(self) -> float:
         """The time of the last publish or first delivery. Repeats could go on forever."""

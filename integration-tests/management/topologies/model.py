@@ -10,6 +10,8 @@ CHOOSING_TYPES = ("x-consistent-hash", "x-modulus-hash", "x-random")
 EXCHANGE_TYPES = ("direct", "fanout", "topic", "headers", *CHOOSING_TYPES)
 # Added to the name of a linked queue, it names the target of its shovel.
 TWIN = ".twin"
+# MQTT clients publish to this exchange and subscribe to it.
+TOPIC_EXCHANGE = "amq.topic"
 
 
 @dataclass(frozen=True)

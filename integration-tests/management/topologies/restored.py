@@ -4,10 +4,10 @@ import json
 
 from harness import eventually
 
-from . import clients
+from . import clients, devices
 from .accounts import Accounts
 from .declare import call, start_links
-from .scenario import PUBLISHERS, Scenario, running
+from .scenario import MQTT_SESSION, PUBLISHERS, Scenario, running
 
 
 class RestoredScenario(Scenario):
@@ -25,6 +25,8 @@ class RestoredScenario(Scenario):
         eventually("half of the messages are sent", lambda: len(run.history.publishes) >= half)
         run.stop.set()
         self._start("late", clients.publish)
+        self._start("mqtt", devices.publish_mqtt)
+        self._start("stomp", devices.publish_stomp)
         self._start("scheduler", clients.publish_scheduled)
         self._wait("publisher_hangs", lambda: running(self._threads), 0.01)
 
@@ -33,6 +35,7 @@ class RestoredScenario(Scenario):
         # Like any consumer, a link must be stopped during a backup.
         start_links(run.cluster.broker(1).http, run.vhost, topology)
         run.stop.clear()
+        self._start(MQTT_SESSION, devices.resume_mqtt_session)
         self._start_consumers(frozenset(topology.queues))
         self._wait("lost", lambda: Accounts(topology, run.history).missing())
         self._wait("undrained", self._backlogs)

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 from .accounts import Accounts
 from .history import Delivery, History, grouped
-from .model import Topology
+from .model import TOPIC_EXCHANGE, Message, Topology
 
 # Brokers count in whole milliseconds, both when they accept a message and when it is due.
 ROUNDING_MS = 2
@@ -103,6 +103,13 @@ def stream_rewound(_: Topology, history: History) -> Iterator[str]:
             yield f"{deliveries[0].session.name} read {offsets}"
 
 
+def session_misrouted(_: Topology, history: History) -> Iterator[str]:
+    """The MQTT session receives only what matches its filter."""
+    for message in (history.publishes[it].message for it in history.session_messages):
+        if not matches_session(history, message):
+            yield str(message)
+
+
 RULES = (
     misrouted,
     wrongly_dead_lettered,
@@ -113,12 +120,26 @@ RULES = (
     held_twice,
     out_of_order,
     stream_rewound,
+    session_misrouted,
 )
 
 
 def violations(topology: Topology, history: History) -> dict[str, list[str]]:
     """What each broken rule found, by the rule's name."""
     return {rule.__name__: found for rule in RULES if (found := list(rule(topology, history)))}
+
+
+def missing_in_session(history: History) -> list[str]:
+    """The confirmed messages without a TTL that the MQTT session has yet to receive (G1)."""
+    confirmed = (it.message for it in list(history.publishes.values()) if it.outcome == "confirmed")
+    owed = {it.id for it in confirmed if matches_session(history, it) and it.ttl_ms is None}
+    return sorted(owed - set(history.session_messages))
+
+
+def matches_session(history: History, message: Message) -> bool:
+    prefix = history.session_prefix
+    is_match = prefix is not None and message.key.startswith(prefix)
+    return is_match and message.exchange == TOPIC_EXCHANGE
 
 
 def timely(history: History) -> list[Delivery]:

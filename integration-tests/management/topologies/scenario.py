@@ -12,14 +12,15 @@ from threading import Thread
 
 from harness import TIMEOUT_SECONDS, Cluster
 
-from . import clients
+from . import clients, devices
 from .accounts import Accounts
 from .consumer import consume
 from .declare import call, declare, start_links
-from .generate import draw_links, draw_topology
-from .rules import violations
+from .generate import draw_links, draw_topic_exchange, draw_topology
+from .rules import missing_in_session, violations
 
 PUBLISHERS = 3
+MQTT_SESSION = "mqtt-session"
 # Seeds that are a multiple of this kill a broker.
 KILL_INTERVAL = 4
 
@@ -31,6 +32,7 @@ class Scenario:
         self._seed, self._timeout, self._random = seed, timeout, Random(seed)
         self._run = clients.Run(cluster, f"seed-{seed}", draw_topology(self._random))
         draw_links(Random(f"{seed} links"), self._run.topology)
+        draw_topic_exchange(Random(f"{seed} topics"), self._run.topology)
         self._pids = {broker.id: broker.pid for broker in cluster.brokers}
         self._threads: list[Thread] = []
         self._found: dict[str, list[str]] = {}
@@ -39,8 +41,10 @@ class Scenario:
         """Returns a summary, or raises an `AssertionError` that lists the violations."""
         run, history = self._run, self._run.history
         declare(run.cluster.broker(1).http, run.vhost, run.topology)
+        devices.create_mqtt_session(run, MQTT_SESSION, Random(f"{self._seed} session"))
         try:
             self._exercise()
+            self._wait("lost_in_session", lambda: missing_in_session(history))
         finally:
             run.stop.set()
         self._wait("client_hangs", lambda: running(self._threads))
@@ -53,7 +57,8 @@ class Scenario:
         confirmed = sum(it.outcome == "confirmed" for it in history.publishes.values())
         dead = sum(bool(it.reasons) for it in history.deliveries)
         return (
-            f"{confirmed} confirmed, {len(history.deliveries)} deliveries, {dead} of dead letters"
+            f"{confirmed} confirmed, {len(history.deliveries)} deliveries, {dead} of dead letters, "
+            f"{len(history.session_messages)} to the MQTT session"
         )
 
     def _exercise(self) -> None:
@@ -64,6 +69,9 @@ class Scenario:
         finite = [self._start(f"p{number}", clients.publish) for number in range(PUBLISHERS)]
         finite.append(self._start("scheduler", clients.publish_scheduled))
         finite.append(self._start("subscriber", clients.subscribe_briefly))
+        finite.append(self._start("mqtt", devices.publish_mqtt))
+        finite.append(self._start("stomp", devices.publish_stomp))
+        self._start(MQTT_SESSION, devices.resume_mqtt_session)
         if self._seed % KILL_INTERVAL == 0:
             self._kill_a_broker()
         self._wait("publisher_hangs", lambda: running(finite))
@@ -78,7 +86,10 @@ class Scenario:
         for name in sorted(names):
             queue = self._run.topology.queues[name]
             for number in range(queue.consumers):
-                self._start(f"{name}-c{number}", partial(consume, queue))
+                if number == 1 and queue.layer == 0 and not queue.is_stream:
+                    self._start(f"{name}-stomp", partial(devices.consume_stomp, queue))
+                else:
+                    self._start(f"{name}-c{number}", partial(consume, queue))
 
     def _start(self, name: str, client: Callable[[clients.Run, str, Random], None]) -> Thread:
         def work() -> None:

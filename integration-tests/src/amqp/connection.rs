@@ -15,7 +15,7 @@ use super::{Closed, Endpoint, Route, Scope};
 /// The number of the only channel.
 pub const CHANNEL: u16 = 1;
 /// The longest wait for a reply. It exceeds the 60 s for which a broker retries a request.
-pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(70);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(70);
 
 /// Something that the server sent.
 #[derive(Clone, Debug)]

@@ -12,6 +12,7 @@ mod transport;
 
 use std::fmt;
 
+pub(crate) use connection::REPLY_TIMEOUT;
 pub use connection::{CHANNEL, Connection, Event, Message};
 pub use methods::QueueStatus;
 pub use publisher::{Confirm, PendingConfirm, Publisher, Route};
@@ -23,7 +24,7 @@ pub const USER: &str = "amqp-tests";
 pub const PASSWORD: &str = "only-for-tests";
 
 /// A server's address and the login to use there.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Deserialize, serde::Serialize)]
 pub struct Endpoint {
     pub address: String,
     pub user: String,

@@ -8,24 +8,35 @@ use tokio::net::TcpStream;
 
 /// The largest frame that the client negotiates.
 pub(super) const FRAME_MAX: usize = 131_072;
-/// The read buffer grows by this much when less than a quarter of it is free.
 const READ_BYTES: usize = 128 * 1024;
 
-/// Frames over TCP, with no protocol state. Tests of bad input use it directly.
+/// Frames over TCP, with no protocol state. Tests of bad input use it directly, and the MQTT and
+/// STOMP clients use its buffers.
 #[derive(Debug)]
 pub struct Transport {
     socket: TcpStream,
     input: BytesMut,
     output: BytesMut,
+    /// The read buffer grows by this much when less than a quarter of it is free.
+    read_bytes: usize,
 }
 
 impl Transport {
     /// Opens the socket and sends nothing.
     pub async fn connect(address: &str) -> Result<Transport> {
         let socket = TcpStream::connect(address).await;
-        let socket = socket.with_context(|| format!("connecting to {address}"))?;
+        Transport::new(socket.with_context(|| format!("connecting to {address}"))?, READ_BYTES)
+    }
+
+    /// Wraps a connected socket, with a read buffer of `read_bytes`.
+    pub fn new(socket: TcpStream, read_bytes: usize) -> Result<Transport> {
         socket.set_nodelay(true)?;
-        Ok(Transport { socket, input: BytesMut::new(), output: BytesMut::new() })
+        Ok(Transport { socket, input: BytesMut::new(), output: BytesMut::new(), read_bytes })
+    }
+
+    /// The bytes that were read and not yet decoded.
+    pub fn input(&mut self) -> &mut BytesMut {
+        &mut self.input
     }
 
     /// The bytes that the next flush or read sends.
@@ -66,8 +77,8 @@ impl Transport {
 
     /// Returns the number of bytes read, which is zero at the end of the stream.
     async fn transfer(&mut self) -> std::io::Result<usize> {
-        if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
-            self.input.reserve(READ_BYTES);
+        if self.input.capacity() - self.input.len() < self.read_bytes / 4 {
+            self.input.reserve(self.read_bytes);
         }
         let (mut reader, mut writer) = self.socket.split();
         loop {

@@ -19,8 +19,10 @@ mod redelivery_log;
 mod removal;
 mod requests;
 mod requeue_order;
+mod retained;
 mod stream;
 mod stream_ledger;
+mod subscriptions;
 mod violation;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -42,8 +44,10 @@ pub use policies::ExpectedBacklog;
 use redelivery_log::{RedeliveryLog, RequeueCounts};
 pub use removal::RemovalPolicy;
 pub use requests::DEADLINE_SLACK;
+pub use retained::{OldestVersions, RetainedTopics};
 use stream::{Place, Stream};
 pub use stream_ledger::StreamLedger;
+pub use subscriptions::{SubscriberIndex, SubscriberKind, Subscriptions};
 pub use violation::{MessageId, Violation};
 
 /// The number of violations kept in full. The rest are only counted, because one defect often

@@ -91,6 +91,9 @@ pub enum Violation {
     /// Seen by an AMQP client, which knows no offsets. `kind` is that of the native equivalent,
     /// `amqp_error` for a channel error or a cancelled consumer, or `consumer_forgotten` (G13).
     Amqp { kind: &'static str, queue: String, what: String },
+    /// Seen by an MQTT client. `kind` is that of the native equivalent, `session_lost`,
+    /// `stale_retained`, or `mqtt_error` for a packet that the standard forbids.
+    Mqtt { kind: &'static str, workload: String, what: String },
 }
 
 impl Violation {
@@ -128,7 +131,7 @@ impl Violation {
             Violation::Unsaid { .. } => "unsaid",
             Violation::SyncRetried { .. } => "sync_retried",
             Violation::Crashed { .. } => "crashed",
-            Violation::Amqp { kind, .. } => kind,
+            Violation::Amqp { kind, .. } | Violation::Mqtt { kind, .. } => kind,
         }
     }
 }
@@ -255,6 +258,7 @@ impl fmt::Display for Violation {
             | Violation::NotInForce { queue, what }
             | Violation::Stream { queue, what }
             | Violation::Stuck { queue, what } => write!(f, "{queue}: {what}"),
+            Violation::Mqtt { workload, what, .. } => write!(f, "{workload}: {what}"),
             Violation::Unsaid { what }
             | Violation::SyncRetried { what }
             | Violation::Crashed { what } => f.write_str(what),

@@ -3,6 +3,7 @@
 mod amqp;
 mod background;
 mod consume;
+mod mqtt;
 mod pace;
 mod produce;
 mod raw_consumer;
@@ -19,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 pub use amqp::AmqpSpec;
 pub use background::{GROUP_HEADER, HeldBy, STREAM_AGE, STREAM_BYTES, Workload};
 pub use consume::ConsumerSpec;
+pub use mqtt::MqttSpec;
 pub use produce::ProducerSpec;
 pub use redeclared::RedeclareSpec;
 

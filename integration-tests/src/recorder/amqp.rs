@@ -49,9 +49,14 @@ impl Recorder {
         AmqpFlow(state.amqp_flows.len() - 1)
     }
 
+    /// Records progress on a flow. MQTT clients, which have their own checkers, use flows too.
+    pub fn flowed(&self, flow: AmqpFlow) {
+        self.state().amqp_flows[flow.0].event(Instant::now());
+    }
+
     /// A publish was acked, `took` after it was handed to the client.
     pub fn amqp_confirmed(&self, flow: AmqpFlow, message: MessageId, took: Duration) {
-        self.state().amqp_flows[flow.0].event(Instant::now());
+        self.flowed(flow);
         self.confirmed(message, took);
     }
 

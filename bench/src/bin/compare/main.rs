@@ -4,7 +4,6 @@
 mod bellwether_amqp;
 mod charts;
 mod nats;
-mod rabbitmq;
 mod records;
 mod rounds;
 mod shovel;

@@ -1,13 +1,13 @@
 //! One system's turn in a round: starts its cluster and runs the scheduled workloads on it.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow};
 use bellwether_bench::bellwether::Bellwether;
 use bellwether_bench::earlier::{self, Pairs};
 use bellwether_bench::load::{self, Amount};
+use bellwether_bench::rabbitmq::RabbitMq;
 use bellwether_bench::result::{Figures, Outcome, Run};
 use bellwether_bench::system::{Cluster, Launch, System};
 use bellwether_bench::workload::{Course, Workload};
@@ -16,7 +16,6 @@ use serde_json::Value;
 
 use super::bellwether_amqp::BellwetherAmqp;
 use super::nats::Nats;
-use super::rabbitmq::RabbitMq;
 
 /// Installs the system's programs if they are missing.
 pub fn install(system: System, programs: &Path) -> Result<()> {
@@ -26,14 +25,7 @@ pub fn install(system: System, programs: &Path) -> Result<()> {
         System::NatsSyncing | System::Nats => "nats",
         System::Files => return Ok(()),
     };
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("install.sh");
-    let installed = Command::new(script).arg(programs).arg(name).status()?;
-    ensure!(
-        installed.success(),
-        "installing {} failed; leave it out with --systems",
-        system.name()
-    );
-    Ok(())
+    bellwether_bench::system::install(name, programs)
 }
 
 /// Runs a turn, and passes each result to `record` with the time that it took, setup included, and

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use bellwether_bench::amqp;
+use bellwether_bench::rabbitmq::RabbitMq;
 use bellwether_bench::system::{Cluster, Launch, System};
 use bellwether_integration_tests::amqp::{Connection, Endpoint, Publisher, Route};
 use bellwether_integration_tests::eventually::eventually;
@@ -14,7 +15,6 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use crate::bellwether_amqp::BellwetherAmqp;
-use crate::rabbitmq::RabbitMq;
 
 static BODY: [u8; 1024] = [7; 1024];
 const MOVED_WITHIN: Duration = Duration::from_secs(1_800);

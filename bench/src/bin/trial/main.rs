@@ -13,6 +13,7 @@ mod groups;
 mod large_stream;
 mod management;
 mod many_queues;
+mod mqtt;
 mod outage;
 mod phases;
 mod recovery;
@@ -101,6 +102,11 @@ enum Trial {
     AmqpLongChurn(amqp::ChurnOptions),
     /// The time of a queue list page among thousands of queues, and the cost of an open web UI
     Management(management::Options),
+    /// MQTT sessions, their failover, fan-out and fan-in, beside RabbitMQ and Mosquitto
+    Mqtt(mqtt::Options),
+    /// A child process of the MQTT trial
+    #[command(hide = true)]
+    MqttFleet,
 }
 
 fn main() -> Result<ExitCode> {
@@ -110,7 +116,12 @@ fn main() -> Result<ExitCode> {
         .with_writer(std::io::stderr)
         .init();
     let options = Options::parse();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    // Thousands of small clients cost the least CPU time on one thread.
+    let mut builder = match options.trial {
+        Trial::Mqtt(_) | Trial::MqttFleet => tokio::runtime::Builder::new_current_thread(),
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
+    let runtime = builder.enable_all().build()?;
     let clean = runtime.block_on(async {
         tokio::select! {
             ended = run(options) => ended,
@@ -125,8 +136,11 @@ fn main() -> Result<ExitCode> {
 
 /// Returns `false` if a guarantee was violated.
 async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
-    if let Trial::Degraded(options) = &trial {
-        return degraded::run(options, dir.as_deref()).await;
+    match &trial {
+        Trial::Degraded(options) => return degraded::run(options, dir.as_deref()).await,
+        Trial::Mqtt(options) => return mqtt::run(options, dir.as_deref()).await,
+        Trial::MqttFleet => return mqtt::fleet::run().await.map(|()| true),
+        _ => {}
     }
     let mut setup = Setup { folder: dir.clone(), ..Setup::default() };
     if let Trial::BitFlips(_) = trial {
@@ -161,7 +175,9 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::FreezeFollower(options) => {
             failover::run(cluster, recorder, failover::Case::FreezeFollower, &options).await
         }
-        Trial::Degraded(_) => unreachable!("it starts its own clusters"),
+        Trial::Degraded(_) | Trial::Mqtt(_) | Trial::MqttFleet => {
+            unreachable!("it starts its own clusters")
+        }
         Trial::TopRate(options) => top_rate::run(cluster, &options).await,
         Trial::BitFlips(options) => bit_flips::run(cluster, &options).await,
         Trial::RollingRestart(options) => rolling::run(cluster, recorder, &options).await,

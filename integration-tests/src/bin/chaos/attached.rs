@@ -50,8 +50,15 @@ pub async fn run(
     let recorder = Arc::new(Recorder::new(Some(&dir.join("history.txt")))?);
     // Scheduled messages and groups would raise the cluster's metadata format for good.
     let prefix = format!("chaos-{seed}");
-    let scenario =
-        Scenario { prefix, seed, replicas, amqp: false, held: Vec::new(), streams: None };
+    let scenario = Scenario {
+        prefix,
+        seed,
+        replicas,
+        amqp: false,
+        mqtt: false,
+        held: Vec::new(),
+        streams: None,
+    };
     scenario.declare(&driver).await?;
     let producers = scenario.producers(options.rate, options.size);
     let load = Load::start(&reach, Arc::clone(&recorder), &scenario.queues(), producers).await?;

@@ -60,6 +60,9 @@ pub struct Options {
     /// Runs native clients only. --attach implies this
     #[arg(long)]
     pub without_amqp: bool,
+    /// Runs no MQTT clients, as releases before 0.1.3 require
+    #[arg(long)]
+    pub without_mqtt: bool,
     /// Write an HTML report to this file
     #[arg(long, value_name = "FILE.html")]
     pub report: Option<PathBuf>,
@@ -71,6 +74,10 @@ pub struct Options {
 }
 
 impl Options {
+    pub fn has_mqtt(&self) -> bool {
+        !self.without_amqp && !self.without_mqtt
+    }
+
     /// The kinds to draw from.
     pub fn kinds(&self) -> Kinds {
         let default_kinds =

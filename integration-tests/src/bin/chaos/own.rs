@@ -9,7 +9,7 @@ use bellwether_integration_tests::binary;
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::faults::{FaultKind, Plan};
-use bellwether_integration_tests::load::Load;
+use bellwether_integration_tests::load::{Load, MqttSpec};
 use bellwether_integration_tests::preload::Syncs;
 use bellwether_integration_tests::rebuild;
 use bellwether_integration_tests::recorder::Recorder;
@@ -61,6 +61,7 @@ async fn execute(
         seed,
         replicas: REPLICAS,
         amqp: !options.without_amqp,
+        mqtt: options.has_mqtt(),
         held: Vec::new(),
         streams: None,
     };
@@ -76,6 +77,12 @@ async fn execute(
     if scenario.amqp {
         let amqp = scenario.amqp_load(options.rate, options.size);
         load = load.and_amqp(cluster.amqp_endpoints(), amqp).await?;
+    }
+    if scenario.mqtt {
+        // Each message has four subscribers, so a quarter of the rate gives as many deliveries.
+        let (endpoints, per_second) = (cluster.mqtt_endpoints(), options.rate.div_ceil(4));
+        load =
+            load.and_mqtt(&MqttSpec { endpoints, per_second, bytes: options.size, seed }).await?;
     }
     let leaders = Leaders::watch(reach, scenario.queue_names(), Arc::clone(&recorder));
     let begun = Instant::now();
@@ -149,6 +156,7 @@ async fn start_cluster(options: &Options, dir: &Path) -> Result<Cluster> {
         options: BrokerOptions {
             power_loss,
             amqp: !options.without_amqp,
+            mqtt_and_stomp: options.has_mqtt(),
             slow_disk: kinds.draw(&[FaultKind::DiskSlow, FaultKind::DegradedDisk]),
             bad_disk: kinds.draw(&[
                 FaultKind::DiskFull,

@@ -21,6 +21,7 @@ use bellwether_client::{
 };
 use bellwether_integration_tests::driver::Driver;
 use bellwether_integration_tests::load::{ConsumerSpec, HeldBy, ProducerSpec, QueueSpec, Removal};
+use bellwether_protocol::topic_log;
 
 /// The index into [`Scenario::permanent_queues`] of the queue that has no consumer until the end.
 const RESTING: usize = 4;
@@ -58,6 +59,8 @@ pub struct Scenario {
     pub replicas: u8,
     /// Whether AMQP clients and their queues take part.
     pub amqp: bool,
+    /// Whether MQTT clients and the topic log take part.
+    pub mqtt: bool,
     /// The workloads of scheduled and grouped messages: see [`Scenario::add_held_messages`].
     pub held: Vec<HeldBy>,
     /// The streams with a size limit and with an age limit: see [`Scenario::add_streams`].
@@ -82,7 +85,8 @@ impl Scenario {
         let amqp = if self.amqp { self.amqp_queues().to_vec() } else { Vec::new() };
         let held = self.held.iter().flat_map(HeldBy::queues).collect();
         let streams = self.streams.iter().flatten().cloned().collect();
-        [self.permanent_queues(), vec![self.reborn()], amqp, held, streams].concat()
+        let mqtt = if self.mqtt { vec![topic_log::QUEUE.to_owned()] } else { Vec::new() };
+        [self.permanent_queues(), vec![self.reborn()], amqp, held, streams, mqtt].concat()
     }
 
     /// The exchange that copies to the first three queues.

@@ -37,9 +37,11 @@ pub async fn run(
     let mut kept = true;
     print_head(attackers, time, limit);
     // Only the client port of a running broker is known.
-    let applies =
-        |attack: &Attack| target.gateways().is_some() || !matches!(attack, Attack::Gateway(_));
-    for attack in ALL.into_iter().filter(|attack| attack.name().contains(only) && applies(attack)) {
+    let applies = |attack: &Attack| {
+        target.gateways().is_some() || !matches!(attack, Attack::Gateway(_) | Attack::Device(_))
+    };
+    let is_selected = |attack: &Attack| only.split('|').any(|words| attack.name().contains(words));
+    for attack in ALL.into_iter().filter(|attack| is_selected(attack) && applies(attack)) {
         let before = probe.measure_for(time).await?;
         let memory_before = target.memory()?;
         let watch = target.watch();

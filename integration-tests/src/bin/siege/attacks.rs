@@ -17,6 +17,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
+use super::devices::DeviceAttack;
 use super::gateways::{GatewayAttack, Gateways};
 use super::target::Target;
 
@@ -54,10 +55,11 @@ pub enum Attack {
     /// Consumes from a full queue and reads one byte per second.
     HardlyConsumes,
     Gateway(GatewayAttack),
+    Device(DeviceAttack),
 }
 
 /// All attacks.
-pub const ALL: [Attack; 16] = [
+pub const ALL: [Attack; 29] = [
     Attack::Silent,
     Attack::SlowLoris,
     Attack::Bomb,
@@ -74,6 +76,20 @@ pub const ALL: [Attack; 16] = [
     Attack::Gateway(GatewayAttack::HttpSlowLoris),
     Attack::Gateway(GatewayAttack::HttpHalfBodies),
     Attack::Gateway(GatewayAttack::HttpNeverReads),
+    Attack::Device(DeviceAttack::MqttBomb),
+    Attack::Device(DeviceAttack::MqttHalfPackets),
+    Attack::Device(DeviceAttack::MqttNeverReads),
+    Attack::Device(DeviceAttack::MqttNeverConsumes),
+    Attack::Device(DeviceAttack::StompEndlessHeaders),
+    Attack::Device(DeviceAttack::StompHalfBodies),
+    Attack::Device(DeviceAttack::StompNeverReads),
+    Attack::Device(DeviceAttack::StompNeverConsumes),
+    Attack::Device(DeviceAttack::WebSocketHalfUpgrade),
+    Attack::Device(DeviceAttack::WebSocketHalfFrames),
+    Attack::Device(DeviceAttack::WebSocketNeverReads),
+    // These come last, because what they store stays.
+    Attack::Device(DeviceAttack::MqttSessions),
+    Attack::Device(DeviceAttack::MqttRetained),
 ];
 
 /// The attackers' nice value. Real attackers use their own machines, so the test should measure the
@@ -118,6 +134,7 @@ impl Attack {
             Attack::NeverConsumes => "consumes and never reads",
             Attack::HardlyConsumes => "consumes a byte a second",
             Attack::Gateway(attack) => attack.name(),
+            Attack::Device(attack) => attack.name(),
         }
     }
 
@@ -125,7 +142,8 @@ impl Attack {
         let (address, gateways) = (target.address(), target.gateways().cloned());
         if let Attack::NeverConsumes
         | Attack::HardlyConsumes
-        | Attack::Gateway(GatewayAttack::AmqpNeverConsumes) = self
+        | Attack::Gateway(GatewayAttack::AmqpNeverConsumes)
+        | Attack::Device(DeviceAttack::StompNeverConsumes) = self
         {
             feed(address).await?;
         }
@@ -171,6 +189,7 @@ impl Attack {
         let connect = TcpStream::connect(address);
         match self {
             Attack::Gateway(attack) => attack.once(gateways.context("no such port")?).await?,
+            Attack::Device(attack) => attack.once(gateways.context("no such port")?).await?,
             Attack::Silent => connect.await?.readable().await?,
             Attack::SlowLoris => {
                 let mut socket = connect.await?;

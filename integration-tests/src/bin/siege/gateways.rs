@@ -11,13 +11,16 @@ use super::attacks::{FEED, SLOW};
 /// The consumers of each connection that never reads.
 const CONSUMERS: usize = 20;
 /// The size of a body of which only half is sent.
-const BODY_BYTES: usize = 512 * 1024;
+pub const BODY_BYTES: usize = 512 * 1024;
 
-/// The broker's AMQP and HTTP ports.
+/// The broker's ports for protocols other than the native one.
 #[derive(Clone, Debug)]
 pub struct Gateways {
     pub amqp: Endpoint,
     pub http: String,
+    pub mqtt: Endpoint,
+    pub stomp: Endpoint,
+    pub websocket: String,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +55,7 @@ impl GatewayAttack {
     }
 
     /// Attacks on one connection until the broker closes it.
-    pub async fn once(self, Gateways { amqp, http }: &Gateways) -> Result<()> {
+    pub async fn once(self, Gateways { amqp, http, .. }: &Gateways) -> Result<()> {
         match self {
             GatewayAttack::AmqpSilent => send_and_wait(&amqp.address, &PROTOCOL_HEADER).await,
             GatewayAttack::AmqpHalfBodies => {
@@ -97,7 +100,7 @@ impl GatewayAttack {
     }
 }
 
-async fn send_and_wait(address: &str, bytes: &[u8]) -> Result<()> {
+pub async fn send_and_wait(address: &str, bytes: &[u8]) -> Result<()> {
     let mut socket = TcpStream::connect(address).await?;
     socket.write_all(bytes).await?;
     tokio::io::copy(&mut socket, &mut tokio::io::sink()).await?;

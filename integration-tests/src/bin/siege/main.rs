@@ -5,6 +5,7 @@
 
 mod attack_runner;
 mod attacks;
+mod devices;
 mod gateways;
 mod idle;
 mod latency;
@@ -42,7 +43,7 @@ struct Options {
     /// Duration of each attack and of each baseline measurement, in seconds
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Only attacks whose names contain this
+    /// Only attacks whose names contain this, or one of several as in 'MQTT|STOMP|WebSocket'
     #[arg(long, value_name = "WORDS", default_value = "")]
     only: String,
     /// Idle connections, all made at once; 0: none

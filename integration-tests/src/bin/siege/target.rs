@@ -49,7 +49,12 @@ impl Target {
 
     /// Starts a broker with `memory` bytes that accepts at least `connections` connections.
     pub async fn start(memory: Option<u64>, connections: usize, tls: bool) -> Result<Target> {
-        let mut options = BrokerOptions { amqp: !tls, http: !tls, ..BrokerOptions::default() };
+        let mut options = BrokerOptions {
+            amqp: !tls,
+            http: !tls,
+            mqtt_and_stomp: !tls,
+            ..BrokerOptions::default()
+        };
         // Leave headroom for the well-behaved client and for attackers.
         let connections = (connections + 1000).max(10_000);
         options.arguments = vec!["--connections-max".to_owned(), connections.to_string()];
@@ -74,8 +79,13 @@ impl Target {
         let mut cluster = Cluster::start_with(setup).await?;
         let broker = cluster.broker(1);
         let (address, pid) = (broker.address(), broker.process_id()?);
-        let gateways =
-            (!tls).then(|| Gateways { amqp: broker.amqp_endpoint(), http: broker.http_address() });
+        let gateways = (!tls).then(|| Gateways {
+            amqp: broker.amqp_endpoint(),
+            http: broker.http_address(),
+            mqtt: broker.mqtt_endpoint(),
+            stomp: broker.stomp_endpoint(),
+            websocket: broker.websocket_address(),
+        });
         Ok(Target { address, gateways, pid, own: Some(cluster), group, certificates })
     }
 

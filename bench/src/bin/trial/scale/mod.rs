@@ -2,7 +2,7 @@
 //! idle cost, queue deletion, the loss of a broker and that broker's return.
 
 mod report;
-mod zookeeper;
+pub mod zookeeper;
 
 use std::ops::Range;
 use std::time::{Duration, Instant};

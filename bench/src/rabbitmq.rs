@@ -6,15 +6,16 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use bellwether_bench::amqp;
-use bellwether_bench::churn::Servers;
-use bellwether_bench::system::{self, Launch, Queue, System};
-use bellwether_bench::workload::{Exchange, Workload};
 use bellwether_integration_tests::amqp::{Connection, Endpoint};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::ports::Port;
 use bellwether_integration_tests::process::Process;
 use tempfile::TempDir;
+
+use crate::amqp;
+use crate::churn::Servers;
+use crate::system::{self, Launch, Queue, System};
+use crate::workload::{Exchange, Workload};
 
 /// Nodes take ten seconds to start and form a cluster, and longer on a busy machine.
 const READY_WITHIN: Duration = Duration::from_secs(180);
@@ -22,10 +23,10 @@ const READY_WITHIN: Duration = Duration::from_secs(180);
 /// The running nodes.
 pub struct RabbitMq {
     pub servers: Servers,
-    version: String,
+    pub version: String,
     queue_type: &'static str,
     // Dropped last, in this order.
-    _running: Vec<Process>,
+    running: Vec<Process>,
     nodes: Vec<Node>,
     installation: Installation,
     _dir: TempDir,
@@ -35,6 +36,7 @@ struct Node {
     name: String,
     client: Port,
     peers: Port,
+    mqtt: Port,
 }
 
 /// The locations of the package's programs and of this cluster's files.
@@ -98,19 +100,49 @@ impl system::Cluster for RabbitMq {
 
 impl RabbitMq {
     /// Starts the nodes with these plug-ins, separated by commas.
-    pub async fn start_with(
+    pub async fn start_with(launch: Launch<'_>, plugins: &str) -> Result<RabbitMq> {
+        RabbitMq::start_nodes(launch, plugins, "").await
+    }
+
+    /// Starts the nodes with MQTT ports. `prefetch` limits a subscriber's unacknowledged messages.
+    pub async fn start_with_mqtt(launch: Launch<'_>, prefetch: u16) -> Result<RabbitMq> {
+        let settings = format!(
+            "mqtt.listeners.tcp.1 = $(MQTT_ADDRESS)\nmqtt.prefetch = {prefetch}\n\
+             mqtt.tcp_listen_options.backlog = 4096\nmqtt.tcp_listen_options.nodelay = true\n"
+        );
+        RabbitMq::start_nodes(launch, "rabbitmq_mqtt", &settings).await
+    }
+
+    pub fn mqtt_endpoints(&self) -> Vec<Endpoint> {
+        let of = |node: &Node| Endpoint { address: node.mqtt.address(), ..node.endpoint() };
+        self.nodes.iter().map(of).collect()
+    }
+
+    /// Sends SIGKILL to the node at `index`.
+    pub fn kill(&mut self, index: usize) -> Result<()> {
+        // The port mapper comes first.
+        self.running[1 + index].kill()
+    }
+
+    async fn start_nodes(
         Launch { system, programs, .. }: Launch<'_>,
         plugins: &str,
+        settings: &str,
     ) -> Result<RabbitMq> {
         let dir = tempfile::Builder::new().prefix("bellwether-bench-rabbitmq-").tempdir()?;
         let installation = Installation::of(&programs.join("rabbitmq"), dir.path())?;
         let node = |number| {
             let name = format!("bench{number}@localhost");
-            anyhow::Ok(Node { name, client: Port::take()?, peers: Port::take()? })
+            anyhow::Ok(Node {
+                name,
+                client: Port::take()?,
+                peers: Port::take()?,
+                mqtt: Port::take()?,
+            })
         };
         let nodes = (1..=3).map(node).collect::<Result<Vec<_>>>()?;
         let mut running = vec![installation.start_epmd()?];
-        installation.configure(&nodes, plugins)?;
+        installation.configure(&nodes, plugins, settings)?;
         for node in &nodes {
             running.push(installation.start(node)?);
         }
@@ -123,15 +155,7 @@ impl RabbitMq {
             installation.run_tool(&nodes[0], "rabbitmq-diagnostics", &["server_version"]).await?;
         let servers = Servers { endpoints: nodes.iter().map(Node::endpoint).collect(), processes };
         let queue_type = if system == System::RabbitMqClassic { "classic" } else { amqp::QUORUM };
-        Ok(RabbitMq {
-            servers,
-            version,
-            queue_type,
-            _running: running,
-            nodes,
-            installation,
-            _dir: dir,
-        })
+        Ok(RabbitMq { servers, version, queue_type, running, nodes, installation, _dir: dir })
     }
 
     pub async fn add_shovel(&self, name: &str, definition: String) -> Result<()> {
@@ -164,7 +188,7 @@ impl Installation {
 
     /// Writes the files that all nodes share: the node list, the plugin list and the Erlang
     /// cookie.
-    fn configure(&self, nodes: &[Node], plugins: &str) -> Result<()> {
+    fn configure(&self, nodes: &[Node], plugins: &str, settings: &str) -> Result<()> {
         use std::os::unix::fs::PermissionsExt;
         let mut config = "cluster_formation.peer_discovery_backend = classic_config\n\
                           log.console = true\nlog.console.level = warning\nlog.file = false\n"
@@ -173,7 +197,7 @@ impl Installation {
             let number = number + 1;
             config += &format!("cluster_formation.classic_config.nodes.{number} = {}\n", node.name);
         }
-        std::fs::write(self.dir.join("rabbitmq.conf"), config)?;
+        std::fs::write(self.dir.join("rabbitmq.conf"), config + settings)?;
         std::fs::write(self.dir.join("plugins"), format!("[{plugins}].\n"))?;
         let secret = self.dir.join(".erlang.cookie");
         std::fs::write(&secret, format!("{:016x}", rand::random::<u64>()))?;
@@ -203,6 +227,7 @@ impl Installation {
             .env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1")
             .env("RABBITMQ_NODE_PORT", node.client.number().to_string())
             .env("RABBITMQ_DIST_PORT", node.peers.number().to_string())
+            .env("MQTT_ADDRESS", node.mqtt.address())
             .env("RABBITMQ_MNESIA_BASE", &data)
             .env("RABBITMQ_LOG_BASE", &data)
             .env("RABBITMQ_GENERATED_CONFIG_DIR", data.join("config"))
