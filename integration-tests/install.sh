@@ -12,6 +12,7 @@ python3 -c "import ensurepip" 2>/dev/null || missing+=(python3-venv)
 # Third-party AMQP clients for the failover tests, which run them with Debian's interpreter.
 /usr/bin/python3 -c "import pika" 2>/dev/null || missing+=(python3-pika)
 /usr/bin/python3 -c "import amqp" 2>/dev/null || missing+=(python3-amqp)
+command -v mosquitto_pub >/dev/null || missing+=(mosquitto-clients)
 # The web UI's browser tests, and the type check and lint of its scripts.
 command -v chromium >/dev/null || missing+=(chromium)
 command -v chromedriver >/dev/null || missing+=(chromium-driver)
@@ -25,6 +26,8 @@ command -v java >/dev/null || missing+=(default-jre-headless)
 [ -e /usr/share/java/zookeeper.jar ] || missing+=(zookeeper)
 # Without these a ZooKeeper server speaks no TLS.
 [ -e /usr/share/java/netty-codec.jar ] || missing+=(libnetty-java)
+# The LDAP tests start their own servers.
+[ -x /usr/sbin/slapd ] || missing+=(slapd)
 # Of the package prometheus only this one file: installed as a whole it would start a server.
 promtool=no
 command -v promtool >/dev/null && promtool=yes
@@ -39,6 +42,8 @@ if [ "$(id -u)" -ne 0 ]; then
     command -v sudo >/dev/null || { echo "Installing ${missing[*]} needs root, and there is no sudo." >&2; exit 1; }
     as_root=(sudo)
 fi
+# Without a configuration, the package starts no server.
+[ -x /usr/sbin/slapd ] || echo "slapd slapd/no_configuration boolean true" | "${as_root[@]}" debconf-set-selections
 install_packages() {
     [ ${#missing[@]} -eq 0 ] && return
     echo "Installing with apt-get: ${missing[*]}"

@@ -13,6 +13,7 @@ use crate::commands::cluster::ClusterArgs;
 use crate::commands::consume::ConsumeArgs;
 use crate::commands::elections::ElectionsArgs;
 use crate::commands::exchange::ExchangeArgs;
+use crate::commands::explain_login::ExplainLoginArgs;
 use crate::commands::get::GetArgs;
 use crate::commands::link::LinkArgs;
 use crate::commands::migrate::MigrateArgs;
@@ -21,6 +22,8 @@ use crate::commands::publish::PublishArgs;
 use crate::commands::queue::QueueArgs;
 use crate::commands::recover::RecoverArgs;
 use crate::commands::request::RequestArgs;
+use crate::commands::session::SessionArgs;
+use crate::commands::session::retained::RetainedArgs;
 use crate::commands::setup::SetupArgs;
 use crate::commands::stats::connections::ConnectionArgs;
 use crate::commands::stats::consumers::ConsumerArgs;
@@ -78,10 +81,16 @@ pub enum Command {
     Policy(PolicyArgs),
     /// Manage shovels and federation, which move messages between clusters
     Link(Box<LinkArgs>),
+    /// List and delete MQTT sessions
+    Session(SessionArgs),
+    /// List and delete MQTT's retained messages
+    Retained(RetainedArgs),
     /// Send a request to a queue and write the reply to standard output
     Request(RequestArgs),
     /// Manage users and permissions
     User(UserArgs),
+    /// Show the rights that an OAuth 2 token or an LDAP user would get, or why it is refused
+    ExplainLogin(ExplainLoginArgs),
     /// List, add and delete virtual hosts
     Vhost(VhostArgs),
     /// Show cluster status, drain or retire brokers, and change cluster-wide settings

@@ -10,7 +10,8 @@ use crate::args::{self, CommandLine};
 const MESSAGING: &str = include_str!("../../docs/messaging.md");
 
 /// The pages that contain example commands.
-const PAGES: [(&str, &str); 13] = [
+const PAGES: [(&str, &str); 14] = [
+    ("docs/logins.md", include_str!("../../docs/logins.md")),
     ("docs/cli.md", include_str!("../../docs/cli.md")),
     ("docs/migrating.md", include_str!("../../docs/migrating.md")),
     ("docs/amqp.md", include_str!("../../docs/amqp.md")),

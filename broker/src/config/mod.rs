@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bellwether_identity::Providers;
 use bellwether_journal::SEGMENT_BYTES_MIN;
 use bellwether_protocol::ids::{BrokerId, ClusterId};
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
@@ -18,6 +19,7 @@ mod amqp;
 mod bounds;
 mod http;
 mod link_hosts;
+mod protocols;
 mod quotas;
 pub mod reload;
 pub(crate) mod telemetry;
@@ -26,6 +28,10 @@ pub mod tls;
 pub use amqp::{AmqpConfig, AmqpListener};
 pub use bounds::Bounds;
 pub use http::HttpListener;
+pub use protocols::{
+    AllowedOrigins, PortOptions, PortProtocol, ProtocolConfig, ProtocolListener, ProtocolsConfig,
+    SessionLimits,
+};
 pub use quotas::Quotas;
 
 const KIB: u64 = 1024;
@@ -71,6 +77,8 @@ pub struct BrokerConfig {
     pub limits: Limits,
     /// Options of the AMQP ports.
     pub amqp: AmqpConfig,
+    /// Options of the MQTT, STOMP and WebSocket ports.
+    pub protocols: ProtocolsConfig,
     /// Metrics and tracing.
     pub telemetry: TelemetryConfig,
     /// Number of tasks that the queues are spread over. More than the number of cores gains
@@ -79,6 +87,8 @@ pub struct BrokerConfig {
     /// Whether clients must log in. Otherwise unauthenticated clients have full access. Default:
     /// no.
     pub login_required: bool,
+    /// The identity providers of users that the cluster does not store. Default: none.
+    pub providers: Providers,
     /// Whether the operator has accepted that anyone who reaches ZooKeeper can change the users.
     /// Exposed as a metric. Default: no.
     pub coordinator_open: bool,
@@ -104,6 +114,8 @@ pub struct Listeners {
     pub client: TcpListener,
     /// For AMQP clients. Empty if AMQP is disabled.
     pub amqp: Vec<AmqpListener>,
+    /// For MQTT, STOMP and WebSocket clients.
+    pub protocols: Vec<ProtocolListener>,
     /// For the management API and the web UI. Empty if they are disabled.
     pub http: Vec<HttpListener>,
     /// For other brokers. A standalone broker has none.
@@ -298,9 +310,11 @@ impl BrokerConfig {
             storage: Storage::default(),
             limits: Limits::default(),
             amqp: AmqpConfig::default(),
+            protocols: ProtocolsConfig::default(),
             telemetry: TelemetryConfig::default(),
             shards: default_shards(),
             login_required: false,
+            providers: Providers::default(),
             coordinator_open: false,
             open_ports: Vec::new(),
         }
@@ -315,6 +329,7 @@ impl BrokerConfig {
         self.check_limits()?;
         self.check_storage()?;
         self.telemetry.check()?;
+        self.protocols.sessions.check()?;
         let is_valid =
             |name: &str| (1..=255).contains(&name.len()) && !name.contains(char::is_control);
         if let Some(name) = self.cluster_name.as_deref().filter(|name| !is_valid(name)) {

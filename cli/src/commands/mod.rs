@@ -21,6 +21,7 @@ mod ensemble;
 pub mod exchange;
 mod exec;
 pub mod explain;
+pub mod explain_login;
 mod finalize_upgrade;
 pub mod get;
 mod groups;
@@ -42,11 +43,13 @@ mod rebuild;
 pub mod recover;
 pub mod request;
 mod scheduled;
+pub mod session;
 pub mod setup;
 pub mod stats;
 pub mod stream;
 pub mod table;
 mod tls;
+mod token;
 pub mod top;
 mod unbind;
 pub mod user;
@@ -124,6 +127,8 @@ impl ClientArgs {
             Some(tls) => builder.tls(tls),
             None => builder,
         };
+        let builder = self.login.with_token(builder)?;
+        let builder = if self.login.send_password { builder.send_password() } else { builder };
         Ok(match self.login.credentials()? {
             Some((user, password)) => builder.login(user, password),
             None if self.login.external => builder.login_by_certificate(),
@@ -145,7 +150,7 @@ impl ClientArgs {
         let builder = self.builder()?;
         let connected = match builder.clone().connect(&self.connect).await {
             Err(refusal @ ConnectError::Refused { code: ErrorCode::LoginRefused, .. })
-                if self.login.user.is_some() =>
+                if self.login.user.is_some() && !self.login.send_password =>
             {
                 match builder.send_password().connect(&self.connect).await {
                     // The broker does not take the password on this connection.

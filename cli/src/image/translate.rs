@@ -9,8 +9,9 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use super::Plan;
 use super::conf::Entry;
 use super::given::Given;
+use super::protocols::Protocols;
 
-const ANY_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+pub const ANY_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 const HTTP_PORT: u16 = 15672;
 const GUEST: &str = "guest";
 
@@ -38,7 +39,12 @@ pub fn apply(entries: &[Entry], given: &Given, plan: &mut Plan) -> Result<(), St
     ordered.sort_by_key(|entry| {
         (entry.key != "listeners.tcp.default", entry.key.starts_with("loopback_users"))
     });
-    let mut translator = Translator { given, plan, http: SocketAddr::new(ANY_ADDRESS, HTTP_PORT) };
+    let mut translator = Translator {
+        given,
+        plan,
+        http: SocketAddr::new(ANY_ADDRESS, HTTP_PORT),
+        protocols: Protocols::default(),
+    };
     let refused: Vec<String> = ordered
         .into_iter()
         .filter_map(|entry| Some(format!("{} {}", entry.name, translator.apply(entry).err()?)))
@@ -46,6 +52,7 @@ pub fn apply(entries: &[Entry], given: &Given, plan: &mut Plan) -> Result<(), St
     if !refused.is_empty() {
         return Err(refused.join("\n"));
     }
+    translator.plan.settings.extend(translator.protocols.settings()?);
     translator.complete_first_user()
 }
 
@@ -62,7 +69,7 @@ pub fn refusal(text: &str) -> Option<&'static str> {
     } else if has(&LOGIN_WORDS) {
         Some(
             "configures logins in a way that Bellwether cannot apply. Remove it, and manage users \
-             with `bellwether user` or a definitions file",
+             with `bellwether user` or a definitions file. For OAuth 2 and LDAP, see docs/logins.md",
         )
     } else if has(&TLS_WORDS) {
         Some(
@@ -79,10 +86,14 @@ struct Translator<'a> {
     plan: &'a mut Plan,
     /// The management address, which two keys set.
     http: SocketAddr,
+    protocols: Protocols,
 }
 
 impl Translator<'_> {
     fn apply(&mut self, entry: &Entry) -> Result<(), &'static str> {
+        if self.protocols.take(entry)? {
+            return Ok(());
+        }
         let key: Vec<&str> = entry.key.split('.').collect();
         match (key.as_slice(), keyword(entry).unwrap_or(&entry.value)) {
             (["default_user"], user) => self.set("default-user", user, entry),
@@ -183,7 +194,7 @@ impl Translator<'_> {
 }
 
 /// The value in its standard spelling, if it is a keyword. Names and passwords stay as written.
-fn keyword(entry: &Entry) -> Option<&'static str> {
+pub fn keyword(entry: &Entry) -> Option<&'static str> {
     let is_text = matches!(&*entry.key, "default_user" | "default_pass" | "default_vhost");
     let value = entry.value.trim_matches('"');
     ["true", "false", "none"].into_iter().find(|word| !is_text && value.eq_ignore_ascii_case(word))
@@ -204,7 +215,7 @@ fn is_built_in(key: &[&str], value: &str) -> bool {
 }
 
 /// Parses `PORT` or `IP:PORT`. RabbitMQ writes an IPv6 address without brackets.
-fn listener(text: &str) -> Option<SocketAddr> {
+pub fn listener(text: &str) -> Option<SocketAddr> {
     let (ip, port) = match text.rsplit_once(':') {
         Some((ip, port)) => (ip.trim_matches(['[', ']']).parse().ok()?, port),
         None => (ANY_ADDRESS, text),

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
 
+use super::identity::IdentitySections;
 use super::settings::Settings;
 use crate::secrets::{redact, toml_error};
 use crate::text_file;
@@ -27,6 +28,9 @@ const OTHER_VARIABLES: [&str; 12] = [
     "BELLWETHER_USER",
     "BELLWETHER_PASSWORD",
     "BELLWETHER_PASSWORD_FILE",
+    "BELLWETHER_SEND_PASSWORD",
+    "BELLWETHER_TOKEN",
+    "BELLWETHER_TOKEN_FILE",
 ];
 /// Minimum similarity, from 0 to 1, for a "did you mean" suggestion.
 const SUGGESTION_THRESHOLD: f64 = 0.75;
@@ -48,6 +52,8 @@ pub enum LayerError {
     UnknownKey { path: PathBuf, key: String, suggestion: String },
     #[error("{}: {key:?} is a {found}; it must be a string, a number or true/false{hint}", path.display())]
     NotAValue { path: PathBuf, key: String, found: &'static str, hint: &'static str },
+    #[error("{}: {message}", path.display())]
+    InSection { path: PathBuf, message: String },
     #[error("unknown environment variable {variable}{suggestion}")]
     UnknownVariable { variable: String, suggestion: String },
 }
@@ -56,6 +62,7 @@ pub enum LayerError {
 #[derive(Debug, PartialEq, Eq)]
 pub struct FileLayer {
     values: Vec<(String, String)>,
+    pub identity: IdentitySections,
 }
 
 impl FileLayer {
@@ -67,10 +74,12 @@ impl FileLayer {
     }
 
     pub fn parse(path: &Path, text: &str) -> Result<FileLayer, LayerError> {
-        let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+        let mut table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
             LayerError::NotToml { path: path.to_owned(), message: toml_error(text, &error) }
         })?;
         let known = keys();
+        let identity = IdentitySections::take(path, text, &mut table, &known)
+            .map_err(|message| LayerError::InSection { path: path.to_owned(), message })?;
         let mut values = Vec::new();
         for (key, value) in table {
             if !known.contains(&key) && !matches!(value, toml::Value::Table(_)) {
@@ -85,7 +94,7 @@ impl FileLayer {
             })?;
             values.push((key, text));
         }
-        Ok(FileLayer { values })
+        Ok(FileLayer { values, identity })
     }
 
     /// Makes the values the defaults of `serve`'s flags.
@@ -95,7 +104,7 @@ impl FileLayer {
 
     /// The layer used when there is no config file.
     pub fn empty() -> FileLayer {
-        FileLayer { values: Vec::new() }
+        FileLayer { values: Vec::new(), identity: IdentitySections::default() }
     }
 
     /// Whether the file sets `key`.
@@ -147,9 +156,10 @@ fn as_text(value: &toml::Value) -> Result<String, (&'static str, &'static str)> 
         toml::Value::Boolean(truth) => Ok(truth.to_string()),
         toml::Value::Datetime(_) => Err(("date", "")),
         toml::Value::Array(_) => Err(("list", "")),
-        toml::Value::Table(_) => {
-            Err(("section", "; all keys belong at the top level, without sections"))
-        }
+        toml::Value::Table(_) => Err((
+            "section",
+            "; all keys belong at the top level, except those of [oauth] and [ldap]",
+        )),
     }
 }
 
@@ -249,7 +259,7 @@ pub fn print(matches: &ArgMatches, file: &FileLayer) -> String {
         };
         writeln!(text, "{line}").expect("writing to a String cannot fail");
     }
-    text
+    text + file.identity.shown()
 }
 
 /// Formats a TOML value. Integers and booleans are unquoted only if they round-trip to the same
@@ -294,7 +304,7 @@ mod tests {
         assert_eq!(
             refused("[limits]\nconnections-max = 5"),
             "b.toml: \"limits\" is a section; it must be a string, a number or true/false; all \
-             keys belong at the top level, without sections"
+             keys belong at the top level, except those of [oauth] and [ldap]"
         );
         assert!(refused("listen = [\"a\"]").contains("\"listen\" is a list"));
         assert!(refused("id = ").contains("is not TOML"));

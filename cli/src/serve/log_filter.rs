@@ -8,7 +8,7 @@ use tracing_subscriber::EnvFilter;
 
 /// Added to a bare log level to limit libraries to errors. The broker logs the same events with
 /// more context.
-const LIBRARY_DIRECTIVES: &str = "zookeeper=error,zookeeper_client=error,hyper=error";
+const LIBRARY_DIRECTIVES: &str = "zookeeper=error,zookeeper_client=error,hyper=error,ldap3=error";
 
 /// The level names of syslog, RabbitMQ and log4j, with their equivalents.
 const LEVEL_ALIASES: &[(&str, &str)] = &[
@@ -29,6 +29,7 @@ const TARGETS: &[&str] = &[
     "bellwether_client",
     "bellwether_coordinator",
     "bellwether_definitions",
+    "bellwether_identity",
     "bellwether_journal",
     "bellwether_link",
     "bellwether_management",
@@ -46,6 +47,7 @@ const TARGETS: &[&str] = &[
 const BROKER_MODULES: &[&str] = &[
     "amqp",
     "auth",
+    "clients",
     "cluster",
     "cluster_time",
     "config",
@@ -54,6 +56,7 @@ const BROKER_MODULES: &[&str] = &[
     "http",
     "listener",
     "metadata",
+    "mqtt",
     "names",
     "native",
     "peers",
@@ -62,7 +65,9 @@ const BROKER_MODULES: &[&str] = &[
     "server",
     "shard",
     "stats",
+    "stomp",
     "telemetry",
+    "topics",
 ];
 
 /// Top-level modules of the broker in release 0.1.0, with their present paths. A log filter may use

@@ -4,6 +4,7 @@
 pub mod addresses;
 pub mod coordination;
 mod gateway;
+mod identity;
 pub mod layers;
 mod log_filter;
 pub mod logs;
@@ -39,6 +40,7 @@ use crate::commands::backup::at_start;
 use crate::commands::table::print_warning;
 use crate::outcome::Failure;
 use crate::signals::{SignalRequest, Signals, parent_exit_token};
+use identity::IdentitySections;
 use layers::FileLayer;
 use logs::LogFilterHandle;
 use notify::Notify;
@@ -94,6 +96,7 @@ pub async fn run(
     if args.print_config {
         std::io::stdout().write_all(layers::print(matches, file).as_bytes())?;
         warnings.iter().for_each(|warning| print_warning(warning));
+        file.identity.open()?;
         return check(&args);
     }
     if args.print_config_docs {
@@ -110,7 +113,8 @@ pub async fn run(
 
     let mut signals = Signals::catch()?;
     let gone = if args.exit_with_stdin { parent_exit_token() } else { CancellationToken::new() };
-    let starting = start(&args, ReloadInputs { arguments, values: layers::values(matches), log });
+    let inputs = ReloadInputs { arguments, values: layers::values(matches), log };
+    let starting = start(&args, &file.identity, inputs);
     tokio::select! {
         started = starting => supervise(started?, &mut signals, &gone).await,
         () = signals.stop() => Ok(()),
@@ -185,6 +189,7 @@ struct ReloadInputs {
 
 async fn start(
     args: &ServeArgs,
+    identity: &IdentitySections,
     retuning: ReloadInputs,
 ) -> Result<
     Started<impl Future<Output = Result<(), bellwether_broker::BrokerError>> + use<>>,
@@ -204,6 +209,7 @@ async fn start(
     let initialize = settings.startup.definitions.as_deref().map(at_start::prepare).transpose()?;
     // Validate as much as possible before binding any port.
     check_values(settings)?;
+    let providers = identity.open()?;
     let tls = settings.tls.open(BrokerId(id))?;
     let cluster = settings.tls.cluster(&tls)?;
     let checked = addresses::check(settings, &tls).map_err(Failure::usage)?;
@@ -217,12 +223,14 @@ async fn start(
     let mut config: BrokerConfig = settings.broker(BrokerId(id), addresses);
     config.open_ports = open_ports;
     config.cluster = cluster;
+    config.providers = providers.clone();
+    tokio::spawn(providers.keep_keys_fresh());
     config.amqp.guest = args.amqp_guest;
     let ready = Ready::new(&config, &listeners);
     let (health, shutdown) = (Arc::new(Health::default()), CancellationToken::new());
     let ReloadInputs { arguments, values, log } = retuning;
     let (reconfigurer, config) = Reconfigurer::new(arguments, values, log, config);
-    let reconfigurer = Arc::new(reconfigurer);
+    let reconfigurer = Arc::new(reconfigurer.with_identity(identity.clone()));
     let mut reloads = Reloads::default();
     reloads.add("the configuration", {
         let reconfigurer = reconfigurer.clone();

@@ -16,6 +16,7 @@ use clap::{Args as _, FromArgMatches as _};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
+use super::identity::IdentitySections;
 use super::layers;
 use super::log_filter::{self, LogFilter};
 use super::logs::LogFilterHandle;
@@ -38,6 +39,7 @@ pub struct Reconfigurer {
     log: LogFilterHandle,
     config: watch::Sender<Arc<BrokerConfig>>,
     state: Mutex<State>,
+    identity: Option<IdentitySections>,
 }
 
 struct State {
@@ -58,7 +60,12 @@ impl Reconfigurer {
     ) -> (Reconfigurer, watch::Receiver<Arc<BrokerConfig>>) {
         let (config, receiver) = watch::channel(Arc::new(config));
         let state = Mutex::new(State { cluster: BTreeMap::new(), values });
-        (Reconfigurer { arguments, log, config, state }, receiver)
+        (Reconfigurer { arguments, log, config, state, identity: None }, receiver)
+    }
+
+    /// Notes the providers' settings at the start, so that a reload can report a change.
+    pub fn with_identity(self, identity: IdentitySections) -> Reconfigurer {
+        Reconfigurer { identity: Some(identity), ..self }
     }
 
     /// The effective configuration.
@@ -103,6 +110,9 @@ impl Reconfigurer {
         }
         if state.values != values {
             understood.warnings.iter().for_each(|warning| warn!("{warning}"));
+        }
+        if self.identity.as_ref().is_some_and(|running| *running != understood.file.identity) {
+            warn!("[oauth] or [ldap] has changed, which takes effect only after a restart");
         }
         if next != *running {
             self.config.send_replace(Arc::new(next));

@@ -4,6 +4,8 @@ mod amqp;
 mod coordinator_contract;
 mod features;
 mod guarantees;
+mod ldap_provider;
+mod mqtt;
 mod preload;
 mod python_client;
 mod standalone;

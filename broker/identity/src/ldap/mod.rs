@@ -1,0 +1,81 @@
+//! The LDAP provider: finds the user's entry, binds as it with the password (RFC 4513, 5.1.3), and
+//! maps its groups to scopes.
+
+mod cache;
+mod directory;
+mod dn;
+mod groups;
+mod search;
+mod session;
+mod transport;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bellwether_protocol::names::UserName;
+use zeroize::Zeroizing;
+
+use self::cache::LoginCache;
+use self::directory::Directory;
+use crate::settings::LdapSettings;
+use crate::{Explanation, Identity, LoginError, Provider, ProviderKind};
+
+const PASSWORD_BYTES_MAX: usize = 1_024;
+
+pub struct Ldap {
+    directory: Arc<Directory>,
+    cache: LoginCache,
+}
+
+impl Ldap {
+    pub(crate) fn open(settings: &LdapSettings, files: &Path) -> Result<Ldap, String> {
+        Ok(Ldap {
+            directory: Arc::new(Directory::open(settings, files)?),
+            cache: LoginCache::new(),
+        })
+    }
+
+    /// Looks up a user's rights for an operator. Without a password, it authenticates nobody.
+    ///
+    /// # Errors
+    /// The user is unknown, the password is wrong or the directory does not answer.
+    pub async fn explain(
+        &self,
+        user: &str,
+        password: Option<&str>,
+    ) -> Result<Explanation, LoginError> {
+        self.directory.look_up(&screen(user, password)?, password).await
+    }
+}
+
+#[async_trait]
+impl Provider for Ldap {
+    fn kind(&self) -> ProviderKind {
+        ProviderKind::Ldap
+    }
+
+    async fn authenticate(&self, user: &str, password: &str) -> Result<Identity, LoginError> {
+        let name = screen(user, Some(password))?;
+        let key = self.cache.key(&name, password);
+        let (directory, password) =
+            (Arc::clone(&self.directory), Zeroizing::new(password.to_owned()));
+        let look_up = async move {
+            let _permit = directory.outage.admit()?;
+            Ok(directory.look_up(&name, Some(password.as_str())).await?.identity)
+        };
+        self.cache.join_or_start(key, look_up).await
+    }
+}
+
+/// Refuses what must not reach the directory. A bind without a password succeeds as anonymous
+/// (RFC 4513, 5.1.2), and a server written in C may end a password at its first NUL.
+fn screen(user: &str, password: Option<&str>) -> Result<UserName, LoginError> {
+    let wrong = |why: &str| LoginError::WrongCredentials(why.to_owned());
+    let is_valid =
+        |text: &str| (1..=PASSWORD_BYTES_MAX).contains(&text.len()) && !text.contains('\0');
+    if !password.is_none_or(is_valid) {
+        return Err(wrong("the password is empty, too long or contains NUL"));
+    }
+    UserName::new(user).map_err(|_| wrong("the user name is invalid"))
+}

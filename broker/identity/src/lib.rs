@@ -1,0 +1,25 @@
+//! Identity providers: logins of users that the cluster does not store, through OAuth 2 and LDAP.
+//!
+//! *Invariants:* a provider answers within its timeout. Permission checks never call a provider. No
+//! error or log line holds a token or a password. A name is never interpreted as a pattern or filter.
+
+#[cfg(any(test, feature = "fixtures"))]
+pub mod fixtures;
+mod glob;
+mod grants;
+mod ldap;
+mod network;
+mod oauth;
+mod outage;
+mod provider;
+mod providers;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+pub use grants::{Grants, Permission};
+pub use ldap::Ldap;
+pub use oauth::{OAuth, SignIn, TOKEN_BYTES_MAX, Tokens, is_token};
+pub use provider::{Explanation, Identity, LoginError, Provider, ProviderKind};
+pub use providers::Providers;
+pub use settings::{InvalidSettings, Settings};

@@ -1,0 +1,61 @@
+//! One HTTP request to the issuer. Redirects are not followed, and the caller sets the timeout.
+
+use std::error::Error;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::{Request, StatusCode};
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio_util::task::AbortOnDropHandle;
+use url::{Position, Url};
+
+use crate::network::{Network, Socket};
+
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+pub(super) async fn get(network: &Network, url: &Url) -> Result<Value, String> {
+    match send(network, url, None).await? {
+        (StatusCode::OK, body) => {
+            serde_json::from_slice(&body).map_err(|_| format!("{url} did not answer with JSON"))
+        }
+        (status, _) => Err(format!("{url} answered with status {status}")),
+    }
+}
+
+/// Posts `form` if there is one, and otherwise sends a GET.
+pub(super) async fn send(
+    network: &Network,
+    url: &Url,
+    form: Option<String>,
+) -> Result<(StatusCode, Bytes), String> {
+    exchange(network, url, form).await.map_err(|error| format!("{url}: {error}"))
+}
+
+async fn exchange(
+    network: &Network,
+    url: &Url,
+    form: Option<String>,
+) -> Result<(StatusCode, Bytes), Box<dyn Error + Send + Sync>> {
+    let uses_tls = url.scheme() != "http";
+    let socket = network.connect(url, if uses_tls { 443 } else { 80 }).await?;
+    let socket: Box<dyn Socket> =
+        if uses_tls { network.secure(url, socket).await? } else { Box::new(socket) };
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
+    // An error of the connection also fails the request.
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let target = &url[Position::BeforePath..Position::AfterQuery];
+    let request = match form {
+        Some(_) => Request::post(target).header(CONTENT_TYPE, "application/x-www-form-urlencoded"),
+        None => Request::get(target),
+    };
+    let request = request
+        .header(HOST, url.authority())
+        .header(ACCEPT, "application/json")
+        .header(USER_AGENT, "bellwether")
+        .body(Full::new(Bytes::from(form.unwrap_or_default())))?;
+    let (head, body) = sender.send_request(request).await?.into_parts();
+    Ok((head.status, Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes()))
+}

@@ -1,0 +1,180 @@
+//! The `[oauth]` and `[ldap]` sections of the configuration file. docs/logins.md describes each key.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io::Read as _;
+use std::ops::RangeInclusive;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
+use zeroize::Zeroizing;
+
+use crate::ProviderKind;
+
+const SECRET_FILE_BYTES_MAX: u64 = 4_096;
+
+/// The providers' sections of a configuration file.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
+pub struct Settings {
+    pub(crate) oauth: Option<OAuthSettings>,
+    pub(crate) ldap: Option<LdapSettings>,
+}
+
+impl Settings {
+    pub const SECTIONS: [&str; 2] = ["oauth", "ldap"];
+    /// The keys whose values must never be shown.
+    pub const SECRETS: [&str; 2] = ["ui-client-secret", "bind-password"];
+
+    /// Parses a whole configuration file, and skips its top-level keys.
+    ///
+    /// # Errors
+    /// A key is unknown, missing or of the wrong type. The error's `Display` quotes the line, which
+    /// may hold a password, so show only its message and position.
+    pub fn parse(text: &str) -> Result<Settings, toml::de::Error> {
+        toml::from_str(text)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("[{section}] {reason}")]
+pub struct InvalidSettings {
+    pub(crate) section: ProviderKind,
+    pub(crate) reason: String,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", expecting = "the section [oauth]")]
+pub(crate) struct OAuthSettings {
+    pub issuer: String,
+    pub resource_server_id: String,
+    pub audiences: Option<Words>,
+    pub algorithms: Option<Words>,
+    #[serde(default)]
+    pub require_access_token_type: bool,
+    pub discovery_url: Option<String>,
+    pub jwks_uri: Option<String>,
+    pub tls_ca: Option<PathBuf>,
+    pub timeout: Option<String>,
+    pub key_refresh: Option<String>,
+    pub scope_prefix: Option<String>,
+    #[serde(default)]
+    pub additional_scopes_key: Words,
+    #[serde(default)]
+    pub preferred_username_claims: Words,
+    #[serde(default)]
+    pub scope_aliases: BTreeMap<String, Words>,
+    pub ui_client_id: Option<String>,
+    pub ui_client_secret: Option<Secret>,
+    pub ui_client_secret_file: Option<PathBuf>,
+    pub ui_scopes: Option<Words>,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", expecting = "the section [ldap]")]
+pub(crate) struct LdapSettings {
+    pub servers: Words,
+    #[serde(default)]
+    pub plaintext: bool,
+    pub tls_ca: Option<PathBuf>,
+    pub timeout: Option<String>,
+    pub recheck: Option<String>,
+    pub outage_grace: Option<String>,
+    pub bind_dn: Option<String>,
+    pub bind_password: Option<Secret>,
+    pub bind_password_file: Option<PathBuf>,
+    pub user_base: String,
+    pub user_attribute: Option<String>,
+    pub user_filter: Option<String>,
+    pub group_base: String,
+    pub group_attribute: Option<String>,
+    pub groups: BTreeMap<String, Words>,
+}
+
+/// A list of strings, or one string with spaces between them as in `rabbitmq.conf`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Words(pub Vec<String>);
+
+impl<'de> Deserialize<'de> for Words {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Words, D::Error> {
+        let words: Option<Vec<String>> = match toml::Value::deserialize(deserializer)? {
+            toml::Value::String(text) => Some(text.split_whitespace().map(Into::into).collect()),
+            toml::Value::Array(list) => {
+                list.iter().map(|item| Some(item.as_str()?.trim().to_owned())).collect()
+            }
+            toml::Value::Table(_) => return Err(D::Error::custom("a key with a dot needs quotes")),
+            _ => None,
+        };
+        let words = words.ok_or_else(|| D::Error::custom("expected a list of strings"))?;
+        if words.iter().any(|word| word.is_empty() || word.ends_with(',')) {
+            let advice = r#"an entry is empty or ends in a comma; write a list as ["a", "b"]"#;
+            return Err(D::Error::custom(advice));
+        }
+        Ok(Words(words))
+    }
+}
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Secret(pub Zeroizing<String>);
+
+impl<'de> Deserialize<'de> for Secret {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error> {
+        // The original error quotes the value.
+        let text = String::deserialize(deserializer);
+        Ok(Secret(text.map_err(|_| D::Error::custom("a secret needs quotes"))?.into()))
+    }
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(not shown)")
+    }
+}
+
+/// The value of `key`, or the first line of the file that `key`-file names.
+pub(crate) fn secret(
+    key: &str,
+    (value, file): (&Option<Secret>, &Option<PathBuf>),
+    directory: &Path,
+) -> Result<Option<Secret>, String> {
+    let secret = match (value, file) {
+        (None, None) => return Ok(None),
+        (Some(_), Some(_)) => return Err(format!("set only one of {key} and {key}-file")),
+        (Some(value), None) => value.clone(),
+        (None, Some(file)) => {
+            let (file, mut text) = (path(file, directory), Zeroizing::new(String::new()));
+            std::fs::File::open(&file)
+                .and_then(|file| file.take(SECRET_FILE_BYTES_MAX).read_to_string(&mut text))
+                .map_err(|error| format!("cannot read {key}-file {}: {error}", file.display()))?;
+            let line = text.trim_start_matches('\u{feff}').split(['\r', '\n']).next();
+            Secret(line.unwrap_or_default().to_owned().into())
+        }
+    };
+    if secret.0.is_empty() { Err(format!("{key} is empty")) } else { Ok(Some(secret)) }
+}
+
+pub(crate) fn path(given: &Path, directory: &Path) -> PathBuf {
+    match (given.strip_prefix("~"), std::env::home_dir()) {
+        (Ok(rest), Some(home)) => home.join(rest),
+        _ => directory.join(given),
+    }
+}
+
+pub(crate) fn timeout(given: Option<&str>) -> Result<Duration, String> {
+    duration("timeout", given.unwrap_or("2500ms"), 1..=60)
+}
+
+pub(crate) fn duration(
+    key: &str,
+    text: &str,
+    seconds: RangeInclusive<u64>,
+) -> Result<Duration, String> {
+    let [min, max] = [*seconds.start(), *seconds.end()].map(Duration::from_secs);
+    humantime::parse_duration(text).ok().filter(|time| (min..=max).contains(time)).ok_or_else(
+        || {
+            let [min, max] = [min, max].map(humantime::format_duration);
+            format!("{key} is {text:?}; it must be a time from {min} to {max}, with its unit")
+        },
+    )
+}

@@ -1,0 +1,93 @@
+//! Servers that are silent, or that answer as no working one would.
+
+use futures::FutureExt as _;
+use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpListener;
+
+use super::issuer::skip;
+use super::{assert_unavailable, login};
+use crate::Providers;
+use crate::fixtures::{Issuer, certificates, providers};
+
+async fn directory(settings: &str) -> (TcpListener, Providers) {
+    let (server, home) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), certificates());
+    let (address, ca) = (server.local_addr().unwrap(), home.path().join("ca.pem"));
+    let settings = format!(
+        "[ldap]\nservers = 'ldap://{address}'\ntls-ca = {ca:?}\nuser-base = 'o=t'\n\
+         group-base = 'o=t'\ngroups = {{}}\nbind-dn = 'cn=s'\nbind-password = 'secret'\n{settings}"
+    );
+    (server, providers(&settings))
+}
+
+/// Answers the first request, and returns all that the client sends after its first byte.
+async fn answer_once(server: &TcpListener, response: &[u8]) -> String {
+    let ((mut socket, _), mut received) = (server.accept().await.unwrap(), Vec::new());
+    socket.read_u8().await.unwrap();
+    socket.write_all(response).await.unwrap();
+    socket.read_to_end(&mut received).await.unwrap();
+    String::from_utf8_lossy(&received).into_owned()
+}
+
+#[tokio::test]
+async fn nothing_is_sent_after_start_tls_is_refused() {
+    let (server, providers) = directory("").await;
+    let refusal = b"\x30\x0c\x02\x01\x01\x78\x07\x0a\x01\x02\x04\0\x04\0";
+    let (result, sent) = tokio::join!(login(&providers, "secret"), answer_once(&server, refusal));
+    assert_unavailable(result, "refused StartTLS");
+    assert!(sent.ends_with("1.3.6.1.4.1.1466.20037") && !sent.contains("secret"), "{sent:?}");
+}
+
+#[tokio::test]
+async fn a_malformed_response_fails_only_the_login() {
+    let (server, providers) = directory("plaintext = true").await;
+    for (response, cause) in [
+        (&b"\x30\x05\x02\x01\x01\x61\0"[..], "malformed"),
+        (b"\x30\0", "connection ended"),
+        (b"\x30\x83\x01\0\x01", "too large"),
+    ] {
+        let (result, _) = tokio::join!(login(&providers, "pw"), answer_once(&server, response));
+        assert_unavailable(result, cause);
+    }
+}
+
+#[tokio::test]
+async fn few_logins_wait_for_a_silent_directory() {
+    let (server, providers) = directory("timeout = '1m'").await;
+    for (allowed, cause) in [(128, "too many logins"), (1, "did not answer")] {
+        let (mut waiting, mut held) = (Vec::new(), Vec::new());
+        for number in 0..allowed {
+            let providers = providers.clone();
+            waiting.push(tokio::spawn(async move { login(&providers, &number.to_string()).await }));
+            let (mut socket, _) = server.accept().await.unwrap();
+            socket.read_u8().await.unwrap();
+            held.push(socket);
+        }
+        assert_unavailable(login(&providers, "other").await, cause);
+        assert!(!waiting[0].is_finished());
+        skip(60).await;
+        for login in waiting {
+            assert_unavailable(login.await.unwrap(), "did not answer");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_known_key_does_not_wait_for_a_silent_issuer() {
+    let issuer = Issuer::start().await;
+    let (providers, known) = (providers(&issuer.settings()), issuer.token(json!({})));
+    login(&providers, &known).await.unwrap();
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let keys = format!("https://{}", silent.local_addr().unwrap());
+    issuer.answer(Issuer::DISCOVERY, 200, json!({"issuer": issuer.url, "jwks_uri": keys}));
+    skip(5).await;
+    let unknown = issuer.token_with_header(json!({"kid": "new"}), json!({}));
+    let meanwhile = async {
+        let held = silent.accept().await.unwrap();
+        login(&providers, &known).now_or_never().unwrap().unwrap();
+        skip(3).await;
+        held
+    };
+    let (result, _held) = tokio::join!(login(&providers, &unknown), meanwhile);
+    assert_unavailable(result, "did not answer");
+}
