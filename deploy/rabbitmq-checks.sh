@@ -48,7 +48,8 @@ equivalent() {
 }
 
 [ "$tool" != rabbitmq-plugins ] ||
-    fail $usage "Bellwether has no plugins. The management API and the web UI are built in."
+    fail $usage "Bellwether has no plugins. The management API and the web UI are built in.
+For MQTT and STOMP, set BELLWETHER_MQTT_LISTEN, _STOMP_LISTEN or _WEBSOCKET_LISTEN."
 
 command='' quiet=no timeout=10 unknown=''
 while [ $# -gt 0 ]; do

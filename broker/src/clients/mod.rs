@@ -1,14 +1,56 @@
-//! The layer below AMQP, MQTT and STOMP.
+//! The layer below AMQP, MQTT and STOMP. A protocol adds a codec and a session.
+//!
+//! ```text
+//! port ──> (websocket) ──> arrival ──> connection ──> publisher ──> outbound ──> leaders
+//!                             └──> login        └──> topology
+//! ```
+//!
+//! AMQP has its own handshake and loop, because of its channels, and an `Outbound` per connection.
+//! All protocols report errors as AMQP's `Exception`, whose codes they translate.
 
+mod arrival;
+mod connection;
+pub(crate) mod consuming;
 pub(crate) mod errors;
+mod inbox;
+pub(crate) mod leaders;
+pub(crate) mod login;
 pub(crate) mod outbound;
+mod partial_frame;
+pub(crate) mod port;
+mod publisher;
 mod service;
 pub(crate) mod socket;
 pub(crate) mod topology;
+mod websocket;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+pub(crate) use arrival::{Admitted, Arrival, CONNECT_BYTES_MAX, Entrance, Protocol};
+pub(crate) use connection::{Confirm, Connection, Ending, Event};
+pub(crate) use login::{Refusal, RefusalKind};
 pub(crate) use service::{Parts, Service};
+pub(crate) use websocket::WebSockets;
+
+/// How often a connection that waits for memory checks it. Thousands may be waiting.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A name that no other client will generate or guess.
 pub(crate) fn generated_name(prefix: &str) -> String {
     format!("{prefix}{:032x}", rand::random::<u128>())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+fn test_config() -> crate::config::BrokerConfig {
+    let addresses = crate::config::Addresses { client: String::new(), peer: String::new() };
+    crate::config::BrokerConfig::new(
+        bellwether_protocol::ids::BrokerId(1),
+        "unused".into(),
+        addresses,
+    )
 }

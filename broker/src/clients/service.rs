@@ -1,4 +1,4 @@
-//! What all AMQP connections of a broker share, and when the broker closes them.
+//! What all AMQP, MQTT and STOMP connections share, and when the broker closes them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -14,8 +14,10 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{info, warn};
 
 use super::outbound::ProducerPool;
+use super::publisher::Publishers;
 use super::topology::Client;
 use crate::cluster_time::ClusterTime;
+use crate::config::PortProtocol;
 use crate::metadata::session::IncarnationSession;
 use crate::metadata::{Catalog, Declarations};
 use crate::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
@@ -34,7 +36,7 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker that is stopping waits for its connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The parts of the broker that AMQP connections use.
+/// The parts of the broker that the connections use.
 pub struct Parts {
     pub declarations: Declarations,
     pub shards: Arc<dyn ShardPort>,
@@ -46,7 +48,7 @@ pub struct Parts {
     pub incarnations: watch::Receiver<Option<IncarnationSession>>,
 }
 
-/// Serves the connections that have completed the AMQP handshake.
+/// The state that the connections share.
 pub struct Service {
     pub(crate) catalog: Catalog,
     pub(crate) declarations: Declarations,
@@ -57,6 +59,9 @@ pub struct Service {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) cluster_time: Arc<ClusterTime>,
     pub(crate) producers: Arc<ProducerPool>,
+    pub(super) publishers: Publishers,
+    /// Cancelled once the connections of a stopping broker have closed, or have had their time.
+    pub(super) closed: CancellationToken,
     incarnations: watch::Receiver<Option<IncarnationSession>>,
     shutdown: CancellationToken,
     /// Cancelled while the broker is stopping or isolated.
@@ -84,6 +89,8 @@ impl Service {
             metrics,
             cluster_time: parts.cluster_time,
             producers: Arc::default(),
+            publishers: Publishers::default(),
+            closed: CancellationToken::new(),
             incarnations,
             closing: Mutex::new(shutdown.child_token()),
             shutdown,
@@ -121,7 +128,7 @@ impl Service {
                 if is_isolated { ISOLATED_CHECKS.min(isolated_checks + 1) } else { 0 };
             let mut closing = self.closing_token();
             if (is_stranded || isolated_checks == ISOLATED_CHECKS) && !closing.is_cancelled() {
-                warn!("this broker reaches none of its peers; closing its AMQP connections");
+                warn!("this broker reaches none of its peers; closing its client connections");
                 closing.cancel();
             } else if !is_stranded && !is_isolated && closing.is_cancelled() {
                 *closing = self.shutdown.child_token();
@@ -162,9 +169,10 @@ impl Service {
         if tokio::time::timeout(CLOSE_TIMEOUT, self.connections.wait()).await.is_err() {
             info!(
                 connections = self.connections.len(),
-                "some AMQP connections did not close in time"
+                "some client connections did not close in time"
             );
         }
+        self.closed.cancel();
     }
 
     fn closing_token(&self) -> MutexGuard<'_, CancellationToken> {
@@ -199,13 +207,21 @@ impl Service {
 
     pub(crate) fn channel_failed(&self, exception: &Exception, client: &Client) {
         self.metrics.amqp_channel_errors.increment();
-        self.log("channel", exception, client);
+        self.log("an AMQP channel", &exception.reply_text(), client);
     }
 
     pub(crate) fn connection_failed(&self, exception: &Exception, client: &Client) {
         if !self.shutdown.is_cancelled() {
             self.metrics.amqp_connection_errors.increment();
-            self.log("connection", exception, client);
+            self.log("an AMQP connection", &exception.reply_text(), client);
+        }
+    }
+
+    /// Counts an MQTT or STOMP connection that this broker closed with an error.
+    pub(super) fn count_error(&self, protocol: PortProtocol) {
+        match protocol == PortProtocol::Mqtt {
+            true => self.metrics.mqtt_connection_errors.increment(),
+            false => self.metrics.stomp_connection_errors.increment(),
         }
     }
 
@@ -213,14 +229,14 @@ impl Service {
     pub(crate) fn unconfirmed_refused(&self, reason: &str, client: &Client) {
         if let Some(times) = self.refusal_log.record() {
             let user = client.rights.user_name().map(|user| user.as_str());
-            warn!(?reason, user, times, "refused AMQP publishes that were sent without confirms");
+            warn!(?reason, user, times, "refused publishes that were sent without confirms");
         }
     }
 
-    fn log(&self, closed: &str, exception: &Exception, client: &Client) {
+    pub(super) fn log(&self, closed: &str, reason: &str, client: &Client) {
         if let Some(times) = self.error_log.record() {
             let user = client.rights.user_name().map(|user| user.as_str());
-            info!(reason = ?exception.reply_text(), user, times, "closed an AMQP {closed}");
+            info!(?reason, user, times, "closed {closed}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! The socket of an AMQP connection: its buffers, heartbeats and timeouts.
+//! The socket of a connection, and its read buffer.
 
 use std::io;
 use std::pin::Pin;
@@ -10,11 +10,12 @@ use tokio::io::AsyncWrite;
 use tokio_util::io::poll_read_buf;
 
 use crate::listener::Duplex;
+use crate::listener::drain::drain;
 
 /// Read buffer size of a busy connection.
 const READ_BYTES_MAX: usize = 256 * 1024;
-/// Read buffer size until a connection first fills it. There may be 10,000 idle connections.
-const READ_BYTES_IDLE: usize = 2 * 1024;
+/// Read buffer size until a connection first fills it. Most connections are idle.
+const READ_BYTES_IDLE: usize = 1024;
 
 /// What the socket did.
 pub(crate) enum Transfer {
@@ -67,7 +68,7 @@ impl Socket {
             Poll::Ready(Ok(0)) | Poll::Pending => {}
             Poll::Ready(Ok(bytes)) => return Poll::Ready(Transfer::Wrote(bytes)),
             Poll::Ready(Err(error)) => {
-                tracing::debug!(%error, "could not write to an AMQP connection");
+                tracing::debug!(%error, "could not write to a client");
                 (self.is_broken, self.needs_flush) = (true, false);
                 return Poll::Ready(Transfer::Wrote(std::mem::take(output).len()));
             }
@@ -122,6 +123,12 @@ impl Socket {
         self.input = BytesMut::from(&self.input[..]);
     }
 
+    /// Releases the socket after [`Socket::close`], without resetting the connection.
+    pub async fn release(&mut self) {
+        drain(&mut self.stream).await;
+        (self.stream, self.is_broken) = (Box::new(tokio::io::empty()), true);
+    }
+
     /// Writes the last frames and closes the socket, within `timeout`.
     pub async fn close(&mut self, output: &mut BytesMut, timeout: Duration) {
         use tokio::io::AsyncWriteExt;
@@ -132,7 +139,7 @@ impl Socket {
             self.stream.shutdown().await
         };
         if !matches!(tokio::time::timeout(timeout, closed).await, Ok(Ok(()))) {
-            tracing::trace!("an AMQP client did not read its last frames");
+            tracing::trace!("a client did not read its last frames");
         }
     }
 }

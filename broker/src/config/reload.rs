@@ -81,6 +81,7 @@ macro_rules! reloadable {
 pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
     "cluster-name" Immediately cluster_name;
     "link-hosts" Immediately link_hosts;
+    "websocket-allowed-origins" OnNewConnections protocols.allowed_origins;
     "lag-limit" Immediately timing.lag_limit;
     "leader-settle" Immediately timing.leader_settle;
     "slow-broker-threshold" Immediately timing.slow_broker_threshold;

@@ -56,6 +56,13 @@ impl Acceptor {
         }
     }
 
+    /// Lets as many connections wait for the accept rate as the kernel allows (`somaxconn`).
+    pub fn extend_backlog(&self) {
+        if let Err(error) = socket2::SockRef::from(&self.listener).listen(i32::MAX) {
+            debug!(%error, "could not extend the listen backlog");
+        }
+    }
+
     /// Accepts the next connection. Cancel-safe: the connection stays in the kernel's backlog
     /// during any delay, and nothing is awaited after accepting it.
     pub async fn accept(&mut self) -> (TcpStream, SocketAddr) {

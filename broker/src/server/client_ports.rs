@@ -1,5 +1,5 @@
-//! Starts the native port and the AMQP ports with one set of connection limits and one login
-//! throttle.
+//! Starts the ports of all client protocols with one set of connection limits and one
+//! login throttle.
 
 use std::sync::Arc;
 
@@ -7,26 +7,55 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::amqp::listener::{self, Gate, Sessions};
-use crate::config::{AmqpListener, BrokerConfig};
+use crate::clients::port::{self, Gate, Handler};
+use crate::clients::{self, Entrance, Protocol, WebSockets};
+use crate::config::{AmqpListener, BrokerConfig, PortProtocol, ProtocolListener};
 use crate::listener::admission::Admission;
 use crate::native::Service;
+use crate::topics::Topics;
+use crate::{amqp, mqtt, stomp};
 
-/// Accepts clients of both protocols until `shutdown`, then waits for all connections to close.
+/// The bound ports.
+pub(super) struct Ports {
+    pub native: TcpListener,
+    pub amqp: Vec<AmqpListener>,
+    pub others: Vec<ProtocolListener>,
+}
+
+/// Accepts clients until `shutdown`, then waits for all connections to close.
 pub(super) async fn serve(
-    native: TcpListener,
-    amqp: Vec<AmqpListener>,
+    ports: Ports,
     service: Service,
     admission: Arc<Admission>,
-    sessions: Arc<dyn Sessions>,
+    sessions: Arc<clients::Service>,
+    topics: Topics,
     config: watch::Receiver<Arc<BrokerConfig>>,
     shutdown: CancellationToken,
 ) {
     let gate = gate(&service, &admission, &config);
-    tokio::join!(
-        listener::serve(amqp, gate, sessions, shutdown.clone()),
-        service.accept_clients(native, admission, config, shutdown),
-    );
+    let entrance = |protocol, server: Arc<dyn Protocol>| {
+        Arc::new(Entrance { protocol, server, service: Arc::clone(&sessions) })
+    };
+    let mqtt = entrance(PortProtocol::Mqtt, mqtt::Server::new(topics.clone()));
+    let stomp = entrance(PortProtocol::Stomp, stomp::Server::new(topics));
+    let amqp = amqp::listener::handler(gate.clone(), sessions, shutdown.clone());
+    let amqp_ports = ports.amqp.into_iter().map(|AmqpListener { socket, tls }| ProtocolListener {
+        protocol: PortProtocol::Amqp,
+        socket,
+        tls,
+    });
+    let others = futures::future::join_all(amqp_ports.chain(ports.others).map(|listener| {
+        let handler: Arc<dyn Handler> = match listener.protocol {
+            PortProtocol::Amqp => amqp.clone(),
+            PortProtocol::Mqtt => mqtt.clone(),
+            PortProtocol::Stomp => stomp.clone(),
+            PortProtocol::WebSocket => {
+                Arc::new(WebSockets { mqtt: mqtt.clone(), stomp: stomp.clone() })
+            }
+        };
+        port::serve(listener, gate.clone(), handler, shutdown.clone())
+    }));
+    tokio::join!(others, service.accept_clients(ports.native, admission, config, shutdown));
 }
 
 pub(super) fn gate(

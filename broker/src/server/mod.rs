@@ -373,7 +373,8 @@ async fn serve(
     .with_relay(relay)
     .with_tls(listeners.tls.client(), listeners.tls.accepts_plain_clients())
     .with_guest(config.amqp.guest)
-    .with_login(config.login_required);
+    .with_login(config.login_required)
+    .with_providers(config.providers.clone());
     let _relay_service = dialer.serve(service.clone(), &tracker, &stop);
     let admission = service.new_admission();
     let gate = client_ports::gate(&service, &admission, &live.config);
@@ -398,11 +399,15 @@ async fn serve(
         tracker.spawn(serve_when_ready(awaited.clone(), stop.clone(), server));
     }
     let server = client_ports::serve(
-        listeners.client,
-        listeners.amqp,
+        client_ports::Ports {
+            native: listeners.client,
+            amqp: listeners.amqp,
+            others: listeners.protocols,
+        },
         service,
         admission,
         sessions.clone(),
+        topics.clone(),
         live.config.clone(),
         stop.clone(),
     );

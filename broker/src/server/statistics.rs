@@ -14,6 +14,9 @@ pub(super) fn listeners(listeners: &Listeners) -> Vec<(String, String)> {
     for amqp in &listeners.amqp {
         all.push((if amqp.tls { "amqp/tls" } else { "amqp" }, &amqp.socket));
     }
+    for port in &listeners.protocols {
+        all.push((port.protocol.scheme(port.tls), &port.socket));
+    }
     for http in &listeners.http {
         all.push((if http.tls { "https" } else { "http" }, &http.socket));
     }

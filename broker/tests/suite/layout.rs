@@ -18,6 +18,19 @@ fn top_level_modules_form_no_cycle() {
 }
 
 #[test]
+fn client_protocols_share_one_layer_and_do_not_import_each_other() {
+    let imports = imports_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), "crate::");
+    let protocols = BTreeSet::from(["amqp", "mqtt", "stomp"].map(str::to_owned));
+    for protocol in &protocols {
+        let named = &imports[protocol];
+        assert!(
+            named.contains("clients") && named.is_disjoint(&protocols),
+            "{protocol}: {named:?}"
+        );
+    }
+}
+
+#[test]
 fn metadata_submodules_form_no_cycle() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/metadata");
     let imports = imports_of(&source, "crate::metadata::");

@@ -5,6 +5,7 @@
 
 mod conf;
 mod given;
+mod protocols;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -29,7 +30,14 @@ type Variables = BTreeMap<String, String>;
 
 /// The settings that let other containers log in without TLS, as they do with RabbitMQ's image. A
 /// standalone broker still requires a login on each of those ports.
-const PLAINTEXT_SETTINGS: [&str; 3] = ["insecure", "amqp-plaintext-login", "http-plaintext-login"];
+const PLAINTEXT_SETTINGS: [&str; 6] = [
+    "insecure",
+    "amqp-plaintext-login",
+    "http-plaintext-login",
+    "mqtt-plaintext-login",
+    "stomp-plaintext-login",
+    "websocket-plaintext-login",
+];
 
 /// What the entry point adds to `bellwether serve`.
 #[derive(Default)]

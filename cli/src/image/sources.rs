@@ -3,14 +3,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::Variables;
 use super::conf::{self, Entry};
 use super::translate::refusal;
+use super::{Variables, protocols};
 use crate::text_file;
 
 const DIRECTORY: &str = "/etc/rabbitmq";
 
-/// Files in other formats, which are only searched for settings that must not be ignored.
+/// Files in other formats, which are searched for plugins and for settings that must not be ignored.
 const OTHER_FILES: [&str; 4] =
     ["advanced.config", "rabbitmq.config", "rabbitmq-env.conf", "enabled_plugins"];
 
@@ -28,7 +28,14 @@ pub fn read(
     let others = OTHER_FILES.iter().map(|name| Path::new(DIRECTORY).join(name));
     for path in others.chain(variables.get("RABBITMQ_ADVANCED_CONFIG_FILE").map(PathBuf::from)) {
         if exists(&path)? {
-            warnings.push(ignore(&path.to_string_lossy(), &read_file(&path)?)?);
+            let (name, text) = (path.to_string_lossy(), read_file(&path)?);
+            let warning = ignore(&name, &text)?;
+            match protocols::enabled(&name, &text) {
+                ports if path.ends_with("enabled_plugins") && !ports.is_empty() => {
+                    entries.extend(ports)
+                }
+                _ => warnings.push(warning),
+            }
         }
     }
     for (name, value) in variables.iter().filter(|(name, _)| is_setting(name)) {

@@ -38,6 +38,15 @@ fn keys_become_settings() {
         ("management.load_definitions = /d.json", "definitions", "/d.json"),
         ("definitions.local.path = /d.json", "definitions", "/d.json"),
         ("default_pass = True", "default-password", "True"),
+        (
+            "mqtt.listeners.tcp.1 = 1\nmqtt.listeners.tcp.2 = :::2",
+            "mqtt-listen",
+            "0.0.0.0:1,[::]:2",
+        ),
+        ("web_stomp.tcp.port = 80\nweb_stomp.tcp.ip = ::1", "websocket-listen", "[::1]:80"),
+        ("stomp.default_user = web\nstomp.default_pass = a", "stomp-anonymous-user", "web"),
+        ("anonymous_login_user = device", "mqtt-anonymous-user", "device"),
+        ("mqtt.vhost = a", "mqtt-vhost", "a"),
         ("proxy_protocol = True", "amqp-proxy-protocol", "true"),
     ] {
         assert!(layers::keys().contains(&key.to_owned()), "{key}");
@@ -52,6 +61,7 @@ fn settings_that_protect_the_broker_or_form_a_cluster_are_refused() {
         ("listeners.ssl.default = 5671", "BELLWETHER_TLS_CERT"),
         ("ssl_options.verify = verify_peer", "BELLWETHER_TLS_CERT"),
         ("management.listener.ssl = true", "BELLWETHER_TLS_CERT"),
+        ("mqtt.listeners.ssl.default = 8883", "BELLWETHER_TLS_CERT"),
         ("listeners.tcp = none", "IP:PORT"),
         ("auth_backends.1 = ldap", "logins"),
         ("auth_mechanisms.1 = EXTERNAL", "logins"),
@@ -100,4 +110,17 @@ fn errors_give_the_line_and_never_the_value() {
 fn half_of_a_first_user_is_refused() {
     assert!(error("default_user = admin").contains("RABBITMQ_DEFAULT_PASS"));
     assert!(error("default_pass = secret").contains("RABBITMQ_DEFAULT_USER"));
+}
+
+#[test]
+fn plugins_open_their_ports_unless_the_settings_forbid_it() {
+    let text = "stomp.listeners.tcp = none\nmqtt.allow_anonymous = false\nmqtt.default_user = a";
+    let mut entries = conf::parse("a.conf", text, &Variables::new()).unwrap();
+    entries.extend(protocols::enabled("plugins", "[rabbitmq_web_mqtt,rabbitmq_web_stomp]."));
+    let mut plan = Plan::default();
+    translate::apply(&entries, &Given::default(), &mut plan).unwrap();
+    let ports =
+        [("mqtt-listen", "0.0.0.0:1883"), ("websocket-listen", "0.0.0.0:15674,0.0.0.0:15675")];
+    assert_eq!(plan.settings, BTreeMap::from(ports.map(|(key, value)| (key, value.to_owned()))));
+    assert!(protocols::enabled("plugins", "[]. % rabbitmq_mqtt").is_empty());
 }

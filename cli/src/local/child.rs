@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use bellwether_broker::config::PortProtocol;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
@@ -35,10 +36,21 @@ pub struct BrokerSpec {
     pub amqp_listen: Option<String>,
     /// The management address, which accepts guest/guest. `None` disables it.
     pub http_listen: Option<String>,
+    /// The MQTT, STOMP and WebSocket addresses, which accept guest/guest.
+    pub protocols: Vec<(PortProtocol, String)>,
     pub data: PathBuf,
     pub log: PathBuf,
     pub coordinator: String,
     pub session_timeout: Duration,
+}
+
+impl BrokerSpec {
+    /// The URL of one of `protocols`.
+    pub fn url(&self, protocol: PortProtocol) -> Option<String> {
+        let (_, address) = self.protocols.iter().find(|(open, _)| *open == protocol)?;
+        let path = if protocol == PortProtocol::WebSocket { "/ws" } else { "" };
+        Some(format!("{}://{address}{path}", protocol.scheme(false)))
+    }
 }
 
 /// A running broker process. Dropping it kills the process.
@@ -160,6 +172,9 @@ fn command(spec: &BrokerSpec, log: File) -> std::io::Result<Command> {
     }
     if let Some(address) = &spec.http_listen {
         command.args(["--http-listen", address]);
+    }
+    for (protocol, address) in &spec.protocols {
+        command.arg(format!("--{}-listen", protocol.key())).arg(address);
     }
     Ok(command)
 }

@@ -4,6 +4,7 @@
 use std::io::Write as _;
 use std::path::Path;
 
+use bellwether_broker::config::PortProtocol;
 use bellwether_broker::names::shell_quote::quote_for_shell;
 use clap::Args;
 use serde_json::json;
@@ -29,6 +30,18 @@ pub struct DevArgs {
     /// ports [default: 15672 if available]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=65_500))]
     pub http_base_port: Option<u16>,
+    /// First port of a range with one MQTT port per broker; 0 picks free ports [default:
+    /// disabled]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=65_500))]
+    pub mqtt_base_port: Option<u16>,
+    /// First port of a range with one STOMP port per broker; 0 picks free ports [default:
+    /// disabled]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=65_500))]
+    pub stomp_base_port: Option<u16>,
+    /// First port of a range with one WebSocket port per broker; 0 picks free ports [default:
+    /// disabled]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=65_500))]
+    pub websocket_base_port: Option<u16>,
     /// Print the brokers as one line of JSON, and again after each restart
     #[arg(long)]
     pub json: bool,
@@ -54,6 +67,9 @@ pub async fn run(args: DevArgs) -> Result<(), Failure> {
     let ports = OptionalPorts {
         amqp: Ports::choose("AMQP", 5672, args.amqp_base_port, args.brokers),
         http: Ports::choose("HTTP", 15672, args.http_base_port, args.brokers),
+        mqtt: Ports::if_given(args.mqtt_base_port),
+        stomp: Ports::if_given(args.stomp_base_port),
+        websocket: Ports::if_given(args.websocket_base_port),
     };
     match args.brokers {
         1 => eprintln!("Starting 1 broker …"),
@@ -111,6 +127,9 @@ fn print_json(cluster: &LocalCluster) -> Result<(), Failure> {
             "address": spec.listen,
             "amqp_url": spec.amqp_listen.as_ref().map(|at| format!("amqp://guest:guest@{at}")),
             "http_url": spec.http_listen.as_ref().map(|at| format!("http://{at}")),
+            "mqtt_url": spec.url(PortProtocol::Mqtt),
+            "stomp_url": spec.url(PortProtocol::Stomp),
+            "websocket_url": spec.url(PortProtocol::WebSocket),
             "metrics_url": format!("http://{}/metrics", spec.admin_listen),
             "log": spec.log.to_string_lossy(),
         })
@@ -129,6 +148,16 @@ fn print_banner(cluster: &LocalCluster, kept: Option<&Path>) -> Result<(), Failu
     writeln!(out, "\nAMQP 0-9-1 clients can connect to any broker:\n")?;
     for address in cluster.amqp_addresses() {
         writeln!(out, "  amqp://guest:guest@{address}")?;
+    }
+    for (protocol, name) in [
+        (PortProtocol::Mqtt, "MQTT"),
+        (PortProtocol::Stomp, "STOMP"),
+        (PortProtocol::WebSocket, "WebSocket"),
+    ] {
+        let urls: Vec<_> = cluster.brokers().filter_map(|(spec, _)| spec.url(protocol)).collect();
+        if !urls.is_empty() {
+            writeln!(out, "\n{name} clients log in as guest/guest:\n\n  {}", urls.join("\n  "))?;
+        }
     }
     writeln!(out, "\nThe web UI and the HTTP API are on every broker (log in as guest/guest):\n")?;
     for address in cluster.brokers().filter_map(|(spec, _)| spec.http_listen.as_ref()) {

@@ -95,6 +95,7 @@ impl LocalCluster {
             let mut spec = spec(index, count, args.base_port, dir, &address)?;
             spec.amqp_listen = ports.amqp.address(index);
             spec.http_listen = ports.http.address(index);
+            spec.protocols = ports.protocol_addresses(index);
             Ok(LocalBroker { spec, process: None, chosen: Some(ports) })
         });
         let brokers = brokers.collect::<Result<_, Failure>>()?;
@@ -179,7 +180,7 @@ impl LocalCluster {
 
 impl LocalBroker {
     async fn start(&mut self) -> Result<(), Failure> {
-        let Some(OptionalPorts { mut amqp, mut http }) = self.chosen.take() else {
+        let Some(OptionalPorts { mut amqp, mut http, .. }) = self.chosen.take() else {
             return self.start_process().await;
         };
         loop {
@@ -207,6 +208,13 @@ impl LocalBroker {
         }
         self.spec.amqp_listen = ready.amqp;
         self.spec.http_listen = ready.http;
+        for (protocol, address) in &mut self.spec.protocols {
+            let bound =
+                ready.protocols.iter().find(|(scheme, _)| *scheme == protocol.scheme(false));
+            if let Some((_, bound)) = bound {
+                address.clone_from(bound);
+            }
+        }
         if let Some(admin) = ready.admin {
             self.spec.admin_listen = admin;
         }
@@ -252,6 +260,7 @@ fn spec(
         admin_listen: format!("127.0.0.1:{}", port(2)?),
         amqp_listen: None,
         http_listen: None,
+        protocols: Vec::new(),
         data: dir.join(format!("broker-{id}")),
         log: dir.join(format!("broker-{id}.log")),
         coordinator: coordinator.to_owned(),

@@ -1,10 +1,15 @@
-//! The choice of AMQP and HTTP ports for a local cluster.
+//! The choice of the optional ports for a local cluster.
+
+use bellwether_broker::config::PortProtocol;
 
 /// The ports that `dev` opens and `demo` does not.
 #[derive(Clone, Copy, Debug)]
 pub struct OptionalPorts {
     pub amqp: Ports,
     pub http: Ports,
+    pub mqtt: Ports,
+    pub stomp: Ports,
+    pub websocket: Ports,
 }
 
 /// Where the brokers listen for one protocol, with one port each.
@@ -21,16 +26,41 @@ pub enum Ports {
 }
 
 impl OptionalPorts {
-    pub const DISABLED: OptionalPorts =
-        OptionalPorts { amqp: Ports::Disabled, http: Ports::Disabled };
+    pub const DISABLED: OptionalPorts = OptionalPorts {
+        amqp: Ports::Disabled,
+        http: Ports::Disabled,
+        mqtt: Ports::Disabled,
+        stomp: Ports::Disabled,
+        websocket: Ports::Disabled,
+    };
+
+    /// The MQTT, STOMP and WebSocket addresses of broker `index`.
+    pub fn protocol_addresses(self, index: u16) -> Vec<(PortProtocol, String)> {
+        let all = [
+            (PortProtocol::Mqtt, self.mqtt),
+            (PortProtocol::Stomp, self.stomp),
+            (PortProtocol::WebSocket, self.websocket),
+        ];
+        all.iter()
+            .filter_map(|(protocol, ports)| Some((*protocol, ports.address(index)?)))
+            .collect()
+    }
 }
 
 impl Ports {
-    /// Follows `base_port`, or else takes the standard ports if all of them are free.
-    pub fn choose(protocol: &str, standard: u16, base_port: Option<u16>, brokers: u16) -> Ports {
+    /// Follows `base_port`, or else opens no port.
+    pub fn if_given(base_port: Option<u16>) -> Ports {
         match base_port {
             Some(0) => Ports::Any,
             Some(first) => Ports::From(first),
+            None => Ports::Disabled,
+        }
+    }
+
+    /// Follows `base_port`, or else takes the standard ports if all of them are free.
+    pub fn choose(protocol: &str, standard: u16, base_port: Option<u16>, brokers: u16) -> Ports {
+        match base_port {
+            Some(_) => Ports::if_given(base_port),
             None => match first_port_in_use(standard, standard + brokers - 1) {
                 None => Ports::Standard(standard),
                 Some(taken) => {

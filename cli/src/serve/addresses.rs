@@ -1,15 +1,16 @@
-//! Listen and advertised addresses: validates and binds the client, AMQP, HTTP, peer and admin
-//! ports.
+//! Listen and advertised addresses: validates and binds all ports.
 //!
 //! Rejects two common mistakes: advertising a wildcard address, and exposing a port to other
 //! machines without TLS and authentication. The operator can allow the latter with `--insecure`, or
-//! `--admin-insecure` for the admin port, `--amqp-plaintext-login` for the AMQP ports and
-//! `--http-plaintext-login` for the management ports.
+//! `--admin-insecure` for the admin port, or `--amqp-plaintext-login` and its equivalents for the
+//! ports whose clients send passwords.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 use bellwether_broker::config::tls::Tls;
-use bellwether_broker::config::{Addresses, AmqpListener, HttpListener, Listeners};
+use bellwether_broker::config::{
+    Addresses, AmqpListener, HttpListener, Listeners, PortProtocol, ProtocolListener,
+};
 use bellwether_tls::ClientCertificates;
 use tokio::net::TcpListener;
 
@@ -48,17 +49,12 @@ pub enum AddressError {
     )]
     NoLogin { flag: &'static str, given: String },
     #[error(
-        "{flag} {given} is reachable from other machines but has no TLS, and AMQP clients send \
-         their passwords in cleartext. Use --amqp-listen with a certificate (--tls-cert FILE and \
-         --tls-key FILE), pass --amqp-plaintext-login on a trusted network, or listen on 127.0.0.1"
+        "{flag} {given} is reachable from other machines but has no TLS, and {name} clients send \
+         their passwords in cleartext. Use --{key}-listen with a certificate (--tls-cert FILE and \
+         --tls-key FILE), pass --{key}-plaintext-login on a trusted network, or listen on 127.0.0.1",
+        key = .name.to_lowercase()
     )]
-    AmqpPlaintext { flag: &'static str, given: String },
-    #[error(
-        "{flag} {given} is reachable from other machines but has no TLS, and HTTP clients send \
-         their passwords in cleartext. Use --http-listen with a certificate (--tls-cert FILE and \
-         --tls-key FILE), pass --http-plaintext-login on a trusted network, or listen on 127.0.0.1"
-    )]
-    HttpPlaintext { flag: &'static str, given: String },
+    Plaintext { flag: &'static str, given: String, name: &'static str },
     #[error(
         "{flag} {given} is a wildcard address, which other machines cannot connect to: set the \
          address they should use with {advertise} HOST[:PORT]"
@@ -105,13 +101,10 @@ enum PortKind {
     Admin {
         insecure: bool,
     },
-    /// AMQP clients always log in. With `insecure` alone the port opens, but accepts passwords
-    /// without TLS only from loopback.
-    Amqp {
-        plaintext: bool,
-    },
-    /// The management ports follow the rules of the AMQP ports.
-    Http {
+    /// Clients of the protocol `name` always log in. With `insecure` alone the port opens, but
+    /// accepts passwords without TLS only from loopback.
+    Passwords {
+        name: &'static str,
         plaintext: bool,
     },
 }
@@ -146,9 +139,10 @@ impl ListenerSpec<'_> {
             PortKind::Brokers { insecure: true, clients_guarded: true } => {
                 Err(AddressError::PeerPortUnprotected { given })
             }
-            PortKind::Amqp { plaintext: true } | PortKind::Http { plaintext: true } => Ok(()),
-            PortKind::Http { plaintext: false } => Err(AddressError::HttpPlaintext { flag, given }),
-            PortKind::Amqp { plaintext: false } => Err(AddressError::AmqpPlaintext { flag, given }),
+            PortKind::Passwords { plaintext: true, .. } => Ok(()),
+            PortKind::Passwords { name, plaintext: false } => {
+                Err(AddressError::Plaintext { flag, given, name })
+            }
             PortKind::Admin { insecure: false } => Err(AddressError::AdminOpen { given }),
             PortKind::Clients { insecure: false } if tls => {
                 Err(AddressError::NoLogin { flag, given })
@@ -226,7 +220,10 @@ fn check_amqp(
     tls: bool,
 ) -> Result<Vec<(SocketAddr, ListenerSpec<'_>)>, AddressError> {
     let amqp = &settings.amqp;
-    let open = PortKind::Amqp { plaintext: amqp.amqp_plaintext_login || settings.network.insecure };
+    let open = PortKind::Passwords {
+        name: "AMQP",
+        plaintext: amqp.amqp_plaintext_login || settings.network.insecure,
+    };
     let ports = [
         ("--amqp-listen", &amqp.amqp_listen, tls),
         ("--amqp-plaintext-listen", &amqp.amqp_plaintext_listen, false),
@@ -240,7 +237,10 @@ fn check_http(
     tls: bool,
 ) -> Result<Vec<(SocketAddr, ListenerSpec<'_>)>, AddressError> {
     let http = &settings.http;
-    let open = PortKind::Http { plaintext: http.http_plaintext_login || settings.network.insecure };
+    let open = PortKind::Passwords {
+        name: "HTTP",
+        plaintext: http.http_plaintext_login || settings.network.insecure,
+    };
     let ports = [
         ("--http-listen", &http.http_listen, tls),
         ("--http-plaintext-listen", &http.http_plaintext_listen, false),
@@ -248,15 +248,45 @@ fn check_http(
     check_password_ports(ports, open)
 }
 
+/// Validates the MQTT, STOMP and WebSocket addresses.
+fn check_protocols(
+    settings: &Settings,
+    tls: bool,
+) -> Result<Vec<(PortProtocol, (SocketAddr, ListenerSpec<'_>))>, AddressError> {
+    let given = &settings.protocols;
+    let mqtt = [
+        ("--mqtt-listen", &given.mqtt_listen, tls),
+        ("--mqtt-plaintext-listen", &given.mqtt_plaintext_listen, false),
+    ];
+    let stomp = [
+        ("--stomp-listen", &given.stomp_listen, tls),
+        ("--stomp-plaintext-listen", &given.stomp_plaintext_listen, false),
+    ];
+    let websocket = [
+        ("--websocket-listen", &given.websocket_listen, tls),
+        ("--websocket-plaintext-listen", &given.websocket_plaintext_listen, false),
+    ];
+    let mut checked = Vec::new();
+    for (protocol, name, ports, plaintext) in [
+        (PortProtocol::Mqtt, "MQTT", mqtt, given.mqtt_plaintext_login),
+        (PortProtocol::Stomp, "STOMP", stomp, given.stomp_plaintext_login),
+        (PortProtocol::WebSocket, "WebSocket", websocket, given.websocket_plaintext_login),
+    ] {
+        let open = PortKind::Passwords { name, plaintext: plaintext || settings.network.insecure };
+        checked.extend(check_password_ports(ports, open)?.into_iter().map(|port| (protocol, port)));
+    }
+    Ok(checked)
+}
+
 /// Validates ports whose clients always log in, each given as its flag, address and use of TLS.
 fn check_password_ports<'a>(
     ports: [(&'static str, &'a Option<String>, bool); 2],
     open: PortKind,
 ) -> Result<Vec<(SocketAddr, ListenerSpec<'a>)>, AddressError> {
-    let specs = ports.into_iter().filter_map(|(flag, listen, tls)| {
-        Some(ListenerSpec {
+    let specs = ports.into_iter().flat_map(|(flag, listen, tls)| {
+        listen.iter().flat_map(|list| list.split(',')).map(move |listen| ListenerSpec {
             flag,
-            listen: listen.as_deref()?,
+            listen: listen.trim(),
             // The address is never advertised, so a wildcard is allowed.
             advertise_flag: flag,
             advertise: Some("localhost"),
@@ -273,6 +303,7 @@ pub struct Checked<'a> {
     admin: Option<(SocketAddr, ListenerSpec<'a>)>,
     amqp: Vec<(SocketAddr, ListenerSpec<'a>)>,
     http: Vec<(SocketAddr, ListenerSpec<'a>)>,
+    protocols: Vec<(PortProtocol, (SocketAddr, ListenerSpec<'a>))>,
 }
 
 impl Checked<'_> {
@@ -289,6 +320,7 @@ impl Checked<'_> {
     /// Refuses two listeners on one port, which a start finds out by binding them.
     pub fn check_distinct(&self) -> Result<(), AddressError> {
         let optional = self.admin.iter().chain(&self.amqp).chain(&self.http);
+        let optional = optional.chain(self.protocols.iter().map(|(_, port)| port));
         let all: Vec<_> = [&self.client].into_iter().chain(&self.peer).chain(optional).collect();
         for (index, (address, second)) in all.iter().enumerate() {
             let port = address.port();
@@ -312,6 +344,7 @@ pub fn check<'a>(settings: &'a Settings, tls: &Tls) -> Result<Checked<'a>, Addre
     let login = settings.is_login_required();
     let amqp_specs = check_amqp(settings, tls.client().is_some())?;
     let http = check_http(settings, tls.client().is_some())?;
+    let protocols = check_protocols(settings, tls.client().is_some())?;
     let is_standalone = settings.is_standalone();
     let settings = &settings.network;
     let insecure = settings.insecure;
@@ -358,12 +391,12 @@ pub fn check<'a>(settings: &'a Settings, tls: &Tls) -> Result<Checked<'a>, Addre
         Some(door) => Some((door.check()?, door)),
         None => None,
     };
-    Ok(Checked { client, peer, admin, amqp: amqp_specs, http })
+    Ok(Checked { client, peer, admin, amqp: amqp_specs, http, protocols })
 }
 
 /// Validates all addresses, then binds them.
 pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses), AddressError> {
-    let Checked { client, peer, admin, amqp: amqp_specs, http: http_specs } =
+    let Checked { client, peer, admin, amqp: amqp_specs, http: http_specs, protocols: specs } =
         check(settings, &tls)?;
     let (client, client_told) = client.1.bind(client.0).await?;
     let peer = match peer {
@@ -384,8 +417,13 @@ pub async fn bind(settings: &Settings, tls: Tls) -> Result<(Listeners, Addresses
         let socket = spec.bind(address).await?.0;
         http.push(HttpListener { socket, tls: spec.guard.tls, plaintext_login });
     }
+    let mut protocols = Vec::new();
+    for (protocol, (address, spec)) in specs {
+        let socket = spec.bind(address).await?.0;
+        protocols.push(ProtocolListener { protocol, socket, tls: spec.guard.tls });
+    }
     let addresses = Addresses { client: client_told, peer: peer_told.unwrap_or_default() };
-    Ok((Listeners { client, amqp, http, peer, admin, tls }, addresses))
+    Ok((Listeners { client, amqp, protocols, http, peer, admin, tls }, addresses))
 }
 
 #[cfg(test)]

@@ -6,12 +6,15 @@ use std::{fmt, io};
 
 use async_trait::async_trait;
 use bellwether_broker::auth::User;
-use bellwether_broker::config::Listeners;
-use bellwether_broker::gateway::{self as broker, Duplex, HttpPeer, HttpService, StartHttp};
+use bellwether_broker::config::{Listeners, PortProtocol, ProtocolListener};
+use bellwether_broker::gateway::{
+    self as broker, Duplex, HttpPeer, HttpService, OutsideCaller, StartHttp,
+};
 use bellwether_client::dialer::{Dialed, Dialer};
 use bellwether_client::{BrokerId, Client, ConnectError, UserName, VirtualHost};
 use bellwether_management::{
-    Gateway, Identity, Listener, LoginError, Management, Node, Options, Peer, Tag,
+    AuthorizationCode, AuthorizationServer, Gateway, Identity, Listener, LoginError, Management,
+    Node, Options, OutsideLogin, Peer, SignIn, Tag,
 };
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -27,24 +30,44 @@ const HEARTBEAT: Duration = Duration::from_secs(2);
 /// The function that creates the HTTP service once the broker is running.
 pub(super) fn http_service(settings: &HttpSettings, listeners: &Listeners) -> StartHttp {
     let requests_per_second = settings.http_requests_per_second;
+    let plaintext_login = listeners.http.iter().any(|listener| listener.plaintext_login);
     let listeners = describe(listeners);
     Box::new(move |broker| {
         let options = Options { requests_per_second, ..Options::default() };
-        Arc::new(Service(Management::new(Arc::new(BrokerGateway { broker, listeners }), options)))
+        let gateway = BrokerGateway { broker, listeners, plaintext_login };
+        Arc::new(Service(Management::new(Arc::new(gateway), options)))
     })
 }
 
 fn describe(listeners: &Listeners) -> Vec<Listener> {
     let amqp = listeners.amqp.iter().map(|l| (if l.tls { "amqp/ssl" } else { "amqp" }, &l.socket));
+    let others = listeners
+        .protocols
+        .iter()
+        .flat_map(|l| rabbitmq_names(l).iter().map(move |name| (*name, &l.socket)));
     let http = listeners.http.iter().map(|l| (if l.tls { "https" } else { "http" }, &l.socket));
     let metrics = listeners.admin.iter().map(|socket| ("http/prometheus", socket));
     let peer = listeners.peer.iter().map(|socket| ("clustering", socket));
     let all =
         amqp.chain(http).chain(metrics).chain([("bellwether", &listeners.client)]).chain(peer);
-    all.filter_map(|(protocol, socket)| {
-        Some(Listener { protocol, address: socket.local_addr().ok()? })
-    })
-    .collect()
+    all.chain(others)
+        .filter_map(|(protocol, socket)| {
+            Some(Listener { protocol, address: socket.local_addr().ok()? })
+        })
+        .collect()
+}
+
+fn rabbitmq_names(listener: &ProtocolListener) -> &'static [&'static str] {
+    match (listener.protocol, listener.tls) {
+        (PortProtocol::Amqp, false) => &["amqp"],
+        (PortProtocol::Amqp, true) => &["amqp/ssl"],
+        (PortProtocol::Mqtt, false) => &["mqtt"],
+        (PortProtocol::Mqtt, true) => &["mqtt/ssl"],
+        (PortProtocol::Stomp, false) => &["stomp"],
+        (PortProtocol::Stomp, true) => &["stomp/ssl"],
+        (PortProtocol::WebSocket, false) => &["http/web-mqtt", "http/web-stomp"],
+        (PortProtocol::WebSocket, true) => &["https/web-mqtt", "https/web-stomp"],
+    }
 }
 
 struct Service(Management);
@@ -60,6 +83,8 @@ impl HttpService for Service {
 struct BrokerGateway {
     broker: broker::Gateway,
     listeners: Vec<Listener>,
+    /// Whether the operator lets passwords cross the network without TLS.
+    plaintext_login: bool,
 }
 
 #[async_trait]
@@ -67,10 +92,17 @@ impl Gateway for BrokerGateway {
     async fn login(&self, user: &str, password: &str, peer: Peer) -> Result<Identity, LoginError> {
         let logged_in = self.broker.log_in(user, password, http_peer(peer)).await;
         let (name, user) = logged_in.map_err(login_error)?;
-        Ok(identity(name, user.as_deref()))
+        Ok(match user.as_ref().and_then(OutsideCaller::of) {
+            Some(caller) => self.outside_identity(caller),
+            None => identity(name, user.as_deref()),
+        })
     }
 
     async fn refresh(&self, earlier: &Identity, peer: Peer) -> Result<Identity, LoginError> {
+        if let Some(caller) = outside_caller(earlier) {
+            self.broker.resume_outside(&caller).await.map_err(login_error)?;
+            return Ok(self.outside_identity(caller));
+        }
         let id = credentials_id(earlier);
         let user = self.broker.resume(&earlier.name, id.as_ref(), http_peer(peer));
         Ok(identity(earlier.name.clone(), user.map_err(login_error)?.as_deref()))
@@ -87,9 +119,15 @@ impl Gateway for BrokerGateway {
             name: identity.name.clone(),
             credentials_id: credentials_id(identity),
             peer: http_peer(peer),
+            outside: outside_caller(identity),
+            plaintext_login: self.plaintext_login,
         };
         let builder = Client::builder().name("management").virtual_host(host.as_str());
         builder.deadline(DEADLINE).heartbeat(HEARTBEAT).connect_through(Arc::new(dialer)).await
+    }
+
+    fn sign_in(&self) -> Option<&dyn SignIn> {
+        self.broker.has_sign_in().then_some(self as &dyn SignIn)
     }
 
     fn node(&self) -> Node {
@@ -104,12 +142,48 @@ impl Gateway for BrokerGateway {
     }
 }
 
+#[async_trait]
+impl SignIn for BrokerGateway {
+    async fn server(&self) -> Result<AuthorizationServer, LoginError> {
+        let found = self.broker.sign_in().await.map_err(login_error)?;
+        Ok(AuthorizationServer {
+            issuer: found.issuer,
+            endpoint: found.authorization_endpoint,
+            client_id: found.client_id,
+            scopes: found.scopes,
+        })
+    }
+
+    async fn redeem(&self, code: &AuthorizationCode, peer: Peer) -> Result<Identity, LoginError> {
+        let code = (code.code.as_str(), code.verifier.as_str(), code.redirect_uri.as_str());
+        let caller = self.broker.redeem(code, http_peer(peer)).await.map_err(login_error)?;
+        Ok(self.outside_identity(caller))
+    }
+}
+
+impl BrokerGateway {
+    fn outside_identity(&self, caller: Arc<OutsideCaller>) -> Identity {
+        let user = caller.user();
+        Identity {
+            permissions: self.broker.permissions(&user),
+            outside: Some(OutsideLogin { principal: user.principal().clone(), state: caller }),
+            ..identity(user.name.clone(), Some(&user))
+        }
+    }
+}
+
+fn outside_caller(identity: &Identity) -> Option<Arc<OutsideCaller>> {
+    Arc::clone(&identity.outside.as_ref()?.state).downcast().ok()
+}
+
 /// Opens the connections of one HTTP caller's client.
 struct CallerDialer {
     broker: broker::Gateway,
     name: UserName,
     credentials_id: Option<[u8; 32]>,
     peer: HttpPeer,
+    outside: Option<Arc<OutsideCaller>>,
+    plaintext_login: bool,
 }
 
 impl Dialer for CallerDialer {
@@ -119,8 +193,12 @@ impl Dialer for CallerDialer {
 
     fn dial(&self, to: BrokerId) -> BoxFuture<'_, io::Result<Dialed>> {
         Box::pin(async move {
-            let dialing = self.broker.dial(to, &self.name, self.credentials_id, self.peer);
-            let (stream, login) = dialing.await?;
+            let (stream, login) = match &self.outside {
+                Some(caller) => {
+                    self.broker.dial_outside(to, caller, self.peer, self.plaintext_login).await?
+                }
+                None => self.broker.dial(to, &self.name, self.credentials_id, self.peer).await?,
+            };
             Ok(Dialed { stream: Box::new(stream), login })
         })
     }
@@ -135,7 +213,14 @@ impl fmt::Debug for CallerDialer {
 fn identity(name: UserName, user: Option<&User>) -> Identity {
     let Some(user) = user else {
         let (tags, permissions) = (vec![Tag::Administrator], Vec::new());
-        return Identity { name, tags, permissions, unrestricted: true, credentials_id: [0; 32] };
+        return Identity {
+            name,
+            tags,
+            permissions,
+            unrestricted: true,
+            credentials_id: [0; 32],
+            outside: None,
+        };
     };
     Identity {
         name,
@@ -143,6 +228,7 @@ fn identity(name: UserName, user: Option<&User>) -> Identity {
         permissions: user.summary().permissions,
         unrestricted: false,
         credentials_id: user.credentials_id(),
+        outside: None,
     }
 }
 
@@ -156,7 +242,7 @@ fn http_peer(Peer { address, tls, local, may_log_in }: Peer) -> HttpPeer {
 
 fn login_error(error: broker::LoginError) -> LoginError {
     match error {
-        broker::LoginError::Refused(why) => LoginError::Refused(why.to_owned()),
+        broker::LoginError::Refused(why) => LoginError::Refused(why),
         broker::LoginError::Throttled => LoginError::Throttled,
         broker::LoginError::Unavailable(why) => LoginError::Unavailable(why),
     }

@@ -15,7 +15,7 @@ use crate::text_file;
 
 /// `BELLWETHER_` variables that are not broker settings, but belong to other commands or to launch
 /// scripts.
-const OTHER_VARIABLES: [&str; 12] = [
+const OTHER_VARIABLES: [&str; 15] = [
     "BELLWETHER_CONFIG",
     "BELLWETHER_CONNECT",
     "BELLWETHER_BIN",

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use bellwether_broker::config::{BrokerConfig, Listeners};
+use bellwether_broker::config::{BrokerConfig, Listeners, PortProtocol};
 use tokio::net::TcpListener;
 
 /// The id and addresses of a ready broker.
@@ -23,6 +23,8 @@ pub struct Ready {
     pub http: Option<String>,
     /// The management port with TLS.
     pub https: Option<String>,
+    /// The URL scheme and the address of each MQTT, STOMP and WebSocket port.
+    pub protocols: Vec<(&'static str, String)>,
 }
 
 impl Ready {
@@ -45,6 +47,9 @@ impl Ready {
             amqps: amqp(true),
             http: http(false),
             https: http(true),
+            protocols: (listeners.protocols.iter())
+                .filter_map(|port| Some((port.protocol.scheme(port.tls), bound(&port.socket)?)))
+                .collect(),
         }
     }
 }
@@ -64,7 +69,7 @@ impl fmt::Display for Ready {
                 write!(f, ", {name} {address}")?;
             }
         }
-        Ok(())
+        self.protocols.iter().try_for_each(|(scheme, address)| write!(f, ", {scheme} {address}"))
     }
 }
 
@@ -80,6 +85,10 @@ impl FromStr for Ready {
         let find = |name: &str| {
             addresses.split(", ").find_map(|part| part.strip_prefix(name)).map(str::to_owned)
         };
+        let protocols = [PortProtocol::Mqtt, PortProtocol::Stomp, PortProtocol::WebSocket]
+            .into_iter()
+            .flat_map(|protocol| [protocol.scheme(true), protocol.scheme(false)])
+            .filter_map(|scheme| Some((scheme, find(&format!("{scheme} "))?)));
         Ok(Ready {
             id: id.parse().map_err(drop)?,
             clients: find("clients ").ok_or(())?,
@@ -89,6 +98,7 @@ impl FromStr for Ready {
             amqps: find("amqps "),
             http: find("http "),
             https: find("https "),
+            protocols: protocols.collect(),
         })
     }
 }
@@ -99,7 +109,7 @@ mod tests {
 
     #[test]
     fn the_ready_line_round_trips() {
-        for present in 0..64 {
+        for present in 0..128 {
             let port = |bit: u8| (present & bit != 0).then(|| format!("127.0.0.1:1{bit}"));
             let ready = Ready {
                 id: 7,
@@ -110,6 +120,7 @@ mod tests {
                 amqps: port(4),
                 http: port(8),
                 https: port(16),
+                protocols: port(64).map(|address| ("wss", address)).into_iter().collect(),
             };
             assert_eq!(ready.to_string().parse(), Ok(ready));
         }

@@ -16,7 +16,7 @@ pub fn parse(user: &UserName, host: VirtualHost, body: &Value) -> Result<TopicPe
     let fields = Fields::of(body)?;
     let (write, read) = (fields.required("write")?, fields.required("read")?);
     let native = |text: &str| {
-        // Only MQTT clients have a client id.
+        // The broker expands this one for each MQTT connection.
         let text = (text.replace("{client_id}", r"\{client_id\}"))
             .replace("{vhost}", &Pattern::escape(host.as_str()))
             .replace("{username}", &Pattern::escape(user.as_str()));

@@ -6,10 +6,7 @@ use bellwether_amqp::{
     read_terms,
 };
 use bellwether_protocol::client::{RequeueCause, Settlement};
-use bellwether_protocol::error::ErrorCode;
-use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::QueueName;
-use bellwether_protocol::stream::ReadTerms;
 use futures::future::join_all;
 
 use super::consumers::{Consumer, Role};
@@ -17,12 +14,12 @@ use super::shared_prefetch::SharedPrefetch;
 use super::unacked::Slot;
 use super::{Channel, Completion};
 use crate::amqp::connection::{Context, Waker};
-use crate::clients::errors::{exception, not_for_streams, precondition, queue_name};
+use crate::clients::consuming::Uses;
+use crate::clients::errors::{not_for_streams, precondition, queue_name};
 use crate::clients::generated_name;
 use crate::clients::topology::Client;
-use crate::names::{QueueKind, reply};
+use crate::names::reply;
 use crate::relay::SubscribeOptions;
-use crate::shard::input::ShardInput;
 
 impl Channel {
     pub(super) fn consume(
@@ -151,7 +148,7 @@ impl Channel {
         let client = cx.client.clone();
         async move {
             if let Some(queue) = ended {
-                delete_with_consumer(&client, queue).await;
+                client.delete_with_consumer(queue).await;
             }
         }
     }
@@ -219,15 +216,9 @@ impl Channel {
         async move {
             join_all(consumers.values().map(|one| one.subscription.close())).await;
             let active = consumers.values().filter(|one| matches!(one.role, Role::Active(_)));
-            join_all(active.map(|one| delete_with_consumer(&client, one.queue))).await;
+            join_all(active.map(|one| client.delete_with_consumer(one.queue))).await;
         }
     }
-}
-
-/// How a consumer would use a stream, and whether it can use another queue.
-struct Uses {
-    stream: Result<Box<ReadTerms>, Exception>,
-    queue: Result<(), Exception>,
 }
 
 /// Attaches to a queue as a pull consumer, which the caller may turn into another kind.
@@ -237,39 +228,12 @@ async fn subscribe(
     (options, uses): (SubscribeOptions, Uses),
     waker: Waker,
 ) -> Result<Consumer, Exception> {
-    let service = &client.service;
     let is_reply = queue_name.as_str() == DIRECT_REPLY_TO && !options.pulls;
     let queue = match is_reply {
-        true => {
-            let queue = service.catalog.new_reply_queue_id(&client.host).map_err(exception)?;
-            service
-                .shards
-                .send(service.shards.shard_of(queue), ShardInput::OpenReplyQueue { queue })
-                .await;
-            queue
-        }
+        true => client.open_reply_queue().await?,
         false => client.usable_queue(&queue_name).await?.queue,
     };
-    let budget = std::sync::Arc::clone(&client.inbox_budget);
-    let read = match QueueKind::of(queue) {
-        QueueKind::Stream => Some(uses.stream?),
-        QueueKind::Durable | QueueKind::Ephemeral => uses.queue.map(|()| None)?,
-        QueueKind::Reply => None,
-    };
-    let subscribed =
-        service.relay.subscribe_or_read(&client.host, queue, (options, read), budget, waker).await;
-    let subscription = match subscribed {
-        Ok(subscription) => subscription,
-        Err(error) if is_reply => {
-            delete_with_consumer(client, queue).await;
-            return Err(exception(error));
-        }
-        Err(error) if error.code == ErrorCode::InUse => {
-            let text = format!("queue '{queue_name}' in vhost '{}' in exclusive use", client.host);
-            return Err(Exception::new(ReplyCode::AccessRefused, text));
-        }
-        Err(error) => return Err(client.queue_exception(&queue_name, error)),
-    };
+    let subscription = client.attach((queue, &queue_name), (options, uses), waker).await?;
     let reply_address = is_reply.then(|| format!("{DIRECT_REPLY_TO}.{}", reply::name(queue)));
     let role = Role::Puller;
     Ok(Consumer {
@@ -287,16 +251,4 @@ async fn subscribe(
         held: 0,
         reply_address,
     })
-}
-
-/// Deletes a reply queue, or an auto-delete queue that has no other consumer. A broker that is
-/// stopping leaves the latter to its leader, because the client will reconnect.
-async fn delete_with_consumer(client: &Client, queue: QueueId) {
-    let service = &client.service;
-    if QueueKind::of(queue).is_reply() {
-        let end = ShardInput::EndReplyQueues { queues: vec![queue] };
-        service.shards.send(service.shards.shard_of(queue), end).await;
-    } else if !service.is_closing_connections() {
-        client.auto_delete(queue).await;
-    }
 }

@@ -40,7 +40,8 @@ pub(super) fn describe(registry: &Registry, opened: &Opened) -> Option<Connectio
     let mut stats = registry.describe(&opened.origin)?;
     let name = opened.client_properties.get("connection_name").and_then(Field::as_str);
     (stats.protocol, stats.virtual_host) = (ClientProtocol::Amqp, opened.host.clone());
-    stats.user = UserName::new(&opened.login).ok();
+    let principal = opened.user.as_ref().map(|user| user.principal().clone());
+    stats.user = principal.or_else(|| UserName::new(&opened.login).ok());
     stats.auth_mechanism = Some(opened.mechanism.clone());
     stats.client_name = name.map(|name| name.chars().take(CLIENT_NAME_CHARS_MAX).collect());
     stats.client_properties = properties_json(&opened.client_properties);

@@ -157,7 +157,7 @@ impl Connection {
             next_check: now,
             unread_since: None,
             users_version: u64::MAX,
-            login: SavedLogin { logins, proof, address: origin.address },
+            login: SavedLogin { logins, proof, address: origin.address, new_secret: None },
             is_blocked: false,
             late_failure: None,
             counted_bytes: 0,
@@ -180,10 +180,14 @@ impl Connection {
             if let Err(ending) = advanced.and_then(|()| self.check_evicted()) {
                 break ending;
             }
-            let reads = self.may_read();
+            let (reads, login_changed) = (self.may_read(), self.login.proof.changed());
             stepped = tokio::select! {
                 biased;
                 () = closing.cancelled() => Err(self.cx.client.service.closing_reason().into()),
+                () = login_changed => {
+                    self.cx.now = Instant::now();
+                    Ok(())
+                }
                 stepped = self.wait(reads) => stepped,
             };
         };
@@ -239,7 +243,11 @@ impl Connection {
                 Transfer::Read(_) if self.has_user_changes() => break,
                 Transfer::Read(more) => {
                     self.handle_input()?;
-                    if !more || reads == READS_MAX || !self.may_read() {
+                    if !more
+                        || reads == READS_MAX
+                        || self.login.new_secret.is_some()
+                        || !self.may_read()
+                    {
                         break;
                     }
                 }
@@ -265,7 +273,11 @@ impl Connection {
     /// Handles all complete frames of the input.
     fn handle_input(&mut self) -> Result<(), Ending> {
         let (mut last, mut answered) = (0, 0);
-        while let Some(frame) = decode_frame(&mut self.socket.input, self.cx.frame_max)? {
+        let frame_max = self.input_frame_max();
+        // What follows a new secret is handled with the new rights.
+        while self.login.new_secret.is_none()
+            && let Some(frame) = decode_frame(&mut self.socket.input, frame_max)?
+        {
             let number = match frame {
                 Frame::Heartbeat => continue,
                 Frame::Method { channel: 0, payload } => {
@@ -319,10 +331,7 @@ impl Connection {
     fn handle_control(&mut self, payload: Bytes) -> Result<(), Ending> {
         match Method::decode(payload)? {
             Method::ConnectionClose { .. } => return Err(Ending::Requested),
-            // Passwords do not expire, so there is nothing to update.
-            Method::ConnectionUpdateSecret { .. } => {
-                Method::ConnectionUpdateSecretOk.encode(0, &mut self.cx.output)
-            }
+            Method::ConnectionUpdateSecret { new_secret, .. } => self.update_secret(new_secret),
             other => {
                 let text = format!("unexpected method {} on channel 0", other.name());
                 let exception = Exception::new(ReplyCode::ChannelError, text);

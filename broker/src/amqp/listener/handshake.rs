@@ -7,12 +7,12 @@ use bellwether_protocol::names::VirtualHost;
 use bytes::{Bytes, BytesMut};
 
 use super::negotiation::{self, AUTHENTICATION_FAILURE_CLOSE, Tuning};
-use super::sasl::{self, Authenticator, Identity, LoginError};
+use super::sasl::{self, LoginError};
 use super::wire::{Failure, Wire};
 use super::{Opened, Port};
 use crate::auth::Origin;
+use crate::clients::login::{Authenticator, Identity};
 use crate::config::BrokerConfig;
-use crate::names::shell_quote::permit_all_command;
 
 /// One connection's handshake. The caller sets the time limit.
 pub(super) struct Handshake<'a> {
@@ -65,6 +65,7 @@ impl Handshake<'_> {
     }
 
     async fn start(&mut self) -> Result<StartOk, Failure> {
+        self.wire.frame_max = self.port.gate.login.frame_bytes_max(self.wire.frame_max);
         let cluster = self.port.gate.catalog.cluster();
         self.wire.send(&negotiation::start(cluster, sasl::mechanisms(&self.origin))).await?;
         match self.wire.read_method().await? {
@@ -80,10 +81,13 @@ impl Handshake<'_> {
         }
     }
 
+    fn logins(&self) -> Authenticator<'_> {
+        Authenticator { gate: &self.port.gate, origin: &self.origin, config: &self.config }
+    }
+
     async fn log_in(&mut self, start: &StartOk) -> Result<Identity, Failure> {
-        let authenticator =
-            Authenticator { gate: &self.port.gate, origin: &self.origin, config: self.config.amqp };
-        authenticator.authenticate(&start.mechanism, &start.response).await.map_err(|error| {
+        let logins = self.logins();
+        sasl::authenticate(&logins, &start.mechanism, &start.response).await.map_err(|error| {
             match error {
                 LoginError::Refused(refusal) if !start.wants_failure_close => {
                     Failure::Silent(refusal)
@@ -113,19 +117,8 @@ impl Handshake<'_> {
         let host = VirtualHost::new(&name).map_err(|error| {
             Failure::close(ReplyCode::NotAllowed, format!("vhost not found: {error}"))
         })?;
-        let metrics = &self.port.gate.metrics;
-        // Checked first, so that the reply does not reveal which virtual hosts exist.
-        if identity.user.as_ref().is_some_and(|user| !user.may_access_vhost(&host)) {
-            metrics.access_refused.increment();
-            let text = format!(
-                "access to vhost '{host}' refused for user '{}'; an administrator can grant \
-                 full access with `{}`",
-                identity.name,
-                permit_all_command(identity.name.as_str(), &host)
-            );
-            return Err(Failure::close(ReplyCode::NotAllowed, text));
-        }
-        metrics.logins.increment();
+        let permitted = self.logins().check_vhost(identity, &host);
+        permitted.map_err(|refusal| Failure::close(ReplyCode::NotAllowed, refusal.text))?;
         self.port.sessions.admit(&host).await?;
         self.wire.send(&Method::ConnectionOpenOk).await?;
         Ok(host)

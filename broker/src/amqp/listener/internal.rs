@@ -9,11 +9,10 @@ use tokio::io::DuplexStream;
 use tokio_util::sync::CancellationToken;
 
 use super::handshake::Handshake;
-use super::sasl::Identity;
 use super::wire::Wire;
 use super::{Gate, Opened, Port, Sessions};
 use crate::auth::{LoginProof, Origin};
-use crate::listener::transport::Transport;
+use crate::clients::login::Identity;
 
 /// The capacity of a pipe in each direction.
 const PIPE_BYTES: usize = 256 * 1024;
@@ -28,7 +27,7 @@ pub(crate) struct InternalPort(Arc<Port>);
 
 impl InternalPort {
     pub fn new(gate: Gate, sessions: Arc<dyn Sessions>, shutdown: CancellationToken) -> Self {
-        InternalPort(Arc::new(Port { gate, transport: Transport::Plain, sessions, shutdown }))
+        InternalPort(Arc::new(Port { gate, sessions, shutdown }))
     }
 
     /// A connection that will be logged in as the stored user `owner`. `None` has full access.

@@ -54,7 +54,7 @@ impl From<Exception> for Failure {
 pub(super) struct Wire {
     socket: Box<dyn Duplex>,
     buffer: BytesMut,
-    frame_max: usize,
+    pub frame_max: usize,
     /// The class and method id of the last method received, which `connection.close` reports.
     last_method: (u16, u16),
 }

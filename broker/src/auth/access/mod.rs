@@ -3,7 +3,9 @@
 //! changes.
 
 mod dry_run;
+mod outside;
 mod rabbitmq;
+mod sessions;
 mod statistics;
 mod tags;
 mod topics;
@@ -20,6 +22,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, UserName, VirtualHost};
+use bellwether_protocol::topic_log::is_topic_log;
 
 use self::rabbitmq::DEFAULT_EXCHANGE;
 use super::User;
@@ -100,13 +103,15 @@ pub struct Rights {
     /// `None` for an anonymous client where login is optional. It has full access.
     user: Option<Arc<User>>,
     host: VirtualHost,
+    /// What `{client_id}` stands for in topic permissions. Only MQTT clients have one.
+    client_id: Option<Arc<str>>,
 }
 
 impl Rights {
-    /// The logged-in user's name.
+    /// The logged-in user's [principal](User::principal).
     #[must_use]
     pub fn user_name(&self) -> Option<&UserName> {
-        self.user.as_ref().map(|user| &user.name)
+        self.user.as_deref().map(User::principal)
     }
 
     /// The virtual host of the connection.
@@ -121,6 +126,9 @@ impl Rights {
     /// [`ErrorCode::AccessRefused`], naming the missing permission.
     pub fn check(&self, request: &Request) -> Result<(), ErrorBody> {
         use Operation::{Configure, Read, Write};
+        if let Some(decided) = self.check_topic_log(request) {
+            return decided;
+        }
         match request {
             Request::Amqp(request) if creates_standard_exchange(request) && self.is_member() => {
                 Ok(())
@@ -209,6 +217,7 @@ impl Rights {
             }
             Request::SetPolicy(_) | Request::DeletePolicy { .. } => self.may_change_policies(),
             Request::ListPolicies => self.may_view_policies(),
+            Request::Sessions(request) => self.check_sessions_request(request),
             Request::Accounts(request) => self.check_account_request(request),
             // The listings are filtered by visibility.
             Request::ListDefinitions { .. }
@@ -328,9 +337,15 @@ impl Rights {
     /// a virtual host in which the user has permissions, even if they match no name.
     #[must_use]
     pub fn can_see(&self, name: &str) -> bool {
+        if is_topic_log(name) {
+            return false;
+        }
         let Some(user) = &self.user else { return true };
         if user.sees_everything() || self.has_tag_here(&tag::HTTP) {
             return true;
+        }
+        if let Some(outside) = user.outside() {
+            return outside.has_any_permission(self.host_name(), name);
         }
         let Some(permitted) = user.permitted(&self.host) else { return false };
         let patterns = [&permitted.configure, &permitted.write, &permitted.read];
@@ -339,10 +354,14 @@ impl Rights {
 
     /// Whether the user has permissions in this virtual host. A monitoring user may have none.
     fn is_member(&self) -> bool {
-        self.user().is_none_or(|user| user.permitted(&self.host).is_some())
+        self.user().is_none_or(|user| user.is_member_of(&self.host))
     }
 
-    fn may_publish(&self, exchange: &ExchangeName, key: &RoutingKey) -> Result<(), ErrorBody> {
+    pub(crate) fn may_publish(
+        &self,
+        exchange: &ExchangeName,
+        key: &RoutingKey,
+    ) -> Result<(), ErrorBody> {
         if exchange.is_default() {
             return self.may_publish_to_queue(key.as_str());
         }
@@ -355,12 +374,16 @@ impl Rights {
         operation: Operation,
         resource: Resource<'_>,
     ) -> Result<(), ErrorBody> {
+        sessions::refuse_topic_log(resource.name())?;
         let Some(user) = &self.user else { return Ok(()) };
         // Anyone who knows a reply queue's name was given it to reply to. The connection
         // separately checks that only the owner consumes from it.
         let answers = matches!(resource, Resource::Queue(name) if reply::is_reserved(name));
         if answers && user.may_access_vhost(&self.host) {
             return Ok(());
+        }
+        if let Some(outside) = user.outside() {
+            return outside.check(operation, self.host_name(), resource);
         }
         let pattern = user.permitted(&self.host).and_then(|permitted| operation.of(permitted));
         if pattern.is_some_and(|pattern| pattern.permits(resource.name())) {
@@ -396,6 +419,9 @@ impl Rights {
         }
         let name = &user.name;
         let tags: Vec<&str> = tags.iter().map(|tag| tag.name()).collect();
+        if let Some(outside) = user.outside() {
+            return Err(outside.refusal(&format!("{to} without the tag {}", tags.join(" or "))));
+        }
         let text = format!(
             "user {name} may not {to}: this requires the tag {}; an administrator can grant it with `bellwether user tags {} {}`",
             tags.join(" or "),
@@ -453,8 +479,20 @@ pub struct Access {
 impl Access {
     #[must_use]
     pub fn new(user: Option<Arc<User>>, host: VirtualHost) -> Access {
+        Access::with_client_id(user, host, None)
+    }
+
+    pub(crate) fn with_client_id(
+        user: Option<Arc<User>>,
+        host: VirtualHost,
+        client_id: Option<Arc<str>>,
+    ) -> Access {
         let any_key = RoutingKey::new("").expect("a routing key may be empty");
-        Access { rights: Arc::new(Rights { user, host }), permitted: HashSet::new(), any_key }
+        Access {
+            rights: Arc::new(Rights { user, host, client_id }),
+            permitted: HashSet::new(),
+            any_key,
+        }
     }
 
     #[must_use]
@@ -469,7 +507,8 @@ impl Access {
 
     /// Replaces the user after its record has changed, and clears the cache.
     pub fn replace(&mut self, user: Arc<User>) {
-        *self = Access::new(Some(user), self.rights.host.clone());
+        let Rights { host, client_id, .. } = &*self.rights;
+        *self = Access::with_client_id(Some(user), host.clone(), client_id.clone());
     }
 
     /// Checks that the user may publish to an address.

@@ -1,15 +1,22 @@
 //! Topic permissions: the routing keys with which a user may publish to an exchange or bind to it.
 
+use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use super::{Operation, Rights};
+
+/// `{client_id}`, as a stored pattern has it.
+const CLIENT_ID: &str = r"\{client_id\}";
 
 impl Rights {
     /// Whether the permission to publish to an exchange may differ between routing keys.
     #[must_use]
     pub fn depends_on_key(&self, exchange: &ExchangeName) -> bool {
         exchange.is_default()
+            || self.outside().is_some_and(|outside| {
+                outside.identity.grants.restricts_keys(self.host_name(), exchange.as_str())
+            })
             || self.user.as_ref().is_some_and(|user| user.topics(&self.host, exchange).is_some())
     }
 
@@ -20,8 +27,12 @@ impl Rights {
         key: &RoutingKey,
     ) -> Result<(), ErrorBody> {
         let Some(user) = &self.user else { return Ok(()) };
+        if let Some(outside) = user.outside() {
+            return outside.check_key(operation, self.host_name(), exchange.as_str(), key.as_str());
+        }
         let Some(keys) = user.topics(&self.host, exchange) else { return Ok(()) };
-        if operation.of(keys).is_some_and(|pattern| pattern.permits(key.as_str())) {
+        let client_id = self.client_id.as_deref();
+        if operation.of(keys).is_some_and(|pattern| permits(pattern, client_id, key.as_str())) {
             return Ok(());
         }
         let text = format!(
@@ -33,5 +44,40 @@ impl Rights {
             self.host,
         );
         Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
+    }
+}
+
+/// Matches `key` with the client's id in place of the variable. An id with a separator or a wildcard
+/// is not expanded, because it would reach into the topics of other clients.
+fn permits(pattern: &Pattern, client_id: Option<&str>, key: &str) -> bool {
+    let is_one_level = |id: &&str| !id.is_empty() && !id.contains(['.', '/', '*', '#', '+']);
+    let Some(id) = client_id.filter(is_one_level).filter(|_| pattern.as_str().contains(CLIENT_ID))
+    else {
+        return pattern.permits(key);
+    };
+    // A compiled pattern is larger than the rest of a connection, so only the result is cached.
+    let expanded = pattern.as_str().replace(CLIENT_ID, &format!("(?u:{})", Pattern::escape(id)));
+    Pattern::new(&expanded).is_ok_and(|pattern| pattern.permits(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_id_is_literal_text_and_stays_within_one_level() {
+        let pattern = Pattern::new(r"\{client_id\}\..*|public").unwrap();
+        for (id, key, expected) in [
+            (Some("a"), "a.x", true),
+            (Some("a"), "b.x", false),
+            (Some("a|b"), "b.x", false),
+            (Some("a|ü"), "a|ü.x", true),
+            (Some("a.b"), "a.b.x", false),
+            (Some("*"), "*.x", false),
+            (Some("*"), "public", true),
+            (None, "a.x", false),
+        ] {
+            assert_eq!(permits(&pattern, id, key), expected, "{id:?} {key}");
+        }
     }
 }

@@ -1,5 +1,5 @@
-//! The publishes of one AMQP connection on their way to the queue leaders: batching, fan-out,
-//! retries and outcomes. A state machine without a clock, socket or task.
+//! The publishes of one AMQP connection, or of a shared publisher, on their way to the queue
+//! leaders: batching, fan-out, retries and outcomes. A state machine without a clock or I/O.
 
 mod batch;
 mod dead_letters;

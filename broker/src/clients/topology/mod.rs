@@ -1,5 +1,5 @@
-//! The AMQP methods that declare, bind, purge and delete. Each runs beside its connection's loop
-//! and holds up only its own channel.
+//! Declaring, binding, purging and deleting for a client. Every protocol follows AMQP's rules for
+//! these, so they are expressed as its methods. Each runs beside its connection's loop.
 
 mod bindings;
 mod equivalence;

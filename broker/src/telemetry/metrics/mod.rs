@@ -7,6 +7,7 @@ pub mod memory;
 pub mod process;
 pub mod queues;
 mod reference;
+pub mod topics;
 
 pub use reference::{Family, Kind, families, reference};
 
@@ -180,6 +181,8 @@ macro_rules! metrics {
             pub memory: super::memory::Memory,
             /// The latest sample of the links that this broker runs.
             pub links: links::LinkSamples,
+            /// The latest sample of the topic logs.
+            pub topics: topics::TopicSamples,
         }
 
         impl Metrics {
@@ -224,10 +227,23 @@ metrics! {
     Counter client_connections_opened "bellwether_client_connections_opened_total" "Client connections that completed the handshake.";
     Counter client_connections_refused "bellwether_client_connections_refused_total" "Client connections refused because a connection limit was reached.";
     Counter handshakes_failed "bellwether_handshakes_failed_total" "Client connections that failed the handshake.";
+    Gauge mqtt_connections "bellwether_mqtt_connections" "Open MQTT connections. They also count in bellwether_client_connections.";
+    Gauge stomp_connections "bellwether_stomp_connections" "Open STOMP connections. They also count in bellwether_client_connections.";
+    Gauge websocket_connections "bellwether_websocket_connections" "Open WebSocket connections. They also count as MQTT or STOMP connections.";
     Gauge amqp_connections "bellwether_amqp_connections" "Open AMQP connections. They also count in bellwether_client_connections.";
     Gauge amqp_channels "bellwether_amqp_channels" "Open AMQP channels.";
     Counter amqp_connection_errors "bellwether_amqp_connection_errors_total" "AMQP connections that this broker closed with an error code, including during the handshake.";
     Counter amqp_channel_errors "bellwether_amqp_channel_errors_total" "AMQP channels that this broker closed with an error code.";
+    Counter mqtt_connection_errors "bellwether_mqtt_connection_errors_total" "MQTT connections that this broker closed because of an error.";
+    Counter mqtt_session_takeovers "bellwether_mqtt_session_takeovers_total" "MQTT connections closed because another connection used the same client id.";
+    Counter mqtt_wills_published "bellwether_mqtt_wills_published_total" "Wills published for MQTT clients.";
+    Counter stomp_connection_errors "bellwether_stomp_connection_errors_total" "STOMP connections that this broker closed because of an error.";
+    Counter topic_delivered "bellwether_topic_delivered_messages_total" "Messages sent to MQTT and STOMP topic subscribers connected to this broker.";
+    Counter topic_dropped_slow "bellwether_topic_dropped_messages_total" {reason: "slow"} "Messages that a topic subscriber did not get: slow (its connection's buffer was full), session_full (its persistent session was at a limit), expired, too_large (above the client's maximum packet size).";
+    Counter topic_dropped_session_full "bellwether_topic_dropped_messages_total" {reason: "session_full"} "Messages dropped because a persistent session was at a limit.";
+    Counter topic_dropped_expired "bellwether_topic_dropped_messages_total" {reason: "expired"} "Messages that expired before their delivery.";
+    Counter topic_dropped_too_large "bellwether_topic_dropped_messages_total" {reason: "too_large"} "Messages above the client's maximum packet size.";
+    Counter topic_slow_disconnects "bellwether_topic_slow_disconnects_total" "Topic subscribers disconnected because their buffer was full of messages that may not be dropped.";
     Counter accepts_failed "bellwether_accepts_failed_total" "Failed accept calls, usually because no file descriptor was free.";
     Gauge tls_client_certificate_expires "bellwether_tls_client_certificate_expires_timestamp_seconds" "Expiry of the client port's certificate as a Unix timestamp; 0 without TLS.";
     Gauge tls_peer_certificate_expires "bellwether_tls_peer_certificate_expires_timestamp_seconds" "Expiry of the peer port's certificate as a Unix timestamp; 0 without TLS.";
@@ -239,6 +255,8 @@ metrics! {
     Gauge coordinator_open "bellwether_coordinator_open" "1 while clients must log in but anyone who reaches ZooKeeper can change the users (zookeeper-auth open).";
     Counter logins "bellwether_logins_total" "Successful client logins.";
     Counter logins_failed "bellwether_logins_failed_total" "Refused logins: wrong password, unknown user, or throttled after too many failures.";
+    Counter logins_expired "bellwether_logins_expired_total" "Connections closed because their token expired, or the directory no longer confirmed their user.";
+    Counter identity_provider_failures "bellwether_identity_provider_failures_total" "Logins and rechecks that failed because the OAuth issuer or the LDAP directory was down or slow.";
     Counter access_refused "bellwether_access_refused_total" "Requests, publishes and consumers refused for lack of a permission.";
     Gauge producers "bellwether_producers" "Attached producers.";
     Gauge producers_withheld "bellwether_producers_withheld" "Producers notified that their credit is withheld because of memory pressure.";

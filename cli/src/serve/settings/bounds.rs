@@ -24,8 +24,8 @@ pub struct BoundSettings {
     pub connections_per_address_max: usize,
     /// Maximum number of connections that have not completed their handshake
     ///
-    /// Limits the resources that unauthenticated connections can hold. Size it for all your clients
-    /// reconnecting at once.
+    /// Limits the resources that unauthenticated connections can hold. Further native clients are
+    /// refused and reconnect. Clients of the other protocols wait for their turn.
     #[arg(long, value_name = "N", env = "BELLWETHER_HANDSHAKES_MAX", default_value_t = Bounds::default().handshakes_max)]
     pub handshakes_max: usize,
     /// Maximum number of incomplete handshakes from one IP address

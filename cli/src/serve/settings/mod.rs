@@ -8,6 +8,7 @@ mod bounds;
 pub(super) mod http;
 mod login;
 mod monitoring;
+mod protocols;
 mod quotas;
 mod ranges;
 mod startup;
@@ -115,6 +116,8 @@ pub struct Settings {
     pub network: NetworkSettings,
     #[command(flatten)]
     pub amqp: amqp::AmqpSettings,
+    #[command(flatten)]
+    pub protocols: protocols::ProtocolSettings,
     #[command(flatten)]
     pub http: http::HttpSettings,
     #[command(flatten)]
@@ -423,6 +426,7 @@ impl Settings {
         config.storage = self.storage.to_storage();
         config.limits = self.limits.to_limits();
         config.amqp = self.amqp.to_config();
+        config.protocols = self.protocols.to_config();
         config.telemetry = self.watch.to_watch();
         config.login_required = self.is_login_required();
         config.coordinator_open = self.is_coordinator_open();

@@ -107,7 +107,7 @@ async fn abandoned_guesses_are_throttled_and_so_is_the_cache() {
 fn only_a_proxy_on_this_machine_can_report_a_loopback_client() {
     let client = |source: &str, peer: &str| {
         let at = |ip: &str| std::net::SocketAddr::new(ip.parse().unwrap(), 1);
-        arrival::proxied_address(Some(at(source)), at(peer)).ip().to_string()
+        port::proxied_address(Some(at(source)), at(peer)).ip().to_string()
     };
     assert_eq!(client("127.0.0.1", "192.0.2.1"), "192.0.2.1");
     assert_eq!(client("::ffff:127.0.0.1", "192.0.2.1"), "192.0.2.1");

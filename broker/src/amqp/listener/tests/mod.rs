@@ -6,7 +6,7 @@ mod transport;
 
 use std::net::SocketAddr;
 
-use bellwether_amqp::{Field, Frame, Method, PROTOCOL_HEADER, decode_frame};
+use bellwether_amqp::{Field, Frame, Method, PROTOCOL_HEADER, ReplyCode, decode_frame};
 use bellwether_coordinator::users::{UserChange, apply};
 use bellwether_protocol::client::Permissions;
 use bellwether_protocol::ids::BrokerId;
@@ -14,14 +14,19 @@ use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::{Credentials, ITERATIONS_MIN, Password};
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::*;
-use crate::config::Addresses;
+use crate::auth::Login;
+use crate::clients::port;
+use crate::config::{Addresses, PortProtocol, ProtocolListener};
+use crate::listener::admission::Admission;
+use crate::listener::transport::Transport;
 use crate::metadata::test_support::{TEST_TIMEOUT, TestBroker, host};
+use crate::telemetry::metrics::Metrics;
 
 /// Admits every virtual host but "missing", and serves a connection until the client closes it.
 struct RecordingSessions(mpsc::Sender<Opened>);
@@ -77,9 +82,9 @@ impl Server {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = socket.local_addr().unwrap();
         let ((sender, opened), shutdown) = (mpsc::channel(64), CancellationToken::new());
-        let (ports, sessions) = (vec![AmqpListener { socket, tls }], RecordingSessions(sender));
-        let serving =
-            tokio::spawn(serve(ports, gate.clone(), Arc::new(sessions), shutdown.clone()));
+        let listener = ProtocolListener { protocol: PortProtocol::Amqp, socket, tls };
+        let handler = handler(gate.clone(), Arc::new(RecordingSessions(sender)), shutdown.clone());
+        let serving = tokio::spawn(port::serve(listener, gate.clone(), handler, shutdown.clone()));
         let server = Server { address, broker, gate, opened, shutdown, serving };
         server.add_user("alice", "pencil").await;
         server

@@ -136,3 +136,13 @@ async fn an_open_connection_frees_its_handshake_slot_and_counts_against_the_limi
     }
     assert_close(server.connect().await.next().await, 320, "connections-max");
 }
+
+#[tokio::test]
+async fn a_wave_of_clients_waits_for_handshake_slots_and_silent_sockets_take_none() {
+    let server = Server::start(|config| config.limits.bounds.handshakes_per_address_max = 2).await;
+    let _silent = [server.connect().await, server.connect().await];
+    let wave = (0..50).map(|_| async { server.logged_in().await.open("/").await });
+    for answer in futures::future::join_all(wave).await {
+        assert_eq!(answer, Some(Method::ConnectionOpenOk));
+    }
+}

@@ -2,11 +2,14 @@
 //! the accept rate. These bound what an unauthenticated client can consume, and are checked before
 //! any of its bytes are read.
 
+mod waiting;
+
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use tokio::sync::oneshot;
 use tokio::time::{Duration, Instant};
 
 use super::client_address::address_key;
@@ -42,6 +45,7 @@ struct AdmissionState {
     total: ConnectionCount,
     /// Holds only addresses with an open connection.
     by_address: HashMap<IpAddr, ConnectionCount>,
+    waiters: waiting::Waiters,
 }
 
 /// The configured connection and handshake limits.
@@ -64,23 +68,23 @@ impl ConnectionLimits {
         }
     }
 
-    /// `client` is the address and its connections, if the address is known. A full broker is
-    /// reported first, and a limit on the address before the broker's limit on handshakes.
+    /// A full broker is reported first, and a limit on the address before the broker's limit on
+    /// handshakes.
     fn check(
         &self,
         all: ConnectionCount,
-        client: Option<(IpAddr, ConnectionCount)>,
+        address: IpAddr,
+        count: ConnectionCount,
     ) -> Result<(), ErrorBody> {
         let refuse = |code, text| Err(ErrorBody::not_done(code, text));
-        if all.connections >= self.connections {
-            let max = self.connections;
+        self.check_total(all)?;
+        self.check_address(address, count)?;
+        if count.handshakes >= self.handshakes_per_address {
+            let max = self.handshakes_per_address;
             let text = format!(
-                "this broker has {max} connections, the maximum allowed (connections-max); connect to another broker"
+                "{max} connections from {address} are still in the handshake, the maximum per address (handshakes-per-address-max); reconnect shortly"
             );
-            return refuse(ErrorCode::TooManyConnections, text);
-        }
-        if let Some((address, for_address)) = client {
-            self.check_address(address, for_address)?;
+            return refuse(ErrorCode::TooManyHandshakes, text);
         }
         if all.handshakes >= self.handshakes {
             let max = self.handshakes;
@@ -88,6 +92,18 @@ impl ConnectionLimits {
                 "{max} connections to this broker are still in the handshake, the maximum allowed (handshakes-max); reconnect shortly"
             );
             return refuse(ErrorCode::TooManyHandshakes, text);
+        }
+        Ok(())
+    }
+
+    fn check_total(&self, all: ConnectionCount) -> Result<(), ErrorBody> {
+        let refuse = |code, text| Err(ErrorBody::not_done(code, text));
+        if all.connections >= self.connections {
+            let max = self.connections;
+            let text = format!(
+                "this broker has {max} connections, the maximum allowed (connections-max); connect to another broker"
+            );
+            return refuse(ErrorCode::TooManyConnections, text);
         }
         Ok(())
     }
@@ -101,13 +117,6 @@ impl ConnectionLimits {
             );
             return refuse(ErrorCode::TooManyConnections, text);
         }
-        if count.handshakes >= self.handshakes_per_address {
-            let max = self.handshakes_per_address;
-            let text = format!(
-                "{max} connections from {address} are still in the handshake, the maximum per address (handshakes-per-address-max); reconnect shortly"
-            );
-            return refuse(ErrorCode::TooManyHandshakes, text);
-        }
         Ok(())
     }
 }
@@ -115,6 +124,8 @@ impl ConnectionLimits {
 #[derive(Clone, Copy, Debug, Default)]
 struct ConnectionCount {
     connections: usize,
+    /// The connections that have not been given a handshake slot yet.
+    waiting: usize,
     handshakes: usize,
 }
 
@@ -127,13 +138,16 @@ impl Admission {
             limits: max,
             total: ConnectionCount::default(),
             by_address: HashMap::new(),
+            waiters: waiting::Waiters::default(),
         };
         Arc::new(Admission { metrics, secure, present: Mutex::new(present) })
     }
 
     /// Applies new limits to future connections. Open connections are unaffected.
     pub fn reconfigure(&self, limits: &Limits) {
-        self.present().limits = ConnectionLimits::from_limits(limits);
+        let mut present = self.present();
+        present.limits = ConnectionLimits::from_limits(limits);
+        self.grant_slots(&mut present);
     }
 
     /// Whether `connections-max` is reached.
@@ -152,38 +166,24 @@ impl Admission {
     /// # Errors
     /// An error for the client that names the limit that was reached.
     pub fn admit(self: &Arc<Admission>, from: IpAddr) -> Result<ConnectionPermit, ErrorBody> {
-        self.admit_on_port(Some(from), self.secure)
-    }
-
-    /// Like [`Admission::admit`], for a port that may differ from the client port in its use of
-    /// TLS. Without `from`, the per-address limits wait for [`ConnectionPermit::assign_address`].
-    ///
-    /// # Errors
-    /// An error for the client that names the limit that was reached.
-    pub fn admit_on_port(
-        self: &Arc<Admission>,
-        from: Option<IpAddr>,
-        secure: bool,
-    ) -> Result<ConnectionPermit, ErrorBody> {
-        let address = from.map(address_key);
-        let handshake_bytes = HANDSHAKE_BYTES + if secure { TLS_HANDSHAKE_BYTES } else { 0 };
+        let (address, secure) = (address_key(from), self.secure);
+        let handshake_bytes = handshake_bytes(secure);
         let mut present = self.present();
-        let client = address.map(|address| (address, present.count_of(address)));
-        let checked = present.limits.check(present.total, client);
+        let checked = present.limits.check(present.total, address, present.count_of(address));
         if let Err(refusal) = checked.and_then(|()| self.check_memory(handshake_bytes)) {
             self.metrics.client_connections_refused.increment();
             return Err(refusal);
         }
         present.total.add();
-        if let Some(address) = address {
-            present.by_address.entry(address).or_default().add();
-        }
+        present.by_address.entry(address).or_default().add();
         drop(present);
         let held = MemoryCharge::new(&self.metrics, Pool::Handshakes, handshake_bytes);
         let tls = secure.then(|| MemoryCharge::new(&self.metrics, Pool::Connections, TLS_BYTES));
         Ok(ConnectionPermit {
             admission: Arc::clone(self),
-            address,
+            address: Some(address),
+            is_waiting: false,
+            slot: None,
             handshake: Some(held),
             _tls: tls,
         })
@@ -215,7 +215,12 @@ impl Admission {
                 present.by_address.remove(&address);
             }
         }
+        self.grant_slots(&mut present);
     }
+}
+
+fn handshake_bytes(secure: bool) -> u64 {
+    HANDSHAKE_BYTES + if secure { TLS_HANDSHAKE_BYTES } else { 0 }
 }
 
 impl AdmissionState {
@@ -237,30 +242,15 @@ pub struct ConnectionPermit {
     admission: Arc<Admission>,
     /// `None` while the client's address is unknown.
     address: Option<IpAddr>,
+    is_waiting: bool,
+    /// Where a waiting connection receives its handshake slot.
+    slot: Option<oneshot::Receiver<MemoryCharge>>,
     /// Held until the handshake completes.
     handshake: Option<MemoryCharge>,
     _tls: Option<MemoryCharge>,
 }
 
 impl ConnectionPermit {
-    /// Counts a connection that was admitted without an address, and is still in its handshake, as
-    /// coming from `from`.
-    ///
-    /// # Errors
-    /// An error for the client that names the per-address limit that was reached.
-    pub fn assign_address(&mut self, from: IpAddr) -> Result<(), ErrorBody> {
-        assert!(self.address.is_none() && self.handshake.is_some(), "the address is set once");
-        let address = address_key(from);
-        let mut present = self.admission.present();
-        if let Err(refusal) = present.limits.check_address(address, present.count_of(address)) {
-            self.admission.metrics.client_connections_refused.increment();
-            return Err(refusal);
-        }
-        present.by_address.entry(address).or_default().add();
-        self.address = Some(address);
-        Ok(())
-    }
-
     /// Marks the handshake as complete and frees its slot for another connection.
     pub fn finish_handshake(&mut self) {
         if self.handshake.take().is_some() {
@@ -271,6 +261,7 @@ impl ConnectionPermit {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
+        self.stop_waiting();
         self.finish_handshake();
         self.admission.update_counts(self.address, |count| count.connections -= 1);
     }
@@ -323,10 +314,10 @@ mod tests {
     use super::*;
     use crate::config::Bounds;
 
-    const A: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
-    const B: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
+    pub(super) const A: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 1));
+    pub(super) const B: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 2));
 
-    fn admission(connections_max: usize, bounds: Bounds) -> Arc<Admission> {
+    pub(super) fn admission(connections_max: usize, bounds: Bounds) -> Arc<Admission> {
         Admission::new(
             &Limits { connections_max, bounds, ..Limits::default() },
             Arc::default(),

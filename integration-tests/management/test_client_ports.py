@@ -1,0 +1,119 @@
+"""What the MQTT, STOMP and WebSocket ports share: TLS, the PROXY protocol, logins and waves.
+Remote clients appear only as addresses in PROXY headers."""
+
+import itertools
+import socket
+import ssl
+import subprocess
+import tempfile
+import unittest
+
+from harness import TIMEOUT_SECONDS, binary, stop
+
+LOGIN = ("app", "password")
+PROTOCOLS = ("mqtt", "stomp")
+SCHEMES = {"mqtt": ("mqtt", "mqtts"), "stomp": ("stomp", "stomp+ssl"), "ws": ("ws", "wss")}
+ACCEPTED = {"mqtt": b"\x20\x02\0\0", "stomp": b"CONN"}
+NOT_AUTHORIZED = {"mqtt": b"\x20\x02\0\x05", "stomp": b"ERRO"}
+UPGRADE = (
+    "GET /ws HTTP/1.1\r\nUpgrade: websocket\r\nConnection: upgrade\r\nSec-WebSocket-Version: 13\r\n"
+    "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Protocol: {}\r\n{}\r\n"
+)
+
+
+def run(*arguments: str, stdin: str = "") -> str:
+    return subprocess.check_output([binary(), *arguments], input=stdin, text=True)
+
+
+def first_frame(protocol: str, login: tuple[str, ...]) -> bytes:
+    if protocol == "stomp":
+        headers = "login:{}\npasscode:{}\n".format(*login) if login else ""
+        return f"CONNECT\n{headers}\n\0".encode()
+    body = b"\0\4MQTT\4" + (b"\xc2" if login else b"\2") + b"\0\0"
+    body += b"".join(len(text).to_bytes(2) + text.encode() for text in ("", *login))
+    return bytes([0x10, len(body)]) + body
+
+
+class ClientPorts(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls) -> None:
+        path = cls.enterClassContext(tempfile.TemporaryDirectory())
+        for what in (["ca"], ["broker", "1"], ["client", "app"]):
+            run("certs", f"--dir={path}", *what)
+        command = [binary(), "serve", "--standalone", f"--data={path}/data", "--prepare-bytes=0"]
+        command += [f"--{port}listen=127.0.0.1:0" for port in ("", "amqp-", "http-")]
+        for name in (*PROTOCOLS, "websocket"):
+            command += [f"--{name}-{port}listen=127.0.0.1:0" for port in ("", "plaintext-")]
+            command += [f"--{name}-proxy-protocol"]
+        command += [f"--tls-cert={path}/broker-1.crt", f"--tls-key={path}/broker-1.key"]
+        command += [f"--tls-client-ca={path}/ca.crt", "--tls-client-cert=optional"]
+        command += ["--mqtt-anonymous-user=app", "--handshake-timeout=60s", "--exit-with-stdin"]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+        process = subprocess.Popen(command, text=True, **pipes)
+        cls.addClassCleanup(stop, process)
+        ready = process.stdout.readline().strip().split(" is ready: ")[1]
+        cls.ports = dict(part.split(" ") for part in ready.split(", "))
+        cls.tls = ssl.create_default_context(cafile=f"{path}/ca.crt")
+        cls.certified = ssl.create_default_context(cafile=f"{path}/ca.crt")
+        cls.certified.load_cert_chain(f"{path}/app.crt", f"{path}/app.key")
+        cls.native = ["--connect", cls.ports["clients"], f"--tls-ca={path}/ca.crt"]
+        for user in ("app", "leaver"):
+            run("user", "add", user, *cls.native, stdin="password\n")
+            run("user", "permit", user, "--read=.*", *cls.native)
+
+    def connect(self, port: str, tls: ssl.SSLContext | None = None) -> socket.socket:
+        host, number = self.ports[SCHEMES[port][bool(tls)]].split(":")
+        plain = self.enterContext(socket.create_connection((host, int(number)), TIMEOUT_SECONDS))
+        plain.sendall(b"PROXY TCP4 192.0.2.1 127.0.0.1 40000 1883\r\n")
+        return self.enterContext(tls.wrap_socket(plain, server_hostname=host)) if tls else plain
+
+    def answer(
+        self,
+        protocol: str,
+        login: tuple[str, ...],
+        tls: ssl.SSLContext | None,
+        headers: str | None = None,
+    ) -> bytes:
+        """The first four bytes of the answer to a login. With `headers`, over a WebSocket."""
+        client = self.connect(protocol if headers is None else "ws", tls)
+        frame, reader = first_frame(protocol, login), self.enterContext(client.makefile("rb"))
+        if headers is None:
+            client.sendall(frame)
+            return reader.read(4)
+        client.sendall(UPGRADE.format(protocol, headers).encode())
+        self.assertIn(b" 101 ", reader.readline())
+        while reader.readline().strip():
+            pass
+        client.sendall(bytes([0x82, 0x80 | len(frame), 0, 0, 0, 0]) + frame)
+        reader.read(2 if reader.read(2)[1] == 126 else 0)
+        return reader.read(4)
+
+    def test_a_remote_client_needs_tls_for_its_password_and_may_use_a_certificate(self) -> None:
+        for name, headers in itertools.product(PROTOCOLS, (None, "")):
+            with self.subTest(name, headers=headers):
+                self.assertEqual(self.answer(name, LOGIN, self.tls, headers), ACCEPTED[name])
+                self.assertEqual(self.answer(name, LOGIN, None, headers), NOT_AUTHORIZED[name])
+                self.assertEqual(self.answer(name, (), self.certified, headers), ACCEPTED[name])
+
+    def test_only_a_protocol_with_an_anonymous_user_admits_anonymous_clients(self) -> None:
+        self.assertEqual(self.answer("mqtt", (), None), ACCEPTED["mqtt"])
+        self.assertEqual(self.answer("stomp", (), None), NOT_AUTHORIZED["stomp"])
+
+    def test_a_page_that_is_not_listed_needs_a_password(self) -> None:
+        page = "Origin: https://app.example\r\n"
+        for name, tls in itertools.product(PROTOCOLS, (self.tls, self.certified)):
+            self.assertEqual(self.answer(name, (), tls, page), NOT_AUTHORIZED[name])
+            self.assertEqual(self.answer(name, LOGIN, tls, page), ACCEPTED[name])
+
+    def test_a_wave_from_one_address_waits_for_its_handshakes(self) -> None:
+        frame, clients = first_frame("mqtt", ()), [self.connect("mqtt") for _ in range(300)]
+        for part, client in itertools.product((frame[:1], frame[1:]), clients):
+            client.sendall(part)
+        self.assertEqual({client.recv(4) for client in clients}, {ACCEPTED["mqtt"]})
+
+    def test_a_deleted_user_is_disconnected(self) -> None:
+        client = self.connect("stomp", self.tls)
+        client.sendall(first_frame("stomp", ("leaver", "password")))
+        self.assertEqual(client.recv(4), ACCEPTED["stomp"])
+        run("user", "delete", "leaver", *self.native)
+        self.assertIn(b"the user was deleted", b"".join(iter(lambda: client.recv(4096), b"")))
