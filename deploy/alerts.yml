@@ -336,6 +336,15 @@ groups:
           summary: "Many logins are failing"
           description: "{{ $value | humanize }} logins failed on {{ $labels.instance }} in the last 10 minutes. A client has an outdated password, or someone is guessing passwords."
           runbook_url: docs/runbooks.md#bellwetherloginsfail
+      - alert: BellwetherIdentityProviderDown
+        expr: 'increase(bellwether_identity_provider_failures_total{job="bellwether"}[2m]) > 0'
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An identity provider is down or slow"
+          description: "{{ $labels.instance }} gets no answer from the OAuth issuer or the LDAP directory, and refuses logins that need one. Stored users are not affected."
+          runbook_url: docs/runbooks.md#bellwetheridentityproviderdown
       - alert: BellwetherCertificateEnds
         expr: '(bellwether_tls_client_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400 or (bellwether_tls_peer_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400 or (bellwether_tls_coordinator_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400'
         for: 0m
@@ -408,6 +417,24 @@ groups:
           summary: "A shovel or federation link is blocked or down"
           description: "Link {{ $labels.link }} to {{ $labels.target }} in virtual host {{ $labels.virtual_host }} has not been running for 5 minutes."
           runbook_url: docs/runbooks.md#bellwetherlinkstalled
+      - alert: BellwetherTopicMessagesDropped
+        expr: 'sum by (reason) (increase(bellwether_topic_dropped_messages_total{job="bellwether",reason!="expired"}[10m])) > 0'
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "MQTT or STOMP subscribers are losing messages"
+          description: "{{ $value | humanize }} messages were dropped in 10 minutes, with the reason {{ $labels.reason }}."
+          runbook_url: docs/runbooks.md#bellwethertopicmessagesdropped
+      - alert: BellwetherTopicStateNearLimit
+        expr: 'max by (virtual_host) (bellwether_topic_state_bytes{job="bellwether"} / bellwether_topic_state_limit_bytes{job="bellwether"}) > 0.9'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "MQTT sessions and retained messages are near their size limit"
+          description: "Virtual host {{ $labels.virtual_host }} is at {{ $value | humanizePercentage }} of mqtt-state-bytes-max."
+          runbook_url: docs/runbooks.md#bellwethertopicstatenearlimit
       - alert: BellwetherScrapesIncomplete
         expr: 'increase(bellwether_metrics_scrapes_without_queues_total{job="bellwether"}[10m]) > 0'
         for: 10m

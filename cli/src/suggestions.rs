@@ -14,7 +14,8 @@ use crate::commands::VHOST_VARIABLE;
 /// Flags that select the cluster and the virtual host.
 const TARGET_FLAGS: [&str; 6] = ["vhost", "connect", "tls", "tls-ca", "tls-crl", "tls-server-name"];
 /// Flags that select who logs in. They do not apply to a command that someone else has to run.
-const LOGIN_FLAGS: [&str; 5] = ["user", "password-file", "external", "tls-cert", "tls-key"];
+const LOGIN_FLAGS: [&str; 7] =
+    ["user", "password-file", "send-password", "token-file", "external", "tls-cert", "tls-key"];
 /// Flags of the commands that talk to ZooKeeper.
 const ZOOKEEPER_FLAGS: [&str; 7] = [
     "zookeeper",
@@ -26,7 +27,7 @@ const ZOOKEEPER_FLAGS: [&str; 7] = [
     "zookeeper-tls-key",
 ];
 /// Flags without a value.
-const SWITCHES: [&str; 3] = ["tls", "external", "found"];
+const SWITCHES: [&str; 4] = ["tls", "external", "send-password", "found"];
 /// Subcommands that connect to no cluster.
 const LOCAL_COMMANDS: [&str; 6] = ["serve", "dev", "demo", "certs", "completions", "man"];
 /// The words with which a broker's refusal introduces a command for an administrator.

@@ -372,6 +372,12 @@ pub enum ConnectError {
     /// The password is not a valid password string.
     #[error(transparent)]
     InvalidPassword(#[from] InvalidPassword),
+    /// The callback of [`ClientBuilder::token_from`](crate::ClientBuilder::token_from) failed.
+    #[error("no token to log in with: {message}")]
+    NoToken {
+        /// The callback's error.
+        message: String,
+    },
     /// A broker refused the connection permanently, for example because there is no common protocol
     /// version.
     #[error("{address} refused the connection: {message} (code {})", code.number())]

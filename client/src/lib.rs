@@ -64,9 +64,11 @@ mod producer;
 mod properties;
 mod rpc;
 mod scheduled;
+mod sessions;
 pub mod stats;
 mod stream;
 mod tls;
+mod token;
 mod topology;
 mod typed;
 mod upgrade;
@@ -90,7 +92,8 @@ pub use bellwether_protocol::client::{
     TopicPermission, VirtualHostOptions, VirtualHostSummary, tag,
 };
 pub use bellwether_protocol::client::{
-    CursorSummary, ScheduledMessage, ScheduledPage, StreamReport,
+    CursorSummary, RetainedMessage, ScheduledMessage, ScheduledPage, SessionSummary, StreamReport,
+    TopicPage, TopicQuery, TopicTotals,
 };
 pub use bellwether_protocol::error::BrokerAddress;
 pub use bellwether_protocol::groups::{GroupBy, InvalidGroupBy};

@@ -7,6 +7,8 @@ use bellwether_protocol::client::LoginData;
 use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::{Password, SaltedPassword};
 
+use crate::token::TokenLogin;
+
 /// How the client authenticates.
 #[derive(Clone, Debug)]
 pub(crate) enum Login {
@@ -14,6 +16,8 @@ pub(crate) enum Login {
     Password(PasswordLogin),
     /// As the user named in the client certificate.
     Certificate,
+    /// With an OAuth 2 access token.
+    Token(TokenLogin),
 }
 
 /// A user and a password. Clones share the derived key.

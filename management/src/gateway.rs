@@ -1,6 +1,8 @@
 //! The gateway: what the HTTP API needs from the broker that it runs in.
 
+use std::any::Any;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use bellwether_client::{
@@ -10,7 +12,7 @@ use bellwether_client::{
 /// Logins and clients for HTTP callers.
 #[async_trait]
 pub trait Gateway: Send + Sync {
-    /// Checks a password. It is called for every request with Basic credentials.
+    /// Checks a password, or a token with any `user`. It is called for every request that has one.
     async fn login(&self, user: &str, password: &str, peer: Peer) -> Result<Identity, LoginError>;
 
     /// The present tags and permissions of a user who logged in earlier. Fails with
@@ -27,6 +29,38 @@ pub trait Gateway: Send + Sync {
 
     /// The broker that serves the port.
     fn node(&self) -> Node;
+
+    /// The web UI's single sign-on, if it is configured.
+    fn sign_in(&self) -> Option<&dyn SignIn> {
+        None
+    }
+}
+
+/// The broker's part of the authorization code flow.
+#[async_trait]
+pub trait SignIn: Send + Sync {
+    async fn server(&self) -> Result<AuthorizationServer, LoginError>;
+
+    /// Exchanges the code for a token, and logs in with that.
+    async fn redeem(&self, code: &AuthorizationCode, peer: Peer) -> Result<Identity, LoginError>;
+}
+
+/// Where the web UI sends its user to sign in.
+#[derive(Clone, Debug)]
+pub struct AuthorizationServer {
+    pub issuer: String,
+    pub endpoint: String,
+    pub client_id: String,
+    /// Separated by spaces.
+    pub scopes: String,
+}
+
+/// What the user brings back. It has no `Debug`, so that it cannot reach a log.
+#[derive(serde::Deserialize)]
+pub struct AuthorizationCode {
+    pub code: String,
+    pub verifier: String,
+    pub redirect_uri: String,
 }
 
 /// The other end of an HTTP connection.
@@ -41,7 +75,7 @@ pub struct Peer {
 }
 
 /// A user who has logged in.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Identity {
     pub name: UserName,
     /// Sorted.
@@ -53,6 +87,16 @@ pub struct Identity {
     pub unrestricted: bool,
     /// Identifies the stored credentials, and changes with them.
     pub credentials_id: [u8; 32],
+    /// Set for the user of an identity provider, who has no user record.
+    pub outside: Option<OutsideLogin>,
+}
+
+/// A login through an identity provider.
+#[derive(Clone, Debug)]
+pub struct OutsideLogin {
+    pub principal: UserName,
+    /// What the gateway needs to check the login again. This crate cannot read the secrets in it.
+    pub state: Arc<dyn Any + Send + Sync>,
 }
 
 /// A user's role, with RabbitMQ's meaning.
@@ -101,6 +145,12 @@ pub struct Listener {
 }
 
 impl Identity {
+    /// The name under which the user owns things. For an outside user it includes the provider.
+    #[must_use]
+    pub fn principal(&self) -> &UserName {
+        self.outside.as_ref().map_or(&self.name, |outside| &outside.principal)
+    }
+
     /// Whether one of the user's tags includes `tag`.
     #[must_use]
     pub fn has(&self, tag: Tag) -> bool {

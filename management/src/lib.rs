@@ -20,5 +20,8 @@ mod server;
 pub use assets::Assets;
 pub use caller::Caller;
 pub use error::ApiError;
-pub use gateway::{Gateway, Identity, Listener, LoginError, Node, Peer, Tag};
+pub use gateway::{
+    AuthorizationCode, AuthorizationServer, Gateway, Identity, Listener, LoginError, Node,
+    OutsideLogin, Peer, SignIn, Tag,
+};
 pub use server::{Management, Options};

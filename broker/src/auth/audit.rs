@@ -8,7 +8,8 @@ use std::time::Instant;
 
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
-    AccountRequest, BacklogRequest, BackupStep, Drain, Put, Request, Response, UserTag,
+    AccountRequest, BacklogRequest, BackupStep, Drain, Put, Request, Response, SessionsRequest,
+    UserTag,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::UserName;
@@ -85,6 +86,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             Some(offset) => event("set cursor", format!("{cursor} of {queue} to offset {offset}")),
             None => event("delete cursor", format!("{cursor} of {queue}")),
         },
+        Request::Sessions(request) => sessions_event(request),
         Request::Backup(request) => match request.step {
             BackupStep::Pause(_) if request.step.is_of_restore() => {
                 event("restore queue", request.queue.to_string())
@@ -153,6 +155,22 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
     }
 }
 
+fn sessions_event(request: &SessionsRequest) -> Option<AuditEvent> {
+    let (what, with) = match request {
+        SessionsRequest::DeleteSession(client_id) => ("delete session", Some(client_id)),
+        SessionsRequest::DeleteRetained(filter) => ("delete retained messages", Some(filter)),
+        SessionsRequest::Export { offset: 0, .. } => ("back up sessions", None),
+        SessionsRequest::Import(part) if part.is_last() => ("restore sessions", None),
+        SessionsRequest::Totals
+        | SessionsRequest::Sessions(_)
+        | SessionsRequest::Retained(_)
+        | SessionsRequest::Export { .. }
+        | SessionsRequest::Import(_) => return None,
+    };
+    let with = with.map(|text| format!("{text:.255}")).map(|text| format!("{text:?}"));
+    Some(AuditEvent { what, with: with.unwrap_or_default() })
+}
+
 fn account_event(request: &AccountRequest) -> Option<AuditEvent> {
     let event = |what, with: String| Some(AuditEvent { what, with });
     match request {
@@ -185,6 +203,7 @@ fn account_event(request: &AccountRequest) -> Option<AuditEvent> {
         | AccountRequest::PutParameter { dry_run: true, .. }
         | AccountRequest::ListVirtualHosts { .. }
         | AccountRequest::GetVirtualHost(_)
+        | AccountRequest::RenewToken(_)
         | AccountRequest::ListPolicyDetails => None,
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! *Invariant:* only a relay connection accepts a delegation, and only with the id of the user's
 //! present credentials. Reaching the peer port is therefore not enough to act as a user.
+//! An outside user's token or password is passed on, and the other broker verifies it again.
 
 use std::net::IpAddr;
 
@@ -12,7 +13,7 @@ use bellwether_protocol::secret::Secret;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::User;
+use super::{OutsideCredentials, User};
 
 const MECHANISM: &str = "BELLWETHER-DELEGATED";
 
@@ -26,6 +27,10 @@ pub(crate) struct Delegation {
     pub from: IpAddr,
     /// Whether password hashes may be sent to the caller.
     pub secured: bool,
+    /// The credentials of an outside user. An older broker ignores them, so `credentials_id` must
+    /// then be one that matches no user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub outside: Option<OutsideCredentials>,
 }
 
 impl Delegation {
@@ -48,7 +53,10 @@ impl User {
     /// added to an imported hash leave it as it is.
     #[must_use]
     pub fn credentials_id(&self) -> [u8; 32] {
-        Sha256::digest(self.record.secret.export().1).into()
+        match self.outside() {
+            Some(outside) => outside.fingerprint(),
+            None => Sha256::digest(self.record.secret.export().1).into(),
+        }
     }
 
     /// Compares hashes of the ids, so that the time taken reveals nothing about the right one.

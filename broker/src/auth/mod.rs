@@ -9,6 +9,7 @@ mod audit;
 mod delegation;
 mod deletions;
 mod guest;
+mod outside;
 mod password;
 mod password_cache;
 mod refused_name;
@@ -29,6 +30,7 @@ pub(crate) use audit::{AuditLimiter, audit_event_for, log_user_changes};
 pub(crate) use delegation::Delegation;
 pub use deletions::{Deletions, being_deleted};
 pub(crate) use guest::remote_guest_refusal;
+pub(crate) use outside::{Outside, OutsideCredentials};
 pub(crate) use password::{PasswordError, VerifiedPassword};
 pub(crate) use refused_name::loggable_name;
 pub use revalidate::LoginProof;
@@ -79,6 +81,7 @@ impl Origin {
 pub struct Login {
     /// Whether login is required. If it is not, anonymous clients have full access.
     pub required: bool,
+    pub(crate) outside: Arc<outside::OutsideLogins>,
     throttle: Mutex<Throttle>,
     passwords: PasswordCache,
     /// The passwords of open connections that no longer match.
@@ -100,6 +103,7 @@ impl Login {
         let (login_failure_log, handshake_failure_log) = Default::default();
         Login {
             required,
+            outside: Arc::default(),
             throttle: Mutex::default(),
             passwords: PasswordCache::new(),
             withdrawn: PasswordCache::new(),

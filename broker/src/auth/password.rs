@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::{Credentials, Password};
 use bellwether_protocol::secret::PasswordHash;
@@ -12,14 +13,34 @@ use tracing::{error, warn};
 use super::{Login, User, Users};
 
 /// Why a password login failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PasswordError {
-    /// The user is unknown or the password is wrong.
+    #[error("unknown user or wrong password")]
     Refused,
-    /// The address has failed too often. The password was not checked.
+    /// An outside login is refused, for a reason that the client may see.
+    #[error("{0}")]
+    Invalid(String),
+    /// The password was not checked.
+    #[error("too many failed logins from this address; try again in a few seconds")]
     Throttled,
     /// The key derivation did not run.
+    #[error("the password could not be verified; try again")]
     Unavailable,
+    /// The identity provider is down or slow.
+    #[error("{0}")]
+    ProviderDown(String),
+}
+
+impl From<PasswordError> for ErrorBody {
+    fn from(error: PasswordError) -> ErrorBody {
+        let code = match error {
+            PasswordError::Refused | PasswordError::Invalid(_) => ErrorCode::LoginRefused,
+            PasswordError::Throttled
+            | PasswordError::Unavailable
+            | PasswordError::ProviderDown(_) => ErrorCode::LoginUnavailable,
+        };
+        ErrorBody::not_done(code, error.to_string())
+    }
 }
 
 /// A password that matched the RabbitMQ hash of a user without SCRAM keys.
@@ -31,15 +52,15 @@ pub(crate) struct VerifiedPassword {
 }
 
 /// Records a failed login when dropped, unless `failed` was cleared.
-struct Verdict<'a> {
-    login: &'a Login,
-    address: Option<IpAddr>,
-    user: &'a UserName,
-    failed: bool,
+pub(super) struct Verdict<'a> {
+    pub login: &'a Login,
+    pub address: Option<IpAddr>,
+    pub user: &'a UserName,
+    pub failed: bool,
 }
 
 impl Login {
-    /// Checks a user's password. One that was verified before takes microseconds.
+    /// Checks a stored user's password. One that was verified before takes microseconds.
     pub(crate) async fn check_password(
         &self,
         users: &Users,

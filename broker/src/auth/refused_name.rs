@@ -3,6 +3,9 @@
 /// `name` with everything after its first colon masked. People type `name:password` where only the
 /// name belongs, and clients cannot refuse that, because a name may contain a colon.
 pub(crate) fn loggable_name(name: &str) -> String {
+    if bellwether_identity::is_token(name) {
+        return "(a token)".to_owned();
+    }
     name.split_once(':').map_or_else(|| name.to_owned(), |(name, _)| format!("{name}:***"))
 }
 

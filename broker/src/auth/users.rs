@@ -12,7 +12,8 @@ use bellwether_protocol::scram::Credentials;
 use tokio::sync::mpsc;
 use tracing::warn;
 
-use super::{Deletions, VerifiedPassword};
+use super::{Deletions, Outside, VerifiedPassword};
+use crate::names::shell_quote::permit_all_command;
 
 /// One user. The `Arc` stays the same until the user changes.
 #[derive(Debug)]
@@ -24,6 +25,8 @@ pub struct User {
     topics: HashMap<VirtualHost, HashMap<ExchangeName, PermissionPatterns>>,
     /// Whether a login has passed the password on, so that SCRAM keys are derived from it.
     password_offered: AtomicBool,
+    /// Set for the user of an identity provider, whose `record` holds only its tags.
+    outside: Option<Box<Outside>>,
 }
 
 /// Compiled permission patterns. An invalid pattern is `None` and permits nothing.
@@ -64,7 +67,54 @@ impl User {
             let keys = PermissionPatterns { configure: None, write, read, from_rabbitmq: true };
             topics.entry(host.clone()).or_default().insert(exchange.clone(), keys);
         }
-        User { name, record, permitted, topics, password_offered: AtomicBool::new(false) }
+        User {
+            name,
+            record,
+            permitted,
+            topics,
+            password_offered: AtomicBool::new(false),
+            outside: None,
+        }
+    }
+
+    pub(super) fn with_outside(name: UserName, outside: Outside) -> User {
+        let record =
+            UserRecord { tags: outside.identity.grants.tags().to_vec(), ..UserRecord::default() };
+        User { outside: Some(Box::new(outside)), ..User::new(name, record) }
+    }
+
+    pub(crate) fn outside(&self) -> Option<&Outside> {
+        self.outside.as_deref()
+    }
+
+    /// The name under which the user owns connections, producers and sessions, and appears in the
+    /// audit log. For an outside user it includes the provider.
+    #[must_use]
+    pub fn principal(&self) -> &UserName {
+        self.outside().map_or(&self.name, |outside| &outside.principal)
+    }
+
+    /// Whether the user has permissions in a virtual host, even if they match no name.
+    pub(crate) fn is_member_of(&self, host: &VirtualHost) -> bool {
+        match self.outside() {
+            Some(outside) => outside.identity.grants.has_vhost(host.as_str()),
+            None => self.permitted.contains_key(host),
+        }
+    }
+
+    /// Like [`User::may_access_vhost`], for AMQP, MQTT and STOMP. As in RabbitMQ, a tag alone does
+    /// not admit an outside user there.
+    pub(crate) fn may_open_vhost(&self, host: &VirtualHost) -> bool {
+        self.is_member_of(host) || (self.outside.is_none() && self.sees_everything())
+    }
+
+    /// Tells a user who is refused in a virtual host how to get access.
+    pub(crate) fn access_hint(&self, host: &VirtualHost) -> String {
+        let Some(outside) = self.outside() else {
+            let command = permit_all_command(self.name.as_str(), host);
+            return format!("an administrator can grant full access with `{command}`");
+        };
+        outside.rights_hint().to_owned()
     }
 
     pub(super) fn permitted(&self, host: &VirtualHost) -> Option<&PermissionPatterns> {
@@ -99,14 +149,16 @@ impl User {
     /// Whether the user may connect to a virtual host.
     #[must_use]
     pub fn may_access_vhost(&self, host: &VirtualHost) -> bool {
-        self.permitted.contains_key(host) || self.sees_everything()
+        self.is_member_of(host) || self.sees_everything()
     }
 
     /// Whether every login of `other` is also valid for this user. Salts are random, so the same
-    /// password does not match once it has been set again.
+    /// password does not match once it has been set again. An outside user matches nobody.
     #[must_use]
     pub fn is_same_login(&self, other: &User) -> bool {
-        self.name == other.name
+        self.outside.is_none()
+            && other.outside.is_none()
+            && self.name == other.name
             && self.record.secret.is_same_password(&other.record.secret)
             && self.record.loopback_only == other.record.loopback_only
     }

@@ -3,25 +3,30 @@
 //! cluster, and lives outside this crate.
 
 mod listener;
+mod outside;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bellwether_identity::is_token;
 use bellwether_protocol::client::LoginStart;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Incarnation};
 use bellwether_protocol::names::UserName;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use crate::auth::{Delegation, Login, PasswordError, User, loggable_name, remote_guest_refusal};
+use crate::auth::{
+    Delegation, Login, PasswordError, User, Users, loggable_name, remote_guest_refusal,
+};
 pub use crate::listener::Duplex;
 use crate::listener::admission::Admission;
 use crate::metadata::Catalog;
 use crate::relay::RelayDialer;
 use crate::telemetry::metrics::Metrics;
 pub(crate) use listener::serve;
+pub use outside::OutsideCaller;
 
 /// The name and the password of a development cluster's built-in user.
 const GUEST: &str = "guest";
@@ -48,14 +53,31 @@ pub struct HttpPeer {
 }
 
 /// Why a login failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
     /// The credentials are wrong, or no longer valid.
-    Refused(&'static str),
+    #[error("{0}")]
+    Refused(String),
     /// The address has failed too often. The password was not checked.
+    #[error("too many failed logins from this address")]
     Throttled,
     /// The broker cannot check passwords now.
+    #[error("{0}")]
     Unavailable(String),
+}
+
+impl From<PasswordError> for LoginError {
+    fn from(error: PasswordError) -> LoginError {
+        match error {
+            PasswordError::Refused | PasswordError::Invalid(_) => {
+                LoginError::Refused(error.to_string())
+            }
+            PasswordError::Throttled => LoginError::Throttled,
+            PasswordError::Unavailable | PasswordError::ProviderDown(_) => {
+                LoginError::Unavailable(error.to_string())
+            }
+        }
+    }
 }
 
 /// Logins and sessions for HTTP callers. Where a user is `None`, it is the guest of a development
@@ -113,7 +135,7 @@ impl Gateway {
         crate::config::tls::earliest_expiry(&self.metrics)
     }
 
-    /// Checks a password, with the throttle and the cache of the AMQP ports.
+    /// Checks a password or token, with the throttle and the cache of the AMQP ports.
     ///
     /// # Errors
     /// The same error for an unknown user and a wrong password.
@@ -123,27 +145,29 @@ impl Gateway {
         password: &str,
         peer: HttpPeer,
     ) -> Result<(UserName, Option<Arc<User>>), LoginError> {
-        let users = self.catalog.users().map_err(|error| LoginError::Unavailable(error.message))?;
-        let name = UserName::new(name).map_err(|_| self.refuse(None, peer))?;
-        let checked = match self.is_guest(&name, peer) && users.get(&name).is_none() {
+        let users = self.users()?;
+        let valid_name = UserName::new(name).ok();
+        let is_guest = |name: &UserName| {
+            self.is_guest(name, peer) && users.get(name).is_none() && !is_token(password)
+        };
+        let checked = match valid_name.clone().filter(is_guest) {
             // This password is public, so there is nothing to throttle.
-            true if password == GUEST => Ok(None),
-            true => Err(PasswordError::Refused),
-            false => {
-                let address = Some(peer.login_address());
-                self.login.check_password(&users, address, &name, password).await.map(Some)
+            Some(name) if password == GUEST => return Ok((name, None)),
+            Some(_) => Err(PasswordError::Refused),
+            None => {
+                self.login.authenticate(&users, Some(peer.login_address()), name, password).await
             }
         };
         match checked {
-            Ok(user) => Ok((name, user)),
-            Err(PasswordError::Refused) => Err(self.refuse(Some(&name), peer)),
-            Err(PasswordError::Throttled) => {
+            Ok(user) => Ok((user.name.clone(), Some(user))),
+            Err(PasswordError::Refused) => Err(self.refuse(valid_name.as_ref(), peer)),
+            Err(error @ (PasswordError::Invalid(_) | PasswordError::Throttled)) => {
                 self.metrics.logins_failed.increment();
-                Err(LoginError::Throttled)
+                Err(error.into())
             }
-            Err(PasswordError::Unavailable) => Err(LoginError::Unavailable(
-                "the password could not be verified; try again".to_owned(),
-            )),
+            Err(error @ (PasswordError::Unavailable | PasswordError::ProviderDown(_))) => {
+                Err(error.into())
+            }
         }
     }
 
@@ -157,7 +181,7 @@ impl Gateway {
         credentials_id: Option<&[u8; 32]>,
         peer: HttpPeer,
     ) -> Result<Option<Arc<User>>, LoginError> {
-        let users = self.catalog.users().map_err(|error| LoginError::Unavailable(error.message))?;
+        let users = self.users()?;
         match (users.get(name), credentials_id) {
             (Some(user), Some(id))
                 if user.has_credentials(id)
@@ -166,7 +190,9 @@ impl Gateway {
                 Ok(Some(Arc::clone(user)))
             }
             (None, None) if self.is_guest(name, peer) => Ok(None),
-            _ => Err(LoginError::Refused("the user was deleted or changed; log in again")),
+            _ => {
+                Err(LoginError::Refused("the user was deleted or changed; log in again".to_owned()))
+            }
         }
     }
 
@@ -182,6 +208,17 @@ impl Gateway {
         credentials_id: Option<[u8; 32]>,
         peer: HttpPeer,
     ) -> io::Result<(Box<dyn Duplex>, LoginStart)> {
+        let (stream, delegation) = self.open(broker, name, credentials_id, peer).await?;
+        Ok((stream, delegation.to_login()))
+    }
+
+    async fn open(
+        &self,
+        broker: BrokerId,
+        name: &UserName,
+        credentials_id: Option<[u8; 32]>,
+        peer: HttpPeer,
+    ) -> io::Result<(Box<dyn Duplex>, Delegation)> {
         let live = self.catalog.live_brokers();
         let record = live.iter().find(|record| record.incarnation.broker == broker);
         let (to, link_is_secured) = match record {
@@ -199,8 +236,13 @@ impl Gateway {
             from: peer.address,
             // A connection that is trusted with passwords is trusted with their hashes.
             secured: link_is_secured && peer.may_log_in,
+            outside: None,
         };
-        Ok((stream, delegation.to_login()))
+        Ok((stream, delegation))
+    }
+
+    fn users(&self) -> Result<Arc<Users>, LoginError> {
+        self.catalog.users().map_err(|error| LoginError::Unavailable(error.message))
     }
 
     fn is_guest(&self, name: &UserName, peer: HttpPeer) -> bool {
@@ -215,15 +257,16 @@ impl Gateway {
             warn!(user, from = ?Some(peer.address), times, hint, "login failed");
         }
         if let Some(hint) = hint {
-            return LoginError::Refused(hint);
+            return LoginError::Refused(hint.to_owned());
         }
         // An operator who has not turned logins on may not know that this port needs a user.
-        LoginError::Refused(match self.login.required || self.admits_guest {
+        let why = match self.login.required || self.admits_guest {
             true => "unknown user or wrong password",
             false => {
                 "unknown user or wrong password. There is no default user: create one with \
                  `bellwether user add NAME --tag administrator`"
             }
-        })
+        };
+        LoginError::Refused(why.to_owned())
     }
 }

@@ -11,7 +11,7 @@ use bellwether_protocol::names::{ExchangeName, ParameterName, RoutingKey, UserNa
 use serde_json::Value;
 
 use super::{plan, shovel, upstream};
-use crate::auth::{Access, ResourceKind, Rights, User, Users};
+use crate::auth::{Access, ResourceKind, Rights, User};
 use crate::metadata::{Catalog, ParameterChange};
 
 /// The longest definition, as JSON.
@@ -60,7 +60,7 @@ pub(crate) fn admit(
         rights.require_administrator("make a link read certificates or keys on the brokers")?;
     }
     let users = catalog.users()?;
-    let owner = owner(&users, rights, parameter)?;
+    let owner = owner(rights, parameter)?;
     if let Some(name) = owner.filter(|_| !parameter.is_imported) {
         let user =
             users.get(name).ok_or_else(|| invalid(format!("the owner {name} is no user")))?;
@@ -87,20 +87,17 @@ fn depth(value: &Value) -> usize {
 
 /// An outside identity expires, and must not stand for the stored user of the same name.
 fn owner<'a>(
-    users: &Users,
     rights: &'a Rights,
     parameter: &'a Parameter,
 ) -> Result<Option<&'a UserName>, ErrorBody> {
-    let is_stored = rights
-        .user()
-        .is_none_or(|user| users.get(&user.name).is_some_and(|it| it.is_same_login(user)));
+    let is_stored = rights.outside().is_none();
     match &parameter.owner {
         Some(owner) if is_stored && Some(owner) == rights.user_name() => Ok(Some(owner)),
         Some(owner) => rights.require_administrator("choose a link's owner").map(|()| Some(owner)),
         None if is_stored => Ok(rights.user_name()),
         None => Err(invalid(
             "a link outlives a login through an identity provider; an administrator must name a \
-             stored user as its owner",
+             stored user as its owner, with --owner or \"owner\"",
         )),
     }
 }

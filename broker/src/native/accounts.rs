@@ -70,6 +70,10 @@ pub(super) async fn execute(
             AccountResponse::VirtualHosts(found.into_iter().collect())
         }
         AccountRequest::DeleteVirtualHost(name) => delete_virtual_host(service, &name).await?,
+        AccountRequest::RenewToken(_) => {
+            let text = "a token is renewed only by the connection that logged in with it";
+            return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
+        }
         AccountRequest::ListPolicyDetails => {
             AccountResponse::PolicyDetails(catalog.policy_details(host))
         }

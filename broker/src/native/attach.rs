@@ -32,7 +32,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         // use another user's producer name with very high sequence numbers, and that producer's
         // later messages would be confirmed as duplicates without being stored.
         let name = match self.access.user() {
-            Some(user) => name.map(|name| name.owned_by(&user.name)),
+            Some(user) => name.map(|name| name.owned_by(user.principal())),
             None => name,
         };
         self.publisher.attach(producer, name, routes)?;

@@ -72,7 +72,14 @@ pub(super) async fn execute(
                 |queue, reply| ShardInput::Backlog { queue, request: Box::new(request), reply };
             Ok(Response::Backlog(ask_shard(service, host, &name, late, ask).await?.1))
         }
-        Request::Backup(_) if !catalog.is_complete() => Err(catalog_not_loaded()),
+        Request::Backup(_) | Request::Sessions(_) if !catalog.is_complete() => {
+            Err(catalog_not_loaded())
+        }
+        Request::Sessions(request) => {
+            let answer =
+                service.topics()?.answer(host, *request, service.frame_limits().frame_bytes_max);
+            Ok(Response::Sessions(Box::new(Box::pin(answer).await?)))
+        }
         Request::Backup(request) => {
             let response = Box::pin(super::backup::execute(service, host, *request)).await?;
             Ok(Response::Backup(Box::new(response)))

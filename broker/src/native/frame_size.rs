@@ -64,7 +64,9 @@ fn accounts_size(response: &AccountResponse) -> usize {
         AccountResponse::Parameters(list) => {
             list.iter().map(|one| entry_size([one.name.as_str(), &one.value])).sum()
         }
-        AccountResponse::Outcome(_) | AccountResponse::Deletion { .. } => 0,
+        AccountResponse::Outcome(_)
+        | AccountResponse::Deletion { .. }
+        | AccountResponse::TokenRenewed { .. } => 0,
     }
 }
 
@@ -117,6 +119,7 @@ fn response_size(response: &Response) -> usize {
         Response::Backlog(BacklogResponse::Groups(report)) => {
             size_of_val(report.longest.as_slice()) + size_of_val(report.retrying.as_slice())
         }
+        Response::Sessions(response) => crate::topics::operator::response_size(response),
         Response::Backup(response) => backup_size(response),
         Response::Exchanges(list) => list.iter().map(|(name, _)| entry_size([name.as_str()])).sum(),
         Response::Queues(list) => list.iter().map(queue).sum(),

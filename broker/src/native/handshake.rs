@@ -184,11 +184,11 @@ pub(super) async fn perform_relay_handshake<S: AsyncRead + AsyncWrite + Unpin>(
     service: &Service,
 ) -> Result<Handshake, HandshakeError> {
     let Greeting { hello, version, mut codec, read_buffer } = read_hello(socket, service).await?;
-    let (user, origin) = match &hello.login {
+    let (user, login, origin) = match &hello.login {
         Some(login) => delegated::authenticate(service, login, &hello.virtual_host)
             .await
             .map_err(HandshakeError::Rejected)?,
-        None => (None, Origin::default()),
+        None => (None, LoginProof::Secret, Origin::default()),
     };
     let welcome = BrokerFrame::Welcome(welcome(service, version, None));
     send(socket, &welcome).await.map_err(|_| HandshakeError::Disconnected)?;
@@ -200,7 +200,7 @@ pub(super) async fn perform_relay_handshake<S: AsyncRead + AsyncWrite + Unpin>(
         codec,
         read_buffer,
         user,
-        login: LoginProof::Secret,
+        login,
         from,
         secured,
         origin: None,
@@ -220,9 +220,9 @@ async fn read_hello<S: AsyncRead + Unpin>(
     socket: &mut S,
     service: &Service,
 ) -> Result<Greeting, HandshakeError> {
-    let mut codec = FrameCodec::<ClientFrame>::new(Limits {
-        frame_bytes_max: usize::try_from(service.limits.handshake_bytes_max).unwrap_or(usize::MAX),
-    });
+    let configured = usize::try_from(service.limits.handshake_bytes_max).unwrap_or(usize::MAX);
+    let frame_bytes_max = service.login.frame_bytes_max(configured);
+    let mut codec = FrameCodec::<ClientFrame>::new(Limits { frame_bytes_max });
     let mut read_buffer = BytesMut::new();
     let first = next_frame(socket, &mut codec, &mut read_buffer).await?;
     let ClientFrame::Hello(hello) = first else {

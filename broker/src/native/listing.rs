@@ -44,7 +44,7 @@ pub(super) fn register(
     let (hello, mut stats) = (&greeted.hello, registry.describe(greeted.origin.as_ref()?)?);
     let name: String = hello.client_name.chars().take(CLIENT_NAME_CHARS_MAX).collect();
     (stats.protocol, stats.virtual_host) = (ClientProtocol::Native, hello.virtual_host.clone());
-    stats.user = greeted.user.as_ref().map(|user| user.name.clone());
+    stats.user = greeted.user.as_ref().map(|user| user.principal().clone());
     stats.auth_mechanism =
         stats.user.as_ref().and(hello.login.as_ref()).map(|login| login.mechanism.clone());
     stats.client_name = (!name.is_empty()).then_some(name);

@@ -6,7 +6,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bellwether_protocol::client::stats::StatsRequest;
-use bellwether_protocol::client::{AccountRequest, AmqpRequest, BackupStep, Request};
+use bellwether_protocol::client::{
+    AccountRequest, AmqpRequest, BackupStep, Request, SessionsRequest,
+};
 use bellwether_protocol::ids::RequestId;
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{Mutex, Semaphore};
@@ -247,6 +249,14 @@ fn source(request: &Request) -> Option<Source> {
             BackupStep::Outline | BackupStep::Export { .. } | BackupStep::Import { .. }
         )
         .then_some(Source::Shards),
+        Request::Sessions(request) => match **request {
+            SessionsRequest::Totals => Some(Source::Memory),
+            SessionsRequest::Sessions(_) | SessionsRequest::Retained(_) => Some(Source::Statistics),
+            SessionsRequest::DeleteSession(_)
+            | SessionsRequest::DeleteRetained(_)
+            | SessionsRequest::Export { .. }
+            | SessionsRequest::Import(_) => None,
+        },
         Request::Backlog(request) if !request.is_change() => Some(Source::Shards),
         Request::QueueCondition { .. } | Request::ListSettings | Request::Plan => {
             Some(Source::Coordinator)

@@ -69,6 +69,7 @@ use crate::stats::Statistics;
 use crate::telemetry::memory::Pool;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Traces;
+use crate::topics::operator::TopicOperator;
 
 use crate::listener::frame_budget::FrameBudget;
 use lookups::LookupLimiter;
@@ -131,6 +132,7 @@ pub struct Service {
     /// The broker at the other end of that relay connection.
     relay_origin: Option<BrokerId>,
     statistics: Option<Arc<Statistics>>,
+    topics: Option<Arc<TopicOperator>>,
     /// Whether other brokers may open sessions for the guest of a development cluster.
     admits_guest: bool,
 }
@@ -169,6 +171,7 @@ impl Service {
             serves_relay: false,
             relay_origin: None,
             statistics: None,
+            topics: None,
             admits_guest: false,
         }
     }
@@ -209,6 +212,14 @@ impl Service {
         Service { login: Arc::new(Login::new(required)), ..self }
     }
 
+    /// Also admits the users of identity providers. Call it after [`Service::with_login`].
+    #[must_use]
+    pub fn with_providers(self, providers: bellwether_identity::Providers) -> Service {
+        let (login, metrics) = (Login::new(self.login.required), Arc::clone(&self.metrics));
+        let login = login.with_providers(providers, self.handshake_timeout, metrics);
+        Service { login: Arc::new(login), ..self }
+    }
+
     /// Sets whether this is a development cluster, whose guest has full access over HTTP.
     #[must_use]
     pub fn with_guest(self, admits_guest: bool) -> Service {
@@ -225,6 +236,17 @@ impl Service {
     #[must_use]
     pub fn with_statistics(self, statistics: Arc<Statistics>) -> Service {
         Service { statistics: Some(statistics), ..self }
+    }
+
+    /// Answers requests for MQTT sessions and retained messages.
+    #[must_use]
+    pub fn with_topics(self, topics: Arc<TopicOperator>) -> Service {
+        Service { topics: Some(topics), ..self }
+    }
+
+    fn topics(&self) -> Result<&TopicOperator, ErrorBody> {
+        let missing = || ErrorBody::not_done(ErrorCode::NotAllowed, "topic logs are not enabled");
+        self.topics.as_deref().ok_or_else(missing)
     }
 
     fn statistics(&self) -> Result<&Statistics, ErrorBody> {

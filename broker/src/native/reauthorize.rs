@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
+use bellwether_protocol::client::{AccountResponse, LoginData, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::RequestId;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::session::Session;
@@ -16,7 +18,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// The login is no longer valid, and the connection must close.
     pub(super) async fn apply_user_changes(&mut self) -> Result<(), ErrorBody> {
         let version = self.service.catalog.users_version();
-        if version == self.users_version {
+        if version == self.users_version && !self.login.has_changed() {
             return Ok(());
         }
         let since = std::mem::replace(&mut self.users_version, version);
@@ -25,12 +27,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             let text = format!("virtual host {} is deleted", self.host);
             return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
         }
+        self.revalidate().await
+    }
+
+    async fn revalidate(&mut self) -> Result<(), ErrorBody> {
         let Some(before) = self.access.user().map(Arc::clone) else { return Ok(()) };
         let users = self.service.catalog.users()?;
-        let now = self.service.login.revalidate(&users, (&before, &self.login), self.from);
-        let now = Box::pin(now).await.ok_or_else(|| logged_out(false))?;
+        let now = self.service.login.revalidate(&users, (&before, &mut self.login), self.from);
+        let now =
+            Box::pin(now).await.map_err(|why| ErrorBody::not_done(ErrorCode::LoginRefused, why))?;
         if !now.may_access_vhost(&self.host) {
-            return Err(logged_out(true));
+            let text = "the user no longer has permission in this virtual host";
+            return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
         }
         if Arc::ptr_eq(&now, &before) {
             return Ok(());
@@ -38,6 +46,35 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         self.access.replace(now);
         self.close_unauthorized_consumers().await;
         Ok(())
+    }
+
+    /// Answers `RenewToken`. After a refusal, the old token holds until it expires.
+    ///
+    /// # Errors
+    /// The new token has no access to the virtual host, and the connection must close.
+    pub(super) async fn renew_token(
+        &mut self,
+        id: RequestId,
+        token: &LoginData,
+    ) -> Result<(), ErrorBody> {
+        let renewed = self.replace_login(&String::from_utf8_lossy(&token.0)).await;
+        if renewed.is_ok() {
+            self.revalidate().await?;
+        }
+        self.answer(id, renewed.map(Response::Accounts));
+        Ok(())
+    }
+
+    async fn replace_login(&mut self, token: &str) -> Result<AccountResponse, ErrorBody> {
+        let Some(before) = self.access.user().filter(|_| self.secured) else {
+            let text = "this connection did not log in with a token";
+            return Err(ErrorBody::not_done(ErrorCode::LoginRefused, text));
+        };
+        let users = self.service.catalog.users()?;
+        let user = self.service.login.renew(&users, self.from, before, token).await?;
+        self.login = self.service.login.proof(&user, token);
+        let left = user.outside().map_or(0, |outside| outside.time_left().as_millis());
+        Ok(AccountResponse::TokenRenewed { valid_ms: u64::try_from(left).unwrap_or(u64::MAX) })
     }
 
     async fn close_unauthorized_consumers(&mut self) {
@@ -55,13 +92,4 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }
         }
     }
-}
-
-fn logged_out(same_login: bool) -> ErrorBody {
-    if same_login {
-        let text = "the user no longer has permission in this virtual host";
-        return ErrorBody::not_done(ErrorCode::AccessRefused, text);
-    }
-    let text = "the user was deleted, or its password was changed";
-    ErrorBody::not_done(ErrorCode::LoginRefused, text)
 }

@@ -4,12 +4,13 @@
 
 use std::sync::Arc;
 
+use bellwether_identity::is_token;
 use bellwether_protocol::FrameCodec;
 use bellwether_protocol::client::{
     BrokerFrame, ClientFrame, EXTERNAL, Hello, LoginData, LoginStart, PLAIN,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::names::UserName;
+use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::{self, Asked, ScramError, read_plain};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -20,7 +21,6 @@ use super::handshake::{HandshakeError, next_frame, send};
 use crate::auth::{
     Attempt, LoginProof, Origin, PasswordError, User, Users, being_deleted, loggable_name,
 };
-use crate::names::shell_quote::permit_all_command;
 
 /// The result of a successful login.
 pub(super) struct Authenticated {
@@ -63,17 +63,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         if let Some(user) =
             admitted.user.as_ref().filter(|user| !user.may_access_vhost(&hello.virtual_host))
         {
-            self.service.metrics.access_refused.increment();
-            let text = format!(
-                "user {} has no permission in virtual host {}; an administrator can grant \
-                 full access with `{}`",
-                user.name,
-                hello.virtual_host,
-                permit_all_command(user.name.as_str(), &hello.virtual_host)
-            );
-            return Err(HandshakeError::Rejected(ErrorBody::not_done(
-                ErrorCode::AccessRefused,
-                text,
+            return Err(HandshakeError::Rejected(no_access(
+                self.service,
+                user,
+                &hello.virtual_host,
             )));
         }
         self.service.metrics.logins.increment();
@@ -142,20 +135,28 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         users: &Users,
         message: &[u8],
     ) -> Result<Authenticated, HandshakeError> {
-        let (name, _) = read_plain(message).map_err(malformed_login)?;
         // A RabbitMQ hash is of the password as it was typed, not of its normalized form.
         let password = message.rsplit(|byte| *byte == 0).next().unwrap_or_default();
         let (login, password) = (&self.service.login, String::from_utf8_lossy(password));
-        match login.check_password(users, self.origin.address, &name, &password).await {
+        let name = match read_plain(message) {
+            Ok((name, _)) => name.to_string(),
+            // A token needs no user name, and may be longer than a password.
+            Err(_) if is_token(&password) => String::new(),
+            Err(error) => return Err(malformed_login(error)),
+        };
+        match login.authenticate(users, self.origin.address, &name, &password).await {
             Ok(user) => Ok(Authenticated {
+                login: login.proof(&user, &password),
                 user: Some(user),
                 proof: None,
-                login: LoginProof::password(&password),
             }),
             Err(PasswordError::Refused) => Err(self.reject(&name)),
-            Err(PasswordError::Throttled) => Err(self.throttled()),
-            Err(PasswordError::Unavailable) => {
-                Err(try_again("the password could not be verified; try again"))
+            Err(error @ (PasswordError::Invalid(_) | PasswordError::Throttled)) => {
+                self.service.metrics.logins_failed.increment();
+                Err(HandshakeError::Rejected(error.into()))
+            }
+            Err(error @ (PasswordError::Unavailable | PasswordError::ProviderDown(_))) => {
+                Err(HandshakeError::Rejected(error.into()))
             }
         }
     }
@@ -185,7 +186,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
                 proof: None,
                 login: LoginProof::Certificate,
             }),
-            None => Err(self.reject(&name)),
+            None => Err(self.reject(name.as_str())),
         }
     }
 
@@ -202,17 +203,29 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
 
     fn record_failure(&self, user: &UserName) -> HandshakeError {
         self.service.login.record_failure(self.origin.address, user);
-        self.reject(user)
+        self.reject(user.as_str())
     }
 
-    fn reject(&self, user: &UserName) -> HandshakeError {
+    fn reject(&self, user: &str) -> HandshakeError {
         self.service.metrics.logins_failed.increment();
         if let Some(times) = self.service.login.login_failure_log.record() {
-            let user = loggable_name(user.as_str());
+            let user = loggable_name(user);
             warn!(%user, from = ?self.origin.address, times, "login failed");
         }
-        HandshakeError::Rejected(login_refused())
+        let mut refusal = login_refused();
+        if self.service.login.has_directory() {
+            refusal.message.push_str("; a directory user must log in with --send-password (PLAIN)");
+        }
+        HandshakeError::Rejected(refusal)
     }
+}
+
+/// Counts and explains the refusal of a virtual host.
+pub(super) fn no_access(service: &Service, user: &User, host: &VirtualHost) -> ErrorBody {
+    service.metrics.access_refused.increment();
+    let (name, hint) = (user.principal(), user.access_hint(host));
+    let text = format!("user {name} has no permission in virtual host {host}; {hint}");
+    ErrorBody::not_done(ErrorCode::AccessRefused, text)
 }
 
 fn try_again(text: &str) -> HandshakeError {

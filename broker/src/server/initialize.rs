@@ -48,7 +48,11 @@ impl LocalAccess {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         tokio::spawn(native::serve_relay(Box::new(far), self.service.clone(), self.done.clone()));
         let (user, from) = ("startup".to_owned(), Ipv4Addr::LOCALHOST.into());
-        (Box::new(near), Delegation { user, credentials_id: None, from, secured: true }.to_login())
+        (
+            Box::new(near),
+            Delegation { user, credentials_id: None, from, secured: true, outside: None }
+                .to_login(),
+        )
     }
 }
 

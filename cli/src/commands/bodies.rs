@@ -34,6 +34,12 @@ pub fn warn_if_dash(messages: &[String]) {
 /// Refuses to read standard input more than once, counting the password. The first of the
 /// `readers` would take the input of the others.
 pub fn check_stdin_readers(readers: usize, client: &ClientArgs) -> Result<(), Failure> {
+    if readers > 0 && client.login.token_file.as_deref().is_some_and(is_stdin) {
+        return Err(Failure::usage(
+            "standard input cannot hold both the token and messages: pass --token-file FILE, or \
+             set BELLWETHER_TOKEN",
+        ));
+    }
     let password = client.login.password_file.as_deref().is_some_and(is_stdin);
     match (readers, password) {
         (0, _) | (1, false) => Ok(()),

@@ -16,7 +16,7 @@ const PASSWORD_VARIABLE: &str = "BELLWETHER_PASSWORD";
 const PASSWORD_FILE_BYTES_MAX: u64 = 4_096;
 
 /// Login flags.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Connection and output")]
 pub struct LoginArgs {
     /// User to log in as. The password comes from --password-file, BELLWETHER_PASSWORD or a prompt
@@ -29,6 +29,19 @@ pub struct LoginArgs {
     #[arg(long, global = true, env = "BELLWETHER_EXTERNAL", value_name = "BOOL", default_value = "false",
           default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
     pub external: bool,
+    /// Send the password itself, over TLS or loopback only. Users of an LDAP directory need this
+    #[arg(long, global = true, env = "BELLWETHER_SEND_PASSWORD", value_name = "BOOL", default_value = "false",
+          default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
+    pub send_password: bool,
+    /// File with an OAuth 2 access token; use - for standard input, or set BELLWETHER_TOKEN
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "BELLWETHER_TOKEN_FILE",
+        hide_env_values = true
+    )]
+    pub token_file: Option<PathBuf>,
 }
 
 impl LoginArgs {
@@ -163,18 +176,18 @@ mod tests {
 
     #[test]
     fn a_password_without_a_user_is_a_usage_error() {
-        let args = LoginArgs { user: None, password_file: Some("p".into()), external: false };
+        let args = LoginArgs { password_file: Some("p".into()), ..LoginArgs::default() };
         assert!(matches!(args.credentials(), Err(Failure::Usage(text)) if text.contains("--user")));
-        let nobody = LoginArgs { user: None, password_file: None, external: false };
+        let nobody = LoginArgs::default();
         assert!(matches!(nobody.credentials(), Ok(None)));
     }
 
     #[test]
     fn a_login_by_certificate_names_no_user() {
         let user = Some(UserName::new("alice").unwrap());
-        let both = LoginArgs { user, password_file: None, external: true };
+        let both = LoginArgs { user, external: true, ..LoginArgs::default() };
         assert!(matches!(both.credentials(), Err(Failure::Usage(text)) if text.contains("alice")));
-        let alone = LoginArgs { user: None, password_file: None, external: true };
+        let alone = LoginArgs { user: None, external: true, ..LoginArgs::default() };
         assert!(matches!(alone.credentials(), Ok(None)));
     }
 }

@@ -1,6 +1,7 @@
 //! Client configuration: name, virtual host, deadline, heartbeat, TLS and login, and the client's
 //! own limits.
 
+use std::error::Error;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use bellwether_net::{Resolver, mask_credentials};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::Password;
 use bellwether_tls::TlsError;
+use futures::{FutureExt, TryFutureExt};
 
 use super::Client;
 use crate::config::Config;
@@ -16,6 +18,7 @@ use crate::dialer::{self, Dialer};
 use crate::error::ConnectError;
 use crate::login::{Login, PasswordLogin};
 use crate::tls::TlsOptions;
+use crate::token::{Callback, TokenLogin};
 
 /// Default of [`ClientBuilder::deadline`].
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
@@ -53,6 +56,8 @@ pub struct ClientBuilder {
 enum LoginMethod {
     Password(String, String),
     Certificate,
+    Token(String),
+    TokenFrom(Callback),
 }
 
 /// Omits the password.
@@ -75,6 +80,7 @@ impl LoginMethod {
         match self {
             LoginMethod::Password(user, _) => user,
             LoginMethod::Certificate => "(from the certificate)",
+            LoginMethod::Token(_) | LoginMethod::TokenFrom(_) => "(from the token)",
         }
     }
 }
@@ -140,8 +146,9 @@ impl ClientBuilder {
     }
 
     /// Makes [`ClientBuilder::login`] send the password itself (SASL PLAIN) on connections that use
-    /// TLS or loopback. A user that was imported from RabbitMQ needs this for its first login. The
-    /// broker then does not prove that it holds the user's credentials. Default: never.
+    /// TLS or loopback. A user of an LDAP directory always needs this, and one that was imported
+    /// from RabbitMQ needs it for its first login. The broker then does not prove that it holds the
+    /// user's credentials. Default: never.
     #[must_use]
     pub fn send_password(mut self) -> Self {
         self.sends_password = true;
@@ -156,6 +163,38 @@ impl ClientBuilder {
         self
     }
 
+    /// Authenticates with an OAuth 2 access token, which is sent only over TLS or loopback. The
+    /// client loses its access when the token expires; [`ClientBuilder::token_from`] renews it.
+    #[must_use]
+    pub fn token(mut self, token: impl Into<String>) -> Self {
+        self.login = Some(LoginMethod::Token(token.into()));
+        self
+    }
+
+    /// Like [`ClientBuilder::token`], with a callback that returns an access token. The client calls
+    /// it before connecting, and again when half of the token's remaining time has passed. Open
+    /// connections change to the new token, so consumers keep their messages. A later call that
+    /// fails or exceeds the deadline is repeated after a second.
+    ///
+    /// ```no_run
+    /// # async fn example() -> Result<(), bellwether_client::ConnectError> {
+    /// let client = bellwether_client::Client::builder()
+    ///     .token_from(|| async { std::fs::read_to_string("/run/secrets/token") })
+    ///     .connect(["localhost:7400"])
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn token_from<F, E>(mut self, callback: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<String, E>> + Send + 'static,
+        E: Into<Box<dyn Error + Send + Sync>> + 'static,
+    {
+        let callback: Callback = Arc::new(move || callback().map_err(E::into).boxed());
+        self.login = Some(LoginMethod::TokenFrom(callback));
+        self
+    }
+
     /// Connects to any of the bootstrap `brokers`, each given as `host:port`, and discovers the
     /// rest of the cluster from it.
     ///
@@ -166,22 +205,22 @@ impl ClientBuilder {
         self,
         brokers: impl IntoIterator<Item = A>,
     ) -> Result<Client, ConnectError> {
-        let config = self.into_config()?;
         let addresses = brokers
             .into_iter()
             .map(|address| validate_address(address.as_ref()))
             .collect::<Result<Vec<String>, ConnectError>>()?;
-        Client::start(config, addresses).await
+        Client::start(self.into_config().await?, addresses).await
     }
 
     /// Connects through a custom dialer. This is not part of the supported API.
     #[doc(hidden)]
     pub async fn connect_through(self, dialer: Arc<dyn Dialer>) -> Result<Client, ConnectError> {
         let home = dialer::address_of(dialer.home()).address;
-        Client::start(Config { dialer: Some(dialer), ..self.into_config()? }, vec![home]).await
+        Client::start(Config { dialer: Some(dialer), ..self.into_config().await? }, vec![home])
+            .await
     }
 
-    fn into_config(self) -> Result<Config, ConnectError> {
+    async fn into_config(self) -> Result<Config, ConnectError> {
         let login = match self.login {
             Some(LoginMethod::Password(user, password)) => {
                 let login = PasswordLogin::new(UserName::new(user)?, Password::new(&password)?);
@@ -194,6 +233,11 @@ impl ClientBuilder {
                     return Err(ConnectError::InvalidTls { message: text.to_owned() });
                 }
                 Some(Login::Certificate)
+            }
+            Some(LoginMethod::Token(token)) => Some(Login::Token(TokenLogin::fixed(&token))),
+            Some(LoginMethod::TokenFrom(callback)) => {
+                let login = TokenLogin::renewing(callback, self.deadline).await;
+                Some(Login::Token(login.map_err(|message| ConnectError::NoToken { message })?))
             }
             None => None,
         };

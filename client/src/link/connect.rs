@@ -5,17 +5,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_protocol::client::Welcome;
-use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use super::handshake::{handshake, plain_login};
-use super::{Link, reader, writer};
+use super::{Link, reader, renewal, writer};
 use crate::config::{ADDRESSES_MAX, Config};
 use crate::dialer::{self, Dialed, Dialer};
+use crate::login::Login;
 use crate::tls::{TlsFailure, classify_io_error};
+use crate::token::TokenLogin;
 
 /// Why a connection attempt failed.
 #[derive(Debug, thiserror::Error)]
@@ -52,14 +54,27 @@ pub(crate) async fn connect(
     let peer = stream.peer_addr().map_err(socket)?;
     let opened = tokio::time::timeout(timeout, open(address, stream, config, closing)).await;
     // Another address of the same name may lead to a broker that works.
-    let link =
-        opened.unwrap_or_else(silent).inspect_err(|_| config.resolver.demote(address, peer))?;
+    let opened =
+        opened.unwrap_or_else(silent).inspect_err(|_| config.resolver.demote(address, peer));
+    let link = opened.map_err(|failure| retry_with_new_token(failure, config))?;
     tracing::debug!(broker.id = %link.broker(), broker.address = address, "connected");
     // A failover must not wait for the first look-up of the new leader's name.
     for broker in link.welcome().brokers.iter().take(ADDRESSES_MAX) {
         config.resolver.prefetch(&broker.address);
     }
     Ok(link)
+}
+
+/// Makes the refusal of a token temporary if the application can supply another.
+fn retry_with_new_token(failure: ConnectFailure, config: &Config) -> ConnectFailure {
+    match (failure, &config.login) {
+        (ConnectFailure::Refused { address, error }, Some(Login::Token(token)))
+            if error.code == ErrorCode::LoginRefused && token.replace_refused() =>
+        {
+            ConnectFailure::Unreached { address, why: error.message }
+        }
+        (failure, _) => failure,
+    }
 }
 
 async fn open(
@@ -71,6 +86,10 @@ async fn open(
     let Some(tls) = &config.tls else {
         let peer = stream.peer_addr().map_err(|error| failed(address, error))?;
         let plain = plain_login(config, peer.ip().to_canonical().is_loopback());
+        if plain.is_none() && matches!(config.login, Some(Login::Token(_))) {
+            let why = "a token is sent to another machine only over TLS".to_owned();
+            return Err(ConnectFailure::Insecure { address: address.to_owned(), why });
+        }
         let greeted = handshake(address, &mut stream, config, plain).await?;
         return Ok(spawn_tasks(address, config, closing, greeted, stream.into_split()));
     };
@@ -109,6 +128,9 @@ where
     let link = Arc::new(Link::new(address.to_owned(), welcome));
     tokio::spawn(reader::run(Arc::clone(&link), read_half, arrived, config.heartbeat));
     tokio::spawn(writer::run(Arc::clone(&link), write_half, closing.child_token()));
+    if let Some(Login::Token(TokenLogin { token, schedule: Some(schedule) })) = &config.login {
+        tokio::spawn(renewal::run(Arc::clone(&link), token.clone(), Arc::clone(schedule)));
+    }
     link
 }
 

@@ -43,7 +43,11 @@ pub(super) async fn handshake<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// The PLAIN login, if it is allowed on a connection that is `secured` by TLS or loopback.
 pub(super) fn plain_login(config: &Config, secured: bool) -> Option<LoginStart> {
-    let Some(Login::Password(login)) = &config.login else { return None };
+    let login = match config.login.as_ref()? {
+        Login::Password(login) => login,
+        Login::Token(token) => return secured.then(|| token.start()),
+        Login::Certificate => return None,
+    };
     let initial_response = login.plain(secured)?;
     Some(LoginStart { mechanism: PLAIN.to_owned(), initial_response })
 }
@@ -66,7 +70,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Handshake<'_, S> {
             Some(Login::Password(login)) => {
                 Some((ClientFirst::new(login.user(), rand::random()), login))
             }
-            Some(Login::Certificate) | None => None,
+            Some(Login::Certificate | Login::Token(_)) | None => None,
         };
         let login = match (configured, &scram) {
             (_, Some((first, _))) => Some((scram::MECHANISM, LoginData::from(first.message()))),

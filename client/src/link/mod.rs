@@ -6,6 +6,7 @@ mod handlers;
 mod handshake;
 mod outbox;
 mod reader;
+mod renewal;
 mod requests;
 mod writer;
 

@@ -87,7 +87,7 @@ async fn import(
     let _only_import = IMPORTS.acquire().await.map_err(internal)?;
     let parsed = tokio::task::spawn_blocking(move || Document::parse(&file, into.as_ref()));
     let document = parsed.await.map_err(internal)??;
-    let login = Login::Http(caller.identity().name.clone());
+    let login = Login::Http(caller.identity().principal().clone());
     let plan = Import::plan(&caller, document, Existing::Replace, login).await?;
     if dry_run {
         return Ok(Json(plan.report().to_json(true)).into_response());

@@ -35,9 +35,12 @@ fn description() -> Value {
             "description": "Compatible with RabbitMQ's management HTTP API. A value that is \
                             unknown is absent or null, never zero.",
         },
-        "security": [{ "basic": [] }],
+        "security": [{ "basic": [] }, { "bearer": [] }],
         "components": {
-            "securitySchemes": { "basic": { "type": "http", "scheme": "basic" } },
+            "securitySchemes": {
+                "basic": { "type": "http", "scheme": "basic" },
+                "bearer": { "type": "http", "scheme": "bearer", "bearerFormat": "JWT" },
+            },
             "schemas": { "Error": schema(&error, false) },
         },
         "paths": paths,
@@ -49,7 +52,7 @@ fn session_routes() -> [Route; 3] {
     const PATH: &str = "/api/session";
     let session = json!({
         "name": "ada", "tags": ["management"], "permissions": [], "unrestricted": false,
-        "csrf_token": "",
+        "principal": "ada", "csrf_token": "",
     });
     let login = "Start a cookie session; its requests need `csrf_token` in X-CSRF-Token";
     [

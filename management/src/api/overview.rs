@@ -74,7 +74,8 @@ async fn rename(caller: Caller, body: Fields) -> Status {
 async fn whoami(caller: Caller) -> Answer {
     let identity = caller.identity();
     let tags: Vec<&str> = identity.tags.iter().map(|tag| tag.name()).collect();
-    Ok(json!({ "name": identity.name.as_str(), "tags": tags, "is_internal_user": true }).into())
+    let (name, is_stored) = (identity.name.as_str(), identity.outside.is_none());
+    Ok(json!({ "name": name, "tags": tags, "is_internal_user": is_stored }).into())
 }
 
 fn name_of(node: &Node) -> String {

@@ -1,4 +1,4 @@
-//! Finds out who made a request, from Basic credentials or from the session cookie.
+//! Finds out who made a request, from Basic credentials, a bearer token or the session cookie.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,9 +10,9 @@ use base64::engine::general_purpose::STANDARD;
 use subtle::ConstantTimeEq;
 
 use super::sessions::{Session, Sessions};
-use super::{browser, session_routes};
+use super::{browser, session_routes, sign_in};
 use crate::error::ApiError;
-use crate::gateway::{Gateway, Identity, LoginError, Peer, Tag};
+use crate::gateway::{AuthorizationCode, Gateway, Identity, LoginError, Peer, Tag};
 
 const CSRF_HEADER: &str = "x-csrf-token";
 
@@ -39,8 +39,10 @@ impl Authenticator {
     pub async fn authenticate(&self, parts: &Parts, peer: Peer) -> Result<Identity, ApiError> {
         match parts.headers.get(header::AUTHORIZATION) {
             Some(value) if !is_from_ui(parts) => {
-                let (user, password) = parse_basic(value).ok_or_else(|| {
-                    ApiError::login_required("the Authorization header must hold Basic credentials")
+                let (user, password) = parse_authorization(value).ok_or_else(|| {
+                    ApiError::login_required(
+                        "the Authorization header must hold Basic credentials or a bearer token",
+                    )
                 })?;
                 self.log_in(&user, &password, &parts.headers, peer).await
             }
@@ -65,6 +67,10 @@ impl Authenticator {
         let timed_out =
             |_| ApiError::unavailable("the password was not checked in time; try again");
         require_a_tag(login.await.map_err(timed_out)??)
+    }
+
+    pub async fn redeem(&self, code: &AuthorizationCode, peer: Peer) -> Result<Identity, ApiError> {
+        require_a_tag(sign_in::configured(&*self.gateway)?.redeem(code, peer).await?)
     }
 
     /// The request's session, with the user's present tags and permissions.
@@ -138,8 +144,12 @@ fn require_a_tag(identity: Identity) -> Result<Identity, ApiError> {
     }
 }
 
-fn parse_basic(value: &HeaderValue) -> Option<(String, String)> {
+fn parse_authorization(value: &HeaderValue) -> Option<(String, String)> {
     let (scheme, encoded) = value.to_str().ok()?.split_once(' ')?;
+    // No user has an empty name, so this can succeed only as a token.
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some((String::new(), encoded.trim().to_owned()));
+    }
     if !scheme.eq_ignore_ascii_case("basic") {
         return None;
     }

@@ -7,6 +7,7 @@ mod credentials;
 mod rate;
 mod session_routes;
 mod sessions;
+mod sign_in;
 #[cfg(test)]
 mod tests;
 
@@ -102,6 +103,11 @@ impl Front {
         if path == session_routes::PATH {
             return session_routes::respond(&self.authenticator, &parts, body, peer).await;
         }
+        if path == sign_in::PATH {
+            return Ok(sign_in::respond(self.pool.gateway(), &parts.method, body)
+                .await?
+                .into_response());
+        }
         let identity = self.authenticator.authenticate(&parts, peer).await?;
         let from_ui = credentials::is_from_ui(&parts);
         let caller = Caller::new(identity, peer, Arc::clone(&self.pool));
@@ -120,7 +126,7 @@ impl Front {
         caller: Caller,
     ) -> Result<Response, ApiError> {
         let (body, memory) =
-            self.bodies.read(&caller.identity().name, parts.uri.path(), body).await?;
+            self.bodies.read(caller.identity().principal(), parts.uri.path(), body).await?;
         let running = Arc::clone(&self.running).try_acquire_owned().map_err(|_| {
             ApiError::unavailable(format!("{REQUESTS_MAX} requests are in progress; try again"))
         })?;

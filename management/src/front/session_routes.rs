@@ -13,14 +13,15 @@ use serde_json::{Value, json};
 use super::credentials::{Authenticator, Cookie};
 use super::sessions::Session;
 use crate::error::ApiError;
-use crate::gateway::Peer;
+use crate::gateway::{AuthorizationCode, Peer};
 
 pub(super) const PATH: &str = "/api/session";
 
 #[derive(Deserialize)]
-struct Login {
-    username: String,
-    password: String,
+#[serde(untagged)]
+enum Login {
+    Password { username: String, password: String },
+    Code(AuthorizationCode),
 }
 
 pub(super) async fn respond(
@@ -38,8 +39,12 @@ pub(super) async fn respond(
     match parts.method {
         Method::GET => Ok(describe(&authenticator.resume(parts, peer).await?).into_response()),
         Method::POST => {
-            let Login { username, password } = read_login(body).await?;
-            let identity = authenticator.log_in(&username, &password, &parts.headers, peer).await?;
+            let identity = match read_login(body).await? {
+                Login::Password { username, password } => {
+                    authenticator.log_in(&username, &password, &parts.headers, peer).await?
+                }
+                Login::Code(code) => authenticator.redeem(&code, peer).await?,
+            };
             end_present_session();
             let (value, session) = authenticator.sessions.start(identity, Instant::now());
             Ok(([(header::SET_COOKIE, cookie.set(&value))], describe(&session)).into_response())
@@ -72,6 +77,7 @@ fn describe(session: &Session) -> Json<Value> {
     });
     Json(json!({
         "name": identity.name.as_str(),
+        "principal": identity.principal().as_str(),
         "tags": identity.tags.iter().map(|tag| tag.name()).collect::<Vec<_>>(),
         "permissions": permissions.collect::<Vec<_>>(),
         "unrestricted": identity.unrestricted,

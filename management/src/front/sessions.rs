@@ -37,7 +37,7 @@ impl Sessions {
     pub fn start(&self, identity: Identity, now: Instant) -> (String, Session) {
         let mut sessions = self.table();
         sessions.retain(|_, session| session.is_live(now));
-        let is_own = |session: &Session| session.identity.name == identity.name;
+        let is_own = |session: &Session| session.identity.principal() == identity.principal();
         let has_too_many = sessions.values().filter(|s| is_own(s)).count() >= SESSIONS_PER_USER_MAX;
         if has_too_many || sessions.len() >= SESSIONS_MAX {
             let candidates = sessions.iter().filter(|(_, s)| !has_too_many || is_own(s));
@@ -73,7 +73,7 @@ impl Session {
     }
 }
 
-fn token() -> String {
+pub(super) fn token() -> String {
     URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>())
 }
 
@@ -94,6 +94,7 @@ mod tests {
             permissions: vec![],
             unrestricted: false,
             credentials_id: [0; 32],
+            outside: None,
         }
     }
 

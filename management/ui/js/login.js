@@ -4,7 +4,10 @@ import { errorNotice, openDialog } from "./components/dialog.js";
 import { read, textField } from "./components/fields.js";
 import { logo } from "./components/icons.js";
 import { h, render } from "./core/dom.js";
-import { logIn, userName } from "./core/session.js";
+import { startSession, userName } from "./core/session.js";
+import { hasSignIn, startSignIn } from "./core/sign-in.js";
+
+const OR_PASSWORD = "Or log in with a password.";
 
 /**
  * Shows the login screen until the user has logged in.
@@ -20,7 +23,8 @@ export function showLogin(root, firstError) {
       draw(null, true);
       submit(new FormData(event.target)).then(resolve, (error) => draw(error, false));
     };
-    const draw = (/** @type {unknown} */ error, /** @type {boolean} */ busy) =>
+    /** @type {(error: unknown, busy: boolean) => void} */
+    const draw = (error, busy) =>
       render(
         root,
         h(
@@ -30,7 +34,8 @@ export function showLogin(root, firstError) {
             "form.card.login-card.stack",
             { onsubmit },
             h("h1.brand", null, logo(), "Bellwether"),
-            h("p.muted", null, "Log in with a user of this cluster."),
+            signInButton((failure) => draw(failure, false)),
+            h("p.muted", null, hasSignIn() ? OR_PASSWORD : "Log in with a user of this cluster."),
             credentials(""),
             error !== null && errorNotice(error),
             h("button.button.primary", { type: "submit" }, busy ? "Logging in…" : "Log in"),
@@ -52,6 +57,8 @@ export function askToLogInAgain() {
       title: "Your session has ended",
       body: () => [
         h("p.muted", null, "Log in again to continue where you were."),
+        // The login screen can show why a sign-in fails.
+        signInButton(() => location.reload()),
         credentials(userName() ?? ""),
       ],
       action: "Log in",
@@ -62,6 +69,12 @@ export function askToLogInAgain() {
           .then(() => null),
     }),
   );
+}
+
+/** @param {(error: unknown) => void} onFailure */
+function signInButton(onFailure) {
+  const onclick = () => startSignIn().catch(onFailure);
+  return hasSignIn() && h("button.button", { type: "button", onclick }, "Use single sign-on");
 }
 
 /** @param {string} user */
@@ -79,5 +92,5 @@ function credentials(user) {
 
 /** @param {FormData} form */
 function submit(form) {
-  return logIn(read(form, "username"), read(form, "password"));
+  return startSession({ username: read(form, "username"), password: read(form, "password") });
 }

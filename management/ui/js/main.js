@@ -3,6 +3,7 @@
 import { App } from "./app.js";
 import { navigate } from "./core/router.js";
 import { refreshSession } from "./core/session.js";
+import { finishSignIn } from "./core/sign-in.js";
 import { restoreTheme } from "./core/theme.js";
 import { showLogin } from "./login.js";
 
@@ -22,7 +23,9 @@ function searchShortcut(event) {
 
 const root = document.getElementById("app") ?? document.body;
 restoreTheme();
-const resumed = await refreshSession().catch((/** @type {unknown} */ error) => error);
+const resumed = await finishSignIn()
+  .then((isSignedIn) => isSignedIn || refreshSession())
+  .catch((/** @type {unknown} */ error) => error);
 if (resumed !== true) await showLogin(root, resumed || null);
 new App(root).start();
 addEventListener("keydown", searchShortcut);

@@ -10,7 +10,8 @@
  * @typedef {{ vhost: string, configure: string, write: string, read: string }} Grant
  * @typedef {Grant & { user: string }} Permission
  * @typedef {{ name: string, tags: string[] }} User
- * @typedef {User & { permissions: Grant[], unrestricted: boolean, csrf_token: string }} Session
+ * @typedef {User & { principal: string, permissions: Grant[], unrestricted: boolean }} Caller
+ * @typedef {Caller & { csrf_token: string }} Session
  */
 
 /**
@@ -286,6 +287,45 @@
  * @property {number | null} pending
  * @property {number | null} possible_duplicates
  * @property {boolean | null} exactly_once
+ */
+
+/**
+ * @typedef {object} TopicTotals
+ * @property {string} vhost
+ * @property {number} sessions
+ * @property {number} connected
+ * @property {number} pending
+ * @property {number} retained
+ * @property {number} bytes
+ * @property {number} bytes_max
+ */
+
+/**
+ * @typedef {object} MqttSession
+ * @property {string} client_id
+ * @property {string} user
+ * @property {number | null} broker
+ * @property {boolean} persistent
+ * @property {boolean} will
+ * @property {number | null} expires_ms
+ * @property {number} subscriptions
+ * @property {{ filter: string, qos: number }[]} filters
+ * @property {number | null} pending
+ * @property {number | null} dropped
+ */
+
+/**
+ * @typedef {object} RetainedMessage
+ * @property {string} topic
+ * @property {number} qos
+ * @property {number | null} expires_ms
+ * @property {number} bytes
+ * @property {string} preview
+ */
+
+/**
+ * @template T
+ * @typedef {{ items: T[], next: string | null }} TopicPage
  */
 
 export {};

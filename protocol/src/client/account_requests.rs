@@ -1,11 +1,11 @@
 //! Requests about accounts, virtual hosts, policy details and parameters, and their responses. They
-//! use the request kinds 46 to 49 and 100 to 106, and the response kinds 46 and 100 to 104.
+//! use the request kinds 46 to 49, 78 and 100 to 106, and the response kinds 46, 78 and 100 to 104.
 
 use bytes::BytesMut;
 
 use super::wire::unknown;
 use super::{
-    Account, AccountUpdate, Component, Grant, Parameter, PolicyDetails, PutOutcome,
+    Account, AccountUpdate, Component, Grant, LoginData, Parameter, PolicyDetails, PutOutcome,
     VirtualHostOptions, VirtualHostSummary,
 };
 use crate::frame::FrameError;
@@ -16,6 +16,7 @@ const LIST_PARAMETERS: u8 = 46;
 const PUT_PARAMETER: u8 = 47;
 const DELETE_PARAMETER: u8 = 48;
 const RESTART_LINKS: u8 = 49;
+const RENEW_TOKEN: u8 = 78;
 const LIST_ACCOUNTS: u8 = 100;
 const GET_ACCOUNT: u8 = 101;
 const PUT: u8 = 102;
@@ -25,6 +26,7 @@ const LIST_POLICY_DETAILS: u8 = 105;
 const GET_VIRTUAL_HOST: u8 = 106;
 
 const PARAMETERS: u8 = 46;
+const TOKEN_RENEWED: u8 = 78;
 const ACCOUNTS: u8 = 100;
 const OUTCOME: u8 = 101;
 const VIRTUAL_HOSTS: u8 = 102;
@@ -96,6 +98,8 @@ pub enum AccountRequest {
     DeleteParameter(Component, ParameterName),
     /// Restarts the links of a shovel or an upstream.
     RestartLinks(Component, ParameterName),
+    /// Replaces the connection's token with another of the same user.
+    RenewToken(LoginData),
 }
 
 /// The response to an [`AccountRequest`].
@@ -118,6 +122,11 @@ pub enum AccountResponse {
     PolicyDetails(Vec<PolicyDetails>),
     /// Parameters, sorted by component and name.
     Parameters(Vec<Parameter>),
+    /// The connection now has the rights of its new token.
+    TokenRenewed {
+        /// The time until the token expires.
+        valid_ms: u64,
+    },
 }
 
 pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) {
@@ -141,6 +150,7 @@ pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) 
         }
         AccountRequest::GetVirtualHost(name) => put_variant(out, GET_VIRTUAL_HOST, &[name]),
         AccountRequest::DeleteVirtualHost(name) => put_variant(out, DELETE_VIRTUAL_HOST, &[name]),
+        AccountRequest::RenewToken(token) => put_variant(out, RENEW_TOKEN, &[token]),
         AccountRequest::ListPolicyDetails => put_variant(out, LIST_POLICY_DETAILS, &[]),
         AccountRequest::ListParameters { secrets } => put_variant(out, LIST_PARAMETERS, &[secrets]),
         AccountRequest::PutParameter { parameter, dry_run } => {
@@ -179,6 +189,7 @@ pub(super) fn take_account_request(
         DELETE_VIRTUAL_HOST => {
             AccountRequest::DeleteVirtualHost(items.next("DeleteVirtualHost.name")?)
         }
+        RENEW_TOKEN => AccountRequest::RenewToken(items.next("RenewToken.token")?),
         LIST_POLICY_DETAILS => AccountRequest::ListPolicyDetails,
         LIST_PARAMETERS => {
             AccountRequest::ListParameters { secrets: items.next("ListParameters.secrets")? }
@@ -218,6 +229,7 @@ pub(super) fn put_account_response(out: &mut BytesMut, response: &AccountRespons
             put_variant(out, DELETION, &[existed, finished]);
         }
         AccountResponse::PolicyDetails(policies) => put_variant(out, POLICY_DETAILS, &[policies]),
+        AccountResponse::TokenRenewed { valid_ms } => put_variant(out, TOKEN_RENEWED, &[valid_ms]),
         AccountResponse::Parameters(parameters) => put_variant(out, PARAMETERS, &[parameters]),
     }
 }
@@ -235,6 +247,9 @@ pub(super) fn take_account_response(
             finished: items.next("VirtualHostDeletion.finished")?,
         },
         POLICY_DETAILS => AccountResponse::PolicyDetails(items.next("PolicyDetails.policies")?),
+        TOKEN_RENEWED => {
+            AccountResponse::TokenRenewed { valid_ms: items.next("TokenRenewed.valid_ms")? }
+        }
         PARAMETERS => AccountResponse::Parameters(items.next("Parameters.parameters")?),
         kind => return Err(unknown("response", kind)),
     })

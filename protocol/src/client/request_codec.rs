@@ -8,6 +8,7 @@ use super::backlog::{put_backlog_request, take_backlog_request};
 use super::backup::BACKUP;
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
 use super::relay_codec::{put_relay_request, take_relay_request};
+use super::sessions::SESSIONS;
 use super::stats::{put_stats_request, take_stats_request};
 use super::wire::{check_ranges, unknown};
 use super::{
@@ -202,6 +203,7 @@ impl Wire for Request {
             }
             Request::Accounts(request) => put_account_request(out, request),
             Request::Amqp(request) => put_amqp_request(out, request),
+            Request::Sessions(request) => put_variant(out, SESSIONS, &[request]),
             Request::Backup(request) => put_struct_variant(out, BACKUP, &**request),
             Request::Backlog(request) => put_backlog_request(out, request),
             Request::AttachReader(attach) => put_struct_variant(out, ATTACH_READER, &**attach),
@@ -248,6 +250,7 @@ impl Wire for Request {
             kind @ (66 | 90..=95 | 107 | 109 | 111 | 122..=124) => {
                 Request::Relay(take_relay_request(&mut items, kind)?)
             }
+            SESSIONS => Request::Sessions(items.next("Sessions.operation")?),
             BACKUP => Request::Backup(Box::new(items.fields()?)),
             kind @ 60..=64 => Request::Backlog(take_backlog_request(&mut items, kind)?),
             ATTACH_READER => {
@@ -256,7 +259,7 @@ impl Wire for Request {
                 Request::AttachReader(Box::new(attach))
             }
             kind @ (96..=99 | 126 | 127) => Request::Amqp(take_amqp_request(&mut items, kind)?),
-            kind @ (46..=49 | 100..=106) => {
+            kind @ (46..=49 | 78 | 100..=106) => {
                 Request::Accounts(take_account_request(&mut items, kind)?)
             }
             DRY_RUN => Request::DryRun(take_dry_run(&mut items)?),

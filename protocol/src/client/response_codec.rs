@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use super::account_requests::{put_account_response, take_account_response};
 use super::backlog::{put_backlog_response, take_backlog_response};
 use super::backup::BACKUP;
+use super::sessions::SESSIONS;
 use super::stats::{put_stats_response, take_stats_response};
 use super::wire::unknown;
 use super::{
@@ -148,6 +149,7 @@ impl Wire for Response {
             Response::Stuck(stuck) => put_struct_variant(out, kind::STUCK, stuck),
             Response::Exclusive { queue } => put_variant(out, kind::EXCLUSIVE, &[queue]),
             Response::Policies(policies) => put_variant(out, kind::POLICIES, &[policies]),
+            Response::Sessions(response) => put_variant(out, SESSIONS, &[response]),
             Response::Backup(response) => put_variant(out, BACKUP, &[response]),
             Response::Backlog(response) => put_backlog_response(out, response),
             Response::ReaderAttached(attached) => {
@@ -191,9 +193,12 @@ impl Wire for Response {
             kind::RECOVERED => Response::Recovered(items.next("Recovered.queue")?),
             kind::ATTENTION => Response::Attention(Box::new(items.fields()?)),
             READER_ATTACHED => Response::ReaderAttached(items.fields()?),
+            SESSIONS => Response::Sessions(items.next("Sessions.result")?),
             BACKUP => Response::Backup(items.next("Backup.result")?),
             kind @ 60..=63 => Response::Backlog(take_backlog_response(&mut items, kind)?),
-            kind @ (46 | 100..=104) => Response::Accounts(take_account_response(&mut items, kind)?),
+            kind @ (46 | 78 | 100..=104) => {
+                Response::Accounts(take_account_response(&mut items, kind)?)
+            }
             kind::USERS => Response::Users(items.next("Users.users")?),
             kind::CREDENTIALS => Response::Credentials(items.next("Credentials.users")?),
             kind::COUNTED => Response::Counted(items.next("Counted.numbers")?),

@@ -43,6 +43,7 @@ impl Rights {
 
     pub(super) fn has_rabbitmq_rules(&self) -> bool {
         let permitted = self.user().and_then(|user| user.permitted(&self.host));
-        permitted.is_some_and(|permitted| permitted.from_rabbitmq)
+        self.outside().is_some() && self.is_member()
+            || permitted.is_some_and(|permitted| permitted.from_rabbitmq)
     }
 }

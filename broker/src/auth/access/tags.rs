@@ -47,6 +47,7 @@ impl Rights {
                 true => Ok(()),
                 false => administrator("change links where it is no policymaker"),
             },
+            AccountRequest::RenewToken(_) => Ok(()),
             // These show only the virtual hosts that the user may see.
             AccountRequest::ListVirtualHosts { .. } | AccountRequest::GetVirtualHost(_) => Ok(()),
         }
@@ -85,6 +86,6 @@ impl Rights {
     /// Whether the user has one of `tags`, and permissions in this virtual host.
     pub(super) fn has_tag_here(&self, tags: &[&str]) -> bool {
         let user = self.user();
-        user.is_some_and(|user| user.has_any_tag(tags) && user.permitted(&self.host).is_some())
+        user.is_some_and(|user| user.has_any_tag(tags) && user.is_member_of(&self.host))
     }
 }

@@ -6,7 +6,7 @@ use bellwether_coordinator::users::UserRecord;
 use bellwether_protocol::client::{
     AmqpDeclaration, Backlog, BacklogRequest, BackupRequest, BackupStep, Binding, Browse,
     ConsumerTerms, Drain, DryRun, ExchangeKind, ExchangeOptions, Extend, Grant, Permissions,
-    Policy, PolicyOptions, QueueOptions, RESTORE_HOLDER, Recover,
+    Policy, PolicyOptions, QueueOptions, RESTORE_HOLDER, Recover, SessionsRequest,
 };
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, Offset, ProducerHandle, Seq};
 use bellwether_protocol::names::PolicyName;
@@ -75,6 +75,14 @@ fn needs(request: &Request) -> Needs {
         Request::Amqp(AmqpRequest::DeclareQueue { .. }) => Patterns(["q", "", ""]),
         Request::Amqp(AmqpRequest::DeclareExchange { .. }) => Patterns(["e", "", ""]),
         Request::Amqp(AmqpRequest::AttachImporter { .. }) => Administrator,
+        Request::Sessions(request) => match **request {
+            SessionsRequest::Totals | SessionsRequest::Sessions(_) => AnyTag,
+            SessionsRequest::Retained(_) => Patterns(["", "", "amq.topic"]),
+            SessionsRequest::DeleteRetained(_) => Patterns(["", "amq.topic", "amq.topic"]),
+            SessionsRequest::DeleteSession(_)
+            | SessionsRequest::Export { .. }
+            | SessionsRequest::Import(_) => Administrator,
+        },
         Request::Backup(request) => match request.step {
             BackupStep::Outline | BackupStep::Pause(1) => Patterns(["", "", "q"]),
             _ => Administrator,
@@ -166,6 +174,10 @@ fn requests() -> Vec<Request> {
         Request::DeclareQueue { queue: q(), options: QueueOptions::default() },
         Request::DeleteQueue { queue: q(), if_unused: false, if_empty: false },
         Request::PurgeQueue { queue: q() },
+        Request::Sessions(Box::new(SessionsRequest::Totals)),
+        Request::Sessions(Box::new(SessionsRequest::DeleteRetained("#".to_owned()))),
+        Request::Sessions(Box::new(SessionsRequest::DeleteSession("c".to_owned()))),
+        Request::Sessions(Box::new(SessionsRequest::Export { id: 1, offset: 0 })),
         backup(BackupStep::Outline),
         backup(BackupStep::Pause(1)),
         backup(BackupStep::Resume(RESTORE_HOLDER)),

@@ -8,9 +8,11 @@ use bellwether_protocol::names::{UserName, VirtualHost};
 use tokio::time::Instant;
 use tracing::debug;
 
-use crate::auth::{Delegation, Origin, User, being_deleted};
-use crate::names::shell_quote::permit_all_command;
+use crate::auth::{
+    Delegation, LoginProof, Origin, OutsideCredentials, PasswordError, User, being_deleted,
+};
 use crate::native::Service;
+use crate::native::sasl::no_access;
 use crate::native::session::CATALOG_REFRESH_TIMEOUT;
 
 /// Returns the user, or `None` for the guest of a development cluster, and the caller's origin.
@@ -18,27 +20,40 @@ pub(in crate::native) async fn authenticate(
     service: &Service,
     login: &LoginStart,
     host: &VirtualHost,
-) -> Result<(Option<Arc<User>>, Origin), ErrorBody> {
+) -> Result<(Option<Arc<User>>, LoginProof, Origin), ErrorBody> {
     let (name, delegation) = Delegation::from_login(login)
         .ok_or_else(|| refused("the peer port accepts only logins that a broker delegates"))?;
     if service.catalog.is_being_deleted(host) {
         return Err(being_deleted(host, ErrorCode::AccessRefused));
     }
     let origin = Origin { secured: delegation.secured, ..Origin::plain(delegation.from) };
+    if let Some(OutsideCredentials { name, secret }) = &delegation.outside {
+        let users = service.catalog.users()?;
+        // The peer port must not become a place to try the passwords of stored users.
+        if UserName::new(name).is_ok_and(|name| users.get(&name).is_some()) {
+            return Err(PasswordError::Refused.into());
+        }
+        let user = service.login.authenticate(&users, origin.address, name, secret).await?;
+        if !user.may_access_vhost(host) {
+            return Err(no_access(service, &user, host));
+        }
+        let proof = service.login.proof(&user, secret);
+        return Ok((Some(user), proof, origin));
+    }
     let Some(id) = &delegation.credentials_id else {
         return match service.admits_guest {
-            true => Ok((None, origin)),
+            true => Ok((None, LoginProof::Secret, origin)),
             false => Err(refused("this broker has no built-in guest")),
         };
     };
     if let Ok(user) = find(service, &name, id, host, &origin) {
-        return Ok((Some(user), origin));
+        return Ok((Some(user), LoginProof::Secret, origin));
     }
     // The other broker may have seen a new password or permission first.
     if let Err(error) = service.catalog.catch_up(Instant::now() + CATALOG_REFRESH_TIMEOUT).await {
         debug!(reason = error.message, "checking a delegated login against the cached users");
     }
-    Ok((Some(find(service, &name, id, host, &origin)?), origin))
+    Ok((Some(find(service, &name, id, host, &origin)?), LoginProof::Secret, origin))
 }
 
 fn find(
@@ -53,13 +68,7 @@ fn find(
         users.for_login(name, origin.address).filter(|user| user.has_credentials(credentials_id));
     let user = user.ok_or_else(|| refused("the user was deleted, or its password was changed"))?;
     if !user.may_access_vhost(host) {
-        service.metrics.access_refused.increment();
-        let text = format!(
-            "user {name} has no permission in virtual host {host}; an administrator can grant \
-             full access with `{}`",
-            permit_all_command(name.as_str(), host)
-        );
-        return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
+        return Err(no_access(service, user, host));
     }
     Ok(Arc::clone(user))
 }

@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
-use bellwether_protocol::client::{BrokerFrame, ClientFrame, RequeueCause};
+use bellwether_protocol::client::{
+    AccountRequest, BrokerFrame, ClientFrame, Request, RequeueCause,
+};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{ConsumerHandle, QueueId};
 use bellwether_protocol::names::VirtualHost;
@@ -288,6 +290,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                         return CloseReason::LoggedOut(error);
                     }
                 }
+                () = self.login.changed() => {
+                    if let Err(error) = self.apply_user_changes().await {
+                        return CloseReason::LoggedOut(error);
+                    }
+                }
                 () = sleep_until(wake) => {
                     self.next_deadline_check = tokio::time::Instant::now() + DEADLINE_CHECK_INTERVAL;
                     self.publisher.tick();
@@ -474,6 +481,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 // publishes.
                 self.dispatch();
                 self.send_settles().await;
+                if let Request::Accounts(AccountRequest::RenewToken(token)) = &request {
+                    return Box::pin(self.renew_token(id, token))
+                        .await
+                        .map_err(CloseReason::LoggedOut);
+                }
                 self.handle_request(id, request).await;
             }
             ClientFrame::UnreadableRequest { id, error } => {

@@ -27,7 +27,8 @@ impl World {
 
 fn login(user: &str, credentials_id: Option<[u8; 32]>) -> LoginStart {
     let from = Ipv4Addr::LOCALHOST.into();
-    Delegation { user: user.to_owned(), credentials_id, from, secured: true }.to_login()
+    Delegation { user: user.to_owned(), credentials_id, from, secured: true, outside: None }
+        .to_login()
 }
 
 fn is_goodbye(frame: &BrokerFrame, code: ErrorCode) -> bool {

@@ -13,6 +13,7 @@ mod keys;
 mod linked_clusters;
 mod migrate;
 mod options;
+mod outside_logins;
 mod partitions;
 mod publishing;
 mod secure_tutorial;

@@ -158,7 +158,7 @@ async fn close(caller: Caller, path: Segments, headers: HeaderMap) -> Status {
 async fn close_all(caller: Caller, path: Segments, headers: HeaderMap) -> Status {
     let (client, mut query) = (caller.any_client().await?, ClientQuery::default());
     query.user = Some(UserName::new(path.get("user"))?);
-    if query.user.as_ref() != Some(&caller.identity().name) {
+    if query.user.as_ref() != Some(caller.identity().principal()) {
         caller.require(Tag::Administrator)?;
     }
     let (page, reason) = (client.connections(&query).await?, reason(&headers));

@@ -14,6 +14,11 @@ export function userName() {
   return session?.name ?? null;
 }
 
+/** The name under which the user owns connections. For an outside user it includes the provider. */
+export function principal() {
+  return session?.principal ?? null;
+}
+
 /** Reads the session and the virtual hosts again. Returns whether there is a session. */
 export async function refreshSession() {
   try {
@@ -25,12 +30,9 @@ export async function refreshSession() {
   }
 }
 
-/**
- * @param {string} username
- * @param {string} password
- */
-export async function logIn(username, password) {
-  await adopt(await send("POST", SESSION, { username, password }));
+/** @param {Record<string, string>} credentials A user and a password, or an authorization code. */
+export async function startSession(credentials) {
+  await adopt(await send("POST", SESSION, credentials));
 }
 
 export async function logOut() {
@@ -41,7 +43,7 @@ export async function logOut() {
 /** @param {Session} next */
 async function adopt(next) {
   // Nothing that one user has loaded may stay on the screen for another.
-  if (session && session.name !== next.name) location.reload();
+  if (session && session.principal !== next.principal) location.reload();
   setCsrfToken(next.csrf_token);
   session = next;
   try {

@@ -19,7 +19,7 @@ import {
 } from "../core/format.js";
 import { page } from "../core/page.js";
 import { href, navigate } from "../core/router.js";
-import { has, userName } from "../core/session.js";
+import { has, principal } from "../core/session.js";
 
 /** @import { Channel, Connection, Consumer } from "../types.js" */
 
@@ -56,7 +56,7 @@ function view({ connection, channels, consumers }) {
     name(label || id),
     badge(sentence(state), state === "running" ? "good" : "warning"),
   );
-  const mayClose = has("administrator") || connection.user === userName();
+  const mayClose = has("administrator") || connection.user === principal();
   const close =
     mayClose && button("Close connection", () => confirmClose(connection, consumers), "danger");
   const properties = Object.entries(connection.client_properties);

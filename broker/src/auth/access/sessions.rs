@@ -1,0 +1,82 @@
+//! Who may see and delete MQTT sessions and retained messages, and what is allowed on the topic log
+//! that stores them. That stream holds every user's messages and commands, so no pattern covers it.
+
+use bellwether_protocol::client::stats::StatsRequest;
+use bellwether_protocol::client::{AmqpRequest, Request, SessionsRequest, UserTag};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::ExchangeName;
+use bellwether_protocol::topic_log::{self, is_topic_log};
+
+use super::{Operation, Resource, Rights};
+
+const OPERATORS: [UserTag; 2] = [UserTag::Administrator, UserTag::Monitoring];
+
+impl Rights {
+    pub(super) fn check_sessions_request(
+        &self,
+        request: &SessionsRequest,
+    ) -> Result<(), ErrorBody> {
+        match request {
+            SessionsRequest::Totals | SessionsRequest::Sessions(_) => {
+                self.require_tag(&OPERATORS, "view sessions")
+            }
+            SessionsRequest::Retained(_) => self.check_all_topics(Operation::Read),
+            SessionsRequest::DeleteRetained(_) => {
+                self.check_all_topics(Operation::Read)?;
+                self.check_all_topics(Operation::Write)
+            }
+            SessionsRequest::DeleteSession(_) => self.require_administrator("delete sessions"),
+            SessionsRequest::Export { .. } | SessionsRequest::Import(_) => {
+                self.require_administrator("back up or restore sessions")
+            }
+        }
+    }
+
+    /// Decides the requests for the topic log that a tag allows or that check no pattern. `None`
+    /// for any other request.
+    pub(super) fn check_topic_log(&self, request: &Request) -> Option<Result<(), ErrorBody>> {
+        match request {
+            Request::DescribeQueue { queue }
+            | Request::QueueCondition { queue }
+            | Request::Stats(StatsRequest::Queue { queue })
+            | Request::ReplicaStatus { queue, .. }
+            | Request::BrokerConditions { queue: Some(queue), .. }
+            | Request::Elections { queue: Some(queue), .. } => is_topic_log(queue.as_str())
+                .then(|| self.require_tag(&OPERATORS, "view the topic log")),
+            Request::DeleteQueue { queue, .. } => is_topic_log(queue.as_str())
+                .then(|| self.require_administrator("delete the topic log")),
+            Request::Amqp(AmqpRequest::AttachImporter { queue, .. }) => {
+                refuse_topic_log(queue.as_str()).err().map(Err)
+            }
+            Request::Backup(request) => refuse_topic_log(request.queue.as_str()).err().map(Err),
+            _ => None,
+        }
+    }
+
+    /// A filter spans topics, so a user whose permissions cover only some is refused.
+    fn check_all_topics(&self, operation: Operation) -> Result<(), ErrorBody> {
+        let exchange = ExchangeName::new("amq.topic").expect("a valid exchange name");
+        self.check_permission(operation, Resource::Exchange(exchange.as_str()))?;
+        let Some(user) = self.user_name().filter(|_| self.depends_on_key(&exchange)) else {
+            return Ok(());
+        };
+        let text = format!(
+            "user {user} may not list or delete retained messages, because it has topic \
+             permissions for {exchange}; use an MQTT client or another user"
+        );
+        Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
+    }
+}
+
+/// Fails for the topic log's name, whoever asks.
+pub(super) fn refuse_topic_log(name: &str) -> Result<(), ErrorBody> {
+    if !is_topic_log(name) {
+        return Ok(());
+    }
+    let text = format!(
+        "{} is reserved for MQTT and STOMP subscriptions; see `bellwether session list` and \
+         `bellwether retained list`",
+        topic_log::QUEUE
+    );
+    Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
+}

@@ -1,0 +1,185 @@
+//! Tests of outside logins against a provider whose answers the test sets.
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::SystemTime;
+
+use async_trait::async_trait;
+use bellwether_coordinator::users::UserRecord;
+use bellwether_identity::{Grants, Identity, Provider, ProviderKind};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::secret::{HashAlgorithm, PasswordHash};
+use futures::FutureExt;
+use tokio::time::{Instant, sleep};
+
+use super::slow_calls::SLOW_CALLS_MAX;
+use super::*;
+use crate::auth::Access;
+
+const HERE: Option<IpAddr> = Some(IpAddr::V4(Ipv4Addr::LOCALHOST));
+const MINUTE: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy)]
+enum Answer {
+    Scope(&'static str),
+    Wrong,
+    Down,
+    Never,
+}
+
+struct Directory {
+    answer: Mutex<Answer>,
+    calls: AtomicUsize,
+}
+
+#[async_trait]
+impl Provider for Directory {
+    fn kind(&self) -> ProviderKind {
+        ProviderKind::Ldap
+    }
+
+    async fn authenticate(&self, user: &str, _: &str) -> Result<Identity, LoginError> {
+        self.calls.fetch_add(1, Ordering::Relaxed);
+        let (answer, provider) = (*self.answer.lock().unwrap(), self.kind());
+        match answer {
+            Answer::Scope(scope) => Ok(identity(provider, user, user, scope)),
+            Answer::Wrong => Err(LoginError::WrongCredentials("wrong".to_owned())),
+            Answer::Down => Err(LoginError::Unavailable { provider, detail: "down".to_owned() }),
+            Answer::Never => std::future::pending().await,
+        }
+    }
+}
+
+fn identity(provider: ProviderKind, name: &str, subject: &str, scope: &str) -> Identity {
+    Identity {
+        provider,
+        name: UserName::new(name).unwrap(),
+        subject: subject.to_owned(),
+        grants: Arc::new(Grants::parse([scope])),
+        expires_at: SystemTime::now() + 60 * MINUTE,
+        recheck_at: Some(Instant::now() + MINUTE),
+    }
+}
+
+fn start(answer: Answer) -> (Arc<Login>, Arc<Directory>) {
+    let directory = Arc::new(Directory { answer: answer.into(), calls: 0.into() });
+    let providers = Providers::custom(vec![Arc::clone(&directory) as Arc<dyn Provider>]);
+    let login = Login::new(true).with_providers(providers, Duration::from_secs(5), Arc::default());
+    (Arc::new(login), directory)
+}
+
+/// One stored administrator with the password `pencil`.
+fn stored(name: &str) -> Users {
+    let secret = PasswordHash::of(HashAlgorithm::Sha256, *b"salt", "pencil").into();
+    let record = UserRecord { secret, tags: vec!["administrator".into()], ..UserRecord::default() };
+    let name = UserName::new(name).unwrap();
+    Users::new(1, HashMap::from([(name.clone(), Arc::new(User::new(name, record)))]), [0; 32])
+}
+
+fn token_user(name: &str, subject: &str, users: &Users) -> Result<User, String> {
+    let identity = identity(ProviderKind::OAuth, name, subject, "read:*/*");
+    User::from_identity(identity, OutsideCredentials::new("", "the-token"), users)
+}
+
+#[test]
+fn an_outside_user_shares_nothing_with_a_stored_user_of_its_name() {
+    let (users, name) = (stored("admin"), UserName::new("admin").unwrap());
+    let user = token_user("admin", "admin", &users).unwrap();
+    assert_eq!((user.name.as_str(), user.principal().as_str()), ("oauth:admin", "oauth:admin"));
+    assert!(!User::new(user.name.clone(), UserRecord::default()).is_same_login(&user));
+    assert!(!format!("{user:?}").contains("the-token"));
+    let access = Access::new(Some(Arc::new(user)), VirtualHost::default());
+    assert!(!access.rights().sees_connections_of(Some(&name)));
+    assert!(access.rights().may_close_connection_of(Some(&name)).is_err());
+    assert!(token_user("admin", "admin", &stored("oauth:admin")).is_err());
+}
+
+#[test]
+fn subjects_with_one_name_have_different_principals() {
+    let users = stored("admin");
+    let of =
+        |name: &str, subject: &str| token_user(name, subject, &users).unwrap().principal().clone();
+    assert_eq!(of("ann", "1").as_str(), "oauth:ann#7a28311b4ec0a037");
+    assert_ne!(of("ann", "1"), of("ann", "2"));
+    assert_ne!(of("ann", "1"), of("ann#7a28311b4ec0a037", "ann#7a28311b4ec0a037"));
+    let long = ["a", "b"].map(|last| "é".repeat(127) + last);
+    assert_ne!(of(&long[0], &long[0]), of(&long[1], &long[1]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_directory_holds_few_logins_and_delays_no_stored_user() {
+    let ((login, directory), users) = (start(Answer::Never), Arc::new(stored("admin")));
+    let attempt = |_| {
+        let (login, users) = (Arc::clone(&login), Arc::clone(&users));
+        tokio::spawn(async move { login.authenticate(&users, HERE, "ann", "secret").await })
+    };
+    let attempts: Vec<_> = (0..200).map(attempt).collect();
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(attempts.iter().filter(|one| !one.is_finished()).count(), SLOW_CALLS_MAX);
+    login.authenticate(&users, HERE, "admin", "pencil").now_or_never().unwrap().unwrap();
+    for attempt in attempts {
+        assert!(matches!(attempt.await.unwrap(), Err(PasswordError::ProviderDown(_))));
+    }
+    assert_eq!(directory.calls.load(Ordering::Relaxed), 200);
+    assert_eq!(login.outside.metrics.identity_provider_failures.get(), 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn wrong_passwords_are_throttled_but_outages_are_not() {
+    for (answer, is_delayed) in [(Answer::Down, false), (Answer::Wrong, true)] {
+        let ((login, _), users, began) = (start(answer), stored("admin"), Instant::now());
+        for name in ["ann", "Ann", "ANN", " ann", "anN"] {
+            login.authenticate(&users, None, name, "guess").await.unwrap_err();
+        }
+        assert_eq!(Instant::now() > began, is_delayed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_login_outlasts_an_outage_and_follows_the_directory() {
+    let ((login, directory), users) = (start(Answer::Scope("read:*/*")), stored("admin"));
+    let user = login.authenticate(&users, HERE, "ann", "secret").await.unwrap();
+    let mut proof = login.proof(&user, "secret");
+    for answer in [Answer::Scope("read:*/*"), Answer::Down] {
+        *directory.answer.lock().unwrap() = answer;
+        sleep(2 * MINUTE).await;
+        assert!(!proof.has_changed());
+    }
+    *directory.answer.lock().unwrap() = Answer::Scope("tag:monitoring");
+    proof.changed().await;
+    assert!(login.revalidate(&users, (&user, &mut proof), HERE).await.unwrap().sees_everything());
+    assert!(!proof.has_changed());
+    login.revalidate(&stored("ann"), (&user, &mut proof), HERE).await.unwrap_err();
+    *directory.answer.lock().unwrap() = Answer::Wrong;
+    proof.changed().await;
+    let ended = login.revalidate(&users, (&user, &mut proof), HERE).await;
+    assert_eq!(ended.unwrap_err(), watch::WITHDRAWN);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_directory_is_not_asked_for_a_closed_connection_or_a_refused_password() {
+    let ((login, directory), users) = (start(Answer::Scope("read:*/*")), stored("admin"));
+    let user = login.authenticate(&users, HERE, "ann", "secret").await.unwrap();
+    drop(login.proof(&user, "secret"));
+    sleep(3 * MINUTE).await;
+    *directory.answer.lock().unwrap() = Answer::Wrong;
+    for _ in 0..3 {
+        login.outside.recheck(&user).await.unwrap_err();
+    }
+    assert_eq!(directory.calls.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test]
+async fn an_expiry_is_noticed_before_its_timer_runs() {
+    let ((login, _), users) = (start(Answer::Down), stored("admin"));
+    let mut expired = identity(ProviderKind::Ldap, "ann", "ann", "read:*/*");
+    expired.expires_at = SystemTime::UNIX_EPOCH;
+    let user = Arc::new(
+        User::from_identity(expired, OutsideCredentials::new("ann", "x"), &users).unwrap(),
+    );
+    let mut proof = login.proof(&user, "x");
+    assert!(proof.has_changed());
+    login.revalidate(&users, (&user, &mut proof), HERE).await.unwrap_err();
+}

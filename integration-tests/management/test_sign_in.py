@@ -1,0 +1,158 @@
+"""Tokens on every port of a standalone broker, and the web UI's single sign-on."""
+
+import json
+import os
+import subprocess
+import tempfile
+import time
+import unittest
+from pathlib import Path
+
+import pika
+from browser import Browser
+from harness import TIMEOUT_SECONDS, Http, binary, eventually, stop
+from issuer import Issuer
+from mqtt_client import MqttClient
+from stomp_client import StompClient, StompError
+
+ALL = "broker.configure:*/* broker.write:*/* broker.read:*/*"
+STORED = ("admin", "password")
+
+
+class SignIn(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.path = Path(cls.enterClassContext(tempfile.TemporaryDirectory()))
+        cls.issuer = cls.enterClassContext(Issuer())
+        (cls.path / "config").write_text(cls.issuer.settings())
+        (cls.path / "password").write_text(STORED[1])
+        command = [binary(), "serve", "--standalone", "--prepare-bytes=0", "--exit-with-stdin"]
+        command += ["--data=data", "--config=config", "--listen=127.0.0.1:0"]
+        command += ["--default-user=admin", "--default-password-file=password"]
+        command += [f"--{port}-listen=127.0.0.1:0" for port in ("amqp", "http", "mqtt", "stomp")]
+        with (cls.path / "log").open("w") as log:
+            pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": log}
+            environment = {**os.environ, "RUST_LOG": "debug"}
+            process = subprocess.Popen(command, text=True, cwd=cls.path, env=environment, **pipes)
+        cls.addClassCleanup(stop, process)
+        ready = process.stdout.readline().strip().split(" is ready: ")[1]
+        cls.ports = dict(part.split(" ") for part in ready.split(", "))
+        cls.http = Http(f"http://{cls.ports['http']}", STORED)
+
+    def tearDown(self) -> None:
+        self.assertNotIn("eyJ", (self.path / "log").read_text(), "a token was logged")
+
+    def bearer(self, tag: str, subject: str = "app") -> Http:
+        token = self.issuer.token(sub=subject, scope=f"{ALL} broker.tag:{tag}")
+        return self.http.anonymous().with_headers({"Authorization": f"Bearer {token}"})
+
+    def amqp(self, secret: str, user: str = "") -> pika.BlockingConnection:
+        host, port = self.ports["amqp"].split(":")
+        login = pika.PlainCredentials(user, secret)
+        parameters = pika.ConnectionParameters(host, port, "/", login, frame_max=8192)
+        return self.enterContext(pika.BlockingConnection(parameters))
+
+    def mqtt(self, client_id: str, login: tuple[str, str]) -> MqttClient:
+        client = MqttClient(f"mqtt://{self.ports['mqtt']}", client_id, True, login)
+        self.addCleanup(client.close)
+        return client
+
+    def cli(self, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
+        command = [binary(), *arguments, "--connect", self.ports["clients"]]
+        environment = {**os.environ, **variables}
+        return subprocess.run(
+            command, env=environment, capture_output=True, text=True, timeout=TIMEOUT_SECONDS
+        )
+
+    def test_expiry_closes_every_connection_that_has_not_renewed(self) -> None:
+        token = self.issuer.token(exp=int(time.time()) + 5, padding="x" * 12_000)
+        stale, renewed = self.amqp(token), self.amqp(token)
+        renewed.update_secret(self.issuer.token(padding="x" * 12_000), "renewal")
+        mqtt = self.mqtt("expiring", ("any", token))
+        stomp = StompClient(f"stomp://{self.ports['stomp']}", ("", token))
+        with self.assertRaisesRegex(pika.exceptions.ConnectionClosedByBroker, "expired"):
+            stale.sleep(TIMEOUT_SECONDS)
+        with self.assertRaisesRegex(StompError, "expired"):
+            stomp.receive()
+        with self.assertRaises(ConnectionError):
+            mqtt.receive()
+        renewed.channel().queue_declare("renewed")
+
+    def test_a_new_token_replaces_the_rights_but_not_the_user(self) -> None:
+        consumer = self.amqp(self.issuer.token())
+        channel = consumer.channel()
+        channel.basic_consume(channel.queue_declare("narrowed").method.queue, print)
+        with self.assertRaisesRegex(pika.exceptions.ConnectionClosedByBroker, "may not read"):
+            consumer.update_secret(self.issuer.token(scope="broker.write:*/*"), "renewal")
+            consumer.sleep(TIMEOUT_SECONDS)
+        other = self.amqp(self.issuer.token())
+        with self.assertRaisesRegex(pika.exceptions.ConnectionClosedByBroker, "another user"):
+            other.update_secret(self.issuer.token(sub="other"), "renewal")
+            other.sleep(TIMEOUT_SECONDS)
+
+    def test_a_token_named_like_a_stored_user_gets_none_of_its_possessions(self) -> None:
+        token = self.issuer.token(sub="admin")
+        self.amqp(STORED[1], STORED[0])
+        channel = self.amqp(token).channel()
+        listed = self.bearer("management", "admin").get("/api/connections").json
+        self.assertEqual([one["user"] for one in listed], ["oauth:admin"])
+        channel.confirm_delivery()
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "user_id"):
+            channel.basic_publish("amq.direct", "", "m", pika.BasicProperties(user_id="admin"))
+        self.mqtt("kept", STORED).subscribe("private")
+        self.assertFalse(self.mqtt("kept", ("admin", token)).session_present)
+        outside = self.bearer("administrator", "admin")
+        self.assertEqual(outside.put("/api/vhosts/new", {}).status, 201)
+        self.assertEqual(self.http.get("/api/permissions/new/admin").status, 404)
+
+    def test_a_link_needs_a_stored_owner_whom_an_administrator_names(self) -> None:
+        value = {"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
+        path, owned = "/api/parameters/shovel/%2F/move", {"value": value, "owner": "admin"}
+        maker, administrator = (self.bearer(tag, "admin") for tag in ("policymaker", "administrator"))
+        for caller in (maker, administrator):
+            self.assertIn("stored user", caller.put(path, {"value": value}).json["reason"])
+        self.assertEqual(maker.put(path, owned).status, 401)
+        self.assertEqual(administrator.put(path, owned).status, 201)
+        self.assertEqual(administrator.delete(path).status, 204)
+
+    def test_the_cli_takes_a_token_from_a_file_or_the_environment(self) -> None:
+        token, file = self.issuer.token(), self.path / "token"
+        file.write_text(token + "\n")
+        declared = self.cli("queue", "declare", "from-cli", f"--token-file={file}")
+        self.assertEqual(declared.returncode, 0, declared.stderr)
+        self.assertIn("from-cli", self.cli("queue", "list", BELLWETHER_TOKEN=token).stdout)
+        self.assertIn("scopes", self.cli("user", "list", BELLWETHER_TOKEN=token).stderr)
+        file.write_text(self.issuer.token(exp=1))
+        self.assertIn("expired", self.cli("queue", "list", f"--token-file={file}").stderr)
+        mistaken = self.cli("queue", "list", f"--token-file={token}")
+        self.assertEqual((mistaken.returncode, token in mistaken.stderr), (2, False))
+
+    def test_the_web_ui_signs_in_and_outlasts_its_first_token(self) -> None:
+        browser = Browser()
+        self.addCleanup(browser.close)
+        browser.open(self.http.url)
+        browser.click("Use single sign-on")
+        browser.see("#allow")
+        browser.open(f"{self.http.url}/?code=foreign&state=foreign")
+        browser.see("[role=alert]", "not started in this tab")
+        browser.click("Use single sign-on")
+        browser.click("Deny", "#deny")
+        browser.see("[role=alert]", "refused the sign-in")
+
+        self.issuer.lifetime, usual = 4, self.issuer.lifetime
+        self.addCleanup(setattr, self.issuer, "lifetime", usual)
+        browser.open(f"{self.http.url}/#/queues")
+        browser.click("Use single sign-on")
+        browser.click("Allow", "#allow")
+        browser.see("h1", "Queues")
+        browser.see(".account-name", "ann")
+        first_expiry = time.time() + self.issuer.lifetime
+        self.assertEqual(browser.run("return [location.search, sessionStorage.length]"), ["", 0])
+        self.assertNotIn("eyJ", json.dumps(browser.command("/cookie", method="GET")))
+        eventually("the first token has expired", lambda: time.time() > first_expiry)
+        browser.click("Users")
+        browser.see("td", "admin")
+        self.assertGreater(self.issuer.refreshes, 0)
+        browser.click("Log out")
+        browser.see("button", "Use single sign-on")
+        self.assertEqual([one for one in browser.problems() if self.http.url in one], [])
