@@ -108,7 +108,9 @@ class SignIn(unittest.TestCase):
     def test_a_link_needs_a_stored_owner_whom_an_administrator_names(self) -> None:
         value = {"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
         path, owned = "/api/parameters/shovel/%2F/move", {"value": value, "owner": "admin"}
-        maker, administrator = (self.bearer(tag, "admin") for tag in ("policymaker", "administrator"))
+        maker, administrator = (
+            self.bearer(tag, "admin") for tag in ("policymaker", "administrator")
+        )
         for caller in (maker, administrator):
             self.assertIn("stored user", caller.put(path, {"value": value}).json["reason"])
         self.assertEqual(maker.put(path, owned).status, 401)
