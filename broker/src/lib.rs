@@ -13,6 +13,7 @@ pub mod http;
 mod links;
 mod listener;
 pub mod metadata;
+mod mqtt;
 pub mod names;
 pub mod native;
 pub mod peers;
@@ -21,7 +22,9 @@ pub mod relay;
 mod server;
 pub mod shard;
 pub mod stats;
+mod stomp;
 pub mod telemetry;
+mod topics;
 
 // For the fuzz target.
 #[doc(hidden)]

@@ -7,6 +7,7 @@ mod outside;
 mod rabbitmq;
 mod sessions;
 mod statistics;
+mod subscribe;
 mod tags;
 mod topics;
 

@@ -137,6 +137,22 @@ impl Connection {
         Ok(())
     }
 
+    /// Like [`Connection::publish`] on a route without queues, for a message that the caller stores
+    /// after its confirm. It does not count as unroutable.
+    pub fn confirm_unsent(
+        &mut self,
+        route: &Arc<Route>,
+        message: &Message<'_>,
+        tag: Option<u64>,
+    ) -> Result<(), Exception> {
+        debug_assert!(route.queues.is_empty());
+        let bytes = self.check_message(route, message)?;
+        self.publishing.window.push(tag, route, bytes);
+        self.meters.published.add(self.now, 1);
+        self.inbox.wake();
+        Ok(())
+    }
+
     /// The new confirms, in the order of the publishes.
     pub fn take_confirms(&mut self) -> Vec<Confirm> {
         self.collect_answers();

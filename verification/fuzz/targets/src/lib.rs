@@ -11,11 +11,13 @@ mod choices;
 mod frames;
 mod journal;
 mod login;
+mod mqtt;
 mod proxy_header;
 mod queue_machine;
 mod records;
 mod segments;
 mod settings;
+mod stomp;
 
 pub use amqp::amqp;
 pub use backups::backups;
@@ -24,11 +26,13 @@ pub use checkpoints::checkpoints;
 pub use frames::{broker_frames, client_frames, peer_frames};
 pub use journal::journal;
 pub use login::login;
+pub use mqtt::mqtt;
 pub use proxy_header::proxy_header;
 pub use queue_machine::queue_machine;
 pub use records::records;
 pub use segments::segments;
 pub use settings::settings;
+pub use stomp::stomp;
 
 /// A fuzz target.
 pub struct Target {
@@ -39,7 +43,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 14] = [
+pub const TARGETS: [Target; 16] = [
     Target { name: "amqp", run: amqp },
     Target { name: "backups", run: backups },
     Target { name: "batches", run: batches },
@@ -48,10 +52,12 @@ pub const TARGETS: [Target; 14] = [
     Target { name: "client_frames", run: client_frames },
     Target { name: "journal", run: journal },
     Target { name: "login", run: login },
+    Target { name: "mqtt", run: mqtt },
     Target { name: "peer_frames", run: peer_frames },
     Target { name: "proxy_header", run: proxy_header },
     Target { name: "queue_machine", run: queue_machine },
     Target { name: "records", run: records },
     Target { name: "segments", run: segments },
     Target { name: "settings", run: settings },
+    Target { name: "stomp", run: stomp },
 ];

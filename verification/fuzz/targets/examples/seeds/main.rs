@@ -4,7 +4,9 @@
 //! Run it with `cargo run -p bellwether-fuzz-targets --example seeds`.
 
 mod amqp;
+mod mqtt;
 mod proxy_header;
+mod stomp;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -29,7 +31,9 @@ fn main() -> std::io::Result<()> {
     checkpoints(&corpus)?;
     documents(&corpus)?;
     logins(&corpus)?;
+    mqtt::seeds(&corpus)?;
     proxy_header::seeds(&corpus)?;
+    stomp::seeds(&corpus)?;
     backups(&corpus)?;
     settings(&corpus, &read("deploy/bellwether.toml")?)?;
     scenarios(&corpus)

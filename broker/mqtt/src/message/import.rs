@@ -1,0 +1,112 @@
+//! Import: gives a published MQTT message its routing key, native headers and TTL.
+
+use std::sync::Arc;
+
+use bellwether_amqp::{BasicProperties, Field, Table};
+use bellwether_protocol::amqp_properties::SHORT_STRING_BYTES_MAX;
+use bellwether_protocol::message::{Properties, TTL_MS_MAX};
+use bellwether_protocol::names::RoutingKey;
+use bellwether_topics::headers::{CLIENT_ID, QOS, RETAIN, TOPIC};
+use bytes::{Bytes, BytesMut};
+use mqtt_proto::v5::PublishProperties;
+
+use super::export::from_amqp;
+use super::{EXACT_PROPERTIES, REPLY_TO_TOPIC, encode, is_reserved};
+use crate::{Connect, Error, Message, Reason, Version, topic};
+
+/// A message without its payload, in native form.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Imported {
+    pub routing_key: RoutingKey,
+    pub headers: Option<Bytes>,
+    pub properties: Properties,
+}
+
+/// Converts the messages of one client.
+#[derive(Debug)]
+pub struct Importer {
+    client_id: Option<Arc<str>>,
+    /// The QoS, retain flag and headers of the last message whose headers depend on nothing else.
+    /// Most clients send only such messages.
+    plain: Option<(u8, bool, Option<Bytes>)>,
+}
+
+impl Importer {
+    /// Messages name `client_id` as their publisher, which the No Local option needs.
+    pub fn new(client_id: Option<Arc<str>>) -> Importer {
+        Importer { client_id, plain: None }
+    }
+
+    /// MQTT 3 has no such option, so its messages save the header.
+    pub fn for_client(connect: &Connect) -> Importer {
+        Importer::new((connect.version == Version::V5).then(|| Arc::clone(&connect.client_id)))
+    }
+
+    /// # Errors
+    /// If the topic is not valid as a routing key.
+    pub fn import(&mut self, message: &Message) -> Result<Imported, Error> {
+        let routing_key = topic::routing_key(&message.topic)?;
+        let is_plain = message.properties.is_none()
+            && message.expiry_s.is_none()
+            && !message.topic.contains('.');
+        if let Some((qos, retain, headers)) = &self.plain
+            && is_plain
+            && (*qos, *retain) == (message.qos, message.retain)
+        {
+            let (headers, properties) = (headers.clone(), Properties::default());
+            return Ok(Imported { routing_key, headers, properties });
+        }
+        let mut encoded = BytesMut::new();
+        self.amqp_properties(message).encode(&mut encoded);
+        let native = bellwether_amqp::message::import(&encoded.freeze(), None)
+            .map_err(|refusal| Reason::ImplementationSpecific.because(refusal.text))?;
+        if is_plain {
+            self.plain = Some((message.qos, message.retain, native.headers.clone()));
+        }
+        Ok(Imported { routing_key, headers: native.headers, properties: native.properties })
+    }
+
+    fn amqp_properties(&self, message: &Message) -> BasicProperties {
+        let mut amqp = message.properties.as_deref().map(to_amqp).unwrap_or_default();
+        amqp.delivery_mode = Some(if message.qos == 0 { 1 } else { 2 });
+        let ttl_ms = message.expiry_s.map(|seconds| (u64::from(seconds) * 1000).min(TTL_MS_MAX));
+        amqp.expiration = ttl_ms.map(|ms| ms.to_string().into());
+        // Each header is written only if the routing key and the delivery mode do not imply it.
+        for (name, value) in [
+            (TOPIC, message.topic.contains('.').then(|| Field::text(&message.topic))),
+            (QOS, (message.qos == 2).then_some(Field::I32(2))),
+            (RETAIN, message.retain.then_some(Field::Bool(true))),
+            (CLIENT_ID, self.client_id.as_deref().map(Field::text)),
+        ] {
+            if let Some(value) = value {
+                amqp.headers.get_or_insert_default().set(name, value);
+            }
+        }
+        amqp
+    }
+}
+
+fn to_amqp(properties: &PublishProperties) -> BasicProperties {
+    let short = |bytes: &[u8]| {
+        (bytes.len() <= SHORT_STRING_BYTES_MAX).then(|| Bytes::copy_from_slice(bytes))
+    };
+    let mut headers: Table = (properties.user_properties.iter())
+        .filter(|property| (1..=SHORT_STRING_BYTES_MAX).contains(&property.name.len()))
+        .filter(|property| !is_reserved(&property.name))
+        .map(|property| (&*property.name, Field::text(&property.value)))
+        .collect();
+    if let Some(topic) = &properties.response_topic {
+        headers.set(REPLY_TO_TOPIC, Field::text(&topic.replace('/', ".")));
+    }
+    let mut amqp = BasicProperties {
+        content_type: properties.content_type.as_deref().map(str::as_bytes).and_then(short),
+        correlation_id: properties.correlation_data.as_deref().and_then(short),
+        headers: (!headers.is_empty()).then_some(headers),
+        ..BasicProperties::default()
+    };
+    if from_amqp(&amqp) != *properties {
+        let exact = Field::Bytes(encode(properties).into());
+        amqp.headers.get_or_insert_default().set(EXACT_PROPERTIES, exact);
+    }
+    amqp
+}

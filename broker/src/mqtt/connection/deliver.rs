@@ -1,0 +1,69 @@
+//! PUBLISH and PUBREL to a client. The session decides their order and packet ids.
+
+use bellwether_mqtt::message::export;
+use bellwether_mqtt::{Ack, Error, OutgoingPublish, Reason};
+use bellwether_topics::{Delivery, Outgoing};
+
+use super::Connection;
+
+impl Connection {
+    /// Fills the output, within the client's Receive Maximum.
+    pub(super) fn deliver(&mut self) {
+        while !self.link.is_output_full()
+            && let Some(next) = self.session.next(self.receive_max)
+        {
+            match next {
+                Outgoing::Release(id) => self.encoder.ack(&mut self.link.output, Ack::Pubrel, id),
+                Outgoing::Publish(delivery) => {
+                    // A skipped message counts as delivered (MQTT-3.1.2-25).
+                    if !self.write_delivery(&delivery) && delivery.qos > 0 {
+                        self.session.acknowledge(delivery.packet_id);
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn handle_pubrec(&mut self, id: u16) -> Result<(), Error> {
+        if self.session.received(id) {
+            return Ok(());
+        }
+        let unknown = Reason::PacketIdNotFound.because("unknown packet id");
+        self.encoder.nack(&mut self.link.output, Ack::Pubrel, id, unknown)
+    }
+
+    /// Returns false if the message is not permitted, or too large for the client.
+    fn write_delivery(&mut self, delivery: &Delivery) -> bool {
+        let (message, metrics) = (&*delivery.message, &self.link.client.service.metrics);
+        if !self.permissions.may_receive(message) {
+            metrics.access_refused.increment();
+            return false;
+        }
+        let content = &message.content;
+        let mut publish = OutgoingPublish {
+            topic: &message.topic,
+            qos: delivery.qos,
+            retain: delivery.retain,
+            dup: delivery.dup,
+            id: delivery.packet_id,
+            payload: &content.body,
+            ..OutgoingPublish::default()
+        };
+        if self.encoder.is_v5() {
+            let left_ms = message.expires_ms.map(|at_ms| at_ms.saturating_sub(self.log.now_ms()));
+            publish.expiry_s = left_ms.map(|ms| ms.div_ceil(1000).try_into().unwrap_or(u32::MAX));
+            publish.subscription_ids = delivery.ids.as_slice();
+            let encoded = message
+                .encoded
+                .get_or_init(|| export(content.headers.as_ref(), content.properties));
+            publish.properties = encoded;
+        }
+        let fits = self.encoder.publish(&mut self.link.output, &publish);
+        if fits {
+            self.link.meters.delivered.add(self.link.now, 1);
+        } else {
+            metrics.topic_dropped_too_large.increment();
+        }
+        fits
+    }
+}

@@ -1,0 +1,156 @@
+//! A connection's input. PUBLISH, PUBREL, SUBSCRIBE and UNSUBSCRIBE are *requests*, and are handled
+//! in order. Pings and acknowledgements overtake a request that waits, so that a client stays
+//! connected and keeps receiving during a failover.
+
+use std::collections::VecDeque;
+
+use bellwether_mqtt::topic::Aliases;
+use bellwether_mqtt::{
+    Ack, Connect, Error, Packet, Publish, Reason, Subscribe, decode, publish_qos,
+};
+
+use super::{Close, Connection};
+
+/// The memory of waiting requests at which reading pauses.
+const WAITING_BYTES_MAX: usize = 32 * 1024;
+
+enum Request {
+    Publish(Publish),
+    Release(u16),
+    Subscribe(Subscribe),
+    Unsubscribe(u16, Vec<String>),
+}
+
+#[derive(Default)]
+pub(super) struct Requests {
+    /// Each with its size.
+    waiting: VecDeque<(Request, usize)>,
+    waiting_bytes: usize,
+    aliases: Aliases,
+    /// The input starts with a packet that can neither be handled nor wait here.
+    is_stalled: bool,
+    may_keep_session: bool,
+    pub awaits_suback: bool,
+    /// How the input has ended. It takes effect after the waiting requests.
+    pub last: Option<Close>,
+}
+
+impl Requests {
+    pub fn new(connect: &Connect) -> Requests {
+        Requests { may_keep_session: connect.session_expiry_s > 0, ..Requests::default() }
+    }
+
+    pub fn wants_input(&self) -> bool {
+        !self.is_stalled && self.last.is_none()
+    }
+
+    pub fn are_waiting(&self) -> bool {
+        self.is_stalled || !self.waiting.is_empty()
+    }
+}
+
+impl Connection {
+    pub(super) fn handle_input(&mut self) -> Result<(), Error> {
+        self.execute_waiting()?;
+        while matches!(self.requests.last, None | Some(Close::Lost)) {
+            self.requests.is_stalled = !self.may_decode();
+            if self.requests.is_stalled {
+                break;
+            }
+            match self.handle_packet() {
+                Ok(true) => self.execute_waiting()?,
+                Ok(false) => break,
+                Err(error) => self.requests.last = Some(error.into()),
+            }
+        }
+        if self.requests.waiting.is_empty() {
+            self.requests.waiting.shrink_to(4);
+        }
+        Ok(())
+    }
+
+    /// A PUBLISH that may be large waits in the input, whose memory is accounted for.
+    fn may_decode(&mut self) -> bool {
+        let input = &self.link.socket.input;
+        match publish_qos(input) {
+            Some(qos) if input.len() > WAITING_BYTES_MAX => {
+                self.requests.waiting.is_empty()
+                    && self.operation.is_none()
+                    && self.may_publish(qos)
+            }
+            _ => self.requests.waiting_bytes < WAITING_BYTES_MAX,
+        }
+    }
+
+    /// Handles or queues the next packet. Returns whether there was a complete one.
+    fn handle_packet(&mut self) -> Result<bool, Error> {
+        let (bytes_max, input) = (self.link.frame_bytes_max(), &mut self.link.socket.input);
+        let before = input.len();
+        let Some(packet) = decode(input, self.encoder.version(), bytes_max)? else {
+            return Ok(false);
+        };
+        let bytes = before - input.len() + size_of::<Request>();
+        if let Some(request) = self.handle_at_once(packet)? {
+            self.requests.waiting.push_back((request, bytes));
+            self.requests.waiting_bytes += bytes;
+        }
+        Ok(true)
+    }
+
+    /// Returns a request, and handles any other packet.
+    fn handle_at_once(&mut self, packet: Packet) -> Result<Option<Request>, Error> {
+        match packet {
+            Packet::Publish(mut publish) => {
+                self.requests.aliases.resolve(&mut publish)?;
+                return Ok(Some(Request::Publish(publish)));
+            }
+            Packet::Ack { step: Ack::Pubrel, id, .. } => return Ok(Some(Request::Release(id))),
+            Packet::Subscribe(subscribe) => return Ok(Some(Request::Subscribe(subscribe))),
+            Packet::Unsubscribe { id, filters } => {
+                return Ok(Some(Request::Unsubscribe(id, filters)));
+            }
+            Packet::Ack { step: Ack::Pubrec, id, is_failure: false } => self.handle_pubrec(id)?,
+            // A refusal ends a delivery too (MQTT-4.4.0-2). An unknown id is a harmless repeat.
+            Packet::Ack { step: Ack::Puback | Ack::Pubrec | Ack::Pubcomp, id, .. } => {
+                self.session.acknowledge(id);
+            }
+            Packet::Ping => self.encoder.pong(&mut self.link.output),
+            Packet::Disconnect { session_expiry_s: Some(1..), .. }
+                if !self.requests.may_keep_session =>
+            {
+                let text = "DISCONNECT may set a Session Expiry Interval only if CONNECT did";
+                return Err(Reason::ProtocolError.because(text));
+            }
+            Packet::Disconnect { with_will, session_expiry_s } => {
+                self.requests.last = Some(Close::Requested { with_will, session_expiry_s });
+            }
+        }
+        Ok(None)
+    }
+
+    fn execute_waiting(&mut self) -> Result<(), Error> {
+        while self.may_execute()
+            && let Some((request, bytes)) = self.requests.waiting.pop_front()
+        {
+            self.requests.waiting_bytes -= bytes;
+            match request {
+                Request::Publish(publish) => self.publish(publish)?,
+                Request::Release(id) => self.answers.release(id, &self.session),
+                Request::Subscribe(subscribe) => self.subscribe(subscribe),
+                Request::Unsubscribe(id, filters) => self.unsubscribe(id, filters),
+            }
+            self.answers.write(self.encoder, &mut self.link.output)?;
+        }
+        Ok(())
+    }
+
+    fn may_execute(&mut self) -> bool {
+        let Some((request, _)) = self.requests.waiting.front() else { return false };
+        match request {
+            _ if self.operation.is_some() => false,
+            Request::Publish(publish) => self.may_publish(publish.message.qos),
+            Request::Release(id) => self.answers.may_release(*id),
+            Request::Subscribe(_) | Request::Unsubscribe(..) => !self.answers.has_staged(),
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The standard's rules for a server. The scenarios share a cluster, and each has its own topics.
+
+use anyhow::{Context, Result};
+use bellwether_amqp::{BasicProperties, Field, Table};
+use bellwether_integration_tests::amqp::{self, Route, Transport};
+use bellwether_integration_tests::cluster::Cluster;
+use bellwether_integration_tests::mqtt::{Ack, Connect, Packet, Publish};
+
+use super::{client, open, refused, start, subscriber, with_will};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn brokers_follow_the_standard() -> Result<()> {
+    let cluster = &mut start().await?;
+    packets_count_although_the_socket_closes_behind_them(cluster).await.context("early close")?;
+    every_abnormal_end_has_a_reason_and_publishes_the_will(cluster).await.context("wills")?;
+    a_refused_message_is_never_acknowledged(cluster).await.context("refusals")?;
+    mixed_qos_keeps_its_order_and_repeats_count_once(cluster).await.context("order")?;
+    deliveries_stay_within_the_clients_limits(cluster).await.context("limits")?;
+    keys_that_are_not_topics_are_skipped(cluster).await.context("routing keys")
+}
+
+async fn over_amqp(cluster: &mut Cluster) -> Result<amqp::Connection> {
+    let mut connection = amqp::Connection::open(&cluster.broker(3).amqp_endpoint()).await?;
+    connection.select_confirms().await?;
+    Ok(connection)
+}
+
+async fn packets_count_although_the_socket_closes_behind_them(cluster: &mut Cluster) -> Result<()> {
+    let mut reader = subscriber(cluster, 1, "hasty").await?;
+    let endpoint = cluster.broker(2).mqtt_endpoint();
+    for (last, follows) in [(&b"\xe0\0"[..], None), (b"", Some("will"))] {
+        let mut transport = Transport::connect(&endpoint.address).await?;
+        with_will(Connect::clean("hasty"), "hasty", "will").encode(&endpoint, transport.output());
+        // The PUBLISH waits for this SUBSCRIBE, which waits for a commit.
+        transport.output().extend_from_slice(b"\x82\x06\0\x01\0\x01x\0");
+        Publish::new("hasty", "data", 0).encode(false, transport.output());
+        transport.output().extend_from_slice(last);
+        transport.flush().await?;
+        drop(transport);
+        for payload in ["data"].into_iter().chain(follows) {
+            assert_eq!(reader.receive().await?.payload, payload);
+        }
+    }
+    Ok(())
+}
+
+async fn every_abnormal_end_has_a_reason_and_publishes_the_will(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let mut watcher = subscriber(cluster, 1, "will").await?;
+    let device = |payload| with_will(Connect::clean("device").v5(0), "will", payload);
+    for (what, keep_alive_seconds, bytes, reason) in [
+        ("malformed", 0, &b"\xc1\0"[..], Some(0x81)),
+        ("oversized", 0, b"\x30\xff\xff\xff\x7f", Some(0x95)),
+        ("alias 0", 0, b"\x30\x07\0\x01a\x03\x23\0\0", Some(0x94)),
+        ("late session expiry", 0, b"\xe0\x07\0\x05\x11\0\0\0\x01", Some(0x82)),
+        ("asked for", 0, b"\xe0\x01\x04", None),
+        ("silent", 1, b"", Some(0x8d)),
+    ] {
+        let mut device = open(cluster, 2, &Connect { keep_alive_seconds, ..device(what) }).await?;
+        device.transport().output().extend_from_slice(bytes);
+        assert_eq!(device.closed().await?, reason, "{what}");
+        assert_eq!(watcher.receive().await?.payload, what);
+    }
+    let old = open(cluster, 2, &device("taken over")).await?;
+    let _new = open(cluster, 3, &Connect::clean("device")).await?;
+    assert_eq!(old.closed().await?, Some(0x8e));
+    assert_eq!(watcher.receive().await?.payload, "taken over");
+    Ok(())
+}
+
+/// G1, and MQTT-4.3.3-9: a refused packet id is free again.
+async fn a_refused_message_is_never_acknowledged(cluster: &mut Cluster) -> Result<()> {
+    let mut queues = over_amqp(cluster).await?;
+    let limit = [("x-max-length", Field::I64(1)), ("x-overflow", Field::text("reject-publish"))];
+    queues.declare_queue("full", limit.into_iter().collect()).await?;
+    queues.bind("amq.topic", "full", "full").await?;
+    let mut reader = subscriber(cluster, 1, "free").await?;
+    let mut writer = open(cluster, 2, &Connect::persistent("refused").v5(60)).await?;
+    writer.publish(Publish::new("full", "fits", 1)).await?;
+    assert_eq!(refused(writer.publish(Publish::new("full", "", 1)).await), 0x97);
+    for dup in [false, true] {
+        writer.send(&Publish { id: 9, dup, ..Publish::new("full", "", 2) });
+    }
+    for _ in 0..2 {
+        assert_eq!(refused(writer.expect_ack(Ack::Pubrec, 9).await), 0x97);
+    }
+    writer.send(&Publish { id: 9, ..Publish::new("free", "new", 2) });
+    writer.expect_ack(Ack::Pubrec, 9).await?;
+    assert_eq!(reader.receive().await?.payload, "new");
+    writer.send_ack(Ack::Pubrel, 10);
+    assert_eq!(refused(writer.expect_ack(Ack::Pubcomp, 10).await), 0x92);
+
+    let mut old = open(cluster, 2, &Connect::clean("")).await?;
+    old.send(&Publish { id: 1, ..Publish::new("full", "", 1) });
+    assert!(old.packet().await.is_err(), "MQTT 3 can refuse only by closing");
+    Ok(())
+}
+
+async fn mixed_qos_keeps_its_order_and_repeats_count_once(cluster: &mut Cluster) -> Result<()> {
+    let mut queues = over_amqp(cluster).await?;
+    queues.declare_queue("mixed", Table::default()).await?;
+    queues.bind("amq.topic", "mixed", "mixed.*").await?;
+    let mut reader = subscriber(cluster, 1, "mixed/+").await?;
+    let qos_of = |id: u16| [0_u8, 2, 2, 1][usize::from(id % 4)];
+    for connect in [Connect::clean("mixed"), Connect::persistent("mixed")] {
+        let mut writer = open(cluster, 2, &connect).await?;
+        let mut answers = Vec::new();
+        for id in 0..12 {
+            // QoS 2 messages are sent twice.
+            for _ in 0..qos_of(id).max(1) {
+                writer.send(&Publish { id, ..Publish::new("mixed/a", id.to_string(), qos_of(id)) });
+                let step = [None, Some(Ack::Puback), Some(Ack::Pubrec)][usize::from(qos_of(id))];
+                answers.extend(step.map(|step| Packet::Ack { step, id, reason: 0 }));
+            }
+        }
+        for answer in answers {
+            assert_eq!(writer.packet().await?, answer);
+        }
+        for id in 0..12 {
+            let message = reader.receive().await?;
+            assert_eq!((message.payload, message.qos), (id.to_string().into(), qos_of(id)));
+            assert_eq!(queues.get("mixed").await?.context("no message")?.body, id.to_string());
+        }
+    }
+    Ok(())
+}
+
+async fn deliveries_stay_within_the_clients_limits(cluster: &mut Cluster) -> Result<()> {
+    let mut connect = Connect::persistent("small").v5(60);
+    // Receive Maximum 1 and Maximum Packet Size 64.
+    connect.properties.extend(b"\x21\0\x01\x27\0\0\0\x40");
+    let mut reader = open(cluster, 1, &connect).await?;
+    reader.subscribe("small", 2).await?;
+    let mut writer = client(cluster, 2).await?;
+    for payload in ["x".repeat(64), "a".into(), "b".into()] {
+        writer.publish(Publish::new("small", payload, 2)).await?;
+    }
+    let first = reader.message().await?;
+    assert_eq!(first.payload, "a");
+    reader.send_ack(Ack::Pubrec, first.id);
+    assert_eq!(reader.packet().await?, Packet::Ack { step: Ack::Pubrel, id: first.id, reason: 0 });
+    reader.send_ack(Ack::Pubcomp, first.id);
+    assert_eq!(reader.receive().await?.payload, "b");
+    Ok(())
+}
+
+/// MQTT-3.3.2-2: a wildcard in a topic would make every subscriber disconnect.
+async fn keys_that_are_not_topics_are_skipped(cluster: &mut Cluster) -> Result<()> {
+    let mut reader = subscriber(cluster, 1, "keys/#").await?;
+    let mut writer = over_amqp(cluster).await?;
+    for key in ["keys.#", "keys.c++", "keys.valid"] {
+        let route = Route::new("amq.topic", key);
+        writer.publish_confirmed(&route, &BasicProperties::default(), b"").await?;
+    }
+    assert_eq!(reader.receive().await?.topic, "keys/valid");
+    Ok(())
+}
