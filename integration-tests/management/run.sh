@@ -18,6 +18,18 @@ if ! cmp --silent requirements.txt "$tools/requirements.txt"; then
     cp requirements.txt "$tools/"
 fi
 export PATH="$tools/bin:$PATH"
+
+# Each package has a bundle for browsers, so its dependencies are not needed.
+export BROWSER_PACKAGES="$target/browser-packages"
+packages=(@stomp/stompjs@7.5.0 mqtt@5.17.0)
+if [ "$(cat "$BROWSER_PACKAGES/versions" 2>/dev/null)" != "${packages[*]}" ]; then
+    echo "Downloading with npm, into $BROWSER_PACKAGES: ${packages[*]}"
+    rm -rf "$BROWSER_PACKAGES"
+    mkdir -p "$BROWSER_PACKAGES"
+    npm pack --pack-destination "$BROWSER_PACKAGES" --loglevel error "${packages[@]}" >/dev/null
+    echo "${packages[*]}" >"$BROWSER_PACKAGES/versions"
+fi
+
 [ "${1:-}" != --topologies ] || exec python3 -m topologies "${@:2}"
 [ $# -eq 0 ] || exec python3 -m unittest "$@"
 

@@ -1,0 +1,74 @@
+//! The messages of a subscription that has no queue. The buffer gives them a queue's prefetch and
+//! order: a requeued message returns to its position, and is marked as redelivered (G5, G6).
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+/// Messages that are ready or unsettled. The caller limits [`Buffer::bytes`].
+#[derive(Debug)]
+pub struct Buffer<M> {
+    /// By position.
+    ready: BTreeMap<u64, Entry<M>>,
+    /// By delivery id, with their positions.
+    delivered: BTreeMap<u64, (u64, Entry<M>)>,
+    prefetch: usize,
+    last_position: u64,
+    last_delivery: u64,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Entry<M> {
+    message: M,
+    bytes: usize,
+    redelivered: bool,
+}
+
+impl<M> Buffer<M> {
+    pub fn new(prefetch: Option<u32>) -> Buffer<M> {
+        Buffer {
+            ready: BTreeMap::new(),
+            delivered: BTreeMap::new(),
+            prefetch: prefetch.map_or(usize::MAX, |count| count as usize),
+            last_position: 0,
+            last_delivery: 0,
+            bytes: 0,
+        }
+    }
+
+    pub fn push(&mut self, message: M, bytes: usize) {
+        self.last_position += 1;
+        self.bytes += bytes;
+        self.ready.insert(self.last_position, Entry { message, bytes, redelivered: false });
+    }
+
+    /// Delivers the next message. Returns its id, the message, and whether it was delivered before.
+    pub fn take(&mut self) -> Option<(u64, &M, bool)> {
+        if self.delivered.len() >= self.prefetch {
+            return None;
+        }
+        let next = self.ready.pop_first()?;
+        self.last_delivery += 1;
+        let (_, entry) = self.delivered.entry(self.last_delivery).or_insert(next);
+        Some((self.last_delivery, &entry.message, entry.redelivered))
+    }
+
+    pub fn settle(&mut self, ids: Range<u64>, requeue: bool) {
+        for (position, entry) in ids.filter_map(|id| self.delivered.remove(&id)) {
+            if requeue {
+                self.ready.insert(position, Entry { redelivered: true, ..entry });
+            } else {
+                self.bytes -= entry.bytes;
+            }
+        }
+    }
+
+    /// The messages that wait for their delivery.
+    pub fn ready(&self) -> usize {
+        self.ready.len()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+}

@@ -1,0 +1,160 @@
+//! The frame decoder.
+//!
+//! ```text
+//! EOL*   COMMAND EOL   (name ":" value EOL)*   EOL   body   NUL        EOL = [CR] LF
+//! ```
+//!
+//! The line ends before a frame are heart-beats. A body has `content-length` bytes, or else ends at
+//! the first NUL.
+//!
+//! *Invariants:* no memory is allocated for a length that is only announced. The result does not
+//! depend on how the input is split, and no byte is searched twice.
+
+use bellwether_amqp::{Exception, ReplyCode};
+use bytes::{Buf, Bytes, BytesMut};
+
+use crate::{Command, Frame, Version, malformed};
+
+/// The command and headers of one frame. A token in `passcode` needs up to half of this.
+pub const HEAD_BYTES_MAX: usize = 64 * 1024;
+/// The headers of one frame, which are searched linearly.
+pub const HEADERS_MAX: usize = 256;
+
+/// Decodes the frames of one connection. An incomplete frame stays in the input.
+#[derive(Debug)]
+pub struct Decoder {
+    version: Version,
+    body_bytes_max: usize,
+    /// The input before this position has been searched for the end of the head or body.
+    searched: usize,
+    head: Option<Head>,
+}
+
+/// A frame whose body has not arrived.
+#[derive(Debug)]
+struct Head {
+    frame: Frame,
+    body_start: usize,
+    content_length: Option<usize>,
+}
+
+impl Decoder {
+    pub fn new(version: Version, body_bytes_max: usize) -> Decoder {
+        Decoder { version, body_bytes_max, searched: 0, head: None }
+    }
+
+    /// Removes the next frame from `input`, or returns `None` if it is incomplete. Between calls,
+    /// the caller may only append to `input`. After an error, the connection must close.
+    pub fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Frame>, Exception> {
+        if self.head.is_none() {
+            self.head = self.decode_head(input)?;
+        }
+        let Some(head) = self.head.take() else { return Ok(None) };
+        let Some(end) = self.find_body_end(&head, input)? else {
+            (self.searched, self.head) = (input.len(), Some(head));
+            return Ok(None);
+        };
+        self.searched = 0;
+        let body = input.split_to(end + 1).freeze().slice(head.body_start..end);
+        Ok(Some(Frame { body, ..head.frame }))
+    }
+
+    fn decode_head(&mut self, input: &mut BytesMut) -> Result<Option<Head>, Exception> {
+        let beats = input.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
+        input.advance(beats);
+        let Some(body_start) = self.find_head_end(input)? else {
+            self.searched = input.len();
+            return Ok(None);
+        };
+        let text = std::str::from_utf8(&input[..body_start]);
+        let frame = self.parse_head(text.map_err(|_| malformed("a header is not valid UTF-8"))?)?;
+        let content_length = frame.number("content-length")?;
+        self.searched = body_start;
+        Ok(Some(Head { frame, body_start, content_length }))
+    }
+
+    fn find_head_end(&self, input: &[u8]) -> Result<Option<usize>, Exception> {
+        for (at, byte) in input.iter().enumerate().take(HEAD_BYTES_MAX).skip(self.searched) {
+            match byte {
+                0 => {
+                    return Err(malformed("a frame ended before the empty line after its headers"));
+                }
+                b'\n' if matches!(input[..at], [.., b'\n'] | [.., b'\n', b'\r']) => {
+                    return Ok(Some(at + 1));
+                }
+                _ => {}
+            }
+        }
+        if input.len() >= HEAD_BYTES_MAX {
+            return Err(malformed(format!("a frame's headers exceed {HEAD_BYTES_MAX} bytes")));
+        }
+        Ok(None)
+    }
+
+    /// Errors quote no header, because it may be a password.
+    fn parse_head(&self, text: &str) -> Result<Frame, Exception> {
+        let mut lines = text.lines().take_while(|line| !line.is_empty());
+        let name = lines.next().unwrap_or_default();
+        let unknown = || malformed(format!("'{name:.16}' is not a STOMP command"));
+        let command = Command::parse(name).ok_or_else(unknown)?;
+        let mut frame = Frame { command, headers: Vec::new(), body: Bytes::new() };
+        for line in lines.by_ref().take(HEADERS_MAX) {
+            let (name, value) =
+                line.split_once(':').ok_or_else(|| malformed("a header has no colon"))?;
+            let (name, value) = (self.text(command, name)?, self.text(command, value)?);
+            if frame.header(&name).is_none() {
+                frame.headers.push((name, value));
+            }
+        }
+        match lines.next() {
+            Some(_) => Err(malformed(format!("a frame has more than {HEADERS_MAX} headers"))),
+            None => Ok(frame),
+        }
+    }
+
+    fn text(&self, command: Command, raw: &str) -> Result<String, Exception> {
+        if command == Command::Connect || self.version == Version::V1_0 {
+            return Ok(raw.to_owned());
+        }
+        // Clients disagree on whether a `STOMP` frame is escaped.
+        let literal = || (command == Command::Stomp).then(|| raw.to_owned());
+        let undefined = || malformed(r"a header has an escape other than \\, \c, \n and \r");
+        unescape(raw).or_else(literal).ok_or_else(undefined)
+    }
+
+    /// The position of the NUL that ends the frame.
+    fn find_body_end(&self, head: &Head, input: &[u8]) -> Result<Option<usize>, Exception> {
+        let length = head.content_length.unwrap_or_else(|| {
+            let unsearched = input[self.searched..].iter();
+            self.searched + unsearched.take_while(|byte| **byte != 0).count() - head.body_start
+        });
+        if length > self.body_bytes_max {
+            let text = format!("a body exceeds the limit of {} bytes", self.body_bytes_max);
+            return Err(Exception::new(ReplyCode::ContentTooLarge, text));
+        }
+        let end = head.body_start + length;
+        match input.get(end) {
+            None => Ok(None),
+            Some(0) => Ok(Some(end)),
+            Some(_) => {
+                Err(malformed("a body is longer than its content-length, which counts bytes"))
+            }
+        }
+    }
+}
+
+fn unescape(mut rest: &str) -> Option<String> {
+    let mut text = String::with_capacity(rest.len());
+    while let Some((plain, escaped)) = rest.split_once('\\') {
+        text.push_str(plain);
+        text.push(match escaped.as_bytes().first()? {
+            b'\\' => '\\',
+            b'c' => ':',
+            b'n' => '\n',
+            b'r' => '\r',
+            _ => return None,
+        });
+        rest = &escaped[1..];
+    }
+    Some(text + rest)
+}

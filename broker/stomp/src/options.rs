@@ -1,0 +1,105 @@
+//! The headers that describe a queue or a consumer. All headers are text, so each argument gets the
+//! type that AMQP expects.
+
+use bellwether_amqp::options::{Kind, Spec};
+use bellwether_amqp::{Exception, Field, Table};
+
+use crate::frame::{flag, number};
+use crate::{Frame, invalid};
+
+/// How a subscription's messages are acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AckMode {
+    /// By the broker, when it sends them.
+    #[default]
+    Auto,
+    /// An `ACK` or `NACK` also settles the subscription's earlier messages.
+    Cumulative,
+    Individual,
+}
+
+/// The consumer that a `SUBSCRIBE` asks for.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ConsumerOptions {
+    pub ack: AckMode,
+    /// The maximum of unacknowledged messages. `None` is no limit.
+    pub prefetch: Option<u32>,
+    /// As for `basic.consume`.
+    pub arguments: Table,
+}
+
+impl ConsumerOptions {
+    pub fn of(frame: &Frame) -> Result<ConsumerOptions, Exception> {
+        let ack = match frame.header("ack").map(str::trim) {
+            None | Some("auto") => AckMode::Auto,
+            Some("client") => AckMode::Cumulative,
+            Some("client-individual") => AckMode::Individual,
+            Some(other) => return Err(invalid("ack", other, "auto, client or client-individual")),
+        };
+        let prefetch = frame.number::<u32>("prefetch-count")?;
+        let prefetch = prefetch.filter(|count| *count > 0 && ack != AckMode::Auto);
+        let mut arguments = Table::default();
+        for (name, value) in &frame.headers {
+            let field = match name.as_str() {
+                "x-consumer-timeout" | "x-priority" => Field::I64(number(name, value)?),
+                "x-stream-cursor" => Field::text(value),
+                "x-stream-filter" => Field::Array(value.split(',').map(Field::text).collect()),
+                "x-stream-match-unfiltered" => Field::Bool(flag(name, value)?),
+                "x-stream-offset" => match value.split_once('=') {
+                    Some(("offset", offset)) => Field::I64(number(name, offset)?),
+                    Some(("timestamp", seconds)) => Field::Timestamp(number(name, seconds)?),
+                    Some(_) | None => Field::text(value),
+                },
+                _ => continue,
+            };
+            arguments.set(name, field);
+        }
+        Ok(ConsumerOptions { ack, prefetch, arguments })
+    }
+}
+
+/// What a frame says about its queue. The defaults depend on the destination.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct QueueOptions {
+    /// `x-queue-name`.
+    pub name: Option<String>,
+    pub durable: Option<bool>,
+    pub auto_delete: Option<bool>,
+    pub exclusive: Option<bool>,
+    /// As for `queue.declare`.
+    pub arguments: Table,
+}
+
+impl QueueOptions {
+    pub fn of(frame: &Frame) -> Result<QueueOptions, Exception> {
+        let mut arguments = Table::default();
+        // `x-consumer-timeout` belongs to the consumer.
+        for (name, value) in frame.headers.iter().filter(|(name, _)| name != "x-consumer-timeout") {
+            if let Some(spec) = Spec::of_argument(name) {
+                arguments.set(name, argument(spec.kind, name, value)?);
+            }
+        }
+        Ok(QueueOptions {
+            name: frame.header("x-queue-name").map(str::to_owned),
+            // `persistent:true` is the older spelling.
+            durable: frame.flag("durable")?.or(frame.flag("persistent")?.filter(|set| *set)),
+            auto_delete: frame.flag("auto-delete")?,
+            exclusive: frame.flag("exclusive")?,
+            arguments,
+        })
+    }
+}
+
+fn argument(kind: Kind, name: &str, value: &str) -> Result<Field, Exception> {
+    Ok(match kind {
+        Kind::Count(..) | Kind::Limit => Field::I64(number(name, value)?),
+        Kind::Flag => Field::Bool(flag(name, value)?),
+        Kind::Ignored(_) => value.parse().map_or_else(|_| Field::text(value), Field::I64),
+        Kind::Choice(_)
+        | Kind::Exchange
+        | Kind::RoutingKey
+        | Kind::GroupBy
+        | Kind::Interval
+        | Kind::Upstreams => Field::text(value),
+    })
+}
