@@ -27,7 +27,7 @@ mod websocket;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub(crate) use arrival::{Admitted, Arrival, CONNECT_BYTES_MAX, Entrance, Protocol};
+pub(crate) use arrival::{Admitted, Arrival, Entrance, Protocol};
 pub(crate) use connection::{Confirm, Connection, Ending, Event};
 pub(crate) use login::{Refusal, RefusalKind};
 pub(crate) use service::{Parts, Service};

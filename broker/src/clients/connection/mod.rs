@@ -233,7 +233,7 @@ impl Connection {
             )));
         }
         let mut is_ready = self.inbox.poll_woken(task).is_ready();
-        is_ready |= self.saved.poll_changed(task).is_ready();
+        is_ready |= self.saved.poll_changed(task).is_ready() || self.has_user_changes();
         self.check_evicted()?;
         self.collect_answers();
         // The publish that was held back comes before more input, and before the end of the input.

@@ -20,7 +20,6 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::*;
-use crate::auth::Login;
 use crate::clients::port;
 use crate::config::{Addresses, PortProtocol, ProtocolListener};
 use crate::listener::admission::Admission;
