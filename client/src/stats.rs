@@ -74,7 +74,7 @@ impl Client {
         }
     }
 
-    /// Lists the client connections of both protocols.
+    /// Lists the client connections of all protocols.
     ///
     /// # Errors
     /// Returns [`QueryError`].
@@ -103,7 +103,7 @@ impl Client {
         .await
     }
 
-    /// Lists the consumers of both protocols.
+    /// Lists the consumers of all protocols.
     ///
     /// # Errors
     /// Returns [`QueryError`].

@@ -23,6 +23,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
+use bellwether_protocol::topic_log::is_topic_log;
 
 /// The destination of a binding.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -103,8 +104,17 @@ impl From<RouteError> for ErrorBody {
     }
 }
 
-/// The queue name in a routing key for the default exchange. A delay queue has none: publishing to
-/// it would bypass the permissions of its exchange.
+/// The queue name in a routing key for the default exchange. A delay queue and the topic log have
+/// none: publishing to them would bypass the permissions of their exchanges.
 fn queue_named(key: &RoutingKey) -> Option<QueueName> {
-    QueueName::new(key).ok().filter(|name| !name.as_str().starts_with(DELAY_QUEUE_PREFIX))
+    let is_internal = key.as_str().starts_with(DELAY_QUEUE_PREFIX) || is_topic_log(key.as_str());
+    QueueName::new(key).ok().filter(|_| !is_internal)
+}
+
+impl Targets {
+    /// The targets of an unroutable message.
+    #[must_use]
+    pub fn none() -> Targets {
+        Targets { queues: Vec::new(), stamp: stamp::of_queues(&[]) }
+    }
 }

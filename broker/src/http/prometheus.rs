@@ -10,6 +10,7 @@ use crate::telemetry::metrics::queues::{
     CURSOR_METRICS, Column, FOLLOWER_METRICS, QUEUE_METRICS, QueueSample, STREAM_METRICS,
     ShardSample, TOTAL_METRICS,
 };
+use crate::telemetry::metrics::topics::{self, TOPIC_METRICS};
 use crate::telemetry::metrics::{BUCKETS_MICROS, Family, Histogram, Kind, Metric, Metrics};
 
 /// Renders all metrics. `sample` holds the queue metrics, if the shards provided them.
@@ -21,6 +22,7 @@ pub fn render(metrics: &Metrics, sample: Option<&ShardSample>) -> String {
         page.queues(sample);
     }
     page.table(LINK_METRICS, metrics.links.load().as_slice(), links::labels);
+    page.table(TOPIC_METRICS, metrics.topics.load().as_slice(), topics::labels);
     page.memory(&metrics.memory);
     page.process();
     page.0

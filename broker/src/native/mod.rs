@@ -240,7 +240,7 @@ impl Service {
 
     /// Answers requests for MQTT sessions and retained messages.
     #[must_use]
-    pub fn with_topics(self, topics: Arc<TopicOperator>) -> Service {
+    pub(crate) fn with_topics(self, topics: Arc<TopicOperator>) -> Service {
         Service { topics: Some(topics), ..self }
     }
 

@@ -58,6 +58,8 @@ use crate::telemetry::memory;
 use crate::telemetry::memory::PoolLimits;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::{ExportError, Exporter, Traces};
+use crate::topics::Topics;
+use crate::topics::operator::TopicOperator;
 use initialize::{Hooks, serve_when_ready};
 use reload::ReloadTargets;
 use standalone::{Coordination, StandaloneError};
@@ -359,6 +361,10 @@ async fn serve(
     let (dialed, session_timeout) = (peers.clone(), config.timing.session_timeout);
     let partitioned = move || dialed.partitioned(session_timeout);
     tracker.spawn(sessions.clone().watch_isolation(move || links.has_links(), partitioned));
+    let topics = Topics::start(sessions.clone(), stop.clone());
+    let operator = TopicOperator::new(topics.clone());
+    let sampling = operator.clone().keep_sampling(metrics.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(sampling));
     let service = Service::new(
         declarations,
         Arc::new(shards.clone()),
@@ -370,6 +376,7 @@ async fn serve(
     .with_settings(live.settings.clone())
     .with_traces(traces)
     .with_statistics(statistics)
+    .with_topics(operator)
     .with_relay(relay)
     .with_tls(listeners.tls.client(), listeners.tls.accepts_plain_clients())
     .with_guest(config.amqp.guest)

@@ -10,6 +10,7 @@ use bellwether_protocol::client::stats::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{QueueName, VirtualHost};
+use bellwether_protocol::topic_log::is_topic_log;
 
 use super::Statistics;
 use super::filter::{Key, Matcher, compare};
@@ -35,6 +36,14 @@ impl Statistics {
         let matcher = Matcher::new(&query.name)?;
         let snapshot = self.snapshot().await;
         let mut rows: Vec<&Row> = snapshot.visible(rights, query.virtual_host.as_ref()).collect();
+        // A topic log is listed only when it needs an operator.
+        if query.unhealthy && rights.sees_cluster() {
+            rows.extend(snapshot.queues.iter().filter(|row| {
+                is_topic_log(row.record.summary.name.as_str())
+                    && row.state() != QueueState::Running
+                    && query.virtual_host.as_ref().is_none_or(|host| host == row.host())
+            }));
+        }
         let mut page = Page::default();
         page.total = rows.len() as u64;
         rows.retain(|row| {

@@ -263,6 +263,7 @@ impl Registration {
         row.peer.clone_from(&of.peer);
         row.client_name.clone_from(&of.client_name);
         (row.protocol, row.tag, row.active, row.ack_required) = (of.protocol, tag, true, true);
+        row.newer_protocol = of.newer_protocol;
         row
     }
 }

@@ -3,7 +3,7 @@
 use bellwether_client::{BrokerId, Client, ClusterStatus, Drain, MoveProgress};
 use bellwether_management::operations::blocked_transfers::BlockedTransfers;
 use bellwether_management::operations::index_overruns::IndexOverruns;
-use bellwether_management::operations::links;
+use bellwether_management::operations::{links, sessions};
 use bellwether_management::operations::{open_ports, replica_moves};
 use serde_json::json;
 
@@ -16,19 +16,21 @@ pub async fn run(client: &Client, json: bool, check: bool) -> Result<(), Failure
     let status = client.cluster_status().await?;
     // JSON output can list more queue names than is readable in a terminal.
     let named = if json { health::NAMED_JSON_MAX } else { health::NAMED_MAX };
-    let (answers, conditions, transfers, overruns, links) = tokio::join!(
+    let (answers, conditions, transfers, overruns, links, sessions) = tokio::join!(
         health::query_brokers(client, &status, named),
         health::Conditions::query(client, None, named),
         BlockedTransfers::query(client, &status),
         IndexOverruns::query(client, &status, named),
         links::issues(client),
+        sessions::issues(client),
     );
     let stuck = blocked_moves::lines(&blocked_moves::query(client, None).await?, &status, None);
     let view = health::HealthView::new(&status, &answers, stuck)
         .with_conditions(conditions?)
         .with_transfers(transfers)
         .with_overruns(overruns)
-        .with_links(links);
+        .with_links(links)
+        .with_sessions(sessions);
     let moves = replica_moves::query(client, &status).await;
     if json {
         print_json(&as_json(&status, &view, moves))?

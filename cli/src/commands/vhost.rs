@@ -143,8 +143,8 @@ fn confirm(
     prompt: &mut impl Write,
 ) -> Result<(), Failure> {
     let loss = format!(
-        "virtual host {} with its {}, their messages, and all its exchanges, bindings, policies and \
-         permissions",
+        "virtual host {} with its {}, their messages, and all its exchanges, bindings, policies, \
+         permissions, MQTT sessions and retained messages",
         host.name,
         counted(host.queues, "queue", "queues"),
     );

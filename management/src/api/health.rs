@@ -6,6 +6,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use bellwether_client::stats::{BrokerStats, QueueQuery, QueueState, QueueStats};
 use bellwether_client::{BrokerAddress, Client, QueryError};
+use bellwether_protocol::topic_log::is_topic_log;
 use serde_json::{Value, json};
 
 use super::input::Segments;
@@ -171,7 +172,12 @@ async fn quorum_critical(caller: Caller) -> Check {
             "type": "quorum",
         })
     };
-    let all = caller.any_client().await?.queue_stats(&QueueQuery::default()).await?.items;
+    let (client, mut query) = (caller.any_client().await?, QueueQuery::default());
+    let mut all = client.queue_stats(&query).await?.items;
+    // Only this query lists topic logs.
+    query.unhealthy = true;
+    let unhealthy = client.queue_stats(&query).await?.items.into_iter();
+    all.extend(unhealthy.filter(|queue| is_topic_log(queue.summary.name.as_str())));
     let named = all.iter().filter(is_critical).take(QUEUES_NAMED_MAX);
     let queues: Vec<Value> = named.map(describe).collect();
     let reason = "There are queues that would stop confirming if this broker is shut down";

@@ -144,6 +144,8 @@ fn for_monitoring(overview: &Overview, caller: Option<&Caller>) -> Value {
 fn protocol_name(protocol: &str) -> &str {
     match protocol {
         "amqp/tls" => "amqp/ssl",
+        "mqtts" => "mqtt/ssl",
+        "stomp+ssl" => "stomp/ssl",
         "native" => "bellwether",
         "native/tls" => "bellwether/ssl",
         "peer" => "clustering",

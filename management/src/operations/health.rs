@@ -128,6 +128,7 @@ pub struct HealthView<'a> {
     pub transfers: BlockedTransfers,
     overruns: IndexOverruns,
     link_issues: Vec<Issue>,
+    session_issues: Vec<Issue>,
 }
 
 impl<'a> HealthView<'a> {
@@ -155,6 +156,7 @@ impl<'a> HealthView<'a> {
             transfers: BlockedTransfers::default(),
             overruns: IndexOverruns::default(),
             link_issues: Vec::new(),
+            session_issues: Vec::new(),
         }
     }
 
@@ -177,6 +179,11 @@ impl<'a> HealthView<'a> {
     #[must_use]
     pub fn with_links(self, link_issues: Vec<Issue>) -> HealthView<'a> {
         HealthView { link_issues, ..self }
+    }
+
+    #[must_use]
+    pub fn with_sessions(self, session_issues: Vec<Issue>) -> HealthView<'a> {
+        HealthView { session_issues, ..self }
     }
 
     /// The issues, most severe first. Empty when the cluster is healthy.
@@ -226,6 +233,7 @@ impl<'a> HealthView<'a> {
         let has_answered = |broker| heard.iter().any(|one| one.broker == broker);
         all.extend(self.overruns.issues(has_answered));
         all.extend_from_slice(&self.link_issues);
+        all.extend_from_slice(&self.session_issues);
         all.extend(heard.iter().filter_map(|one| certificate_issue(one)).map(warning));
         all.extend(self.transfers.lines(has_answered).into_iter().map(warning));
         all.extend(self.critical_racks());

@@ -12,5 +12,6 @@ pub mod moving;
 pub mod open_ports;
 pub mod replica_moves;
 pub mod scheduled;
+pub mod sessions;
 pub mod streams;
 pub mod text;

@@ -12,6 +12,7 @@ import { overviewPage } from "./pages/overview.js";
 import { policiesPage } from "./pages/policies.js";
 import { queuePage } from "./pages/queue.js";
 import { queuesPage } from "./pages/queues.js";
+import { sessionsPage } from "./pages/sessions.js";
 import { usersPage } from "./pages/users.js";
 import { vhostsPage } from "./pages/vhosts.js";
 
@@ -49,6 +50,7 @@ const SECTIONS = [
     icon: "connection",
     open: (name) => (name ? connectionPage(name) : connectionsPage()),
   },
+  { path: "sessions", label: "MQTT", icon: "session", open: sessionsPage, tag: "monitoring" },
   { path: "cluster", label: "Cluster", icon: "cluster", open: clusterPage, tag: "monitoring" },
   {
     path: "links",

@@ -23,6 +23,7 @@ mod request;
 mod request_codec;
 mod response;
 mod response_codec;
+mod sessions;
 pub mod stats;
 mod wire;
 
@@ -73,6 +74,10 @@ pub use response::{
     AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, DeadLetters, Moved, Overflow,
     PlannedMove, QueueClass, QueueCounts, QueueLimits, QueueOptions, QueueSummary, Response,
     RetryDelays, Stuck, StuckQueues,
+};
+pub use sessions::{
+    RetainedMessage, SessionSummary, SessionsRequest, SessionsResponse, SnapshotPart, TopicPage,
+    TopicQuery, TopicTotals,
 };
 pub use wire::{CLAIM_MESSAGES_MAX, SETTLE_RANGES_MAX};
 

@@ -333,6 +333,8 @@ pub enum Request {
     Backlog(super::BacklogRequest),
     /// Saves or restores a queue's messages with their state.
     Backup(Box<super::BackupRequest>),
+    /// Lists, deletes, saves or restores MQTT sessions and retained messages.
+    Sessions(Box<super::SessionsRequest>),
     /// Starts a reader of a stream. Leader only. Older brokers reject this request.
     AttachReader(Box<super::AttachReader>),
 }

@@ -135,6 +135,8 @@ pub enum Response {
     Backlog(super::BacklogResponse),
     /// The response to a step of a backup or a restore.
     Backup(Box<super::BackupResponse>),
+    /// The response to a request about MQTT sessions or retained messages.
+    Sessions(Box<super::SessionsResponse>),
     /// A reader of a stream is attached.
     ReaderAttached(crate::stream::ReaderAttached),
 }

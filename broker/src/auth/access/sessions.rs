@@ -55,7 +55,7 @@ impl Rights {
 
     /// A filter spans topics, so a user whose permissions cover only some is refused.
     fn check_all_topics(&self, operation: Operation) -> Result<(), ErrorBody> {
-        let exchange = ExchangeName::new("amq.topic").expect("a valid exchange name");
+        let exchange = ExchangeName::new(topic_log::EXCHANGE).expect("a valid exchange name");
         self.check_permission(operation, Resource::Exchange(exchange.as_str()))?;
         let Some(user) = self.user_name().filter(|_| self.depends_on_key(&exchange)) else {
             return Ok(());

@@ -8,6 +8,7 @@ use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_protocol::topic_log::is_topic_log_id;
 
 use super::Catalog;
 use crate::names::shell_quote::vhost_flag;
@@ -103,13 +104,14 @@ impl Catalog {
     /// Looks up the destination queue of a move.
     ///
     /// # Errors
-    /// There is no such queue.
+    /// There is no such queue, or it is the topic log, which only its exchange may feed.
     pub fn move_destination(
         &self,
         host: &VirtualHost,
         name: &QueueName,
     ) -> Result<QueueId, ErrorBody> {
         self.queue_named(host, name)
+            .filter(|queue| !is_topic_log_id(*queue))
             .ok_or_else(|| self.not_found_or_unavailable(no_such_queue(host, name)))
     }
 

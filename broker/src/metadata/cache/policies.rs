@@ -13,6 +13,7 @@ use bellwether_coordinator::records::{PoliciesRecord, QueueDefinition};
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::{ApplyTo, ExchangeOptions, Policy, PolicyDetails};
 use bellwether_protocol::names::{ExchangeName, PolicyName, VirtualHost};
+use bellwether_protocol::topic_log::is_topic_log;
 use tracing::warn;
 
 use super::Catalog;
@@ -111,6 +112,8 @@ impl Policies {
         let applies = |details: &PolicyDetails| match details.apply_to {
             // A catch-all TTL or length limit would lose the messages of a delayed exchange.
             _ if super::effective::is_delay_queue(declared) => false,
+            // Retention would remove sessions and retained messages.
+            _ if is_topic_log(declared.name.as_str()) => false,
             None => details.policy.options.concerns_queues(),
             Some(ApplyTo::All | ApplyTo::Queues) => true,
             Some(ApplyTo::ClassicQueues) => type_name == "classic",

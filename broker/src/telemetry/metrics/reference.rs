@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::queues::{
     CURSOR_METRICS, FOLLOWER_METRICS, QUEUE_METRICS, STREAM_METRICS, TOTAL_METRICS,
 };
-use super::{Metric, Metrics, links, memory, process};
+use super::{Metric, Metrics, links, memory, process, topics};
 
 /// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,6 +135,12 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
             "Reported by the broker that runs a [shovel or federation link](links.md). `link` names the shovel or\n\
              the upstream. Counters start at zero when the link restarts or moves.",
             column_families(links::LINK_METRICS),
+        ),
+        (
+            "MQTT sessions",
+            "Each broker reports the [sessions and retained messages](sessions.md) of the whole cluster, so take\n\
+             the maximum over the brokers, not the sum.",
+            column_families(topics::TOPIC_METRICS),
         ),
         (
             "Memory",

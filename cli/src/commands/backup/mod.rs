@@ -1,4 +1,4 @@
-//! `bellwether backup` and `bellwether restore`, for definitions, messages or a whole cluster.
+//! `bellwether backup` and `bellwether restore`, for definitions, messages, sessions or a whole cluster.
 
 pub mod at_start;
 mod cluster;
@@ -6,6 +6,7 @@ pub mod data;
 pub mod definitions;
 mod own_permissions;
 mod rabbitmq;
+mod sessions;
 mod users;
 
 use std::path::PathBuf;
@@ -22,12 +23,16 @@ use crate::outcome::Failure;
 pub struct BackupArgs {
     /// File to write, or with --all a directory; must not exist yet
     file: PathBuf,
-    /// Back up the whole cluster: every virtual host's definitions and messages, and the users
+    /// Back up the whole cluster: every virtual host's definitions, messages and MQTT sessions, and
+    /// the users
     #[arg(long, conflicts_with_all = ["data", "users", "queues"])]
     all: bool,
     /// Back up the queued messages instead of the definitions
     #[arg(long)]
     data: bool,
+    /// Back up the MQTT sessions and retained messages instead of the definitions
+    #[arg(long, conflicts_with_all = ["all", "data", "users", "queues"])]
+    sessions: bool,
     /// With --data: back up only queues that match this glob pattern (* matches anything).
     /// Repeatable
     #[arg(long = "queue", value_name = "PATTERN", requires = "data")]
@@ -54,6 +59,9 @@ pub struct RestoreArgs {
     /// Restore the messages of a data backup
     #[arg(long)]
     data: bool,
+    /// Add the MQTT sessions and retained messages of a sessions backup; existing ones stay
+    #[arg(long, conflicts_with_all = ["all", "data", "users", "queues", "append", "replace"])]
+    sessions: bool,
     /// With --data: restore only queues that match this glob pattern (* matches anything).
     /// Repeatable
     #[arg(long = "queue", value_name = "PATTERN", requires = "data")]
@@ -84,6 +92,7 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     }
     match args.data {
         _ if args.all => Box::pin(cluster::backup(&args)).await,
+        _ if args.sessions => sessions::backup(&args).await,
         true => data::backup(&args).await,
         false => definitions::backup(args).await,
     }
@@ -94,6 +103,7 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     warn_about_patterns(&args.queues);
     match args.data {
         _ if args.all => Box::pin(cluster::restore(&args)).await,
+        _ if args.sessions => sessions::restore(&args).await,
         true => data::restore(&args).await,
         false => definitions::restore(args).await,
     }

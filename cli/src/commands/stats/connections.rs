@@ -40,11 +40,12 @@ pub const COLUMNS: [ConnectionColumn; 13] = [
     ConnectionColumn::text("USER", 2, |one| or_none(one.user.as_ref())).unless_all("-"),
     ConnectionColumn::text("VHOST", 2, |one| one.virtual_host.to_string()).unless_all("/"),
     ConnectionColumn::text("PROTOCOL", 4, |one| {
-        format!("{}{}", protocol_name(one.protocol), if one.tls { "/tls" } else { "" })
+        let websocket = if one.websocket { "/ws" } else { "" };
+        format!("{}{websocket}{}", protocol_name(one.protocol()), if one.tls { "/tls" } else { "" })
     }),
     ConnectionColumn::figure("BROKER", 5, |one| one.broker.to_string()),
     ConnectionColumn::figure("CHANNELS", 7, |one| {
-        or_none((one.protocol == ClientProtocol::Amqp).then(|| grouped(one.channels.into())))
+        or_none((one.protocol() == ClientProtocol::Amqp).then(|| grouped(one.channels.into())))
     }),
     ConnectionColumn::figure("CONS", 6, |one| grouped(one.consumers.into())),
     ConnectionColumn::figure("IN/S", 4, |one| or_unknown(one.published.map(|all| rate(all.rate)))),
@@ -117,6 +118,8 @@ pub fn protocol_name(protocol: ClientProtocol) -> &'static str {
     match protocol {
         ClientProtocol::Native => "native",
         ClientProtocol::Amqp => "amqp",
+        ClientProtocol::Mqtt => "mqtt",
+        ClientProtocol::Stomp => "stomp",
         other => other.name(),
     }
 }
@@ -172,7 +175,9 @@ fn to_json(one: &ConnectionStats) -> Value {
         "client_name": one.client_name,
         "user": one.user.as_ref().map(UserName::as_str),
         "vhost": one.virtual_host.as_str(),
-        "protocol": protocol_name(one.protocol),
+        "protocol": protocol_name(one.protocol()),
+        "protocol_version": one.protocol_version,
+        "websocket": one.websocket,
         "tls": one.tls,
         "broker": one.broker.0,
         "channels": one.channels,

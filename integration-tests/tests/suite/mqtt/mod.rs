@@ -1,6 +1,7 @@
 //! MQTT on real brokers, packet by packet.
 
 mod failover;
+mod operations;
 mod protocol;
 
 use std::fmt::Debug;

@@ -62,7 +62,7 @@ impl Reader {
         let kind = arguments["x-queue-type"].as_str().or(row.value["type"].as_str());
         let why = match kind {
             _ if name.as_str().starts_with(RESERVED_PREFIX) => RESERVED,
-            Some("rabbit_mqtt_qos0_queue") => "MQTT is not supported",
+            Some("rabbit_mqtt_qos0_queue") => "an MQTT session needs no queue here",
             _ => {
                 let queue = Queue::parse(name.as_str(), &row.host, row.value)?;
                 if arguments["x-overflow"] == "reject-publish-dlx" {

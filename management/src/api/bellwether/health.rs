@@ -10,8 +10,8 @@ use crate::operations::blocked_transfers::BlockedTransfers;
 use crate::operations::conditions::Conditions;
 use crate::operations::health::{HealthView, Issue, Severity, Subject, query_brokers};
 use crate::operations::index_overruns::IndexOverruns;
-use crate::operations::links;
 use crate::operations::text::grouped;
+use crate::operations::{links, sessions};
 use crate::operations::{open_ports, replica_moves};
 
 /// Maximum number of queues named per issue. The rest are only counted.
@@ -31,13 +31,14 @@ pub(super) fn routes() -> Vec<Route> {
 async fn list(caller: Caller) -> Answer {
     let client = caller.any_client().await?;
     let status = client.cluster_status().await?;
-    let (reports, stuck, conditions, transfers, overruns, links) = tokio::join!(
+    let (reports, stuck, conditions, transfers, overruns, links, sessions) = tokio::join!(
         query_brokers(&client, &status, NAMED_MAX),
         client.stuck(None, NAMED_MAX),
         Conditions::query(&client, None, NAMED_MAX),
         BlockedTransfers::query(&client, &status),
         IndexOverruns::query(&client, &status, NAMED_MAX),
         links::issues(&client),
+        sessions::issues(&client),
     );
     let moves = replica_moves::query(&client, &status).await;
     let conditions = conditions?;
@@ -49,6 +50,7 @@ async fn list(caller: Caller) -> Answer {
         .with_transfers(transfers)
         .with_overruns(overruns)
         .with_links(links)
+        .with_sessions(sessions)
         .issues();
     // Replicas that were never created are already listed as under-replicated queues.
     issues.extend(stuck?.queues.into_iter().filter(|one| !one.missing).map(blocked_move));

@@ -10,6 +10,7 @@ mod health;
 mod moves;
 mod routing;
 mod scheduled;
+mod sessions;
 mod streams;
 
 use std::time::Duration;
@@ -35,6 +36,7 @@ pub(super) fn routes() -> Vec<Route> {
         moves::routes(),
         routing::routes(),
         scheduled::routes(),
+        sessions::routes(),
         streams::routes(),
     ];
     modules.into_iter().flatten().collect()

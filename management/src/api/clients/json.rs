@@ -16,7 +16,7 @@ pub(super) fn connection(one: ConnectionStats) -> Value {
         "name": one.name,
         "node": node_name(one.broker),
         "type": "network",
-        "protocol": one.protocol.name(),
+        "protocol": protocol(one),
         "state": if one.blocked { "blocked" } else { "running" },
         "user": user(one.user.as_ref()),
         "vhost": one.virtual_host.as_str(),
@@ -82,7 +82,7 @@ pub(super) fn consumer(one: ConsumerStats) -> Value {
             "peer_port": peer_port,
             "user": user(one.user.as_ref()),
         },
-        "protocol": one.protocol.name(),
+        "protocol": one.protocol().name(),
         "ack_required": one.ack_required,
         "exclusive": one.exclusive,
         "prefetch_count": one.prefetch,
@@ -109,4 +109,11 @@ fn split(address: &str) -> (String, u16) {
         Ok(address) => (address.ip().to_string(), address.port()),
         Err(_) => (address.to_owned(), 0),
     }
+}
+
+/// The protocol as RabbitMQ names it, such as `Web MQTT 3-1-1`.
+fn protocol(one: &ConnectionStats) -> String {
+    let version = one.protocol_version.as_ref().map(|it| format!(" {}", it.replace('.', "-")));
+    let web = if one.websocket { "Web " } else { "" };
+    format!("{web}{}{}", one.protocol().name(), version.unwrap_or_default())
 }

@@ -9,6 +9,7 @@ const PATHS = {
   queue: "M3 6h14v8H3zM7.7 6v8M12.3 6v8",
   exchange: "M2 10h6M8 10l5-5.5h5M8 10h10M8 10l5 5.5h5",
   connection: "M7 2.5v4M13 2.5v4M5 6.5h10v3a5 5 0 0 1-10 0zM10 14.5v3",
+  session: "M4 4a12 12 0 0 1 12 12M4 9.5a6.5 6.5 0 0 1 6.5 6.5M4.5 15.5h.1",
   cluster: "M3 3.5h14v5H3zM3 11.5h14v5H3zM6 6h.1M6 14h.1",
   link: "M3 6.5h14M14 3.5l3 3l-3 3M17 13.5H3M6 10.5l-3 3l3 3",
   policy: "M3 6h8M15 6h2M3 14h2M9 14h8M11 4h4v4h-4zM5 12h4v4H5z",

@@ -146,10 +146,11 @@ addEventListener("hashchange", (event) => {
 });
 
 /** @param {string} noun */
-function searchBox(noun) {
+export function searchBox(noun) {
   const oninput = (/** @type {Event & { target: HTMLInputElement }} */ event) => {
     clearTimeout(typing);
-    typing = setTimeout(() => setQuery({ q: event.target.value, page: null }), TYPING_PAUSE_MS);
+    const search = () => setQuery({ q: event.target.value, page: null, from: null });
+    typing = setTimeout(search, TYPING_PAUSE_MS);
   };
   const label = `Search ${noun}`;
   const current = parameter("q") ?? "";

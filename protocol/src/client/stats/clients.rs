@@ -14,6 +14,10 @@ pub enum ClientProtocol {
     Native,
     /// AMQP 0-9-1.
     Amqp,
+    /// MQTT.
+    Mqtt,
+    /// STOMP.
+    Stomp,
 }
 
 impl ClientProtocol {
@@ -23,11 +27,13 @@ impl ClientProtocol {
         match self {
             ClientProtocol::Native => "Bellwether",
             ClientProtocol::Amqp => "AMQP 0-9-1",
+            ClientProtocol::Mqtt => "MQTT",
+            ClientProtocol::Stomp => "STOMP",
         }
     }
 }
 
-wire_enum!(ClientProtocol "protocol" { Native = 1, Amqp = 2 });
+wire_enum!(ClientProtocol "protocol" { Native = 1, Amqp = 2, Mqtt = 3, Stomp = 4 });
 
 record! {
     /// A client connection that has logged in.
@@ -38,7 +44,7 @@ record! {
         name: String,
     }
     with_defaults {
-        /// Its protocol.
+        /// `Native`, or `Amqp` for any other protocol. See [`ConnectionStats::protocol()`].
         protocol: ClientProtocol,
         /// Its user; `None` if it did not have to log in.
         user: Option<UserName>,
@@ -80,6 +86,28 @@ record! {
         published: Option<Meter>,
         /// Messages sent to the client, including pulls and redeliveries; `None` if unknown.
         delivered: Option<Meter>,
+        /// The protocol if it is one that release 0.1.2 cannot decode.
+        newer_protocol: Option<ClientProtocol>,
+        /// The version of MQTT or STOMP, such as `3.1.1`.
+        protocol_version: Option<String>,
+        /// Whether it runs over a WebSocket.
+        websocket: bool,
+    }
+}
+
+impl ConnectionStats {
+    /// The connection's protocol.
+    #[must_use]
+    pub fn protocol(&self) -> ClientProtocol {
+        self.newer_protocol.unwrap_or(self.protocol)
+    }
+
+    /// Sets the protocol so that older clients and brokers can still decode the row.
+    pub fn set_protocol(&mut self, protocol: ClientProtocol) {
+        (self.protocol, self.newer_protocol) = match protocol {
+            ClientProtocol::Native | ClientProtocol::Amqp => (protocol, None),
+            ClientProtocol::Mqtt | ClientProtocol::Stomp => (ClientProtocol::Amqp, Some(protocol)),
+        };
     }
 }
 
@@ -132,7 +160,7 @@ impl ChannelStats {
 }
 
 record! {
-    /// A consumer of either protocol.
+    /// A consumer of any protocol.
     ConsumerStats {
         /// The broker of its connection.
         broker: BrokerId,
@@ -142,7 +170,7 @@ record! {
         queue: QueueName,
     }
     with_defaults {
-        /// The connection's protocol.
+        /// `Native`, or `Amqp` for any other protocol. See [`ConsumerStats::protocol()`].
         protocol: ClientProtocol,
         /// The connection's user.
         user: Option<UserName>,
@@ -172,5 +200,15 @@ record! {
     added {
         /// The name that the client gave its connection.
         client_name: Option<String>,
+        /// The protocol if it is one that release 0.1.2 cannot decode.
+        newer_protocol: Option<ClientProtocol>,
+    }
+}
+
+impl ConsumerStats {
+    /// The connection's protocol.
+    #[must_use]
+    pub fn protocol(&self) -> ClientProtocol {
+        self.newer_protocol.unwrap_or(self.protocol)
     }
 }

@@ -48,6 +48,8 @@ macro_rules! record {
     };
 }
 
+pub(super) use record;
+
 mod clients;
 mod codec;
 mod conditions;

@@ -5,6 +5,7 @@ mod backup;
 mod broker;
 mod client;
 mod peer;
+mod sessions;
 mod stats;
 
 use std::sync::LazyLock;

@@ -1,6 +1,6 @@
 //! Backups of a whole cluster. One is a directory with a manifest and, for the virtual host at
-//! index N of the manifest, the definitions `N.json` and the messages `N.backup`. The users and the
-//! settings are those in `0.json`.
+//! index N of the manifest, the definitions `N.json`, the messages `N.backup` and the MQTT sessions
+//! `N.sessions`. The users and the settings are those in `0.json`.
 
 mod restore;
 mod save;
@@ -31,6 +31,9 @@ struct SavedHost {
     name: String,
     /// Whether it has a file of messages.
     has_queues: bool,
+    /// Whether it has a file of sessions and retained messages.
+    #[serde(default)]
+    has_sessions: bool,
 }
 
 impl Manifest {
@@ -59,6 +62,10 @@ fn definitions_path(dir: &Path, index: usize) -> PathBuf {
 
 fn messages_path(dir: &Path, index: usize) -> PathBuf {
     dir.join(format!("{index}.backup"))
+}
+
+fn sessions_path(dir: &Path, index: usize) -> PathBuf {
+    dir.join(format!("{index}.sessions"))
 }
 
 /// Connects to one virtual host after another, and asks for the password only once.

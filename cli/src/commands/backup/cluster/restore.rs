@@ -2,13 +2,15 @@
 //! the links, the lowered limits and the users. No application can therefore log in before its data
 //! is back, and no link touches a queue that is being filled.
 
+use std::path::PathBuf;
+
 use bellwether_client::{Client, Put};
 use serde_json::json;
 
-use super::{Connector, Manifest, SavedHost, definitions_path, messages_path};
+use super::{Connector, Manifest, SavedHost, definitions_path, messages_path, sessions_path};
 use crate::commands::backup::data::{self, Contents, Progress, expiry_note};
 use crate::commands::backup::definitions::{self, Definitions, Planned};
-use crate::commands::backup::{RestoreArgs, own_permissions};
+use crate::commands::backup::{RestoreArgs, own_permissions, sessions};
 use crate::commands::table::{counted, print_json, print_line, print_notice};
 use crate::outcome::Failure;
 use crate::signals::Signals;
@@ -17,6 +19,8 @@ use crate::signals::Signals;
 struct Host {
     definitions: Definitions,
     messages: Option<Contents>,
+    /// It is read again in its turn, so that only one snapshot is in memory.
+    sessions: Option<PathBuf>,
 }
 
 /// What the restored virtual hosts leave behind.
@@ -72,7 +76,7 @@ pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
 /// Validates every file. Returns the virtual hosts, and the definitions to restore after them.
 fn read(args: &RestoreArgs) -> Result<(Vec<Host>, Definitions), Failure> {
     let (mut hosts, mut last) = (Vec::new(), Definitions::default());
-    for (index, SavedHost { name, has_queues }) in
+    for (index, SavedHost { name, has_queues, has_sessions }) in
         Manifest::read(&args.file)?.virtual_hosts.iter().enumerate()
     {
         let mut definitions = definitions::load(&definitions_path(&args.file, index), name)?;
@@ -89,7 +93,9 @@ fn read(args: &RestoreArgs) -> Result<(Vec<Host>, Definitions), Failure> {
         let is_defined = |queue: &str| definitions.queues.contains_key(queue);
         let read = || Contents::read(&messages_path(&args.file, index), name, is_defined);
         let messages = has_queues.then(read).transpose()?;
-        hosts.push(Host { definitions, messages });
+        let sessions = has_sessions.then(|| sessions_path(&args.file, index));
+        sessions.as_deref().map(sessions::read).transpose()?;
+        hosts.push(Host { definitions, messages, sessions });
     }
     Ok((hosts, last))
 }
@@ -108,6 +114,12 @@ async fn restore_host(
         Planned::new(args, client, &wanted).await?.create().await
     };
     signals.interruptible(define).await?;
+    // Sessions come first, because a restored queue may send them its dead letters.
+    if let Some(path) = &host.sessions {
+        let snapshot = sessions::read(path)?;
+        let import = async { client.import_sessions(&snapshot).await.map_err(Failure::from) };
+        print_notice(&sessions::added_line(signals.interruptible(import).await?));
+    }
     let Some(messages) = &host.messages else { return Ok(()) };
     let mut restore = signals.interruptible(data::Restore::prepare(args, client, messages)).await?;
     restore.run(signals).await?;

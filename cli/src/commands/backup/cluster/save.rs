@@ -8,9 +8,12 @@ use std::path::Path;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{Connector, FORMAT, MANIFEST, Manifest, SavedHost, definitions_path, messages_path};
+use super::{
+    Connector, FORMAT, MANIFEST, Manifest, SavedHost, definitions_path, messages_path,
+    sessions_path,
+};
 use crate::commands::backup::data::{self, already_exists, sync_parent_dir};
-use crate::commands::backup::{BackupArgs, definitions, users};
+use crate::commands::backup::{BackupArgs, definitions, sessions, users};
 use crate::commands::table::{counted, print_json, print_line, print_notice};
 use crate::outcome::Failure;
 use crate::signals::Signals;
@@ -35,11 +38,20 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
         let client = signals.interruptible(connector.connect(host.name.as_str())).await?;
         let saved =
             data::save(&client, &messages_path(part.path(), index), &[], &mut signals).await?;
-        // The definitions come second, so that they include every saved queue that still exists.
+        // A message can move from a queue to a session, so this order cannot miss one.
+        let snapshot = signals.interruptible(sessions::export(&client)).await?;
+        let has_sessions = !snapshot.is_empty();
+        if has_sessions {
+            sessions::write(&sessions_path(part.path(), index), &snapshot)?;
+        }
+        // The definitions come last, so that they include every saved queue that still exists.
         let file = definitions_path(part.path(), index);
         signals.interruptible(definitions::save(&client, &file, index == 0)).await?;
-        virtual_hosts
-            .push(SavedHost { name: host.name.to_string(), has_queues: !saved.kept.is_empty() });
+        virtual_hosts.push(SavedHost {
+            name: host.name.to_string(),
+            has_queues: !saved.kept.is_empty(),
+            has_sessions,
+        });
         messages += saved.messages();
         warnings.extend(saved.warnings);
     }

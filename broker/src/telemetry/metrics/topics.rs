@@ -1,0 +1,53 @@
+//! Metrics of MQTT sessions and retained messages.
+
+use arc_swap::ArcSwap;
+use bellwether_protocol::client::TopicTotals;
+
+use super::queues::Column;
+use super::{Family, Kind};
+
+pub type TopicSamples = ArcSwap<Vec<TopicTotals>>;
+
+/// One series per virtual host.
+pub const TOPIC_METRICS: &[Column<TopicTotals, u64>] = &[
+    (gauge("bellwether_topic_sessions", "MQTT sessions, connected or not."), |host| host.sessions),
+    (
+        gauge(
+            "bellwether_topic_sessions_connected",
+            "Sessions whose client is connected to any broker.",
+        ),
+        |host| host.connected,
+    ),
+    (gauge("bellwether_topic_subscriptions", "Subscriptions of the sessions."), |host| {
+        host.subscriptions
+    }),
+    (
+        gauge(
+            "bellwether_topic_pending_messages",
+            "Unacknowledged messages, summed over the persistent sessions.",
+        ),
+        |host| host.pending,
+    ),
+    (gauge("bellwether_topic_retained_messages", "Retained messages."), |host| host.retained),
+    (
+        gauge("bellwether_topic_state_bytes", "Size of the sessions and retained messages."),
+        |host| host.bytes,
+    ),
+    (
+        gauge(
+            "bellwether_topic_state_limit_bytes",
+            "The limit on that size (mqtt-state-bytes-max).",
+        ),
+        |host| host.bytes_max,
+    ),
+];
+
+/// The labels of a virtual host's series.
+#[must_use]
+pub fn labels(host: &TopicTotals) -> [(&'static str, String); 1] {
+    [("virtual_host", host.virtual_host.to_string())]
+}
+
+const fn gauge(name: &'static str, help: &'static str) -> Family {
+    Family { name, kind: Kind::Gauge, labels: &["virtual_host"], help }
+}

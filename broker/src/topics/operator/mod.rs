@@ -1,0 +1,178 @@
+//! Answers operators' requests for sessions and retained messages from this broker's hubs. The
+//! caller has checked the permissions.
+
+mod pages;
+mod snapshots;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_protocol::client::{SessionsRequest, SessionsResponse, SnapshotPart, TopicTotals};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_topics::Machine;
+use bytes::BytesMut;
+use tokio::time::{sleep, timeout};
+
+use super::{Topics, unavailable};
+use crate::telemetry::metrics::Metrics;
+pub(crate) use pages::response_size;
+use snapshots::Snapshots;
+
+/// The size of a page or of a snapshot's part, unless frames are smaller.
+const PART_BYTES_MAX: usize = 512 * 1024;
+
+/// How long a listing waits for the log. The connection's other lookups wait behind it.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long any other request waits for the log.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The time in which a changed limit reaches the state.
+const LIMIT_UPDATE_DELAY: Duration = Duration::from_secs(1);
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) struct TopicOperator {
+    topics: Topics,
+    snapshots: Snapshots,
+}
+
+impl TopicOperator {
+    pub fn new(topics: Topics) -> Arc<TopicOperator> {
+        Arc::new(TopicOperator { topics, snapshots: Snapshots::default() })
+    }
+
+    /// Keeps the gauges current.
+    pub async fn keep_sampling(self: Arc<Self>, metrics: Arc<Metrics>) {
+        loop {
+            metrics.topics.store(Arc::new(self.totals()));
+            sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+
+    pub async fn answer(
+        &self,
+        host: &VirtualHost,
+        request: SessionsRequest,
+        frame_bytes_max: usize,
+    ) -> Result<SessionsResponse, ErrorBody> {
+        let work = self.execute(host, request, PART_BYTES_MAX.min(frame_bytes_max / 2));
+        timeout(REQUEST_TIMEOUT, work).await.unwrap_or_else(|_| Err(unavailable()))
+    }
+
+    async fn execute(
+        &self,
+        host: &VirtualHost,
+        request: SessionsRequest,
+        bytes_max: usize,
+    ) -> Result<SessionsResponse, ErrorBody> {
+        match request {
+            SessionsRequest::Totals => Ok(SessionsResponse::Totals(self.totals())),
+            SessionsRequest::Sessions(query) => {
+                let page = self.read(host, |machine| pages::sessions(machine, &query, bytes_max));
+                page.await.map(SessionsResponse::Sessions)
+            }
+            SessionsRequest::Retained(query) => {
+                pages::check_filter(&query.filter)?;
+                let page = self.read(host, |machine| pages::retained(machine, &query, bytes_max));
+                page.await.map(SessionsResponse::Retained)
+            }
+            SessionsRequest::DeleteSession(client_id) => {
+                match self.topics.existing(host).await.map_err(not_done)? {
+                    Some(log) if client_id.len() <= usize::from(u16::MAX) => {
+                        Ok(SessionsResponse::Changed(log.remove_session(&client_id).await?.into()))
+                    }
+                    _ => Ok(SessionsResponse::Changed(0)),
+                }
+            }
+            SessionsRequest::DeleteRetained(filter) => {
+                pages::check_filter(&filter)?;
+                match self.topics.existing(host).await.map_err(not_done)? {
+                    Some(log) => log.remove_retained(&filter).await.map(SessionsResponse::Changed),
+                    None => Ok(SessionsResponse::Changed(0)),
+                }
+            }
+            SessionsRequest::Export { id, offset } => {
+                let part = self.export(host, id, offset, bytes_max).await;
+                part.map(SessionsResponse::Exported).map_err(not_done)
+            }
+            SessionsRequest::Import(part) => self.import(host, part, bytes_max).await,
+        }
+    }
+
+    fn totals(&self) -> Vec<TopicTotals> {
+        let mut hosts: Vec<_> = self.topics.totals().into_iter().map(pages::totals).collect();
+        hosts.sort_by(|one, other| one.virtual_host.cmp(&other.virtual_host));
+        // The hub of a deleted log may still run beside its successor's.
+        hosts.dedup_by(|one, other| one.virtual_host == other.virtual_host);
+        hosts
+    }
+
+    /// Reads the current state. The result for a virtual host without a log is the default.
+    async fn read<T: Default>(
+        &self,
+        host: &VirtualHost,
+        read: impl FnOnce(&Machine) -> T,
+    ) -> Result<T, ErrorBody> {
+        let reading = async {
+            match self.topics.existing(host).await? {
+                Some(log) => log.read(read).await,
+                None => Ok(T::default()),
+            }
+        };
+        timeout(LIST_TIMEOUT, reading)
+            .await
+            .unwrap_or_else(|_| Err(unavailable()))
+            .map_err(not_done)
+    }
+
+    async fn export(
+        &self,
+        host: &VirtualHost,
+        id: u64,
+        offset: u64,
+        bytes_max: usize,
+    ) -> Result<SnapshotPart, ErrorBody> {
+        let taken = match offset {
+            0 => Some(match self.topics.existing(host).await? {
+                Some(log) => BytesMut::from(log.export().await?),
+                None => BytesMut::new(),
+            }),
+            _ => None,
+        };
+        self.snapshots.read(host, id, taken, offset, bytes_max)
+    }
+
+    async fn import(
+        &self,
+        host: &VirtualHost,
+        part: SnapshotPart,
+        bytes_max: usize,
+    ) -> Result<SessionsResponse, ErrorBody> {
+        let log = self.topics.open(host).await.map_err(not_done)?;
+        let limit = || log.hub.machine().limits().state_bytes;
+        // A restore may just have raised the setting, or created the log with the default.
+        let setting = log.hub.service.catalog.broker_config().protocols.sessions.state_bytes_max;
+        if part.bytes.is_empty() && limit() < setting.min(log.hub.memory_share()) {
+            sleep(LIMIT_UPDATE_DELAY).await;
+        }
+        let limit = limit();
+        if part.total > limit {
+            let text = format!(
+                "the saved sessions take {} bytes, but the limit is {limit}; raise mqtt-state-bytes-max, and the memory limit if that is lower",
+                part.total
+            );
+            return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
+        }
+        match self.snapshots.append(host, &part)? {
+            Some(snapshot) => log.import(snapshot).await.map(SessionsResponse::Changed),
+            None => Ok(SessionsResponse::Received(bytes_max as u32)),
+        }
+    }
+}
+
+/// For a failure before anything was changed.
+fn not_done(error: ErrorBody) -> ErrorBody {
+    ErrorBody { outcome: Outcome::NotDone, ..error }
+}

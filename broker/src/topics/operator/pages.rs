@@ -1,0 +1,133 @@
+//! Turns the state into pages of bounded size and cost. Deliveries wait while a page is built.
+
+use std::time::SystemTime;
+
+use bellwether_protocol::client::{
+    RetainedMessage, SessionSummary, SessionsResponse, TopicPage, TopicQuery, TopicTotals,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_topics::{Machine, SessionInfo, Totals};
+use bytes::Bytes;
+
+/// The sessions and subscriptions that the search for one page visits.
+const VISITS_MAX: usize = 10_000;
+
+/// The subscriptions that a row lists.
+const FILTERS_MAX: usize = 50;
+
+const PREVIEW_BYTES: usize = 256;
+
+/// No longer filter matches a topic of 255 bytes.
+const FILTER_BYTES_MAX: usize = 513;
+
+/// Approximate size of a row without its texts.
+const ROW_BYTES: usize = 128;
+
+pub(super) fn sessions(
+    machine: &Machine,
+    query: &TopicQuery,
+    bytes_max: usize,
+) -> TopicPage<SessionSummary> {
+    let (mut page, mut bytes, mut visits) = (TopicPage::default(), 0, 0);
+    let mut all = machine.sessions(&query.after);
+    while let Some(session) = all.next() {
+        visits += 1 + session.subscriptions.len();
+        if session.client_id.contains(&query.filter) || session.user.contains(&query.filter) {
+            let row = summary(machine, &session);
+            bytes += session_size(&row);
+            page.items.push(row);
+        }
+        if page.items.len() >= query.limit as usize || bytes >= bytes_max || visits >= VISITS_MAX {
+            page.next = all.next().map(|_| session.client_id);
+            break;
+        }
+    }
+    page
+}
+
+pub(super) fn retained(
+    machine: &Machine,
+    query: &TopicQuery,
+    bytes_max: usize,
+) -> TopicPage<RetainedMessage> {
+    let (mut page, mut bytes) = (TopicPage::default(), 0);
+    let mut all = machine.retained(&query.filter, &query.after);
+    while let Some(message) = all.next() {
+        let (mut row, body) = (RetainedMessage::new(message.topic.clone()), &message.content.body);
+        (row.qos, row.bytes) = (message.qos, body.len() as u64);
+        row.expires_ms = unix_ms(machine, message.expires_ms);
+        row.preview = Bytes::copy_from_slice(&body[..body.len().min(PREVIEW_BYTES)]);
+        bytes += retained_size(&row);
+        page.items.push(row);
+        if page.items.len() >= query.limit as usize || bytes >= bytes_max {
+            page.next = all.next().map(|_| message.topic.clone());
+            break;
+        }
+    }
+    page
+}
+
+pub(super) fn totals((host, totals): (VirtualHost, Totals)) -> TopicTotals {
+    let mut row = TopicTotals::new(host);
+    (row.sessions, row.connected) = (totals.sessions, totals.connected);
+    (row.subscriptions, row.pending) = (totals.subscriptions, totals.pending);
+    (row.retained, row.bytes, row.bytes_max) = (totals.retained, totals.bytes, totals.bytes_max);
+    row
+}
+
+/// Refuses a misplaced wildcard, with which a deletion would select more than it says.
+pub(super) fn check_filter(filter: &str) -> Result<(), ErrorBody> {
+    let is_valid = |(from_end, level): (usize, &str)| {
+        level == "+" || (level == "#" && from_end == 0) || !level.contains(['+', '#'])
+    };
+    if (1..=FILTER_BYTES_MAX).contains(&filter.len())
+        && filter.rsplit('/').enumerate().all(is_valid)
+    {
+        return Ok(());
+    }
+    let text = format!(
+        "invalid topic filter: it needs 1 to {FILTER_BYTES_MAX} bytes, + must be a whole level, and \
+         # must be the whole last level"
+    );
+    Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+}
+
+/// The approximate memory of a response.
+pub(crate) fn response_size(response: &SessionsResponse) -> usize {
+    match response {
+        SessionsResponse::Totals(hosts) => hosts.len() * ROW_BYTES,
+        SessionsResponse::Sessions(page) => page.items.iter().map(session_size).sum(),
+        SessionsResponse::Retained(page) => page.items.iter().map(retained_size).sum(),
+        SessionsResponse::Exported(part) => part.bytes.len(),
+        SessionsResponse::Changed(_) | SessionsResponse::Received(_) => 0,
+    }
+}
+
+fn summary(machine: &Machine, session: &SessionInfo) -> SessionSummary {
+    let mut row = SessionSummary::new(session.client_id.clone(), session.user.clone());
+    (row.broker, row.is_persistent) = (session.broker, session.is_persistent);
+    row.expires_ms = unix_ms(machine, session.expires_ms);
+    row.subscriptions = session.subscriptions.len() as u32;
+    let listed = session.subscriptions.iter().take(FILTERS_MAX);
+    row.filters = listed.map(|it| (it.filter.as_str().to_owned(), it.qos)).collect();
+    (row.pending, row.pending_bytes) = (session.pending, session.pending_bytes);
+    (row.dropped, row.has_will) = (session.dropped, session.has_will);
+    row
+}
+
+/// Converts a log time to this broker's wall clock.
+fn unix_ms(machine: &Machine, log_ms: Option<u64>) -> Option<u64> {
+    let left_ms = log_ms?.saturating_sub(machine.now_ms());
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    Some(left_ms.saturating_add(now.as_millis() as u64))
+}
+
+fn session_size(row: &SessionSummary) -> usize {
+    let filters = row.filters.iter().map(|it| size_of_val(it) + it.0.len()).sum::<usize>();
+    ROW_BYTES + row.client_id.len() + row.user.len() + filters
+}
+
+fn retained_size(row: &RetainedMessage) -> usize {
+    ROW_BYTES + row.topic.len() + row.preview.len()
+}

@@ -1,0 +1,78 @@
+//! MQTT sessions and retained messages: their JSON, and their health issues.
+
+use std::time::Duration;
+
+use bellwether_client::{Client, RetainedMessage, SessionSummary, TopicTotals};
+use serde_json::{Value, json};
+
+use super::health::{Issue, Severity, Subject};
+use super::text::{size, vhost_flag};
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The virtual hosts that get an issue of their own.
+const NAMED_MAX: usize = 5;
+
+/// The virtual hosts whose sessions and retained messages take more than half of their limit.
+pub async fn issues(client: &Client) -> Vec<Issue> {
+    let mut texts = match tokio::time::timeout(QUERY_TIMEOUT, client.topic_totals()).await {
+        Ok(Ok(hosts)) => hosts.iter().filter_map(problem).collect(),
+        Ok(Err(error)) => vec![format!("The MQTT sessions could not be counted: {error}.")],
+        Err(_elapsed) => vec!["The MQTT sessions could not be counted in time.".to_owned()],
+    };
+    if texts.len() > NAMED_MAX {
+        let more = texts.split_off(NAMED_MAX).len();
+        texts.push(format!(
+            "More virtual hosts near that limit: {more}. See `bellwether session totals`."
+        ));
+    }
+    let issue = |text| Issue { severity: Severity::Warning, text, subject: Subject::Cluster };
+    texts.into_iter().map(issue).collect()
+}
+
+fn problem(host: &TopicTotals) -> Option<String> {
+    (host.bytes > host.bytes_max / 2).then(|| {
+        format!(
+            "MQTT sessions and retained messages in virtual host {} take {} of {} \
+             (mqtt-state-bytes-max). Drops begin at five eighths. See `bellwether session \
+             list{}`.",
+            host.virtual_host,
+            size(host.bytes),
+            size(host.bytes_max),
+            vhost_flag(&host.virtual_host),
+        )
+    })
+}
+
+#[must_use]
+pub fn totals_json(host: &TopicTotals) -> Value {
+    json!({
+        "vhost": host.virtual_host.as_str(), "sessions": host.sessions,
+        "connected": host.connected, "subscriptions": host.subscriptions, "pending": host.pending,
+        "retained": host.retained, "bytes": host.bytes, "bytes_max": host.bytes_max,
+    })
+}
+
+/// Only its own broker knows the messages of a clean session, so those figures are null.
+#[must_use]
+pub fn session_json(session: &SessionSummary) -> Value {
+    let known = |figure: u64| session.is_persistent.then_some(figure);
+    let filters =
+        session.filters.iter().map(|(filter, qos)| json!({ "filter": filter, "qos": qos }));
+    json!({
+        "client_id": session.client_id, "user": session.user,
+        "broker": session.broker.map(|broker| broker.0), "persistent": session.is_persistent,
+        "expires_ms": session.expires_ms, "subscriptions": session.subscriptions,
+        "filters": filters.collect::<Value>(), "pending": known(session.pending),
+        "pending_bytes": known(session.pending_bytes), "dropped": known(session.dropped),
+        "will": session.has_will,
+    })
+}
+
+#[must_use]
+pub fn retained_json(message: &RetainedMessage) -> Value {
+    json!({
+        "topic": message.topic, "qos": message.qos, "expires_ms": message.expires_ms,
+        "bytes": message.bytes, "preview": String::from_utf8_lossy(&message.preview),
+    })
+}
