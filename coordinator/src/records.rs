@@ -145,6 +145,9 @@ pub const FEATURE_LEVEL_REBUILD: u32 = FEATURE_LEVEL_CLUSTER_TIME;
 /// Adds shovels and federation, which belong to the same release.
 pub const FEATURE_LEVEL_LINKS: u32 = FEATURE_LEVEL_CLUSTER_TIME;
 
+/// The feature level that added topic logs, for MQTT and STOMP.
+pub const FEATURE_LEVEL_TOPIC_LOGS: u32 = FEATURE_LEVEL_CLUSTER_TIME;
+
 /// The feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_CLUSTER_TIME;
 

@@ -21,6 +21,7 @@ pub mod saved;
 pub mod scram;
 pub mod secret;
 pub mod stream;
+pub mod topic_log;
 mod wire;
 
 pub use codec::{CodecError, FrameCodec};

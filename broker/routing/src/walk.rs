@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::topic_log::is_topic_log_id;
 
 use crate::exchange::Exchange;
 use crate::table::Host;
@@ -42,7 +43,8 @@ pub(crate) fn walk<'a>(
             matched = true;
         } else {
             at.matches_any(keys, message, |target| {
-                matched = true;
+                // A topic log gets every message, so it must not disable the alternate exchange.
+                matched |= !matches!(target, Target::Queue(queue) if is_topic_log_id(*queue));
                 match target {
                     Target::Queue(queue) => found.queues.push(*queue),
                     Target::Exchange(exchange) => to_visit.push(exchange),

@@ -52,6 +52,8 @@ struct State {
     last_tag: u64,
     /// Messages and bytes published since the metrics were last updated.
     published: (u64, u64),
+    /// Whether any message was added since then.
+    has_new: bool,
     exchange_counts: ExchangeCounts,
     /// This publisher's share of the broker's unconfirmed bytes.
     counted_bytes: u64,
@@ -105,6 +107,7 @@ impl Publisher {
                 senders: FxHashMap::default(),
                 last_tag: 0,
                 published: (0, 0),
+                has_new: false,
                 exchange_counts: ExchangeCounts::default(),
                 counted_bytes: 0,
             });
@@ -119,12 +122,15 @@ impl Publisher {
     /// Adds a message. Unless `route` has no queues, `sender` gets an answer.
     pub fn publish(&self, now: Instant, sender: Sender, route: &Arc<Route>, message: &Message<'_>) {
         let state = &mut *lock(&self.state);
-        if state.published.0 == 0 {
+        if !std::mem::replace(&mut state.has_new, true) {
             self.outcomes.arrived.notify_one();
         }
-        state.published.0 += 1;
-        state.published.1 += message.body.len() as u64;
-        state.exchange_counts.add(&route.exchange, 1, route.queues.len());
+        // A topic log's commands are not messages of users.
+        if matches!(sender, Sender::Connection(..)) {
+            state.published.0 += 1;
+            state.published.1 += message.body.len() as u64;
+            state.exchange_counts.add(&route.exchange, 1, route.queues.len());
+        }
         if !route.queues.is_empty() {
             state.last_tag += 1;
             state.senders.insert(state.last_tag, sender);
@@ -161,7 +167,7 @@ impl Publisher {
     /// Removes the publisher if it has no new message, and only its task and the table hold it.
     fn retire(self: &Arc<Self>, service: &Service, host: &VirtualHost) -> bool {
         let mut publishers = lock(&service.publishers);
-        let is_unused = Arc::strong_count(self) == 2 && lock(&self.state).published.0 == 0;
+        let is_unused = Arc::strong_count(self) == 2 && !lock(&self.state).has_new;
         is_unused && publishers.remove(host).is_some()
     }
 }
@@ -175,21 +181,25 @@ impl State {
         }
         self.outbound.dispatch(now, ports);
         for Finished { receipt, created_at, refusal, .. } in self.outbound.take_finished() {
-            if refusal.is_some() {
-                metrics.refused_messages.add(receipt.messages);
-            } else {
-                metrics.confirmed_messages.add(receipt.messages);
-                metrics.confirm_seconds.observe_many(now - created_at, receipt.messages);
-            }
+            let mut of_users = 0;
             let (refusal, tags) = (refusal.map(Arc::new), receipt.tags.into_iter().flatten());
             for sender in tags.filter_map(|tag| self.senders.remove(&tag)) {
                 match sender {
-                    Sender::Connection(inbox, number) => inbox.answer(number, refusal.clone()),
+                    Sender::Connection(inbox, number) => {
+                        of_users += 1;
+                        inbox.answer(number, refusal.clone());
+                    }
                     Sender::Broker(reply) => {
                         let _caller_gone =
                             reply.send(refusal.as_deref().cloned().map_or(Ok(()), Err));
                     }
                 }
+            }
+            if refusal.is_some() {
+                metrics.refused_messages.add(receipt.messages);
+            } else {
+                metrics.confirmed_messages.add(of_users);
+                metrics.confirm_seconds.observe_many(now - created_at, of_users);
             }
         }
     }
@@ -197,6 +207,7 @@ impl State {
     fn update_metrics(&mut self, service: &Service, host: &VirtualHost) {
         let (metrics, published) = (&service.metrics, std::mem::take(&mut self.published));
         service.registry.exchanges.add(host, &mut self.exchange_counts);
+        self.has_new = false;
         metrics.published_messages.add(published.0);
         metrics.published_bytes.add(published.1);
         let bytes = self.outbound.bytes() + TRACKING_BYTES * self.senders.len() as u64;

@@ -25,6 +25,7 @@ mod tests;
 
 pub(crate) use cache::effective::declared_options;
 pub(crate) use cache::exchange_types::{declared_type, routing_type};
+pub(crate) use cache::topic_logs::TopicSubscribers;
 pub use cache::{Catalog, CatalogConfig};
 pub use declare::Declarations;
 pub use declare::bindings::check_arguments as check_binding_arguments;

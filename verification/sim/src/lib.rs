@@ -48,6 +48,7 @@ mod stalling;
 pub mod stream_rule;
 mod streaming;
 pub mod takeover_rule;
+pub mod topics;
 mod trace;
 mod unclean_election;
 pub mod wall_clocks;

@@ -156,7 +156,10 @@ impl LinkChannel {
         needs_queue: bool,
         cx: &mut Context,
     ) -> bool {
-        if needs_queue && route.queues.is_empty() && !self.is_halted {
+        if needs_queue
+            && cx.client.service.catalog.reaches_nobody(&route.queues, &route.routing_key)
+            && !self.is_halted
+        {
             let Route { exchange, routing_key, .. } = route;
             let reason = format!("exchange '{exchange}' routes key '{routing_key}' to no queue");
             cx.send(channel, &Method::LinkRefused { reason, is_stale: false });

@@ -335,7 +335,11 @@ impl Channel {
         cx.published.1 += body.len() as u64;
         cx.exchange_counts.add(&publish.route.exchange, 1, publish.route.queues.len());
         self.meters.published.add(cx.now, 1);
-        if publish.route.queues.is_empty() {
+        let (catalog, route) = (&cx.client.service.catalog, &publish.route);
+        if route.queues.is_empty()
+            || (publish.address.mandatory
+                && catalog.reaches_nobody(&route.queues, &route.routing_key))
+        {
             return self.drop_unroutable(publish, body, tag, cx);
         }
         let message = Message { headers: headers.as_deref(), properties: *properties, body };

@@ -21,13 +21,16 @@ mod recent_deletes;
 mod recent_updates;
 pub(super) mod refresh;
 pub(super) mod routing;
+pub(super) mod topic_logs;
 pub(super) mod tree;
 mod users;
 mod watcher;
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{
+    Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
 
 use arc_swap::ArcSwap;
 use bellwether_coordinator::coordinator::Coordinator;
@@ -90,6 +93,7 @@ struct Shared {
     settings: watch::Receiver<Arc<BrokerConfig>>,
     /// See [`Catalog::allows_keyed_records`].
     keyed_records: AtomicBool,
+    topic_subscribers: OnceLock<Weak<dyn topic_logs::TopicSubscribers>>,
     deletes: Arc<dyn OwnDeletes>,
 }
 
@@ -137,6 +141,7 @@ impl Catalog {
             commands,
             settings,
             keyed_records: AtomicBool::new(false),
+            topic_subscribers: OnceLock::new(),
             deletes,
             config,
         });

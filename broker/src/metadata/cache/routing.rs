@@ -111,7 +111,11 @@ impl Catalog {
             if let Err(RouteError::DelayQueueUnknown { .. }) = targets {
                 return DeadLetterRoute::Unroutable;
             }
-            let Some(targets) = targets.ok().filter(|targets| !targets.queues.is_empty()) else {
+            let is_wanted = |it: &Targets| {
+                !it.queues.is_empty()
+                    && !keys.first().is_some_and(|key| self.reaches_nobody(&it.queues, key))
+            };
+            let Some(targets) = targets.ok().filter(is_wanted) else {
                 return without_target.clone();
             };
             let is_cycle = |id: &QueueId| {

@@ -9,13 +9,14 @@ use bellwether_coordinator::coordinator::{Conflict, Coordinator};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_SCHEDULES,
-    FEATURE_LEVEL_STREAMS, QueueDefinition,
+    FEATURE_LEVEL_STREAMS, FEATURE_LEVEL_TOPIC_LOGS, QueueDefinition,
 };
 use bellwether_protocol::client::{ExchangeOptions, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{POSITION_MAX, QueueId};
 use bellwether_protocol::message::TTL_MS_MAX;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_protocol::topic_log;
 use tokio::time::Instant;
 use tracing::debug;
 use uuid::Uuid;
@@ -200,6 +201,10 @@ impl Declarations {
             if let Some(existing) = self.catalog.find_queue(host, name) {
                 return Ok((existing, false));
             }
+            if topic_log::is_topic_log(name.as_str()) {
+                let what = "MQTT sessions and STOMP topics";
+                self.require_feature_level(FEATURE_LEVEL_TOPIC_LOGS, what, deadline).await?;
+            }
             if let Some((level, what)) = queue_feature_level(wanted.amqp.as_ref()) {
                 self.require_feature_level(level, what, deadline).await?;
             }
@@ -237,7 +242,10 @@ impl Declarations {
     ) -> Result<Option<Arc<QueueDefinition>>, ErrorBody> {
         let is_stream = streams::is_stream(wanted.amqp.as_ref());
         let kind = if is_stream { QueueKind::Stream } else { QueueKind::Durable };
-        let id = kind.id(Uuid::new_v4().as_u128());
+        let id = match is_stream && topic_log::is_topic_log(wanted.name.as_str()) {
+            true => topic_log::id(Uuid::new_v4().as_u128()),
+            false => kind.id(Uuid::new_v4().as_u128()),
+        };
         let mut plan = self.plan(id, &wanted.virtual_host, &wanted.name, options)?;
         let QueueDefinition { replicas_wanted, min_isr, .. } = plan.definition;
         plan.definition = QueueDefinition { queue: id, replicas_wanted, min_isr, ..wanted.clone() };

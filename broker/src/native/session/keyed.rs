@@ -50,6 +50,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let mut routes = frame.messages.keys().map_while(|key| {
             let look_up = || catalog.route_with_limit(host, exchange, &key);
             match self.publishing.routes.route(version, exchange, &key, look_up) {
+                Ok(CachedRoute::To(to))
+                    if frame.mandatory && catalog.reaches_nobody(&to.queues, &key) =>
+                {
+                    None
+                }
                 Ok(CachedRoute::To(targets)) if !targets.queues.is_empty() => Some(targets),
                 // The ordinary path looks these up again, and reports any error.
                 Ok(CachedRoute::To(_) | CachedRoute::InRuns(..) | CachedRoute::ByHeaders)

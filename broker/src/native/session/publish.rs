@@ -8,6 +8,7 @@ use bellwether_protocol::client::BrokerFrame;
 use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, QueueId};
+use bellwether_routing::Targets;
 use opentelemetry::KeyValue;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -132,7 +133,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             return catalog.route_import(host, routing_key);
         }
         let look_up = || catalog.route_with_limit(host, exchange, routing_key);
-        self.publishing.routes.route(catalog.routing_version(), exchange, routing_key, look_up)
+        let routes = &mut self.publishing.routes;
+        match routes.route(catalog.routing_version(), exchange, routing_key, look_up)? {
+            // A resent message may be in the topic log already, so it cannot be refused (G11).
+            CachedRoute::To(targets)
+                if publish.mandatory
+                    && !publish.resent
+                    && catalog.reaches_nobody(&targets.queues, routing_key) =>
+            {
+                Ok(CachedRoute::To(Arc::new(Targets::none())))
+            }
+            route => Ok(route),
+        }
     }
 
     /// Passes a publish to the publisher. With header routing, each message is routed separately.

@@ -9,7 +9,8 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, StreamFilter};
-use bellwether_queue::{ConsumerState, OffsetSet};
+use bellwether_protocol::topic_log::is_topic_log_id;
+use bellwether_queue::{ClockOffsets, ConsumerState, OffsetSet};
 
 use super::gaps::Gaps;
 use crate::shard::background_io::ReadPurpose;
@@ -278,6 +279,10 @@ impl Reader {
             return Err(Fault(format!("the message at {from} is not at its indexed position")));
         }
         let (mut runs, mut credit) = (Vec::new(), self.credit(ctx));
+        // Timestamps change when a clock is corrected, but a topic log's readers must all see the
+        // same times (G20). They get the log time.
+        let log_time = ClockOffsets::default();
+        let clock = if is_topic_log_id(log.id()) { &log_time } else { log.clock_offsets() };
         for batch in batches {
             let first = from.max(batch.base());
             let count =
@@ -286,7 +291,7 @@ impl Reader {
                 break;
             }
             let range = OffsetRange::new(first, first.plus(count));
-            let mut slicer = BatchSlicer::new(batch, log.clock_offsets());
+            let mut slicer = BatchSlicer::new(batch, clock);
             let slice = slicer.slice(range, false, 0).map_err(Fault)?;
             let Some(run) = slice.filter(|_| credit > 0) else { break };
             let passed =

@@ -1,12 +1,13 @@
 //! Retention by age and by bytes. The leader decides, and a `Trim` record makes every replica
 //! remove the same messages. It removes whole batches, and none that is within both limits
-//! (guarantee G16).
+//! (guarantee G16). A topic log has no limits, and loses only what a snapshot has replaced.
 
 use std::time::{Duration, Instant};
 
 use bellwether_journal::Excess;
 use bellwether_log::{Batch, Record};
 use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::topic_log::{SNAPSHOT_CURSOR, is_topic_log_id};
 
 use super::seek::Seek;
 use crate::shard::background_io::ReadPurpose;
@@ -55,6 +56,9 @@ impl Retention {
             return Ok(());
         }
         self.check_age(log, ctx)?;
+        if is_topic_log_id(log.id()) {
+            self.expired_below = snapshot_offset(log);
+        }
         let has_expired = log.machine().oldest().is_some_and(|first| first < self.expired_below);
         let below = match has_expired {
             true => end_within(log, ctx, TRIM_BYTES_MAX).map(|end| end.min(self.expired_below)),
@@ -129,6 +133,12 @@ impl Retention {
         self.size_check_at = Some(ctx.now + SIZE_INTERVAL);
         None
     }
+}
+
+/// The log offset of a topic log's first message that no snapshot has replaced.
+fn snapshot_offset(log: &ReplicatedLog) -> Offset {
+    let found = log.machine().cursors().iter().find(|(name, _)| name.as_str() == SNAPSHOT_CURSOR);
+    found.map_or(Offset(0), |(_, cursor)| log.machine().to_log_offset(cursor.offset))
 }
 
 /// The end of the oldest batches that fit into `bytes`. The first one always fits.

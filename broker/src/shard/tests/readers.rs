@@ -1,9 +1,10 @@
 //! A stream's readers: the takeover (guarantee G13) and their cursor (G17).
 
 use bellwether_log::CURSOR_GAPS_MAX;
-use bellwether_protocol::client::{Claim, Settlement};
+use bellwether_protocol::client::{BacklogRequest, BacklogResponse, Claim, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, StreamPosition};
+use bellwether_protocol::topic_log;
 
 use super::relayed::{CANCELLED, Inbox, PUSH, Served, prefetch};
 use super::takeover::live_at;
@@ -99,6 +100,29 @@ impl Served {
         self.relay_answers(1);
         self.relay_answers(2);
         self.run_for(0).await;
+    }
+}
+
+#[tokio::test]
+async fn only_a_topic_log_is_trimmed_to_its_snapshot_cursor() {
+    for (queue, first) in [(STREAM, 0), (topic_log::id(1), 3)] {
+        let cluster = |world: &mut World| world.shard.handle_input(live_at(&[1, 2], true));
+        let mut stream = Served::with_id(queue, cluster).await;
+        stream.fill(3).await;
+        stream.fill(2).await;
+        let (name, cursor) = (topic_log::queue_name(), topic_log::SNAPSHOT_CURSOR.parse().unwrap());
+        let set =
+            BacklogRequest::SetCursor { queue: name.clone(), cursor, offset: Some(Offset(3)) };
+        let mut last = None;
+        for request in [set, BacklogRequest::DescribeStream { queue: name }] {
+            let (reply, mut answer) = oneshot::channel();
+            stream.input(ShardInput::Backlog { queue, request: Box::new(request), reply });
+            stream.run_for(0).await;
+            stream.run_for(0).await;
+            last = Some(answer.try_recv().unwrap().unwrap());
+        }
+        let Some(BacklogResponse::Stream(report)) = last else { panic!("{last:?}") };
+        assert_eq!((report.first, report.end), (first, 5));
     }
 }
 

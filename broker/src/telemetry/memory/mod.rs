@@ -91,6 +91,8 @@ pools! {
     Handshakes "handshakes";
     /// The indexes of each queue's messages: their locations on disk, times, groups and counts.
     Queues "queue_indexes";
+    /// MQTT sessions, retained messages, and the messages that wait for topic subscribers.
+    Topics "topics";
 }
 
 /// The limits of all pools.
@@ -125,7 +127,7 @@ impl PoolLimits {
             // alongside another. Frames arrive within milliseconds, so a much larger pool would
             // serve only stalled ones.
             Pool::Frames => percent(10).clamp(FRAME_POOL_MIN, FRAME_POOL_MAX),
-            Pool::Queues => percent(25),
+            Pool::Queues | Pool::Topics => percent(25),
         };
         let mut limits = [0; Pool::ALL.len()];
         for (place, pool) in limits.iter_mut().zip(Pool::ALL) {

@@ -47,6 +47,9 @@ struct Arguments {
     /// lost.
     #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover"])]
     deletions: bool,
+    /// Simulate a topic log instead: MQTT sessions on brokers that lag, crash and reload.
+    #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover", "deletions"])]
+    topics: bool,
     /// Inject faults until the end (safety), or stop them and require recovery within a bound
     /// (liveness). Default: alternate by seed.
     #[arg(long)]
@@ -205,6 +208,10 @@ fn main() -> ExitCode {
     let first = arguments
         .seed
         .unwrap_or_else(|| clock().map_or(1, |since| since.as_nanos() as u64 & 0xffff_ffff));
+    if arguments.topics {
+        run_topics(arguments.seeds(first));
+        return ExitCode::SUCCESS;
+    }
     if arguments.deletions {
         delete(arguments.seeds(first));
         return ExitCode::SUCCESS;
@@ -242,6 +249,17 @@ fn main() -> ExitCode {
         println!("Seeds that cover these guards and faults: {:?}", totals.cover());
     }
     ExitCode::SUCCESS
+}
+
+/// Runs topic log histories. Panics at the first that violates a guarantee.
+fn run_topics(seeds: impl Iterator<Item = u64>) {
+    let (mut histories, mut deliveries) = (0_u64, 0);
+    for seed in seeds {
+        let _again = ReplayCommand(format!("sim-soak --topics --seed {seed} --histories 1"));
+        deliveries += bellwether_sim::topics::run_and_check(seed).deliveries;
+        histories += 1;
+    }
+    println!("{histories} histories, {deliveries} deliveries: every guarantee held");
 }
 
 /// Runs deletion histories. Panics with the trace of the first that violates a guarantee.

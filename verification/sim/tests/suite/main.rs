@@ -4,4 +4,5 @@ mod deletion;
 mod determinism;
 mod full_broker;
 mod histories;
+mod topics;
 mod wall_clocks;

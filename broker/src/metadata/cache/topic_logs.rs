@@ -1,0 +1,43 @@
+//! Topic logs in the cache. A topic log gets every message of `amq.topic`, so only its subscriptions
+//! tell whether a message that reaches no other queue is unroutable.
+
+use std::sync::Weak;
+
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::names::{RoutingKey, VirtualHost};
+use bellwether_protocol::topic_log::{is_topic_log_id, queue_name};
+
+use super::Catalog;
+
+/// This broker's view of the MQTT and STOMP subscriptions.
+pub(crate) trait TopicSubscribers: Send + Sync {
+    /// Whether a subscription in this topic log may match the key. It must not read the catalog.
+    fn may_exist(&self, queue: QueueId, key: &RoutingKey) -> bool;
+}
+
+impl Catalog {
+    pub(crate) fn topic_log(&self, host: &VirtualHost) -> Option<QueueId> {
+        self.queue_named(host, &queue_name()).filter(|queue| is_topic_log_id(*queue))
+    }
+
+    pub(crate) fn topic_logs(&self) -> Vec<(VirtualHost, QueueId)> {
+        let (tree, name) = (self.shared.tree(), queue_name());
+        let named = tree
+            .names
+            .iter()
+            .filter_map(|(host, queues)| Some((host.clone(), *queues.get(&name)?)));
+        named.filter(|(_, queue)| is_topic_log_id(*queue)).collect()
+    }
+
+    pub(crate) fn set_topic_subscribers(&self, subscribers: Weak<dyn TopicSubscribers>) {
+        self.shared.topic_subscribers.get_or_init(|| subscribers);
+    }
+
+    /// Whether a message that is routed to these queues would reach neither a queue nor a subscriber.
+    pub(crate) fn reaches_nobody(&self, queues: &[QueueId], key: &RoutingKey) -> bool {
+        let subscribers = || self.shared.topic_subscribers.get()?.upgrade();
+        queues.iter().all(|queue| {
+            is_topic_log_id(*queue) && subscribers().is_some_and(|it| !it.may_exist(*queue, key))
+        })
+    }
+}

@@ -1,0 +1,219 @@
+//! The steward: the upkeep that one hub does for all, on the broker that leads the stream. It
+//! advances the time, evicts dead nodes, forwards wills, writes snapshots and trims the log.
+//!
+//! Two stewards at once do no harm, except that a queue may get a will twice.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::client::BacklogRequest;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::Offset;
+use bellwether_protocol::names::CursorName;
+use bellwether_protocol::topic_log::{SNAPSHOT_CURSOR, queue_name};
+use bellwether_topics::{Command, Content, Limits, Part};
+use futures::future::join_all;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use super::hub::Hub;
+use super::{lock, unavailable};
+use crate::publish::{LeaderLookup, Leadership};
+use crate::shard::input::ShardInput;
+
+/// How often each duty is checked. Wills and expiries are this much late.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The size of a snapshot's parts. Publishes pass between them.
+pub(super) const PART_BYTES: usize = 512 * 1024;
+
+/// A snapshot is due after this many bytes of records, or after twice the state if that is more.
+const SNAPSHOT_AFTER_BYTES: u64 = 16 * 1024 * 1024;
+
+/// How long the records before a snapshot stay. A hub that lags by more must reload.
+const TRIM_DELAY: Duration = Duration::from_secs(30);
+
+/// The most snapshots that wait for their trim.
+const UNTRIMMED_MAX: usize = 256;
+
+/// The bytes of wills that are forwarded together.
+const WILL_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
+/// How long a shard may take to store the cursor.
+const TRIM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What every hub notes about snapshots, so that any can become the steward.
+#[derive(Default)]
+pub(super) struct Snapshots {
+    bytes_since: u64,
+    /// The offset of each, and when the log may be trimmed to it.
+    untrimmed: VecDeque<(u64, Instant)>,
+}
+
+impl Snapshots {
+    pub fn add_bytes(&mut self, bytes: u64) {
+        self.bytes_since += bytes;
+    }
+
+    pub fn complete(&mut self, at: u64, now: Instant) {
+        self.bytes_since = 0;
+        while self.untrimmed.get(1).is_some_and(|(_, due)| *due <= now) {
+            self.untrimmed.pop_front();
+        }
+        self.untrimmed.truncate(UNTRIMMED_MAX - 1);
+        self.untrimmed.push_back((at, now + TRIM_DELAY));
+    }
+
+    fn trim_offset(&self, now: Instant) -> u64 {
+        self.untrimmed.iter().filter(|(_, due)| *due <= now).map(|(at, _)| *at).max().unwrap_or(0)
+    }
+}
+
+/// Each duty has its own loop, so that a blocked queue or a lost coordinator stops no other.
+pub(super) async fn run(hub: &Arc<Hub>) -> Result<Infallible, ErrorBody> {
+    tokio::select! {
+        never = keep_time(hub) => Ok(never),
+        never = keep_trimming(hub) => Ok(never),
+        never = repeat(hub, || forward_wills(hub)) => Ok(never),
+        never = repeat(hub, || write_snapshot(hub)) => Ok(never),
+        never = repeat(hub, || restore_feed(hub)) => Ok(never),
+    }
+}
+
+pub(super) fn leads(hub: &Hub) -> bool {
+    let catalog = &hub.service.catalog;
+    matches!(catalog.leader(hub.queue), Leadership::Led(it) if it.incarnation.broker == catalog.me())
+}
+
+async fn repeat<F>(hub: &Hub, duty: impl Fn() -> F) -> Infallible
+where
+    F: Future<Output = Result<(), ErrorBody>>,
+{
+    loop {
+        if leads(hub) {
+            report(hub, duty().await);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+fn report(hub: &Hub, result: Result<(), ErrorBody>) {
+    if let Err(error) = result {
+        debug!(virtual_host = %hub.host, reason = %error.message, "a topic log's upkeep failed");
+    }
+}
+
+async fn keep_time(hub: &Hub) -> Infallible {
+    let mut available_ms = hub.now_ms();
+    loop {
+        let (began, is_steward) = (Instant::now(), leads(hub));
+        if is_steward {
+            for command in due_commands(hub, available_ms) {
+                report(hub, hub.commands.ask(&command).await);
+            }
+        }
+        sleep(INTERVAL).await;
+        // While a commit was slow, the other nodes could not answer a probe either.
+        if !is_steward || began.elapsed() > 10 * INTERVAL {
+            available_ms = hub.now_ms();
+        }
+    }
+}
+
+fn due_commands(hub: &Hub, available_ms: u64) -> Vec<Command> {
+    let catalog = &hub.service.catalog;
+    let live: Vec<_> = catalog.live_brokers().iter().map(|it| it.incarnation.broker).collect();
+    let settings = &catalog.broker_config().protocols.sessions;
+    let limits = Limits {
+        session_messages: settings.messages_max,
+        session_bytes: settings.bytes_max,
+        state_bytes: settings.state_bytes_max.min(hub.memory_share()),
+    };
+    let machine = hub.machine();
+    let mut commands = machine.due_commands(hub.now_ms(), available_ms, &live);
+    commands.extend((machine.limits() != limits).then_some(Command::Configure(limits)));
+    commands
+}
+
+/// Sends published wills to the queues that are bound to their exchange.
+async fn forward_wills(hub: &Hub) -> Result<(), ErrorBody> {
+    let Some((through, wills)) = next_wills(hub) else { return Ok(()) };
+    let mut routed = Vec::new();
+    for will in &wills {
+        let (keys, headers) = (std::slice::from_ref(&will.routing_key), will.headers.as_ref());
+        match hub.service.catalog.route_keys(&hub.host, &will.exchange, keys, headers) {
+            Ok(targets) => routed.push((will, targets.queues)),
+            Err(error) if error.code == ErrorCode::CoordinatorUnavailable => return Err(error),
+            Err(_no_route) => hub.service.metrics.unroutable_messages.increment(),
+        }
+    }
+    let mut stored = Vec::new();
+    for (will, mut queues) in routed {
+        queues.retain(|queue| *queue != hub.queue);
+        stored.push(hub.publish(will, queues));
+    }
+    // A queue's refusal is final, and the publisher has counted it.
+    for result in join_all(stored).await {
+        report(hub, result);
+    }
+    hub.commands.ask(&Command::WillsForwarded(through)).await
+}
+
+/// The oldest wills, and the id of the last of them.
+fn next_wills(hub: &Hub) -> Option<(u64, Vec<Content>)> {
+    let (mut last, mut wills, mut bytes) = (None, Vec::new(), 0);
+    for (id, will) in hub.machine().wills() {
+        (last, bytes) = (Some(id), bytes + will.content.bytes());
+        wills.push(will.content.clone());
+        if bytes >= WILL_BYTES_MAX {
+            break;
+        }
+    }
+    Some((last?, wills))
+}
+
+async fn write_snapshot(hub: &Arc<Hub>) -> Result<(), ErrorBody> {
+    let due_bytes = SNAPSHOT_AFTER_BYTES.max(2 * hub.machine().totals().bytes);
+    if lock(&hub.snapshots).bytes_since < due_bytes {
+        return Ok(());
+    }
+    let (at, state) = hub.snapshot().await?;
+    for part in Part::split(state, PART_BYTES) {
+        hub.commands.ask(&Command::Snapshot { at, part }).await?;
+    }
+    Ok(())
+}
+
+/// Trims only to a snapshot that this hub has read back whole from the committed log (G20).
+async fn keep_trimming(hub: &Hub) -> Infallible {
+    let mut trimmed = 0;
+    loop {
+        sleep(INTERVAL).await;
+        let below = lock(&hub.snapshots).trim_offset(Instant::now());
+        if below > trimmed && leads(hub) {
+            report(hub, set_cursor(hub, below).await.map(|()| trimmed = below));
+        }
+    }
+}
+
+async fn set_cursor(hub: &Hub, offset: u64) -> Result<(), ErrorBody> {
+    let cursor = CursorName::new(SNAPSHOT_CURSOR).expect("the name is valid");
+    let request =
+        BacklogRequest::SetCursor { queue: queue_name(), cursor, offset: Some(Offset(offset)) };
+    let (shards, (reply, answer)) = (&hub.service.shards, oneshot::channel());
+    let input = ShardInput::Backlog { queue: hub.queue, request: Box::new(request), reply };
+    shards.send(shards.shard_of(hub.queue), input).await;
+    timeout(TRIM_TIMEOUT, answer).await.ok().and_then(Result::ok).ok_or_else(unavailable)?.map(drop)
+}
+
+/// Deleting the exchange takes the binding with it, but the subscriptions remain.
+async fn restore_feed(hub: &Hub) -> Result<(), ErrorBody> {
+    let is_needed = hub.machine().totals().subscriptions > 0;
+    match is_needed && !hub.service.catalog.is_being_deleted(&hub.host) {
+        true => hub.feed.ensure(&hub.service, &hub.host).await,
+        false => Ok(()),
+    }
+}

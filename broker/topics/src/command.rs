@@ -1,0 +1,257 @@
+//! Commands: the changes that nodes append to the topic log. This is a stored format, so variants
+//! and fields keep their order.
+//!
+//! A batch of commands is a message with the default exchange and an empty routing key. No client
+//! can publish that, because no queue has an empty name. Its body is encoded with postcard:
+//!
+//! ```text
+//! | version: u8 = 1 | node | number of the first command | command | command | ... |
+//! ```
+
+use bellwether_protocol::client::DeliveredRun;
+use bellwether_protocol::message::Properties;
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use serde::{Deserialize, Serialize};
+
+use crate::snapshot::loader_headers;
+use crate::{Content, Filter, Limits, Part, RetainHandling, Subscription};
+
+const VERSION: u8 = 1;
+
+/// A batch takes no further command at this size.
+const BATCH_BYTES_MAX: usize = 32 * 1024;
+
+/// One reading of the log by one broker. Random, and never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct NodeId(pub u64);
+
+/// A connection within its node: the number of its `Connect` command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ConnectionId(pub u64);
+
+/// A change of the state. The commands of a node that has not joined, or was evicted, are refused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Command {
+    /// A node's first command. It evicts the broker's earlier node.
+    Join {
+        broker: u32,
+    },
+    /// Only advances the time and shows that the node works.
+    Tick,
+    /// Asks a node for any command.
+    Probe(NodeId),
+    /// Disconnects the clients of a node, unless it has answered its probe.
+    Evict(NodeId),
+    Configure(Limits),
+    Connect(Box<Connect>),
+    /// Refused once the connection has lost its session, which fences it.
+    Session(ConnectionId, Step),
+    /// The wills up to this id have reached their queues.
+    WillsForwarded(u64),
+    RemoveSession(String),
+    /// Removes the retained messages that match a topic filter.
+    RemoveRetained(String),
+    /// A part of a state that includes at least the records below the offset `at`.
+    Snapshot {
+        at: u64,
+        part: Part,
+    },
+    /// A part of another log's snapshot. The last one adds what this log lacks.
+    Import(Part),
+}
+
+/// What a connection does with its session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    Subscribe(Vec<(Subscription, RetainHandling)>),
+    Unsubscribe(Vec<Filter>),
+    /// The delivery with this sequence number is finished.
+    Acknowledge(u64),
+    /// The client has sent PUBREC for the delivery with this sequence number.
+    Received(u64),
+    /// Publishes at QoS 2, unless the packet id is in use.
+    PublishOnce(u16, Box<Content>),
+    /// Frees the packet id of a QoS 2 publish.
+    Release(u16),
+    /// The connection has sent no delivery from the sequence number `sent_below` on.
+    Disconnect {
+        with_will: bool,
+        expiry_s: Option<u32>,
+        sent_below: u64,
+    },
+}
+
+/// A client's request for a session.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connect {
+    /// Empty for an anonymous session, which nobody can list, resume or take over.
+    pub client_id: String,
+    /// A session of another user is discarded instead of resumed.
+    pub user: String,
+    pub clean_start: bool,
+    /// How long the session outlives its connection. `u32::MAX` is forever.
+    pub expiry_s: u32,
+    pub will: Option<Will>,
+}
+
+/// A message that is published when a connection is lost.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Will {
+    pub content: Content,
+    pub delay_s: u32,
+}
+
+/// What a new connection finds in its session.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Resumed {
+    pub is_present: bool,
+    pub subscriptions: Vec<Subscription>,
+    /// The packet ids of QoS 2 publishes that the client has not released.
+    pub received: Vec<u16>,
+}
+
+/// The result of a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    Done,
+    Connected(Resumed),
+    /// For each filter, whether it was subscribed or unsubscribed.
+    Each(Vec<bool>),
+    /// How many sessions and retained messages were added or removed.
+    Changed(u64),
+    /// The node was evicted, or the connection has lost its session.
+    Fenced,
+    /// The state is at its limit.
+    Full,
+    /// An import is not a valid snapshot.
+    Invalid,
+}
+
+/// Why a node cannot go on reading.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LogError {
+    #[error("expected the message at offset {expected}, but got the one at {found}")]
+    Gap { expected: u64, found: u64 },
+    #[error("format version {0} is unknown; upgrade this broker")]
+    Version(u8),
+    #[error("a command or a snapshot is malformed")]
+    Malformed,
+}
+
+/// One message of the topic log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Record {
+    pub offset: u64,
+    /// The log time, which is the same for every reader.
+    pub time_ms: u64,
+    pub content: Content,
+}
+
+pub(crate) struct Batch {
+    pub node: NodeId,
+    pub first: u64,
+    pub commands: Vec<Command>,
+}
+
+impl Record {
+    /// The records of a delivery from the stream.
+    pub fn of(run: DeliveredRun) -> impl Iterator<Item = Record> {
+        let messages = run.messages.iter().zip(run.messages.properties());
+        messages.zip(run.first.0..).map(move |((message, properties), offset)| {
+            let (exchange, routing_key) = (run.exchange.clone(), run.routing_key.clone());
+            let (headers, body) = (message.headers, message.body);
+            let content = Content { exchange, routing_key, headers, properties, body };
+            Record { offset, time_ms: run.time_ms, content }
+        })
+    }
+
+    /// Its commands, or `None` for a published message.
+    pub(crate) fn batch(&self) -> Result<Option<Batch>, LogError> {
+        let Content { exchange, routing_key, body, .. } = &self.content;
+        if !exchange.is_default() || !routing_key.as_str().is_empty() {
+            return Ok(None);
+        }
+        let mut rest = after_version(body)?;
+        let ((node, first), mut commands) = (take(&mut rest)?, Vec::new());
+        while !rest.is_empty() {
+            commands.push(take(&mut rest)?);
+        }
+        Ok(Some(Batch { node, first, commands }))
+    }
+}
+
+/// Numbers a node's commands and packs them into messages.
+pub struct CommandWriter {
+    node: NodeId,
+    next: u64,
+    /// The bodies, and whether a [`crate::Loader`] needs each.
+    batches: Vec<(Vec<u8>, bool)>,
+    bytes: u64,
+}
+
+impl CommandWriter {
+    #[must_use]
+    pub fn new(node: NodeId) -> CommandWriter {
+        CommandWriter { node, next: 0, batches: Vec::new(), bytes: 0 }
+    }
+
+    /// The number of the next command.
+    #[must_use]
+    pub fn next_number(&self) -> u64 {
+        self.next
+    }
+
+    /// The size of the commands that were not taken.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Adds a command, and returns its number.
+    pub fn push(&mut self, command: &Command) -> u64 {
+        let open = self.batches.pop_if(|(body, _)| body.len() < BATCH_BYTES_MAX);
+        let (body, is_for_loaders) =
+            open.unwrap_or_else(|| (versioned(&(self.node, self.next)), false));
+        let is_needed = matches!(command, Command::Join { .. } | Command::Snapshot { .. });
+        let (before, body) = (body.len(), put(command, body));
+        self.bytes += (body.len() - before) as u64;
+        self.batches.push((body, is_for_loaders || is_needed));
+        self.next += 1;
+        self.next - 1
+    }
+
+    /// Takes the messages to append. They must be stored once and in order.
+    pub fn take(&mut self) -> Vec<Content> {
+        let content = |(body, is_for_loaders): (Vec<u8>, bool)| Content {
+            exchange: ExchangeName::default(),
+            routing_key: RoutingKey::new("").expect("a routing key may be empty"),
+            headers: is_for_loaders.then(loader_headers),
+            properties: Properties::default(),
+            body: body.into(),
+        };
+        self.bytes = 0;
+        std::mem::take(&mut self.batches).into_iter().map(content).collect()
+    }
+}
+
+pub(crate) fn versioned(value: &impl Serialize) -> Vec<u8> {
+    put(value, vec![VERSION])
+}
+
+fn put(value: &impl Serialize, out: Vec<u8>) -> Vec<u8> {
+    postcard::to_io(value, out).expect("every length is known, and a vector takes any bytes")
+}
+
+pub(crate) fn after_version(bytes: &[u8]) -> Result<&[u8], LogError> {
+    match bytes {
+        [VERSION, rest @ ..] => Ok(rest),
+        [version, ..] => Err(LogError::Version(*version)),
+        [] => Err(LogError::Malformed),
+    }
+}
+
+pub(crate) fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Result<T, LogError> {
+    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|_| LogError::Malformed)?;
+    *bytes = rest;
+    Ok(value)
+}

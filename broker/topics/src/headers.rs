@@ -1,0 +1,14 @@
+//! The native headers that carry a message's MQTT fields. Any publisher may set them.
+
+/// The exact topic, as text. It counts only if it has the message's routing key, because the
+/// publisher's permission was checked for that key.
+pub const TOPIC: &str = "x-mqtt-topic";
+
+/// The QoS, as an integer. Without it, a transient AMQP message has QoS 0, and any other QoS 1.
+pub const QOS: &str = "x-mqtt-publish-qos";
+
+/// `true` if the message replaces its topic's retained message.
+pub const RETAIN: &str = "x-mqtt-retain";
+
+/// The publisher's client id, for the No Local option.
+pub const CLIENT_ID: &str = "x-mqtt-client-id";

@@ -1,0 +1,222 @@
+//! The way of a message: matching, retaining, the sessions' backlogs and acknowledgements.
+
+use std::sync::Arc;
+
+use super::{Count, Effect, Machine};
+use crate::filter_tree::Target;
+use crate::inbox::shrink_if_empty;
+use crate::limits::{Claim, LARGE_BACKLOG_BYTES};
+use crate::session::{ENTRY_BYTES, Entry, SessionId, Terms};
+use crate::store::{MessageId, Published};
+use crate::subscription::Options;
+use crate::{Answer, Content, Event, Filter, Item, Message};
+
+impl Machine {
+    pub(super) fn publish(&mut self, content: Content) {
+        // The matches differ between nodes, so the id must not depend on them.
+        let id = MessageId(self.state.new_id());
+        let message = Message::new(content, self.state.now_ms);
+        let matches = self.index.filters.matches(&message);
+        let is_retained = message.retain && message.is_for_mqtt();
+        if matches.is_empty() && !is_retained {
+            return;
+        }
+        let published = self.state.store.share(id, message);
+        if is_retained {
+            self.retain(&published);
+        }
+        let message = &*published.message;
+        for same in matches.chunk_by(|one, other| one.0 == other.0) {
+            match &same[0].0 {
+                Target::Group(filter) => self.deliver_to_group(filter, &published),
+                Target::Session(id) => {
+                    let is_own = || message.is_from(&self.state.sessions[id].client_id);
+                    let options = same.iter().map(|(_, options)| *options);
+                    if let Some(terms) =
+                        terms(message, options.filter(|it| !(it.no_local && is_own())))
+                    {
+                        self.deliver(*id, &published, terms, None);
+                    }
+                }
+            }
+        }
+    }
+
+    /// The older message goes even if the new one does not fit, because it is no longer true.
+    fn retain(&mut self, published: &Published) {
+        let (Message { topic, content, .. }, before) = (&*published.message, self.bytes());
+        self.retained.remove(&mut self.state.store, topic);
+        if content.body.is_empty() {
+            return;
+        }
+        match self.bytes() + content.bytes() <= before
+            || self.has_space(Claim::High, content.bytes())
+        {
+            true => self.retained.insert(&mut self.state.store, published),
+            false => self.count_drop(),
+        }
+    }
+
+    pub(super) fn remove_retained(&mut self, filter: &str) -> Answer {
+        let found: Vec<_> = self.retained(filter, "").cloned().collect();
+        for message in &found {
+            self.retained.remove(&mut self.state.store, &message.topic);
+        }
+        Answer::Changed(found.len() as u64)
+    }
+
+    fn deliver_to_group(&mut self, filter: &Filter, published: &Published) {
+        if let Some((id, options)) = self.choose_member(filter)
+            && let Some(terms) = terms(&published.message, std::iter::once(options))
+        {
+            self.deliver(id, published, terms, Some(filter));
+        }
+    }
+
+    pub(super) fn deliver(
+        &mut self,
+        id: SessionId,
+        published: &Published,
+        terms: Terms,
+        group: Option<&Filter>,
+    ) {
+        let session = &self.state.sessions[&id];
+        let (connection, mut seq) = (session.connection_at(self.node), None);
+        if terms.qos > 0 && (session.is_persistent || group.is_some()) {
+            let backlog = &session.backlog;
+            let claim = match (session.connection.is_some(), backlog.bytes < LARGE_BACKLOG_BYTES) {
+                (true, true) => Claim::Essential,
+                (true, false) | (false, true) => Claim::High,
+                (false, false) => Claim::Low,
+            };
+            // The newest message is dropped, because the client may have begun to receive any other.
+            if self.state.limits.is_session_full(backlog.entries.len(), backlog.bytes)
+                || !self.has_space(claim, ENTRY_BYTES + self.state.store.cost(published))
+            {
+                self.state.session(id).dropped += 1;
+                return self.count_drop();
+            }
+            seq = Some(self.add_entry(id, published, terms.clone(), group));
+        }
+        if let Some(connection) = connection {
+            let message = Arc::clone(&published.message);
+            let item = Item { message, terms, seq, dup: false, is_received: false };
+            self.effects.push(Effect::Connection(connection, Event::Deliver(item)));
+        }
+    }
+
+    fn add_entry(
+        &mut self,
+        id: SessionId,
+        published: &Published,
+        terms: Terms,
+        group: Option<&Filter>,
+    ) -> u64 {
+        let (session, store) = self.state.session_and_store(id);
+        let (backlog, group) = (&mut session.backlog, group.cloned().map(Box::new));
+        let seq = backlog.next_seq;
+        let entry = Entry { seq, message: published.id, terms, is_received: false, group };
+        self.index.entries += 1;
+        self.index.bytes += entry.bytes();
+        backlog.next_seq += 1;
+        backlog.entries.push_back(entry);
+        backlog.hold(store, published);
+        let (expires_ms, now_ms) = (published.message.expires_ms, self.state.now_ms);
+        if expires_ms.is_some() {
+            self.update(id, |session| session.backlog.expect_expiry(expires_ms, now_ms));
+        }
+        seq
+    }
+
+    pub(super) fn acknowledge(&mut self, id: SessionId, seq: u64) {
+        let backlog = &mut self.state.session(id).backlog;
+        let Some(entry) = backlog.position(seq).and_then(|at| backlog.entries.remove(at)) else {
+            return;
+        };
+        shrink_if_empty(&mut backlog.entries);
+        let floor = backlog.floor();
+        self.release_entry(id, &entry);
+        self.notify(id, Event::Floor(floor));
+    }
+
+    pub(super) fn mark_received(&mut self, id: SessionId, seq: u64) {
+        let backlog = &mut self.state.session(id).backlog;
+        if let Some(at) = backlog.position(seq) {
+            backlog.entries[at].is_received = true;
+            self.notify(id, Event::Received(seq));
+        }
+    }
+
+    /// Removes the expired messages that no connection has sent.
+    pub(super) fn expire_backlog(&mut self, id: SessionId) {
+        let now_ms = self.state.now_ms;
+        let (session, store) = self.state.session_and_store(id);
+        let (sent_below, backlog) = (session.backlog.sent_below, &mut session.backlog);
+        let expired =
+            backlog.extract(|it| it.seq >= sent_below && store.get(it.message).has_expired(now_ms));
+        let unsent = backlog.entries.iter().filter(|entry| entry.seq >= sent_below);
+        let next_ms = unsent.filter_map(|entry| store.get(entry.message).expires_ms).min();
+        self.update(id, |session| {
+            session.backlog.expiry_check_ms = None;
+            session.backlog.expect_expiry(next_ms, now_ms);
+        });
+        for entry in expired {
+            self.release_entry(id, &entry);
+            self.effects.push(Effect::Count(Count::Expired));
+        }
+    }
+
+    /// Passes a disconnected session's unsent shared messages to the members that are connected.
+    pub(super) fn reassign_unsent(&mut self, id: SessionId) {
+        let groups = self.attended_groups(id);
+        let session = self.state.session(id);
+        // A session that ends now passes on all of them, in their order.
+        if groups.is_empty() || session.expiry_s == 0 {
+            return;
+        }
+        let sent_below = session.backlog.sent_below;
+        let is_attended =
+            |entry: &Entry| entry.group.as_deref().is_some_and(|it| groups.contains(it));
+        for entry in session.backlog.extract(|entry| entry.seq >= sent_below && is_attended(entry))
+        {
+            self.pass_on(id, &entry, sent_below);
+        }
+    }
+
+    /// Empties the backlog of a session that has left its groups.
+    pub(super) fn discard_backlog(&mut self, id: SessionId) {
+        let backlog = &mut self.state.session(id).backlog;
+        let sent_below = backlog.sent_below;
+        for entry in std::mem::take(&mut backlog.entries) {
+            self.pass_on(id, &entry, sent_below);
+        }
+    }
+
+    /// Releases a removed entry. Another member gets a shared message, unless its delivery at QoS 2
+    /// may have begun (MQTT-4.8.2-5).
+    fn pass_on(&mut self, id: SessionId, entry: &Entry, sent_below: u64) {
+        let published = self.release_entry(id, entry);
+        if let Some(filter) = &entry.group
+            && (entry.terms.qos < 2 || entry.seq >= sent_below)
+        {
+            self.deliver_to_group(filter, &published);
+        }
+    }
+
+    fn release_entry(&mut self, id: SessionId, entry: &Entry) -> Published {
+        let published = self.state.store.release(entry.message);
+        self.state.session(id).backlog.bytes -= published.message.content.bytes();
+        self.index.entries -= 1;
+        self.index.bytes -= entry.bytes();
+        published
+    }
+}
+
+/// Overlapping subscriptions give one copy, with the highest QoS and all their identifiers.
+fn terms(message: &Message, matched: impl Iterator<Item = Options> + Clone) -> Option<Terms> {
+    Some(Terms {
+        qos: matched.clone().map(|options| options.qos).max()?.min(message.qos),
+        retain: message.retain && matched.clone().any(|options| options.retain_as_published),
+        ids: matched.filter_map(|options| options.id).collect(),
+    })
+}

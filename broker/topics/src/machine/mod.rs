@@ -1,0 +1,285 @@
+//! The state machine that the topic log drives. This file dispatches records to the others.
+
+mod deliveries;
+mod nodes;
+mod reports;
+mod saved;
+mod sessions;
+mod subscriptions;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use serde::{Deserialize, Serialize};
+
+use crate::filter_tree::FilterTree;
+use crate::limits::Claim;
+use crate::retained::Retained;
+use crate::session::{Session, SessionId};
+use crate::snapshot::Sequence;
+use crate::store::{MessageId, Store};
+use crate::{
+    Answer, Command, ConnectionId, End, Event, Filter, Limits, LogError, NodeId, Record, Step,
+};
+use nodes::Node;
+pub use reports::{SessionInfo, Totals};
+use subscriptions::Group;
+
+/// What a record means for the node that applies it.
+#[derive(Debug)]
+pub enum Effect {
+    Connection(ConnectionId, Event),
+    /// The result of this node's command with that number. It follows the command's other effects.
+    Answer(u64, Answer),
+    /// This node must append a command, or it will be evicted.
+    Probed,
+    /// This node's connections have lost their sessions. The broker must start a new node.
+    Evicted,
+    /// The log holds a complete snapshot, and needs no message below this offset.
+    Snapshot(u64),
+    /// Something to count. Every node gets it.
+    Count(Count),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Count {
+    /// A message was not kept, because of a limit.
+    Dropped,
+    Expired,
+    Will,
+    Takeover,
+}
+
+/// One node's copy of the state.
+pub struct Machine {
+    node: NodeId,
+    state: State,
+    retained: Retained,
+    index: Index,
+    snapshots: Sequence,
+    /// The offset of the last record that advanced the time.
+    batch_start: u64,
+    effects: Vec<Effect>,
+}
+
+/// What a snapshot holds, apart from the list of retained messages. This is a stored format.
+#[derive(Default, Serialize, Deserialize)]
+struct State {
+    /// The offset of the next record.
+    offset: u64,
+    now_ms: u64,
+    /// The last id of a session or a message.
+    last_id: u64,
+    limits: Limits,
+    nodes: BTreeMap<NodeId, Node>,
+    sessions: BTreeMap<SessionId, Box<Session>>,
+    groups: BTreeMap<Filter, Group>,
+    store: Store,
+    /// The published wills that may not have reached their queues.
+    wills: VecDeque<MessageId>,
+    dropped: u64,
+}
+
+/// What follows from the state.
+#[derive(Default)]
+struct Index {
+    by_client_id: BTreeMap<String, SessionId>,
+    by_connection: BTreeMap<(NodeId, ConnectionId), SessionId>,
+    deadlines: BTreeSet<(u64, SessionId)>,
+    filters: FilterTree,
+    /// The subscriptions that change no state and deliver on another node. A publish skips them.
+    remote_filters: FilterTree,
+    anonymous: u64,
+    subscriptions: u64,
+    entries: u64,
+    /// The memory of the sessions, without their messages.
+    bytes: u64,
+}
+
+impl Machine {
+    /// The state of an empty log, as `node` sees it.
+    #[must_use]
+    pub fn new(node: NodeId) -> Machine {
+        Machine {
+            node,
+            state: State::default(),
+            retained: Retained::default(),
+            index: Index::default(),
+            snapshots: Sequence::default(),
+            batch_start: 0,
+            effects: Vec::new(),
+        }
+    }
+
+    /// Applies the next record.
+    ///
+    /// # Errors
+    /// It is not the next one, or cannot be decoded. The state is then unchanged.
+    pub fn apply(&mut self, record: Record, emit: &mut dyn FnMut(Effect)) -> Result<(), LogError> {
+        if record.offset != self.state.offset {
+            return Err(LogError::Gap { expected: self.state.offset, found: record.offset });
+        }
+        let batch = record.batch()?;
+        self.state.offset += 1;
+        if record.time_ms > self.state.now_ms {
+            (self.state.now_ms, self.batch_start) = (record.time_ms, record.offset);
+        }
+        self.retained.expire(&mut self.state.store, self.state.now_ms);
+        self.pass_deadlines(emit);
+        let Some(batch) = batch else {
+            self.publish(record.content);
+            self.effects.drain(..).for_each(emit);
+            return Ok(());
+        };
+        for (command, number) in batch.commands.into_iter().zip(batch.first..) {
+            let answer = self.execute(batch.node, number, command);
+            self.pass_deadlines(emit);
+            if batch.node == self.node {
+                emit(Effect::Answer(number, answer));
+            }
+        }
+        Ok(())
+    }
+
+    /// Emits the effects so far, and those of each session that is due. An eviction can publish
+    /// thousands of wills, whose deliveries must not pile up here.
+    fn pass_deadlines(&mut self, emit: &mut dyn FnMut(Effect)) {
+        loop {
+            self.effects.drain(..).for_each(&mut *emit);
+            match self.index.deadlines.first() {
+                Some(&(at_ms, id)) if at_ms <= self.state.now_ms => self.pass_deadline(id),
+                Some(_) | None => return,
+            }
+        }
+    }
+
+    fn execute(&mut self, node: NodeId, number: u64, command: Command) -> Answer {
+        let is_member = self.hear_from(node);
+        match command {
+            Command::Join { broker } => self.join(node, broker),
+            // A loader cannot know who is a member, so this does not depend on it.
+            Command::Snapshot { at, part } => {
+                if self.snapshots.accepts(node, at, &part) && part.is_last {
+                    self.effects.push(Effect::Snapshot(at));
+                }
+            }
+            _ if !is_member => return Answer::Fenced,
+            Command::Tick => {}
+            Command::Probe(suspect) => self.probe(suspect),
+            Command::Evict(suspect) => self.evict_if_silent(suspect),
+            Command::Configure(limits) => self.state.limits = limits,
+            Command::Connect(request) => {
+                return self.connect((node, ConnectionId(number)), *request);
+            }
+            Command::Session(connection, step) => {
+                let id = self.index.by_connection.get(&(node, connection)).copied();
+                return id.map_or(Answer::Fenced, |id| self.step(id, step));
+            }
+            Command::WillsForwarded(through) => self.forget_wills(MessageId(through)),
+            Command::RemoveSession(client_id) => {
+                let id = self.index.by_client_id.get(&client_id).copied();
+                if let Some(id) = id {
+                    self.cut_off(id, End::Removed);
+                    self.end_session(id);
+                }
+                return Answer::Changed(id.is_some().into());
+            }
+            Command::RemoveRetained(filter) => return self.remove_retained(&filter),
+            Command::Import(part) => return self.import(node, &part),
+        }
+        Answer::Done
+    }
+
+    fn step(&mut self, id: SessionId, step: Step) -> Answer {
+        match step {
+            Step::Subscribe(wanted) => return Answer::Each(self.subscribe(id, wanted)),
+            Step::Unsubscribe(filters) => {
+                return Answer::Each(filters.iter().map(|it| self.unsubscribe(id, it)).collect());
+            }
+            Step::Acknowledge(seq) => self.acknowledge(id, seq),
+            Step::Received(seq) => self.mark_received(id, seq),
+            Step::PublishOnce(packet_id, content) => {
+                if self.update(id, |session| session.received.insert(packet_id)) {
+                    self.publish(*content);
+                }
+            }
+            Step::Release(packet_id) => {
+                self.update(id, |session| session.received.remove(&packet_id));
+            }
+            Step::Disconnect { with_will, expiry_s, sent_below } => {
+                self.update(id, |session| {
+                    session.will.take_if(|_| !with_will);
+                    let expiry_s = expiry_s.filter(|_| session.is_persistent);
+                    session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
+                });
+                self.disconnect(id, sent_below);
+                self.reassign_unsent(id);
+            }
+        }
+        Answer::Done
+    }
+
+    /// Changes a session, and keeps its connection, deadline and size in the index.
+    fn update<T>(&mut self, id: SessionId, change: impl FnOnce(&mut Session) -> T) -> T {
+        let session = self.state.session(id);
+        self.index.forget(id, session);
+        let result = change(session);
+        self.index.note(id, session);
+        result
+    }
+
+    /// Tells the session's connection, if this node has it.
+    fn notify(&mut self, id: SessionId, event: Event) {
+        if let Some(connection) = self.state.sessions[&id].connection_at(self.node) {
+            self.effects.push(Effect::Connection(connection, event));
+        }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.index.bytes + self.state.store.bytes()
+    }
+
+    fn has_space(&self, claim: Claim, bytes: u64) -> bool {
+        self.bytes() + bytes <= self.state.limits.of(claim)
+    }
+
+    fn count_drop(&mut self) {
+        self.state.dropped += 1;
+        self.effects.push(Effect::Count(Count::Dropped));
+    }
+}
+
+impl State {
+    fn session(&mut self, id: SessionId) -> &mut Session {
+        self.session_and_store(id).0
+    }
+
+    fn session_and_store(&mut self, id: SessionId) -> (&mut Session, &mut Store) {
+        let session = self.sessions.get_mut(&id).expect("the index names only existing sessions");
+        (session, &mut self.store)
+    }
+
+    fn new_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+}
+
+impl Index {
+    fn note(&mut self, id: SessionId, session: &Session) {
+        self.by_connection.extend(session.connection.map(|connection| (connection, id)));
+        self.deadlines.extend(session.deadline_ms().map(|at_ms| (at_ms, id)));
+        self.anonymous += u64::from(session.client_id.is_empty());
+        self.bytes += session.own_bytes();
+    }
+
+    fn forget(&mut self, id: SessionId, session: &Session) {
+        if let Some(connection) = &session.connection {
+            self.by_connection.remove(connection);
+        }
+        if let Some(at_ms) = session.deadline_ms() {
+            self.deadlines.remove(&(at_ms, id));
+        }
+        self.anonymous -= u64::from(session.client_id.is_empty());
+        self.bytes -= session.own_bytes();
+    }
+}

@@ -1,0 +1,96 @@
+//! Nodes, and the eviction of one that has died with its clients. A node is evicted only after it
+//! has ignored a probe in the log, so losing the coordinator disconnects nobody.
+
+use bellwether_protocol::ids::BrokerId;
+use serde::{Deserialize, Serialize};
+
+use super::{Effect, Machine};
+use crate::message::blob;
+use crate::session::SessionId;
+use crate::{Command, ConnectionId, End, NodeId};
+
+/// How long a registered broker with clients may be silent before its probe, and after it.
+const REGISTERED_SILENCE_MS: u64 = 30_000;
+
+/// The same for a broker that is not registered with the coordinator.
+const UNREGISTERED_SILENCE_MS: u64 = 3_000;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Node {
+    pub broker: u32,
+    /// The time of its last command, or of the probe that followed.
+    since_ms: u64,
+    is_probed: bool,
+    /// The parts so far of its import.
+    #[serde(with = "blob")]
+    pub import: Vec<u8>,
+}
+
+impl Machine {
+    /// The commands that the log time `now_ms` calls for. Any node may append them. Silence counts
+    /// from `available_ms` at the earliest, because nobody could answer while the log had no leader.
+    #[must_use]
+    pub fn due_commands(&self, now_ms: u64, available_ms: u64, live: &[BrokerId]) -> Vec<Command> {
+        let mut commands = Vec::new();
+        for (id, node) in self.state.nodes.iter().filter(|(id, _)| **id != self.node) {
+            let allowed_ms = match live.contains(&BrokerId(node.broker)) {
+                true if self.sessions_at(*id).next().is_none() => continue,
+                true => REGISTERED_SILENCE_MS,
+                false => UNREGISTERED_SILENCE_MS,
+            };
+            if !node.is_probed && now_ms >= node.since_ms + allowed_ms {
+                commands.push(Command::Probe(*id));
+            } else if now_ms >= node.since_ms.max(available_ms) + allowed_ms {
+                commands.push(Command::Evict(*id));
+            }
+        }
+        let session_ms = self.index.deadlines.first().map(|(at_ms, _)| *at_ms);
+        if session_ms.into_iter().chain(self.retained.next_expiry_ms()).any(|at_ms| at_ms <= now_ms)
+        {
+            commands.push(Command::Tick);
+        }
+        commands
+    }
+
+    /// Notes that a node works. Returns whether it has joined and was not evicted.
+    pub(super) fn hear_from(&mut self, id: NodeId) -> bool {
+        let Some(node) = self.state.nodes.get_mut(&id) else { return false };
+        (node.since_ms, node.is_probed) = (self.state.now_ms, false);
+        true
+    }
+
+    pub(super) fn join(&mut self, id: NodeId, broker: u32) {
+        if let Some((&earlier, _)) = self.state.nodes.iter().find(|(_, it)| it.broker == broker) {
+            self.evict(earlier);
+        }
+        let node =
+            Node { broker, since_ms: self.state.now_ms, is_probed: false, import: Vec::new() };
+        self.state.nodes.insert(id, node);
+    }
+
+    pub(super) fn probe(&mut self, id: NodeId) {
+        let Some(node) = self.state.nodes.get_mut(&id) else { return };
+        (node.since_ms, node.is_probed) = (self.state.now_ms, true);
+        self.effects.extend((id == self.node).then_some(Effect::Probed));
+    }
+
+    pub(super) fn evict_if_silent(&mut self, id: NodeId) {
+        if self.state.nodes.get(&id).is_some_and(|node| node.is_probed) {
+            self.evict(id);
+        }
+    }
+
+    fn evict(&mut self, id: NodeId) {
+        let sessions: Vec<_> = self.sessions_at(id).collect();
+        for session in sessions {
+            self.cut_off(session, End::Unavailable);
+        }
+        self.state.nodes.remove(&id);
+        self.effects.extend((id == self.node).then_some(Effect::Evicted));
+    }
+
+    fn sessions_at(&self, id: NodeId) -> impl Iterator<Item = SessionId> {
+        let all = (id, ConnectionId(0))..=(id, ConnectionId(u64::MAX));
+        self.index.by_connection.range(all).map(|(_, session)| *session)
+    }
+}

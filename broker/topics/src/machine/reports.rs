@@ -1,0 +1,154 @@
+//! What brokers and operators read from the state.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::names::RoutingKey;
+
+use super::Machine;
+use crate::limits::Claim;
+use crate::{Limits, Message, Subscription};
+
+/// A session with a client id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SessionInfo {
+    pub client_id: String,
+    pub user: String,
+    /// The broker of its connection, if it has one.
+    pub broker: Option<BrokerId>,
+    pub is_persistent: bool,
+    pub expiry_s: u32,
+    /// The log time at which it ends, unless its client returns.
+    pub expires_ms: Option<u64>,
+    pub subscriptions: Vec<Subscription>,
+    /// The messages in its backlog.
+    pub pending: u64,
+    pub pending_bytes: u64,
+    /// The messages that its backlog had no space for.
+    pub dropped: u64,
+    pub has_will: bool,
+}
+
+/// The size of the state. It is the same on every node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The sessions with a client id.
+    pub sessions: u64,
+    /// Those of them that have a connection.
+    pub connected: u64,
+    pub subscriptions: u64,
+    pub retained: u64,
+    /// The entries of all backlogs.
+    pub pending: u64,
+    /// The memory that counts toward [`Limits::state_bytes`].
+    pub bytes: u64,
+    /// That limit.
+    pub bytes_max: u64,
+    /// The messages that the state has ever had no space for.
+    pub dropped: u64,
+}
+
+impl Machine {
+    /// The offset of the next record.
+    #[must_use]
+    pub fn offset(&self) -> u64 {
+        self.state.offset
+    }
+
+    /// An offset below which a snapshot of this state replaces the log. A stream is trimmed by whole
+    /// batches, and a record with a new time starts one.
+    #[must_use]
+    pub fn trim_offset(&self) -> u64 {
+        self.batch_start
+    }
+
+    /// The log time of the last record.
+    #[must_use]
+    pub fn now_ms(&self) -> u64 {
+        self.state.now_ms
+    }
+
+    #[must_use]
+    pub fn limits(&self) -> Limits {
+        self.state.limits
+    }
+
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        Totals {
+            sessions: self.index.by_client_id.len() as u64,
+            connected: (self.index.by_connection.len() as u64).saturating_sub(self.index.anonymous),
+            subscriptions: self.index.subscriptions,
+            retained: self.retained.count() as u64,
+            pending: self.index.entries,
+            bytes: self.bytes(),
+            bytes_max: self.state.limits.state_bytes,
+            dropped: self.state.dropped,
+        }
+    }
+
+    /// The memory of the messages that only this node's connections hold.
+    #[must_use]
+    pub fn unstored_bytes(&self) -> u64 {
+        self.state.store.unstored_bytes()
+    }
+
+    /// The sessions whose client ids follow `after`, in that order.
+    pub fn sessions<'a>(&'a self, after: &str) -> impl Iterator<Item = SessionInfo> + use<'a> {
+        let ids =
+            self.index.by_client_id.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
+        ids.map(|(_, id)| {
+            let session = &self.state.sessions[id];
+            let node = session.connection.and_then(|(node, _)| self.state.nodes.get(&node));
+            SessionInfo {
+                client_id: session.client_id.clone(),
+                user: session.user.clone(),
+                broker: node.map(|node| BrokerId(node.broker)),
+                is_persistent: session.expiry_s > 0,
+                expiry_s: session.expiry_s,
+                expires_ms: session.expires_ms(),
+                subscriptions: session.subscriptions.clone(),
+                pending: session.backlog.entries.len() as u64,
+                pending_bytes: session.backlog.bytes,
+                dropped: session.dropped,
+                has_will: session.will.is_some(),
+            }
+        })
+    }
+
+    /// The retained messages whose topics match `filter` and follow `after`, in that order. Unlike
+    /// a subscriber's, this filter's wildcards also match topics that start with `$`.
+    pub fn retained<'a>(
+        &'a self,
+        filter: &str,
+        after: &str,
+    ) -> impl Iterator<Item = &'a Arc<Message>> + use<'a> {
+        self.retained.matching(filter, after).map(|id| self.state.store.get(id))
+    }
+
+    /// Whether a subscription on any node matches a routing key of `amq.topic`.
+    #[must_use]
+    pub fn has_subscribers(&self, key: &RoutingKey) -> bool {
+        [&self.index.filters, &self.index.remote_filters]
+            .iter()
+            .any(|it| it.has_match(key.as_str()))
+    }
+
+    /// The bytes of new retained messages that publishers may still send.
+    #[must_use]
+    pub fn space_to_retain(&self) -> u64 {
+        self.state.limits.of(Claim::Medium).saturating_sub(self.bytes())
+    }
+
+    /// The retained message of one topic.
+    #[must_use]
+    pub fn retained_at(&self, topic: &str) -> Option<&Arc<Message>> {
+        self.retained.get(topic).map(|id| self.state.store.get(id))
+    }
+
+    /// The published wills that must be forwarded to queues, with their ids, oldest first.
+    pub fn wills(&self) -> impl Iterator<Item = (u64, &Arc<Message>)> {
+        self.state.wills.iter().map(|id| (id.0, self.state.store.get(*id)))
+    }
+}

@@ -1,0 +1,161 @@
+//! The life of a session: connects, takeovers, disconnects, wills and expiry.
+
+use super::{Count, Effect, Machine};
+use crate::limits::Claim;
+use crate::session::{Session, SessionId};
+use crate::store::MessageId;
+use crate::{Answer, Connect, ConnectionId, End, Event, Message, NodeId, Resumed};
+
+impl Machine {
+    pub(super) fn connect(
+        &mut self,
+        connection: (NodeId, ConnectionId),
+        request: Connect,
+    ) -> Answer {
+        let Connect { client_id, user, clean_start, expiry_s, will } = request;
+        let expiry_s = if client_id.is_empty() { 0 } else { expiry_s };
+        let mut new = Session {
+            client_id,
+            user,
+            connection: Some(connection),
+            is_persistent: expiry_s > 0,
+            expiry_s,
+            will: will.map(Box::new),
+            ..Session::default()
+        };
+        let earlier = self.index.by_client_id.get(&new.client_id).copied();
+        let freed = earlier.map_or(0, |id| self.state.sessions[&id].own_bytes());
+        if new.own_bytes() > freed && !self.has_space(Claim::Essential, new.own_bytes() - freed) {
+            return Answer::Full;
+        }
+        let resumed = earlier.filter(|id| self.take_over(*id, &new.user, clean_start));
+        let id = resumed.unwrap_or_else(|| SessionId(self.state.new_id()));
+        match resumed {
+            // This cancels a delayed will (MQTT-3.1.3-9).
+            Some(_) => self.update(id, |session| {
+                (session.connection, session.expiry_s) = (new.connection, expiry_s);
+                session.will = new.will.take();
+            }),
+            None => self.add_session(id, Box::new(new)),
+        }
+        self.open(id, resumed.is_some())
+    }
+
+    /// Closes the session's connection. Returns whether the session goes on; otherwise ends it.
+    fn take_over(&mut self, id: SessionId, user: &str, clean_start: bool) -> bool {
+        if self.state.sessions[&id].connection.is_some() {
+            self.effects.push(Effect::Count(Count::Takeover));
+            self.cut_off(id, End::TakenOver);
+        }
+        let session = &self.state.sessions[&id];
+        let resumes = !clean_start && session.expiry_s > 0 && session.user == user;
+        if resumes {
+            self.pass_deadline(id)
+        } else {
+            self.end_session(id)
+        }
+        resumes
+    }
+
+    /// Gives a new connection its backlog.
+    fn open(&mut self, id: SessionId, is_present: bool) -> Answer {
+        let session = &self.state.sessions[&id];
+        let Some(connection) = session.connection_at(self.node) else { return Answer::Done };
+        let opened = Event::Opened { is_persistent: session.is_persistent };
+        let items = session.backlog.items(&self.state.store).map(Event::Deliver);
+        let events = [opened, Event::Floor(session.backlog.floor())].into_iter().chain(items);
+        self.effects.extend(events.map(|event| Effect::Connection(connection, event)));
+        Answer::Connected(Resumed {
+            is_present,
+            subscriptions: session.subscriptions.clone(),
+            received: session.received.iter().copied().collect(),
+        })
+    }
+
+    /// Adds a session whose backlog already holds its messages.
+    pub(super) fn add_session(&mut self, id: SessionId, mut session: Box<Session>) {
+        if !session.client_id.is_empty() {
+            self.index.by_client_id.insert(session.client_id.clone(), id);
+        }
+        self.index.note(id, &session);
+        for entry in &session.backlog.entries {
+            self.index.entries += 1;
+            self.index.bytes += entry.bytes();
+        }
+        let subscriptions = std::mem::take(&mut session.subscriptions);
+        self.state.sessions.insert(id, session);
+        for subscription in subscriptions {
+            self.add_subscription(id, subscription);
+        }
+    }
+
+    /// Takes the session from its connection, which may have sent its whole backlog.
+    pub(super) fn cut_off(&mut self, id: SessionId, why: End) {
+        if self.state.sessions[&id].connection.is_some() {
+            self.notify(id, Event::Ended(why));
+            self.disconnect(id, u64::MAX);
+        }
+    }
+
+    /// Starts the session's deadlines. Those of 0 s pass at the end of the command.
+    pub(super) fn disconnect(&mut self, id: SessionId, sent_below: u64) {
+        let now_ms = self.state.now_ms;
+        self.update(id, |session| {
+            (session.connection, session.disconnected_ms) = (None, now_ms);
+            let backlog = &mut session.backlog;
+            backlog.sent_below = backlog.sent_below.max(sent_below.min(backlog.next_seq));
+        });
+    }
+
+    /// Does what is due for a disconnected session.
+    pub(super) fn pass_deadline(&mut self, id: SessionId) {
+        let session = &self.state.sessions[&id];
+        let [has_expired, is_will_due, is_check_due] =
+            [session.expires_ms(), session.will_due_ms(), session.backlog.expiry_check_ms]
+                .map(|at_ms| at_ms.is_some_and(|at_ms| at_ms <= self.state.now_ms));
+        if has_expired {
+            return self.end_session(id);
+        }
+        if is_check_due {
+            self.expire_backlog(id);
+        }
+        if is_will_due {
+            self.publish_will(id);
+        }
+    }
+
+    /// Removes a disconnected session, and publishes its will whatever its delay.
+    pub(super) fn end_session(&mut self, id: SessionId) {
+        while let Some(last) = self.state.sessions[&id].subscriptions.last() {
+            let filter = last.filter.clone();
+            self.unsubscribe(id, &filter);
+        }
+        self.discard_backlog(id);
+        self.publish_will(id);
+        if let Some(session) = self.state.sessions.remove(&id) {
+            self.index.forget(id, &session);
+            self.index.by_client_id.remove(&session.client_id);
+        }
+    }
+
+    /// Subscribers get the will at once. Queues get it when a node forwards it.
+    fn publish_will(&mut self, id: SessionId) {
+        let Some(will) = self.update(id, |session| session.will.take()) else { return };
+        self.effects.push(Effect::Count(Count::Will));
+        self.publish(will.content.clone());
+        if !self.has_space(Claim::High, will.content.bytes()) {
+            return self.count_drop();
+        }
+        let id = MessageId(self.state.new_id());
+        let published = self.state.store.share(id, Message::new(will.content, self.state.now_ms));
+        self.state.store.hold(&published);
+        self.state.wills.push_back(id);
+    }
+
+    pub(super) fn forget_wills(&mut self, through: MessageId) {
+        let count = self.state.wills.partition_point(|id| *id <= through);
+        for id in self.state.wills.drain(..count) {
+            self.state.store.release(id);
+        }
+    }
+}

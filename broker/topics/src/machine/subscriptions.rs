@@ -1,0 +1,150 @@
+//! Subscribing and unsubscribing, and the choice among the members of a shared subscription.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::Machine;
+use crate::filter_tree::Target;
+use crate::limits::{Claim, SUBSCRIPTIONS_MAX};
+use crate::session::{SessionId, Terms};
+use crate::subscription::Options;
+use crate::{Filter, RetainHandling, Subscription};
+
+/// Members take turns while their backlogs differ by less than this.
+const BACKLOG_STEP: usize = 64;
+
+/// The most connected members whose backlogs one choice compares.
+const CANDIDATES_MAX: usize = 16;
+
+/// A shared subscription.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Group {
+    /// The next choice starts at this session id.
+    turn: u64,
+    #[serde(skip)]
+    members: BTreeSet<SessionId>,
+}
+
+impl Machine {
+    /// Returns which of the subscriptions were within the limits.
+    pub(super) fn subscribe(
+        &mut self,
+        id: SessionId,
+        wanted: Vec<(Subscription, RetainHandling)>,
+    ) -> Vec<bool> {
+        // Bounds the work for a packet that repeats `#`.
+        let mut retained = 0;
+        let subscribe = |(subscription, handling): (Subscription, RetainHandling)| {
+            let session = &self.state.sessions[&id];
+            let is_new = session.position(&subscription.filter).is_err();
+            let fits = session.subscriptions.len() < SUBSCRIPTIONS_MAX
+                && self.has_space(Claim::Essential, subscription.bytes());
+            if !subscription.is_valid()
+                || (is_new && !fits)
+                || retained > self.state.limits.session_messages
+            {
+                return false;
+            }
+            retained += match handling {
+                RetainHandling::Never => 0,
+                RetainHandling::IfNew if !is_new => 0,
+                RetainHandling::Always | RetainHandling::IfNew => {
+                    self.send_retained(id, &subscription)
+                }
+            };
+            self.add_subscription(id, subscription);
+            true
+        };
+        wanted.into_iter().map(subscribe).collect()
+    }
+
+    /// Adds a subscription, or replaces the one with its filter.
+    pub(super) fn add_subscription(&mut self, id: SessionId, subscription: Subscription) {
+        let (filter, session) = (&subscription.filter, &self.state.sessions[&id]);
+        if filter.shared().is_some() {
+            self.state.groups.entry(filter.clone()).or_default().members.insert(id);
+            let group = Target::Group(Arc::new(filter.clone()));
+            self.index.filters.insert(filter, group, Options::default());
+        } else if session.is_persistent || session.connection_at(self.node).is_some() {
+            self.index.filters.insert(filter, Target::Session(id), subscription.options());
+        } else {
+            self.index.remote_filters.insert(filter, Target::Session(id), Options::default());
+        }
+        let session = self.state.session(id);
+        match session.position(filter) {
+            Ok(at) => session.subscriptions[at] = subscription,
+            Err(at) => {
+                self.index.subscriptions += 1;
+                self.index.bytes += subscription.bytes();
+                session.subscriptions.insert(at, subscription);
+            }
+        }
+    }
+
+    /// Returns whether the subscription existed. Its messages in the backlog are still delivered.
+    pub(super) fn unsubscribe(&mut self, id: SessionId, filter: &Filter) -> bool {
+        let session = self.state.session(id);
+        let Ok(at) = session.position(filter) else { return false };
+        self.index.subscriptions -= 1;
+        self.index.bytes -= session.subscriptions.remove(at).bytes();
+        let Some(group) = self.state.groups.get_mut(filter) else {
+            self.index.filters.remove(filter, &Target::Session(id));
+            self.index.remote_filters.remove(filter, &Target::Session(id));
+            return true;
+        };
+        group.members.remove(&id);
+        if group.members.is_empty() {
+            self.state.groups.remove(filter);
+            self.index.filters.remove(filter, &Target::Group(Arc::new(filter.clone())));
+        }
+        true
+    }
+
+    /// The member that gets a group's next message: a connected one with a short backlog if there
+    /// is one, and otherwise a disconnected one whose session goes on.
+    pub(super) fn choose_member(&mut self, filter: &Filter) -> Option<(SessionId, Options)> {
+        let (group, sessions) = (self.state.groups.get_mut(filter)?, &self.state.sessions);
+        let (members, turn) = (&group.members, SessionId(group.turn));
+        let in_turn = || members.range(turn..).chain(members.range(..turn)).copied();
+        let connected = in_turn().filter(|id| sessions[id].connection.is_some());
+        let backlog = |id: &SessionId| sessions[id].backlog.entries.len() / BACKLOG_STEP;
+        let kept = || in_turn().find(|id| sessions[id].expiry_s > 0);
+        let id = connected.take(CANDIDATES_MAX).min_by_key(backlog).or_else(kept)?;
+        group.turn = id.0 + 1;
+        let session = &sessions[&id];
+        Some((id, session.subscriptions[session.position(filter).ok()?].options()))
+    }
+
+    /// The session's shared subscriptions that have a connected member.
+    pub(super) fn attended_groups(&self, id: SessionId) -> BTreeSet<Filter> {
+        let is_connected = |member: &SessionId| self.state.sessions[member].connection.is_some();
+        let filters = self.state.sessions[&id].subscriptions.iter().map(|it| &it.filter);
+        let groups = filters.filter_map(|filter| self.state.groups.get_key_value(filter));
+        let attended = groups.filter(|(_, group)| group.members.iter().any(is_connected));
+        attended.map(|(filter, _)| filter.clone()).collect()
+    }
+
+    /// Returns how many retained messages match.
+    fn send_retained(&mut self, id: SessionId, subscription: &Subscription) -> u64 {
+        let (Filter::Mqtt(filter), None) = (&subscription.filter, subscription.filter.shared())
+        else {
+            return 0;
+        };
+        let found = self.retained.matching(filter, "").filter_map(|it| self.state.store.find(it));
+        let found: Vec<_> = found.collect();
+        for published in &found {
+            let message = &published.message;
+            let is_hidden = message.topic.starts_with('$') && !filter.starts_with('$');
+            let is_own =
+                subscription.no_local && message.is_from(&self.state.sessions[&id].client_id);
+            if !is_hidden && !is_own {
+                let (qos, ids) =
+                    (message.qos.min(subscription.qos), subscription.id.into_iter().collect());
+                self.deliver(id, published, Terms { qos, retain: true, ids }, None);
+            }
+        }
+        found.len() as u64
+    }
+}

@@ -1,0 +1,185 @@
+//! Messages: what a publisher sent, and the MQTT fields that follow from it.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bellwether_protocol::amqp_properties::{ENVELOPE, Envelope, Property, PropertyList};
+use bellwether_protocol::headers::{HeaderValue, Headers, find_header};
+use bellwether_protocol::message::Properties;
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bytes::Bytes;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::headers;
+
+/// Approximate memory of a message beyond its key, headers and body.
+const OVERHEAD_BYTES: usize = 400;
+
+/// A message as it was published.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Content {
+    pub exchange: ExchangeName,
+    pub routing_key: RoutingKey,
+    /// The encoded native headers.
+    pub headers: Option<Bytes>,
+    pub properties: Properties,
+    pub body: Bytes,
+}
+
+/// A message that all its recipients on one broker share.
+#[derive(Debug)]
+pub struct Message {
+    pub content: Content,
+    pub topic: String,
+    pub qos: u8,
+    pub retain: bool,
+    /// The log time at which it expires.
+    pub expires_ms: Option<u64>,
+    /// A cache for a protocol's encoding of it.
+    pub encoded: OnceLock<Bytes>,
+    charge: Option<Charge>,
+}
+
+/// Counts bytes in a total for as long as it exists.
+#[derive(Debug)]
+struct Charge(Arc<AtomicU64>, u64);
+
+impl Content {
+    /// Its approximate memory.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        let headers = self.headers.as_ref().map_or(0, Bytes::len);
+        (OVERHEAD_BYTES + 3 * self.routing_key.as_str().len() + headers + self.body.len()) as u64
+    }
+
+    fn header(&self, name: &str) -> Option<HeaderValue> {
+        find_header(self.headers.as_ref()?, name)
+    }
+
+    fn is_transient(&self) -> bool {
+        let Some(envelope) = self.header(ENVELOPE) else { return false };
+        let headers = Headers([(ENVELOPE.to_owned(), envelope)].into());
+        let properties = Envelope::of(&headers).and_then(|it| PropertyList::parse(it.properties));
+        matches!(properties.and_then(|it| it.get(Property::DeliveryMode)), Some([1]))
+    }
+}
+
+impl Message {
+    /// The message that `content` becomes when it is published at the log time `now_ms`.
+    #[must_use]
+    pub fn new(content: Content, now_ms: u64) -> Message {
+        let key = content.routing_key.as_str();
+        let topic = match content.header(headers::TOPIC) {
+            Some(HeaderValue::Text(topic)) if topic.replace('/', ".") == key => topic,
+            _ => key.replace('.', "/"),
+        };
+        let qos = match content.header(headers::QOS) {
+            Some(HeaderValue::UInt(qos @ 0..=2)) => qos as u8,
+            Some(HeaderValue::Int(qos @ 0..=2)) => qos as u8,
+            _ => u8::from(!content.is_transient()),
+        };
+        let retain = content.header(headers::RETAIN) == Some(HeaderValue::Bool(true));
+        let expires_ms = content.properties.ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
+        Message { content, topic, qos, retain, expires_ms, encoded: OnceLock::new(), charge: None }
+    }
+
+    /// A saved message.
+    pub(crate) fn expiring(content: Content, expires_ms: Option<u64>) -> Message {
+        Message { expires_ms, ..Message::new(content, 0) }
+    }
+
+    /// Copies it out of the buffer that it arrived in, and counts it in `total` until it is dropped.
+    pub(crate) fn share(mut self, total: &Arc<AtomicU64>) -> Arc<Message> {
+        let content = &mut self.content;
+        content.headers = content.headers.as_deref().map(Bytes::copy_from_slice);
+        content.body = Bytes::copy_from_slice(&content.body);
+        total.fetch_add(content.bytes(), Ordering::Relaxed);
+        self.charge.get_or_insert(Charge(Arc::clone(total), content.bytes()));
+        Arc::new(self)
+    }
+
+    /// Whether MQTT allows its topic. A routing key may be empty or contain wildcards.
+    pub(crate) fn is_for_mqtt(&self) -> bool {
+        !self.content.exchange.is_default()
+            && !self.topic.is_empty()
+            && !self.topic.contains(['+', '#'])
+    }
+
+    pub(crate) fn is_from(&self, client_id: &str) -> bool {
+        matches!(self.content.header(headers::CLIENT_ID), Some(HeaderValue::Text(id)) if id == client_id)
+    }
+
+    pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|at_ms| at_ms <= now_ms)
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
+
+impl std::fmt::Debug for Content {
+    /// Never shows a body.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Content({:?}, {} bytes)", self.routing_key, self.body.len())
+    }
+}
+
+/// The stored form of [`Content`].
+#[derive(Serialize, Deserialize)]
+struct SavedContent<'a> {
+    exchange: &'a str,
+    routing_key: &'a str,
+    /// Empty if there are none.
+    #[serde(with = "blob")]
+    headers: Bytes,
+    ttl_ms: Option<u64>,
+    priority: u8,
+    #[serde(with = "blob")]
+    body: Bytes,
+}
+
+impl Serialize for Content {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let saved = SavedContent {
+            exchange: self.exchange.as_str(),
+            routing_key: self.routing_key.as_str(),
+            headers: self.headers.clone().unwrap_or_default(),
+            ttl_ms: self.properties.ttl_ms,
+            priority: self.properties.priority,
+            body: self.body.clone(),
+        };
+        saved.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Content {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Content, D::Error> {
+        let saved = SavedContent::deserialize(deserializer)?;
+        Ok(Content {
+            exchange: ExchangeName::new(saved.exchange).map_err(D::Error::custom)?,
+            routing_key: RoutingKey::new(saved.routing_key).map_err(D::Error::custom)?,
+            headers: Some(saved.headers).filter(|headers| !headers.is_empty()),
+            properties: Properties { ttl_ms: saved.ttl_ms, priority: saved.priority },
+            body: saved.body,
+        })
+    }
+}
+
+/// Encodes bytes in one piece, where serde would visit each of them.
+pub(crate) mod blob {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>, T: From<Vec<u8>>>(
+        from: D,
+    ) -> Result<T, D::Error> {
+        <&[u8]>::deserialize(from).map(|bytes| bytes.to_vec().into())
+    }
+}

@@ -1,0 +1,158 @@
+//! A session as every node holds it, and its backlog of unacknowledged deliveries.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::store::{MessageId, Published, Store};
+use crate::{ConnectionId, Filter, Ids, Item, NodeId, Subscription, Will};
+
+/// Approximate memory of an empty session, of an entry, and of an unreleased packet id.
+const SESSION_BYTES: usize = 600;
+pub(crate) const ENTRY_BYTES: u64 = 64;
+pub(crate) const PACKET_ID_BYTES: u64 = 8;
+
+/// The least time between two searches of a backlog for expired messages.
+const EXPIRY_INTERVAL_MS: u64 = 1_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct SessionId(pub u64);
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Session {
+    pub client_id: String,
+    pub user: String,
+    pub connection: Option<(NodeId, ConnectionId)>,
+    /// Whether the backlog holds all its deliveries of QoS 1 and 2. Otherwise it holds only those
+    /// of shared subscriptions, which another member can take over.
+    pub is_persistent: bool,
+    pub expiry_s: u32,
+    pub disconnected_ms: u64,
+    pub will: Option<Box<Will>>,
+    /// Sorted by filter.
+    pub subscriptions: Vec<Subscription>,
+    /// The packet ids of QoS 2 publishes that the client has not released.
+    pub received: BTreeSet<u16>,
+    pub backlog: Backlog,
+    pub dropped: u64,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Backlog {
+    /// In the order of their sequence numbers. Each holds its message in the store.
+    pub entries: VecDeque<Entry>,
+    pub next_seq: u64,
+    /// An earlier connection may have sent the entries below this sequence number.
+    pub sent_below: u64,
+    /// When to look for expired messages next.
+    pub expiry_check_ms: Option<u64>,
+    /// The size of the messages.
+    #[serde(skip)]
+    pub bytes: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Entry {
+    pub seq: u64,
+    pub message: MessageId,
+    pub terms: Terms,
+    /// The client has sent PUBREC, so it must never get the message again.
+    pub is_received: bool,
+    /// The shared subscription that chose this session.
+    pub group: Option<Box<Filter>>,
+}
+
+/// How a message is delivered to one session.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Terms {
+    pub qos: u8,
+    pub retain: bool,
+    pub ids: Ids,
+}
+
+impl Session {
+    /// Its memory without subscriptions and backlog.
+    pub fn own_bytes(&self) -> u64 {
+        (SESSION_BYTES + 2 * self.client_id.len() + self.user.len()) as u64
+            + self.will.as_ref().map_or(0, |will| will.content.bytes())
+            + PACKET_ID_BYTES * self.received.len() as u64
+    }
+
+    /// Its connection, if that belongs to `node`.
+    pub fn connection_at(&self, node: NodeId) -> Option<ConnectionId> {
+        self.connection.filter(|(at, _)| *at == node).map(|(_, connection)| connection)
+    }
+
+    pub fn position(&self, filter: &Filter) -> Result<usize, usize> {
+        self.subscriptions.binary_search_by(|subscription| subscription.filter.cmp(filter))
+    }
+
+    pub fn expires_ms(&self) -> Option<u64> {
+        self.after_disconnect(self.expiry_s).filter(|_| self.expiry_s != u32::MAX)
+    }
+
+    pub fn will_due_ms(&self) -> Option<u64> {
+        self.after_disconnect(self.will.as_ref()?.delay_s)
+    }
+
+    /// When the time alone next changes it. A connection expires its messages itself.
+    pub fn deadline_ms(&self) -> Option<u64> {
+        let check_ms = self.backlog.expiry_check_ms.filter(|_| self.connection.is_none());
+        [self.expires_ms(), self.will_due_ms(), check_ms].into_iter().flatten().min()
+    }
+
+    fn after_disconnect(&self, seconds: u32) -> Option<u64> {
+        let at_ms = self.disconnected_ms.saturating_add(u64::from(seconds) * 1_000);
+        self.connection.is_none().then_some(at_ms)
+    }
+}
+
+impl Backlog {
+    /// The lowest sequence number that is not acknowledged.
+    pub fn floor(&self) -> u64 {
+        self.entries.front().map_or(self.next_seq, |entry| entry.seq)
+    }
+
+    pub fn position(&self, seq: u64) -> Option<usize> {
+        self.entries.binary_search_by_key(&seq, |entry| entry.seq).ok()
+    }
+
+    /// Counts the message of an entry that is being added.
+    pub fn hold(&mut self, store: &mut Store, published: &Published) {
+        store.hold(published);
+        self.bytes += published.message.content.bytes();
+    }
+
+    /// Schedules a search for a message that expires at `expires_ms`.
+    pub fn expect_expiry(&mut self, expires_ms: Option<u64>, now_ms: u64) {
+        let at_ms = expires_ms.map(|at_ms| at_ms.max(now_ms + EXPIRY_INTERVAL_MS));
+        self.expiry_check_ms = self.expiry_check_ms.into_iter().chain(at_ms).min();
+    }
+
+    /// Removes the entries that `leaves` selects. The caller releases their messages.
+    pub fn extract(&mut self, leaves: impl FnMut(&Entry) -> bool) -> VecDeque<Entry> {
+        let (removed, kept) = std::mem::take(&mut self.entries).into_iter().partition(leaves);
+        self.entries = kept;
+        removed
+    }
+
+    /// What a new connection must send.
+    pub fn items(&self, store: &Store) -> impl Iterator<Item = Item> {
+        self.entries.iter().map(move |entry| Item {
+            message: Arc::clone(store.get(entry.message)),
+            terms: entry.terms.clone(),
+            seq: Some(entry.seq),
+            dup: entry.seq < self.sent_below,
+            is_received: entry.is_received,
+        })
+    }
+}
+
+impl Entry {
+    /// Its memory without the message.
+    pub fn bytes(&self) -> u64 {
+        let group = self.group.as_ref().map_or(0, |filter| 32 + filter.as_str().len());
+        ENTRY_BYTES + (group + 4 * self.terms.ids.as_slice().len()) as u64
+    }
+}

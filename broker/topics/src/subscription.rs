@@ -1,0 +1,96 @@
+//! Subscriptions and their filters.
+
+use serde::{Deserialize, Serialize};
+
+/// The longest filter. A topic has at most 255 bytes, and a share name may precede it.
+const FILTER_BYTES_MAX: usize = 512;
+
+/// Approximate memory of a subscription, and of each of its levels in the index.
+const SUBSCRIPTION_BYTES: usize = 512;
+const LEVEL_BYTES: usize = 192;
+
+/// The messages that a subscription selects.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum Filter {
+    /// A valid MQTT topic filter, which may start with `$share/NAME/`.
+    Mqtt(String),
+    /// An AMQP binding pattern on `amq.topic`.
+    Pattern(String),
+    /// A routing key of the default exchange.
+    Queue(String),
+}
+
+/// A filter with its MQTT options. A session has one subscription per filter.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Subscription {
+    pub filter: Filter,
+    pub qos: u8,
+    pub no_local: bool,
+    pub retain_as_published: bool,
+    pub id: Option<u32>,
+}
+
+/// When subscribing sends the matching retained messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RetainHandling {
+    Always,
+    IfNew,
+    Never,
+}
+
+/// The identifiers of the subscriptions that a message has matched.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ids(Box<[u32]>);
+
+/// The options of a subscription, as the index holds them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Options {
+    pub id: Option<u32>,
+    pub qos: u8,
+    pub no_local: bool,
+    pub retain_as_published: bool,
+}
+
+impl Filter {
+    /// The filter as the client wrote it.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        let (Filter::Mqtt(text) | Filter::Pattern(text) | Filter::Queue(text)) = self;
+        text
+    }
+
+    /// For a shared subscription, the topic filter that follows the share name.
+    pub(crate) fn shared(&self) -> Option<&str> {
+        let Filter::Mqtt(text) = self else { return None };
+        Some(text.strip_prefix("$share/")?.split_once('/')?.1)
+    }
+}
+
+impl Subscription {
+    pub(crate) fn is_valid(&self) -> bool {
+        self.qos <= 2 && self.filter.as_str().len() <= FILTER_BYTES_MAX
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        let text = self.filter.as_str();
+        (SUBSCRIPTION_BYTES + 2 * text.len() + LEVEL_BYTES * text.split(['/', '.']).count()) as u64
+    }
+
+    pub(crate) fn options(&self) -> Options {
+        let Subscription { qos, no_local, retain_as_published, id, .. } = *self;
+        Options { id, qos, no_local, retain_as_published }
+    }
+}
+
+impl Ids {
+    #[must_use]
+    pub fn as_slice(&self) -> &[u32] {
+        &self.0
+    }
+}
+
+impl FromIterator<u32> for Ids {
+    fn from_iter<I: IntoIterator<Item = u32>>(ids: I) -> Ids {
+        Ids(ids.into_iter().collect())
+    }
+}

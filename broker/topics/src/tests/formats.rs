@@ -1,0 +1,86 @@
+//! The stored formats, and imports. The fixtures are what release 0.1.3 writes, and never change.
+
+use bytes::Bytes;
+
+use super::*;
+
+const COMMANDS: &[u8] = include_bytes!("commands-1.bin");
+const SNAPSHOT: &[u8] = include_bytes!("snapshot-1.bin");
+
+/// A batch with every command. It leaves something in every part of the state.
+fn every_command() -> Content {
+    let will = Some(Will { content: message("will", 1, false), delay_s: 3 });
+    let connect = |request| Command::Connect(Box::new(Connect { will: will.clone(), ..request }));
+    let step = |step| Command::Session(ConnectionId(1), step);
+    let part = Part::split("part".into(), 2).next().unwrap();
+    let last = Step::Disconnect { with_will: true, expiry_s: Some(0), sent_below: 4 };
+    let mut writer = CommandWriter::new(NodeId(2));
+    for command in [
+        Command::Join { broker: 2 },
+        connect(Connect { user: "ann".to_owned(), ..client("device", 60) }),
+        connect(client("gone", 0)),
+        Command::Session(ConnectionId(2), last),
+        step(subscribe(mqtt("$share/g/a"))),
+        step(subscribe(Filter::Pattern("*".to_owned()))),
+        step(Step::Unsubscribe(vec![Filter::Queue("q".to_owned())])),
+        step(Step::PublishOnce(5, Box::new(expiring(message("a", 2, true), 30_000)))),
+        step(Step::Received(1)),
+        step(Step::Acknowledge(9)),
+        step(Step::Release(6)),
+        Command::Tick,
+        Command::Probe(NodeId(1)),
+        Command::Evict(NodeId(3)),
+        Command::Configure(Limits { session_messages: 10, ..Limits::default() }),
+        Command::WillsForwarded(0),
+        Command::RemoveSession("none".to_owned()),
+        Command::RemoveRetained("none".to_owned()),
+        Command::Snapshot { at: 1, part: part.clone() },
+        Command::Import(part),
+    ] {
+        writer.push(&command);
+    }
+    writer.take().remove(0)
+}
+
+fn import(node: &mut Node, saved: &[u8]) -> Answer {
+    let parts = Part::split(Bytes::copy_from_slice(saved), 100);
+    parts.fold(Answer::Invalid, |_, part| node.run(Command::Import(part)))
+}
+
+#[test]
+fn commands_and_snapshots_keep_their_bytes() {
+    let mut node = Node::new();
+    node.append(every_command());
+    assert_eq!([&every_command().body[..], &node.machine.snapshot()], [COMMANDS, SNAPSHOT]);
+    let restored = Machine::restore(NodeId(3), SNAPSHOT).unwrap();
+    assert_eq!((restored.snapshot(), restored.totals()), (SNAPSHOT.into(), node.machine.totals()));
+    assert_eq!(Machine::restore(NodeId(3), &[2]).err(), Some(LogError::Version(2)));
+}
+
+#[test]
+fn import_adds_what_is_missing_with_the_time_that_it_had_left() {
+    let mut node = Node::new();
+    node.wait(1_000_000);
+    assert_eq!(import(&mut node, SNAPSHOT), Answer::Changed(2));
+    assert_eq!(import(&mut node, SNAPSHOT), Answer::Changed(0));
+    assert_eq!(node.machine.retained_at("a").unwrap().expires_ms, Some(node.now_ms + 30_000));
+    node.wait(59_000);
+    let (id, _) = node.connect(Connect { user: "ann".to_owned(), ..client("device", 60) });
+    let mut next = || node.inbox(id).next(9, || 0);
+    assert!(matches!(next(), Some(Outgoing::Publish(Delivery { packet_id: 1, dup: true, .. }))));
+    assert!(matches!(next(), Some(Outgoing::Release(2))));
+    assert_eq!(node.machine.wills().count(), 0);
+}
+
+#[test]
+fn corrupt_import_leaves_a_state_that_still_loads() {
+    for (at, bits) in (0..SNAPSHOT.len()).flat_map(|at| [1, 2, 0x80].map(|bits| (at, bits))) {
+        let (mut node, mut saved) = (Node::new(), SNAPSHOT.to_vec());
+        saved[at] ^= bits;
+        import(&mut node, &saved);
+        node.append(message("a", 1, true));
+        let restored = Machine::restore(NodeId(2), &node.machine.snapshot()).unwrap();
+        assert_eq!(restored.totals(), node.machine.totals(), "byte {at}");
+        node.wait(100_000);
+    }
+}

@@ -1,0 +1,79 @@
+//! Filters against topics and routing keys.
+
+use super::*;
+
+/// Every text of one to three of these words, sorted.
+fn texts(words: &[&str], separator: char) -> Vec<String> {
+    let mut all: Vec<String> = words.iter().map(ToString::to_string).collect();
+    for at in 0..words.len() + words.len().pow(2) {
+        let start = all[at].clone();
+        all.extend(words.iter().map(|word| format!("{start}{separator}{word}")));
+    }
+    all.retain(|text| !text.is_empty());
+    all.sort();
+    all
+}
+
+fn is_match(filter: &str, topic: &str, separator: char) -> bool {
+    fn compare(filter: &[&str], topic: &[&str]) -> bool {
+        match (filter, topic) {
+            (["#", rest @ ..], _) => (0..=topic.len()).any(|skip| compare(rest, &topic[skip..])),
+            ([wanted, rest @ ..], [word, others @ ..]) => {
+                ["+", "*", word].contains(wanted) && compare(rest, others)
+            }
+            _ => filter.is_empty() && topic.is_empty(),
+        }
+    }
+    compare(&Vec::from_iter(filter.split(separator)), &Vec::from_iter(topic.split(separator)))
+}
+
+#[test]
+fn live_and_retained_messages_match_as_the_standard_defines() {
+    // `.` sorts before `/`, and `0` after it.
+    let topics = texts(&["", "$", "a", "a.", "a0"], '/');
+    let mut filters = texts(&["", "$", "a", "a0", "+", "#"], '/');
+    filters.retain(|filter| !filter.contains("#/"));
+    let mut node = Node::new();
+    let live: Vec<_> = filters.iter().map(|it| node.subscriber(client("", 0), mqtt(it))).collect();
+    for topic in &topics {
+        node.append(message(topic, 0, true));
+    }
+    for (filter, live) in filters.iter().zip(live) {
+        let mut expected = topics.clone();
+        expected.retain(|it| {
+            is_match(filter, it, '/') && it.starts_with('$') == filter.starts_with('$')
+        });
+        let late = node.subscriber(client("", 0), mqtt(filter));
+        assert_eq!(node.topics(live), expected, "live {filter}");
+        assert_eq!(node.topics(late), expected, "retained {filter}");
+    }
+}
+
+#[test]
+fn patterns_match_as_in_a_topic_exchange() {
+    for pattern in texts(&["a", "*", "#"], '.') {
+        let mut node = Node::new();
+        let id = node.subscriber(client("", 0), Filter::Pattern(pattern.clone()));
+        let other_node = Machine::restore(NodeId(2), &node.machine.snapshot()).unwrap();
+        for key in texts(&["a", "*", "#"], '.') {
+            let expected = is_match(&pattern, &key, '.');
+            node.append(message(&key, 0, false));
+            let ids: usize = node.take(id).iter().map(|it| it.ids.as_slice().len()).sum();
+            assert_eq!(ids, usize::from(expected), "{pattern} {key}");
+            assert_eq!(other_node.has_subscribers(&key.parse().unwrap()), expected);
+        }
+    }
+}
+
+#[test]
+fn subscriber_gets_no_forged_topic_invalid_topic_or_message_of_a_session_queue() {
+    let mut node = Node::new();
+    let all = node.subscriber(client("all", 0), mqtt("#"));
+    let queue = node.subscriber(client("", 0), Filter::Queue("own".to_owned()));
+    node.append(Content { routing_key: "own".parse().unwrap(), ..message("foreign", 1, false) });
+    node.append(Content { exchange: Default::default(), ..message("own", 1, true) });
+    node.append(message("a/+", 1, true));
+    node.append(message("", 1, true));
+    assert_eq!([node.topics(all), node.topics(queue)], [["own"], ["own"]]);
+    assert_eq!(node.machine.totals().retained, 0);
+}

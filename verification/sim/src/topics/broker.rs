@@ -1,0 +1,119 @@
+//! A broker's hub. Each one acts as the steward now and then, as several can during a failover.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bellwether_protocol::ids::BrokerId;
+use bellwether_topics::{
+    Answer, Command, CommandWriter, ConnectionId, Effect, Inbox, Loader, Machine, NodeId, Part,
+};
+
+use super::World;
+use super::log::Log;
+
+pub struct Broker {
+    id: BrokerId,
+    pub node: NodeId,
+    pub writer: CommandWriter,
+    pub inboxes: BTreeMap<ConnectionId, Inbox>,
+    pub answers: BTreeMap<u64, Answer>,
+    machine: Machine,
+    /// The rest of the snapshot that it is writing.
+    parts: VecDeque<Command>,
+    frozen_turns: u64,
+}
+
+impl Broker {
+    pub fn start(id: BrokerId, world: &mut World) -> Broker {
+        let (node, log) = (NodeId(world.random.number()), &mut world.log);
+        let (mut writer, mut loader) = (CommandWriter::new(node), Loader::new(node));
+        writer.push(&Command::Join { broker: id.0 });
+        writer.take().into_iter().for_each(|content| log.append(content));
+        let (retained, filter) = (log.records[log.first as usize..].iter(), Loader::filter());
+        let mut selected = retained.filter(|it| filter.selects(it.content.headers.as_ref()));
+        assert!(selected.any(|record| loader.read(record).expect("the record is valid")));
+        let machine = loader.finish().expect("the snapshot is valid");
+        assert!(machine.offset() >= log.first, "G20: no snapshot covers the trimmed records");
+        world.outcome.snapshots_loaded += u64::from(machine.offset() > 0);
+        let (inboxes, answers, parts) = Default::default();
+        Broker { id, node, writer, inboxes, answers, machine, parts, frozen_turns: 0 }
+    }
+
+    pub fn take_turn(&mut self, world: &mut World) {
+        if world.fault(150) {
+            self.frozen_turns = world.random.between(1, 60);
+        }
+        if self.frozen_turns > 0 {
+            self.frozen_turns -= 1;
+            return;
+        }
+        self.act_as_steward(world);
+        if !world.fault(3) {
+            self.writer.take().into_iter().for_each(|content| world.log.append(content));
+        }
+        if world.fault(200) || !self.read(world) {
+            *self = Broker::start(self.id, world);
+        }
+    }
+
+    pub fn is_idle(&self, log: &Log) -> bool {
+        self.machine.offset() == log.records.len() as u64 && self.writer.bytes() == 0
+    }
+
+    fn act_as_steward(&mut self, world: &mut World) {
+        if world.fault(8) {
+            for command in self.machine.due_commands(world.log.now_ms, 0, &[]) {
+                self.writer.push(&command);
+            }
+            if let Some((through, _)) = self.machine.wills().last() {
+                self.writer.push(&Command::WillsForwarded(through));
+            }
+        }
+        if world.fault(80) {
+            let (at, state) = (self.machine.trim_offset(), self.machine.snapshot());
+            let size = state.len() / world.random.between(1, 8) as usize + 1;
+            self.parts =
+                Part::split(state, size).map(|part| Command::Snapshot { at, part }).collect();
+        }
+        if let Some(part) = self.parts.pop_front() {
+            self.writer.push(&part);
+        }
+    }
+
+    /// Applies some records. Returns `false` if the hub must restart.
+    fn read(&mut self, world: &mut World) -> bool {
+        for _ in 0..world.random.between(0, 30) {
+            let next = self.machine.offset().max(world.log.first);
+            let Some(record) = world.log.records.get(next as usize).cloned() else { break };
+            let mut effects = Vec::new();
+            if self.machine.apply(record, &mut |effect| effects.push(effect)).is_err() {
+                assert!(self.machine.offset() < world.log.first, "a valid record was refused");
+                world.outcome.overtaken += 1;
+                return false;
+            }
+            world.log.compare(&self.machine);
+            if !effects.into_iter().all(|effect| self.handle(effect, world)) {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn handle(&mut self, effect: Effect, world: &mut World) -> bool {
+        match effect {
+            Effect::Connection(connection, event) => {
+                if let Some(inbox) = self.inboxes.get_mut(&connection) {
+                    inbox.handle(event, &self.machine.limits());
+                }
+            }
+            Effect::Answer(number, answer) => _ = self.answers.insert(number, answer),
+            Effect::Probed => _ = self.writer.push(&Command::Tick),
+            Effect::Snapshot(at) => world.log.first = world.log.first.max(at),
+            Effect::Count(_) => {}
+            Effect::Evicted => {
+                world.outcome.evictions += 1;
+                return false;
+            }
+        }
+        true
+    }
+}
