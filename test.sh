@@ -130,6 +130,7 @@ if [ $# -eq 0 ] && [ "$tier" != quick ]; then
     fi
     if [ "$tier" = full ]; then
         step "Upgrade from the previous release" upgrade_from_previous_release
+        step "Trimming a topic log" "${tests[@]}" --quiet -- --ignored mqtt::topic_log::
     else
         skip "Upgrade from the previous release: only with --full"
     fi

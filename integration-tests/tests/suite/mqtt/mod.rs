@@ -3,6 +3,7 @@
 mod failover;
 mod operations;
 mod protocol;
+mod topic_log;
 
 use std::fmt::Debug;
 

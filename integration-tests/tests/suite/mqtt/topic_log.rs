@@ -1,0 +1,85 @@
+//! The stream behind the sessions: routing into it, its snapshots, and its deletion.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use bellwether_client::{Message, PublishError};
+use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::mqtt::{Connect, Publish};
+use bellwether_protocol::topic_log::{EXCHANGE, QUEUE};
+
+use super::{client, open, start, subscriber};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mandatory_message_needs_a_subscriber_and_a_deleted_log_starts_empty() -> Result<()> {
+    let mut cluster = start().await?;
+    let device = Connect::persistent("device");
+    let mut reader = open(&mut cluster, 1, &device).await?;
+    reader.subscribe("wanted/+", 1).await?;
+    // A broker that answers a connect has read the subscription.
+    for broker in [2, 3] {
+        client(&mut cluster, broker).await?;
+    }
+    let driver = cluster.driver().await?;
+    let producer = driver.client().producer().exchange(EXCHANGE).mandatory().start().await?;
+    let refused = producer.send_and_confirm(Message::new("a").with_key("other.1")?).await;
+    assert!(matches!(refused, Err(PublishError::Unroutable { .. })), "{refused:?}");
+    producer.send_and_confirm(Message::new("b").with_key("wanted.1")?).await?;
+    assert_eq!(reader.receive().await?.payload, "b");
+
+    driver.client().delete_queue(QUEUE).await?;
+    reader.closed().await?;
+    let endpoint = cluster.broker(1).mqtt_endpoint();
+    let reopen = async || super::Connection::open(&endpoint, &device).await;
+    let mut reader = eventually("a new topic log", TIMEOUT, reopen).await?;
+    assert!(!reader.session_present());
+    reader.subscribe("wanted/+", 1).await?;
+    client(&mut cluster, 2).await?.publish(Publish::new("wanted/2", "c", 1)).await?;
+    assert_eq!(reader.receive().await?.payload, "c");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "waits 30 s for the trim; ./test.sh --full runs it"]
+async fn overtaken_and_restarted_brokers_load_the_snapshot_of_a_trimmed_log() -> Result<()> {
+    let mut cluster = start().await?;
+    let device = Connect::persistent("device");
+    open(&mut cluster, 1, &device).await?.subscribe("data", 1).await?;
+    cluster.whole(&[QUEUE]).await?;
+    let leader = cluster.leader_of(QUEUE).await?;
+    let frozen = leader % 3 + 1;
+    let stranded = subscriber(&mut cluster, frozen, "quiet").await?;
+    cluster.broker(frozen).pause()?;
+    let mut writer = client(&mut cluster, leader).await?;
+    let large = vec![7; 1_500_000];
+    writer.publish(Publish::new("data", large.clone(), 1).retained()).await?;
+    for _ in 0..300 {
+        writer.publish(Publish::new("filler", vec![0; 64 * 1024], 1)).await?;
+    }
+    writer.publish(Publish::new("data", "after", 1)).await?;
+    let driver = cluster.driver().await?;
+    eventually("the log to be trimmed", TIMEOUT, async || {
+        let counts = driver.client().describe_queue(QUEUE).await?.counts;
+        ensure!(counts.expired > 200, "{counts:?}");
+        Ok(())
+    })
+    .await?;
+
+    cluster.broker(frozen).resume()?;
+    stranded.closed().await?;
+    cluster.whole(&[QUEUE]).await?;
+    let endpoint = cluster.broker(frozen).mqtt_endpoint();
+    let reopen = async || super::Connection::open(&endpoint, &device).await;
+    assert!(eventually("a reload", TIMEOUT, reopen).await?.message().await?.payload == large);
+
+    cluster.kill_all()?;
+    cluster.start_brokers().await?;
+    cluster.whole(&[QUEUE]).await?;
+    let mut reader = open(&mut cluster, leader, &device).await?;
+    assert!(reader.receive().await?.payload == large);
+    assert_eq!(reader.receive().await?.payload, "after");
+    assert!(subscriber(&mut cluster, frozen, "data").await?.receive().await?.payload == large);
+    Ok(())
+}
