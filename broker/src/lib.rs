@@ -3,6 +3,7 @@
 
 pub mod amqp;
 pub mod auth;
+mod clients;
 pub mod cluster;
 pub mod cluster_time;
 pub mod config;
@@ -12,6 +13,7 @@ pub mod http;
 mod links;
 mod listener;
 pub mod metadata;
+mod mqtt;
 pub mod names;
 pub mod native;
 pub mod peers;
@@ -20,7 +22,9 @@ pub mod relay;
 mod server;
 pub mod shard;
 pub mod stats;
+mod stomp;
 pub mod telemetry;
+mod topics;
 
 // For the fuzz target.
 #[doc(hidden)]

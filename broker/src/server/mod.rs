@@ -31,6 +31,7 @@ use tokio_util::task::TaskTracker;
 use tracing::info;
 
 use crate::amqp;
+use crate::clients;
 use crate::cluster::controller;
 use crate::cluster::session;
 use crate::cluster::session::{
@@ -57,6 +58,8 @@ use crate::telemetry::memory;
 use crate::telemetry::memory::PoolLimits;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::{ExportError, Exporter, Traces};
+use crate::topics::Topics;
+use crate::topics::operator::TopicOperator;
 use initialize::{Hooks, serve_when_ready};
 use reload::ReloadTargets;
 use standalone::{Coordination, StandaloneError};
@@ -344,7 +347,7 @@ async fn serve(
     };
     let statistics = Statistics::new(sources, relay.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(statistics.clone().keep_history()));
-    let parts = amqp::Parts {
+    let parts = clients::Parts {
         cluster_time,
         registry: statistics.registry().clone(),
         declarations: declarations.clone(),
@@ -354,10 +357,14 @@ async fn serve(
         metrics: metrics.clone(),
         incarnations: incarnations.clone(),
     };
-    let (sessions, links) = (amqp::Service::new(parts, stop.child_token()), peers.clone());
+    let (sessions, links) = (clients::Service::new(parts, stop.child_token()), peers.clone());
     let (dialed, session_timeout) = (peers.clone(), config.timing.session_timeout);
     let partitioned = move || dialed.partitioned(session_timeout);
     tracker.spawn(sessions.clone().watch_isolation(move || links.has_links(), partitioned));
+    let topics = Topics::start(sessions.clone(), stop.clone());
+    let operator = TopicOperator::new(topics.clone());
+    let sampling = operator.clone().keep_sampling(metrics.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(sampling));
     let service = Service::new(
         declarations,
         Arc::new(shards.clone()),
@@ -369,10 +376,12 @@ async fn serve(
     .with_settings(live.settings.clone())
     .with_traces(traces)
     .with_statistics(statistics)
+    .with_topics(operator)
     .with_relay(relay)
     .with_tls(listeners.tls.client(), listeners.tls.accepts_plain_clients())
     .with_guest(config.amqp.guest)
-    .with_login(config.login_required);
+    .with_login(config.login_required)
+    .with_providers(config.providers.clone());
     let _relay_service = dialer.serve(service.clone(), &tracker, &stop);
     let admission = service.new_admission();
     let gate = client_ports::gate(&service, &admission, &live.config);
@@ -397,11 +406,15 @@ async fn serve(
         tracker.spawn(serve_when_ready(awaited.clone(), stop.clone(), server));
     }
     let server = client_ports::serve(
-        listeners.client,
-        listeners.amqp,
+        client_ports::Ports {
+            native: listeners.client,
+            amqp: listeners.amqp,
+            others: listeners.protocols,
+        },
         service,
         admission,
         sessions.clone(),
+        topics.clone(),
         live.config.clone(),
         stop.clone(),
     );

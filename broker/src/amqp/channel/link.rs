@@ -13,8 +13,8 @@ use sha2::{Digest, Sha256};
 use super::consumers::Consumer;
 use super::{Channel, Completion};
 use crate::amqp::connection::Context;
-use crate::amqp::errors::{precondition, queue_name};
-use crate::amqp::outbound::{ChannelId, Finished, Route, Stamp};
+use crate::clients::errors::{precondition, queue_name};
+use crate::clients::outbound::{ChannelId, Finished, Route, Stamp};
 use crate::metadata::now_ms;
 use crate::names::QueueKind;
 use crate::relay::Taken;
@@ -156,7 +156,10 @@ impl LinkChannel {
         needs_queue: bool,
         cx: &mut Context,
     ) -> bool {
-        if needs_queue && route.queues.is_empty() && !self.is_halted {
+        if needs_queue
+            && cx.client.service.catalog.reaches_nobody(&route.queues, &route.routing_key)
+            && !self.is_halted
+        {
             let Route { exchange, routing_key, .. } = route;
             let reason = format!("exchange '{exchange}' routes key '{routing_key}' to no queue");
             cx.send(channel, &Method::LinkRefused { reason, is_stale: false });

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::Connection;
 use super::context::{Context, Inbox};
 use crate::amqp::listener::Opened;
-use crate::amqp::topology::Client;
+use crate::clients::topology::Client;
 use crate::stats::{Command, Inspection, ListedConnection, Registration, Registry};
 
 /// The client properties that are kept, as JSON. Client libraries send 300 to 600 bytes.
@@ -40,7 +40,8 @@ pub(super) fn describe(registry: &Registry, opened: &Opened) -> Option<Connectio
     let mut stats = registry.describe(&opened.origin)?;
     let name = opened.client_properties.get("connection_name").and_then(Field::as_str);
     (stats.protocol, stats.virtual_host) = (ClientProtocol::Amqp, opened.host.clone());
-    stats.user = UserName::new(&opened.login).ok();
+    let principal = opened.user.as_ref().map(|user| user.principal().clone());
+    stats.user = principal.or_else(|| UserName::new(&opened.login).ok());
     stats.auth_mechanism = Some(opened.mechanism.clone());
     stats.client_name = name.map(|name| name.chars().take(CLIENT_NAME_CHARS_MAX).collect());
     stats.client_properties = properties_json(&opened.client_properties);

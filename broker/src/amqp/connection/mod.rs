@@ -12,7 +12,6 @@ mod health;
 mod listing;
 mod output_memory;
 mod publishing;
-mod socket;
 mod unwritten;
 mod user;
 
@@ -22,7 +21,9 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use async_trait::async_trait;
 use bellwether_amqp::{Exception, Frame, Method, ReplyCode, decode_frame};
+use bellwether_protocol::names::VirtualHost;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use rustc_hash::FxHashMap;
@@ -32,16 +33,16 @@ use close::Ending;
 use context::Capabilities;
 pub(super) use context::{Context, Waker};
 use output_memory::OutputMemory;
-use socket::{Socket, Transfer};
 use user::SavedLogin;
 
-use super::Service;
 use super::channel::{Channel, Routes};
-use super::errors::Failure;
-use super::listener::Opened;
-use super::outbound::Outbound;
-use super::topology::Client;
+use super::failure::Failure;
+use super::listener::{Opened, Sessions};
 use crate::auth::Access;
+use crate::clients::Service;
+use crate::clients::outbound::Outbound;
+use crate::clients::socket::{Socket, Transfer};
+use crate::clients::topology::Client;
 use crate::listener::Duplex;
 use crate::stats::Registration;
 use crate::telemetry::memory::{MemoryCharge, Pool};
@@ -91,6 +92,18 @@ pub(super) struct Connection {
     output_memory: OutputMemory,
     /// Reading is paused until then, after a flood of methods.
     flooded_until: Option<Instant>,
+}
+
+#[async_trait]
+impl Sessions for Service {
+    async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
+        Service::admit(self, host).await
+    }
+
+    async fn serve(self: Arc<Self>, socket: Box<dyn Duplex>, opened: Opened) {
+        let _open = self.track_connection();
+        Box::new(Connection::new(self, socket, opened)).run().await;
+    }
 }
 
 impl Connection {
@@ -144,7 +157,7 @@ impl Connection {
             next_check: now,
             unread_since: None,
             users_version: u64::MAX,
-            login: SavedLogin { logins, proof, address: origin.address },
+            login: SavedLogin { logins, proof, address: origin.address, new_secret: None },
             is_blocked: false,
             late_failure: None,
             counted_bytes: 0,
@@ -167,10 +180,14 @@ impl Connection {
             if let Err(ending) = advanced.and_then(|()| self.check_evicted()) {
                 break ending;
             }
-            let reads = self.may_read();
+            let (reads, login_changed) = (self.may_read(), self.login.proof.changed());
             stepped = tokio::select! {
                 biased;
                 () = closing.cancelled() => Err(self.cx.client.service.closing_reason().into()),
+                () = login_changed => {
+                    self.cx.now = Instant::now();
+                    Ok(())
+                }
                 stepped = self.wait(reads) => stepped,
             };
         };
@@ -226,7 +243,11 @@ impl Connection {
                 Transfer::Read(_) if self.has_user_changes() => break,
                 Transfer::Read(more) => {
                     self.handle_input()?;
-                    if !more || reads == READS_MAX || !self.may_read() {
+                    if !more
+                        || reads == READS_MAX
+                        || self.login.new_secret.is_some()
+                        || !self.may_read()
+                    {
                         break;
                     }
                 }
@@ -252,7 +273,11 @@ impl Connection {
     /// Handles all complete frames of the input.
     fn handle_input(&mut self) -> Result<(), Ending> {
         let (mut last, mut answered) = (0, 0);
-        while let Some(frame) = decode_frame(&mut self.socket.input, self.cx.frame_max)? {
+        let frame_max = self.input_frame_max();
+        // What follows a new secret is handled with the new rights.
+        while self.login.new_secret.is_none()
+            && let Some(frame) = decode_frame(&mut self.socket.input, frame_max)?
+        {
             let number = match frame {
                 Frame::Heartbeat => continue,
                 Frame::Method { channel: 0, payload } => {
@@ -306,10 +331,7 @@ impl Connection {
     fn handle_control(&mut self, payload: Bytes) -> Result<(), Ending> {
         match Method::decode(payload)? {
             Method::ConnectionClose { .. } => return Err(Ending::Requested),
-            // Passwords do not expire, so there is nothing to update.
-            Method::ConnectionUpdateSecret { .. } => {
-                Method::ConnectionUpdateSecretOk.encode(0, &mut self.cx.output)
-            }
+            Method::ConnectionUpdateSecret { new_secret, .. } => self.update_secret(new_secret),
             other => {
                 let text = format!("unexpected method {} on channel 0", other.name());
                 let exception = Exception::new(ReplyCode::ChannelError, text);
