@@ -110,7 +110,7 @@ class Links(QueueTest):
         series = f"bellwether_link_blocked{{{labels}}} 1".encode()
         eventually("the metric is set", lambda: series in urlopen(url).read())
         issue = b"The shovel full in virtual host / is blocked"
-        eventually("it is an issue", lambda: issue in self.http.get("/api/bellwether/health").body)
+        eventually("it is an issue", lambda: issue in self.http.get("/api/bellwether/issues").body)
 
     def test_a_link_over_tls_needs_a_trusted_certificate(self) -> None:
         certs = self.cluster.path / "certs"

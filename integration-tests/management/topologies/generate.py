@@ -104,10 +104,15 @@ def draw_topology(random: Random) -> Topology:
 
 
 def draw_links(random: Random, topology: Topology) -> None:
-    """A twin with `reject-publish-dlx` would make a dead letter of every attempt."""
+    """A twin with `reject-publish-dlx` would make a dead letter of every attempt.
+
+    A shovel republishes, so a death in the twin starts a new `x-death` history. The rules read a
+    message's path from that history, so no linked queue both receives and sends dead letters.
+    """
     for queue in topology.queues.values():
         is_suitable = queue.consumers > 0 and queue.options.get("overflow") != "reject-publish-dlx"
-        queue.is_linked = is_suitable and random.random() < 0.3
+        keeps_path = queue.layer == 0 or "dead-letter-exchange" not in queue.options
+        queue.is_linked = is_suitable and random.random() < 0.3 and keeps_path
 
 
 def draw_topic_exchange(random: Random, topology: Topology) -> None:

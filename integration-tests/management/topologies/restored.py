@@ -32,7 +32,7 @@ class RestoredScenario(Scenario):
 
         self._back_up_and_restore()
 
-        # Like any consumer, a link must be stopped during a backup.
+        # A backup may save what a blocked link holds twice, so the links start only now.
         start_links(run.cluster.broker(1).http, run.vhost, topology)
         run.stop.clear()
         self._start(MQTT_SESSION, devices.resume_mqtt_session)
