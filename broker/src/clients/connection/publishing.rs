@@ -159,11 +159,6 @@ impl Connection {
         std::mem::take(&mut self.publishing.confirms)
     }
 
-    /// Whether a publish is unanswered, or its confirm has not been taken.
-    pub fn has_unconfirmed(&self) -> bool {
-        self.publishing.window.messages() > 0 || !self.publishing.confirms.is_empty()
-    }
-
     /// Returns the message's size. A leader would refuse the whole batch for an invalid message,
     /// and with it the messages of other clients.
     pub fn check_message(&self, route: &Route, message: &Message<'_>) -> Result<u64, Exception> {
