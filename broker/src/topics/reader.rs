@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::stream::{StreamFilter, StreamPosition};
-use bellwether_topics::{Command, Count, Effect, ITEM_BYTES, Limits, Loader, Machine, Record};
+use bellwether_topics::{Command, Count, Effect, ITEM_BYTES, Limits, Loader, Machine};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 

@@ -29,7 +29,7 @@ async fn mandatory_message_needs_a_subscriber_and_a_deleted_log_starts_empty() -
     producer.send_and_confirm(Message::new("b").with_key("wanted.1")?).await?;
     assert_eq!(reader.receive().await?.payload, "b");
 
-    driver.client().delete_queue(QUEUE).await?;
+    driver.client().delete(QUEUE).await?;
     reader.closed().await?;
     let endpoint = cluster.broker(1).mqtt_endpoint();
     let reopen = async || super::Connection::open(&endpoint, &device).await;
@@ -61,7 +61,7 @@ async fn overtaken_and_restarted_brokers_load_the_snapshot_of_a_trimmed_log() ->
     writer.publish(Publish::new("data", "after", 1)).await?;
     let driver = cluster.driver().await?;
     eventually("the log to be trimmed", TIMEOUT, async || {
-        let counts = driver.client().describe_queue(QUEUE).await?.counts;
+        let counts = driver.client().describe(QUEUE).await?.counts;
         ensure!(counts.expired > 200, "{counts:?}");
         Ok(())
     })
