@@ -75,6 +75,9 @@ struct ListenerSpec<'a> {
     guard: Protection,
 }
 
+/// A validated listener and its address.
+type Resolved<'a> = (SocketAddr, ListenerSpec<'a>);
+
 /// The protection configured for a port.
 #[derive(Clone, Copy, Debug)]
 struct Protection {
@@ -215,10 +218,7 @@ fn resolve(flag: &'static str, given: &str) -> Result<SocketAddr, AddressError> 
 }
 
 /// Validates the AMQP addresses. `tls` says whether the client port has a certificate.
-fn check_amqp(
-    settings: &Settings,
-    tls: bool,
-) -> Result<Vec<(SocketAddr, ListenerSpec<'_>)>, AddressError> {
+fn check_amqp(settings: &Settings, tls: bool) -> Result<Vec<Resolved<'_>>, AddressError> {
     let amqp = &settings.amqp;
     let open = PortKind::Passwords {
         name: "AMQP",
@@ -232,10 +232,7 @@ fn check_amqp(
 }
 
 /// Validates the management addresses. `tls` says whether the client port has a certificate.
-fn check_http(
-    settings: &Settings,
-    tls: bool,
-) -> Result<Vec<(SocketAddr, ListenerSpec<'_>)>, AddressError> {
+fn check_http(settings: &Settings, tls: bool) -> Result<Vec<Resolved<'_>>, AddressError> {
     let http = &settings.http;
     let open = PortKind::Passwords {
         name: "HTTP",
@@ -252,7 +249,7 @@ fn check_http(
 fn check_protocols(
     settings: &Settings,
     tls: bool,
-) -> Result<Vec<(PortProtocol, (SocketAddr, ListenerSpec<'_>))>, AddressError> {
+) -> Result<Vec<(PortProtocol, Resolved<'_>)>, AddressError> {
     let given = &settings.protocols;
     let mqtt = [
         ("--mqtt-listen", &given.mqtt_listen, tls),
@@ -282,7 +279,7 @@ fn check_protocols(
 fn check_password_ports<'a>(
     ports: [(&'static str, &'a Option<String>, bool); 2],
     open: PortKind,
-) -> Result<Vec<(SocketAddr, ListenerSpec<'a>)>, AddressError> {
+) -> Result<Vec<Resolved<'a>>, AddressError> {
     let specs = ports.into_iter().flat_map(|(flag, listen, tls)| {
         listen.iter().flat_map(|list| list.split(',')).map(move |listen| ListenerSpec {
             flag,
@@ -298,12 +295,12 @@ fn check_password_ports<'a>(
 
 /// The validated listeners, each with its resolved address.
 pub struct Checked<'a> {
-    client: (SocketAddr, ListenerSpec<'a>),
-    peer: Option<(SocketAddr, ListenerSpec<'a>)>,
-    admin: Option<(SocketAddr, ListenerSpec<'a>)>,
-    amqp: Vec<(SocketAddr, ListenerSpec<'a>)>,
-    http: Vec<(SocketAddr, ListenerSpec<'a>)>,
-    protocols: Vec<(PortProtocol, (SocketAddr, ListenerSpec<'a>))>,
+    client: Resolved<'a>,
+    peer: Option<Resolved<'a>>,
+    admin: Option<Resolved<'a>>,
+    amqp: Vec<Resolved<'a>>,
+    http: Vec<Resolved<'a>>,
+    protocols: Vec<(PortProtocol, Resolved<'a>)>,
 }
 
 impl Checked<'_> {
