@@ -7,6 +7,7 @@ import ssl
 import subprocess
 import tempfile
 import unittest
+from pathlib import Path
 
 from harness import TIMEOUT_SECONDS, binary, stop
 
@@ -48,6 +49,9 @@ class ClientPorts(unittest.TestCase):
         command += [f"--tls-cert={path}/broker-1.crt", f"--tls-key={path}/broker-1.key"]
         command += [f"--tls-client-ca={path}/ca.crt", "--tls-client-cert=optional"]
         command += ["--mqtt-anonymous-user=app", "--handshake-timeout=60s", "--exit-with-stdin"]
+        Path(path, "password").write_text("password")
+        Path(path, "password").chmod(0o600)
+        command += ["--default-user=admin", f"--default-password-file={path}/password"]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
         process = subprocess.Popen(command, text=True, **pipes)
         cls.addClassCleanup(stop, process)
@@ -57,6 +61,7 @@ class ClientPorts(unittest.TestCase):
         cls.certified = ssl.create_default_context(cafile=f"{path}/ca.crt")
         cls.certified.load_cert_chain(f"{path}/app.crt", f"{path}/app.key")
         cls.native = ["--connect", cls.ports["clients"], f"--tls-ca={path}/ca.crt"]
+        cls.native += ["--user=admin", f"--password-file={path}/password"]
         for user in ("app", "leaver"):
             run("user", "add", user, *cls.native, stdin="password\n")
             run("user", "permit", user, "--read=.*", *cls.native)

@@ -15,7 +15,7 @@ use crate::listener::drain::drain;
 /// Read buffer size of a busy connection.
 const READ_BYTES_MAX: usize = 256 * 1024;
 /// Read buffer size until a connection first fills it. Most connections are idle.
-const READ_BYTES_IDLE: usize = 1024;
+const READ_BYTES_IDLE: usize = 256;
 
 /// What the socket did.
 pub(crate) enum Transfer {
