@@ -315,6 +315,11 @@ async fn drain_broker(
             &stuck,
         );
     }
+    if before.leads > 0 && !how.no_wait && status.brokers.len() == 1 && status.absent.is_empty() {
+        return Err(Failure::NotDone(format!(
+            "broker {broker} is the only broker, so no other can lead its queues: stop it with SIGTERM"
+        )));
+    }
     match wanted {
         DrainGoal::Retired => client.retire(BrokerId(broker)).await?,
         DrainGoal::Leaderships | DrainGoal::Replicas => {

@@ -341,3 +341,13 @@ async fn tutorial_grows_one_broker_into_three_and_loses_nothing() -> Result<()> 
     assert_eq!(fs::read_to_string(machine.path("received"))?.lines().count(), 10_000);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn draining_the_only_broker_is_refused() -> Result<()> {
+    let machine = Machine::new()?;
+    let _broker = machine.serve(FIRST_START, vec![]).await?;
+    machine.fill("orders").await?;
+    let refused = machine.admin("cluster drain 1").await.unwrap_err();
+    ensure!(refused.to_string().contains("is the only broker"), "{refused}");
+    Ok(())
+}
