@@ -154,7 +154,7 @@ fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
 fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let (&first, rest) = bytes.split_first()?;
     let (digits, rest) = match first {
-        0..0x80 => return Some((usize::from(first), rest)),
+        0..=0x7f => return Some((usize::from(first), rest)),
         0x81..=0x84 => rest.split_at_checked(usize::from(first - 0x80))?,
         _ => return None,
     };

@@ -32,9 +32,9 @@ impl ClaimMapping {
         for (alias, scopes) in &settings.scope_aliases {
             for scope in &scopes.0 {
                 let bare = scope.strip_prefix(&prefix).unwrap_or(scope);
-                Grants::default()
-                    .add(bare, &|_| Some("x"))
-                    .map_err(|why| format!("scope {scope:?} of alias {alias:?}: {why}"))?;
+                Grants::default().add(bare, &|_| Some("x")).map_err(|why| {
+                    format!("scope {scope:?} of alias {alias:?}, with prefix {prefix:?}: {why}")
+                })?;
                 aliases.entry(alias.clone()).or_default().push(bare.to_owned());
             }
         }
