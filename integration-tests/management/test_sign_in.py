@@ -155,6 +155,6 @@ class SignIn(unittest.TestCase):
         browser.click("Users")
         browser.see("td", "admin")
         self.assertGreater(self.issuer.refreshes, 0)
-        browser.click("Log out")
+        browser.click("", "[aria-label='Log out']")
         browser.see("button", "Use single sign-on")
         self.assertEqual([one for one in browser.problems() if self.http.url in one], [])

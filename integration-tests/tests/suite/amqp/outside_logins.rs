@@ -12,7 +12,6 @@ use bellwether_identity::fixtures::{Directory, Issuer};
 use bellwether_integration_tests::amqp::{Connection, Endpoint, Scope};
 use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::eventually::eventually;
-use futures::StreamExt;
 use serde_json::json;
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
