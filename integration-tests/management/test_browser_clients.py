@@ -89,10 +89,12 @@ class BrowserClients(BrowserTest):
         const options = { stompVersions: new StompJs.Versions([value]), splitLargeFrames: true };
         const [reader, writer] = [await stomp(urls[0], options), await stomp(urls[1], options)];
         const destination = `/topic/room/${value}`;
+        // Version 1.1 escapes colons, but stomp.js unescapes them only in 1.2.
+        const kind = value === "1.1" ? "text" : "a:b";
         seen.push(reader.connectedVersion);
         await subscribe(reader, destination, ({ headers, body, binaryBody }) =>
-          seen.push(headers.kind === "a:b" ? body : [...binaryBody]));
-        writer.publish({ destination, body: "é".repeat(40000), headers: { kind: "a:b" } });
+          seen.push(headers.kind === kind ? body : [...binaryBody]));
+        writer.publish({ destination, body: "é".repeat(40000), headers: { kind } });
         writer.publish({ destination, binaryBody: new Uint8Array([0, 255, 10]) });
         await writer.deactivate();
         """

@@ -74,7 +74,7 @@ class Operating(SessionTest):
             self.leave_session(client_id)
         self.retain("news/1", "news/2")
         found = self.sessions()["a"]
-        self.assertEqual((found["user"], found["persistent"], found["pending"]), ("guest", True, 2))
+        self.assertEqual((found["persistent"], found["pending"]), (True, 2))
         self.assertEqual(found["filters"], [{"filter": "news/#", "qos": 1}])
         self.assertIn("offline", self.cluster.cli("session", "list", "--vhost", self.vhost))
         path = f"bellwether/sessions/{self.vhost}"
@@ -114,7 +114,7 @@ class Operating(SessionTest):
         self.addCleanup(stomp.close)
         listed = self.get(f"vhosts/{self.vhost}/connections")
         protocols = sorted(one["protocol"] for one in listed)
-        self.assertEqual(protocols, ["MQTT 5-0", "STOMP 1-2", "Web MQTT 5-0"])
+        self.assertEqual(protocols, ["MQTT 5-0", "STOMP 1.2", "Web MQTT 5-0"])
         self.assertIn("mqtt/ws", self.cluster.cli("connection", "list"))
         for one in listed:
             self.expect(204, self.http.delete(f"/api/connections/{segment(one['name'])}"))
@@ -146,6 +146,10 @@ class Operating(SessionTest):
             answers += [user.get(retained), user.delete(f"{retained}/%23")]
             self.assertEqual([answer.status for answer in answers], expected, name)
         self.assertEqual((list(self.sessions()), self.retained()), (["a"], []))
+        login = (f"{self.vhost}:writer", "a password")
+        self.addCleanup(MqttClient(self.cluster.broker(1).mqtt_url, "w", login=login).close)
+        found = self.cli("session", "list", "--filter", "writer")["items"]
+        self.assertEqual([(one["client_id"], one["user"]) for one in found], [("w", "writer")])
 
     def test_topic_log_is_hidden_and_protected(self) -> None:
         self.assertIn("reserved", self.refusal("queue", "declare", LOG))
@@ -241,6 +245,31 @@ class Draining(SessionTest):
         self.assertEqual(self.retained(), ["news/1"])
 
 
+class TwoBrokers(SessionTest):
+    brokers = 2
+
+    def test_health_check_names_a_topic_log_that_needs_this_broker(self) -> None:
+        self.connect("a")
+        critical = "/api/health/checks/node-is-quorum-critical"
+        eventually("the check names it", lambda: LOG.encode() in self.http.get(critical).body)
+
+
+class FullDisk(SessionTest):
+    def test_backup_works_after_a_restart_on_a_full_disk(self) -> None:
+        self.leave_session("a")
+        self.retain("news/1")
+        self.cluster.cli("cluster", "config", "set", "disk-free-min", "1024GiB")
+        eventually("it is full", lambda: self.http.get("/api/health/checks/alarms").status == 503)
+        self.cluster.wait_for_restart(self.cluster.kill(1))
+        eventually("it is full", lambda: self.http.get("/api/health/checks/alarms").status == 503)
+        file = str(self.cluster.path / "full.sessions")
+        self.cli("backup", "--sessions", file)
+        self.cluster.cli("cluster", "config", "unset", "disk-free-min")
+        self.vhost = "/"
+        self.cli("restore", "--sessions", file)
+        self.assertEqual((self.sessions()["a"]["pending"], self.retained()), (1, ["news/1"]))
+
+
 class StateLimit(SessionTest):
     def test_status_warns_and_a_restore_adds_nothing_beyond_the_limit(self) -> None:
         self.retain(*"abcdefghij", body=bytes(150_000))
@@ -265,8 +294,8 @@ class WebUi(BrowserTest, SessionTest):
         self.visit("sessions")
         self.browser.see("td", MARKUP)
         self.browser.click("Delete", "td button")
-        self.browser.see("dialog", "1 subscription and 1 pending message")
-        self.assertFalse(self.browser.has("td img, dialog img"))
+        self.browser.see("strong", "1 subscription and 1 pending message")
+        self.assertFalse(self.browser.has("img"))
         self.browser.submit()
         self.browser.see(".empty", "No sessions")
         self.browser.click("Retained", ".tabs a")

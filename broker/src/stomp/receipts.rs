@@ -1,5 +1,5 @@
-//! Receipts, in the order of their frames. Each waits until all earlier publishes are confirmed (G1)
-//! and its frame's settles are committed (G3).
+//! Receipts, in the order of their frames. Each waits until all earlier publishes are confirmed
+//! (G1) and its frame's settles are committed (G3).
 
 use std::collections::VecDeque;
 

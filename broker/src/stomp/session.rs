@@ -1,8 +1,8 @@
 //! The loop of a STOMP connection. It handles one frame at a time. While a frame waits, the session
 //! reads nothing, but goes on sending messages, receipts and heart-beats.
 //!
-//! *Invariant:* the socket is read only when every complete frame has been handled, so a client that
-//! closes right after its last frame loses nothing.
+//! *Invariant:* the socket is read only when every complete frame has been handled, so a client
+//! that closes right after its last frame loses nothing.
 
 use std::time::{Duration, Instant};
 

@@ -33,8 +33,8 @@ impl Unacked {
         self.run_of(id).is_some()
     }
 
-    /// Removes `id`, and with `cumulative` all earlier ids. Returns what it removed, in order, which
-    /// is nothing if `id` is not there.
+    /// Removes `id`, and with `cumulative` all earlier ids. Returns what it removed, in order,
+    /// which is nothing if `id` is not there.
     pub fn remove(&mut self, id: u64, cumulative: bool) -> Vec<Range<u64>> {
         let Some((run, at)) = self.run_of(id) else { return Vec::new() };
         self.runs.remove(&run.start);

@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 
 use bellwether_client::UserName;
-use bellwether_client::stats::{ChannelStats, ConnectionStats, ConsumerStats, Meter};
+use bellwether_client::stats::{
+    ChannelStats, ClientProtocol, ConnectionStats, ConsumerStats, Meter,
+};
 use serde_json::{Value, json};
 
 use crate::api::figures::meters;
@@ -16,7 +18,7 @@ pub(super) fn connection(one: ConnectionStats) -> Value {
         "name": one.name,
         "node": node_name(one.broker),
         "type": "network",
-        "protocol": protocol(one),
+        "protocol": protocol(&one),
         "state": if one.blocked { "blocked" } else { "running" },
         "user": user(one.user.as_ref()),
         "vhost": one.virtual_host.as_str(),
@@ -111,9 +113,10 @@ fn split(address: &str) -> (String, u16) {
     }
 }
 
-/// The protocol as RabbitMQ names it, such as `Web MQTT 3-1-1`.
+/// The protocol as RabbitMQ names it, such as `Web MQTT 3-1-1` or `STOMP 1.2`.
 fn protocol(one: &ConnectionStats) -> String {
-    let version = one.protocol_version.as_ref().map(|it| format!(" {}", it.replace('.', "-")));
+    let dot = if one.protocol() == ClientProtocol::Stomp { "." } else { "-" };
+    let version = one.protocol_version.as_ref().map(|it| format!(" {}", it.replace('.', dot)));
     let web = if one.websocket { "Web " } else { "" };
     format!("{web}{}{}", one.protocol().name(), version.unwrap_or_default())
 }
