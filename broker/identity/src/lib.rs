@@ -19,7 +19,7 @@ mod tests;
 
 pub use grants::{Grants, Permission};
 pub use ldap::Ldap;
-pub use oauth::{OAuth, SignIn, TOKEN_BYTES_MAX, Tokens, is_token};
+pub use oauth::{OAuth, SignIn, TOKEN_BYTES_MAX, Tokens, contains_token, is_token};
 pub use provider::{Explanation, Identity, LoginError, Provider, ProviderKind};
 pub use providers::Providers;
 pub use settings::{InvalidSettings, Settings};

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::session::unavailable;
+use crate::outage::Outage;
 use crate::{Identity, LoginError};
 
 /// Further look-ups are not cached.
@@ -51,9 +52,10 @@ impl LoginCache {
     pub async fn join_or_start(
         &self,
         key: CacheKey,
+        outage: &Outage,
         look_up: impl Future<Output = Outcome> + Send + 'static,
     ) -> Outcome {
-        let mut entry = self.entry(key, look_up);
+        let mut entry = self.entry(key, outage, look_up)?;
         entry.wait_for(Option::is_some).await.map_err(unavailable)?;
         outcome(&entry).expect("an outcome is never withdrawn")
     }
@@ -61,26 +63,34 @@ impl LoginCache {
     fn entry(
         &self,
         key: CacheKey,
+        outage: &Outage,
         look_up: impl Future<Output = Outcome> + Send + 'static,
-    ) -> Entry {
+    ) -> Result<Entry, LoginError> {
         let mut entries = self.entries();
         if let Some(entry) = entries.get(&key).filter(|entry| is_current(entry)) {
-            return entry.clone();
+            return Ok(entry.clone());
         }
+        let permit = outage.admit();
         // Forget the user's accepted password. Logins that fail in an outage are not throttled, so
-        // the cache would otherwise confirm guesses at any rate.
+        // the cache would otherwise confirm guesses at any rate. So would a running look-up, if only
+        // its password waited while all others were refused at once.
         entries.retain(|other, entry| {
-            other.name != key.name || !matches!(outcome(entry), Some(Ok(_)))
+            other.name != key.name || outcome(entry).map_or(permit.is_ok(), |ended| ended.is_err())
         });
+        let permit = permit?;
         let (sender, entry) = watch::channel(None);
-        tokio::spawn(async move { sender.send_replace(Some((look_up.await, Instant::now()))) });
+        tokio::spawn(async move {
+            let outcome = look_up.await;
+            drop(permit);
+            sender.send_replace(Some((outcome, Instant::now())));
+        });
         if entries.len() >= ENTRIES_MAX {
             entries.retain(|_, entry| is_current(entry));
         }
         if entries.len() < ENTRIES_MAX {
             entries.insert(key, entry.clone());
         }
-        entry
+        Ok(entry)
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<CacheKey, Entry>> {

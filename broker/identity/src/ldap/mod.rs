@@ -19,7 +19,7 @@ use zeroize::Zeroizing;
 use self::cache::LoginCache;
 use self::directory::Directory;
 use crate::settings::LdapSettings;
-use crate::{Explanation, Identity, LoginError, Provider, ProviderKind};
+use crate::{Explanation, Identity, LoginError, Provider, ProviderKind, contains_token};
 
 const PASSWORD_BYTES_MAX: usize = 1_024;
 
@@ -60,11 +60,9 @@ impl Provider for Ldap {
         let key = self.cache.key(&name, password);
         let (directory, password) =
             (Arc::clone(&self.directory), Zeroizing::new(password.to_owned()));
-        let look_up = async move {
-            let _permit = directory.outage.admit()?;
-            Ok(directory.look_up(&name, Some(password.as_str())).await?.identity)
-        };
-        self.cache.join_or_start(key, look_up).await
+        let look_up =
+            async move { Ok(directory.look_up(&name, Some(password.as_str())).await?.identity) };
+        self.cache.join_or_start(key, &self.directory.outage, look_up).await
     }
 }
 
@@ -76,6 +74,9 @@ fn screen(user: &str, password: Option<&str>) -> Result<UserName, LoginError> {
         |text: &str| (1..=PASSWORD_BYTES_MAX).contains(&text.len()) && !text.contains('\0');
     if !password.is_none_or(is_valid) {
         return Err(wrong("the password is empty, too long or contains NUL"));
+    }
+    if contains_token(user) || password.is_some_and(contains_token) {
+        return Err(wrong("the user name or the password contains a token"));
     }
     UserName::new(user).map_err(|_| wrong("the user name is invalid"))
 }

@@ -8,6 +8,7 @@ mod sign_in;
 mod signature;
 mod token;
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,9 +19,12 @@ use self::issuer::Issuer;
 use self::sign_in::UiClient;
 pub use self::sign_in::{SignIn, Tokens};
 use self::token::TokenRules;
-pub use self::token::{TOKEN_BYTES_MAX, is_token};
+pub use self::token::{TOKEN_BYTES_MAX, contains_token, is_token};
 use crate::settings::OAuthSettings;
 use crate::{Explanation, Identity, LoginError, Provider, ProviderKind};
+
+/// The length of a PKCE verifier (RFC 7636, 4.1).
+const VERIFIER_BYTES: RangeInclusive<usize> = 43..=128;
 
 pub struct OAuth {
     issuer: Arc<Issuer>,
@@ -79,13 +83,21 @@ impl OAuth {
     /// Redeems an authorization code with its PKCE verifier. The tokens are not yet verified.
     ///
     /// # Errors
-    /// The issuer refuses the code or does not answer.
+    /// The verifier is malformed, or the issuer refuses the code or does not answer.
     pub async fn exchange_code(
         &self,
         code: &str,
         verifier: &str,
         redirect_uri: &str,
     ) -> Result<Tokens, LoginError> {
+        // An issuer takes an empty parameter for an absent one. The broker would then redeem a stolen
+        // code that has no challenge, with its own client secret.
+        let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+        if !VERIFIER_BYTES.contains(&verifier.len()) || !verifier.bytes().all(is_unreserved) {
+            return Err(LoginError::Refused(
+                "the PKCE verifier is malformed; sign in again".into(),
+            ));
+        }
         let grant = [
             ("grant_type", "authorization_code"),
             ("code", code),

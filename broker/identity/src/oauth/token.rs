@@ -35,7 +35,17 @@ pub fn is_token(secret: &str) -> bool {
     (secret.starts_with("ey") || secret.starts_with("ew"))
         && secret.find('.').is_some_and(|header| header >= HEADER_BYTES_MIN)
         && secret.matches('.').count() == 2
-        && secret.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.=".contains(&byte))
+        && secret.chars().all(|c| is_token_character(c) || c == '=')
+}
+
+/// Whether `text` holds a token, even in quotes or after a prefix such as `Bearer`.
+#[must_use]
+pub fn contains_token(text: &str) -> bool {
+    is_token(text) || text.split(|c| !is_token_character(c)).any(is_token)
+}
+
+fn is_token_character(c: char) -> bool {
+    c.is_ascii_alphanumeric() || "-_.".contains(c)
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -173,6 +183,10 @@ fn check_claims(claims: Value) -> Result<(Value, SystemTime), String> {
     let expiry = UNIX_EPOCH + Duration::from_secs_f64(seconds);
     if expiry <= SystemTime::now() {
         return Err(format!("the token expired at {}", humantime::format_rfc3339_seconds(expiry)));
+    }
+    // Falling back to `client_id` would make all users of a client one user (RFC 8725, 3.8).
+    if !matches!(claims["sub"], Value::Null | Value::String(_)) {
+        return Err("the token's sub claim is not a string".into());
     }
     // Keycloak names the kind in a claim, and logout tokens have `events` (RFC 8725, 3.12).
     let is_other_kind =

@@ -7,8 +7,8 @@ use tokio::net::TcpListener;
 
 use super::issuer::skip;
 use super::{assert_unavailable, login};
-use crate::Providers;
 use crate::fixtures::{Issuer, certificates, providers};
+use crate::{LoginError, Providers};
 
 async fn directory(settings: &str) -> (TcpListener, Providers) {
     let (server, home) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), certificates());
@@ -69,6 +69,34 @@ async fn few_logins_wait_for_a_silent_directory() {
         for login in waiting {
             assert_unavailable(login.await.unwrap(), "did not answer");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_running_look_up_does_not_reveal_its_password_in_an_outage() {
+    let (server, providers) = directory("timeout = '1m'").await;
+    let hang_up = async { drop(server.accept().await.unwrap()) };
+    assert_unavailable(tokio::join!(login(&providers, "right"), hang_up).0, "ldap://");
+    assert!(login(&providers, "right").now_or_never().is_none());
+    let _held = server.accept().await.unwrap();
+    for guess in ["wrong", "right"] {
+        assert_unavailable(login(&providers, guess).now_or_never().expect(guess), "ldap://");
+    }
+}
+
+#[tokio::test]
+async fn a_misplaced_token_does_not_reach_the_directory() {
+    let (_server, providers) = directory("").await;
+    let token = "eyJhbGciOiJFZERTQSJ9.e30.c2ln";
+    for (user, password) in [
+        ("ann", format!("Bearer {token}")),
+        ("ann", format!("{token:?}")),
+        ("ann", format!("token={token}")),
+        (token, "secret".to_owned()),
+    ] {
+        let provider = providers.for_secret(&password).unwrap();
+        let result = provider.authenticate(user, &password).now_or_never();
+        assert!(matches!(result, Some(Err(LoginError::WrongCredentials(_)))), "{result:?}");
     }
 }
 

@@ -89,9 +89,15 @@ async fn a_code_is_redeemed_with_its_verifier_and_a_refusal_quotes_no_secret() {
     let sign_in = oauth.sign_in().await.unwrap();
     assert_eq!(sign_in.authorization_endpoint, format!("{}/authorize", issuer.url));
     issuer.answer("/token", 200, json!({"access_token": "a", "refresh_token": "r"}));
-    let tokens = oauth.exchange_code("c&d", "v", "u").await.unwrap();
+    for malformed in [String::new(), " ".repeat(43), "v".repeat(129)] {
+        let refusal = oauth.exchange_code("c", &malformed, "u").await.err().unwrap();
+        assert!(refusal.to_string().contains("PKCE verifier"), "{refusal}");
+    }
+    let verifier = "v".repeat(43);
+    let tokens = oauth.exchange_code("c&d", &verifier, "u").await.unwrap();
     assert_eq!((tokens.access_token.as_str(), tokens.refresh_token.as_deref()), ("a", Some("r")));
-    let form = "grant_type=authorization_code&code=c%26d&code_verifier=v&redirect_uri=u";
+    let form =
+        format!("grant_type=authorization_code&code=c%26d&code_verifier={verifier}&redirect_uri=u");
     assert_eq!(issuer.requests("/token"), [format!("{form}&client_id=ui&client_secret=s")]);
     issuer.answer("/token", 400, json!({"error": "invalid_grant", "error_description": "r"}));
     let refusal = LoginError::Refused("the issuer refused the sign-in: invalid_grant".into());

@@ -30,6 +30,7 @@ async fn each_wrong_claim_is_refused_with_its_reason() {
         (json!({"nbf": now + 3600}), "not valid yet"),
         (json!({"nbf": "soon"}), "nbf claim"),
         (json!({"sub": null}), "names no user"),
+        (json!({"sub": 7, "client_id": "shared"}), "sub claim"),
         (json!({"sub": "a\nb"}), "control characters"),
         (json!({"typ": "ID"}), "send an access token"),
         (json!({"events": {}}), "send an access token"),

@@ -303,6 +303,8 @@ impl Rights {
                 self.may_write(ResourceKind::Exchange, exchange.as_str())
             }
             Some(key) => self.may_publish_to_queue(key.as_str()),
+            // A scope that limits the routing key does not cover every queue.
+            None if self.outside().is_some() => self.may_publish_to_queue("*"),
             // Each message's own routing key then names the target, which can be any queue. As in
             // RabbitMQ, this needs write permission on the name `amq.default`.
             None => self.may_write(ResourceKind::Exchange, DEFAULT_EXCHANGE),

@@ -3,7 +3,8 @@
 
 use bellwether_protocol::error::ErrorBody;
 
-use super::{ResourceKind, Rights};
+use super::{Operation, ResourceKind, Rights};
+use crate::names::reply;
 
 /// The default exchange's name in RabbitMQ's permissions.
 pub(super) const DEFAULT_EXCHANGE: &str = "amq.default";
@@ -35,6 +36,9 @@ impl Rights {
     /// Publishing through the default exchange needs write permission on the queue. In RabbitMQ
     /// that only allows binding the queue, and publishing needs it on `amq.default`.
     pub(super) fn may_publish_to_queue(&self, queue: &str) -> Result<(), ErrorBody> {
+        if let Some(outside) = self.outside().filter(|_| !reply::is_reserved(queue)) {
+            outside.check_key(Operation::Write, self.host_name(), DEFAULT_EXCHANGE, queue)?;
+        }
         match self.has_rabbitmq_rules() {
             true => self.may_write(ResourceKind::Exchange, DEFAULT_EXCHANGE),
             false => self.may_write(ResourceKind::Queue, queue),

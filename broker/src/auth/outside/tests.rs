@@ -9,7 +9,7 @@ use std::time::SystemTime;
 use async_trait::async_trait;
 use bellwether_coordinator::users::UserRecord;
 use bellwether_identity::{Grants, Identity, Provider, ProviderKind};
-use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use bellwether_protocol::secret::{HashAlgorithm, PasswordHash};
 use futures::FutureExt;
 use tokio::time::{Instant, sleep};
@@ -94,6 +94,23 @@ fn an_outside_user_shares_nothing_with_a_stored_user_of_its_name() {
     assert!(!access.rights().sees_connections_of(Some(&name)));
     assert!(access.rights().may_close_connection_of(Some(&name)).is_err());
     assert!(token_user("admin", "admin", &stored("oauth:admin")).is_err());
+}
+
+#[test]
+fn the_routing_key_of_a_scope_limits_the_default_exchange() {
+    for (scope, queue, is_allowed) in [
+        ("write:*/amq.default/ann.*", "ann.jobs", true),
+        ("write:*/amq.default/ann.*", "bob.jobs", false),
+        ("write:*/*/ann.*", "bob.jobs", false),
+        ("write:*/amq.default", "bob.jobs", true),
+    ] {
+        let ann = identity(ProviderKind::OAuth, "ann", "ann", scope);
+        let user = User::from_identity(ann, OutsideCredentials::new("", "x"), &stored("admin"));
+        let access = Access::new(Some(Arc::new(user.unwrap())), VirtualHost::default());
+        let key = RoutingKey::new(queue).unwrap();
+        let result = access.rights().may_publish(&ExchangeName::default(), &key);
+        assert_eq!(result.is_ok(), is_allowed, "{scope} {queue}");
+    }
 }
 
 #[test]
