@@ -67,6 +67,7 @@ class Browser:
             self._session += "/" + self.command("", self._capabilities())["sessionId"]
         except BaseException:
             stop(self._process)
+            print(f"chromedriver's output:\n{log.read_text()}")
             raise
 
     def _capabilities(self) -> dict[str, Any]:

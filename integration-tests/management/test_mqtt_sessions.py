@@ -277,7 +277,7 @@ class StateLimit(SessionTest):
         self.cli("backup", "--sessions", file)
         self.assertNotIn("MQTT", self.cluster.cli("cluster", "status"))
         self.cluster.cli("cluster", "config", "set", "mqtt-state-bytes-max", "1MiB")
-        eventually("status warns", lambda: self.vhost in self.cluster.cli("cluster", "status"))
+        eventually("status warns", lambda: "MQTT" in self.cluster.cli("cluster", "status"))
         self.assertIn("mqtt-state-bytes-max", json.dumps(self.get("bellwether/issues")))
         self.cli("retained", "delete", "#")
         self.assertIn("mqtt-state-bytes-max", self.refusal("restore", "--sessions", file))

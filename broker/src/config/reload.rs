@@ -82,6 +82,9 @@ pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
     "cluster-name" Immediately cluster_name;
     "link-hosts" Immediately link_hosts;
     "websocket-allowed-origins" OnNewConnections protocols.allowed_origins;
+    "mqtt-session-messages-max" Immediately protocols.sessions.messages_max;
+    "mqtt-session-bytes-max" Immediately protocols.sessions.bytes_max;
+    "mqtt-state-bytes-max" Immediately protocols.sessions.state_bytes_max;
     "lag-limit" Immediately timing.lag_limit;
     "leader-settle" Immediately timing.leader_settle;
     "slow-broker-threshold" Immediately timing.slow_broker_threshold;

@@ -74,6 +74,7 @@ fn labels_of(label: Option<&'static str>) -> &'static [&'static str] {
         Some("trigger") => &["trigger"],
         Some("request") => &["request"],
         Some("change") => &["change"],
+        Some("reason") => &["reason"],
         Some("kind") => &["kind"],
         Some(other) => unreachable!("the label {other} is not in the list of labels"),
     }

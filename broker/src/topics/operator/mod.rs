@@ -2,6 +2,7 @@
 //! caller has checked the permissions.
 
 mod pages;
+mod replay;
 mod snapshots;
 
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use bellwether_topics::Machine;
 use bytes::BytesMut;
 use tokio::time::{sleep, timeout};
 
-use super::{Topics, unavailable};
+use super::{TopicLog, Topics, unavailable};
 use crate::telemetry::metrics::Metrics;
 pub(crate) use pages::response_size;
 use snapshots::Snapshots;
@@ -78,17 +79,15 @@ impl TopicOperator {
                 let page = self.read(host, |machine| pages::retained(machine, &query, bytes_max));
                 page.await.map(SessionsResponse::Retained)
             }
-            SessionsRequest::DeleteSession(client_id) => {
-                match self.topics.existing(host).await.map_err(not_done)? {
-                    Some(log) if client_id.len() <= usize::from(u16::MAX) => {
-                        Ok(SessionsResponse::Changed(log.remove_session(&client_id).await?.into()))
-                    }
-                    _ => Ok(SessionsResponse::Changed(0)),
+            SessionsRequest::DeleteSession(client_id) => match self.working_log(host).await? {
+                Some(log) if client_id.len() <= usize::from(u16::MAX) => {
+                    Ok(SessionsResponse::Changed(log.remove_session(&client_id).await?.into()))
                 }
-            }
+                _ => Ok(SessionsResponse::Changed(0)),
+            },
             SessionsRequest::DeleteRetained(filter) => {
                 pages::check_filter(&filter)?;
-                match self.topics.existing(host).await.map_err(not_done)? {
+                match self.working_log(host).await? {
                     Some(log) => log.remove_retained(&filter).await.map(SessionsResponse::Changed),
                     None => Ok(SessionsResponse::Changed(0)),
                 }
@@ -121,10 +120,15 @@ impl TopicOperator {
                 None => Ok(T::default()),
             }
         };
-        timeout(LIST_TIMEOUT, reading)
-            .await
-            .unwrap_or_else(|_| Err(unavailable()))
-            .map_err(not_done)
+        let text = "the topic log does not commit; see `bellwether cluster status`";
+        let stalled = |_| ErrorBody::not_done(ErrorCode::TimedOut, text);
+        timeout(LIST_TIMEOUT, reading).await.map_err(stalled)?.map_err(not_done)
+    }
+
+    /// The log, if it commits. A deletion that waited in a stalled log could take effect much later.
+    async fn working_log(&self, host: &VirtualHost) -> Result<Option<TopicLog>, ErrorBody> {
+        self.read(host, |_| ()).await?;
+        self.topics.existing(host).await.map_err(not_done)
     }
 
     async fn export(
@@ -135,9 +139,10 @@ impl TopicOperator {
         bytes_max: usize,
     ) -> Result<SnapshotPart, ErrorBody> {
         let taken = match offset {
-            0 => Some(match self.topics.existing(host).await? {
-                Some(log) => BytesMut::from(log.export().await?),
-                None => BytesMut::new(),
+            0 => Some(match self.working_log(host).await {
+                Ok(Some(log)) => BytesMut::from(log.export().await?),
+                Ok(None) => BytesMut::new(),
+                Err(_stalled) => replay::export(&self.topics.0.service, host).await?.into(),
             }),
             _ => None,
         };
@@ -160,7 +165,7 @@ impl TopicOperator {
         let limit = limit();
         if part.total > limit {
             let text = format!(
-                "the saved sessions take {} bytes, but the limit is {limit}; raise mqtt-state-bytes-max, and the memory limit if that is lower",
+                "the saved sessions take {} bytes, but the limit is {limit}; raise mqtt-state-bytes-max, and memory-limit to eight times as much",
                 part.total
             );
             return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));

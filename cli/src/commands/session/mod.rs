@@ -81,7 +81,7 @@ fn row(session: &SessionSummary) -> [String; 7] {
     filters.extend((more > 0).then(|| format!("and {more} more")));
     [
         session.client_id.clone(),
-        session.user.clone(),
+        if session.user.is_empty() { "-".to_owned() } else { session.user.clone() },
         session.broker.map_or_else(|| "offline".to_owned(), |broker| broker.to_string()),
         ends,
         known(session.pending),

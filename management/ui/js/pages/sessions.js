@@ -107,7 +107,7 @@ function listCard(noun, tools, result, rowsView) {
 function sessionTable(vhost, rows) {
   return table(rows, (one) => [one.client_id], [
     { title: "Client id", cell: (one) => h("strong", null, name(one.client_id)) },
-    { title: "User", style: "roomy", cell: (one) => name(one.user) },
+    { title: "User", style: "roomy", cell: (one) => (one.user ? name(one.user) : muted("none")) },
     { title: "State", cell: state },
     { title: "Subscriptions", style: "roomy", cell: subscriptions },
     { title: "Pending", style: "number", cell: (one) => figure(one.pending) },
