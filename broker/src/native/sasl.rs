@@ -214,7 +214,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         }
         let mut refusal = login_refused();
         if self.service.login.has_directory() {
-            refusal.message.push_str("; a directory user must log in with --send-password (PLAIN)");
+            refusal.message.push_str("; a directory user needs --send-password (PLAIN) and TLS");
         }
         HandshakeError::Rejected(refusal)
     }
