@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
+use tokio_websockets::{CloseCode, Error, Limits, Message, ServerBuilder, WebSocketStream};
 
 use super::metered::Metered;
 use crate::clients::Protocol;
@@ -153,8 +153,14 @@ impl AsyncWrite for WebSocket {
         Poll::Ready(Ok(()))
     }
 
+    /// Does not wait for the client's close message, so that a silent client delays no shutdown.
     fn poll_shutdown(mut self: Pin<&mut Self>, task: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_closing = true;
-        self.codec().poll_close_unpin(task).map_err(io::Error::other)
+        match self.codec().start_send_unpin(Message::close(Some(CloseCode::NORMAL_CLOSURE), "")) {
+            Ok(()) | Err(Error::AlreadyClosed) => {}
+            Err(error) => return Poll::Ready(Err(io::Error::other(error))),
+        }
+        ready!(self.as_mut().poll_flush(task))?;
+        Pin::new(self.codec().get_mut()).poll_shutdown(task)
     }
 }

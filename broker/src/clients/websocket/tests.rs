@@ -149,3 +149,14 @@ async fn each_frame_is_one_message_and_is_text_if_it_is_utf_8() {
     client.read_exact(&mut read).await.unwrap();
     assert_eq!(read, [TEXT, 2, b'a', b'b', BINARY, 2, 0xff, 0]);
 }
+
+#[tokio::test]
+async fn closing_sends_one_close_message_and_waits_for_no_answer() {
+    let (mut client, mut server, _) = pipe(true);
+    for _ in 0..2 {
+        server.shutdown().now_or_never().unwrap().unwrap();
+    }
+    let mut read = Vec::new();
+    client.read_to_end(&mut read).await.unwrap();
+    assert_eq!(read, [0x88, 2, 0x03, 0xe8]);
+}
