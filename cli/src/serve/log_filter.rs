@@ -54,6 +54,7 @@ const BROKER_MODULES: &[&str] = &[
     "dead_letter",
     "gateway",
     "http",
+    "links",
     "listener",
     "metadata",
     "mqtt",
