@@ -56,6 +56,7 @@ pub async fn run(
         replicas,
         amqp: false,
         mqtt: false,
+        only_mqtt: false,
         held: Vec::new(),
         streams: None,
     };

@@ -63,6 +63,9 @@ pub struct Options {
     /// Runs no MQTT clients, as releases before 0.1.3 require
     #[arg(long)]
     pub without_mqtt: bool,
+    /// Runs MQTT clients only. The table of gaps then stays at zero
+    #[arg(long, conflicts_with_all = ["without_amqp", "without_mqtt", "attach"])]
+    pub only_mqtt: bool,
     /// Write an HTML report to this file
     #[arg(long, value_name = "FILE.html")]
     pub report: Option<PathBuf>,

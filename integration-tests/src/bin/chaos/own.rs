@@ -62,29 +62,13 @@ async fn execute(
         replicas: REPLICAS,
         amqp: !options.without_amqp,
         mqtt: options.has_mqtt(),
+        only_mqtt: options.only_mqtt,
         held: Vec::new(),
         streams: None,
     };
     let cluster = start_cluster(options, dir).await?;
-    scenario.declare(&cluster.driver().await?).await?;
-    scenario.add_held_messages(&cluster.driver().await?).await?;
-    scenario.add_streams(&cluster.driver().await?).await?;
-    let reach = cluster.reach();
-    let producers = scenario.producers(options.rate, options.size);
-    let load = Load::start(&reach, Arc::clone(&recorder), &scenario.queues(), producers).await?;
-    let mut load =
-        scenario.background(load, (options.rate, options.size), reach.is_plain()).await?;
-    if scenario.amqp {
-        let amqp = scenario.amqp_load(options.rate, options.size);
-        load = load.and_amqp(cluster.amqp_endpoints(), amqp).await?;
-    }
-    if scenario.mqtt {
-        // Each message has four subscribers, so a quarter of the rate gives as many deliveries.
-        let (endpoints, per_second) = (cluster.mqtt_endpoints(), options.rate.div_ceil(4));
-        load =
-            load.and_mqtt(&MqttSpec { endpoints, per_second, bytes: options.size, seed }).await?;
-    }
-    let leaders = Leaders::watch(reach, scenario.queue_names(), Arc::clone(&recorder));
+    let load = start_load(&cluster, &mut scenario, options, Arc::clone(&recorder)).await?;
+    let leaders = Leaders::watch(cluster.reach(), scenario.queue_names(), Arc::clone(&recorder));
     let begun = Instant::now();
     let mut injector = Injector::new(cluster, Arc::clone(&recorder), &scenario).await?;
     let judged = async {
@@ -120,6 +104,34 @@ async fn execute(
         verdict,
         kept: kept.then(|| dir.to_owned()),
     })
+}
+
+async fn start_load(
+    cluster: &Cluster,
+    scenario: &mut Scenario,
+    &Options { rate, size, .. }: &Options,
+    recorder: Arc<Recorder>,
+) -> Result<Load> {
+    let (reach, endpoints) = (cluster.reach(), cluster.mqtt_endpoints());
+    // Each message has four subscribers, so a quarter of the rate gives as many deliveries.
+    let mqtt =
+        MqttSpec { endpoints, per_second: rate.div_ceil(4), bytes: size, seed: scenario.seed };
+    if scenario.only_mqtt {
+        return Load::start(&reach, recorder, &[], Vec::new()).await?.and_mqtt(&mqtt).await;
+    }
+    scenario.declare(&cluster.driver().await?).await?;
+    scenario.add_held_messages(&cluster.driver().await?).await?;
+    scenario.add_streams(&cluster.driver().await?).await?;
+    let producers = scenario.producers(rate, size);
+    let mut load = Load::start(&reach, recorder, &scenario.queues(), producers).await?;
+    if scenario.mqtt {
+        load = load.and_mqtt(&mqtt).await?;
+    }
+    load = scenario.background(load, (rate, size), reach.is_plain()).await?;
+    if scenario.amqp {
+        load = load.and_amqp(cluster.amqp_endpoints(), scenario.amqp_load(rate, size)).await?;
+    }
+    Ok(load)
 }
 
 /// Removes the brokers' data from the `--disks` directory.

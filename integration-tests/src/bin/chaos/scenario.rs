@@ -61,6 +61,8 @@ pub struct Scenario {
     pub amqp: bool,
     /// Whether MQTT clients and the topic log take part.
     pub mqtt: bool,
+    /// Whether the topic log is the only queue.
+    pub only_mqtt: bool,
     /// The workloads of scheduled and grouped messages: see [`Scenario::add_held_messages`].
     pub held: Vec<HeldBy>,
     /// The streams with a size limit and with an age limit: see [`Scenario::add_streams`].
@@ -86,7 +88,17 @@ impl Scenario {
         let held = self.held.iter().flat_map(HeldBy::queues).collect();
         let streams = self.streams.iter().flatten().cloned().collect();
         let mqtt = if self.mqtt { vec![topic_log::QUEUE.to_owned()] } else { Vec::new() };
+        if self.only_mqtt {
+            return mqtt;
+        }
         [self.permanent_queues(), vec![self.reborn()], amqp, held, streams, mqtt].concat()
+    }
+
+    /// The queues whose data the corruption faults may choose. They are never deleted.
+    pub fn corruptible_queues(&self) -> Vec<String> {
+        let (mut names, permanent) = (self.queue_names(), self.permanent_queues());
+        names.retain(|name| permanent.contains(name) || name == topic_log::QUEUE);
+        names
     }
 
     /// The exchange that copies to the first three queues.

@@ -61,7 +61,7 @@ impl Injector {
     ) -> Result<Injector> {
         let (queues, mut permanent_queues) = (scenario.queue_names(), Vec::new());
         let driver = cluster.driver().await?;
-        for queue in scenario.permanent_queues() {
+        for queue in scenario.corruptible_queues() {
             permanent_queues.push(driver.client().describe(queue).await?.queue.id.0.into_bytes());
         }
         let (damaged, damaged_live) = (None, None);
