@@ -117,7 +117,14 @@ impl NativeGateway {
             None if name.as_str() == "guest" => (vec![Tag::Administrator], vec![], true),
             None => return Err(refused()),
         };
-        Ok(Identity { name: name.clone(), tags, permissions, unrestricted, credentials_id: id })
+        Ok(Identity {
+            name: name.clone(),
+            tags,
+            permissions,
+            unrestricted,
+            credentials_id: id,
+            outside: None,
+        })
     }
 }
 
