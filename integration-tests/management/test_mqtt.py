@@ -105,10 +105,12 @@ class Standalone(unittest.TestCase):
         Path(path, "password").touch(0o600)
         Path(path, "password").write_text(PASSWORD)
         command = [binary(), "serve", "--standalone", f"--data={path}/data", "--prepare-bytes=0"]
-        command += [f"--{port}listen=127.0.0.1:0" for port in ("", "amqp-", "http-", "mqtts-")]
+        command += [f"--{port}listen=127.0.0.1:0" for port in ("", "amqp-", "http-", "mqtt-")]
         command += [f"--tls-cert={path}/broker-1.crt", f"--tls-key={path}/broker-1.key"]
         command += ["--default-user=admin", f"--default-password-file={path}/password"]
-        broker = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+        broker = subprocess.Popen(
+            command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+        )
         self.addCleanup(stop, broker)
         (port,) = re.findall(r"mqtts 127\.0\.0\.1:(\d+)", broker.stdout.readline())
         anonymous = ["-h", "127.0.0.1", "-p", port, "--cafile", f"{path}/ca.crt", "-t", "t"]
