@@ -15,6 +15,7 @@ async fn brokers_follow_the_standard() -> Result<()> {
     every_abnormal_end_has_a_reason_and_publishes_the_will(cluster).await.context("wills")?;
     a_refused_message_is_never_acknowledged(cluster).await.context("refusals")?;
     mixed_qos_keeps_its_order_and_repeats_count_once(cluster).await.context("order")?;
+    a_publisher_that_never_waits_is_slowed_but_loses_nothing(cluster).await.context("burst")?;
     deliveries_stay_within_the_clients_limits(cluster).await.context("limits")?;
     keys_that_are_not_topics_are_skipped(cluster).await.context("routing keys")
 }
@@ -122,6 +123,25 @@ async fn mixed_qos_keeps_its_order_and_repeats_count_once(cluster: &mut Cluster)
             assert_eq!((message.payload, message.qos), (id.to_string().into(), qos_of(id)));
             assert_eq!(queues.get("mixed").await?.context("no message")?.body, id.to_string());
         }
+    }
+    Ok(())
+}
+
+/// The burst exceeds the limits on owed answers, staged bytes and waiting requests.
+async fn a_publisher_that_never_waits_is_slowed_but_loses_nothing(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let mut reader = client(cluster, 1).await?;
+    reader.subscribe("burst", 0).await?;
+    let mut writer = open(cluster, 2, &Connect::persistent("burst")).await?;
+    let burst = (1..=6000_u16).map(|id| {
+        let (repeats, qos) = if id <= 8 { (150_000, 2) } else { (1, 1) };
+        Publish { id, ..Publish::new("burst", id.to_be_bytes().repeat(repeats), qos) }
+    });
+    burst.clone().for_each(|message| writer.send(&message));
+    for Publish { id, qos, payload, .. } in burst {
+        writer.expect_ack(if qos == 2 { Ack::Pubrec } else { Ack::Puback }, id).await?;
+        assert!(reader.receive().await?.payload == payload, "message {id} differs");
     }
     Ok(())
 }

@@ -49,6 +49,21 @@ fn regression_inputs_violate_no_invariant() {
     }
 }
 
+/// A library parses MQTT packets, so an update of it could change what they accept.
+#[test]
+fn mqtt_seeds_with_any_one_byte_changed_violate_no_invariant() {
+    for version in ["3.1", "3.1.1", "5"] {
+        let seed = fs::read(fuzz().join(format!("corpus/mqtt/seed-{version}"))).unwrap();
+        for position in 0..seed.len() {
+            let mut input = seed.clone();
+            for byte in 0..=u8::MAX {
+                input[position] = byte;
+                bellwether_fuzz_targets::mqtt(&input);
+            }
+        }
+    }
+}
+
 /// Runs one input. A failure names the file, which can be passed to `cargo fuzz run`.
 fn replay(run: fn(&[u8]), file: &Path) {
     let bytes = fs::read(file).unwrap();
