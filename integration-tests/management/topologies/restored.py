@@ -43,14 +43,17 @@ class RestoredScenario(Scenario):
     def _back_up_and_restore(self) -> None:
         cluster, vhost = self._run.cluster, self._run.vhost
         data, before, after = (cluster.path / f"{vhost}.{it}" for it in ("data", "before", "after"))
+        sessions = cluster.path / f"{vhost}.sessions"
 
         def cli(*words: object) -> str:
             return cluster.cli(*map(str, words), f"--vhost={vhost}", "--json")
 
         self.saved_messages = json.loads(cli("backup", "--data", data))["messages"]
+        cli("backup", "--sessions", sessions)
         cli("backup", before)
         call(cluster.broker(1).http, "DELETE", f"vhosts/{vhost}")
         cli("restore", before)
+        cli("restore", "--sessions", sessions)
         cli("restore", "--data", data)
         cli("backup", after)
         if before.read_text() != after.read_text():
