@@ -135,11 +135,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let look_up = || catalog.route_with_limit(host, exchange, routing_key);
         let routes = &mut self.publishing.routes;
         match routes.route(catalog.routing_version(), exchange, routing_key, look_up)? {
-            // A resent message may be in the topic log already, so it cannot be refused (G11).
             CachedRoute::To(targets)
-                if publish.mandatory
-                    && !publish.resent
-                    && catalog.reaches_nobody(&targets.queues, routing_key) =>
+                if publish.mandatory && catalog.reaches_nobody(&targets.queues, routing_key) =>
             {
                 Ok(CachedRoute::To(Arc::new(Targets::none())))
             }
@@ -176,8 +173,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 let route = |publish: &Publish| {
                     let Publish { exchange, routing_key, messages, first, .. } = publish;
                     let producer = name.as_ref().map(|name| (name, *first));
-                    let runs =
+                    let mut runs =
                         catalog.route_each(host, exchange, routing_key, messages, producer)?;
+                    for (_, to) in
+                        runs.iter_mut().filter(|(_, to)| publish.mandatory && !to.queues.is_empty())
+                    {
+                        if catalog.reaches_nobody(&to.queues, routing_key) {
+                            *to = Targets::none();
+                        }
+                    }
                     runs.iter()
                         .for_each(|(count, to)| counts.add(exchange, *count, to.queues.len()));
                     let cut = |(count, targets)| match catalog.run_limit(&targets) {

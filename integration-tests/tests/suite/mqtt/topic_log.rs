@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use bellwether_client::{Message, PublishError};
+use bellwether_client::{ExchangeKind, Message, PublishError};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::mqtt::{Connect, Publish};
 use bellwether_protocol::topic_log::{EXCHANGE, QUEUE};
@@ -28,6 +28,12 @@ async fn mandatory_message_needs_a_subscriber_and_a_deleted_log_starts_empty() -
     assert!(matches!(refused, Err(PublishError::Unroutable { .. })), "{refused:?}");
     producer.send_and_confirm(Message::new("b").with_key("wanted.1")?).await?;
     assert_eq!(reader.receive().await?.payload, "b");
+
+    driver.client().declare_exchange("front", ExchangeKind::Headers).await?;
+    driver.client().bind_exchange("front", EXCHANGE, "").await?;
+    let by_headers = driver.client().producer().exchange("front").mandatory().start().await?;
+    let refused = by_headers.send_and_confirm(Message::new("a").with_key("other.1")?).await;
+    assert!(matches!(refused, Err(PublishError::Unroutable { .. })), "{refused:?}");
 
     driver.client().delete(QUEUE).await?;
     reader.closed().await?;
