@@ -116,6 +116,15 @@ class ClientPorts(unittest.TestCase):
             client.sendall(part)
         self.assertEqual({client.recv(4) for client in clients}, {ACCEPTED["mqtt"]})
 
+    def test_a_reachable_port_with_an_anonymous_user_gets_a_warning(self) -> None:
+        data = self.enterContext(tempfile.TemporaryDirectory())
+        command = [binary(), "serve", "--standalone", "--print-config", f"--data={data}"]
+        command += ["--mqtt-listen=0.0.0.0:1883", "--stomp-listen=0.0.0.0:61613", "--insecure"]
+        command += ["--mqtt-anonymous-user=app"]
+        warnings = subprocess.run(command, check=True, capture_output=True, text=True).stderr
+        self.assertIn("mqtt-listen 0.0.0.0:1883 without a login", warnings)
+        self.assertNotIn("stomp-listen", warnings)
+
     def test_a_deleted_user_is_disconnected(self) -> None:
         client = self.connect("stomp", self.tls)
         client.sendall(first_frame("stomp", ("leaver", "password")))

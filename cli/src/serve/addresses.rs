@@ -264,13 +264,21 @@ fn check_protocols(
         ("--websocket-plaintext-listen", &given.websocket_plaintext_listen, false),
     ];
     let mut checked = Vec::new();
+    let is_anonymous = |protocol| match protocol {
+        PortProtocol::Mqtt => given.mqtt_anonymous_user.is_some(),
+        PortProtocol::Stomp => given.stomp_anonymous_user.is_some(),
+        _ => given.mqtt_anonymous_user.is_some() || given.stomp_anonymous_user.is_some(),
+    };
     for (protocol, name, ports, plaintext) in [
         (PortProtocol::Mqtt, "MQTT", mqtt, given.mqtt_plaintext_login),
         (PortProtocol::Stomp, "STOMP", stomp, given.stomp_plaintext_login),
         (PortProtocol::WebSocket, "WebSocket", websocket, given.websocket_plaintext_login),
     ] {
         let open = PortKind::Passwords { name, plaintext: plaintext || settings.network.insecure };
-        checked.extend(check_password_ports(ports, open)?.into_iter().map(|port| (protocol, port)));
+        for (address, mut spec) in check_password_ports(ports, open)? {
+            spec.guard.authenticated = !is_anonymous(protocol);
+            checked.push((protocol, (address, spec)));
+        }
     }
     Ok(checked)
 }
@@ -307,7 +315,7 @@ impl Checked<'_> {
     /// The setting and address of each port that other machines can use without authenticating.
     pub fn without_login(&self) -> Vec<(String, String)> {
         let ports = [Some(&self.client), self.peer.as_ref(), self.admin.as_ref()];
-        let ports = ports.into_iter().flatten();
+        let ports = ports.into_iter().flatten().chain(self.protocols.iter().map(|(_, port)| port));
         ports
             .filter(|(address, spec)| !address.ip().is_loopback() && !spec.guard.authenticated)
             .map(|(_, spec)| (spec.flag.trim_start_matches('-').to_owned(), spec.listen.to_owned()))

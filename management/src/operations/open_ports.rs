@@ -29,6 +29,10 @@ pub fn risk(setting: &str) -> &'static str {
             "anyone who connects can read the metrics, which name queues. Restrict it with a \
              firewall, or listen on 127.0.0.1"
         }
+        _ if ["mqtt-", "stomp-", "websocket-"].iter().any(|it| setting.starts_with(it)) => {
+            "anyone who connects has the permissions of the anonymous user. Keep them narrow, or \
+             unset mqtt-anonymous-user and stomp-anonymous-user"
+        }
         _ => "see the broker's log",
     }
 }

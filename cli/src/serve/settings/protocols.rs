@@ -100,7 +100,7 @@ pub struct ProtocolSettings {
     pub stomp_vhost: VirtualHost,
     /// Names of `/queue` destinations that are served without a queue [default: none]
     ///
-    /// Such a destination keeps no messages while nobody subscribes. Set it to `.*-user.*` for
+    /// Such a destination keeps no messages while nobody subscribes. Set it to `.*-user[^/]+` for
     /// Spring's user destinations, which otherwise declare a queue per browser.
     #[arg(long, value_name = "REGEX", env = "BELLWETHER_STOMP_SESSION_QUEUES", value_parser = Pattern::new)]
     pub stomp_session_queues: Option<Pattern>,

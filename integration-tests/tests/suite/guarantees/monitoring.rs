@@ -349,7 +349,7 @@ fn streams_and_scheduled_messages_need_no_consumer() {
 
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 45] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 49] = [
     ("BrokerDown", &[("up", "0+0x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
     ("QueueBelowMinIsr", &[("bellwether_queues_below_min_isr", "1+0x180")]),
@@ -412,6 +412,7 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 45] = [
     ("HandshakesFail", &[("bellwether_handshakes_failed_total", "0+120x180")]),
     ("LoginsFail", &[("bellwether_logins_failed_total", "0+20x180")]),
     // The clock of `promtool` starts in 1970.
+    ("IdentityProviderDown", &[("bellwether_identity_provider_failures_total", "0+5x180")]),
     (
         "CertificateEnds",
         &[("bellwether_tls_coordinator_certificate_expires_timestamp_seconds", "100000+0x180")],
@@ -428,6 +429,9 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 45] = [
     ("VersionsDiffer", &[("bellwether_build_info", "1+0x180")]),
     ("QueuesNotShown", &[("bellwether_metrics_queues_left_out", "12+0x180")]),
     ("LimitNear", &[("bellwether_objects kind=\"queues\"", "95000+0x180")]),
+    ("LinkStalled", &[("bellwether_link_running", "0+0x180")]),
+    ("TopicMessagesDropped", &[("bellwether_topic_dropped_messages_total", "0+5x180")]),
+    ("TopicStateNearLimit", &[("bellwether_topic_state_bytes", "60+0x180")]),
     ("ScrapesIncomplete", &[("bellwether_metrics_scrapes_without_queues_total", "0+1x180")]),
 ];
 
@@ -438,7 +442,14 @@ async fn every_alert_rule_fires_on_its_condition() {
     let leader = scenario.cluster.leader_of(QUEUE).await.unwrap();
     let pages = scenario.pages_with(&HEALTHY_METRICS).await;
     let (_, page) = pages.iter().find(|(broker, _)| *broker == leader).unwrap();
-    let page = format!("{page}up 1\n");
+    // Prometheus adds the first series. The others exist only with a link or a topic log.
+    let added = [
+        "up 1",
+        r#"bellwether_link_running{link="west"} 1"#,
+        r#"bellwether_topic_state_bytes{virtual_host="/"} 1"#,
+        r#"bellwether_topic_state_limit_bytes{virtual_host="/"} 100"#,
+    ];
+    let page = format!("{page}{}\n", added.join("\n"));
     let mut tests = Vec::new();
     for (alert, changes) in ALERT_TRIGGERS {
         let mut input = BTreeMap::new();
