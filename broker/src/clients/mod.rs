@@ -12,6 +12,7 @@ mod arrival;
 mod connection;
 pub(crate) mod consuming;
 pub(crate) mod errors;
+mod flood;
 mod inbox;
 pub(crate) mod leaders;
 pub(crate) mod login;

@@ -16,6 +16,8 @@ use crate::listener::drain::drain;
 const READ_BYTES_MAX: usize = 256 * 1024;
 /// Read buffer size until a connection first fills it. Most connections are idle.
 const READ_BYTES_IDLE: usize = 256;
+/// The largest read buffer that [`Socket::free_empty_input`] keeps.
+const READ_BYTES_KEPT: usize = 16 * 1024;
 
 /// What the socket did.
 pub(crate) enum Transfer {
@@ -115,6 +117,13 @@ impl Socket {
             self.read_bytes = READ_BYTES_MAX.min(self.read_bytes * 4);
         }
         Poll::Ready(Transfer::Read(filled))
+    }
+
+    /// Frees a large read buffer between two messages, so that connections share its memory.
+    pub fn free_empty_input(&mut self) {
+        if self.read_bytes > READ_BYTES_KEPT && self.input.is_empty() {
+            self.input = BytesMut::new();
+        }
     }
 
     /// Frees the read buffer of a connection that has become quiet.

@@ -150,7 +150,10 @@ impl Session {
             Command::Unsubscribe => Box::pin(self.unsubscribe(&frame)).await?,
             Command::Begin => self.transactions.begin(&frame)?,
             Command::Commit => Box::pin(self.commit(&frame)).await?,
-            Command::Abort => drop(self.transactions.end(&frame)?),
+            Command::Abort => {
+                self.connection.count_idle_frame();
+                drop(self.transactions.end(&frame)?);
+            }
             Command::Disconnect => {
                 let release = self.subscriptions.release(&self.connection);
                 self.drive(release).await?;

@@ -28,6 +28,7 @@ pub(super) use user::SavedLogin;
 
 use super::MEMORY_CHECK_INTERVAL;
 use super::arrival::{Admitted, Arrival};
+use super::flood::FloodLimit;
 use super::inbox::Inbox;
 use super::socket::{Socket, Transfer};
 use super::topology::Client;
@@ -88,6 +89,9 @@ pub(crate) struct Connection {
     publishing: publishing::Publishing,
     buffers: buffers::Buffers,
     health: health::Health,
+    flood: FloodLimit,
+    /// The last read filled the buffer, so other tasks run before the next one.
+    must_yield: bool,
     signals: Signals,
 }
 
@@ -141,6 +145,8 @@ impl Connection {
             saved,
             publishing: publishing::Publishing::default(),
             health: health::Health::new(now),
+            flood: FloodLimit::default(),
+            must_yield: false,
             signals,
         }
     }
@@ -149,6 +155,9 @@ impl Connection {
     /// Cancel-safe.
     pub async fn wait(&mut self, reads: bool, wake_at: Option<Instant>) -> Result<Event, Ending> {
         tokio::task::coop::consume_budget().await;
+        if std::mem::take(&mut self.must_yield) {
+            tokio::task::yield_now().await;
+        }
         if !self.has_user_changes() {
             let polled = poll_fn(|task| self.poll_events(task, reads, wake_at)).await;
             self.now = Instant::now();
@@ -161,6 +170,13 @@ impl Connection {
         }
         self.check_health()?;
         self.next_command()
+    }
+
+    /// Counts a frame that carries no work. A flood of them pauses reading.
+    pub fn count_idle_frame(&mut self) {
+        if self.flood.count() {
+            self.socket.shrink();
+        }
     }
 
     /// A function that makes [`Connection::wait`] return.
@@ -240,13 +256,15 @@ impl Connection {
         let was_blocked = self.publishing.is_blocked;
         is_ready |= was_blocked && self.may_publish();
         let has_memory = self.account_input()? && !was_blocked;
-        let reads = self.account_output() && has_memory && reads;
+        let reads =
+            self.account_output() && has_memory && reads && self.flood.poll_open(task).is_ready();
         if !std::mem::replace(&mut self.health.reads, reads) {
             self.health.paused_at = Instant::now();
         }
         if self.poll_socket(task, reads)?.is_ready() || is_ready {
             return Poll::Ready(Ok(()));
         }
+        self.socket.free_empty_input();
         let recheck_at = (!has_memory).then(|| self.now + MEMORY_CHECK_INTERVAL);
         let due = wake_at.into_iter().chain(recheck_at).fold(self.health.next_check, Instant::min);
         if self.signals.timer.deadline().into_std() != due {
@@ -265,7 +283,10 @@ impl Connection {
             self.socket.poll_transfer(task, &mut self.output, false).map(|_| self.note_write());
         match if reads { self.socket.poll_read(task) } else { Poll::Pending } {
             Poll::Ready(Transfer::Ended) => Poll::Ready(Err(Ending::Disconnected)),
-            Poll::Ready(Transfer::Read(_) | Transfer::Wrote(_)) => Poll::Ready(Ok(())),
+            Poll::Ready(transfer) => {
+                self.must_yield = matches!(transfer, Transfer::Read(true));
+                Poll::Ready(Ok(()))
+            }
             Poll::Pending => wrote.map(Ok),
         }
     }

@@ -14,6 +14,7 @@ use tokio_websockets::{CloseCode, Error, Limits, Message, ServerBuilder, WebSock
 use super::metered::Metered;
 use crate::clients::Protocol;
 use crate::clients::arrival::CONNECT_BYTES_MAX;
+use crate::clients::flood::FloodLimit;
 
 /// The output that one write hands to the codec, not counting its last message.
 const WRITE_BYTES_MAX: usize = 64 * 1024;
@@ -35,6 +36,7 @@ pub(super) struct WebSocket {
     has_written: bool,
     is_closing: bool,
     unwritten_pongs: u32,
+    flood: FloodLimit,
 }
 
 impl WebSocket {
@@ -54,6 +56,7 @@ impl WebSocket {
             has_written: false,
             is_closing: false,
             unwritten_pongs: 0,
+            flood: FloodLimit::default(),
         }
     }
 
@@ -72,6 +75,7 @@ impl WebSocket {
         if self.unwritten_pongs >= PONGS_MAX {
             ready!(Pin::new(&mut *self).poll_flush(task))?;
         }
+        ready!(self.flood.poll_open(task));
         let Poll::Ready(next) = self.codec().poll_next_unpin(task) else {
             ready!(Pin::new(&mut *self).poll_flush(task))?;
             let is_empty = |codec: &mut Box<WebSocketStream<Metered>>| codec.get_ref().is_decoded();
@@ -91,6 +95,9 @@ impl WebSocket {
             return Poll::Ready(Ok(None));
         };
         let is_data = message.is_text() || message.is_binary();
+        if !is_data || message.as_payload().is_empty() {
+            self.flood.count();
+        }
         self.unwritten_pongs += u32::from(message.is_ping());
         self.codec().get_mut().count_decoded(message.as_payload().len(), is_data);
         if message.is_text() && !self.sends_text {

@@ -114,7 +114,10 @@ impl Connection {
             Packet::Ack { step: Ack::Puback | Ack::Pubrec | Ack::Pubcomp, id, .. } => {
                 self.session.acknowledge(id);
             }
-            Packet::Ping => self.encoder.pong(&mut self.link.output),
+            Packet::Ping => {
+                self.link.count_idle_frame();
+                self.encoder.pong(&mut self.link.output);
+            }
             Packet::Disconnect { session_expiry_s: Some(1..), .. }
                 if !self.requests.may_keep_session =>
             {

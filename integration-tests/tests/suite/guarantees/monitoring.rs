@@ -411,8 +411,8 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 49] = [
     ("ClientsTurnedAway", &[("bellwether_client_connections_refused_total", "0+1x180")]),
     ("HandshakesFail", &[("bellwether_handshakes_failed_total", "0+120x180")]),
     ("LoginsFail", &[("bellwether_logins_failed_total", "0+20x180")]),
-    // The clock of `promtool` starts in 1970.
     ("IdentityProviderDown", &[("bellwether_identity_provider_failures_total", "0+5x180")]),
+    // The clock of `promtool` starts in 1970.
     (
         "CertificateEnds",
         &[("bellwether_tls_coordinator_certificate_expires_timestamp_seconds", "100000+0x180")],
