@@ -56,7 +56,7 @@ pub enum InvalidEndpoint {
     Tls(#[from] TlsError),
 }
 
-/// A failure on a connection. It is displayed in the terms of `migrate`; see also [`AmqpError::at`].
+/// A failure on a connection. It is displayed in the terms of `migrate`; links use `at`.
 #[derive(Debug, thiserror::Error)]
 pub enum AmqpError {
     #[error("the connection to the source failed: {0}")]
