@@ -135,6 +135,14 @@ async fn full_queue_refuses_publishes_until_it_has_space_across_a_failover() {
             20 => {
                 assert_eq!(confirmed.len(), 10, "the new leader exceeded the limit");
                 assert_eq!(scenario.take("jobs", 5).await, [0, 1, 2, 3, 4]);
+                // The consumer also held the other five, which count again once they are requeued.
+                let is_requeued =
+                    |seen: &QueueView| seen.counts.ready == 5 && seen.counts.delivered == 0;
+                scenario
+                    .cluster
+                    .until("jobs", "holding five ready messages", is_requeued)
+                    .await
+                    .unwrap();
             }
             _ => assert_eq!(confirmed[10..], [40, 41, 42, 43, 44]),
         }
