@@ -1,5 +1,5 @@
 //! An MQTT or STOMP connection in its handshake: reads its first frame within the limits for
-//! strangers, logs it in, and then opens or refuses it.
+//! unauthenticated clients, logs it in, and then opens or refuses it.
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
 //! The index of subscriptions: a tree of filter levels for each kind of filter. A topic follows all
-//! matching paths at once, so many `#` wildcards cannot cause exponential backtracking.
+//! matching paths together, so many `#` wildcards cannot cause exponential backtracking.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

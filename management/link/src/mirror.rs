@@ -22,7 +22,7 @@ use crate::{FederatedExchange, Host, Kind, Link, LocalExchange, ShovelSource, Ur
 
 /// The local bindings are compared this often, plus this long for each thousand of them.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(200);
-/// All bindings are made again this often, in case the source exchange was declared anew.
+/// All bindings are made again this often, in case the source exchange was redeclared.
 const REBIND_INTERVAL: Duration = Duration::from_secs(300);
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
 

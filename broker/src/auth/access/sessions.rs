@@ -68,7 +68,7 @@ impl Rights {
     }
 }
 
-/// Fails for the topic log's name, whoever asks.
+/// Fails for the topic log's name, for every user.
 pub(super) fn refuse_topic_log(name: &str) -> Result<(), ErrorBody> {
     if !is_topic_log(name) {
         return Ok(());
