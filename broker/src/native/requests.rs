@@ -137,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 let permitted = self.ephemeral.check_request(&request);
                 self.requests.spawn(async move {
                     let audit_event = audit_event_for(&request);
-                    let changes_routing = changes_routing(&request);
+                    let must_propagate = changes_routing(&request) || changes_user(&request);
                     let bound = match &request {
                         Request::Bind(binding) => Some(binding.clone()),
                         _ => None,
@@ -149,7 +149,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     if let Some(audit_event) = audit_event {
                         audit_event.log(&rights, from, &done, &audit_limiter);
                     }
-                    if changes_routing && done.is_ok() {
+                    if must_propagate && done.is_ok() {
                         match bound {
                             Some(binding) => service.propagate_binding(&host, &binding).await,
                             None => service.propagate().await,
@@ -221,6 +221,18 @@ fn changes_routing(request: &Request) -> bool {
             | Request::Amqp(AmqpRequest::DeclareExchange { .. })
             | Request::DeleteExchange { .. }
             | Request::DeleteQueue { .. }
+    )
+}
+
+/// Like [`changes_routing`], for a login through another broker right after the answer.
+fn changes_user(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::AddUser { .. }
+            | Request::SetPassword { .. }
+            | Request::DeleteUser { .. }
+            | Request::SetTags { .. }
+            | Request::SetPermissions { .. }
     )
 }
 

@@ -74,6 +74,9 @@ const READ_SPARE_DIVISOR: usize = 8;
 /// How often the deadlines of unconfirmed publishes are checked.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a logged-out user's requests may still take. One may wait 2 s for a silent broker.
+const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// How long the relay connection of a broker without a coordinator session may be silent. A broker
 /// that has only lost the coordinator sends heartbeats more often, and keeps its consumers.
 const EXPIRED_RELAY_SILENCE_MAX: Duration = Duration::from_millis(1500);
@@ -232,7 +235,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             // who deletes itself or changes its own password would never get the response.
             self.release_resources().await;
             let answered = async { while self.requests.join_next().await.is_some() {} };
-            if timeout(LINGER, answered).await.is_err() {
+            if timeout(LAST_ANSWERS_TIMEOUT, answered).await.is_err() {
                 tracing::debug!("requests of a logged-out user were left unanswered");
             }
             self.requests.shutdown().await;
