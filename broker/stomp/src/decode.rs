@@ -27,6 +27,8 @@ pub struct Decoder {
     body_bytes_max: usize,
     /// The input before this position has been searched for the end of the head or body.
     searched: usize,
+    /// The complete lines in the searched part of the head.
+    lines: usize,
     head: Option<Head>,
 }
 
@@ -40,7 +42,7 @@ struct Head {
 
 impl Decoder {
     pub fn new(version: Version, body_bytes_max: usize) -> Decoder {
-        Decoder { version, body_bytes_max, searched: 0, head: None }
+        Decoder { version, body_bytes_max, searched: 0, lines: 0, head: None }
     }
 
     /// Removes the next frame from `input`, or returns `None` if it is incomplete. Between calls,
@@ -69,11 +71,11 @@ impl Decoder {
         let text = std::str::from_utf8(&input[..body_start]);
         let frame = self.parse_head(text.map_err(|_| malformed("a header is not valid UTF-8"))?)?;
         let content_length = frame.number("content-length")?;
-        self.searched = body_start;
+        (self.searched, self.lines) = (body_start, 0);
         Ok(Some(Head { frame, body_start, content_length }))
     }
 
-    fn find_head_end(&self, input: &[u8]) -> Result<Option<usize>, Exception> {
+    fn find_head_end(&mut self, input: &[u8]) -> Result<Option<usize>, Exception> {
         for (at, byte) in input.iter().enumerate().take(HEAD_BYTES_MAX).skip(self.searched) {
             match byte {
                 0 => {
@@ -82,6 +84,10 @@ impl Decoder {
                 b'\n' if matches!(input[..at], [.., b'\n'] | [.., b'\n', b'\r']) => {
                     return Ok(Some(at + 1));
                 }
+                b'\n' if self.lines > HEADERS_MAX => {
+                    return Err(malformed(format!("a frame has more than {HEADERS_MAX} headers")));
+                }
+                b'\n' => self.lines += 1,
                 _ => {}
             }
         }
@@ -98,7 +104,7 @@ impl Decoder {
         let unknown = || malformed(format!("'{name:.16}' is not a STOMP command"));
         let command = Command::parse(name).ok_or_else(unknown)?;
         let mut frame = Frame { command, headers: Vec::new(), body: Bytes::new() };
-        for line in lines.by_ref().take(HEADERS_MAX) {
+        for line in lines {
             let (name, value) =
                 line.split_once(':').ok_or_else(|| malformed("a header has no colon"))?;
             let (name, value) = (self.text(command, name)?, self.text(command, value)?);
@@ -106,10 +112,7 @@ impl Decoder {
                 frame.headers.push((name, value));
             }
         }
-        match lines.next() {
-            Some(_) => Err(malformed(format!("a frame has more than {HEADERS_MAX} headers"))),
-            None => Ok(frame),
-        }
+        Ok(frame)
     }
 
     fn text(&self, command: Command, raw: &str) -> Result<String, Exception> {

@@ -40,7 +40,7 @@ fn a_malformed_or_oversized_frame_is_refused_before_it_ends() {
         ("SEND\ncontent-length:1\n\nab".to_owned(), "longer than"),
         (format!("SEND\ncontent-length:{}\n\n", usize::MAX), "limit of 100"),
         (format!("SEND\n\n{}", "x".repeat(BODY_BYTES_MAX + 1)), "limit of 100"),
-        (format!("SEND\n{}\n", "a:\n".repeat(HEADERS_MAX + 1)), "more than 256"),
+        (format!("SEND\n{}", "a:\n".repeat(HEADERS_MAX + 1)), "more than 256"),
         ("x".repeat(HEAD_BYTES_MAX), "headers exceed"),
     ] {
         for step in [1, text.len()] {
@@ -49,7 +49,7 @@ fn a_malformed_or_oversized_frame_is_refused_before_it_ends() {
         }
     }
     let largest = format!("SEND\n{}\n{}\0", "a:\n".repeat(HEADERS_MAX), "x".repeat(BODY_BYTES_MAX));
-    assert_eq!(decode(Version::V1_2, largest.as_bytes(), 1).unwrap().len(), 1);
+    assert_eq!(decode(Version::V1_2, largest.repeat(2).as_bytes(), 1).unwrap().len(), 2);
 }
 
 #[test]
