@@ -2,6 +2,8 @@
 //! and never per message. Each pool has a limit. Above the total limit, no publish credit is
 //! granted until consumers have drained the queues.
 
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
+mod allocator;
 mod monitor;
 mod permits;
 mod stalled;

@@ -27,15 +27,22 @@ pub(crate) struct Sources {
 /// Runs the monitor until `stop`.
 pub(crate) async fn watch(sources: Sources, stop: CancellationToken) {
     let evictions = SharedLogRateLimiter::default();
+    #[cfg(all(feature = "jemalloc", target_os = "linux"))]
+    let mut allocator = super::allocator::Regulator::default();
+    let poll = || {
+        sources.poll();
+        #[cfg(all(feature = "jemalloc", target_os = "linux"))]
+        allocator.poll(sources.metrics.memory.total_limit());
+    };
     tokio::select! {
-        () = every(POLL_INTERVAL, || sources.poll()) => {}
+        () = every(POLL_INTERVAL, poll) => {}
         () = every(SAMPLE_INTERVAL, || sources.check_clients(&evictions)) => {}
         () = sources.metrics.memory.grant_permits() => {}
         () = stop.cancelled() => {}
     }
 }
 
-async fn every(interval: Duration, work: impl Fn()) {
+async fn every(interval: Duration, mut work: impl FnMut()) {
     loop {
         work();
         tokio::time::sleep(interval).await;

@@ -1,0 +1,55 @@
+//! Keeps freed memory from taking the process above its limit.
+//!
+//! jemalloc holds freed pages for 10 s, and for longer in an idle thread's arena. While many
+//! clients' buffers come and go, that doubles a small broker's resident memory. A shorter time costs
+//! a burst of publishes a third of its speed in page faults, so it applies only near the limit.
+
+use std::error::Error;
+
+use procfs::FromRead;
+use procfs::process::StatM;
+use tikv_jemalloc_ctl::{Access, AsName, epoch, opt};
+
+/// Above this share of the memory limit, freed pages return to the system immediately.
+const RESIDENT_PERCENT_MAX: u64 = 60;
+
+/// Tells the allocator whether to keep freed pages.
+#[derive(Default)]
+pub(super) struct Regulator {
+    is_near_limit: bool,
+    has_warned: bool,
+}
+
+impl Regulator {
+    pub fn poll(&mut self, limit: Option<u64>) {
+        if let Some(Err(error)) = limit.map(|limit| self.update(limit))
+            && !std::mem::replace(&mut self.has_warned, true)
+        {
+            tracing::warn!(%error, "could not regulate the allocator; freed memory may exceed memory-limit");
+        }
+    }
+
+    fn update(&mut self, limit: u64) -> Result<(), Box<dyn Error>> {
+        let pages = StatM::from_file("/proc/self/statm")?;
+        let anonymous = pages.resident.saturating_sub(pages.shared) * procfs::page_size();
+        let is_near_limit = anonymous > limit / 100 * RESIDENT_PERCENT_MAX;
+        if is_near_limit != self.is_near_limit {
+            keep_freed_pages(!is_near_limit).map_err(|error| error.to_string())?;
+            self.is_near_limit = is_near_limit;
+        }
+        Ok(())
+    }
+}
+
+fn keep_freed_pages(keeps: bool) -> tikv_jemalloc_ctl::Result<()> {
+    let decay_ms: isize = if keeps { "opt.dirty_decay_ms\0".name().read()? } else { 0 };
+    "arenas.dirty_decay_ms\0".name().write(decay_ms)?;
+    // This refreshes the list of initialized arenas.
+    epoch::advance()?;
+    for arena in 0..opt::narenas::read()? {
+        if Access::<bool>::read(format!("arena.{arena}.initialized\0").name())? {
+            format!("arena.{arena}.dirty_decay_ms\0").name().write(decay_ms)?;
+        }
+    }
+    Ok(())
+}
