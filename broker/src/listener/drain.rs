@@ -22,6 +22,8 @@ pub(crate) async fn drain<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut S) {
                 Ok(bytes) => read += bytes,
             }
         }
+        // Closing now would let a client that floods the port reconnect without a pause.
+        std::future::pending().await
     };
     // A client that keeps sending is disconnected at the timeout.
     let _elapsed = tokio::time::timeout(DRAIN_TIMEOUT, drained).await;
