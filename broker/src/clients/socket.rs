@@ -119,6 +119,11 @@ impl Socket {
         Poll::Ready(Transfer::Read(filled))
     }
 
+    /// Limits the space that the next read adds to the input.
+    pub fn limit_read(&mut self, bytes: usize) {
+        self.read_bytes = self.read_bytes.min(bytes);
+    }
+
     /// Frees a large read buffer between two messages, so that connections share its memory.
     pub fn free_empty_input(&mut self) {
         if self.read_bytes > READ_BYTES_KEPT && self.input.is_empty() {

@@ -11,6 +11,9 @@ use crate::config::BrokerConfig;
 use crate::telemetry::memory::{MemoryCharge, Pool};
 use crate::telemetry::metrics::Metrics;
 
+/// The largest read, and the largest while the memory pool of the read buffers is full.
+const READ_BYTES_MAX: usize = 64 * 1024;
+const READ_BYTES_LOW_MEMORY: usize = 4 * 1024;
 /// Unwritten bytes at which deliveries pause. One run may cross the limit.
 const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 /// Bytes of answers that may follow a full output before reading pauses. Reading cannot pause at
@@ -51,6 +54,8 @@ impl Connection {
 
     /// Charges the input. Returns whether there is memory to read more.
     pub(super) fn account_input(&mut self) -> Result<bool, Ending> {
+        let is_low = self.client.service.metrics.memory.is_full(Pool::Connections);
+        self.socket.limit_read(if is_low { READ_BYTES_LOW_MEMORY } else { READ_BYTES_MAX });
         let (Buffers { large, input, .. }, socket) = (&mut self.buffers, &mut self.socket);
         let bytes = socket.input.len() as u64;
         if bytes < large.bytes() / 2 {
@@ -63,6 +68,14 @@ impl Connection {
         let has_memory = large.update(bytes).map_err(|text| Ending::Limit(text.to_owned()))?;
         input.set(if large.bytes() > 0 { 0 } else { socket.input.capacity() as u64 });
         Ok(has_memory && bytes < 2 * self.config.limits.frame_bytes_max)
+    }
+
+    /// Frees a large read buffer, and its charge, before the connection sleeps.
+    pub(super) fn free_empty_input(&mut self) {
+        self.socket.free_empty_input();
+        if self.socket.input.is_empty() {
+            self.buffers.input.set(self.socket.input.capacity() as u64);
+        }
     }
 
     /// Charges the output's peak capacity, because its written part stays allocated. Returns
