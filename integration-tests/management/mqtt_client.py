@@ -9,13 +9,19 @@ from collections.abc import Callable, Mapping
 from urllib.parse import urlsplit
 
 from harness import TIMEOUT_SECONDS
-from paho.mqtt.client import Client, MQTTMessage, MQTTv5
+from paho.mqtt.client import Client, ConnectFlags, DisconnectFlags, MQTTMessage, MQTTv5
 from paho.mqtt.enums import CallbackAPIVersion
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
+from paho.mqtt.reasoncodes import ReasonCode
 
 FIRST_FAILURE_REASON = 0x80
 SESSION_EXPIRY_SECONDS = 3600
+
+
+def describe(packet: str, reason: ReasonCode, properties: Properties | None) -> str:
+    text = getattr(properties, "ReasonString", "no reason string")
+    return f"{packet} {reason.value:#04x} ({reason}): {text}"
 
 
 class MqttClient:
@@ -27,10 +33,17 @@ class MqttClient:
         client_id: str,
         persistent: bool = False,
         login: tuple[str, str] = ("guest", "guest"),
+        *,
+        keep_alive: int = 600,
+        will: str = "",
     ) -> None:
+        """`will` is the topic of a will that holds the client id."""
         address = urlsplit(url)
         self.messages: deque[MQTTMessage] = deque()
         self._reasons: dict[int | None, int] = {}
+        self.session_present = False
+        self._is_accepted = False
+        self._end_reason: str | None = None
         self.paho = Client(
             CallbackAPIVersion.VERSION2,
             client_id,
@@ -40,17 +53,26 @@ class MqttClient:
         )
         self.paho.ws_set_options("/ws")
         self.paho.username_pw_set(*login)
-        accepted: list[bool] = []
-        self.paho.on_connect = lambda _c, _u, flags, *_: accepted.append(flags.session_present)
+        if will:
+            self.paho.will_set(will, client_id, 1)
+        self.paho.on_connect = lambda _c, _u, *packet: self._on_connack(*packet)
+        self.paho.on_disconnect = lambda _c, _u, *packet: self._on_disconnect(*packet)
         self.paho.on_message = lambda _c, _u, message: self.messages.append(message)
         self.paho.on_publish = lambda _c, _u, mid, reason, _p: self._answer(mid, reason.value)
         self.paho.on_subscribe = lambda _c, _u, mid, given, _p: self._answer(mid, given[0].value)
         properties = Properties(PacketTypes.CONNECT)
         properties.SessionExpiryInterval = SESSION_EXPIRY_SECONDS if persistent else 0
         host, port = address.hostname or "", address.port or 0
-        self.paho.connect(host, port, 600, clean_start=not persistent, properties=properties)
-        self._wait("CONNACK", lambda: bool(accepted))
-        self.session_present = accepted[0]
+        self.paho.connect(host, port, keep_alive, clean_start=not persistent, properties=properties)
+        self._wait("CONNACK", lambda: self._is_accepted)
+
+    def reconnect_with_will(self, topic: str, delay_seconds: int = 0) -> None:
+        properties = Properties(PacketTypes.WILLMESSAGE)
+        properties.WillDelayInterval = delay_seconds
+        self.paho.will_set(topic, "will", 1, properties=properties)
+        self._is_accepted = False
+        self.paho.reconnect()
+        self._wait("CONNACK", lambda: self._is_accepted)
 
     def subscribe(self, topic_filter: str, qos: int = 1) -> None:
         if not self._succeeds(self.paho.subscribe(topic_filter, qos)[1]):
@@ -76,10 +98,22 @@ class MqttClient:
     def poll(self, seconds: float = 0.05) -> None:
         """Sends and receives once. New messages are acknowledged and added to `messages`."""
         if error := self.paho.loop(seconds):
-            raise ConnectionError(f"the MQTT connection ended: {error!r}")
+            raise ConnectionError(f"the MQTT connection ended: {self._end_reason or repr(error)}")
 
     def close(self) -> None:
         self.paho.disconnect()
+
+    def _on_connack(
+        self, flags: ConnectFlags, reason: ReasonCode, properties: Properties | None
+    ) -> None:
+        self._is_accepted, self.session_present = not reason.is_failure, flags.session_present
+        self._end_reason = None if self._is_accepted else describe("CONNACK", reason, properties)
+
+    def _on_disconnect(
+        self, flags: DisconnectFlags, reason: ReasonCode, properties: Properties | None
+    ) -> None:
+        if flags.is_disconnect_packet_from_server:
+            self._end_reason = describe("DISCONNECT", reason, properties)
 
     def _answer(self, packet_id: int, reason: int) -> None:
         self._reasons[packet_id] = reason

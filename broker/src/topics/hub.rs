@@ -6,11 +6,11 @@
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_topics::{Command, Content, Machine, NodeId};
 use bytes::Bytes;
@@ -48,6 +48,8 @@ pub(super) struct Hub {
     /// Lets the reader wait for a snapshot without blocking its thread.
     pub applying: tokio::sync::Mutex<()>,
     machine: RwLock<Machine>,
+    /// The epoch of the last unclean election before this hub.
+    forced_epoch: OnceLock<Epoch>,
     started_at: Instant,
     /// The log time at `started_at`, according to the last record.
     started_ms: AtomicI64,
@@ -69,6 +71,7 @@ impl Hub {
             importing: tokio::sync::Mutex::default(),
             applying: tokio::sync::Mutex::default(),
             machine: RwLock::new(Machine::new(node)),
+            forced_epoch: OnceLock::new(),
             started_at: Instant::now(),
             started_ms: AtomicI64::new(0),
         })
@@ -79,6 +82,9 @@ impl Hub {
         let joined = self.commands.ask(&Command::Join { broker: self.service.catalog.me().0 });
         let serving = async {
             joined.answer().await?;
+            if self.is_outdated() {
+                return self.watch_elections().await;
+            }
             slot.send_replace(Some(TopicLog { hub: Arc::clone(self) }));
             tokio::select! {
                 failed = steward::run(self) => failed,
@@ -90,6 +96,7 @@ impl Hub {
             failed = reader::run(self) => failed,
             failed = self.commands.append_all(append) => failed,
             failed = serving => failed,
+            failed = self.watch_elections() => failed,
         };
         error
     }
@@ -144,6 +151,20 @@ impl Hub {
         let route = Arc::new(Route { exchange, routing_key, queues, run_limit: None });
         let message = Message { headers: headers.as_deref(), properties, body: &body };
         self.service.publish(&self.host, &route, &message)
+    }
+
+    /// Whether an unclean election may have removed records that this hub has applied.
+    pub fn is_outdated(&self) -> bool {
+        let last = self.service.catalog.last_forced_epoch(self.queue);
+        last.is_some_and(|last| last > *self.forced_epoch.get_or_init(|| last))
+    }
+
+    /// The reader would notice only at the next record, which a lost subscription never gets.
+    async fn watch_elections(&self) -> Result<Infallible, ErrorBody> {
+        while !self.is_outdated() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        Err(ErrorBody::unknown(ErrorCode::Stale, "it has had an unclean leader election"))
     }
 
     /// Fails if the clients would be better off on another broker.

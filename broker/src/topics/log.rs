@@ -31,8 +31,9 @@ impl TopicLog {
         request: Connect,
         wake: Arc<Notify>,
     ) -> Result<(Session, Resumed), ErrorBody> {
-        let (session, commit) = Session::open(&self.hub, request, wake)?;
+        let (mut session, commit) = Session::open(&self.hub, request, wake)?;
         let Answer::Connected(resumed) = commit.answer().await? else { return Err(unavailable()) };
+        session.with_will = true;
         Ok((session, resumed))
     }
 

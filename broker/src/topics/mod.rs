@@ -10,6 +10,7 @@
 
 mod commands;
 mod declare;
+mod delayed_wills;
 mod hub;
 mod log;
 mod mailboxes;
@@ -18,6 +19,7 @@ mod reader;
 mod session;
 mod source;
 mod steward;
+mod wills;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

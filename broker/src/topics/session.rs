@@ -25,7 +25,8 @@ pub(crate) struct Session {
     hub: Arc<Hub>,
     id: ConnectionId,
     mailbox: Arc<Mailbox>,
-    with_will: bool,
+    /// Unset until the connect is answered, because a refused client leaves no will.
+    pub(super) with_will: bool,
     expiry_s: Option<u32>,
 }
 
@@ -43,7 +44,10 @@ impl Session {
         let commit = hub.commands.ask(&Command::Connect(Box::new(request)));
         let id = ConnectionId(commit.number()?);
         table.insert(id, Arc::clone(&mailbox));
-        Ok((Session { hub: Arc::clone(hub), id, mailbox, with_will: true, expiry_s: None }, commit))
+        Ok((
+            Session { hub: Arc::clone(hub), id, mailbox, with_will: false, expiry_s: None },
+            commit,
+        ))
     }
 
     /// Returns which subscriptions were within the limits. They then hold on every broker.
@@ -94,6 +98,10 @@ impl Session {
     /// Handles PUBREL.
     pub fn release(&self, packet_id: u16) -> Commit {
         self.ask(Step::Release(packet_id))
+    }
+
+    pub fn discard_will(&self) {
+        self.hub.commands.tell(&Command::Session(self.id, Step::DiscardWill));
     }
 
     pub fn ended(&self) -> Option<End> {

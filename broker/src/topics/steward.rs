@@ -9,18 +9,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::BacklogRequest;
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::topic_log::{SNAPSHOT_CURSOR, queue_name};
-use bellwether_topics::{Command, Content, Limits, Part};
-use futures::future::join_all;
+use bellwether_topics::{Command, Limits, Part};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::hub::Hub;
-use super::{lock, unavailable};
+use super::wills::Forwarder;
+use super::{delayed_wills, lock, unavailable};
 use crate::publish::{LeaderLookup, Leadership};
 use crate::shard::input::ShardInput;
 
@@ -38,9 +38,6 @@ const TRIM_DELAY: Duration = Duration::from_secs(30);
 
 /// The most snapshots that wait for their trim.
 const UNTRIMMED_MAX: usize = 256;
-
-/// The bytes of wills that are forwarded together.
-const WILL_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 /// How long a shard may take to store the cursor.
 const TRIM_TIMEOUT: Duration = Duration::from_secs(10);
@@ -77,15 +74,18 @@ pub(super) async fn run(hub: &Arc<Hub>) -> Result<Infallible, ErrorBody> {
     tokio::select! {
         never = keep_time(hub) => Ok(never),
         never = keep_trimming(hub) => Ok(never),
-        never = repeat(hub, || forward_wills(hub)) => Ok(never),
+        never = keep_checking_wills(hub) => Ok(never),
+        never = forward_wills(hub) => Ok(never),
         never = repeat(hub, || write_snapshot(hub)) => Ok(never),
         never = repeat(hub, || restore_feed(hub)) => Ok(never),
     }
 }
 
+/// An outdated hub does no upkeep. It could trim the log to a snapshot that is lost (G20).
 pub(super) fn leads(hub: &Hub) -> bool {
     let catalog = &hub.service.catalog;
     matches!(catalog.leader(hub.queue), Leadership::Led(it) if it.incarnation.broker == catalog.me())
+        && !hub.is_outdated()
 }
 
 async fn repeat<F>(hub: &Hub, duty: impl Fn() -> F) -> Infallible
@@ -138,41 +138,29 @@ fn due_commands(hub: &Hub, available_ms: u64) -> Vec<Command> {
     commands
 }
 
-/// Sends published wills to the queues that are bound to their exchange.
-async fn forward_wills(hub: &Hub) -> Result<(), ErrorBody> {
-    let Some((through, wills)) = next_wills(hub) else { return Ok(()) };
-    let mut routed = Vec::new();
-    for will in &wills {
-        let (keys, headers) = (std::slice::from_ref(&will.routing_key), will.headers.as_ref());
-        match hub.service.catalog.route_keys(&hub.host, &will.exchange, keys, headers) {
-            Ok(targets) => routed.push((will, targets.queues)),
-            Err(error) if error.code == ErrorCode::CoordinatorUnavailable => return Err(error),
-            Err(_no_route) => hub.service.metrics.unroutable_messages.increment(),
+async fn keep_checking_wills(hub: &Hub) -> Infallible {
+    let mut checked = None;
+    loop {
+        match leads(hub) {
+            true => report(hub, delayed_wills::recheck(hub, &mut checked).await),
+            false => checked = None,
         }
+        sleep(INTERVAL).await;
     }
-    let mut stored = Vec::new();
-    for (will, mut queues) in routed {
-        queues.retain(|queue| *queue != hub.queue);
-        stored.push(hub.publish(will, queues));
-    }
-    // A queue's refusal is final, and the publisher has counted it.
-    for result in join_all(stored).await {
-        report(hub, result);
-    }
-    hub.commands.ask(&Command::WillsForwarded(through)).await
 }
 
-/// The oldest wills, and the id of the last of them.
-fn next_wills(hub: &Hub) -> Option<(u64, Vec<Content>)> {
-    let (mut last, mut wills, mut bytes) = (None, Vec::new(), 0);
-    for (id, will) in hub.machine().wills() {
-        (last, bytes) = (Some(id), bytes + will.content.bytes());
-        wills.push(will.content.clone());
-        if bytes >= WILL_BYTES_MAX {
-            break;
+async fn forward_wills(hub: &Hub) -> Infallible {
+    let mut wills = Forwarder::default();
+    loop {
+        if leads(hub) {
+            report(hub, wills.send(hub));
         }
+        let _still_waiting = timeout(INTERVAL, wills.collect_answers()).await;
+        if let Some(command) = wills.due_command(hub) {
+            report(hub, hub.commands.ask(&command).await);
+        }
+        sleep(INTERVAL).await;
     }
-    Some((last?, wills))
 }
 
 async fn write_snapshot(hub: &Arc<Hub>) -> Result<(), ErrorBody> {

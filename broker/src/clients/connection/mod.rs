@@ -252,10 +252,9 @@ impl Connection {
         is_ready |= self.saved.poll_changed(task).is_ready() || self.has_user_changes();
         self.check_evicted()?;
         self.collect_answers();
-        // The publish that was held back comes before more input, and before the end of the input.
         let was_blocked = self.publishing.is_blocked;
         is_ready |= was_blocked && self.may_publish();
-        let has_memory = self.account_input()? && !was_blocked;
+        let has_memory = self.account_input()?;
         let reads =
             self.account_output() && has_memory && reads && self.flood.poll_open(task).is_ready();
         if !std::mem::replace(&mut self.health.reads, reads) {
@@ -264,8 +263,8 @@ impl Connection {
         if self.poll_socket(task, reads)?.is_ready() || is_ready {
             return Poll::Ready(Ok(()));
         }
-        self.socket.free_empty_input();
-        let recheck_at = (!has_memory).then(|| self.now + MEMORY_CHECK_INTERVAL);
+        self.free_empty_input();
+        let recheck_at = (was_blocked || !has_memory).then(|| self.now + MEMORY_CHECK_INTERVAL);
         let due = wake_at.into_iter().chain(recheck_at).fold(self.health.next_check, Instant::min);
         if self.signals.timer.deadline().into_std() != due {
             self.signals.timer.as_mut().reset(due.into());

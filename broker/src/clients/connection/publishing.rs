@@ -39,8 +39,8 @@ pub(super) struct Publishing {
 }
 
 impl Connection {
-    /// Whether the next publish may go ahead. If not, [`Connection::wait`] reads nothing, and
-    /// returns when it may.
+    /// Whether the next publish may go ahead. If not, [`Connection::wait`] returns when it may,
+    /// and the caller must limit what it reads until then.
     pub fn may_publish(&mut self) -> bool {
         let (metrics, limits) = (&self.client.service.metrics, &self.config.limits);
         let (own, all) = (self.publishing.window.bytes(), metrics.publish_bytes_in_flight.get());
@@ -54,6 +54,11 @@ impl Connection {
             (false, false) | (true, true) => {}
         }
         !is_blocked
+    }
+
+    /// Whether [`Connection::may_publish`] has held back a publish.
+    pub fn is_blocked(&self) -> bool {
+        self.publishing.is_blocked
     }
 
     /// Checks the permission and routes a message. `None` if this broker's cache lacks the exchange

@@ -3,7 +3,7 @@
 
 use std::sync::Weak;
 
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{Epoch, QueueId};
 use bellwether_protocol::names::{RoutingKey, VirtualHost};
 use bellwether_protocol::topic_log::{is_topic_log_id, queue_name};
 
@@ -27,6 +27,13 @@ impl Catalog {
             .iter()
             .filter_map(|(host, queues)| Some((host.clone(), *queues.get(&name)?)));
         named.filter(|(_, queue)| is_topic_log_id(*queue)).collect()
+    }
+
+    /// The epoch of a queue's last unclean election, or zero. `None` until its state is loaded.
+    pub(crate) fn last_forced_epoch(&self, queue: QueueId) -> Option<Epoch> {
+        let tree = self.shared.tree();
+        let (_, state, _) = tree.queue(queue)?;
+        Some(state.history.unclean_election.as_ref().map_or(Epoch(0), |taint| taint.epoch))
     }
 
     pub(crate) fn set_topic_subscribers(&self, subscribers: Weak<dyn TopicSubscribers>) {

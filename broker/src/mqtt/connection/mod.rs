@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bellwether_mqtt::message::Importer;
 use bellwether_mqtt::{Connect, Encoder, Error, Reason};
+use bellwether_topics::End;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
@@ -64,13 +65,12 @@ type Continuation = Box<dyn FnOnce(&mut Connection) -> Result<(), Error> + Send>
 enum Close {
     /// The client sent DISCONNECT.
     Requested {
-        with_will: bool,
         session_expiry_s: Option<u32>,
     },
     /// The socket closed.
     Lost,
     Failed(Error),
-    /// The login has ended, and with it the permission for a will.
+    /// The login has ended, and possibly the permission for the will.
     LoggedOut(Error),
 }
 
@@ -108,7 +108,7 @@ impl Connection {
     async fn wait(&mut self) -> Result<(), Close> {
         let (event, continuation) = {
             let Connection { link, operation, answers, requests, wake, wake_link, .. } = self;
-            let mut event = pin!(link.wait(requests.wants_input(), None));
+            let mut event = pin!(link.wait(requests.wants_input(), requests.pong_at));
             let finished =
                 poll_fn(|task| operation.as_mut().map_or(Poll::Pending, |it| it.poll_unpin(task)));
             let (early, continuation) = tokio::select! {
@@ -181,13 +181,20 @@ impl Connection {
         })));
     }
 
-    async fn finish(mut self: Box<Self>, close: Close) {
+    async fn finish(mut self: Box<Self>, mut close: Close) {
         self.operation = None;
-        let mut has_will =
-            self.permissions.has_permitted_will() && !matches!(close, Close::LoggedOut(_));
-        let mut expiry_s = None;
-        if let Some(Close::Requested { with_will, session_expiry_s }) = self.requests.last {
-            (has_will, expiry_s) = (has_will && with_will, session_expiry_s);
+        if let Close::LoggedOut(error) = &close {
+            let users = self.link.client.service.catalog.users();
+            self.permissions.log_out(users.as_deref().ok(), &error.text);
+        } else if let Close::Failed(error) = &mut close
+            && let Some(end @ (End::TakenOver | End::Removed)) = self.session.ended()
+        {
+            // A request that was fenced fails first, and would hide the cause (MQTT-3.1.4-3).
+            *error = of_end(end);
+        }
+        let (has_will, mut expiry_s) = (self.permissions.has_permitted_will(), None);
+        if let Some(Close::Requested { session_expiry_s }) = self.requests.last {
+            expiry_s = session_expiry_s;
         } else if let Close::Failed(error) | Close::LoggedOut(error) = &close {
             self.encoder.disconnect(&mut self.link.output, error);
             if !matches!(error.reason, Reason::SessionTakenOver | Reason::ServerShuttingDown) {

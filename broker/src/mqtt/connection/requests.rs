@@ -1,8 +1,9 @@
 //! A connection's input. PUBLISH, PUBREL, SUBSCRIBE and UNSUBSCRIBE are *requests*, and are handled
 //! in order. Pings and acknowledgements overtake a request that waits, so that a client stays
-//! connected and keeps receiving during a failover.
+//! connected and keeps receiving during a failover or a memory alarm.
 
 use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
 use bellwether_mqtt::topic::Aliases;
 use bellwether_mqtt::{
@@ -13,6 +14,9 @@ use super::{Close, Connection};
 
 /// The memory of waiting requests at which reading pauses.
 const WAITING_BYTES_MAX: usize = 32 * 1024;
+
+/// The same while publishes are blocked, when memory is short.
+const WAITING_BYTES_BLOCKED: usize = 2 * 1024;
 
 enum Request {
     Publish(Publish),
@@ -30,6 +34,9 @@ pub(super) struct Requests {
     /// The input starts with a packet that can neither be handled nor wait here.
     is_stalled: bool,
     may_keep_session: bool,
+    keep_alive_s: u16,
+    /// When a stalled connection sends its next PINGRESP.
+    pub pong_at: Option<Instant>,
     pub awaits_suback: bool,
     /// How the input has ended. It takes effect after the waiting requests.
     pub last: Option<Close>,
@@ -37,7 +44,11 @@ pub(super) struct Requests {
 
 impl Requests {
     pub fn new(connect: &Connect) -> Requests {
-        Requests { may_keep_session: connect.session_expiry_s > 0, ..Requests::default() }
+        Requests {
+            may_keep_session: connect.session_expiry_s > 0,
+            keep_alive_s: connect.keep_alive_s,
+            ..Requests::default()
+        }
     }
 
     pub fn wants_input(&self) -> bool {
@@ -55,8 +66,10 @@ impl Connection {
         while matches!(self.requests.last, None | Some(Close::Lost)) {
             self.requests.is_stalled = !self.may_decode();
             if self.requests.is_stalled {
+                self.answer_unread_ping();
                 break;
             }
+            self.requests.pong_at = None;
             match self.handle_packet() {
                 Ok(true) => self.execute_waiting()?,
                 Ok(false) => break,
@@ -69,16 +82,30 @@ impl Connection {
         Ok(())
     }
 
+    /// A PINGREQ may be stuck behind the waiting requests. Without an answer the client would
+    /// disconnect, and lose its unsent QoS 0 messages.
+    fn answer_unread_ping(&mut self) {
+        let (requests, now) = (&mut self.requests, self.link.now);
+        if requests.pong_at.take_if(|at| *at <= now).is_some() && !self.link.is_output_full() {
+            self.encoder.pong(&mut self.link.output);
+        }
+        if requests.keep_alive_s > 0 {
+            let keep_alive = Duration::from_secs(requests.keep_alive_s.into());
+            requests.pong_at.get_or_insert(now + keep_alive / 3);
+        }
+    }
+
     /// A PUBLISH that may be large waits in the input, whose memory is accounted for.
     fn may_decode(&mut self) -> bool {
         let input = &self.link.socket.input;
+        let max = if self.link.is_blocked() { WAITING_BYTES_BLOCKED } else { WAITING_BYTES_MAX };
         match publish_qos(input) {
-            Some(qos) if input.len() > WAITING_BYTES_MAX => {
+            Some(qos) if input.len() > max => {
                 self.requests.waiting.is_empty()
                     && self.operation.is_none()
                     && self.may_publish(qos)
             }
-            _ => self.requests.waiting_bytes < WAITING_BYTES_MAX,
+            _ => self.requests.waiting_bytes < max,
         }
     }
 
@@ -125,7 +152,12 @@ impl Connection {
                 return Err(Reason::ProtocolError.because(text));
             }
             Packet::Disconnect { with_will, session_expiry_s } => {
-                self.requests.last = Some(Close::Requested { with_will, session_expiry_s });
+                // The client may reconnect before its waiting requests are done, and that takeover
+                // must not publish the will (MQTT-3.14.4-3).
+                if !with_will && self.permissions.forget_will() {
+                    self.session.discard_will();
+                }
+                self.requests.last = Some(Close::Requested { session_expiry_s });
             }
         }
         Ok(None)

@@ -1,6 +1,7 @@
 //! MQTT on real brokers, packet by packet.
 
 mod failover;
+mod faults;
 mod operations;
 mod protocol;
 mod topic_log;

@@ -1,0 +1,165 @@
+"""MQTT and STOMP on a standalone broker that is killed, has an alarm or loses a virtual host."""
+
+import subprocess
+import tempfile
+import unittest
+from pathlib import Path
+
+from harness import TIMEOUT_SECONDS, Http, binary, eventually, stop
+from mqtt_client import MqttClient
+from stomp_client import StompClient, StompError
+
+LOGIN = ("admin", "password")
+KEEP_ALIVE_SECONDS = 4
+
+
+class Standalone(unittest.TestCase):
+    def setUp(self) -> None:
+        self.path = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.password = self.path / "password"
+        self.password.touch(0o600)
+        self.password.write_text(LOGIN[1])
+        self.start()
+
+    def start(self) -> None:
+        command = [binary(), "serve", "--standalone", f"--data={self.path}/data"]
+        command += [f"--{p}listen=127.0.0.1:0" for p in ("", "amqp-", "http-", "mqtt-", "stomp-")]
+        command += [f"--default-user={LOGIN[0]}", f"--default-password-file={self.password}"]
+        command += ["--prepare-bytes=0", "--memory-limit=96MiB", "--exit-with-stdin"]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+        self.process = subprocess.Popen(command, text=True, **pipes)
+        self.addCleanup(stop, self.process)
+        ready = self.process.stdout.readline().strip().split(" is ready: ")[1]
+        self.ports = dict(part.split(" ") for part in ready.split(", "))
+        self.http = Http(f"http://{self.ports['http']}", LOGIN)
+
+    def cli(self, *arguments: str) -> None:
+        login = [f"--user={LOGIN[0]}", f"--password-file={self.password}"]
+        command = [binary(), *arguments, "--connect", self.ports["clients"], *login]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        self.assertEqual(done.returncode, 0, done.stderr)
+
+    def mqtt(self, client_id: str, vhost: str = "/", **options: object) -> MqttClient:
+        login = (f"{vhost}:{LOGIN[0]}", LOGIN[1])
+        client = MqttClient(f"mqtt://{self.ports['mqtt']}", client_id, login=login, **options)
+        self.addCleanup(client.close)
+        return client
+
+    def stomp(self, vhost: str = "/") -> StompClient:
+        client = StompClient(f"stomp://{self.ports['stomp']}", LOGIN, vhost)
+        self.addCleanup(client.close)
+        return client
+
+    def add_vhost(self, name: str) -> None:
+        self.assertEqual(self.http.put(f"/api/vhosts/{name}", {}).status, 201)
+
+    def delete_vhost(self, name: str) -> None:
+        self.assertEqual(self.http.delete(f"/api/vhosts/{name}").status, 204)
+
+    def wait_for_alarm(self) -> None:
+        eventually("an alarm", lambda: self.http.get("/api/health/checks/alarms").status == 503)
+
+    def fill_memory(self) -> list[str]:
+        """Returns virtual hosts whose retained messages together exceed the memory limit."""
+        hosts, file = [f"ballast-{number}" for number in range(13)], f"{self.path}/ballast"
+        for host in hosts:
+            self.add_vhost(host)
+        writer = self.mqtt("ballast", hosts[0])
+        for topic in "abcdefgh":
+            self.assertTrue(writer.publish(topic, bytes(1_000_000), retain=True))
+        self.cli("backup", "--sessions", file, "--vhost", hosts[0])
+        for host in hosts[1:]:
+            self.cli("restore", "--sessions", file, "--vhost", host)
+        self.wait_for_alarm()
+        return hosts
+
+
+class Faults(Standalone):
+    def test_sessions_retained_messages_and_wills_survive_a_kill(self) -> None:
+        self.mqtt("reader", persistent=True).subscribe("news/#", 2)
+        writer = self.mqtt("writer", will="news/gone")
+        for topic, body, qos in (("news/1", "kept", 1), ("news/2", "old", 2), ("news/2", "", 1)):
+            self.assertTrue(writer.publish(topic, body, qos, retain=True))
+        for _ in range(2):
+            self.process.kill()
+            self.process.wait()
+            self.start()
+            late = self.mqtt("late")
+            late.subscribe("news/#")
+            self.assertTrue(late.publish("news/3", "end"))
+            self.assertEqual([late.receive().payload for _ in range(2)], [b"kept", b"end"])
+        reader = self.mqtt("reader", persistent=True)
+        self.assertTrue(reader.session_present)
+        # Paho hands over a QoS 2 message only at its PUBREL, which later messages overtake.
+        bodies = [reader.receive().payload for _ in range(6)]
+        bodies.remove(b"old")
+        self.assertEqual(bodies, [b"kept", b"", b"writer", b"end", b"end"])
+
+    def test_a_deleted_virtual_host_closes_its_clients_and_leaves_nothing(self) -> None:
+        self.add_vhost("plant")
+        device = self.mqtt("device", "plant", persistent=True, will="gone")
+        self.assertTrue(device.publish("news", "old", retain=True))
+        page = self.stomp("plant")
+        page.subscribe("/topic/quiet")
+        self.delete_vhost("plant")
+        self.assertRaises(ConnectionError, device.receive)
+        self.assertRaises(StompError, page.receive)
+        self.add_vhost("plant")
+        device = self.mqtt("device", "plant", persistent=True)
+        self.assertFalse(device.session_present)
+        device.subscribe("#")
+        self.stomp("plant").publish("/topic/news", b"new")
+        self.assertEqual(device.receive().payload, b"new")
+
+    def test_publishers_wait_during_a_disk_alarm_and_lose_nothing(self) -> None:
+        reader, writer, sender = self.mqtt("reader"), self.mqtt("writer"), self.stomp()
+        reader.subscribe("news")
+        sender.publish("/queue/jobs", b"job")
+        self.cli("cluster", "config", "set", "disk-free-min", "1024GiB")
+        self.wait_for_alarm()
+        sent = writer.paho.publish("news", "mqtt", 1)
+        sender.send("SEND", {"destination": "/topic/news", "receipt": "1"}, b"stomp")
+        self.finish_job()
+        self.cli("cluster", "config", "unset", "disk-free-min")
+        eventually("a PUBACK", lambda: writer.poll() or sent.is_published())
+        self.assertEqual(sender.receive().command, "RECEIPT")
+        self.assertEqual({reader.receive().payload for _ in range(2)}, {b"mqtt", b"stomp"})
+
+    def test_publishers_wait_during_a_memory_alarm_and_stay_connected(self) -> None:
+        reader, sender, worker = self.mqtt("reader"), self.stomp(), self.mqtt("worker")
+        reader.subscribe("news")
+        sender.publish("/queue/jobs", b"job")
+        worker.subscribe("tasks", 2)
+        self.assertTrue(reader.publish("tasks", "task", 2))
+        ballast = self.fill_memory()
+
+        sender.send("SEND", {"destination": "/topic/news", "receipt": "1"}, b"stomp")
+        self.finish_job()
+        # The worker's PUBREC has to overtake its publish.
+        sent = worker.paho.publish("news", "mqtt", 1)
+        self.assertEqual(worker.receive().payload, b"task")
+        # The broker does not read as far as this client's pings.
+        busy, log = self.mqtt("busy", keep_alive=KEEP_ALIVE_SECONDS), []
+        busy.paho.on_log = lambda _c, _u, _level, line: log.append(line)
+        bodies = [b"%100d" % number for number in range(100)]
+        for body in bodies:
+            busy.paho.publish("news", body, 0)
+        eventually("a PINGRESP", lambda: busy.poll() or "Received PINGRESP" in log)
+        reader.poll()
+        self.assertFalse(reader.messages)
+
+        for host in ballast:
+            self.delete_vhost(host)
+        eventually("a PUBACK", lambda: worker.poll() or sent.is_published())
+        self.assertEqual(sender.receive().command, "RECEIPT")
+        received = [reader.receive().payload for _ in range(len(bodies) + 2)]
+        received.remove(b"mqtt")
+        received.remove(b"stomp")
+        self.assertEqual(received, bodies)
+
+    def finish_job(self) -> None:
+        consumer = self.stomp()
+        consumer.subscribe("/queue/jobs", "client")
+        job = consumer.receive()
+        self.assertEqual(job.body, b"job")
+        consumer.call("ACK", {"id": job.headers["ack"]})

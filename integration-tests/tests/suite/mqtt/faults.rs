@@ -1,0 +1,133 @@
+//! MQTT with a queue that is down, without ZooKeeper, and after an unclean election (G20).
+
+use anyhow::{Result, ensure};
+use bellwether_amqp::{Field, Table};
+use bellwether_integration_tests::cluster::{Cluster, HEALED_WITHIN, Setup};
+use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::mqtt::{Connect, Connection, Publish};
+use bellwether_integration_tests::{amqp, binary};
+use bellwether_protocol::topic_log::{EXCHANGE, QUEUE};
+
+use super::{client, open, start, subscriber, with_will};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wills_reach_their_queues_although_a_broker_dies_with_one_of_them() -> Result<()> {
+    let mut cluster = start().await?;
+    bind(&mut cluster, "single", 1).await?;
+    bind(&mut cluster, "replicated", 3).await?;
+    let doomed = cluster.leader_of("single").await?;
+    let other = doomed % 3 + 1;
+    let _lost = open(&mut cluster, doomed, &device("lost")).await?;
+    cluster.whole(&[QUEUE, "replicated"]).await?;
+    let mut replicated = consumer(&mut cluster, other, "replicated").await?;
+
+    cluster.broker(doomed).kill()?;
+    assert_eq!(replicated.expect_message().await?.body, "lost");
+    open(&mut cluster, other, &device("polite")).await?.disconnect().await?;
+    drop(open(&mut cluster, other, &device("later")).await?);
+    assert_eq!(next_after(&mut replicated, "lost").await?, "later");
+
+    // Only the topic log still knows that one queue lacks them.
+    cluster.kill_all()?;
+    cluster.start_brokers().await?;
+    cluster.whole(&[QUEUE, "single"]).await?;
+    let mut single = consumer(&mut cluster, other, "single").await?;
+    assert_eq!(single.expect_message().await?.body, "lost");
+    assert_eq!(next_after(&mut single, "lost").await?, "later");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_retained_messages_and_wills_work_without_zookeeper() -> Result<()> {
+    let mut setup = Setup { servers: 1, ..Setup::default() }.with_mqtt_and_stomp();
+    // No replica can leave the ISR, and no leadership can move, without ZooKeeper.
+    let steady = ["--leader-settle", "10m", "--slow-broker-threshold", "0s"];
+    setup.options.arguments.extend(steady.map(str::to_owned));
+    let mut cluster = Cluster::start_with(setup).await?;
+    bind(&mut cluster, "wills", 3).await?;
+    let mut wills = consumer(&mut cluster, 1, "wills").await?;
+    let mut early = subscriber(&mut cluster, 1, "data").await?;
+    let mut writer = open(&mut cluster, 2, &device("writer")).await?;
+    client(&mut cluster, 3).await?;
+    cluster.whole(&[QUEUE, "wills"]).await?;
+
+    cluster.ensemble().kill_all()?;
+    let mut late = open(&mut cluster, 3, &Connect::persistent("late")).await?;
+    late.subscribe("data", 2).await?;
+    late.disconnect().await?;
+    writer.publish(Publish::new("data", "during", 2).retained()).await?;
+    drop(writer);
+    assert_eq!(wills.expect_message().await?.body, "writer");
+    let mut late = open(&mut cluster, 1, &Connect::persistent("late")).await?;
+    for reader in [&mut early, &mut late, &mut subscriber(&mut cluster, 2, "data").await?] {
+        assert_eq!(reader.receive().await?.payload, "during");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unclean_election_closes_a_connection_whose_subscription_it_has_lost() -> Result<()> {
+    let mut cluster = start().await?;
+    let kept = Connect::persistent("kept");
+    open(&mut cluster, 1, &kept).await?.subscribe("data", 1).await?;
+    cluster.whole(&[QUEUE]).await?;
+    client(&mut cluster, 1).await?.publish(Publish::new("data", "before", 1)).await?;
+    cluster.whole(&[QUEUE]).await?;
+    let bystander = cluster.add_broker().await?;
+    cluster.broker(3).kill()?;
+    let stranded = subscriber(&mut cluster, bystander, "quiet").await?;
+    client(&mut cluster, 1).await?.publish(Publish::new("data", "lost", 1)).await?;
+
+    cluster.broker(1).kill()?;
+    cluster.broker(2).kill()?;
+    cluster.broker(3).start()?;
+    let address = cluster.broker(3).address();
+    eventually("the unclean election", HEALED_WITHIN, async || {
+        let mut command = tokio::process::Command::new(binary::bellwether()?);
+        command.args(["recover", QUEUE, "--force", "--yes", "--connect", &address]);
+        let output = command.env_remove("BELLWETHER_BIN").kill_on_drop(true).output().await?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    })
+    .await?;
+    stranded.closed().await?;
+
+    cluster.start_brokers().await?;
+    cluster.whole(&[QUEUE]).await?;
+    let endpoint = cluster.broker(bystander).mqtt_endpoint();
+    let reopen = async || Connection::open(&endpoint, &kept).await;
+    let mut reader = eventually("a reload", HEALED_WITHIN, reopen).await?;
+    client(&mut cluster, 1).await?.publish(Publish::new("data", "after", 1)).await?;
+    assert_eq!(reader.receive().await?.payload, "before");
+    assert_eq!(reader.receive().await?.payload, "after");
+    Ok(())
+}
+
+/// A client whose will holds its name.
+fn device(name: &'static str) -> Connect {
+    with_will(Connect::clean(name), "status/device", name)
+}
+
+/// Declares a queue for the wills.
+async fn bind(cluster: &mut Cluster, queue: &str, replicas: i16) -> Result<()> {
+    let mut connection = amqp::Connection::open(&cluster.broker(1).amqp_endpoint()).await?;
+    let arguments = Table::from_iter([("x-quorum-initial-group-size", Field::I16(replicas))]);
+    connection.declare_queue(queue, arguments).await?;
+    connection.bind(EXCHANGE, queue, "status.*").await
+}
+
+async fn consumer(cluster: &mut Cluster, broker: u32, queue: &str) -> Result<amqp::Connection> {
+    let mut connection = amqp::Connection::open(&cluster.broker(broker).amqp_endpoint()).await?;
+    connection.consume(queue, 100).await?;
+    Ok(connection)
+}
+
+/// Skips repeats of the will `last`, which G20 allows in a queue.
+async fn next_after(consumer: &mut amqp::Connection, last: &str) -> Result<String> {
+    loop {
+        let body = String::from_utf8(consumer.expect_message().await?.body.to_vec())?;
+        if body != last {
+            return Ok(body);
+        }
+    }
+}
