@@ -13,7 +13,7 @@ pub use history::{
     UncleanElection, WHY_CHARS_MAX, truncate_reason,
 };
 pub use json::{LimitsJson, OverflowJson, RecordError, arguments_from_json, arguments_to_json};
-pub use parameters::{ParametersRecord, StoredParameter, has_masked_password};
+pub use parameters::{ParametersRecord, ShovelProgress, StoredParameter, has_masked_password};
 pub use unknown_fields::{UnknownEntryFields, UnknownStateFields};
 
 use std::collections::BTreeMap;

@@ -99,6 +99,21 @@ class Links(QueueTest):
         self.publish("moving", "3")
         self.wait_for("moving.out", ["1", "2", "3"])
 
+    def test_a_restarted_shovel_continues_its_count(self) -> None:
+        path = "/api/parameters/shovel/%2F/three"
+        value = {"src-uri": "amqp://", "src-queue": "three", "src-delete-after": 3}
+        value |= {"dest-uri": "amqp://", "dest-queue": "three.out"}
+        self.expect(201, self.http.put(path, {"value": value}))
+        self.link("three")
+        self.publish("three", "1", "2")
+        eventually("it has moved two", lambda: self.link("three")["forwarded"] == 2)
+        self.cluster.cli("link", "restart", "three")
+        eventually("it has restarted", lambda: self.link("three")["forwarded"] == 0)
+        self.publish("three", "3", "4", "5")
+        eventually("it has finished", lambda: self.http.get(path).status == 404)
+        self.wait_for("three", ["4", "5"])
+        self.wait_for("three.out", ["1", "2", "3"])
+
     def test_a_blocked_link_shows_in_the_list_the_metrics_and_the_health(self) -> None:
         self.declare("full")
         self.declare("full.out", max_length=1, overflow="reject-publish")
@@ -147,7 +162,8 @@ class Links(QueueTest):
         self.wait_for("old.out", ["saved", "later"])
 
         self.expect(204, self.http.delete("/api/queues/%2F/old"))
-        self.declare("old")
+        # The shovel declares its missing source too, and may be first.
+        self.assertIn(self.http.put("/api/queues/%2F/old", {"durable": True}).status, (201, 204))
         self.cluster.cli("restore", "--data", file)
         self.publish("old", "new")
         self.wait_for("old.out", ["saved", "later", "saved", "new"])

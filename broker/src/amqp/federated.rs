@@ -10,13 +10,14 @@ use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use crate::clients::topology::standard_exchange;
 use crate::metadata::{Catalog, declared_type};
 
-/// The exchange and its bindings. `None` if it does not exist, or not all bindings are loaded.
+/// The exchange and its bindings. `None` if it does not exist, or the cache may lack a binding,
+/// which the link would then remove upstream (G19).
 pub(crate) fn local_exchange(
     catalog: &Catalog,
     host: &VirtualHost,
     name: &str,
 ) -> Option<LocalExchange> {
-    let name = ExchangeName::new(name).ok().filter(|_| catalog.is_complete())?;
+    let name = ExchangeName::new(name).ok().filter(|_| catalog.is_up_to_date())?;
     let standard = || Some((standard_exchange(&name)?, None));
     let (options, amqp) = catalog.find_exchange(host, &name).or_else(standard)?;
     let mut arguments = amqp.as_ref().map(|amqp| table_of(&amqp.arguments)).unwrap_or_default();

@@ -5,12 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use bellwether_amqp::Table;
-use bellwether_link::{Host, LocalExchange, Socket, WINDOW_BYTES_MAX};
+use bellwether_coordinator::records::ShovelProgress;
+use bellwether_link::{Host, LocalExchange, Progress, Socket, StoreError, WINDOW_BYTES_MAX};
+use bellwether_protocol::client::Component;
+use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::names::VirtualHost;
 
 use crate::amqp;
 use crate::amqp::listener::InternalPort;
-use crate::metadata::Declarations;
+use crate::metadata::{Declarations, ParameterChange};
 use crate::telemetry::metrics::Metrics;
 
 /// The share of the memory limit that a broker's links divide for their unconfirmed messages.
@@ -35,6 +38,26 @@ pub(super) struct LinkHost {
     pub context: Arc<Context>,
     pub virtual_host: VirtualHost,
     pub owner: Option<String>,
+    /// The name and revision of the link's parameter.
+    pub name: String,
+    pub revision: u64,
+    /// A random id, which tells this runner from the link's others.
+    pub runner: AtomicU64,
+}
+
+impl LinkHost {
+    async fn change_progress(&self, change: ParameterChange) -> Result<(), StoreError> {
+        let (declarations, key) = (&self.context.declarations, (Component::Shovel, &*self.name));
+        // The link moves nothing while it waits for the answer.
+        if !declarations.catalog().is_connected() {
+            return Err(StoreError::Unavailable("the coordinator is unreachable".to_owned()));
+        }
+        match declarations.change_parameter(&self.virtual_host, key, change, false).await {
+            Ok(_) => Ok(()),
+            Err(error) if error.code == ErrorCode::Stale => Err(StoreError::Superseded),
+            Err(error) => Err(StoreError::Unavailable(error.message)),
+        }
+    }
 }
 
 #[async_trait]
@@ -57,6 +80,23 @@ impl Host for LinkHost {
 
     fn queue_arguments(&self, name: &str) -> Option<Table> {
         amqp::queue_arguments(self.context.declarations.catalog(), &self.virtual_host, name)
+    }
+
+    async fn claim_progress(&self) -> Result<Progress, StoreError> {
+        // A new id, so that an earlier claim in a lagging cache is not taken for this one.
+        let runner = self.runner.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+        self.change_progress(ParameterChange::Claim { revision: self.revision, runner }).await?;
+        let record = self.context.declarations.catalog().parameters(&self.virtual_host);
+        let mut all = record.parameters.iter().filter_map(|it| it.progress);
+        let own = all.find(|it| it.runner == Some(runner)).ok_or(StoreError::Superseded)?;
+        Ok(Progress { remaining: own.remaining, stream_offset: own.stream_offset })
+    }
+
+    async fn store_progress(&self, progress: Progress) -> Result<(), StoreError> {
+        let Progress { remaining, stream_offset } = progress;
+        let runner = Some(self.runner.load(Ordering::Relaxed));
+        let progress = ShovelProgress { runner, remaining, stream_offset };
+        self.change_progress(ParameterChange::Advance(progress)).await
     }
 
     fn window_bytes(&self) -> usize {

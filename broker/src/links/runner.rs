@@ -40,9 +40,12 @@ impl Runner {
     pub fn start(planned: Planned, context: Arc<Context>) -> Runner {
         let (virtual_host, owner) = (planned.row.virtual_host.clone(), planned.owner.clone());
         let span = warn_span!("link", name = planned.row.to_string(), %virtual_host);
+        let (name, revision) = (planned.row.name.clone(), planned.revision);
+        let runner = rand::random::<u64>().into();
+        let host = LinkHost { context, virtual_host, owner, name, revision, runner };
         let (monitor, stop, is_abandoned) = Default::default();
         let shared = Arc::new(Shared { planned, monitor, stop, is_abandoned });
-        let task = Arc::clone(&shared).run(LinkHost { context, virtual_host, owner }).boxed();
+        let task = Arc::clone(&shared).run(host).boxed();
         Runner { shared, task: tokio::spawn(task.instrument(span)), meter: RateMeter::default() }
     }
 
@@ -116,7 +119,7 @@ impl Shared {
         }
     }
 
-    /// Goes on after a stop, because the next runner would move the same number of messages again.
+    /// Goes on after a stop, because the next runner would need both ends in order to finish.
     async fn delete_parameter(&self, LinkHost { context, virtual_host, .. }: &LinkHost) {
         let Planned { row: link, revision, .. } = &self.planned;
         let key = (Component::Shovel, link.name.as_str());

@@ -31,8 +31,21 @@ pub struct StoredParameter {
     pub owner: Option<String>,
     /// A random number that each put and each restart replaces.
     pub revision: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<ShovelProgress>,
     #[serde(flatten)]
     pub unknown: UnknownFields,
+}
+
+/// What a shovel's next runner continues from.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShovelProgress {
+    /// The random id of the only runner that may change this.
+    pub runner: Option<u64>,
+    /// What is left of `src-delete-after`.
+    pub remaining: Option<u64>,
+    /// The next offset to read from another broker's stream.
+    pub stream_offset: Option<i64>,
 }
 
 impl ParametersRecord {

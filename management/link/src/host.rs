@@ -21,11 +21,34 @@ pub trait Host: Send + Sync {
     /// The bytes of messages that the link may hold now. Called for every read.
     fn window_bytes(&self) -> usize;
 
-    /// The local exchange, if it exists. Polled several times a second.
+    /// The local exchange, if it exists and its bindings are current. Polled every 200 ms.
     fn exchange(&self, name: &str) -> Option<LocalExchange>;
 
     /// The arguments that the local queue was declared with, if it exists.
     fn queue_arguments(&self, name: &str) -> Option<Table>;
+
+    /// Returns the shovel's stored progress, and keeps earlier runners from changing it.
+    async fn claim_progress(&self) -> Result<Progress, StoreError>;
+
+    /// Replaces the claimed progress. Does nothing if the shovel was deleted or redefined.
+    async fn store_progress(&self, progress: Progress) -> Result<(), StoreError>;
+}
+
+/// What a shovel's next runner must know, and neither end keeps.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The messages left to move, if the shovel ends by itself.
+    pub remaining: Option<u64>,
+    /// The next offset to read from a stream that keeps no cursor.
+    pub stream_offset: Option<i64>,
+}
+
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum StoreError {
+    #[error("another broker has taken over the shovel")]
+    Superseded,
+    #[error("the shovel cannot store its progress: {0}")]
+    Unavailable(String),
 }
 
 /// An exchange as AMQP declares it, and the bindings whose source it is.

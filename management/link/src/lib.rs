@@ -9,12 +9,13 @@
 //! class. Between two of those, the target deduplicates by the ids that the source gives (G19).
 //!
 //! *Invariants,* with [`AckMode::OnConfirm`]: a message is acked at the source only after the target
-//! has confirmed it. The engine never rejects or requeues a message, and stores nothing, so a runner
-//! may be dropped at any time or run twice.
+//! has confirmed it. The engine never rejects or requeues a message, and stores only a shovel's
+//! [`Progress`], so a runner may be dropped at any time or run twice.
 
 pub mod client;
 mod dial;
 mod host;
+mod ledger;
 mod mirror;
 mod names;
 mod rewrite;
@@ -23,6 +24,7 @@ mod source;
 mod spec;
 mod stall;
 mod status;
+mod stream;
 mod target;
 #[cfg(test)]
 mod tests;
@@ -30,7 +32,7 @@ mod uri;
 mod window;
 
 pub use client::Socket;
-pub use host::{Host, LocalExchange};
+pub use host::{Host, LocalExchange, Progress, StoreError};
 pub use mirror::clean_up;
 pub use rewrite::without_redelivery_headers;
 pub use runner::{Ended, run};

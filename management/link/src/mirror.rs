@@ -216,5 +216,5 @@ fn delete(cx: &Context<'_>, side: char) -> Method {
 }
 
 fn unknown_exchange() -> AmqpError {
-    AmqpError::Lost("this broker does not know the federated exchange".to_owned())
+    AmqpError::Lost("this broker does not know the exchange's current bindings".to_owned())
 }

@@ -11,6 +11,7 @@ use crate::client::{AmqpError, Connection, Delivery, Event};
 use crate::dial::{Context, ensure_queue};
 use crate::mirror::{Mirror, ensure_exchange};
 use crate::rewrite::Rewrite;
+use crate::stream::{Probe, STREAM_OFFSET};
 use crate::window::{Entry, Position, Stage, Window};
 use crate::{Kind, QueueEnd, ShovelSource, Uri};
 
@@ -21,7 +22,6 @@ const PREFETCH_NATIVE: u16 = 16_384;
 /// Requests that are sent without waiting for their replies.
 const REQUESTS_MAX: usize = 64;
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
-pub(crate) const STREAM_OFFSET: &str = "x-stream-offset";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Intake {
@@ -34,6 +34,8 @@ enum Intake {
 pub(crate) struct Source {
     pub connection: Connection,
     pub is_native: bool,
+    /// It is a stream that does not keep the shovel's position.
+    pub needs_stream_offset: bool,
     /// The queue's ready messages, as last seen.
     pub backlog: u64,
     /// The first requests are answered, so the consumer and its bindings exist.
@@ -73,32 +75,38 @@ impl Source {
         let backlog = ensure_queue(&mut connection, &consumer.queue).await?;
         let is_native = cx.select_link(&mut connection).await?;
         consumer.adapt(cx, is_native, is_target_native);
-        let mirror = cx.link.source_exchange().map(|name| Mirror::start(cx, name, is_native));
-        let (mirror, requests) = mirror.transpose()?.unzip();
+        let needs_stream_offset = !is_native
+            && matches!(cx.link.kind, Kind::Shovel(_))
+            && consumer.probe(&mut connection, backlog).is_stream().await?;
         Ok(Source {
             rewrite: Rewrite::new(cx, uris, connection.server.cluster_name().unwrap_or_default()),
             connection,
             is_native,
+            needs_stream_offset,
             backlog,
             is_ready: false,
             consumer,
             intake: Intake::Closed,
-            requests: requests.unwrap_or_default().into(),
+            requests: VecDeque::new(),
             unanswered: 0,
             count_at: Instant::now() + COUNT_INTERVAL,
-            mirror,
+            mirror: None,
             position: None,
             acked: 0,
         })
     }
 
-    /// Whether this reads a stream that does not keep the link's position.
-    pub fn needs_stream_offset(&self) -> bool {
-        !self.is_native && self.consumer.arguments.get(STREAM_OFFSET).is_some()
-    }
-
-    pub fn continue_after(&mut self, offset: i64) {
-        self.consumer.arguments.set(STREAM_OFFSET, Field::I64(offset.saturating_add(1)));
+    /// Continues a stream at `offset`, or without one starts as the definition says. Returns the
+    /// offset for the next connection.
+    pub async fn seek(&mut self, offset: Option<i64>) -> Result<Option<i64>, AmqpError> {
+        if !self.needs_stream_offset {
+            return Ok(offset);
+        }
+        let mut probe = self.consumer.probe(&mut self.connection, self.backlog);
+        let Some(offset) = offset else { return probe.pin_start().await };
+        let offset = probe.check(offset).await?;
+        self.consumer.arguments.set(STREAM_OFFSET, Field::I64(offset));
+        Ok(Some(offset))
     }
 
     /// Whether no more messages arrive.
@@ -184,7 +192,10 @@ impl Source {
                 return Err(AmqpError::Lost("the consumer was cancelled".to_owned()));
             }
             _ if self.unanswered == 0 => return Err(AmqpError::unexpected(&method)),
-            Method::BasicConsumeOk { .. } => self.intake = Intake::Open,
+            Method::BasicConsumeOk { .. } => {
+                self.intake = Intake::Open;
+                self.start_mirror(cx)?;
+            }
             Method::BasicCancelOk { .. } => self.intake = Intake::Closed,
             Method::QueueDeclareOk { message_count, .. } => self.backlog = message_count.into(),
             Method::LinkInspectOk { backlog, .. } => self.backlog = backlog,
@@ -192,6 +203,16 @@ impl Source {
         }
         self.unanswered -= 1;
         Ok(None)
+    }
+
+    /// Reads the bindings only once the consumer exists. Until then another runner can add one
+    /// upstream, which an older list would remove.
+    fn start_mirror(&mut self, cx: &Context<'_>) -> Result<(), AmqpError> {
+        if let (None, Some(exchange)) = (&self.mirror, cx.link.source_exchange()) {
+            let (mirror, requests) = Mirror::start(cx, exchange, self.is_native)?;
+            (self.mirror, self.requests) = (Some(mirror), requests.into());
+        }
+        Ok(())
     }
 
     fn entry(&mut self, cx: &Context<'_>, mut message: Delivery) -> Entry {
@@ -249,6 +270,11 @@ impl Consumer {
         if is_native {
             self.arguments.set("x-consumer-timeout", Field::I64(0));
         }
+    }
+
+    fn probe<'a>(&'a self, connection: &'a mut Connection, backlog: u64) -> Probe<'a> {
+        let start = self.arguments.get(STREAM_OFFSET);
+        Probe { connection, queue: &self.queue.name, start, backlog }
     }
 
     fn consume(&self) -> Method {

@@ -156,8 +156,10 @@ impl LinkChannel {
         needs_queue: bool,
         cx: &mut Context,
     ) -> bool {
-        if needs_queue
-            && cx.client.service.catalog.reaches_nobody(&route.queues, &route.routing_key)
+        // Without the coordinator the cache may lack a binding, and a drop cannot be undone (G19).
+        let catalog = &cx.client.service.catalog;
+        if catalog.reaches_nobody(&route.queues, &route.routing_key)
+            && (needs_queue || !catalog.is_up_to_date())
             && !self.is_halted
         {
             let Route { exchange, routing_key, .. } = route;

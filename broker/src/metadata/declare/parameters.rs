@@ -2,7 +2,9 @@
 
 use bellwether_coordinator::coordinator::{Document, Path, Write};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{FEATURE_LEVEL_LINKS, ParametersRecord, StoredParameter};
+use bellwether_coordinator::records::{
+    FEATURE_LEVEL_LINKS, ParametersRecord, ShovelProgress, StoredParameter,
+};
 use bellwether_protocol::client::{Component, PutOutcome};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
@@ -27,6 +29,13 @@ pub(crate) enum ParameterChange {
         owner: Option<String>,
     },
     Restart,
+    /// Gives a shovel's progress to `runner`, if the shovel still has this revision.
+    Claim {
+        revision: u64,
+        runner: u64,
+    },
+    /// Fails with `Stale` if another runner has claimed the progress.
+    Advance(ShovelProgress),
     /// With a revision, a parameter that has been replaced since stays.
     Delete {
         revision: Option<u64>,
@@ -67,6 +76,9 @@ impl Edit<'_> {
     fn to_write(&self, path: &Path, present: Option<&Document>) -> NextWrite {
         let parsed = present.map(|document| ParametersRecord::parse(&document.bytes)).transpose();
         let mut record = parsed.map_err(|error| unreadable(&error))?.unwrap_or_default();
+        if self.is_superseded(&record.parameters) {
+            return Err(ErrorBody::not_done(ErrorCode::Stale, "the shovel has another runner"));
+        }
         let Some(outcome) = self.apply(&mut record.parameters) else { return Ok(None) };
         let bytes = record.to_bytes();
         if bytes.len() > DOCUMENT_BYTES_MAX && matches!(self.change, ParameterChange::Put { .. }) {
@@ -83,6 +95,12 @@ impl Edit<'_> {
         Ok(Some((write, outcome)))
     }
 
+    fn is_superseded(&self, all: &[StoredParameter]) -> bool {
+        let ParameterChange::Advance(new) = &self.change else { return false };
+        let stored = all.iter().find(|it| (&*it.component, &*it.name) == self.key);
+        stored.and_then(|it| it.progress?.runner).is_some_and(|runner| Some(runner) != new.runner)
+    }
+
     /// `None` if there is nothing to change.
     fn apply(&self, all: &mut Vec<StoredParameter>) -> Option<PutOutcome> {
         let at = all.binary_search_by(|it| (&*it.component, &*it.name).cmp(&self.key));
@@ -94,31 +112,114 @@ impl Edit<'_> {
                     value: value.clone(),
                     owner: owner.clone(),
                     revision: self.revision,
+                    progress: None,
                     unknown: Default::default(),
                 };
                 match at {
                     Ok(at) if all[at].value == *value && all[at].owner == *owner => return None,
-                    Ok(at) => all[at] = stored,
+                    Ok(at) => {
+                        all[at] =
+                            StoredParameter { progress: inherited(&all[at], &stored), ..stored }
+                    }
                     Err(at) => all.insert(at, stored),
                 }
             }
             (ParameterChange::Restart, Ok(at)) if all[at].revision != self.revision => {
                 all[at].revision = self.revision;
             }
+            (ParameterChange::Claim { revision, runner }, Ok(at))
+                if all[at].revision == *revision =>
+            {
+                if all[at].progress.get_or_insert_default().runner.replace(*runner) == Some(*runner)
+                {
+                    return None;
+                }
+            }
+            (ParameterChange::Advance(new), Ok(at))
+                if all[at].progress.is_some_and(|old| old.runner == new.runner && old != *new) =>
+            {
+                all[at].progress = Some(*new);
+            }
             (ParameterChange::Delete { revision }, Ok(at))
                 if revision.is_none_or(|it| it == all[at].revision) =>
             {
                 all.remove(at);
             }
-            (ParameterChange::Restart | ParameterChange::Delete { .. }, _) => return None,
+            (
+                ParameterChange::Restart
+                | ParameterChange::Claim { .. }
+                | ParameterChange::Advance(_)
+                | ParameterChange::Delete { .. },
+                _,
+            ) => return None,
         }
         Some(if at.is_ok() { PutOutcome::Updated } else { PutOutcome::Created })
     }
 }
 
+/// A redefined shovel counts afresh, and keeps its position in the same stream. Other addresses may
+/// or may not lead to that stream, so only offset 0 is sure to miss nothing there (G19).
+fn inherited(old: &StoredParameter, new: &StoredParameter) -> Option<ShovelProgress> {
+    let offset = old.progress?.stream_offset?;
+    let (old, new) = (old.masked_value(), new.masked_value());
+    let stream_offset = Some(if old["src-uri"] == new["src-uri"] { offset } else { 0 });
+    (old["src-queue"] == new["src-queue"]).then_some(ShovelProgress {
+        runner: None,
+        remaining: None,
+        stream_offset,
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn edit(change: ParameterChange) -> Edit<'static> {
+        Edit { key: ("shovel", "s"), change, revision: 1 }
+    }
+
+    fn define(uri: &str, queue: &str) -> Edit<'static> {
+        let value = serde_json::json!({ "src-uri": uri, "src-queue": queue });
+        edit(ParameterChange::Put { value, owner: None })
+    }
+
+    fn advance(runner: u64) -> Edit<'static> {
+        let (runner, remaining, stream_offset) = (Some(runner), Some(3), Some(40));
+        edit(ParameterChange::Advance(ShovelProgress { runner, remaining, stream_offset }))
+    }
+
+    fn advanced_by(runner: u64) -> Vec<StoredParameter> {
+        let (mut all, claim) = (Vec::new(), edit(ParameterChange::Claim { revision: 1, runner }));
+        for step in [define("amqp://ann:iris@east", "log"), claim, advance(runner)] {
+            assert!(step.apply(&mut all).is_some());
+            assert_eq!(step.apply(&mut all), None, "a repeat must recognize its own write");
+        }
+        all
+    }
+
+    #[test]
+    fn a_claim_keeps_the_progress_and_excludes_the_earlier_runner() {
+        let mut all = advanced_by(7);
+        assert_eq!(edit(ParameterChange::Claim { revision: 0, runner: 8 }).apply(&mut all), None);
+        edit(ParameterChange::Claim { revision: 1, runner: 8 }).apply(&mut all);
+        assert_eq!(all, advanced_by(8));
+        assert!(advance(7).is_superseded(&all) && !advance(8).is_superseded(&all));
+    }
+
+    #[test]
+    fn a_redefined_shovel_counts_afresh_and_keeps_its_position_only_in_the_same_stream() {
+        for (uri, queue, stream_offset) in [
+            ("amqp://ann:rose@east", "log", Some(40)),
+            ("amqp://ann:iris@west", "log", Some(0)),
+            ("amqp://ann:iris@east", "other", None),
+        ] {
+            let mut all = advanced_by(7);
+            define(uri, queue).apply(&mut all);
+            assert_eq!(advance(7).apply(&mut all), None);
+            let expected = ShovelProgress { stream_offset, ..ShovelProgress::default() };
+            assert_eq!(all[0].progress.unwrap_or_default(), expected);
+        }
+    }
 
     #[test]
     fn a_finished_shovel_does_not_delete_its_replacement() {

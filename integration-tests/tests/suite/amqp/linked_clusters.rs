@@ -5,13 +5,13 @@ use bellwether_amqp::{BasicProperties, Method, Table};
 use bellwether_client::{Component, Parameter};
 use bellwether_integration_tests::amqp::{Event, PASSWORD, Route, USER};
 use bellwether_integration_tests::binary;
-use bellwether_integration_tests::cluster::Cluster;
+use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::network::Link;
 use bellwether_protocol::client::stats::{LinkState, LinkStats};
 use serde_json::{Value, json};
 
-use super::{TIMEOUT, body, connect, start, table};
+use super::{TIMEOUT, body, connect, publish, setup, start, table};
 
 const EXCHANGE: &str = "all";
 const ROUND: u32 = 600;
@@ -190,6 +190,35 @@ async fn links_survive_a_cut_and_the_death_of_every_broker_on_both_sides() -> Re
     }
     assert_eq!(by_priority(sites.received("priorities").await?), by_priority(all));
     assert_eq!((sites.source.crashes()?, sites.target.crashes()?), (vec![], vec![]));
+    Ok(())
+}
+
+/// Another broker may know a binding for it, so the link must keep the message.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_broker_without_zookeeper_does_not_drop_a_links_unroutable_message() -> Result<()> {
+    let mut cluster = Cluster::start_with(Setup { shared_zookeeper: false, ..setup() }).await?;
+    let upstream = json!({ "uri": "amqp://" }).to_string();
+    let upstream = Parameter::new(Component::Upstream, "unused".parse()?, upstream);
+    cluster.driver().await?.client().put_parameter(upstream).await?;
+    let mut link = connect(&mut cluster, 1).await?;
+    link.declare_exchange(EXCHANGE, "fanout").await?;
+    eventually("the link class", TIMEOUT, async || {
+        let reply = link.call(&Method::LinkSelect { name: "test".to_owned() }).await?;
+        ensure!(matches!(reply, Event::Method(Method::LinkSelectOk { enabled: true })));
+        Ok(())
+    })
+    .await?;
+    publish(&mut link, EXCHANGE, "", "dropped").await?;
+
+    cluster.ensemble().kill_all()?;
+    eventually("a refusal", TIMEOUT, async || {
+        link.publish(&Route::new(EXCHANGE, ""), &BasicProperties::default(), b"held");
+        let event = link.expect_event().await?;
+        ensure!(matches!(event, Event::Method(Method::LinkRefused { .. })), "{event:?}");
+        Ok(())
+    })
+    .await?;
+    assert!(matches!(link.expect_event().await?, Event::Method(Method::BasicNack { .. })));
     Ok(())
 }
 

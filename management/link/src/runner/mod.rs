@@ -3,6 +3,7 @@
 //! The source stays connected while the target is down, and is not dialled before the target is up.
 //! An outage of the target therefore requeues nothing.
 
+mod progress;
 mod pump;
 
 use std::time::Duration;
@@ -12,11 +13,12 @@ use tokio_util::sync::CancellationToken;
 
 use crate::client::AmqpError;
 use crate::dial::Context;
+use crate::ledger::Ledger;
 use crate::source::Source;
 use crate::stall::Stall;
 use crate::target::Target;
 use crate::window::Window;
-use crate::{DeleteAfter, Host, Kind, Link, Monitor, State, Uri};
+use crate::{Host, Kind, Link, Monitor, State, StoreError, Uri};
 
 /// The first pause after a failure. It doubles up to the link's reconnect delay.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -39,6 +41,7 @@ enum Failure {
     Target(AmqpError),
     /// See [`crate::target::Notice::Stale`].
     Stale(String),
+    Store(StoreError),
 }
 
 /// *Invariant:* while there is a source, the window holds only its deliveries.
@@ -52,10 +55,7 @@ struct Runner<'a> {
     window: Window,
     stall: Stall,
     pause: Duration,
-    /// The messages left to move, if the link ends by itself.
-    remaining: Option<u64>,
-    /// The last confirmed offset of a stream that keeps no cursor.
-    stream_offset: Option<i64>,
+    ledger: Ledger,
     is_stopping: bool,
 }
 
@@ -76,8 +76,7 @@ pub async fn run(
         window: Window::default(),
         stall: Stall::default(),
         pause: PAUSE_MIN,
-        remaining: None,
-        stream_offset: None,
+        ledger: Ledger::default(),
         is_stopping: false,
     };
     stop.run_until_cancelled(runner.keep_running()).await;
@@ -86,12 +85,12 @@ pub async fn run(
         tracing::debug!("a link stops with unconfirmed messages");
     }
     runner.close().await;
-    if runner.remaining == Some(0) { Ended::Finished } else { Ended::Stopped }
+    if runner.ledger.progress.remaining == Some(0) { Ended::Finished } else { Ended::Stopped }
 }
 
 impl Runner<'_> {
     async fn keep_running(&mut self) {
-        while self.remaining != Some(0) {
+        while self.ledger.progress.remaining != Some(0) {
             let began = Instant::now();
             let Err(failure) = self.connect_and_pump().await else { continue };
             if began.elapsed() >= STABLE_AFTER {
@@ -121,7 +120,9 @@ impl Runner<'_> {
             let is_native = self.target.as_ref().is_some_and(|target| target.is_native);
             let opening = Source::open(&self.cx, (&from, &to), is_native);
             let opened = keep_alive(&mut None, &mut self.target, opening).await;
-            self.adopt(opened?.map_err(Failure::Source)?);
+            let mut source = opened?.map_err(Failure::Source)?;
+            self.resume(&mut source).await?;
+            self.source = Some(source);
         }
         self.pump().await
     }
@@ -138,24 +139,10 @@ impl Runner<'_> {
         (from, to)
     }
 
-    fn adopt(&mut self, mut source: Source) {
-        if let Kind::Shovel(shovel) = &self.cx.link.kind {
-            self.remaining = self.remaining.or(match shovel.delete_after {
-                DeleteAfter::Never => None,
-                DeleteAfter::QueueLength => Some(source.backlog),
-                DeleteAfter::Messages(count) => Some(count),
-            });
-        }
-        if let Some(offset) = self.stream_offset {
-            source.continue_after(offset);
-        }
-        self.source = Some(source);
-    }
-
     /// Gives up the end that has failed. Returns whether a quick retry may help.
     fn fail(&mut self, failure: Failure) -> bool {
         // Confirms that came before the failure count.
-        self.settle();
+        self.settle_unless_counted();
         let (state, is_transient) = match failure {
             Failure::Source(error) => {
                 self.drop_source();
@@ -170,14 +157,23 @@ impl Runner<'_> {
                 (state(error.at("target")), error.is_transient())
             }
             Failure::Stale(reason) => {
-                self.drop_source();
-                self.drop_target();
-                self.window = Window::default();
+                self.drop_both();
                 (State::Failed(reason), true)
+            }
+            Failure::Store(error) => {
+                self.drop_both();
+                self.ledger = Ledger::default();
+                (State::Failed(error.to_string()), true)
             }
         };
         self.monitor.enter(self.cx.link, state);
         is_transient
+    }
+
+    fn drop_both(&mut self) {
+        self.drop_source();
+        self.drop_target();
+        self.window = Window::default();
     }
 
     fn drop_source(&mut self) {
@@ -197,6 +193,13 @@ impl Runner<'_> {
 
     /// Closes the target first, so that it stores nothing that the source has taken back.
     async fn close(&mut self) {
+        if !matches!(timeout(CLOSE_TIMEOUT, self.checkpoint()).await, Ok(Ok(()))) {
+            tracing::debug!("a shovel stops without storing its last progress");
+        }
+        if self.ledger.progress.remaining.is_some() {
+            // The stored count does not cover these messages, so none of them may be acked.
+            self.window = Window::default();
+        }
         if let Some(target) = self.target.take() {
             target.connection.close().await;
         }

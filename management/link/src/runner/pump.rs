@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use bellwether_amqp::BasicProperties;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::{Failure, PAUSE_MIN, Runner};
-use crate::client::{AmqpError, Delivery};
-use crate::source::{STREAM_OFFSET, Source};
+use crate::client::AmqpError;
+use crate::source::Source;
 use crate::stall::Stall;
 use crate::target::Notice;
 use crate::window::Stage;
@@ -24,22 +23,25 @@ impl Runner<'_> {
             self.read_target()?;
             self.read_source().map_err(Failure::Source)?;
             self.regulate();
-            self.settle();
+            self.settle_unless_counted();
             self.regulate();
             self.send();
             let (is_over, reads) = (self.is_over(), self.has_room());
             let Some(target) = self.target.as_mut().filter(|_| !is_over) else { return Ok(()) };
             tokio::select! {
-                moved = target.connection.transfer(true) => moved.map_err(Failure::Target)?,
-                moved = transfer(&mut self.source, reads) => moved.map_err(Failure::Source)?,
-                _ = ticks.tick() => self.tick(Instant::now()),
+                            moved = target.connection.transfer(true) => moved.map_err(Failure::Target)?,
+                            moved = transfer(&mut self.source, reads) => moved.map_err(Failure::Source)?,
+                            _ = ticks.tick() => {
+            if self.ledger.is_due() { self.checkpoint().await?; }
+            self.tick(Instant::now());
             }
+                        }
         }
     }
 
     fn is_over(&self) -> bool {
         let is_drained = |source: &Source| self.is_stopping && source.is_closed();
-        self.remaining == Some(0)
+        self.ledger.progress.remaining == Some(0)
             || (self.is_stopping && self.stall.reason.is_some())
             || (self.window.is_empty() && self.source.as_ref().is_none_or(is_drained))
     }
@@ -69,8 +71,11 @@ impl Runner<'_> {
         let Some(source) = &mut self.source else { return Ok(()) };
         while let Some(event) = source.connection.buffered_event()? {
             // Once this is false it stays so, and no ack covers the deliveries that are left out.
-            let is_wanted =
-                self.remaining.is_none_or(|max| max > self.window.entries().len() as u64);
+            let is_wanted = self
+                .ledger
+                .progress
+                .remaining
+                .is_none_or(|max| max > self.window.entries().len() as u64);
             if let Some(entry) = source.handle(&self.cx, event)?.filter(|_| is_wanted) {
                 self.window.push(entry);
             }
@@ -81,8 +86,12 @@ impl Runner<'_> {
     /// Runs before the acks, which would bring more messages, and after them, for an empty window.
     fn regulate(&mut self) {
         let (Some(source), Some(target)) = (&mut self.source, &self.target) else { return };
-        let wanted =
-            self.remaining.unwrap_or(u64::MAX).saturating_sub(self.window.entries().len() as u64);
+        let wanted = self
+            .ledger
+            .progress
+            .remaining
+            .unwrap_or(u64::MAX)
+            .saturating_sub(self.window.entries().len() as u64);
         let is_wanted = target.has_demand && !self.is_stopping;
         source.regulate(if is_wanted { wanted } else { 0 }, &self.window);
     }
@@ -90,8 +99,8 @@ impl Runner<'_> {
     /// Acks and counts the finished messages at the front of the window.
     pub(super) fn settle(&mut self) {
         let is_native = self.target.as_ref().is_some_and(|target| target.is_native);
-        // What cannot be acked comes again, and counts then.
-        let counts = self.source.is_some() || !self.cx.waits_for_confirms();
+        let counts = self.counts_finished();
+        self.ledger.progress = self.progress_when_settled();
         let (mut status, mut last) = (self.monitor.edit(), None);
         while let Some(entry) = self.window.pop_finished() {
             if counts && entry.stage == Stage::Confirmed {
@@ -100,7 +109,6 @@ impl Runner<'_> {
                 let repeats = u64::from(entry.may_repeat && !is_deduplicated);
                 status.possible_duplicates = status.possible_duplicates.saturating_add(repeats);
             }
-            self.remaining = self.remaining.map(|left| left.saturating_sub(counts.into()));
             last = Some(entry.message);
         }
         status.pending = self.window.entries().len() as u64;
@@ -112,9 +120,6 @@ impl Runner<'_> {
         }
         if let Some(source) = &mut self.source {
             source.ack_up_to(last.tag);
-            if source.needs_stream_offset() {
-                self.stream_offset = stream_offset(&last).or(self.stream_offset);
-            }
         }
     }
 
@@ -173,8 +178,4 @@ async fn transfer(source: &mut Option<Source>, reads: bool) -> Result<(), AmqpEr
         Some(source) => source.connection.transfer(reads).await,
         None => std::future::pending().await,
     }
-}
-
-fn stream_offset(message: &Delivery) -> Option<i64> {
-    BasicProperties::decode(&message.properties).ok()?.headers?.get(STREAM_OFFSET)?.as_integer()
 }

@@ -1,11 +1,26 @@
 //! The runner between scripted AMQP servers, on a paused clock.
 
+mod progress;
 mod rig;
 
 use bellwether_amqp::Method;
 
-use crate::State;
-use rig::Rig;
+use crate::{DeleteAfter, FederatedExchange, Kind, Link, Progress, State};
+use rig::{Rig, shovel};
+
+/// The previous runner has copied the binding. The server fails at an `exchange.delete` before it.
+#[tokio::test(start_paused = true)]
+async fn a_binding_that_is_added_while_a_runner_waits_for_its_turn_stays_upstream() {
+    let rig = Rig::new(Progress::default());
+    let kind = Kind::Exchange(FederatedExchange { max_hops: 1, ..FederatedExchange::default() });
+    rig.drive(Link { kind, ..shovel(DeleteAfter::Never) }, async {
+        let _target = rig.accept("confirm.select").await;
+        let mut source = rig.accept("basic.qos").await;
+        rig.exchange.lock().unwrap().bindings.push(Default::default());
+        source.until("exchange.bind").await;
+    })
+    .await;
+}
 
 #[tokio::test(start_paused = true)]
 async fn a_returned_message_is_sent_again_before_any_ack_covers_it() {

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use bellwether_amqp::{BasicProperties, Frame, Method, Table, decode_frame, encode_content};
+use bellwether_amqp::{BasicProperties, Field, Frame, Method, Table, decode_frame, encode_content};
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 
+use crate::stream::STREAM_OFFSET;
 use crate::*;
 
 pub struct Rig {
@@ -16,6 +17,9 @@ pub struct Rig {
     pub stop: CancellationToken,
     dialled: mpsc::Sender<DuplexStream>,
     pub waiting: Mutex<mpsc::Receiver<DuplexStream>>,
+    stored: std::sync::Mutex<Progress>,
+    pub exchange: std::sync::Mutex<LocalExchange>,
+    pub store_error: std::sync::Mutex<Option<StoreError>>,
 }
 
 pub struct Server {
@@ -23,6 +27,8 @@ pub struct Server {
     input: BytesMut,
     /// The tag and `multiple` flag of each ack.
     pub acks: Vec<(u64, bool)>,
+    /// The last consumer's `x-stream-offset`.
+    pub start: Option<Field>,
 }
 
 #[async_trait]
@@ -46,52 +52,90 @@ impl Host for Rig {
     }
 
     fn exchange(&self, _: &str) -> Option<LocalExchange> {
-        None
+        Some(self.exchange.lock().unwrap().clone())
     }
 
     fn queue_arguments(&self, _: &str) -> Option<Table> {
         None
     }
+
+    async fn claim_progress(&self) -> Result<Progress, StoreError> {
+        Ok(self.stored())
+    }
+
+    async fn store_progress(&self, progress: Progress) -> Result<(), StoreError> {
+        self.store_error.lock().unwrap().clone().map_or(Ok(()), Err)?;
+        *self.stored.lock().unwrap() = progress;
+        Ok(())
+    }
 }
 
 impl Rig {
+    pub fn new(stored: Progress) -> Rig {
+        let (dialled, waiting) = mpsc::channel(8);
+        let (monitor, stop, exchange, store_error) = Default::default();
+        Rig {
+            monitor,
+            stop,
+            dialled,
+            waiting: waiting.into(),
+            stored: stored.into(),
+            exchange,
+            store_error,
+        }
+    }
+
+    pub fn stored(&self) -> Progress {
+        *self.stored.lock().unwrap()
+    }
+
     /// Runs `script` with the source and the target, once the target has been sent `bodies`.
     pub async fn run(
         bodies: &[&'static str],
         script: impl AsyncFnOnce(&Rig, Server, Server),
     ) -> Status {
-        let (dialled, waiting) = mpsc::channel(8);
-        let (monitor, stop) = (Monitor::default(), CancellationToken::new());
-        let (rig, link) = (Rig { monitor, stop, dialled, waiting: waiting.into() }, shovel());
-        let script = async {
-            let mut target = rig.accept("confirm.select").await;
-            let mut source = rig.accept("basic.consume").await;
-            for (delivery_tag, body) in (1..).zip(bodies) {
-                let (consumer_tag, exchange, routing_key, redelivered) = Default::default();
-                let deliver = Method::BasicDeliver {
-                    consumer_tag,
-                    delivery_tag,
-                    redelivered,
-                    exchange,
-                    routing_key,
-                };
-                source.send(deliver, Some(body)).await;
-                assert_eq!(target.published().await, *body);
-            }
+        let rig = Rig::new(Progress::default());
+        rig.drive(shovel(DeleteAfter::Never), async {
+            let (source, target) = rig.forward(bodies).await;
             script(&rig, source, target).await;
-            rig.stop.cancel();
-        };
-        let both = futures::future::join(run(&link, &rig, &rig.monitor, &rig.stop), script);
-        tokio::time::timeout(Duration::from_secs(18), both).await.expect("the test hangs");
+        })
+        .await;
         rig.monitor.status()
+    }
+
+    /// Runs the link until `script` has ended.
+    pub async fn drive(&self, link: Link, script: impl Future<Output = ()>) {
+        let script = async {
+            script.await;
+            self.stop.cancel();
+        };
+        let both = futures::future::join(run(&link, self, &self.monitor, &self.stop), script);
+        tokio::time::timeout(Duration::from_secs(18), both).await.expect("the test hangs");
+    }
+
+    /// Returns the source and the target, once the target has been sent `bodies`.
+    pub async fn forward(&self, bodies: &[&'static str]) -> (Server, Server) {
+        let mut target = self.accept("confirm.select").await;
+        let mut source = self.accept("basic.consume").await;
+        for (tag, body) in (1..).zip(bodies) {
+            source.deliver(tag, body, None).await;
+            assert_eq!(target.published().await, *body);
+        }
+        (source, target)
     }
 
     /// Serves the next connection up to the method `last`.
     pub async fn accept(&self, last: &str) -> Server {
+        self.accept_as("other", last).await
+    }
+
+    pub async fn accept_as(&self, product: &str, last: &str) -> Server {
         let mut socket = self.waiting.lock().await.recv().await.unwrap();
         socket.read_exact(&mut [0; 8]).await.unwrap();
-        let mut server = Server { socket, input: BytesMut::new(), acks: Vec::new() };
-        let (version_major, server_properties, mechanisms, locales) = Default::default();
+        let mut server = Server { socket, input: BytesMut::new(), acks: Vec::new(), start: None };
+        let server_properties =
+            Table::from_iter([("product", Field::text(product)), ("version", Field::text("4.2"))]);
+        let (version_major, mechanisms, locales) = Default::default();
         let start = Method::ConnectionStart {
             version_major,
             version_minor: 9,
@@ -116,6 +160,9 @@ impl Server {
             } else if let Some(reply) = reply_to(&method) {
                 self.send(reply, None).await;
             }
+            if let Method::BasicConsume { arguments, .. } = &method {
+                self.start = arguments.get(STREAM_OFFSET).cloned();
+            }
             if method.name() == name {
                 return;
             }
@@ -129,6 +176,18 @@ impl Server {
                 return payload;
             }
         }
+    }
+
+    pub async fn deliver(&mut self, delivery_tag: u64, body: &str, offset: Option<i64>) {
+        let (consumer_tag, exchange, routing_key, redelivered) = Default::default();
+        let deliver =
+            Method::BasicDeliver { consumer_tag, delivery_tag, redelivered, exchange, routing_key };
+        self.send(deliver, None).await;
+        let headers = offset.map(|offset| Table::from_iter([(STREAM_OFFSET, Field::I64(offset))]));
+        let properties = BasicProperties { headers, ..BasicProperties::default() };
+        let mut out = BytesMut::new();
+        encode_content(&mut out, 1, 0, body.as_bytes(), |out| properties.encode(out));
+        self.socket.write_all(&out).await.unwrap();
     }
 
     pub async fn ack(&mut self, delivery_tag: u64) {
@@ -169,8 +228,11 @@ fn reply_to(method: &Method) -> Option<Method> {
         "channel.close" => Method::ChannelCloseOk,
         "confirm.select" => Method::ConfirmSelectOk,
         "queue.declare" => {
-            Method::QueueDeclareOk { queue: name, message_count: 0, consumer_count: 0 }
+            Method::QueueDeclareOk { queue: name, message_count: 8, consumer_count: 0 }
         }
+        "exchange.declare" => Method::ExchangeDeclareOk,
+        "exchange.bind" => Method::ExchangeBindOk,
+        "queue.bind" => Method::QueueBindOk,
         "basic.qos" => Method::BasicQosOk,
         "basic.consume" => Method::BasicConsumeOk { consumer_tag: name },
         "basic.cancel" => Method::BasicCancelOk { consumer_tag: name },
@@ -179,12 +241,12 @@ fn reply_to(method: &Method) -> Option<Method> {
     })
 }
 
-fn shovel() -> Link {
+pub fn shovel(delete_after: DeleteAfter) -> Link {
     let queue = QueueEnd { name: "q".to_owned(), ..QueueEnd::default() };
     let shovel = Shovel {
         from: ShovelSource::Queue(queue.clone()),
         consumer_arguments: Table::default(),
-        delete_after: DeleteAfter::Never,
+        delete_after,
         target: vec![Uri::default()],
         to: ShovelTarget::Queue(queue),
         add_forward_headers: false,
