@@ -61,11 +61,11 @@ pub fn clients_per_server() -> usize {
 }
 
 impl Servers {
-    /// Returns once each server has accepted a client. `folder` keeps Bellwether's files.
-    pub async fn start(system: System, folder: Option<PathBuf>) -> Result<Servers> {
+    /// Returns once each server has accepted a client. `directory` keeps Bellwether's files.
+    pub async fn start(system: System, directory: Option<PathBuf>) -> Result<Servers> {
         let programs = binary::target_folder().join("peers");
         let servers = match system {
-            System::Bellwether => start_bellwether(folder).await?,
+            System::Bellwether => start_bellwether(directory).await?,
             System::Rabbitmq => start_rabbitmq(&programs).await?,
             System::Mosquitto => start_mosquitto(&programs)?,
         };
@@ -122,8 +122,8 @@ impl Servers {
     }
 }
 
-async fn start_bellwether(folder: Option<PathBuf>) -> Result<Servers> {
-    let mut setup = Setup { folder, ..Setup::default() }.with_mqtt_and_stomp();
+async fn start_bellwether(directory: Option<PathBuf>) -> Result<Servers> {
+    let mut setup = Setup { folder: directory, ..Setup::default() }.with_mqtt_and_stomp();
     let connections = clients_per_server() + OTHER_CONNECTIONS;
     setup.options.arguments = vec!["--connections-max".to_owned(), connections.to_string()];
     setup.options.session_timeout = DEFAULT_SESSION_TIMEOUT;
