@@ -21,6 +21,7 @@ mod streams;
 mod takeover;
 mod transactions;
 mod tutorials;
+mod user_changes;
 
 use std::fmt::Debug;
 use std::time::Duration;
