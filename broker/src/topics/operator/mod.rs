@@ -13,7 +13,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_topics::Machine;
 use bytes::BytesMut;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{TopicLog, Topics, unavailable};
 use crate::telemetry::metrics::Metrics;
@@ -29,8 +29,9 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long any other request waits for the log.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The time in which a changed limit reaches the state.
-const LIMIT_UPDATE_DELAY: Duration = Duration::from_secs(1);
+/// How long an import waits for a changed limit to reach the state, and how often it checks.
+const LIMIT_UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
+const LIMIT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -159,8 +160,11 @@ impl TopicOperator {
         let limit = || log.hub.machine().limits().state_bytes;
         // A restore may just have raised the setting, or created the log with the default.
         let setting = log.hub.service.catalog.broker_config().protocols.sessions.state_bytes_max;
-        if part.bytes.is_empty() && limit() < setting.min(log.hub.memory_share()) {
-            sleep(LIMIT_UPDATE_DELAY).await;
+        // A changed setting reaches this broker after its answer, so a refusal waits as well.
+        let expected = setting.min(log.hub.memory_share()).max(part.total);
+        let deadline = Instant::now() + LIMIT_UPDATE_TIMEOUT;
+        while part.bytes.is_empty() && limit() < expected && Instant::now() < deadline {
+            sleep(LIMIT_CHECK_INTERVAL).await;
         }
         let limit = limit();
         if part.total > limit {
