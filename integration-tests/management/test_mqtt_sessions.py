@@ -230,15 +230,16 @@ class Draining(SessionTest):
     brokers = 3
 
     def test_sessions_outlive_a_drain_and_a_crash(self) -> None:
-        def leader() -> int:
+        def leader() -> int | None:
             return self.cli("queue", "describe", LOG)["leader"]
 
         self.leave_session("a")
         self.retain("news/1")
         drained = leader()
         self.cluster.cli("cluster", "drain", str(drained))
-        eventually("the topic log has moved", lambda: leader() != drained)
-        self.cluster.wait_for_restart(self.cluster.kill(leader()))
+        successor = eventually("the topic log has moved", lambda: {leader()} - {drained, None})
+        self.cluster.wait_for_restart(self.cluster.kill(successor.pop()))
+        eventually("the topic log has a leader", leader)
         for broker in self.cluster.brokers:
             page = self.expect(200, broker.http.get(f"/api/bellwether/sessions/{self.vhost}"))
             self.assertEqual([one["pending"] for one in page["items"]], [1])
@@ -265,6 +266,7 @@ class FullDisk(SessionTest):
         file = str(self.cluster.path / "full.sessions")
         self.cli("backup", "--sessions", file)
         self.cluster.cli("cluster", "config", "unset", "disk-free-min")
+        eventually("it has space", lambda: self.http.get("/api/health/checks/alarms").status == 200)
         self.vhost = "/"
         self.cli("restore", "--sessions", file)
         self.assertEqual((self.sessions()["a"]["pending"], self.retained()), (1, ["news/1"]))

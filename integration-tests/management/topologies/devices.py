@@ -42,7 +42,7 @@ def publish_stomp(run: Run, name: str, random: Random) -> None:
     while unsent:
         with (
             run.broker(random) as broker,
-            closing(StompClient(broker.stomp_url, vhost=run.vhost)) as client,
+            closing(connect_stomp(run, broker.stomp_url)) as client,
         ):
             while unsent:
                 record = run.record(unsent.pop())
@@ -62,7 +62,7 @@ def consume_stomp(queue: Queue, run: Run, name: str, random: Random) -> None:
         session = Session(f"{name}.{number}", time.monotonic())
         with (
             run.broker(random) as broker,
-            closing(StompClient(broker.stomp_url, vhost=run.vhost)) as client,
+            closing(connect_stomp(run, broker.stomp_url)) as client,
         ):
             client.call("SUBSCRIBE", headers)
             settles_left = random.randint(2, 20)
@@ -104,6 +104,16 @@ def resume_mqtt_session(run: Run, name: str, random: Random) -> None:
 
 def connect_mqtt(run: Run, url: str, client_id: str) -> MqttClient:
     return MqttClient(url, client_id, persistent=True, login=(f"{run.vhost}:guest", "guest"))
+
+
+def connect_stomp(run: Run, url: str) -> StompClient:
+    """A broker refuses logins until it has loaded its metadata. Only a kill excuses that."""
+    try:
+        return StompClient(url, vhost=run.vhost)
+    except StompError as error:
+        if str(error).startswith("CONNECTION_FORCED"):
+            raise ConnectionError(error) from error
+        raise
 
 
 def draw_messages(run: Run, name: str, random: Random) -> list[Message]:
