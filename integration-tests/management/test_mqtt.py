@@ -86,11 +86,9 @@ class ThreeBrokers(ClusterTest):
         self.cluster.add_user("bob", PASSWORD)
         watcher, device = self.client("watcher"), self.client("bob", "bob")
         watcher.subscribe("alarm")
-        device.paho.will_set("alarm", "will", 1)
-        device.paho.reconnect()
-        device.subscribe("public")
+        device.reconnect_with_will("alarm")
         self.restrict("bob", "^public")
-        with self.assertRaises(ConnectionError):
+        with self.assertRaisesRegex(ConnectionError, "DISCONNECT 0x87"):
             eventually("the connection is closed", device.poll)
         # A new connection with the same id would release the will, if the session still had it.
         self.assertTrue(self.client("bob").publish("alarm", "marker"))

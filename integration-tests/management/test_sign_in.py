@@ -2,6 +2,7 @@
 
 import json
 import os
+import socket
 import subprocess
 import tempfile
 import time
@@ -16,6 +17,8 @@ from mqtt_client import MqttClient
 from stomp_client import StompClient, StompError
 
 ALL = "broker.configure:*/* broker.write:*/* broker.read:*/*"
+# The start of a token's header or claims. A random id can contain "eyJ" alone.
+TOKEN = "eyJ0eXA|eyJpc3M"
 STORED = ("admin", "password")
 
 
@@ -40,7 +43,7 @@ class SignIn(unittest.TestCase):
         cls.http = Http(f"http://{cls.ports['http']}", STORED)
 
     def tearDown(self) -> None:
-        self.assertNotIn("eyJ", (self.path / "log").read_text(), "a token was logged")
+        self.assertNotRegex((self.path / "log").read_text(), TOKEN, "a token was logged")
 
     def bearer(self, tag: str, subject: str = "app") -> Http:
         token = self.issuer.token(sub=subject, scope=f"{ALL} broker.tag:{tag}")
@@ -65,18 +68,68 @@ class SignIn(unittest.TestCase):
         )
 
     def test_expiry_closes_every_connection_that_has_not_renewed(self) -> None:
+        watcher = self.mqtt("expiry-watcher", STORED)
+        watcher.subscribe("expired")
+        # The first login fetches the keys and creates the topic log, which can take seconds.
+        lasting = self.issuer.token(padding="x" * 12_000)
+        self.mqtt("lasting", ("any", lasting))
         token = self.issuer.token(exp=int(time.time()) + 5, padding="x" * 12_000)
         stale, renewed = self.amqp(token), self.amqp(token)
-        renewed.update_secret(self.issuer.token(padding="x" * 12_000), "renewal")
+        renewed.update_secret(lasting, "renewal")
         mqtt = self.mqtt("expiring", ("any", token))
+        mqtt.reconnect_with_will("expired")
         stomp = StompClient(f"stomp://{self.ports['stomp']}", ("", token))
         with self.assertRaisesRegex(pika.exceptions.ConnectionClosedByBroker, "expired"):
             stale.sleep(TIMEOUT_SECONDS)
         with self.assertRaisesRegex(StompError, "expired"):
             stomp.receive()
-        with self.assertRaises(ConnectionError):
+        with self.assertRaisesRegex(ConnectionError, "DISCONNECT 0x87.*expired"):
             mqtt.receive()
+        with self.assertRaisesRegex(ConnectionError, "CONNACK 0x86.*expired"):
+            self.mqtt("late", ("any", token))
+        self.assertEqual(watcher.receive().payload, b"will")
         renewed.channel().queue_declare("renewed")
+
+    def add_device_user(self, name: str) -> tuple[str, str]:
+        rights = {"configure": "", "write": ".*", "read": ""}
+        user = {"password": "a", "tags": ""}
+        self.assertEqual(self.http.put(f"/api/users/{name}", user).status, 201)
+        self.assertLess(self.http.put(f"/api/permissions/%2F/{name}", rights).status, 300)
+        return name, "a"
+
+    def test_a_will_outlasts_the_password_but_not_the_user(self) -> None:
+        watcher = self.mqtt("will-watcher", STORED)
+        watcher.subscribe("wills/#")
+        for name in ("deleted", "rotated"):
+            device = self.mqtt(name, self.add_device_user(name))
+            device.reconnect_with_will(f"wills/{name}")
+            if name == "deleted":
+                self.http.delete(f"/api/users/{name}")
+            else:
+                self.http.put(f"/api/users/{name}", {"password": "b", "tags": ""})
+            with self.assertRaises(ConnectionError):
+                device.receive()
+        self.assertEqual(watcher.receive().topic, "wills/rotated")
+
+    def test_a_delayed_will_is_discarded_when_it_loses_its_permission(self) -> None:
+        logins = {"token": ("any", self.issuer.token())}
+        logins |= {name: self.add_device_user(name) for name in ("allowed", "limited", "removed")}
+        for name, login in logins.items():
+            device = self.mqtt(name, login)
+            device.reconnect_with_will(f"late/{name}", 3000)
+            device.paho.socket().shutdown(socket.SHUT_RDWR)
+
+        def waiting() -> set[str]:
+            sessions = self.http.get("/api/bellwether/sessions/%2F").json["items"]
+            return {one["client_id"] for one in sessions if one["will"] and one["broker"] is None}
+
+        eventually("all wills wait", lambda: waiting() == set(logins))
+        for name, pattern in (("allowed", r"^late\.{client_id}$"), ("limited", "^other")):
+            body = {"exchange": "amq.topic", "write": pattern, "read": ""}
+            self.assertLess(self.http.put(f"/api/topic-permissions/%2F/{name}", body).status, 300)
+        self.http.delete("/api/users/removed")
+        eventually("two wills are gone", lambda: not waiting() & {"limited", "removed"})
+        self.assertEqual(waiting(), {"token", "allowed"})
 
     def test_a_new_token_replaces_the_rights_but_not_the_user(self) -> None:
         consumer = self.amqp(self.issuer.token())
@@ -149,8 +202,9 @@ class SignIn(unittest.TestCase):
         browser.see("h1", "Queues")
         browser.see(".account-name", "ann")
         first_expiry = time.time() + self.issuer.lifetime
+        self.issuer.lifetime = usual
         self.assertEqual(browser.run("return [location.search, sessionStorage.length]"), ["", 0])
-        self.assertNotIn("eyJ", json.dumps(browser.command("/cookie", method="GET")))
+        self.assertNotRegex(json.dumps(browser.command("/cookie", method="GET")), TOKEN)
         eventually("the first token has expired", lambda: time.time() > first_expiry)
         browser.click("Users")
         browser.see("td", "admin")

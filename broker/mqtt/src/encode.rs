@@ -20,6 +20,9 @@ const DISCONNECT: u8 = 0xe0;
 const NO_SUBSCRIPTION_EXISTED: u8 = 0x11;
 const V3_FAILURE: u8 = 0x80;
 
+/// The size of an MQTT 5 CONNACK without properties.
+const CONNACK_BYTES_MIN: u32 = 5;
+
 /// The characters of an error's text that a reason string holds.
 const REASON_CHARS_MAX: usize = 512;
 
@@ -57,9 +60,15 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// For a client whose CONNECT could not be read.
+    /// For a client without limits.
     pub fn new(version: Version) -> Encoder {
         Encoder { version, packet_bytes_max: u32::MAX, wants_problem_information: true }
+    }
+
+    /// For a client whose CONNECT could not be read. Its Maximum Packet Size is unknown, so its
+    /// CONNACK has no reason string (MQTT-3.2.2-19).
+    pub fn for_invalid_connect(version: Version) -> Encoder {
+        Encoder { packet_bytes_max: CONNACK_BYTES_MIN, ..Encoder::new(version) }
     }
 
     pub fn for_client(connect: &Connect) -> Encoder {

@@ -25,7 +25,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(super) async fn accept(server: &Server, mut arrival: Arrival) -> Option<Box<Connection>> {
     let mut connect = loop {
-        let encoder = Encoder::new(version_of(&arrival.socket.input));
+        let encoder = Encoder::for_invalid_connect(version_of(&arrival.socket.input));
         match decode_connect(&mut arrival.socket.input) {
             Ok(Some(connect)) => break connect,
             Ok(None) => {}

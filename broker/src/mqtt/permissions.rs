@@ -9,7 +9,7 @@ use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_topics::Message;
 
 use super::errors::of_broker;
-use crate::auth::{ResourceKind, Rights};
+use crate::auth::{ResourceKind, Rights, Users};
 
 pub(super) struct Permissions {
     rights: Arc<Rights>,
@@ -50,6 +50,19 @@ impl Permissions {
     pub fn check_will(&self) -> Result<(), Error> {
         let Some(key) = &self.will else { return Ok(()) };
         self.rights.may_publish(&self.exchange, key).map_err(of_broker)
+    }
+
+    /// Keeps the will only if its permission outlasts the login (MQTT-3.1.2-8).
+    pub fn log_out(&mut self, users: Option<&Users>, reason: &str) {
+        match users.and_then(|users| self.rights.after_logout(users, reason)) {
+            Some(rights) => self.rights = Arc::new(rights),
+            None => self.will = None,
+        }
+    }
+
+    /// Returns whether there was a will.
+    pub fn forget_will(&mut self) -> bool {
+        self.will.take().is_some()
     }
 
     pub fn has_permitted_will(&self) -> bool {

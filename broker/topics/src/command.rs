@@ -58,6 +58,8 @@ pub enum Command {
     },
     /// A part of another log's snapshot. The last one adds what this log lacks.
     Import(Part),
+    /// Discards a will that has lost its permission, unless the session has another one by now.
+    RevokeWill(Box<DelayedWill>),
 }
 
 /// What a connection does with its session.
@@ -79,6 +81,8 @@ pub enum Step {
         expiry_s: Option<u32>,
         sent_below: u64,
     },
+    /// The client has sent a normal DISCONNECT, which may still wait behind its other packets.
+    DiscardWill,
 }
 
 /// A client's request for a session.
@@ -99,6 +103,14 @@ pub struct Connect {
 pub struct Will {
     pub content: Content,
     pub delay_s: u32,
+}
+
+/// What decides the permission for a will that can outlast its connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DelayedWill {
+    pub client_id: String,
+    pub user: String,
+    pub routing_key: String,
 }
 
 /// What a new connection finds in its session.

@@ -91,6 +91,8 @@ pub struct Inbox {
     is_persistent: bool,
     /// Whether QoS 0 messages may be dropped.
     is_lossy: bool,
+    /// Whether `waiting` may hold a resumed delivery that lacks only its PUBREL.
+    has_waiting_releases: bool,
     ended: Option<End>,
     /// The steps that the connection must append to the log.
     pub steps: Vec<Step>,
@@ -153,7 +155,8 @@ impl Inbox {
             if (needs_window && self.in_flight.len() >= receive_max.into())
                 || self.lacks_packet_id()
             {
-                return None;
+                self.advance_releases();
+                return self.releases.pop_front().map(Outgoing::Release);
             }
             let item = self.waiting.pop_front()?;
             shrink_if_empty(&mut self.waiting);
@@ -177,9 +180,13 @@ impl Inbox {
         true
     }
 
-    /// Handles PUBREC. Returns whether a QoS 2 delivery has that packet id.
+    /// Handles PUBREC. Returns whether a QoS 2 delivery may have that packet id.
     pub fn received(&mut self, id: u16) -> bool {
-        let Some(at) = self.position(id) else { return false };
+        let Some(at) = self.position(id) else {
+            // Its resend may still be waiting, and must not follow a PUBREL (MQTT-4.3.3-6). The
+            // client answers that resend with another PUBREC.
+            return self.waiting.front().is_some_and(|item| item.dup);
+        };
         let delivery = &mut self.in_flight[at];
         match delivery.stage {
             Stage::AwaitsAck => return false,
@@ -244,8 +251,24 @@ impl Inbox {
             return self.ended.is_some();
         }
         self.bytes += item.unstored_bytes();
+        self.has_waiting_releases |= item.is_received;
         self.waiting.push_back(item);
         self.waiting.len() == 1
+    }
+
+    /// Lets PUBRELs pass the messages that the Receive Maximum holds back (MQTT-3.3.4-10).
+    fn advance_releases(&mut self) {
+        if !std::mem::take(&mut self.has_waiting_releases) {
+            return;
+        }
+        for item in std::mem::take(&mut self.waiting) {
+            if item.is_received {
+                self.releases.push_back(packet_id(self.number_of(&item)));
+                self.send(item);
+            } else {
+                self.waiting.push_back(item);
+            }
+        }
     }
 
     fn send(&mut self, item: Item) -> Outgoing {
@@ -258,7 +281,12 @@ impl Inbox {
                 (1, false) => Stage::AwaitsAck,
                 (_, false) => Stage::AwaitsReceipt,
             };
-            self.in_flight.push_back(InFlight { number, seq, stage });
+            // Only a resend that a PUBREL has passed is out of order.
+            let at = match dup {
+                true => self.in_flight.partition_point(|earlier| earlier.number < number),
+                false => self.in_flight.len(),
+            };
+            self.in_flight.insert(at, InFlight { number, seq, stage });
             self.next_number = number + 1;
             self.sent_below = seq.map_or(self.sent_below, |seq| seq + 1);
         }

@@ -25,8 +25,8 @@ mod subscription;
 mod tests;
 
 pub use command::{
-    Answer, Command, CommandWriter, Connect, ConnectionId, LogError, NodeId, Record, Resumed, Step,
-    Will,
+    Answer, Command, CommandWriter, Connect, ConnectionId, DelayedWill, LogError, NodeId, Record,
+    Resumed, Step, Will,
 };
 pub use inbox::{Delivery, End, Event, ITEM_BYTES, Inbox, Item, Outgoing};
 pub use limits::Limits;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::store::{MessageId, Published, Store};
-use crate::{ConnectionId, Filter, Ids, Item, NodeId, Subscription, Will};
+use crate::{ConnectionId, DelayedWill, Filter, Ids, Item, NodeId, Subscription, Will};
 
 /// Approximate memory of an empty session, of an entry, and of an unreleased packet id.
 const SESSION_BYTES: usize = 600;
@@ -94,6 +94,15 @@ impl Session {
 
     pub fn will_due_ms(&self) -> Option<u64> {
         self.after_disconnect(self.will.as_ref()?.delay_s)
+    }
+
+    pub fn delayed_will(&self) -> Option<DelayedWill> {
+        let will = self.will.as_ref().filter(|will| will.delay_s > 0)?;
+        Some(DelayedWill {
+            client_id: self.client_id.clone(),
+            user: self.user.clone(),
+            routing_key: will.content.routing_key.as_str().to_owned(),
+        })
     }
 
     /// When the time alone next changes it. A connection expires its messages itself.

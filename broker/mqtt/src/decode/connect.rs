@@ -8,7 +8,7 @@ use super::{CONTROL_BYTES_MAX, check_text, forwarded, parse, take_body, unexpect
 use crate::error::{require, truncated};
 use crate::{Connect, Error, Message, Reason, Version, Will, varint};
 
-const CONNECT: u8 = 0x10;
+pub(super) const CONNECT: u8 = 0x10;
 const WILL_RETAIN: u8 = 0x20;
 
 /// The version in which to answer the CONNECT that starts `input`, even if it is invalid. An

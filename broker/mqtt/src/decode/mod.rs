@@ -43,6 +43,10 @@ pub fn decode(
         return Ok(Some(Packet::Ack { step: Ack::Puback, id, is_failure: false }));
     }
     let Some(&first) = input.first() else { return Ok(None) };
+    // Parsing it could fail with a code that no DISCONNECT may carry (MQTT-3.1.0-2).
+    if first == connect::CONNECT {
+        return Err(unexpected(first));
+    }
     let is_publish = publish_qos(input).is_some();
     let bytes_max = if is_publish { bytes_max } else { bytes_max.min(CONTROL_BYTES_MAX) };
     let Some(body) = take_body(input, version, bytes_max)? else { return Ok(None) };

@@ -76,6 +76,7 @@ fn invalid_packets_get_the_reason_code_of_the_standard() {
         ("ping with a body", 0xc0, b"\0", MalformedPacket),
         ("server's packet", 0xd0, b"", ProtocolError),
         ("AUTH", 0xf0, b"", ProtocolError),
+        ("second CONNECT of level 6", 0x10, b"\0\x04MQTT\x06\x02\0\0\0\0\0", ProtocolError),
         ("second CONNECT", 0x10, b"\0\x04MQTT\x05\x02\0\0\0\0\0", ProtocolError),
     ];
     for (what, first, body, reason) in cases {

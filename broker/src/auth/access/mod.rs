@@ -10,6 +10,7 @@ mod statistics;
 mod subscribe;
 mod tags;
 mod topics;
+mod wills;
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -78,7 +78,7 @@ impl Outside {
         digest(login.into_iter().chain(scopes.iter().map(String::as_str)))
     }
 
-    pub(super) fn expiry_reason(&self) -> &'static str {
+    pub(in crate::auth) fn expiry_reason(&self) -> &'static str {
         match self.identity.provider {
             ProviderKind::OAuth => "the token has expired; renew it in time, or log in again",
             ProviderKind::Ldap => "the directory has been unavailable for too long; log in again",

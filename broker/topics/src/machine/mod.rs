@@ -185,6 +185,7 @@ impl Machine {
             }
             Command::RemoveRetained(filter) => return self.remove_retained(&filter),
             Command::Import(part) => return self.import(node, &part),
+            Command::RevokeWill(will) => self.revoke_will(&will),
         }
         Answer::Done
     }
@@ -205,6 +206,7 @@ impl Machine {
             Step::Release(packet_id) => {
                 self.update(id, |session| session.received.remove(&packet_id));
             }
+            Step::DiscardWill => self.update(id, |session| session.will = None),
             Step::Disconnect { with_will, expiry_s, sent_below } => {
                 self.update(id, |session| {
                     session.will.take_if(|_| !with_will);

@@ -8,7 +8,7 @@ use bellwether_protocol::names::RoutingKey;
 
 use super::Machine;
 use crate::limits::Claim;
-use crate::{Limits, Message, Subscription};
+use crate::{DelayedWill, Limits, Message, Subscription};
 
 /// A session with a client id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -145,6 +145,11 @@ impl Machine {
     #[must_use]
     pub fn retained_at(&self, topic: &str) -> Option<&Arc<Message>> {
         self.retained.get(topic).map(|id| self.state.store.get(id))
+    }
+
+    /// The unpublished wills that have a delay.
+    pub fn delayed_wills(&self) -> impl Iterator<Item = DelayedWill> {
+        self.state.sessions.values().filter_map(|session| session.delayed_will())
     }
 
     /// The published wills that must be forwarded to queues, with their ids, oldest first.

@@ -4,7 +4,7 @@ use super::{Count, Effect, Machine};
 use crate::limits::Claim;
 use crate::session::{Session, SessionId};
 use crate::store::MessageId;
-use crate::{Answer, Connect, ConnectionId, End, Event, Message, NodeId, Resumed};
+use crate::{Answer, Connect, ConnectionId, DelayedWill, End, Event, Message, NodeId, Resumed};
 
 impl Machine {
     pub(super) fn connect(
@@ -150,6 +150,14 @@ impl Machine {
         let published = self.state.store.share(id, Message::new(will.content, self.state.now_ms));
         self.state.store.hold(&published);
         self.state.wills.push_back(id);
+    }
+
+    pub(super) fn revoke_will(&mut self, will: &DelayedWill) {
+        if let Some(&id) = self.index.by_client_id.get(&will.client_id)
+            && self.state.sessions[&id].delayed_will().as_ref() == Some(will)
+        {
+            self.update(id, |session| session.will = None);
+        }
     }
 
     pub(super) fn forget_wills(&mut self, through: MessageId) {

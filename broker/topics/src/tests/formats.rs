@@ -36,6 +36,12 @@ fn every_command() -> Content {
         Command::RemoveRetained("none".to_owned()),
         Command::Snapshot { at: 1, part: part.clone() },
         Command::Import(part),
+        Command::RevokeWill(Box::new(DelayedWill {
+            client_id: "none".to_owned(),
+            user: "ann".to_owned(),
+            routing_key: "will".to_owned(),
+        })),
+        Command::Session(ConnectionId(2), Step::DiscardWill),
     ] {
         writer.push(&command);
     }

@@ -94,3 +94,35 @@ fn leaving_member_passes_on_what_it_will_not_complete_except_begun_qos_2() {
         assert_eq!(node.topics(staying), expected);
     }
 }
+
+#[test]
+fn revoking_a_will_spares_the_one_that_has_replaced_it() {
+    for (user, published) in [("", 0), ("other", 1)] {
+        let mut node = Node::new();
+        let (old, _) = node.connect(with_will(9, 2));
+        let revoked = node.machine.delayed_wills().next().unwrap();
+        node.run(Command::Session(old, Step::DiscardWill));
+        let (id, _) = node.connect(Connect { user: user.to_owned(), ..with_will(9, 2) });
+        node.vanish(id);
+        node.run(Command::RevokeWill(Box::new(revoked)));
+        node.wait(60_000);
+        assert_eq!(node.machine.wills().count(), published);
+    }
+}
+
+#[test]
+fn resent_pubrel_passes_the_messages_that_the_receive_maximum_holds_back() {
+    let mut node = Node::new();
+    let id = node.subscriber(client("device", 60), mqtt("#"));
+    for qos in [1, 1, 2] {
+        node.append(message("a", qos, false));
+    }
+    node.run(Command::Session(id, Step::Received(2)));
+    let (id, _) = node.connect(client("device", 60));
+    let inbox = node.inbox(id);
+    assert!(matches!(inbox.next(1, || 0), Some(Outgoing::Publish(Delivery { packet_id: 1, .. }))));
+    assert!(matches!(inbox.next(1, || 0), Some(Outgoing::Release(3))));
+    assert!(inbox.next(2, || 0).is_none() && inbox.acknowledge(1));
+    assert!(matches!(inbox.next(2, || 0), Some(Outgoing::Publish(Delivery { packet_id: 2, .. }))));
+    assert!(inbox.acknowledge(2) && inbox.acknowledge(3) && inbox.next(2, || 0).is_none());
+}

@@ -1,5 +1,7 @@
 //! The standard's rules for a server. The scenarios share a cluster, and each has its own topics.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result};
 use bellwether_amqp::{BasicProperties, Field, Table};
 use bellwether_integration_tests::amqp::{self, Route, Transport};
@@ -17,6 +19,10 @@ async fn brokers_follow_the_standard() -> Result<()> {
     mixed_qos_keeps_its_order_and_repeats_count_once(cluster).await.context("order")?;
     a_publisher_that_never_waits_is_slowed_but_loses_nothing(cluster).await.context("burst")?;
     deliveries_stay_within_the_clients_limits(cluster).await.context("limits")?;
+    a_busy_connection_learns_of_its_takeover(cluster).await.context("busy takeover")?;
+    a_disconnect_discards_the_will_at_once(cluster).await.context("quick return")?;
+    an_early_pubrec_causes_no_second_copy(cluster).await.context("early PUBREC")?;
+    an_invalid_connect_gets_the_smallest_connack(cluster).await.context("invalid CONNECT")?;
     keys_that_are_not_topics_are_skipped(cluster).await.context("routing keys")
 }
 
@@ -31,7 +37,8 @@ async fn packets_count_although_the_socket_closes_behind_them(cluster: &mut Clus
     let endpoint = cluster.broker(2).mqtt_endpoint();
     for (last, follows) in [(&b"\xe0\0"[..], None), (b"", Some("will"))] {
         let mut transport = Transport::connect(&endpoint.address).await?;
-        with_will(Connect::clean("hasty"), "hasty", "will").encode(&endpoint, transport.output());
+        // A shared client id could take over the first session before its DISCONNECT is handled.
+        with_will(Connect::clean(""), "hasty", "will").encode(&endpoint, transport.output());
         // The PUBLISH waits for this SUBSCRIBE, which waits for a commit.
         transport.output().extend_from_slice(b"\x82\x06\0\x01\0\x01x\0");
         Publish::new("hasty", "data", 0).encode(false, transport.output());
@@ -162,6 +169,70 @@ async fn deliveries_stay_within_the_clients_limits(cluster: &mut Cluster) -> Res
     assert_eq!(reader.packet().await?, Packet::Ack { step: Ack::Pubrel, id: first.id, reason: 0 });
     reader.send_ack(Ack::Pubcomp, first.id);
     assert_eq!(reader.receive().await?.payload, "b");
+    Ok(())
+}
+
+/// MQTT 5 UNSUBSCRIBEs, each of which waits for a commit of its own.
+fn slow_requests(count: u8) -> Vec<u8> {
+    (1..=count).flat_map(|id| [0xa2, 6, 0, id, 0, 0, 1, b'x']).collect()
+}
+
+/// MQTT-3.1.4-3
+async fn a_busy_connection_learns_of_its_takeover(cluster: &mut Cluster) -> Result<()> {
+    let connect = Connect::clean("busy").v5(0);
+    for _ in 0..5 {
+        let mut old = open(cluster, 2, &connect).await?;
+        old.transport().output().extend(slow_requests(200));
+        old.ping().await?;
+        let _new = open(cluster, 2, &connect).await?;
+        assert_eq!(old.closed().await?, Some(0x8e));
+    }
+    Ok(())
+}
+
+/// MQTT-3.14.4-3
+async fn a_disconnect_discards_the_will_at_once(cluster: &mut Cluster) -> Result<()> {
+    let mut watcher = subscriber(cluster, 1, "polite").await?;
+    let connect = with_will(Connect::clean("polite").v5(0), "polite", "will");
+    let mut old = open(cluster, 2, &connect).await?;
+    // These fit in one read, so the first answer shows that the broker has the DISCONNECT.
+    old.transport().output().extend([slow_requests(15), vec![0xe0, 0]].concat());
+    assert_eq!(old.packet().await?, Packet::Unsuback { id: 1 });
+    let mut new = open(cluster, 2, &connect).await?;
+    new.publish(Publish::new("polite", "back", 1)).await?;
+    assert_eq!(watcher.receive().await?.payload, "back");
+    Ok(())
+}
+
+/// G20 and MQTT-4.3.3-6: after a PUBREL, the client would take the resend for a new message.
+async fn an_early_pubrec_causes_no_second_copy(cluster: &mut Cluster) -> Result<()> {
+    let mut connect = Connect::persistent("early").v5(60);
+    let mut old = open(cluster, 1, &connect).await?;
+    old.subscribe("early", 2).await?;
+    for qos in [1, 2] {
+        old.publish(Publish::new("early", "", qos)).await?;
+    }
+    let (first, second) = (old.message().await?, old.message().await?);
+    // Receive Maximum 1 holds back the second resend.
+    connect.properties.extend(b"\x21\0\x01");
+    let mut new = open(cluster, 2, &connect).await?;
+    new.send_ack(Ack::Pubrec, second.id);
+    for sent in [first, second] {
+        assert_eq!(new.receive().await?, Publish { dup: true, ..sent });
+    }
+    Ok(())
+}
+
+/// MQTT-3.2.2-19
+async fn an_invalid_connect_gets_the_smallest_connack(cluster: &mut Cluster) -> Result<()> {
+    let mut connect = with_will(Connect::clean("").v5(0), "#", "");
+    // Maximum Packet Size 16.
+    connect.properties.extend(b"\x27\0\0\0\x10");
+    let endpoint = cluster.broker(1).mqtt_endpoint();
+    let mut transport = Transport::connect(&endpoint.address).await?;
+    connect.encode(&endpoint, transport.output());
+    let answer = tokio::time::timeout(Duration::from_secs(70), transport.read_to_end()).await??;
+    assert_eq!(answer[..], *b"\x20\x03\0\x90\0");
     Ok(())
 }
 
