@@ -147,7 +147,8 @@ impl Runner<'_> {
         if let Some(source) = &mut self.source {
             source.tick(&self.cx, now);
             let mut status = self.monitor.edit();
-            status.backlog = Some(source.backlog);
+            // Such a stream reports its whole length, not what the link has yet to read.
+            status.backlog = (!source.needs_stream_offset).then_some(source.backlog);
             status.exactly_once =
                 source.is_native && target.is_native && self.cx.waits_for_confirms();
         }
