@@ -119,6 +119,11 @@ impl Socket {
         Poll::Ready(Transfer::Read(filled))
     }
 
+    /// Whether [`Socket::shrink`] would make the reads smaller.
+    pub fn has_grown(&self) -> bool {
+        self.read_bytes > READ_BYTES_IDLE
+    }
+
     /// Limits the space that the next read adds to the input.
     pub fn limit_read(&mut self, bytes: usize) {
         self.read_bytes = self.read_bytes.min(bytes);

@@ -63,6 +63,9 @@ impl Connection {
         if self.socket.is_broken {
             self.free_output();
         }
+        // The remaining work may wait for memory.
+        self.socket.shrink();
+        self.account_input();
         let (closing, client) = (self.cx.client.service.closing(), self.cx.client.clone());
         let give_up = async {
             closing.cancelled().await;

@@ -9,6 +9,7 @@ mod close;
 mod context;
 mod flood;
 mod health;
+mod input;
 mod listing;
 mod output_memory;
 mod publishing;
@@ -243,6 +244,7 @@ impl Connection {
                 Transfer::Read(_) if self.has_user_changes() => break,
                 Transfer::Read(more) => {
                     self.handle_input()?;
+                    self.account_input();
                     if !more
                         || reads == READS_MAX
                         || self.login.new_secret.is_some()
@@ -264,6 +266,7 @@ impl Connection {
         let unread = self.cx.output.len() - self.cx.delivery_bytes;
         let is_memory_low = || self.cx.client.service.metrics.memory.is_full(Pool::Outboxes);
         self.cx.backlog_bytes < BACKLOG_BYTES_MAX
+            && !self.lacks_input_memory()
             && (unread < UNREAD_BYTES_LOW_MEMORY || unread < UNREAD_BYTES_MAX && !is_memory_low())
             && self.full.is_empty()
             && self.flooded_until.is_none()
@@ -346,7 +349,7 @@ impl Connection {
         self.notify_blocked();
         self.handle_commands()?;
         self.check_health()?;
-        self.input_memory.set((self.socket.input.capacity() + self.cx.backlog_bytes) as u64);
+        self.account_input();
         self.account_output();
         Ok(())
     }
