@@ -10,14 +10,12 @@ use crate::telemetry::memory::Pool;
 const READ_BYTES_LOW_MEMORY: usize = 16 * 1024;
 
 impl Connection {
-    /// Whether a publish waits for memory, and there is none for the frames behind it. A body that
-    /// has begun is always read, because it holds memory that others wait for.
+    /// Whether frames wait in a channel, and there is no memory for more. Any wait counts, because
+    /// the backlogs could raise the alarm. A body that has begun is always read: it holds memory
+    /// that others wait for.
     pub(super) fn lacks_input_memory(&self) -> bool {
         let (cx, memory) = (&self.cx, &self.cx.client.service.metrics.memory);
-        cx.backlog_bytes > 0
-            && memory.is_full(Pool::Connections)
-            && (cx.blocked_by_memory || memory.is_full(Pool::Frames))
-            && !cx.has_partial_body()
+        cx.backlog_bytes > 0 && memory.is_full(Pool::Connections) && !cx.has_partial_body()
     }
 
     pub(super) fn account_input(&mut self) {
