@@ -1,6 +1,6 @@
 //! Losing and restoring ZooKeeper's data, and `bellwether cluster rebuild`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 use tokio::process::Command;
 
@@ -56,7 +56,10 @@ impl Cluster {
     /// Rebuilds ZooKeeper from all brokers, and waits until they are ready.
     pub async fn rebuild(&mut self) -> Result<Value> {
         self.start_waiting().await?;
-        let outcome = run(&self.zookeeper(), &["--yes"]).await?;
+        let outcome = match run(&self.zookeeper(), &["--yes"]).await {
+            Ok(outcome) => outcome,
+            Err(error) => bail!("{error}Preview: {:?}", run(&self.zookeeper(), &[]).await),
+        };
         self.start_brokers().await?;
         Ok(outcome)
     }

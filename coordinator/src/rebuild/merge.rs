@@ -77,14 +77,19 @@ impl<'a> Merged<'a> {
         }
         // A tombstone stays while a registered store has a log (G8). A log without one therefore
         // belongs to a queue that is newer than the copy, and its broker has the definition.
-        for report in &self.reports {
+        let mut trusted_first = self.reports.clone();
+        trusted_first.sort_by_key(|report| !self.trusts(report));
+        for report in trusted_first {
             if !self.has_store_of(report)? {
                 continue;
             }
             for id in report.logs.keys().copied().map(QueueId) {
                 if !ranked.contains_key(&id) {
                     let rank = if self.trusts(report) { 3 } else { 0 };
-                    let queue = queue_in(id, |path| report.copy.get(path))?;
+                    // An election since the declaration is among the merged writes.
+                    let get =
+                        |path: &str| self.documents.get(path).or_else(|| report.copy.get(path));
+                    let queue = queue_in(id, get)?;
                     ranked.extend(queue.map(|queue| (id, (rank, queue))));
                 }
             }
@@ -101,20 +106,25 @@ impl<'a> Merged<'a> {
     }
 }
 
-/// Normally the copy of `source`. But a broker that has just returned writes before it has read what
-/// it missed, and its copy is then older than the outdated tree. That shows as revisions which no
-/// trusted broker wrote, and only a suspect's copy has those.
+/// Normally the copy of `source` and the trusted brokers' later writes. But that copy may be older
+/// than the outdated tree, which shows as revisions that no trusted broker wrote. Up to the last
+/// such gap, the suspects' copies and writes belong to the real history too.
 fn newest_documents(source: &Report, trusted: &[&Report], suspects: &[&Report]) -> Documents {
     let later = writes_after(source.copy.revision, trusted.iter().copied());
     let revisions = Vec::from_iter(source.copy.revision.iter().chain(later.iter().map(|it| &it.0)));
     let is_gap = |pair: &[&Revision]| pair[1].number.0.wrapping_sub(pair[0].number.0) > 1;
-    let newer = suspects.iter().filter(|it| it.copy.revision > source.copy.revision);
-    let newest = newer.max_by_key(|it| it.copy.revision);
-    let Some((gap, base)) = revisions.windows(2).rposition(is_gap).zip(newest) else {
+    let Some(gap) = revisions.windows(2).rposition(is_gap) else {
         return replay(source, trusted.iter().copied());
     };
-    let mut documents = replay(base, suspects.iter().copied());
-    later[gap..].iter().for_each(|(_, edits)| edit(&mut documents, edits.clone()));
+    let newer = suspects.iter().copied().filter(|it| it.copy.revision > source.copy.revision);
+    let base = newer.max_by_key(|it| it.copy.revision).unwrap_or(source);
+    // Where two brokers name the same revision, the trusted one comes last and counts.
+    let all = writes_after(base.copy.revision, suspects.iter().chain(trusted).copied());
+    let mut writes = BTreeMap::new();
+    let before_gap_end = all.iter().filter(|(revision, _)| *revision < later[gap].0);
+    writes.extend(before_gap_end.chain(&later[gap..]).map(|(revision, edits)| (revision, edits)));
+    let mut documents = base.copy.documents.clone();
+    writes.into_values().for_each(|edits| edit(&mut documents, edits.clone()));
     documents
 }
 

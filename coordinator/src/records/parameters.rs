@@ -44,8 +44,10 @@ pub struct ShovelProgress {
     pub runner: Option<u64>,
     /// What is left of `src-delete-after`.
     pub remaining: Option<u64>,
-    /// The next offset to read from another broker's stream.
+    /// The next offset to read from a stream.
     pub stream_offset: Option<i64>,
+    /// The checksum of the message before `stream_offset`.
+    pub stream_checksum: Option<u32>,
 }
 
 impl ParametersRecord {

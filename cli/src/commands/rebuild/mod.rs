@@ -55,10 +55,14 @@ async fn rebuild(
     }
     let needs_force = rebuild.plan.needs_force();
     if args.yes && needs_force && !args.force {
-        return Err(unchanged(
-            "the preview shows risks: start the missing brokers, or make sure that they are \
-             stopped and add --force",
-        ));
+        let hint = if client.json { " (omit --yes to see it)" } else { "" };
+        let remedy = match rebuild.plan.missing.is_empty() {
+            true => "to accept them, add --force",
+            false => {
+                "start the missing brokers, or make sure that they are stopped and add --force"
+            }
+        };
+        return Err(unchanged(format!("the preview{hint} shows risks: {remedy}")));
     }
     if let Some(from) = &args.from {
         let former = args.ensemble.connect_to("--from", from, client).await?;

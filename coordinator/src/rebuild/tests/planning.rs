@@ -90,6 +90,49 @@ fn copy_of_a_broker_that_had_just_returned_brings_back_no_withdrawn_user() {
     assert_eq!(users(2), [user("new"), user("old")]);
 }
 
+/// Brokers 1 and 3 take turns writing, and the backup lacks only the last write of broker 3.
+#[test]
+fn writes_that_no_copy_had_read_before_the_backup_are_kept() {
+    let user = |name| paths::users().child(name);
+    for revision_of_broker_2 in [2, 4] {
+        let mut reports = healthy();
+        reports[1].copy.revision = Some(revision(revision_of_broker_2));
+        for report in &mut reports {
+            copy::edit(&mut report.copy.documents, vec![set(user("withdrawn"), "{}")]);
+            report.copy.position.as_mut().unwrap().followed_outdated = report.broker != 3;
+        }
+        for (broker, number, edit) in [
+            (3, 5, set(user("first"), "{}")),
+            (1, 6, (user("withdrawn").0, None)),
+            (3, 7, set(user("last"), "{}")),
+            (1, 7, set(user("outdated"), "{}")),
+            (1, 8, (user("first").0, None)),
+        ] {
+            reports[broker - 1].copy.apply(Change::Written(revision(number), vec![edit]));
+        }
+        let users = plan(&reports).documents.into_keys().filter(|it| it.is_within(&paths::users()));
+        assert_eq!(Vec::from_iter(users), [user("first"), user("last")]);
+    }
+}
+
+/// No copy has read the new queue, and the backup lacks broker 2's election.
+#[test]
+fn follower_of_a_new_queue_is_judged_by_the_last_election() {
+    let first = state(&[3], &[1, 2, 3]);
+    let mut reports = [1, 2, 3].map(|id| report(id, 1, &first, &[(1, 0), (2, 1)], 102));
+    for report in &mut reports {
+        let documents = [paths::queue(QUEUE), paths::queue_state(QUEUE)]
+            .map(|path| report.copy.documents.remove_entry(&path.0).unwrap());
+        report.copy.apply(Change::Pinned(None, documents.into()));
+        report.copy.position.as_mut().unwrap().followed_outdated = report.broker != 2;
+    }
+    (log(&mut reports[2]).epochs, log(&mut reports[2]).end) = (vec![(1, 0)], 1);
+    let elected = set(paths::queue_state(QUEUE), state(&[3, 2], &[1, 2]).to_bytes());
+    reports[1].copy.apply(Change::Written(revision(4), vec![elected]));
+    let plan = plan(&reports);
+    assert_eq!((plan.queues[0].risk, new_state(&plan).isr), (None, [1, 2].map(member).into()));
+}
+
 #[test]
 fn log_brings_its_queue_back_unless_it_has_a_tombstone_or_its_store_was_given_up() {
     let mut reports = healthy();
