@@ -9,6 +9,7 @@
 //! All protocols report errors as AMQP's `Exception`, whose codes they translate.
 
 mod arrival;
+mod command_order;
 mod connection;
 pub(crate) mod consuming;
 pub(crate) mod errors;

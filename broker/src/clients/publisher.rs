@@ -10,11 +10,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::VirtualHost;
 use futures::future::BoxFuture;
 use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, oneshot};
 
+use super::command_order::AfterMessages;
 use super::inbox::Inbox;
 use super::leaders::Ports;
 use super::outbound::{ChannelId, Finished, Message, Outbound, Route};
@@ -36,6 +38,7 @@ pub(super) type Publishers = Mutex<HashMap<VirtualHost, Arc<Publisher>>>;
 pub(super) struct Publisher {
     state: Mutex<State>,
     outcomes: Arc<Outcomes>,
+    command_outcomes: Arc<Outcomes>,
 }
 
 /// Who gets the answer to a message.
@@ -47,6 +50,8 @@ pub(super) enum Sender {
 
 struct State {
     outbound: Outbound,
+    /// The topic log's commands; see [`AfterMessages`].
+    commands: Outbound,
     /// The sender of each unanswered message, by tag.
     senders: FxHashMap<u64, Sender>,
     last_tag: u64,
@@ -64,6 +69,15 @@ struct Outcomes {
     waiting: Mutex<Vec<(u64, Result<(), ErrorBody>)>>,
     /// Also notified when there are new messages.
     arrived: Notify,
+}
+
+impl Outcomes {
+    fn pass_to(&self, outbound: &mut Outbound, now: Instant, ports: &Ports<'_>) {
+        let outcomes = std::mem::take(&mut *lock(&self.waiting));
+        for outcome in outcomes {
+            outbound.handle_outcome(now, outcome, ports);
+        }
+    }
 }
 
 impl PublishOrigin for Outcomes {
@@ -96,6 +110,13 @@ impl Service {
             }
         })
     }
+
+    /// Whether a queue has no space for messages, as far as this broker knows.
+    pub(crate) fn lacks_space(&self, host: &VirtualHost, queue: QueueId) -> bool {
+        let publisher = lock(&self.publishers).get(host).cloned();
+        publisher.is_some_and(|it| lock(&it.state).outbound.lacks_space_in(queue))
+            || self.catalog.lacks_disk_space(queue, self.metrics.disk_full.get() > 0)
+    }
 }
 
 impl Publisher {
@@ -104,6 +125,7 @@ impl Publisher {
         let start = || {
             let state = Mutex::new(State {
                 outbound: Outbound::new(Arc::clone(&service.producers)),
+                commands: Outbound::new(Arc::clone(&service.producers)),
                 senders: FxHashMap::default(),
                 last_tag: 0,
                 published: (0, 0),
@@ -111,7 +133,8 @@ impl Publisher {
                 exchange_counts: ExchangeCounts::default(),
                 counted_bytes: 0,
             });
-            let publisher = Arc::new(Publisher { state, outcomes: Arc::default() });
+            let (outcomes, command_outcomes) = Default::default();
+            let publisher = Arc::new(Publisher { state, outcomes, command_outcomes });
             let running = Arc::clone(&publisher).run(Arc::clone(service), host.clone());
             tokio::spawn(service.closed.clone().run_until_cancelled_owned(running));
             publisher
@@ -132,29 +155,35 @@ impl Publisher {
             state.exchange_counts.add(&route.exchange, 1, route.queues.len());
         }
         if !route.queues.is_empty() {
+            let is_command = matches!(sender, Sender::Broker(_)) && route.exchange.is_default();
+            let outbound = if is_command { &mut state.commands } else { &mut state.outbound };
             state.last_tag += 1;
             state.senders.insert(state.last_tag, sender);
-            state.outbound.publish(now, (CHANNEL, Some(state.last_tag)), route, message);
+            outbound.publish(now, (CHANNEL, Some(state.last_tag)), route, message);
         }
     }
 
     async fn run(self: Arc<Self>, service: Arc<Service>, host: VirtualHost) {
         let mut changes = service.catalog.changes();
-        let ports = Ports { service: &service, origin: self.outcomes.clone() };
         loop {
             // The connections that are ready to run add their messages first, for larger batches.
             tokio::task::yield_now().await;
-            let outcomes = std::mem::take(&mut *lock(&self.outcomes.waiting));
             let (is_busy, retry_at) = {
                 let mut state = lock(&self.state);
-                state.pump(outcomes, &ports);
+                state.pump(&self, &service);
                 state.update_metrics(&service, &host);
-                (state.counted_bytes > 0, state.outbound.wake_at())
+                let retries = state.outbound.wake_at().into_iter().chain(state.commands.wake_at());
+                (state.counted_bytes > 0, retries.min())
             };
             let wake_at = retry_at.unwrap_or_else(|| Instant::now() + IDLE_TIMEOUT);
             tokio::select! {
                 () = self.outcomes.arrived.notified() => {}
-                Ok(()) = changes.changed(), if is_busy => lock(&self.state).outbound.recheck_leaders(),
+                () = self.command_outcomes.arrived.notified() => {}
+                Ok(()) = changes.changed(), if is_busy => {
+                    let mut state = lock(&self.state);
+                    state.outbound.recheck_leaders();
+                    state.commands.recheck_leaders();
+                }
                 () = tokio::time::sleep_until(wake_at.into()) => {
                     if !is_busy && self.retire(&service, &host) {
                         return;
@@ -174,13 +203,16 @@ impl Publisher {
 
 impl State {
     /// Handles the leaders' outcomes, sends what is due and answers the connections.
-    fn pump(&mut self, outcomes: Vec<(u64, Result<(), ErrorBody>)>, ports: &Ports<'_>) {
-        let (now, metrics) = (Instant::now(), &ports.service.metrics);
-        for outcome in outcomes {
-            self.outbound.handle_outcome(now, outcome, ports);
-        }
+    fn pump(&mut self, publisher: &Publisher, service: &Service) {
+        let (now, metrics) = (Instant::now(), &service.metrics);
+        let ports = &Ports { service, origin: publisher.outcomes.clone() };
+        publisher.outcomes.pass_to(&mut self.outbound, now, ports);
         self.outbound.dispatch(now, ports);
-        for Finished { receipt, created_at, refusal, .. } in self.outbound.take_finished() {
+        let ports = &Ports { service, origin: publisher.command_outcomes.clone() };
+        publisher.command_outcomes.pass_to(&mut self.commands, now, ports);
+        self.commands.dispatch(now, &AfterMessages { ports, messages: &self.outbound });
+        let finished = [self.outbound.take_finished(), self.commands.take_finished()];
+        for Finished { receipt, created_at, refusal, .. } in finished.into_iter().flatten() {
             let mut of_users = 0;
             let (refusal, tags) = (refusal.map(Arc::new), receipt.tags.into_iter().flatten());
             for sender in tags.filter_map(|tag| self.senders.remove(&tag)) {
@@ -210,7 +242,9 @@ impl State {
         self.has_new = false;
         metrics.published_messages.add(published.0);
         metrics.published_bytes.add(published.1);
-        let bytes = self.outbound.bytes() + TRACKING_BYTES * self.senders.len() as u64;
+        let bytes = self.outbound.bytes()
+            + self.commands.bytes()
+            + TRACKING_BYTES * self.senders.len() as u64;
         metrics.publish_bytes_in_flight.add(bytes);
         metrics.publish_bytes_in_flight.subtract(std::mem::replace(&mut self.counted_bytes, bytes));
     }

@@ -126,6 +126,10 @@ impl RecordingPeers {
 }
 
 impl PeerPort for RecordingPeers {
+    fn is_linked(&self, _to: BrokerLife) -> bool {
+        false
+    }
+
     fn forward(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>> {
         if !self.up.load(Ordering::Acquire) {
             return Err(Box::new(publish));

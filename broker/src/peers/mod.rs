@@ -327,6 +327,10 @@ impl PeerPort for Peers {
         self.forward_to(to, publish)
     }
 
+    fn is_linked(&self, to: BrokerLife) -> bool {
+        self.shared.link(to, Side::Dialed).is_some()
+    }
+
     fn brokers(&self, live: &LiveBrokers) {
         let others = live.brokers.iter().filter(|record| record.store != self.shared.config.store);
         self.shared.probes.set_peers(others);

@@ -45,6 +45,9 @@ pub trait PeerPort: Send + Sync {
     /// to the publish's origin.
     fn forward(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>>;
 
+    /// Whether the link to a broker is up.
+    fn is_linked(&self, to: BrokerLife) -> bool;
+
     /// Updates the set of live brokers.
     fn brokers(&self, live: &LiveBrokers);
 }

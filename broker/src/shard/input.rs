@@ -20,6 +20,7 @@ use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, QueueName, RoutingKey};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::ClockOffsets;
 use bellwether_replication::{ForceError, ForceRequest};
 use tokio::sync::oneshot;
@@ -283,6 +284,13 @@ pub struct QueuePublish {
     pub messages: MessageBlock,
     /// When the client library accepted the messages. Per-message TTLs count from here.
     pub created_at: Instant,
+}
+
+impl QueuePublish {
+    /// Whether its messages with an empty routing key are commands of a topic log.
+    pub(crate) fn may_hold_topic_commands(&self) -> bool {
+        is_topic_log_id(self.queue) && self.exchange.is_default()
+    }
 }
 
 /// Receives publish outcomes. Never blocks: publish credit bounds the number outstanding.

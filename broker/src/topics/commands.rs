@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_topics::{Answer, Command, CommandWriter, Content, NodeId};
+use bellwether_protocol::ids::Epoch;
+use bellwether_topics::{Answer, Command, CommandWriter, ConnectionId, Content, NodeId, Step};
 use futures::StreamExt;
 use futures::future::{BoxFuture, try_join_all};
 use futures::stream::FuturesUnordered;
@@ -37,6 +38,8 @@ struct State {
     charge: MemoryCharge,
     /// By command number.
     waiters: VecDeque<(u64, oneshot::Sender<Answer>)>,
+    /// The unanswered commands that discard a will, by number. A connection has at most two.
+    discards: VecDeque<(u64, ConnectionId)>,
     next_answer: u64,
     /// Makes a stopping broker wait for the last acknowledgements and disconnects.
     work: Option<TaskTrackerToken>,
@@ -47,11 +50,12 @@ struct State {
 pub(crate) struct Commit(Result<(u64, oneshot::Receiver<Answer>), ErrorBody>);
 
 impl Commands {
-    pub fn new(node: NodeId, service: Arc<Service>) -> Commands {
+    pub fn new(node: NodeId, forced_epoch: Epoch, service: Arc<Service>) -> Commands {
         let state = State {
-            writer: CommandWriter::new(node),
+            writer: CommandWriter::new(node, forced_epoch),
             charge: MemoryCharge::new(&service.metrics, Pool::Topics, 0),
             waiters: VecDeque::new(),
+            discards: VecDeque::new(),
             next_answer: 0,
             work: None,
             is_closed: false,
@@ -62,6 +66,12 @@ impl Commands {
     /// Submits a command whose answer does not matter.
     pub fn tell(&self, command: &Command) {
         let mut state = lock(&self.state);
+        if let Command::Session(id, Step::DiscardWill | Step::Disconnect { with_will: false, .. }) =
+            command
+        {
+            let number = state.writer.next_number();
+            state.discards.push_back((number, *id));
+        }
         if !state.is_closed {
             self.push(&mut state, command);
         }
@@ -84,6 +94,9 @@ impl Commands {
             return false;
         }
         state.next_answer += 1;
+        if state.discards.front().is_some_and(|(awaited, _)| *awaited == number) {
+            state.discards.pop_front();
+        }
         if state.waiters.front().is_some_and(|(awaited, _)| *awaited == number)
             && let Some((_, waiter)) = state.waiters.pop_front()
         {
@@ -105,6 +118,11 @@ impl Commands {
         let mut state = lock(&self.state);
         (state.is_closed, state.work) = (true, None);
         state.waiters.clear();
+    }
+
+    /// The connections that have discarded their wills, although the log may not have that.
+    pub fn unanswered_discards(&self) -> Vec<ConnectionId> {
+        lock(&self.state).discards.iter().map(|(_, connection)| *connection).collect()
     }
 
     /// Appends the commands as they are submitted, until the log refuses one for good.

@@ -6,7 +6,7 @@
 
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -48,8 +48,9 @@ pub(super) struct Hub {
     /// Lets the reader wait for a snapshot without blocking its thread.
     pub applying: tokio::sync::Mutex<()>,
     machine: RwLock<Machine>,
-    /// The epoch of the last unclean election before this hub.
-    forced_epoch: OnceLock<Epoch>,
+    /// The epoch of the last unclean election before this hub. If the catalog lacked it, the
+    /// stream's leader refuses this hub's `Join`, and the broker starts another hub.
+    forced_epoch: Epoch,
     started_at: Instant,
     /// The log time at `started_at`, according to the last record.
     started_ms: AtomicI64,
@@ -58,8 +59,9 @@ pub(super) struct Hub {
 impl Hub {
     pub fn new(service: Arc<Service>, host: VirtualHost, queue: QueueId) -> Arc<Hub> {
         let node = NodeId(rand::random());
+        let forced_epoch = service.catalog.last_forced_epoch(queue).unwrap_or_default();
         Arc::new(Hub {
-            commands: Commands::new(node, Arc::clone(&service)),
+            commands: Commands::new(node, forced_epoch, Arc::clone(&service)),
             mailboxes: Mailboxes::new(Arc::clone(&service.metrics)),
             service,
             host,
@@ -71,7 +73,7 @@ impl Hub {
             importing: tokio::sync::Mutex::default(),
             applying: tokio::sync::Mutex::default(),
             machine: RwLock::new(Machine::new(node)),
-            forced_epoch: OnceLock::new(),
+            forced_epoch,
             started_at: Instant::now(),
             started_ms: AtomicI64::new(0),
         })
@@ -155,8 +157,7 @@ impl Hub {
 
     /// Whether an unclean election may have removed records that this hub has applied.
     pub fn is_outdated(&self) -> bool {
-        let last = self.service.catalog.last_forced_epoch(self.queue);
-        last.is_some_and(|last| last > *self.forced_epoch.get_or_init(|| last))
+        self.service.catalog.last_forced_epoch(self.queue) > Some(self.forced_epoch)
     }
 
     /// The reader would notice only at the next record, which a lost subscription never gets.

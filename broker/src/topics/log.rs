@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::hub::Hub;
 use super::steward::PART_BYTES;
-use super::{Session, unavailable};
+use super::{Session, no_space, takeover, unavailable};
 
 /// Handle to the hub of one virtual host. Once that hub has failed, every request fails.
 #[derive(Clone)]
@@ -31,6 +31,7 @@ impl TopicLog {
         request: Connect,
         wake: Arc<Notify>,
     ) -> Result<(Session, Resumed), ErrorBody> {
+        takeover::wait_for_previous_broker(&self.hub, &request.client_id).await?;
         let (mut session, commit) = Session::open(&self.hub, request, wake)?;
         let Answer::Connected(resumed) = commit.answer().await? else { return Err(unavailable()) };
         session.with_will = true;
@@ -42,6 +43,11 @@ impl TopicLog {
         let machine = self.hub.machine();
         let freed = machine.retained_at(topic).map_or(0, |message| message.content.body.len());
         bytes.saturating_sub(freed) as u64 <= machine.space_to_retain()
+    }
+
+    /// Whether the stream refuses messages for lack of space. It still takes commands.
+    pub fn lacks_space(&self) -> bool {
+        self.hub.service.lacks_space(&self.hub.host, self.hub.queue)
     }
 
     /// Whether messages arrive faster than this broker can fan them out. Publishers should wait.
@@ -89,6 +95,9 @@ impl TopicLog {
         let (hub, mut added) = (&self.hub, 0);
         let _turn = hub.importing.lock().await;
         for part in Part::split(export, PART_BYTES) {
+            if self.lacks_space() {
+                return Err(no_space());
+            }
             added = self.change(&Command::Import(part)).await?;
         }
         if hub.machine().totals().subscriptions > 0 {

@@ -11,6 +11,7 @@
 mod commands;
 mod declare;
 mod delayed_wills;
+mod discards;
 mod hub;
 mod log;
 mod mailboxes;
@@ -19,6 +20,7 @@ mod reader;
 mod session;
 mod source;
 mod steward;
+mod takeover;
 mod wills;
 
 use std::collections::BTreeMap;
@@ -37,6 +39,7 @@ use tracing::warn;
 use crate::clients::Service;
 use crate::metadata::TopicSubscribers;
 pub(crate) use commands::Commit;
+use discards::Discards;
 use hub::Hub;
 pub(crate) use log::TopicLog;
 pub(crate) use session::Session;
@@ -137,9 +140,10 @@ impl Hubs {
 
     /// Replaces each hub that fails, until the log is deleted.
     async fn keep_running(self: Arc<Self>, host: VirtualHost, queue: QueueId, slot: Slot) {
-        let mut last_reason = String::new();
+        let (mut last_reason, mut discards) = (String::new(), Discards::default());
         loop {
             let hub = Hub::new(Arc::clone(&self.service), host.clone(), queue);
+            discards.send_before(&hub);
             let reason = hub.run(&slot).await.message;
             let was_ready = slot.send_replace(None).is_some();
             hub.close();
@@ -147,6 +151,9 @@ impl Hubs {
             if self.service.catalog.topic_log(&host) != Some(queue) {
                 lock(&self.slots).remove(&queue);
                 return;
+            }
+            if was_ready {
+                discards = Discards::of(&hub);
             }
             if (was_ready || reason != last_reason) && !self.service.is_closing_connections() {
                 warn!(virtual_host = %host, reason, "cannot follow the topic log; closed its connections and reloading it");
@@ -167,6 +174,11 @@ fn unavailable() -> ErrorBody {
     let text =
         "this broker cannot reach the virtual host's topic log; try again, or use another broker";
     ErrorBody::unknown(ErrorCode::TimedOut, text)
+}
+
+fn no_space() -> ErrorBody {
+    let text = "the disks of the virtual host's topic log are too full; free space, then try again";
+    ErrorBody::not_done(ErrorCode::DiskFull, text)
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -132,7 +132,7 @@ impl Reader<'_> {
                 break true;
             }
         };
-        lock(&hub.snapshots).add_bytes(bytes);
+        lock(&hub.snapshots).add_bytes(bytes, machine.totals().bytes);
         let used = || machine.unstored_bytes() + ITEM_BYTES * hub.mailboxes.waiting();
         self.limit_memory(&table, used);
         self.charge.set(machine.totals().bytes + used());
@@ -159,6 +159,7 @@ impl Reader<'_> {
                 }
             }
             Effect::Probed => hub.commands.tell(&Command::Tick),
+            Effect::Pinged(node, number) => hub.commands.tell(&Command::Pong(node, number)),
             Effect::Evicted => self.failure = Some("the other brokers took this one for dead"),
             Effect::Snapshot(at) => lock(&hub.snapshots).complete(at, Instant::now()),
             Effect::Count(_) if !self.counts || !self.has_joined => {}

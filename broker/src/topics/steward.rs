@@ -20,7 +20,7 @@ use tracing::debug;
 
 use super::hub::Hub;
 use super::wills::Forwarder;
-use super::{delayed_wills, lock, unavailable};
+use super::{delayed_wills, lock, no_space, unavailable};
 use crate::publish::{LeaderLookup, Leadership};
 use crate::shard::input::ShardInput;
 
@@ -32,6 +32,9 @@ pub(super) const PART_BYTES: usize = 512 * 1024;
 
 /// A snapshot is due after this many bytes of records, or after twice the state if that is more.
 const SNAPSHOT_AFTER_BYTES: u64 = 16 * 1024 * 1024;
+
+/// The largest state that gets a snapshot on full disks, where commands have little space.
+const SNAPSHOT_BYTES_MAX_WHEN_FULL: u64 = 8 * 1024 * 1024;
 
 /// How long the records before a snapshot stay. A hub that lags by more must reload.
 const TRIM_DELAY: Duration = Duration::from_secs(30);
@@ -46,22 +49,31 @@ const TRIM_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Snapshots {
     bytes_since: u64,
+    /// The size of the state at the last one.
+    state_bytes: Option<u64>,
     /// The offset of each, and when the log may be trimmed to it.
     untrimmed: VecDeque<(u64, Instant)>,
 }
 
 impl Snapshots {
-    pub fn add_bytes(&mut self, bytes: u64) {
+    pub fn add_bytes(&mut self, bytes: u64, state_bytes: u64) {
         self.bytes_since += bytes;
+        self.state_bytes.get_or_insert(state_bytes);
     }
 
     pub fn complete(&mut self, at: u64, now: Instant) {
-        self.bytes_since = 0;
+        (self.bytes_since, self.state_bytes) = (0, None);
         while self.untrimmed.get(1).is_some_and(|(_, due)| *due <= now) {
             self.untrimmed.pop_front();
         }
         self.untrimmed.truncate(UNTRIMMED_MAX - 1);
         self.untrimmed.push_back((at, now + TRIM_DELAY));
+    }
+
+    /// What the state has shrunk by counts like records, so draining a backlog frees its disk space.
+    fn is_due(&self, state_bytes: u64) -> bool {
+        let drained = self.state_bytes.unwrap_or(0).saturating_sub(state_bytes);
+        self.bytes_since + drained >= SNAPSHOT_AFTER_BYTES.max(2 * state_bytes)
     }
 
     fn trim_offset(&self, now: Instant) -> u64 {
@@ -152,24 +164,30 @@ async fn keep_checking_wills(hub: &Hub) -> Infallible {
 async fn forward_wills(hub: &Hub) -> Infallible {
     let mut wills = Forwarder::default();
     loop {
+        let pause = sleep(INTERVAL);
         if leads(hub) {
-            report(hub, wills.send(hub));
+            report(hub, wills.route(hub));
+            let _still_waiting = timeout(INTERVAL, wills.forward(hub)).await;
+        } else {
+            wills.resign(hub);
         }
-        let _still_waiting = timeout(INTERVAL, wills.collect_answers()).await;
-        if let Some(command) = wills.due_command(hub) {
-            report(hub, hub.commands.ask(&command).await);
-        }
-        sleep(INTERVAL).await;
+        pause.await;
     }
 }
 
 async fn write_snapshot(hub: &Arc<Hub>) -> Result<(), ErrorBody> {
-    let due_bytes = SNAPSHOT_AFTER_BYTES.max(2 * hub.machine().totals().bytes);
-    if lock(&hub.snapshots).bytes_since < due_bytes {
+    let bytes = hub.machine().totals().bytes;
+    let fits =
+        || bytes <= SNAPSHOT_BYTES_MAX_WHEN_FULL || !hub.service.lacks_space(&hub.host, hub.queue);
+    let is_due = lock(&hub.snapshots).is_due(bytes);
+    if !is_due || !fits() {
         return Ok(());
     }
     let (at, state) = hub.snapshot().await?;
     for part in Part::split(state, PART_BYTES) {
+        if !fits() {
+            return Err(no_space());
+        }
         hub.commands.ask(&Command::Snapshot { at, part }).await?;
     }
     Ok(())
@@ -203,5 +221,21 @@ async fn restore_feed(hub: &Hub) -> Result<(), ErrorBody> {
     match is_needed && !hub.service.catalog.is_being_deleted(&hub.host) {
         true => hub.feed.ensure(&hub.service, &hub.host).await,
         false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_is_due_once_the_backlog_in_the_last_one_is_drained() {
+        let (mut snapshots, backlog) = (Snapshots::default(), 3 * SNAPSHOT_AFTER_BYTES);
+        snapshots.add_bytes(100, backlog);
+        assert!(!snapshots.is_due(backlog / 2));
+        assert!(snapshots.is_due(backlog / 3));
+        snapshots.complete(1, Instant::now());
+        snapshots.add_bytes(100, backlog / 4);
+        assert!(!snapshots.is_due(0));
     }
 }

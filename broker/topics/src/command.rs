@@ -5,10 +5,13 @@
 //! can publish that, because no queue has an empty name. Its body is encoded with postcard:
 //!
 //! ```text
-//! | version: u8 = 1 | node | number of the first command | command | command | ... |
+//! | version: u8 = 1 | forced epoch | node | number of the first command | command | ... |
 //! ```
+//!
+//! The *forced epoch* is that of the last unclean election before the node started, or zero.
 
 use bellwether_protocol::client::DeliveredRun;
+use bellwether_protocol::ids::Epoch;
 use bellwether_protocol::message::Properties;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use serde::{Deserialize, Serialize};
@@ -46,8 +49,8 @@ pub enum Command {
     Connect(Box<Connect>),
     /// Refused once the connection has lost its session, which fences it.
     Session(ConnectionId, Step),
-    /// The wills up to this id have reached their queues.
-    WillsForwarded(u64),
+    /// The will with this id has reached its queues.
+    WillForwarded(u64),
     RemoveSession(String),
     /// Removes the retained messages that match a topic filter.
     RemoveRetained(String),
@@ -60,6 +63,12 @@ pub enum Command {
     Import(Part),
     /// Discards a will that has lost its permission, unless the session has another one by now.
     RevokeWill(Box<DelayedWill>),
+    /// Discards a will on behalf of a node that has failed. The sender need not have joined.
+    DiscardWillOf(NodeId, ConnectionId),
+    /// Asks a node for a `Pong`, which follows all commands that it has submitted so far.
+    Ping(NodeId),
+    /// Answers the `Ping` of that node with that command number.
+    Pong(NodeId, u64),
 }
 
 /// What a connection does with its session.
@@ -160,6 +169,7 @@ pub struct Record {
 }
 
 pub(crate) struct Batch {
+    pub forced_epoch: u64,
     pub node: NodeId,
     pub first: u64,
     pub commands: Vec<Command>,
@@ -184,17 +194,24 @@ impl Record {
             return Ok(None);
         }
         let mut rest = after_version(body)?;
-        let ((node, first), mut commands) = (take(&mut rest)?, Vec::new());
+        let ((forced_epoch, node, first), mut commands) = (take(&mut rest)?, Vec::new());
         while !rest.is_empty() {
             commands.push(take(&mut rest)?);
         }
-        Ok(Some(Batch { node, first, commands }))
+        Ok(Some(Batch { forced_epoch, node, first, commands }))
     }
+}
+
+/// The forced epoch in the body of a batch of commands, unless that is malformed.
+#[must_use]
+pub fn forced_epoch_of(batch: &[u8]) -> Option<Epoch> {
+    take(&mut after_version(batch).ok()?).ok().map(Epoch)
 }
 
 /// Numbers a node's commands and packs them into messages.
 pub struct CommandWriter {
     node: NodeId,
+    forced_epoch: Epoch,
     next: u64,
     /// The bodies, and whether a [`crate::Loader`] needs each.
     batches: Vec<(Vec<u8>, bool)>,
@@ -203,8 +220,8 @@ pub struct CommandWriter {
 
 impl CommandWriter {
     #[must_use]
-    pub fn new(node: NodeId) -> CommandWriter {
-        CommandWriter { node, next: 0, batches: Vec::new(), bytes: 0 }
+    pub fn new(node: NodeId, forced_epoch: Epoch) -> CommandWriter {
+        CommandWriter { node, forced_epoch, next: 0, batches: Vec::new(), bytes: 0 }
     }
 
     /// The number of the next command.
@@ -222,8 +239,8 @@ impl CommandWriter {
     /// Adds a command, and returns its number.
     pub fn push(&mut self, command: &Command) -> u64 {
         let open = self.batches.pop_if(|(body, _)| body.len() < BATCH_BYTES_MAX);
-        let (body, is_for_loaders) =
-            open.unwrap_or_else(|| (versioned(&(self.node, self.next)), false));
+        let (body, is_for_loaders) = open
+            .unwrap_or_else(|| (versioned(&(self.forced_epoch.0, self.node, self.next)), false));
         let is_needed = matches!(command, Command::Join { .. } | Command::Snapshot { .. });
         let (before, body) = (body.len(), put(command, body));
         self.bytes += (body.len() - before) as u64;

@@ -26,7 +26,7 @@ mod tests;
 
 pub use command::{
     Answer, Command, CommandWriter, Connect, ConnectionId, DelayedWill, LogError, NodeId, Record,
-    Resumed, Step, Will,
+    Resumed, Step, Will, forced_epoch_of,
 };
 pub use inbox::{Delivery, End, Event, ITEM_BYTES, Inbox, Item, Outgoing};
 pub use limits::Limits;

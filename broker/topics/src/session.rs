@@ -45,7 +45,7 @@ pub(crate) struct Backlog {
     pub next_seq: u64,
     /// An earlier connection may have sent the entries below this sequence number.
     pub sent_below: u64,
-    /// When to look for expired messages next.
+    /// When to look next for expired messages, and for shared ones that another member can take.
     pub expiry_check_ms: Option<u64>,
     /// The size of the messages.
     #[serde(skip)]
@@ -133,7 +133,7 @@ impl Backlog {
         self.bytes += published.message.content.bytes();
     }
 
-    /// Schedules a search for a message that expires at `expires_ms`.
+    /// Schedules a search for a message that expires, or may be reassigned, at `expires_ms`.
     pub fn expect_expiry(&mut self, expires_ms: Option<u64>, now_ms: u64) {
         let at_ms = expires_ms.map(|at_ms| at_ms.max(now_ms + EXPIRY_INTERVAL_MS));
         self.expiry_check_ms = self.expiry_check_ms.into_iter().chain(at_ms).min();

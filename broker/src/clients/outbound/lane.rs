@@ -42,6 +42,10 @@ impl Lane {
         self.tokens.len() < self.batches.len()
     }
 
+    pub fn unsent_since(&self) -> Option<Instant> {
+        self.batches.get(self.tokens.len()).map(|batch| batch.created_at)
+    }
+
     pub fn retry_at(&self) -> Option<Instant> {
         self.retry_at
     }

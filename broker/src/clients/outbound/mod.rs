@@ -351,6 +351,16 @@ impl Outbound {
         self.unsent.iter().chain(of_dead_letters).copied()
     }
 
+    /// When the oldest batch that waits to be sent or resent to `queue` was sealed.
+    pub fn unsent_since(&self, queue: QueueId) -> Option<Instant> {
+        self.lanes.get(&queue)?.unsent_since()
+    }
+
+    /// Whether batches wait because `queue` has no space for them.
+    pub fn lacks_space_in(&self, queue: QueueId) -> bool {
+        self.out_of_space.contains(&queue)
+    }
+
     /// When the next retry is due.
     pub fn wake_at(&self) -> Option<Instant> {
         let own = self.unsent.iter().filter_map(|queue| self.lanes.get(queue)?.retry_at());

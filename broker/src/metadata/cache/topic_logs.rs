@@ -3,11 +3,12 @@
 
 use std::sync::Weak;
 
-use bellwether_protocol::ids::{Epoch, QueueId};
+use bellwether_protocol::ids::{BrokerId, Epoch, QueueId};
 use bellwether_protocol::names::{RoutingKey, VirtualHost};
 use bellwether_protocol::topic_log::{is_topic_log_id, queue_name};
 
 use super::Catalog;
+use crate::publish::Leadership;
 
 /// This broker's view of the MQTT and STOMP subscriptions.
 pub(crate) trait TopicSubscribers: Send + Sync {
@@ -34,6 +35,22 @@ impl Catalog {
         let tree = self.shared.tree();
         let (_, state, _) = tree.queue(queue)?;
         Some(state.history.unclean_election.as_ref().map_or(Epoch(0), |taint| taint.epoch))
+    }
+
+    /// Whether a queue's leader, or a follower that it needs, has announced a full disk. This
+    /// broker's own announcement may lag, so `is_own_full` replaces it.
+    pub(crate) fn lacks_disk_space(&self, queue: QueueId, is_own_full: bool) -> bool {
+        let tree = self.shared.tree();
+        let is_full = |broker: BrokerId| match broker == self.me() {
+            true => is_own_full,
+            false => {
+                tree.brokers.values().any(|it| it.disk_full && it.incarnation.broker == broker)
+            }
+        };
+        let Some((_, state, _)) = tree.queue(queue) else { return false };
+        let spared = state.isr.len().saturating_sub(usize::from(state.min_isr));
+        state.isr.iter().filter(|member| is_full(member.broker)).count() > spared
+            || matches!(tree.leader(queue), Leadership::Led(it) if is_full(it.incarnation.broker))
     }
 
     pub(crate) fn set_topic_subscribers(&self, subscribers: Weak<dyn TopicSubscribers>) {

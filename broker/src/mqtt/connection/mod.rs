@@ -201,13 +201,26 @@ impl Connection {
                 self.link.log_failure(&error.text);
             }
         }
-        if has_will && timeout(LAST_PUBLISHES_TIMEOUT, self.link.finish_publishes()).await.is_err()
-        {
-            tracing::debug!("publishing a will before its client's last messages are confirmed");
+        if has_will {
+            self.wait_for_last_publishes().await;
         }
         let Connection { link, session, .. } = *self;
         Arc::into_inner(session).expect("no operation is left").disconnect(has_will, expiry_s);
         link.close().await;
+    }
+
+    /// The wait lasts for as long as the topic log has no space, because the will would overtake
+    /// the messages there too. A retained "online" would then replace the will's "offline".
+    async fn wait_for_last_publishes(&mut self) {
+        while timeout(LAST_PUBLISHES_TIMEOUT, self.link.finish_publishes()).await.is_err() {
+            if !self.log.lacks_space() || self.session.ended().is_some() {
+                tracing::debug!(
+                    "publishing a will before its client's last messages are confirmed"
+                );
+                return;
+            }
+            self.link.hang_up().await;
+        }
     }
 }
 

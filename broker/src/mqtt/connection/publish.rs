@@ -1,6 +1,7 @@
 //! PUBLISH from a client: backpressure, routing, and the choice of its answer.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bellwether_amqp::Exception;
 use bellwether_mqtt::{Ack, Error, Message, Publish, Reason};
@@ -12,6 +13,9 @@ use crate::clients::outbound::{self, Route};
 use crate::mqtt::answers::State;
 use crate::mqtt::content;
 use crate::mqtt::errors::of_exception;
+
+/// How often a QoS 2 message that waits for disk space checks again.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What a PUBLISH says beside its content.
 #[derive(Clone, Copy)]
@@ -28,6 +32,11 @@ impl Connection {
             || self.answers.is_full()
             || (qos < 2 && self.answers.has_staged())
         {
+            return false;
+        }
+        // A staged message travels as a command, which a full disk would not hold back.
+        if qos == 2 && self.session.is_persistent() && self.log.lacks_space() {
+            self.start(tokio::time::sleep(SPACE_CHECK_INTERVAL), |_, ()| Ok(()));
             return false;
         }
         let is_behind = self.log.is_behind();

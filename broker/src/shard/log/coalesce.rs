@@ -87,12 +87,13 @@ impl RecordSize {
 }
 
 /// Whether both publishes can share a record's header. Messages with properties cannot, because
-/// TTLs count from each publish's own time.
+/// TTLs count from each publish's own time. A topic log's commands must each pass its fence.
 fn is_compatible(head: &QueuePublish, next: &QueuePublish) -> bool {
     (head.queue, &head.producer) == (next.queue, &next.producer)
         && head.exchange == next.exchange
         && head.messages.is_plain()
         && next.messages.is_plain()
+        && !next.may_hold_topic_commands()
 }
 
 /// Whether `next` is entirely new to a queue that has sequence numbers up to `last`, and skips no

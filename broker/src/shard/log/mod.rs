@@ -32,6 +32,7 @@ mod term;
 #[cfg(test)]
 mod test_hooks;
 mod time;
+mod topic_commands;
 mod trace;
 
 use std::sync::Arc;

@@ -102,7 +102,7 @@ impl ReplicatedLog {
         if self.replica.is_moving() {
             return self.hold_or_reject_publish(ctx, publish);
         }
-        if let Err(error) = self.check_accepts_publishes(ctx)
+        if let Err(error) = self.check_accepts(ctx, &publish)
             && let Some(error) = self.refusal_of(&publish, error)
         {
             ctx.guards.held(match error.code {

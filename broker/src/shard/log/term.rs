@@ -48,6 +48,8 @@ pub(crate) struct Term {
     pub(super) pauses: PauseLeases,
     /// The end of the last record of a restore.
     pub(super) import_end: Offset,
+    /// The size of a topic log when it began to refuse messages for lack of disk space.
+    pub(super) bytes_when_full: Option<u64>,
 }
 
 impl Term {
@@ -154,6 +156,7 @@ impl ReplicatedLog {
             dead_letters_end: Offset(0),
             waits: CommitWaits::default(),
             held_publishes: HeldPublishes::default(),
+            bytes_when_full: None,
             followers: Followers::default(),
             deletion: Deletion::default(),
             traced: TracedMessages::default(),

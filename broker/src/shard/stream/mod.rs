@@ -6,6 +6,7 @@
 
 mod attach;
 mod cursors;
+mod fence;
 mod gaps;
 mod reader;
 mod restore;
@@ -40,8 +41,10 @@ impl PublishRules for StreamRules {
         &self,
         log: &ReplicatedLog,
         ctx: &ShardContext,
-        QueuePublish { messages, exchange, .. }: &QueuePublish,
+        publish: &QueuePublish,
     ) -> Result<(), ErrorBody> {
+        fence::check(publish, log.replica().last_forced_epoch())?;
+        let QueuePublish { messages, exchange, .. } = publish;
         // An exchange may also route to queues, which keep the schedule. A refusal would make the
         // whole publish unknown (G11), so the stream stores such a message at once.
         if messages.is_plain()

@@ -33,6 +33,7 @@ mod schedules;
 mod snapshots;
 mod streaming;
 mod takeover;
+mod topic_commands;
 mod unsaved_definition;
 mod waves;
 

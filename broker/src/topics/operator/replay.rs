@@ -1,5 +1,5 @@
 //! Computes the state from the log without writing to it. A hub must write in order to start and to
-//! catch up, but a backup has to work on full disks too.
+//! catch up, but a backup has to work while the log stores nothing.
 
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use super::{Count, Effect, Machine};
 use crate::filter_tree::Target;
 use crate::inbox::shrink_if_empty;
 use crate::limits::{Claim, LARGE_BACKLOG_BYTES};
-use crate::session::{ENTRY_BYTES, Entry, SessionId, Terms};
+use crate::session::{ENTRY_BYTES, Entry, Session, SessionId, Terms};
 use crate::store::{MessageId, Published};
 use crate::subscription::Options;
 use crate::{Answer, Content, Event, Filter, Item, Message};
@@ -66,9 +66,18 @@ impl Machine {
     }
 
     fn deliver_to_group(&mut self, filter: &Filter, published: &Published) {
-        if let Some((id, options)) = self.choose_member(filter)
-            && let Some(terms) = terms(&published.message, std::iter::once(options))
-        {
+        if let Some(member) = self.choose_member(filter) {
+            self.deliver_to_member(member, filter, published);
+        }
+    }
+
+    fn deliver_to_member(
+        &mut self,
+        (id, options): (SessionId, Options),
+        filter: &Filter,
+        published: &Published,
+    ) {
+        if let Some(terms) = terms(&published.message, std::iter::once(options)) {
             self.deliver(id, published, terms, Some(filter));
         }
     }
@@ -83,12 +92,7 @@ impl Machine {
         let session = &self.state.sessions[&id];
         let (connection, mut seq) = (session.connection_at(self.node), None);
         if terms.qos > 0 && (session.is_persistent || group.is_some()) {
-            let backlog = &session.backlog;
-            let claim = match (session.connection.is_some(), backlog.bytes < LARGE_BACKLOG_BYTES) {
-                (true, true) => Claim::Essential,
-                (true, false) | (false, true) => Claim::High,
-                (false, false) => Claim::Low,
-            };
+            let (backlog, claim) = (&session.backlog, claim_of(session));
             // The newest message is dropped, because the client may have begun to receive any other.
             if self.state.limits.is_session_full(backlog.entries.len(), backlog.bytes)
                 || !self.has_space(claim, ENTRY_BYTES + self.state.store.cost(published))
@@ -167,20 +171,36 @@ impl Machine {
     }
 
     /// Passes a disconnected session's unsent shared messages to the members that are connected.
+    /// Those that do not fit wait for the next check of its backlog.
     pub(super) fn reassign_unsent(&mut self, id: SessionId) {
-        let groups = self.attended_groups(id);
+        let (mut groups, now_ms) = (self.attended_groups(id), self.state.now_ms);
         let session = self.state.session(id);
         // A session that ends now passes on all of them, in their order.
         if groups.is_empty() || session.expiry_s == 0 {
             return;
         }
         let sent_below = session.backlog.sent_below;
-        let is_attended =
-            |entry: &Entry| entry.group.as_deref().is_some_and(|it| groups.contains(it));
-        for entry in session.backlog.extract(|entry| entry.seq >= sent_below && is_attended(entry))
-        {
-            self.pass_on(id, &entry, sent_below);
+        for entry in std::mem::take(&mut session.backlog.entries) {
+            let group = entry.group.as_deref();
+            if let Some(filter) = group.filter(|it| entry.seq >= sent_below && groups.contains(it))
+            {
+                if let Some(member) = self.choose_member(filter).filter(|it| self.can_adopt(it.0)) {
+                    let published = self.release_entry(id, &entry);
+                    self.deliver_to_member(member, filter, &published);
+                    continue;
+                }
+                groups.remove(filter);
+                self.update(id, |session| session.backlog.expect_expiry(Some(now_ms), now_ms));
+            }
+            self.state.session(id).backlog.entries.push_back(entry);
         }
+    }
+
+    /// Whether a member would keep another's message, and still have space for new ones.
+    fn can_adopt(&self, id: SessionId) -> bool {
+        let session @ Session { backlog, .. } = &*self.state.sessions[&id];
+        !self.state.limits.is_session_full(2 * backlog.entries.len(), 2 * backlog.bytes)
+            && self.has_space(claim_of(session), 0)
     }
 
     /// Empties the backlog of a session that has left its groups.
@@ -209,6 +229,15 @@ impl Machine {
         self.index.entries -= 1;
         self.index.bytes -= entry.bytes();
         published
+    }
+}
+
+/// The share of the state up to which a session's backlog may grow.
+fn claim_of(session: &Session) -> Claim {
+    match (session.connection.is_some(), session.backlog.bytes < LARGE_BACKLOG_BYTES) {
+        (true, true) => Claim::Essential,
+        (true, false) | (false, true) => Claim::High,
+        (false, false) => Claim::Low,
     }
 }
 

@@ -7,7 +7,7 @@ mod saved;
 mod sessions;
 mod subscriptions;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +32,8 @@ pub enum Effect {
     Answer(u64, Answer),
     /// This node must append a command, or it will be evicted.
     Probed,
+    /// This node must append a [`Command::Pong`] with these values.
+    Pinged(NodeId, u64),
     /// This node's connections have lost their sessions. The broker must start a new node.
     Evicted,
     /// The log holds a complete snapshot, and needs no message below this offset.
@@ -75,8 +77,10 @@ struct State {
     groups: BTreeMap<Filter, Group>,
     store: Store,
     /// The published wills that may not have reached their queues.
-    wills: VecDeque<MessageId>,
+    wills: BTreeSet<MessageId>,
     dropped: u64,
+    /// The highest forced epoch of any batch.
+    forced_epoch: u64,
 }
 
 /// What follows from the state.
@@ -130,6 +134,7 @@ impl Machine {
             self.effects.drain(..).for_each(emit);
             return Ok(());
         };
+        self.note_forced_epoch(batch.forced_epoch);
         for (command, number) in batch.commands.into_iter().zip(batch.first..) {
             let answer = self.execute(batch.node, number, command);
             self.pass_deadlines(emit);
@@ -162,10 +167,15 @@ impl Machine {
                     self.effects.push(Effect::Snapshot(at));
                 }
             }
+            Command::DiscardWillOf(owner, connection) => self.discard_will((owner, connection)),
             _ if !is_member => return Answer::Fenced,
             Command::Tick => {}
             Command::Probe(suspect) => self.probe(suspect),
             Command::Evict(suspect) => self.evict_if_silent(suspect),
+            Command::Ping(to) => {
+                self.effects.extend((to == self.node).then_some(Effect::Pinged(node, number)));
+            }
+            Command::Pong(to, ping) => self.note_pong(node, to, ping),
             Command::Configure(limits) => self.state.limits = limits,
             Command::Connect(request) => {
                 return self.connect((node, ConnectionId(number)), *request);
@@ -174,7 +184,7 @@ impl Machine {
                 let id = self.index.by_connection.get(&(node, connection)).copied();
                 return id.map_or(Answer::Fenced, |id| self.step(id, step));
             }
-            Command::WillsForwarded(through) => self.forget_wills(MessageId(through)),
+            Command::WillForwarded(id) => self.forget_will(MessageId(id)),
             Command::RemoveSession(client_id) => {
                 let id = self.index.by_client_id.get(&client_id).copied();
                 if let Some(id) = id {

@@ -24,6 +24,9 @@ pub(super) struct Node {
     /// The parts so far of its import.
     #[serde(with = "blob")]
     pub import: Vec<u8>,
+    /// The number of the local node's last ping that it has answered.
+    #[serde(skip)]
+    pong: Option<u64>,
 }
 
 impl Machine {
@@ -52,6 +55,26 @@ impl Machine {
         commands
     }
 
+    /// The node and the broker at which this client is connected with a will.
+    #[must_use]
+    pub fn will_holder(&self, client_id: &str) -> Option<(NodeId, BrokerId)> {
+        let session = &self.state.sessions[self.index.by_client_id.get(client_id)?];
+        let (node, _) = session.connection.filter(|_| session.will.is_some())?;
+        Some((node, BrokerId(self.state.nodes.get(&node)?.broker)))
+    }
+
+    /// Whether a node has answered this node's ping with the command number `ping`.
+    #[must_use]
+    pub fn has_answered(&self, id: NodeId, ping: u64) -> bool {
+        self.state.nodes.get(&id).is_some_and(|node| node.pong >= Some(ping))
+    }
+
+    pub(super) fn note_pong(&mut self, from: NodeId, to: NodeId, ping: u64) {
+        if let Some(node) = self.state.nodes.get_mut(&from).filter(|_| to == self.node) {
+            node.pong = Some(ping);
+        }
+    }
+
     /// Notes that a node works. Returns whether it has joined and was not evicted.
     pub(super) fn hear_from(&mut self, id: NodeId) -> bool {
         let Some(node) = self.state.nodes.get_mut(&id) else { return false };
@@ -63,8 +86,13 @@ impl Machine {
         if let Some((&earlier, _)) = self.state.nodes.iter().find(|(_, it)| it.broker == broker) {
             self.evict(earlier);
         }
-        let node =
-            Node { broker, since_ms: self.state.now_ms, is_probed: false, import: Vec::new() };
+        let node = Node {
+            broker,
+            since_ms: self.state.now_ms,
+            is_probed: false,
+            import: Vec::new(),
+            pong: None,
+        };
         self.state.nodes.insert(id, node);
     }
 

@@ -8,6 +8,7 @@ use bellwether_protocol::names::RoutingKey;
 
 use super::Machine;
 use crate::limits::Claim;
+use crate::store::MessageId;
 use crate::{DelayedWill, Limits, Message, Subscription};
 
 /// A session with a client id.
@@ -154,6 +155,17 @@ impl Machine {
 
     /// The published wills that must be forwarded to queues, with their ids, oldest first.
     pub fn wills(&self) -> impl Iterator<Item = (u64, &Arc<Message>)> {
-        self.state.wills.iter().map(|id| (id.0, self.state.store.get(*id)))
+        self.wills_after(0)
+    }
+
+    /// Those of [`Machine::wills`] with a higher id than `id`.
+    pub fn wills_after(&self, id: u64) -> impl Iterator<Item = (u64, &Arc<Message>)> {
+        self.state.wills.range(MessageId(id + 1)..).map(|id| (id.0, self.state.store.get(*id)))
+    }
+
+    /// One of [`Machine::wills`].
+    #[must_use]
+    pub fn will(&self, id: u64) -> Option<&Arc<Message>> {
+        self.state.wills.get(&MessageId(id)).map(|id| self.state.store.get(*id))
     }
 }

@@ -124,6 +124,8 @@ impl Machine {
     /// Adds a saved session as disconnected. Its will belongs to a connection of the past.
     fn adopt(&mut self, mut session: Box<Session>, copies: &BTreeMap<MessageId, Published>) {
         session.will = None;
+        // The client may have released these packet ids since, and use them for new messages (G20).
+        session.received.clear();
         if session.connection.take().is_some() {
             session.disconnected_ms = self.state.now_ms;
             session.backlog.sent_below = session.backlog.next_seq;

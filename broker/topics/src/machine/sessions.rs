@@ -38,6 +38,9 @@ impl Machine {
             }),
             None => self.add_session(id, Box::new(new)),
         }
+        for filter in self.attended_groups(id) {
+            self.schedule_reassignment(id, &filter);
+        }
         self.open(id, resumed.is_some())
     }
 
@@ -118,6 +121,7 @@ impl Machine {
         }
         if is_check_due {
             self.expire_backlog(id);
+            self.reassign_unsent(id);
         }
         if is_will_due {
             self.publish_will(id);
@@ -149,7 +153,18 @@ impl Machine {
         let id = MessageId(self.state.new_id());
         let published = self.state.store.share(id, Message::new(will.content, self.state.now_ms));
         self.state.store.hold(&published);
-        self.state.wills.push_back(id);
+        self.state.wills.insert(id);
+    }
+
+    /// Frees the packet ids of QoS 2 publishes once after each unclean election. It may have lost
+    /// their releases, and a new message with such an id would be acknowledged and ignored (G20).
+    pub(super) fn note_forced_epoch(&mut self, epoch: u64) {
+        if epoch > self.state.forced_epoch {
+            self.state.forced_epoch = epoch;
+            for id in self.state.sessions.keys().copied().collect::<Vec<_>>() {
+                self.update(id, |session| session.received.clear());
+            }
+        }
     }
 
     pub(super) fn revoke_will(&mut self, will: &DelayedWill) {
@@ -160,9 +175,14 @@ impl Machine {
         }
     }
 
-    pub(super) fn forget_wills(&mut self, through: MessageId) {
-        let count = self.state.wills.partition_point(|id| *id <= through);
-        for id in self.state.wills.drain(..count) {
+    pub(super) fn discard_will(&mut self, connection: (NodeId, ConnectionId)) {
+        if let Some(&id) = self.index.by_connection.get(&connection) {
+            self.update(id, |session| session.will = None);
+        }
+    }
+
+    pub(super) fn forget_will(&mut self, id: MessageId) {
+        if self.state.wills.remove(&id) {
             self.state.store.release(id);
         }
     }

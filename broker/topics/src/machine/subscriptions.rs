@@ -18,6 +18,10 @@ const BACKLOG_STEP: usize = 64;
 /// The most connected members whose backlogs one choice compares.
 const CANDIDATES_MAX: usize = 16;
 
+/// How long the other members keep their messages after the first has connected. Members that
+/// restart together thus get their own messages, in order.
+const REASSIGN_DELAY_MS: u64 = 10_000;
+
 /// A shared subscription.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Group {
@@ -54,6 +58,7 @@ impl Machine {
                     self.send_retained(id, &subscription)
                 }
             };
+            self.schedule_reassignment(id, &subscription.filter);
             self.add_subscription(id, subscription);
             true
         };
@@ -115,6 +120,23 @@ impl Machine {
         group.turn = id.0 + 1;
         let session = &sessions[&id];
         Some((id, session.subscriptions[session.position(filter).ok()?].options()))
+    }
+
+    /// If `id` is a group's only connected member, schedules a check of the others' backlogs. They
+    /// got the messages while nobody was connected, and may never return.
+    pub(super) fn schedule_reassignment(&mut self, id: SessionId, filter: &Filter) {
+        let Some(group) = self.state.groups.get(filter) else { return };
+        let (sessions, now_ms) = (&self.state.sessions, self.state.now_ms);
+        let others = group.members.iter().copied().filter(|other| *other != id);
+        if others.clone().any(|other| sessions[&other].connection.is_some()) {
+            return;
+        }
+        let waiting: Vec<_> =
+            others.filter(|it| !sessions[it].backlog.entries.is_empty()).collect();
+        let at_ms = Some(now_ms + REASSIGN_DELAY_MS);
+        for other in waiting {
+            self.update(other, |session| session.backlog.expect_expiry(at_ms, now_ms));
+        }
     }
 
     /// The session's shared subscriptions that have a connected member.

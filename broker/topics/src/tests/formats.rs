@@ -14,7 +14,7 @@ fn every_command() -> Content {
     let step = |step| Command::Session(ConnectionId(1), step);
     let part = Part::split("part".into(), 2).next().unwrap();
     let last = Step::Disconnect { with_will: true, expiry_s: Some(0), sent_below: 4 };
-    let mut writer = CommandWriter::new(NodeId(2));
+    let mut writer = CommandWriter::new(NodeId(2), Epoch(4));
     for command in [
         Command::Join { broker: 2 },
         connect(Connect { user: "ann".to_owned(), ..client("device", 60) }),
@@ -31,7 +31,7 @@ fn every_command() -> Content {
         Command::Probe(NodeId(1)),
         Command::Evict(NodeId(3)),
         Command::Configure(Limits { session_messages: 10, ..Limits::default() }),
-        Command::WillsForwarded(0),
+        Command::WillForwarded(0),
         Command::RemoveSession("none".to_owned()),
         Command::RemoveRetained("none".to_owned()),
         Command::Snapshot { at: 1, part: part.clone() },
@@ -42,6 +42,9 @@ fn every_command() -> Content {
             routing_key: "will".to_owned(),
         })),
         Command::Session(ConnectionId(2), Step::DiscardWill),
+        Command::DiscardWillOf(NodeId(3), ConnectionId(1)),
+        Command::Ping(NodeId(3)),
+        Command::Pong(NodeId(1), 4),
     ] {
         writer.push(&command);
     }
@@ -58,6 +61,7 @@ fn commands_and_snapshots_keep_their_bytes() {
     let mut node = Node::new();
     node.append(every_command());
     assert_eq!([&every_command().body[..], &node.machine.snapshot()], [COMMANDS, SNAPSHOT]);
+    assert_eq!(forced_epoch_of(COMMANDS), Some(Epoch(4)));
     let restored = Machine::restore(NodeId(3), SNAPSHOT).unwrap();
     assert_eq!((restored.snapshot(), restored.totals()), (SNAPSHOT.into(), node.machine.totals()));
     assert_eq!(Machine::restore(NodeId(3), &[2]).err(), Some(LogError::Version(2)));
@@ -76,6 +80,16 @@ fn import_adds_what_is_missing_with_the_time_that_it_had_left() {
     assert!(matches!(next(), Some(Outgoing::Publish(Delivery { packet_id: 1, dup: true, .. }))));
     assert!(matches!(next(), Some(Outgoing::Release(2))));
     assert_eq!(node.machine.wills().count(), 0);
+}
+
+#[test]
+fn imported_session_can_reuse_a_packet_id_that_it_has_released_since_the_export() {
+    let mut node = Node::new();
+    import(&mut node, SNAPSHOT);
+    let reader = node.subscriber(client("", 0), mqtt("new"));
+    let (id, _) = node.connect(Connect { user: "ann".to_owned(), ..client("device", 60) });
+    node.run(Command::Session(id, Step::PublishOnce(5, Box::new(message("new", 2, false)))));
+    assert_eq!(node.topics(reader), ["new"]);
 }
 
 #[test]

@@ -4,10 +4,12 @@ mod formats;
 mod limits;
 mod matching;
 mod sessions;
+mod shared;
 
 use std::collections::BTreeMap;
 
 use bellwether_protocol::headers::{HeaderValue, Headers};
+use bellwether_protocol::ids::Epoch;
 use bellwether_protocol::message::Properties;
 
 use crate::*;
@@ -22,7 +24,7 @@ struct Node {
 
 impl Node {
     fn new() -> Node {
-        let (machine, writer) = (Machine::new(NodeId(1)), CommandWriter::new(NodeId(1)));
+        let (machine, writer) = (Machine::new(NodeId(1)), CommandWriter::new(NodeId(1), Epoch(0)));
         let mut node = Node { machine, writer, inboxes: BTreeMap::new(), now_ms: 1_000 };
         node.run(Command::Join { broker: 1 });
         node
@@ -37,7 +39,11 @@ impl Node {
                 self.inboxes.entry(id).or_insert_with(|| Inbox::new(true)).handle(event, &limits);
             }
             Effect::Answer(_, answer) => last = Some(answer),
-            Effect::Probed | Effect::Evicted | Effect::Snapshot(_) | Effect::Count(_) => {}
+            Effect::Probed
+            | Effect::Pinged(..)
+            | Effect::Evicted
+            | Effect::Snapshot(_)
+            | Effect::Count(_) => {}
         };
         self.machine.apply(record, &mut handle).unwrap();
         last

@@ -29,6 +29,50 @@ fn takeover_fences_the_old_connection_and_publishes_its_will_unless_that_is_dela
 }
 
 #[test]
+fn forwarded_will_leaves_the_state_before_an_earlier_one() {
+    let mut node = Node::new();
+    for _ in 0..3 {
+        let (id, _) = node.connect(with_will(0, 0));
+        node.vanish(id);
+    }
+    let ids: Vec<_> = node.machine.wills().map(|(id, _)| id).collect();
+    for _ in 0..2 {
+        node.run(Command::WillForwarded(ids[1]));
+        assert!(node.machine.wills().map(|(id, _)| id).eq([ids[0], ids[2]]));
+    }
+}
+
+#[test]
+fn join_publishes_only_the_wills_that_were_not_discarded_for_the_failed_node() {
+    let mut node = Node::new();
+    let (polite, _) = node.connect(with_will(0, 0));
+    node.connect(Connect { client_id: "lost".to_owned(), ..with_will(0, 0) });
+    for (id, command) in
+        [(2, Command::DiscardWillOf(NodeId(1), polite)), (3, Command::Join { broker: 1 })]
+    {
+        let mut writer = CommandWriter::new(NodeId(id), Epoch(0));
+        writer.push(&command);
+        node.append(writer.take().remove(0));
+    }
+    assert_eq!(node.machine.wills().count(), 1);
+}
+
+#[test]
+fn only_a_pong_to_this_node_answers_its_ping() {
+    let (mut node, mut other) = (Node::new(), CommandWriter::new(NodeId(2), Epoch(0)));
+    for (command, answers) in [
+        (Command::Join { broker: 2 }, false),
+        (Command::Pong(NodeId(3), 5), false),
+        (Command::Pong(NodeId(1), 4), false),
+        (Command::Pong(NodeId(1), 5), true),
+    ] {
+        other.push(&command);
+        node.append(other.take().remove(0));
+        assert_eq!(node.machine.has_answered(NodeId(2), 5), answers, "{command:?}");
+    }
+}
+
+#[test]
 fn will_waits_for_its_delay_or_the_end_of_its_session() {
     for request in [with_will(9, 2), with_will(2, 9)] {
         let mut node = Node::new();
@@ -59,7 +103,7 @@ fn message_expires_only_before_its_delivery_has_begun() {
 
 #[test]
 fn node_is_evicted_only_if_it_ignores_its_probe() {
-    let (mut node, mut other) = (Node::new(), CommandWriter::new(NodeId(2)));
+    let (mut node, mut other) = (Node::new(), CommandWriter::new(NodeId(2), Epoch(0)));
     other.push(&Command::Join { broker: 2 });
     other.push(&Command::Connect(Box::new(with_will(0, 0))));
     node.append(other.take().remove(0));
@@ -78,6 +122,19 @@ fn node_is_evicted_only_if_it_ignores_its_probe() {
         node.run(Command::Evict(NodeId(2)));
         assert_eq!(node.machine.wills().count(), usize::from(!answers));
     }
+}
+
+#[test]
+fn only_the_first_node_after_an_unclean_election_frees_the_packet_ids() {
+    let mut node = Node::new();
+    let id = node.subscriber(client("device", 60), mqtt("#"));
+    for (broker, epoch, topic) in [(2, 0, "old"), (3, 5, "new"), (4, 5, "repeat")] {
+        let mut other = CommandWriter::new(NodeId(broker.into()), Epoch(epoch));
+        other.push(&Command::Join { broker });
+        node.append(other.take().remove(0));
+        node.run(Command::Session(id, Step::PublishOnce(1, Box::new(message(topic, 2, false)))));
+    }
+    assert_eq!(node.topics(id), ["old", "new"]);
 }
 
 #[test]

@@ -1,11 +1,10 @@
-//! MQTT with a queue that is down, without ZooKeeper, and after an unclean election (G20).
+//! MQTT with a queue that is down, and without ZooKeeper (G20).
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use bellwether_amqp::{Field, Table};
-use bellwether_integration_tests::cluster::{Cluster, HEALED_WITHIN, Setup};
-use bellwether_integration_tests::eventually::eventually;
-use bellwether_integration_tests::mqtt::{Connect, Connection, Publish};
-use bellwether_integration_tests::{amqp, binary};
+use bellwether_integration_tests::amqp;
+use bellwether_integration_tests::cluster::{Cluster, Setup};
+use bellwether_integration_tests::mqtt::{Connect, Publish};
 use bellwether_protocol::topic_log::{EXCHANGE, QUEUE};
 
 use super::{client, open, start, subscriber, with_will};
@@ -62,44 +61,6 @@ async fn sessions_retained_messages_and_wills_work_without_zookeeper() -> Result
     for reader in [&mut early, &mut late, &mut subscriber(&mut cluster, 2, "data").await?] {
         assert_eq!(reader.receive().await?.payload, "during");
     }
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unclean_election_closes_a_connection_whose_subscription_it_has_lost() -> Result<()> {
-    let mut cluster = start().await?;
-    let kept = Connect::persistent("kept");
-    open(&mut cluster, 1, &kept).await?.subscribe("data", 1).await?;
-    cluster.whole(&[QUEUE]).await?;
-    client(&mut cluster, 1).await?.publish(Publish::new("data", "before", 1)).await?;
-    cluster.whole(&[QUEUE]).await?;
-    let bystander = cluster.add_broker().await?;
-    cluster.broker(3).kill()?;
-    let stranded = subscriber(&mut cluster, bystander, "quiet").await?;
-    client(&mut cluster, 1).await?.publish(Publish::new("data", "lost", 1)).await?;
-
-    cluster.broker(1).kill()?;
-    cluster.broker(2).kill()?;
-    cluster.broker(3).start()?;
-    let address = cluster.broker(3).address();
-    eventually("the unclean election", HEALED_WITHIN, async || {
-        let mut command = tokio::process::Command::new(binary::bellwether()?);
-        command.args(["recover", QUEUE, "--force", "--yes", "--connect", &address]);
-        let output = command.env_remove("BELLWETHER_BIN").kill_on_drop(true).output().await?;
-        ensure!(output.status.success(), "{output:?}");
-        Ok(())
-    })
-    .await?;
-    stranded.closed().await?;
-
-    cluster.start_brokers().await?;
-    cluster.whole(&[QUEUE]).await?;
-    let endpoint = cluster.broker(bystander).mqtt_endpoint();
-    let reopen = async || Connection::open(&endpoint, &kept).await;
-    let mut reader = eventually("a reload", HEALED_WITHIN, reopen).await?;
-    client(&mut cluster, 1).await?.publish(Publish::new("data", "after", 1)).await?;
-    assert_eq!(reader.receive().await?.payload, "before");
-    assert_eq!(reader.receive().await?.payload, "after");
     Ok(())
 }
 

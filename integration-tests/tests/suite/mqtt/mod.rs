@@ -5,6 +5,8 @@ mod faults;
 mod operations;
 mod protocol;
 mod topic_log;
+mod unclean;
+mod wills;
 
 use std::fmt::Debug;
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::ids::{BrokerId, Epoch};
 use bellwether_topics::{
     Answer, Command, CommandWriter, ConnectionId, Effect, Inbox, Loader, Machine, NodeId, Part,
 };
@@ -25,7 +25,7 @@ pub struct Broker {
 impl Broker {
     pub fn start(id: BrokerId, world: &mut World) -> Broker {
         let (node, log) = (NodeId(world.random.number()), &mut world.log);
-        let (mut writer, mut loader) = (CommandWriter::new(node), Loader::new(node));
+        let (mut writer, mut loader) = (CommandWriter::new(node, Epoch(0)), Loader::new(node));
         writer.push(&Command::Join { broker: id.0 });
         writer.take().into_iter().for_each(|content| log.append(content));
         let (retained, filter) = (log.records[log.first as usize..].iter(), Loader::filter());
@@ -64,8 +64,8 @@ impl Broker {
             for command in self.machine.due_commands(world.log.now_ms, 0, &[]) {
                 self.writer.push(&command);
             }
-            if let Some((through, _)) = self.machine.wills().last() {
-                self.writer.push(&Command::WillsForwarded(through));
+            if let Some((id, _)) = self.machine.wills().last() {
+                self.writer.push(&Command::WillForwarded(id));
             }
         }
         if world.fault(80) {
@@ -106,6 +106,7 @@ impl Broker {
                 }
             }
             Effect::Answer(number, answer) => _ = self.answers.insert(number, answer),
+            Effect::Pinged(node, number) => _ = self.writer.push(&Command::Pong(node, number)),
             Effect::Probed => _ = self.writer.push(&Command::Tick),
             Effect::Snapshot(at) => world.log.first = world.log.first.max(at),
             Effect::Count(_) => {}

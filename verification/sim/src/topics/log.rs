@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellwether_protocol::headers::{HeaderValue, Headers};
+use bellwether_protocol::ids::Epoch;
 use bellwether_protocol::message::Properties;
 use bellwether_topics::{
     Command, CommandWriter, Content, Machine, NodeId, Record, Totals, headers,
@@ -70,13 +71,16 @@ impl Log {
             let retained = self.reference.retained_at(topic).map(|it| number_of(&it.content));
             assert_eq!(retained, self.numbers(topic).pop(), "G20: the retained message of {topic}");
         }
-        let mut writer = CommandWriter::new(NodeId(0));
+        let mut writer = CommandWriter::new(NodeId(0), Epoch(0));
         writer.push(&Command::Join { broker: u32::MAX });
         for session in self.reference.sessions("") {
             writer.push(&Command::RemoveSession(session.client_id));
         }
         writer.push(&Command::RemoveRetained("#".to_owned()));
-        writer.push(&Command::WillsForwarded(u64::MAX));
+        writer.take().into_iter().for_each(|content| self.append(content));
+        for (id, _) in self.reference.wills() {
+            writer.push(&Command::WillForwarded(id));
+        }
         writer.take().into_iter().for_each(|content| self.append(content));
         assert_eq!(Totals { bytes_max: 0, ..self.reference.totals() }, Totals::default());
     }

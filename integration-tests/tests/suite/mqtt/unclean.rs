@@ -1,0 +1,92 @@
+//! MQTT across an unclean election of the topic log (G20). A *bystander* is a broker without a
+//! replica. It is paused during the election, so the test decides what it finds afterwards.
+
+use anyhow::{Result, ensure};
+use bellwether_integration_tests::binary;
+use bellwether_integration_tests::cluster::{Cluster, HEALED_WITHIN};
+use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::mqtt::{Ack, Connect, Connection, Publish};
+use bellwether_protocol::topic_log::QUEUE;
+
+use super::{client, open, start, subscriber};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_acknowledgement_and_lost_release_remove_no_newer_message() -> Result<()> {
+    let mut cluster = start().await?;
+    let (reading, writing) = (Connect::persistent("reader"), Connect::persistent("writer"));
+    let mut writer = open(&mut cluster, 1, &writing).await?;
+    cluster.whole(&[QUEUE]).await?;
+    let bystander = cluster.add_broker().await?;
+    let mut reader = open(&mut cluster, bystander, &reading).await?;
+    reader.subscribe("data", 1).await?;
+    writer.send(&Publish { id: 100, ..Publish::new("data", "before", 2) });
+    writer.expect_ack(Ack::Pubrec, 100).await?;
+    assert_eq!(reader.message().await?.payload, "before");
+    cluster.whole(&[QUEUE]).await?;
+
+    cluster.broker(3).kill()?;
+    writer.send_ack(Ack::Pubrel, 100);
+    writer.expect_ack(Ack::Pubcomp, 100).await?;
+    writer.publish(Publish::new("data", "lost", 1)).await?;
+    let lost = reader.message().await?;
+    cluster.broker(1).kill()?;
+    cluster.broker(2).kill()?;
+    reader.send_ack(Ack::Puback, lost.id);
+    reader.ping().await?;
+    elect_broker_3(&mut cluster, bystander).await?;
+
+    let mut writer = reopen(&mut cluster, 3, &writing).await?;
+    writer.publish(Publish::new("data", "same sequence number", 1)).await?;
+    writer.send(&Publish { id: 100, ..Publish::new("data", "same packet id", 2) });
+    writer.expect_ack(Ack::Pubrec, 100).await?;
+    writer.publish(Publish::new("data", "last", 1)).await?;
+    cluster.broker(bystander).resume()?;
+    reader.closed().await?;
+
+    // The bystander sends this connect after the acknowledgement.
+    let (mut reader, mut got) = (reopen(&mut cluster, bystander, &reading).await?, Vec::new());
+    while got.last().is_none_or(|payload| payload != "last") {
+        got.push(reader.receive().await?.payload);
+    }
+    assert_eq!(got, ["before", "same sequence number", "same packet id", "last"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connection_with_a_lost_subscription_closes_although_no_record_arrives() -> Result<()> {
+    let mut cluster = start().await?;
+    client(&mut cluster, 1).await?;
+    cluster.whole(&[QUEUE]).await?;
+    let bystander = cluster.add_broker().await?;
+    cluster.broker(3).kill()?;
+    let mut stranded = subscriber(&mut cluster, bystander, "quiet").await?;
+    cluster.broker(1).kill()?;
+    cluster.broker(2).kill()?;
+    stranded.ping().await?;
+    elect_broker_3(&mut cluster, bystander).await?;
+
+    // Any record of the new leader would reveal the election by its offset.
+    cluster.broker(3).kill()?;
+    cluster.broker(bystander).resume()?;
+    stranded.closed().await.map(drop)
+}
+
+/// Leaves the bystander paused.
+async fn elect_broker_3(cluster: &mut Cluster, bystander: u32) -> Result<()> {
+    cluster.broker(bystander).pause()?;
+    cluster.broker(3).start()?;
+    let address = cluster.broker(3).address();
+    eventually("the unclean election", HEALED_WITHIN, async || {
+        let mut command = tokio::process::Command::new(binary::bellwether()?);
+        command.args(["recover", QUEUE, "--force", "--yes", "--connect", &address]);
+        let output = command.env_remove("BELLWETHER_BIN").kill_on_drop(true).output().await?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    })
+    .await
+}
+
+async fn reopen(cluster: &mut Cluster, broker: u32, connect: &Connect) -> Result<Connection> {
+    let endpoint = cluster.broker(broker).mqtt_endpoint();
+    eventually("a reload", HEALED_WITHIN, async || Connection::open(&endpoint, connect).await).await
+}
