@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from urllib.request import urlopen
 
 from browser import BrowserTest
-from harness import Http, Response, binary, eventually, stop
+from harness import Cluster, Http, Response, binary, eventually, stop
 from queue_setup import QueueTest
 
 PASSWORD = "snowdrop"
@@ -196,6 +196,40 @@ class Links(QueueTest):
         again = self.expect(200, self.http.post("/api/definitions?dry_run=true", exported))
         self.assertEqual(again["changes"], [])
         delete_site()
+
+
+class RestoredLinks(QueueTest):
+    def test_shovels_from_streams_skip_nothing_in_a_restored_cluster(self) -> None:
+        def forwarded() -> list[int]:
+            links = self.expect(200, self.http.get("/api/bellwether/links"))
+            return sorted(it["forwarded"] for it in links if it["state"] == "running")
+
+        def positions() -> list[int]:
+            file = self.cluster.path / "definitions.json"
+            file.unlink(missing_ok=True)
+            self.cluster.cli("backup", str(file))
+            saved = json.loads(file.read_text())["parameters"]
+            return [it["progress"]["stream_offset"] for it in saved]
+
+        names, backup = ("busy", "idle"), str(self.cluster.path / "all")
+        for name in names:
+            self.declare(name, queue_type="stream")
+            ends = f"--from-queue={name}", f"--to-queue={name}.out"
+            self.cluster.cli("link", "shovel", name, *ends)
+        eventually("both run", lambda: forwarded() == [0, 0])
+        self.publish("busy", "copied")
+        eventually("the position is stored", lambda: positions() == [1, 0])
+        self.cluster.cli("backup", "--all", backup)
+
+        self.cluster = Cluster(brokers=1)
+        self.addCleanup(self.cluster.close)
+        self.http = self.cluster.broker(1).http
+        self.cluster.cli("restore", "--all", backup, "--without-links")
+        for name in names:
+            self.publish(name, "waiting")
+        self.cluster.cli("restore", f"{backup}/0.json")
+        self.wait_for("busy.out", ["copied", "waiting"])
+        self.wait_for("idle.out", ["waiting"])
 
 
 class WebUiLinks(BrowserTest, QueueTest):

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use bellwether_coordinator::records::StoredParameter;
+use bellwether_coordinator::records::{ShovelProgress, StoredParameter};
 use bellwether_link::{Kind, Link, ShovelSource, ShovelTarget, Uri};
 use bellwether_protocol::client::stats::LinkKind;
 use bellwether_protocol::client::{Component, Parameter};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, ParameterName, RoutingKey, UserName, VirtualHost};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{plan, shovel, upstream};
 use crate::auth::{Access, ResourceKind, Rights, User};
@@ -34,6 +34,7 @@ pub(crate) fn list_parameters(
             Parameter::new(Component::from_name(&stored.component)?, name, value.to_string());
         parameter.owner = stored.owner.as_ref().map(UserName::new).transpose().ok()?;
         parameter.is_masked = value != stored.value;
+        parameter.progress = saved_progress(stored);
         Some(parameter)
     };
     catalog.parameters(host).parameters.iter().filter_map(listed).collect()
@@ -53,7 +54,7 @@ pub(crate) fn admit(
         _ => upstream::check_set(host, name, &value).map(|()| None),
     };
     let Some(link) = link.map_err(invalid)? else {
-        return Ok(ParameterChange::Put { value, owner: None });
+        return Ok(ParameterChange::Put { value, owner: None, progress: None });
     };
     plan::check_hosts(&link, &catalog.broker_config().link_hosts).map_err(invalid)?;
     if plan::uris(&link).any(Uri::reads_files) {
@@ -66,7 +67,28 @@ pub(crate) fn admit(
             users.get(name).ok_or_else(|| invalid(format!("the owner {name} is no user")))?;
         check_local_ends(user, &link)?;
     }
-    Ok(ParameterChange::Put { value, owner: owner.map(ToString::to_string) })
+    let progress = parameter.progress.as_deref().map(read_progress).transpose()?;
+    Ok(ParameterChange::Put { value, owner: owner.map(ToString::to_string), progress })
+}
+
+/// A source queue may be a stream in which the shovel has stored no position yet. Unless its start
+/// is a fixed offset, only 0 is then sure to skip nothing (G19).
+fn saved_progress(stored: &StoredParameter) -> Option<String> {
+    let ShovelProgress { remaining, stream_offset, stream_checksum, .. } =
+        stored.progress.unwrap_or_default();
+    let may_skip = stored.value["src-queue"].is_string()
+        && !stored.value["src-consumer-args"]["x-stream-offset"].is_number();
+    let offset = stream_offset.or(may_skip.then_some(0));
+    let saved = json!({
+        "remaining": remaining, "stream_offset": offset, "stream_checksum": stream_checksum,
+    });
+    (remaining.is_some() || offset.is_some()).then(|| saved.to_string())
+}
+
+fn read_progress(text: &str) -> Result<ShovelProgress, ErrorBody> {
+    let why = "the progress is not as a backup writes it; remove it to start the shovel afresh";
+    let progress = serde_json::from_str(text).map_err(|_| invalid(why))?;
+    Ok(ShovelProgress { runner: None, ..progress })
 }
 
 fn read_value(text: &str) -> Result<Value, ErrorBody> {

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use bellwether_amqp::Table;
 use bellwether_coordinator::records::ShovelProgress;
-use bellwether_link::{Host, LocalExchange, Progress, Socket, StoreError, WINDOW_BYTES_MAX};
+use bellwether_link::{
+    Bookmark, Host, LocalExchange, Progress, Socket, StoreError, WINDOW_BYTES_MAX,
+};
 use bellwether_protocol::client::Component;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::names::VirtualHost;
@@ -89,13 +91,19 @@ impl Host for LinkHost {
         let record = self.context.declarations.catalog().parameters(&self.virtual_host);
         let mut all = record.parameters.iter().filter_map(|it| it.progress);
         let own = all.find(|it| it.runner == Some(runner)).ok_or(StoreError::Superseded)?;
-        Ok(Progress { remaining: own.remaining, stream_offset: own.stream_offset })
+        Ok(Progress { remaining: own.remaining, bookmark: bookmark_of(own) })
+    }
+
+    fn bookmark(&self) -> Option<Bookmark> {
+        let record = self.context.declarations.catalog().parameters(&self.virtual_host);
+        bookmark_of(record.parameters.iter().find(|it| it.revision == self.revision)?.progress?)
     }
 
     async fn store_progress(&self, progress: Progress) -> Result<(), StoreError> {
-        let Progress { remaining, stream_offset } = progress;
+        let Progress { remaining, bookmark } = progress;
+        let (stream_offset, stream_checksum) = bookmark.map(|it| (it.next, it.checksum)).unzip();
         let runner = Some(self.runner.load(Ordering::Relaxed));
-        let progress = ShovelProgress { runner, remaining, stream_offset };
+        let progress = ShovelProgress { runner, remaining, stream_offset, stream_checksum };
         self.change_progress(ParameterChange::Advance(progress)).await
     }
 
@@ -105,4 +113,11 @@ impl Host for LinkHost {
             limit / 100 * MEMORY_PERCENT / self.context.links.load(Ordering::Relaxed).max(1);
         usize::try_from(share).unwrap_or(usize::MAX).min(WINDOW_BYTES_MAX)
     }
+}
+
+fn bookmark_of(progress: ShovelProgress) -> Option<Bookmark> {
+    Some(Bookmark {
+        next: progress.stream_offset?,
+        checksum: progress.stream_checksum.unwrap_or(0),
+    })
 }

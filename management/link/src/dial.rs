@@ -1,5 +1,7 @@
 //! Connects to an end of a link, and declares what is missing there.
 
+use std::hash::{BuildHasher, RandomState};
+
 use bellwether_amqp::{LINK_CAPABILITY, Method, ReplyCode};
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 
@@ -14,12 +16,15 @@ pub(crate) struct Context<'a> {
     pub cluster: String,
     /// See [`Link::identity`].
     pub identity: String,
+    /// A random number, which tells this runner from the link's others.
+    pub runner: u32,
 }
 
 impl<'a> Context<'a> {
     pub fn new(link: &'a Link, host: &'a dyn Host) -> Context<'a> {
         let cluster = host.cluster_name();
-        Context { link, host, identity: link.identity(&cluster), cluster }
+        let runner = RandomState::new().hash_one(&cluster) as u32;
+        Context { link, host, identity: link.identity(&cluster), cluster, runner }
     }
 
     pub fn waits_for_confirms(&self) -> bool {

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use bellwether_amqp::Table;
 
-use crate::Socket;
+use crate::{Bookmark, Socket};
 
 /// The broker that runs one link. Names are those of the link's virtual host.
 #[async_trait]
@@ -30,6 +30,9 @@ pub trait Host: Send + Sync {
     /// Returns the shovel's stored progress, and keeps earlier runners from changing it.
     async fn claim_progress(&self) -> Result<Progress, StoreError>;
 
+    /// The shovel's stored position, which may be out of date. It needs no claim.
+    fn bookmark(&self) -> Option<Bookmark>;
+
     /// Replaces the claimed progress. Does nothing if the shovel was deleted or redefined.
     async fn store_progress(&self, progress: Progress) -> Result<(), StoreError>;
 }
@@ -39,8 +42,8 @@ pub trait Host: Send + Sync {
 pub struct Progress {
     /// The messages left to move, if the shovel ends by itself.
     pub remaining: Option<u64>,
-    /// The next offset to read from a stream that keeps no cursor.
-    pub stream_offset: Option<i64>,
+    /// Where to continue in a stream that has no cursor for the shovel.
+    pub bookmark: Option<Bookmark>,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]

@@ -36,13 +36,19 @@ impl Ledger {
 
     /// Cancel-safe: a later call replaces whatever this one has stored.
     pub async fn store(&mut self, host: &dyn Host, progress: Progress) -> Result<(), StoreError> {
-        if self.stored.is_some_and(|stored| stored != progress) {
-            let outcome = in_time(host.store_progress(progress)).await;
-            self.tried_at = Some(Instant::now());
-            outcome?;
-            self.stored = Some(progress);
+        if self.stored.unwrap_or_default() == progress {
+            return Ok(());
         }
-        Ok(())
+        let outcome = in_time(async {
+            // A shovel with a cursor starts without a claim, so that it needs no coordinator.
+            if self.stored.is_none() {
+                self.stored = Some(host.claim_progress().await?);
+            }
+            host.store_progress(progress).await
+        })
+        .await;
+        self.tried_at = Some(Instant::now());
+        outcome.map(|()| self.stored = Some(progress))
     }
 }
 

@@ -41,6 +41,7 @@ pub use spec::{
     ShovelSource, ShovelTarget,
 };
 pub use status::{Monitor, State, Status};
+pub use stream::Bookmark;
 pub use uri::{InvalidUri, Uri};
 
 /// A link stops reading from its source while it holds this many bytes.

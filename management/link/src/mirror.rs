@@ -6,6 +6,10 @@
 //!
 //! AMQP cannot list bindings, so a new connection replaces the exchange `A` to be rid of outdated
 //! ones. Meanwhile a second exchange, `B`, routes the same messages to the same queue.
+//!
+//! A federated exchange's runner then binds its *marker* to `A`: an auto-delete exchange, which goes
+//! when another runner replaces `A`. While the marker exists, the runner knows every copied binding.
+//! It may then reconnect without the coordinator, and leaves the bindings as they are (G19).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,31 +68,39 @@ async fn delete_all(cx: &Context<'_>, uri: &Uri) -> Result<(), AmqpError> {
     Ok(())
 }
 
-/// Declares the upstream exchange like the local one, unless it exists.
+/// Declares the upstream exchange like the local one, unless it exists. Without current bindings,
+/// returns the request for the marker, which must succeed again when the consumer starts.
 pub(crate) async fn ensure_exchange(
     cx: &Context<'_>,
     connection: &mut Connection,
     federated: &FederatedExchange,
-) -> Result<(), AmqpError> {
-    let local = cx.host.exchange(&federated.exchange).ok_or_else(unknown_exchange)?;
+) -> Result<Option<Method>, AmqpError> {
+    let Some(local) = cx.host.exchange(&federated.exchange) else {
+        let find_marker = declare(&marker(cx), &collector(cx, false), true);
+        return match connection.call(&find_marker).await {
+            Err(error) if error.is_refusal(ReplyCode::NotFound) => Err(unknown_exchange()),
+            found => found.map(|_| Some(find_marker)),
+        };
+    };
     let name = &federated.upstream_exchange;
     match connection.call(&declare(name, &local, true)).await {
         Err(error) if error.is_refusal(ReplyCode::NotFound) => {}
-        found => return found.map(drop),
+        found => return found.map(|_| None),
     }
     connection.open_channel().await?;
-    connection.call(&declare(name, &local, false)).await.map(drop)
+    connection.call(&declare(name, &local, false)).await.map(|_| None)
 }
 
 impl Mirror {
     /// Returns the mirror and the requests that set it up. Send them behind the `basic.consume`
-    /// that excludes other runners, because two at once could delete both exchanges.
+    /// that excludes other runners, because two at once could delete both exchanges. `None` while
+    /// the current bindings are unknown.
     pub fn start(
         cx: &Context<'_>,
         exchange: &str,
         is_native: bool,
-    ) -> Result<(Mirror, Vec<Method>), AmqpError> {
-        let (bound, now) = (wanted(cx).ok_or_else(unknown_exchange)?, Instant::now());
+    ) -> Option<(Mirror, Vec<Method>)> {
+        let (bound, now) = (wanted(cx)?, Instant::now());
         let (exchange, rebind_at) = (exchange.to_owned(), now + REBIND_INTERVAL);
         let mirror = Mirror { exchange, bound, compare_at: now, rebind_at };
         let mut requests = Vec::new();
@@ -109,7 +121,17 @@ impl Mirror {
                 .extend(mirror.bound.values().map(|one| mirror.change(name(cx, side), one, true)));
             requests.push(delete(cx, other));
         }
-        Ok((mirror, requests))
+        if matches!(cx.link.kind, Kind::Exchange(_)) {
+            requests.push(declare(&marker(cx), &collector(cx, false), false));
+            requests.push(Method::ExchangeBind {
+                destination: name(cx, 'A'),
+                source: marker(cx),
+                routing_key: String::new(),
+                nowait: false,
+                arguments: Table::default(),
+            });
+        }
+        Some((mirror, requests))
     }
 
     /// The requests that are due.
@@ -198,6 +220,10 @@ fn name(cx: &Context<'_>, side: char) -> String {
     format!("{} {side}", cx.identity)
 }
 
+fn marker(cx: &Context<'_>) -> String {
+    format!("{} {:08x}", cx.identity, cx.runner)
+}
+
 fn declare(name: &str, like: &LocalExchange, passive: bool) -> Method {
     Method::ExchangeDeclare {
         exchange: name.to_owned(),
@@ -215,6 +241,6 @@ fn delete(cx: &Context<'_>, side: char) -> Method {
     Method::ExchangeDelete { exchange: name(cx, side), if_unused: false, nowait: false }
 }
 
-fn unknown_exchange() -> AmqpError {
+pub(crate) fn unknown_exchange() -> AmqpError {
     AmqpError::Lost("this broker does not know the exchange's current bindings".to_owned())
 }

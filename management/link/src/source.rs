@@ -4,14 +4,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bellwether_amqp::{Field, Method, Table};
+use bellwether_amqp::{Field, LINK_CAPABILITY, Method, Table};
 use tokio::time::Instant;
 
 use crate::client::{AmqpError, Connection, Delivery, Event};
 use crate::dial::{Context, ensure_queue};
-use crate::mirror::{Mirror, ensure_exchange};
+use crate::mirror::{Mirror, ensure_exchange, unknown_exchange};
 use crate::rewrite::Rewrite;
-use crate::stream::{Probe, STREAM_OFFSET};
+use crate::stream::{Bookmark, Probe, STREAM_OFFSET};
 use crate::window::{Entry, Position, Stage, Window};
 use crate::{Kind, QueueEnd, ShovelSource, Uri};
 
@@ -40,6 +40,11 @@ pub(crate) struct Source {
     pub backlog: u64,
     /// The first requests are answered, so the consumer and its bindings exist.
     pub is_ready: bool,
+    /// Set while the broker may lack bindings, until the source confirms that no other runner has
+    /// copied any. Meanwhile no message may be routed.
+    pub marker_check: Option<Method>,
+    /// Whether the consumer may run before the mirror does.
+    has_marker: bool,
     consumer: Consumer,
     intake: Intake,
     /// Bounded by twice the local exchange's bindings.
@@ -69,10 +74,19 @@ impl Source {
         is_target_native: bool,
     ) -> Result<Source, AmqpError> {
         let (mut connection, mut consumer) = (cx.connect(uris.0).await?, Consumer::of(cx));
-        if let Kind::Exchange(federated) = &cx.link.kind {
-            ensure_exchange(cx, &mut connection, federated).await?;
-        }
+        let marker_check = match &cx.link.kind {
+            Kind::Exchange(federated) => ensure_exchange(cx, &mut connection, federated).await?,
+            Kind::Shovel(_) | Kind::Queue(_) => None,
+        };
         let backlog = ensure_queue(&mut connection, &consumer.queue).await?;
+        // On a link's channel, the probe would read with the link's cursor.
+        if connection.server.has_capability(LINK_CAPABILITY)
+            && let Some(bookmark) = cx.host.bookmark()
+            && consumer.probe(&mut connection, backlog).is_stream().await?
+        {
+            // This applies only if the cursor is missing: after a restore, or in a replaced stream.
+            consumer.start_at(&mut connection, bookmark).await?;
+        }
         let is_native = cx.select_link(&mut connection).await?;
         consumer.adapt(cx, is_native, is_target_native);
         let needs_stream_offset = !is_native
@@ -85,6 +99,8 @@ impl Source {
             needs_stream_offset,
             backlog,
             is_ready: false,
+            has_marker: marker_check.is_some(),
+            marker_check,
             consumer,
             intake: Intake::Closed,
             requests: VecDeque::new(),
@@ -96,17 +112,17 @@ impl Source {
         })
     }
 
-    /// Continues a stream at `offset`, or without one starts as the definition says. Returns the
-    /// offset for the next connection.
-    pub async fn seek(&mut self, offset: Option<i64>) -> Result<Option<i64>, AmqpError> {
-        if !self.needs_stream_offset {
-            return Ok(offset);
+    /// Continues a stream at `bookmark`, or without one starts as the definition says. Returns the
+    /// position for the next connection.
+    pub async fn seek(
+        &mut self,
+        bookmark: Option<Bookmark>,
+    ) -> Result<Option<Bookmark>, AmqpError> {
+        match bookmark {
+            _ if !self.needs_stream_offset => Ok(bookmark),
+            Some(at) => self.consumer.start_at(&mut self.connection, at).await.map(Some),
+            None => self.consumer.probe(&mut self.connection, self.backlog).pin_start().await,
         }
-        let mut probe = self.consumer.probe(&mut self.connection, self.backlog);
-        let Some(offset) = offset else { return probe.pin_start().await };
-        let offset = probe.check(offset).await?;
-        self.consumer.arguments.set(STREAM_OFFSET, Field::I64(offset));
-        Ok(Some(offset))
     }
 
     /// Whether no more messages arrive.
@@ -126,7 +142,11 @@ impl Source {
             Intake::Closed if wanted > 0 && window.is_empty() => {
                 let prefetch_count = wanted.min(self.consumer.prefetch.into()) as u16;
                 self.request(&Method::BasicQos { prefetch_size: 0, prefetch_count, global: false });
-                self.request(&self.consumer.consume());
+                // Only a native source lets a consumer wait for another runner. RabbitMQ could
+                // fill the window before it answers a check that comes second.
+                let (check, consume) = (self.marker_check.clone(), Some(self.consumer.consume()));
+                let both = if self.is_native { [consume, check] } else { [check, consume] };
+                both.iter().flatten().for_each(|method| self.request(method));
                 self.intake = Intake::Opening;
             }
             Intake::Open if wanted == 0 => {
@@ -146,6 +166,9 @@ impl Source {
     }
 
     pub fn tick(&mut self, cx: &Context<'_>, now: Instant) {
+        if self.intake == Intake::Open {
+            self.start_mirror(cx);
+        }
         if self.unanswered > 0 || !self.requests.is_empty() {
             return;
         }
@@ -194,8 +217,13 @@ impl Source {
             _ if self.unanswered == 0 => return Err(AmqpError::unexpected(&method)),
             Method::BasicConsumeOk { .. } => {
                 self.intake = Intake::Open;
-                self.start_mirror(cx)?;
+                self.start_mirror(cx);
+                let is_covered = self.mirror.is_some() || self.has_marker;
+                if !is_covered && cx.link.source_exchange().is_some() {
+                    return Err(unknown_exchange());
+                }
             }
+            Method::ExchangeDeclareOk => self.marker_check = None,
             Method::BasicCancelOk { .. } => self.intake = Intake::Closed,
             Method::QueueDeclareOk { message_count, .. } => self.backlog = message_count.into(),
             Method::LinkInspectOk { backlog, .. } => self.backlog = backlog,
@@ -207,16 +235,17 @@ impl Source {
 
     /// Reads the bindings only once the consumer exists. Until then another runner can add one
     /// upstream, which an older list would remove.
-    fn start_mirror(&mut self, cx: &Context<'_>) -> Result<(), AmqpError> {
-        if let (None, Some(exchange)) = (&self.mirror, cx.link.source_exchange()) {
-            let (mirror, requests) = Mirror::start(cx, exchange, self.is_native)?;
+    fn start_mirror(&mut self, cx: &Context<'_>) {
+        if let (None, Some(exchange)) = (&self.mirror, cx.link.source_exchange())
+            && let Some((mirror, requests)) = Mirror::start(cx, exchange, self.is_native)
+        {
             (self.mirror, self.requests) = (Some(mirror), requests.into());
+            self.marker_check = None;
         }
-        Ok(())
     }
 
     fn entry(&mut self, cx: &Context<'_>, mut message: Delivery) -> Entry {
-        let position = self.position.clone();
+        let (position, bookmark) = (self.position.clone(), self.bookmark(cx, &message));
         if let Some(next) = &mut self.position {
             next.id = next.id.wrapping_add(1);
         }
@@ -228,7 +257,17 @@ impl Source {
             Ok(true) => Stage::Unsendable(format!("a message has {size} bytes; {max} are allowed")),
             Err(error) => Stage::Unsendable(format!("a message is malformed: {}", error.text)),
         };
-        Entry { may_repeat: message.redelivered, message, position, stage }
+        Entry { may_repeat: message.redelivered, message, position, bookmark, stage }
+    }
+
+    fn bookmark(&self, cx: &Context<'_>, message: &Delivery) -> Option<Bookmark> {
+        if self.needs_stream_offset {
+            return Bookmark::behind(message);
+        }
+        // Only a stream calls a first delivery resent. Its ids are its offsets plus 1.
+        let position = self.position.as_ref().filter(|it| it.resent && !message.redelivered)?;
+        matches!(cx.link.kind, Kind::Shovel(_))
+            .then(|| Bookmark::new(position.id.cast_signed(), message))
     }
 
     fn request(&mut self, method: &Method) {
@@ -270,6 +309,16 @@ impl Consumer {
         if is_native {
             self.arguments.set("x-consumer-timeout", Field::I64(0));
         }
+    }
+
+    async fn start_at(
+        &mut self,
+        connection: &mut Connection,
+        bookmark: Bookmark,
+    ) -> Result<Bookmark, AmqpError> {
+        let bookmark = self.probe(connection, 0).check(bookmark).await?;
+        self.arguments.set(STREAM_OFFSET, Field::I64(bookmark.next));
+        Ok(bookmark)
     }
 
     fn probe<'a>(&'a self, connection: &'a mut Connection, backlog: u64) -> Probe<'a> {

@@ -1,5 +1,5 @@
-//! Streams of a broker that keeps no cursor for a link: finds the offset from which a shovel misses
-//! nothing. AMQP tells neither a queue's type nor a stream's end, so a short-lived consumer asks.
+//! Streams that have no cursor for a link: finds the offset from which a shovel misses nothing. AMQP
+//! tells neither a queue's type nor a stream's end or identity, so a short-lived consumer asks.
 //!
 //! *Invariant:* every doubt lowers the offset, which repeats messages and skips none (G19).
 
@@ -14,6 +14,29 @@ use crate::client::{AmqpError, Connection, Delivery, Event};
 pub(crate) const STREAM_OFFSET: &str = "x-stream-offset";
 /// A stream that delivers nothing for this long counts as empty.
 const SILENCE: Duration = Duration::from_secs(5);
+
+/// A position in a stream. The default is the stream's beginning.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Bookmark {
+    /// The next offset to read.
+    pub next: i64,
+    /// Of the message before `next`. It tells the stream from a later one with the same name.
+    pub checksum: u32,
+}
+
+impl Bookmark {
+    /// The position behind a stream's delivery that is not rewritten yet.
+    pub(crate) fn behind(message: &Delivery) -> Option<Bookmark> {
+        let headers = BasicProperties::decode(&message.properties).ok()?.headers?;
+        let next = headers.get(STREAM_OFFSET)?.as_integer()?.saturating_add(1);
+        Some(Bookmark::new(next, message))
+    }
+
+    pub(crate) fn new(next: i64, previous: &Delivery) -> Bookmark {
+        let parts = [previous.routing_key.as_bytes(), &previous.properties[..], &previous.body[..]];
+        Bookmark { next, checksum: parts.into_iter().fold(0, crc32c::crc32c_append) }
+    }
+}
 
 /// A queue that may be a stream.
 pub(crate) struct Probe<'a> {
@@ -32,7 +55,7 @@ impl Probe<'_> {
         if self.start.is_some() || !(server.has_streams() || server.is_bellwether_with_streams()) {
             return Ok(self.start.is_some());
         }
-        let is_stream = match self.consume("next", 1).await {
+        let is_stream = match self.consume(Field::text("next"), 1).await {
             Ok(()) => true,
             Err(error) if error.is_refusal(ReplyCode::PreconditionFailed) => false,
             Err(error) => return Err(error),
@@ -44,34 +67,49 @@ impl Probe<'_> {
         Ok(is_stream)
     }
 
-    /// An offset that is not after the start of a new shovel. `None` if the definition names a
+    /// A position that is not after the start of a new shovel. `None` if the definition names a
     /// start that does not move.
-    pub async fn pin_start(&mut self) -> Result<Option<i64>, AmqpError> {
-        Ok(match self.start.map_or(Some("next"), Field::as_str) {
-            None | Some("first") => None,
-            Some(_) if self.backlog == 0 => Some(0),
-            Some("next") => Some(self.end().await?),
-            Some(start) => Some(self.sample(start, 1).await?.map_or(0, |(first, _)| first)),
-        })
+    pub async fn pin_start(&mut self) -> Result<Option<Bookmark>, AmqpError> {
+        let found = match self.start.map_or(Some("next"), Field::as_str) {
+            None | Some("first") => return Ok(None),
+            Some(_) if self.backlog == 0 => None,
+            // `last` delivers RabbitMQ's last chunk, which the largest prefetch covers.
+            Some("next") => self.sample(Field::text("last"), u16::MAX).await?.map(|(_, last)| last),
+            Some(start) => match self.sample(Field::text(start), 1).await? {
+                Some((first, _)) => self.bookmark_at(first.next - 1).await?,
+                None => None,
+            },
+        };
+        Ok(Some(found.unwrap_or_default()))
     }
 
-    /// Returns `offset`, or 0 if the stream ends before it and so has been replaced. RabbitMQ would
-    /// skip the new stream's messages up to `offset`.
-    pub async fn check(&mut self, offset: i64) -> Result<i64, AmqpError> {
-        if offset == 0 || offset <= self.end().await? {
-            return Ok(offset);
+    /// Returns `bookmark` if the message before it is still there, and otherwise the beginning.
+    /// Then the stream was replaced, or its retention has left nothing that could be repeated.
+    pub async fn check(&mut self, bookmark: Bookmark) -> Result<Bookmark, AmqpError> {
+        let offset = bookmark.next;
+        if offset == 0 || self.bookmark_at(offset).await? == Some(bookmark) {
+            return Ok(bookmark);
         }
-        tracing::warn!(offset, "a stream ends before its shovel's position; copying all of it");
-        Ok(0)
+        tracing::warn!(offset, "a stream no longer has the message at its shovel's position");
+        Ok(Bookmark::default())
     }
 
-    /// `last` delivers RabbitMQ's last chunk, which the largest prefetch covers.
-    async fn end(&mut self) -> Result<i64, AmqpError> {
-        Ok(self.sample("last", u16::MAX).await?.map_or(0, |(_, last)| last.saturating_add(1)))
+    /// `None` if the stream has no message just before `next`.
+    async fn bookmark_at(&mut self, next: i64) -> Result<Option<Bookmark>, AmqpError> {
+        if next <= 0 {
+            return Ok(None);
+        }
+        let seen = self.sample(Field::I64(next - 1), 1).await?;
+        Ok(seen.map(|(first, _)| first).filter(|first| first.next == next))
     }
 
-    /// The first and last offsets that a consumer gets if it cancels at its first delivery.
-    async fn sample(&mut self, start: &str, max: u16) -> Result<Option<(i64, i64)>, AmqpError> {
+    /// The positions behind the first and last messages that a consumer gets if it cancels at its
+    /// first delivery.
+    async fn sample(
+        &mut self,
+        start: Field,
+        max: u16,
+    ) -> Result<Option<(Bookmark, Bookmark)>, AmqpError> {
         self.consume(start, max).await?;
         let mut seen = None;
         loop {
@@ -81,17 +119,17 @@ impl Probe<'_> {
                 Err(_) => break,
             };
             let Event::Delivery(delivery) = event else { break };
-            let Some(offset) = offset_of(&delivery) else { break };
+            let Some(behind) = Bookmark::behind(&delivery) else { break };
             if seen.is_none() {
                 self.connection.request_cancel();
             }
-            seen.get_or_insert((offset, offset)).1 = offset;
+            seen.get_or_insert((behind, behind)).1 = behind;
         }
         self.replace_channel().await.map(|()| seen)
     }
 
-    async fn consume(&mut self, start: &str, prefetch: u16) -> Result<(), AmqpError> {
-        let arguments = [(STREAM_OFFSET, Field::text(start))].into_iter().collect();
+    async fn consume(&mut self, start: Field, prefetch: u16) -> Result<(), AmqpError> {
+        let arguments = [(STREAM_OFFSET, start)].into_iter().collect();
         self.connection.request_consume(self.queue, prefetch, arguments).await?;
         self.connection.reply().await.map(drop)
     }
@@ -102,8 +140,4 @@ impl Probe<'_> {
         self.connection.body_bytes_max = body_bytes_max;
         self.connection.open_channel().await
     }
-}
-
-pub(crate) fn offset_of(message: &Delivery) -> Option<i64> {
-    BasicProperties::decode(&message.properties).ok()?.headers?.get(STREAM_OFFSET)?.as_integer()
 }

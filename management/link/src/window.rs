@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::Bookmark;
 use crate::client::Delivery;
 
 /// What a native source says about a message. See `link.position`.
@@ -36,6 +37,8 @@ pub(crate) struct Entry {
     /// With the route and properties for the target.
     pub message: Delivery,
     pub position: Option<Position>,
+    /// The position behind this message, if a shovel has it from a stream.
+    pub bookmark: Option<Bookmark>,
     pub stage: Stage,
     /// The target may have stored it before.
     pub may_repeat: bool,

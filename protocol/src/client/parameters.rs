@@ -55,15 +55,26 @@ pub struct Parameter {
     pub is_masked: bool,
     /// In a put: the owner and its permissions need not exist yet. The link waits for them.
     pub is_imported: bool,
+    /// Where a restored copy of this shovel continues, as JSON. A put applies it only if it creates
+    /// the shovel.
+    pub progress: Option<String>,
 }
 
-wire_struct!(Parameter { component, name, value, owner, is_masked, is_imported });
+wire_struct!(Parameter { component, name, value, owner, is_masked, is_imported; progress });
 
 impl Parameter {
     /// A parameter that the caller will own.
     #[must_use]
     pub fn new(component: Component, name: ParameterName, value: String) -> Parameter {
-        Parameter { component, name, value, owner: None, is_masked: false, is_imported: false }
+        Parameter {
+            component,
+            name,
+            value,
+            owner: None,
+            is_masked: false,
+            is_imported: false,
+            progress: None,
+        }
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) enum ParameterChange {
     Put {
         value: Value,
         owner: Option<String>,
+        /// From a backup. It applies only to a shovel that does not exist yet.
+        progress: Option<ShovelProgress>,
     },
     Restart,
     /// Gives a shovel's progress to `runner`, if the shovel still has this revision.
@@ -105,14 +107,14 @@ impl Edit<'_> {
     fn apply(&self, all: &mut Vec<StoredParameter>) -> Option<PutOutcome> {
         let at = all.binary_search_by(|it| (&*it.component, &*it.name).cmp(&self.key));
         match (&self.change, at) {
-            (ParameterChange::Put { value, owner }, _) => {
+            (ParameterChange::Put { value, owner, progress }, _) => {
                 let stored = StoredParameter {
                     component: self.key.0.to_owned(),
                     name: self.key.1.to_owned(),
                     value: value.clone(),
                     owner: owner.clone(),
                     revision: self.revision,
-                    progress: None,
+                    progress: *progress,
                     unknown: Default::default(),
                 };
                 match at {
@@ -160,13 +162,15 @@ impl Edit<'_> {
 /// A redefined shovel counts afresh, and keeps its position in the same stream. Other addresses may
 /// or may not lead to that stream, so only offset 0 is sure to miss nothing there (G19).
 fn inherited(old: &StoredParameter, new: &StoredParameter) -> Option<ShovelProgress> {
-    let offset = old.progress?.stream_offset?;
+    let progress = old.progress?;
+    let offset = progress.stream_offset?;
     let (old, new) = (old.masked_value(), new.masked_value());
     let stream_offset = Some(if old["src-uri"] == new["src-uri"] { offset } else { 0 });
     (old["src-queue"] == new["src-queue"]).then_some(ShovelProgress {
         runner: None,
         remaining: None,
         stream_offset,
+        ..progress
     })
 }
 
@@ -180,12 +184,17 @@ mod tests {
 
     fn define(uri: &str, queue: &str) -> Edit<'static> {
         let value = serde_json::json!({ "src-uri": uri, "src-queue": queue });
-        edit(ParameterChange::Put { value, owner: None })
+        edit(ParameterChange::Put { value, owner: None, progress: None })
     }
 
     fn advance(runner: u64) -> Edit<'static> {
         let (runner, remaining, stream_offset) = (Some(runner), Some(3), Some(40));
-        edit(ParameterChange::Advance(ShovelProgress { runner, remaining, stream_offset }))
+        edit(ParameterChange::Advance(ShovelProgress {
+            runner,
+            remaining,
+            stream_offset,
+            stream_checksum: Some(5),
+        }))
     }
 
     fn advanced_by(runner: u64) -> Vec<StoredParameter> {
@@ -216,7 +225,9 @@ mod tests {
             let mut all = advanced_by(7);
             define(uri, queue).apply(&mut all);
             assert_eq!(advance(7).apply(&mut all), None);
-            let expected = ShovelProgress { stream_offset, ..ShovelProgress::default() };
+            let stream_checksum = stream_offset.and(Some(5));
+            let expected =
+                ShovelProgress { stream_offset, stream_checksum, ..ShovelProgress::default() };
             assert_eq!(all[0].progress.unwrap_or_default(), expected);
         }
     }
@@ -226,7 +237,8 @@ mod tests {
         let mut all = Vec::new();
         let mut apply =
             |change, revision| Edit { key: ("shovel", "s"), change, revision }.apply(&mut all);
-        let put = |value: u8| ParameterChange::Put { value: value.into(), owner: None };
+        let put =
+            |value: u8| ParameterChange::Put { value: value.into(), owner: None, progress: None };
         let finish = |revision| ParameterChange::Delete { revision: Some(revision) };
         assert_eq!(apply(put(1), 1), Some(PutOutcome::Created));
         assert_eq!(apply(put(1), 2), None);

@@ -33,7 +33,7 @@ use document::{
     FORMAT_WITH_LINKS, FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of,
 };
 pub use document::{Definitions, parse};
-use parameters::ParameterJson;
+pub use parameters::ParameterJson;
 use plan::{Plan, plan};
 use policies::PolicyJson;
 pub use restore::Planned;
@@ -49,9 +49,21 @@ const FILE_BYTES_MAX: u64 = 1 << 30;
 /// Bytes that are read before the rest of a file, enough to recognize a data backup.
 const PREFIX_BYTES: u64 = 64;
 
-/// Writes the definitions of the client's virtual host to a new file.
-pub async fn save(client: &Client, file: &Path, with_users: bool) -> Result<Definitions, Failure> {
+/// Writes the definitions of the client's virtual host to a new file. `earlier` holds its
+/// parameters, if they were read before.
+pub async fn save(
+    client: &Client,
+    file: &Path,
+    with_users: bool,
+    earlier: Option<Vec<ParameterJson>>,
+) -> Result<Definitions, Failure> {
     let mut found = read_cluster(client, client.virtual_host().as_str()).await?;
+    if let Some(parameters) = earlier {
+        if !parameters.is_empty() {
+            found.format = found.format.max(FORMAT_WITH_LINKS);
+        }
+        found.parameters = parameters;
+    }
     if with_users {
         let users = users::read(client).await?;
         let is_extended = users.values().any(|user| user.is_extended());
@@ -71,7 +83,7 @@ pub async fn save(client: &Client, file: &Path, with_users: bool) -> Result<Defi
 
 /// Runs `backup` for definitions.
 pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
-    let found = save(&args.client.client().await?, &args.file, args.users).await?;
+    let found = save(&args.client.client().await?, &args.file, args.users, None).await?;
     let Definitions {
         exchanges, queues, bindings, policies, settings, virtual_host, users, ..
     } = found;

@@ -222,6 +222,49 @@ async fn a_broker_without_zookeeper_does_not_drop_a_links_unroutable_message() -
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_federated_exchange_reconnects_without_zookeeper() -> Result<()> {
+    let own = Cluster::start_with(Setup { shared_zookeeper: false, ..setup() });
+    let (mut source, mut target) = tokio::try_join!(start(), own)?;
+    let mut consumer = connect(&mut target, 1).await?;
+    consumer.declare_exchange(EXCHANGE, "fanout").await?;
+    consumer.declare_queue("events", Table::default()).await?;
+    consumer.bind(EXCHANGE, "events", "").await?;
+    consumer.consume_without_acks("events").await?;
+    let address: std::net::SocketAddr = source.broker(1).amqp_endpoint().address.parse()?;
+    let (proxy, driver) = (Link::to(address.port())?, target.driver().await?);
+    let uri = format!("amqp://{USER}:{PASSWORD}@127.0.0.1:{}?heartbeat=2", proxy.port());
+    let upstream = json!({ "uri": uri, "reconnect-delay": 1 }).to_string();
+    driver
+        .client()
+        .put_parameter(Parameter::new(Component::Upstream, "west".parse()?, upstream))
+        .await?;
+    let mut command = tokio::process::Command::new(binary::bellwether()?);
+    command.args(["link", "federate", "all", EXCHANGE, "--apply-to=exchanges"]);
+    command.args(["--connect", &target.broker(1).address()]);
+    let output = command.env_remove("BELLWETHER_BIN").kill_on_drop(true).output().await?;
+    ensure!(output.status.success(), "{output:?}");
+    let until = async |state: LinkState| {
+        eventually("the link's state", TIMEOUT, async || {
+            let links = driver.client().links(None).await?;
+            ensure!(links.iter().any(|link| link.state == state), "{links:?}");
+            Ok(())
+        })
+        .await
+    };
+    until(LinkState::Running).await?;
+    target.whole(&["events"]).await?;
+
+    target.ensemble().kill_all()?;
+    proxy.change(|lanes| lanes.back.held = true);
+    until(LinkState::Down).await?;
+    proxy.change(|lanes| lanes.back.held = false);
+    until(LinkState::Running).await?;
+    publish(&mut connect(&mut source, 1).await?, EXCHANGE, "", "during the outage").await?;
+    assert_eq!(body(&consumer.expect_message().await?), "during the outage");
+    Ok(())
+}
+
 /// The recovered queue gives new messages the offsets of ones that the target already has.
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_of_a_force_recovered_source_are_not_taken_for_duplicates() -> Result<()> {

@@ -178,6 +178,9 @@ impl Runner<'_> {
 
     fn drop_source(&mut self) {
         if let Some(source) = self.source.take() {
+            if source.marker_check.is_some() {
+                self.window = Window::default();
+            }
             source.connection.abandon();
         }
         self.failures.0 += 1;

@@ -19,10 +19,10 @@ impl Runner<'_> {
         if count.is_some() || source.needs_stream_offset {
             self.ledger.claim(self.cx.host).await.map_err(Failure::Store)?;
         }
-        let Progress { remaining, stream_offset } = self.ledger.progress;
-        let sought = keep_alive(&mut None, &mut self.target, source.seek(stream_offset)).await;
-        let stream_offset = sought?.map_err(Failure::Source)?;
-        let progress = Progress { remaining: remaining.or(count), stream_offset };
+        let Progress { remaining, bookmark } = self.ledger.progress;
+        let sought = keep_alive(&mut None, &mut self.target, source.seek(bookmark)).await;
+        let bookmark = sought?.map_err(Failure::Source)?;
+        let progress = Progress { remaining: remaining.or(count), bookmark };
         if progress != self.ledger.progress {
             self.ledger.store(self.cx.host, progress).await.map_err(Failure::Store)?;
             self.ledger.progress = progress;
@@ -52,14 +52,13 @@ impl Runner<'_> {
     }
 
     pub(super) fn progress_when_settled(&self) -> Progress {
-        let Progress { remaining, stream_offset } = self.ledger.progress;
+        let Progress { remaining, bookmark } = self.ledger.progress;
         let finished = || self.window.entries().iter().take_while(|entry| entry.is_finished());
         let counted = || if self.counts_finished() { finished().count() as u64 } else { 0 };
-        let stream = self.source.as_ref().filter(|source| source.needs_stream_offset);
-        let last = stream.and_then(|_| crate::stream::offset_of(&finished().last()?.message));
+        let last = self.source.as_ref().and_then(|_| finished().last()?.bookmark);
         Progress {
             remaining: remaining.map(|left| left.saturating_sub(counted())),
-            stream_offset: last.map(|last| last.saturating_add(1)).or(stream_offset),
+            bookmark: last.or(bookmark),
         }
     }
 

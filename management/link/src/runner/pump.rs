@@ -29,13 +29,15 @@ impl Runner<'_> {
             let (is_over, reads) = (self.is_over(), self.has_room());
             let Some(target) = self.target.as_mut().filter(|_| !is_over) else { return Ok(()) };
             tokio::select! {
-                            moved = target.connection.transfer(true) => moved.map_err(Failure::Target)?,
-                            moved = transfer(&mut self.source, reads) => moved.map_err(Failure::Source)?,
-                            _ = ticks.tick() => {
-            if self.ledger.is_due() { self.checkpoint().await?; }
-            self.tick(Instant::now());
+                moved = target.connection.transfer(true) => moved.map_err(Failure::Target)?,
+                moved = transfer(&mut self.source, reads) => moved.map_err(Failure::Source)?,
+                _ = ticks.tick() => {
+                    if self.ledger.is_due() {
+                        self.checkpoint().await?;
+                    }
+                    self.tick(Instant::now());
+                }
             }
-                        }
         }
     }
 
@@ -124,6 +126,9 @@ impl Runner<'_> {
     }
 
     fn send(&mut self) {
+        if self.source.as_ref().is_some_and(|source| source.marker_check.is_some()) {
+            return;
+        }
         let acks_when_sent = !self.cx.waits_for_confirms();
         if self.source.is_none() {
             self.window.shed(acks_when_sent);

@@ -5,18 +5,61 @@ mod rig;
 
 use bellwether_amqp::Method;
 
-use crate::{DeleteAfter, FederatedExchange, Kind, Link, Progress, State};
+use crate::{DeleteAfter, FederatedExchange, Kind, Link, LocalExchange, Progress, State};
 use rig::{Rig, shovel};
+
+fn federated_exchange() -> Link {
+    let kind = Kind::Exchange(FederatedExchange { max_hops: 1, ..FederatedExchange::default() });
+    Link { kind, ..shovel(DeleteAfter::Never) }
+}
+
+/// Another runner may have copied a binding while this one waited for its turn.
+#[tokio::test(start_paused = true)]
+async fn a_runner_without_current_bindings_routes_only_once_it_has_found_its_marker() {
+    let rig = Rig::new(Progress::default());
+    rig.drive(federated_exchange(), async {
+        let mut target = rig.accept("confirm.select").await;
+        let mut source = rig.accept_as("Bellwether", "basic.consume").await;
+        source.deliver(1, "unchecked", None).await;
+        while rig.monitor.status().pending == 0 {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        drop(source);
+
+        let mut source = rig.accept_as("Bellwether", "basic.consume").await;
+        source.deliver(1, "checked", None).await;
+        source.until("exchange.declare").await;
+        assert_eq!(target.published().await, "checked");
+
+        *rig.exchange.lock().unwrap() = Some(LocalExchange::default());
+        source.until("queue.bind").await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_brokers_backlog_cannot_delay_the_check_of_the_marker() {
+    let rig = Rig::new(Progress::default());
+    rig.drive(federated_exchange(), async {
+        let mut target = rig.accept("confirm.select").await;
+        let mut source = rig.accept("basic.qos").await;
+        source.until("exchange.declare").await;
+        source.until("basic.consume").await;
+        source.deliver(1, "a", None).await;
+        assert_eq!(target.published().await, "a");
+    })
+    .await;
+}
 
 /// The previous runner has copied the binding. The server fails at an `exchange.delete` before it.
 #[tokio::test(start_paused = true)]
 async fn a_binding_that_is_added_while_a_runner_waits_for_its_turn_stays_upstream() {
     let rig = Rig::new(Progress::default());
-    let kind = Kind::Exchange(FederatedExchange { max_hops: 1, ..FederatedExchange::default() });
-    rig.drive(Link { kind, ..shovel(DeleteAfter::Never) }, async {
+    *rig.exchange.lock().unwrap() = Some(LocalExchange::default());
+    rig.drive(federated_exchange(), async {
         let _target = rig.accept("confirm.select").await;
         let mut source = rig.accept("basic.qos").await;
-        rig.exchange.lock().unwrap().bindings.push(Default::default());
+        rig.exchange.lock().unwrap().as_mut().unwrap().bindings.push(Default::default());
         source.until("exchange.bind").await;
     })
     .await;

@@ -1,4 +1,4 @@
-//! The test rig: runs a shovel between two scripted servers that lack the `link` class.
+//! The test rig: runs a shovel between two scripted servers.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub struct Rig {
     dialled: mpsc::Sender<DuplexStream>,
     pub waiting: Mutex<mpsc::Receiver<DuplexStream>>,
     stored: std::sync::Mutex<Progress>,
-    pub exchange: std::sync::Mutex<LocalExchange>,
+    pub exchange: std::sync::Mutex<Option<LocalExchange>>,
     pub store_error: std::sync::Mutex<Option<StoreError>>,
 }
 
@@ -52,7 +52,7 @@ impl Host for Rig {
     }
 
     fn exchange(&self, _: &str) -> Option<LocalExchange> {
-        Some(self.exchange.lock().unwrap().clone())
+        self.exchange.lock().unwrap().clone()
     }
 
     fn queue_arguments(&self, _: &str) -> Option<Table> {
@@ -61,6 +61,10 @@ impl Host for Rig {
 
     async fn claim_progress(&self) -> Result<Progress, StoreError> {
         Ok(self.stored())
+    }
+
+    fn bookmark(&self) -> Option<Bookmark> {
+        self.stored().bookmark
     }
 
     async fn store_progress(&self, progress: Progress) -> Result<(), StoreError> {
@@ -133,8 +137,15 @@ impl Rig {
         let mut socket = self.waiting.lock().await.recv().await.unwrap();
         socket.read_exact(&mut [0; 8]).await.unwrap();
         let mut server = Server { socket, input: BytesMut::new(), acks: Vec::new(), start: None };
-        let server_properties =
-            Table::from_iter([("product", Field::text(product)), ("version", Field::text("4.2"))]);
+        let capabilities = Table::from_iter([(
+            bellwether_amqp::LINK_CAPABILITY,
+            Field::Bool(product == "Bellwether"),
+        )]);
+        let server_properties = Table::from_iter([
+            ("product", Field::text(product)),
+            ("version", Field::text("4.2")),
+            ("capabilities", Field::Table(capabilities)),
+        ]);
         let (version_major, mechanisms, locales) = Default::default();
         let start = Method::ConnectionStart {
             version_major,
@@ -233,6 +244,7 @@ fn reply_to(method: &Method) -> Option<Method> {
         "exchange.declare" => Method::ExchangeDeclareOk,
         "exchange.bind" => Method::ExchangeBindOk,
         "queue.bind" => Method::QueueBindOk,
+        "link.select" => Method::LinkSelectOk { enabled: true },
         "basic.qos" => Method::BasicQosOk,
         "basic.consume" => Method::BasicConsumeOk { consumer_tag: name },
         "basic.cancel" => Method::BasicCancelOk { consumer_tag: name },

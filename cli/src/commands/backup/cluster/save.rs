@@ -13,6 +13,7 @@ use super::{
     sessions_path,
 };
 use crate::commands::backup::data::{self, already_exists, sync_parent_dir};
+use crate::commands::backup::definitions::ParameterJson;
 use crate::commands::backup::{BackupArgs, definitions, sessions, users};
 use crate::commands::table::{counted, print_json, print_line, print_notice};
 use crate::outcome::Failure;
@@ -28,7 +29,14 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
 
     let (mut signals, part) = (Signals::catch()?, begin(&args.file)?);
     let (mut virtual_hosts, mut messages, mut warnings) = (Vec::new(), 0, Vec::new());
-    for (index, host) in hosts.iter().enumerate() {
+    // A shovel's saved position must pass no message that its saved target lacks (G19).
+    let mut parameters = Vec::new();
+    for host in &hosts {
+        let read =
+            async { ParameterJson::read(&connector.connect(host.name.as_str()).await?).await };
+        parameters.push(signals.interruptible(read).await?);
+    }
+    for (index, (host, parameters)) in hosts.iter().zip(parameters).enumerate() {
         print_notice(&format!(
             "saving virtual host {} ({} of {})",
             host.name,
@@ -46,7 +54,9 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
         }
         // The definitions come last, so that they include every saved queue that still exists.
         let file = definitions_path(part.path(), index);
-        signals.interruptible(definitions::save(&client, &file, index == 0)).await?;
+        signals
+            .interruptible(definitions::save(&client, &file, index == 0, Some(parameters)))
+            .await?;
         virtual_hosts.push(SavedHost {
             name: host.name.to_string(),
             has_queues: !saved.kept.is_empty(),

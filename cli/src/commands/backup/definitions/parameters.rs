@@ -19,6 +19,9 @@ pub struct ParameterJson {
     /// Without one, the restoring user becomes the owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner: Option<String>,
+    /// Without it, a shovel starts as a new one does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Value>,
 }
 
 impl ParameterJson {
@@ -31,13 +34,18 @@ impl ParameterJson {
                  compared: only an administrator can read them, over TLS or loopback",
             );
         }
-        let json = |one: &Parameter| ParameterJson {
+        all.iter().map(ParameterJson::of).collect()
+    }
+
+    fn of(one: &Parameter) -> Result<ParameterJson, Failure> {
+        let progress = one.progress.as_deref().map(str::parse::<Value>).transpose();
+        Ok(ParameterJson {
             component: one.component.name().to_owned(),
             name: one.name.to_string(),
             value: parameter::value(one),
             owner: one.owner.as_ref().map(ToString::to_string),
-        };
-        Ok(all.iter().map(json).collect())
+            progress: progress.map_err(Failure::not_done)?,
+        })
     }
 
     pub fn parameter(&self) -> Result<Parameter, Failure> {
@@ -48,6 +56,7 @@ impl ParameterJson {
         parameter.owner =
             self.owner.as_ref().map(UserName::new).transpose().map_err(Failure::usage)?;
         parameter.is_imported = true;
+        parameter.progress = self.progress.as_ref().map(Value::to_string);
         Ok(parameter)
     }
 }

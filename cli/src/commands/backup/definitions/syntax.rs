@@ -25,7 +25,10 @@ const DOCUMENT: Shape = Fields(&[
     (&["queues"], &Each(&QUEUE)),
     (&["bindings"], &Each(&BINDING)),
     (&["policies"], &Each(&POLICY)),
-    (&["parameters"], &Each(&Fields(&[(&["component", "name", "value", "owner"], &Any)]))),
+    (
+        &["parameters"],
+        &Each(&Fields(&[(&["component", "name", "value", "owner", "progress"], &Any)])),
+    ),
     (&["amqp"], &Fields(&[(&["exchanges", "queues"], &Each(&AMQP_DECLARATION))])),
     (&["users"], &Each(&USER)),
 ]);

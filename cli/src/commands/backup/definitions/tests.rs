@@ -338,6 +338,7 @@ fn format_11_keeps_a_shovel_with_its_owner_and_a_conflict_shows_no_password() {
     let wanted = parse(include_bytes!("../../../../fixtures/definitions-format-11.json")).unwrap();
     let shovel = plan(&wanted, &Definitions::default()).parameters[0].parameter().unwrap();
     assert!(shovel.value.contains("iris") && shovel.owner.unwrap().as_str() == "ann");
+    assert!(shovel.progress.unwrap().contains(r#""stream_offset":40"#));
     let mut found = wanted.clone();
     found.parameters[0].value["src-queue"] = "other".into();
     assert_eq!(
