@@ -131,6 +131,7 @@ if [ $# -eq 0 ] && [ "$tier" != quick ]; then
     if [ "$tier" = full ]; then
         step "Upgrade from the previous release" upgrade_from_previous_release
         step "Trimming a topic log" "${tests[@]}" --quiet -- --ignored mqtt::topic_log::
+        step "Wills in a long outage" "${tests[@]}" --quiet -- --ignored mqtt::wills::
     else
         skip "Upgrade from the previous release: only with --full"
     fi

@@ -1,11 +1,12 @@
-"""MQTT and STOMP on a standalone broker that is killed, has an alarm or loses a virtual host."""
+"""MQTT and STOMP on a broker that is killed, has an alarm or loses a virtual host."""
 
+import socket
 import subprocess
 import tempfile
 import unittest
 from pathlib import Path
 
-from harness import TIMEOUT_SECONDS, Http, binary, eventually, stop
+from harness import TIMEOUT_SECONDS, ClusterTest, Http, binary, eventually, stop
 from mqtt_client import MqttClient
 from stomp_client import StompClient, StompError
 
@@ -125,6 +126,42 @@ class Faults(Standalone):
         self.assertEqual(sender.receive().command, "RECEIPT")
         self.assertEqual({reader.receive().payload for _ in range(2)}, {b"mqtt", b"stomp"})
 
+    def test_subscribers_resume_and_acknowledge_during_a_disk_alarm(self) -> None:
+        reader, writer = self.mqtt("reader", persistent=True), self.mqtt("writer", persistent=True)
+        reader.subscribe("news", 2)
+        reader.close()
+        for qos in (1, 2):
+            self.assertTrue(writer.publish("news", f"old {qos}", qos))
+        self.cli("cluster", "config", "set", "disk-free-min", "1024GiB")
+        self.wait_for_alarm()
+        self.mqtt("other").paho.publish("news", "new 1", 1)
+        writer.paho.publish("news", "new 2", 2)
+
+        reader = self.mqtt("reader", persistent=True)
+        self.assertEqual([reader.receive().payload for _ in range(2)], [b"old 1", b"old 2"])
+        # The SUBACK follows the commit of the acknowledgements.
+        reader.subscribe("more")
+        self.assertFalse(reader.messages)
+        reader = self.mqtt("reader", persistent=True)
+        reader.subscribe("more")
+        self.assertFalse(reader.messages)
+        self.cli("cluster", "config", "unset", "disk-free-min")
+        self.assertEqual({reader.receive().payload for _ in range(2)}, {b"new 1", b"new 2"})
+
+    def test_will_follows_the_messages_that_wait_for_disk_space(self) -> None:
+        self.cli("cluster", "config", "set", "disk-free-min", "1024GiB")
+        self.wait_for_alarm()
+        reader, device = self.mqtt("reader"), self.mqtt("device", will="status")
+        reader.subscribe("status")
+        self.mqtt("polite", will="status").close()
+        device.paho.publish("status", "online", 1)
+        device.paho.socket().shutdown(socket.SHUT_WR)
+        self.assertRaises(ConnectionError, device.receive)
+        self.mqtt("silent", will="status").paho.socket().shutdown(socket.SHUT_WR)
+        self.assertEqual(reader.receive().payload, b"silent")
+        self.cli("cluster", "config", "unset", "disk-free-min")
+        self.assertEqual([reader.receive().payload for _ in range(2)], [b"online", b"device"])
+
     def test_publishers_wait_during_a_memory_alarm_and_stay_connected(self) -> None:
         reader, sender, worker = self.mqtt("reader"), self.stomp(), self.mqtt("worker")
         reader.subscribe("news")
@@ -163,3 +200,32 @@ class Faults(Standalone):
         job = consumer.receive()
         self.assertEqual(job.body, b"job")
         consumer.call("ACK", {"id": job.headers["ack"]})
+
+
+class FullCluster(ClusterTest):
+    brokers = 3
+
+    def connect(self, broker: int) -> MqttClient:
+        client = MqttClient(self.cluster.broker(broker).mqtt_url, "reader", persistent=True)
+        self.addCleanup(client.close)
+        return client
+
+    def test_acknowledgement_holds_on_every_broker_while_all_disks_are_full(self) -> None:
+        reader = self.connect(1)
+        reader.subscribe("news")
+        reader.paho.manual_ack_set(True)
+        self.assertTrue(reader.publish("news", "old"))
+        self.cluster.cli("cluster", "config", "set", "disk-free-min", "1024GiB")
+        eventually(
+            "all disks are full",
+            lambda: all(node.get("disk_free_alarm") for node in self.http.get("/api/nodes").json),
+        )
+        reader = self.connect(2)
+        self.assertEqual(reader.receive().payload, b"old")
+        # The SUBACK follows the commit of the acknowledgement.
+        reader.subscribe("more")
+        for broker in (1, 3):
+            reader = self.connect(broker)
+            reader.subscribe("more")
+            reader.poll()
+            self.assertEqual((reader.session_present, len(reader.messages)), (True, 0))
