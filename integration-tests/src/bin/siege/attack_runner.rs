@@ -30,18 +30,20 @@ pub async fn run(
     time: Duration,
     only: &str,
 ) -> Result<bool> {
+    // Only the client port of a running broker is known.
+    let applies = |attack: &Attack| {
+        target.gateways().is_some() || !matches!(attack, Attack::Gateway(_) | Attack::Device(_))
+    };
+    let is_selected = |attack: &Attack| only.split('|').any(|words| attack.name().contains(words));
+    let attacks = Vec::from_iter(ALL.into_iter().filter(is_selected).filter(applies));
+    anyhow::ensure!(!attacks.is_empty(), "--only {only:?} matches no attack on this broker");
     let probe = Probe::connect(target.address()).await?;
     // Warm up the caches, which fill once under any load.
     probe.measure_for(time / 2).await?;
     let limit = target.memory_limit().await?;
     let mut kept = true;
     print_head(attackers, time, limit);
-    // Only the client port of a running broker is known.
-    let applies = |attack: &Attack| {
-        target.gateways().is_some() || !matches!(attack, Attack::Gateway(_) | Attack::Device(_))
-    };
-    let is_selected = |attack: &Attack| only.split('|').any(|words| attack.name().contains(words));
-    for attack in ALL.into_iter().filter(|attack| is_selected(attack) && applies(attack)) {
+    for attack in attacks {
         let before = probe.measure_for(time).await?;
         let memory_before = target.memory()?;
         let watch = target.watch();
