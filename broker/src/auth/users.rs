@@ -181,6 +181,11 @@ impl User {
         }
     }
 
+    /// Whether SCRAM keys are being derived from its password, or have been.
+    pub(crate) fn has_offered_password(&self) -> bool {
+        self.password_offered.load(Ordering::Acquire)
+    }
+
     /// Lets the next login offer the password again.
     pub(crate) fn forget_offered_password(&self) {
         self.password_offered.store(false, Ordering::Release);

@@ -3,6 +3,7 @@
 //! enumeration.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bellwether_identity::is_token;
 use bellwether_protocol::FrameCodec;
@@ -14,6 +15,7 @@ use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::{self, Asked, ScramError, read_plain};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::Service;
@@ -21,6 +23,11 @@ use super::handshake::{HandshakeError, next_frame, send};
 use crate::auth::{
     Attempt, LoginProof, Origin, PasswordError, User, Users, being_deleted, loggable_name,
 };
+
+/// How long an imported user's first login waits for its SCRAM keys, and how often it checks. The
+/// client allows 3 s for the whole handshake.
+const KEYS_TIMEOUT: Duration = Duration::from_secs(1);
+const KEYS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The result of a successful login.
 pub(super) struct Authenticated {
@@ -145,11 +152,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
             Err(error) => return Err(malformed_login(error)),
         };
         match login.authenticate(users, self.origin.address, &name, &password).await {
-            Ok(user) => Ok(Authenticated {
-                login: login.proof(&user, &password),
-                user: Some(user),
-                proof: None,
-            }),
+            Ok(user) => {
+                // This login is valid without the keys, and their derivation logs its own failure.
+                let _still_deriving = timeout(KEYS_TIMEOUT, await_keys(self.service, &user)).await;
+                let login = login.proof(&user, &password);
+                Ok(Authenticated { login, user: Some(user), proof: None })
+            }
             Err(PasswordError::Refused) => Err(self.reject(&name)),
             Err(error @ (PasswordError::Invalid(_) | PasswordError::Throttled)) => {
                 self.service.metrics.logins_failed.increment();
@@ -226,6 +234,19 @@ pub(super) fn no_access(service: &Service, user: &User, host: &VirtualHost) -> E
     let (name, hint) = (user.principal(), user.access_hint(host));
     let text = format!("user {name} has no permission in virtual host {host}; {hint}");
     ErrorBody::not_done(ErrorCode::AccessRefused, text)
+}
+
+/// Waits until every broker has the SCRAM keys that this login is adding to an imported user. The
+/// command that follows `migrate` in a script logs in with them.
+async fn await_keys(service: &Service, user: &User) {
+    let has_keys =
+        |users: &Users| users.get(&user.name).is_some_and(|it| it.record.secret.scram.is_some());
+    while user.has_offered_password() && service.catalog.is_connected() {
+        if service.catalog.users().is_ok_and(|users| has_keys(&users)) {
+            return service.propagate().await;
+        }
+        sleep(KEYS_INTERVAL).await;
+    }
 }
 
 fn try_again(text: &str) -> HandshakeError {

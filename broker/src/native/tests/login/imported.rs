@@ -34,8 +34,11 @@ async fn the_first_plain_login_adds_scram_keys_and_closes_nothing() {
         catalog.users().unwrap().credentials(&user("bob"), None)
     };
     assert!(keys(&world.test_broker.catalog).0.is_none(), "SCRAM treats the user as unknown");
+    // A paused clock stands still during the derivation, however slow that is.
+    tokio::time::pause();
     assert!(plain(&mut world, "bob", "\u{fb01}ne").await);
-    world.test_broker.until("the keys are stored", |catalog| keys(catalog).0.is_some()).await;
+    tokio::time::resume();
+    assert!(keys(&world.test_broker.catalog).0.is_some(), "the next login may use SCRAM");
     assert!(keys(&world.test_broker.catalog).1.verify_password(&Password::new("fine").unwrap()));
     world.done(Request::ListExchanges).await;
     world.change("bob", put("bob", hash("other"), false)).await;
