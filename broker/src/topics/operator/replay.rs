@@ -25,7 +25,7 @@ pub(super) async fn export(service: &Arc<Service>, host: &VirtualHost) -> Result
     let end = service.relay.counts(host, queue, false).await?.stream_end;
     let (mut loader, mut read) = (Loader::new(hub.node), 0);
     while read < end {
-        let record = next(&mut source).await?;
+        let record = next(&hub, &mut source).await?;
         loader.read(&record).map_err(failure)?;
         read = record.offset + 1;
     }
@@ -34,19 +34,29 @@ pub(super) async fn export(service: &Arc<Service>, host: &VirtualHost) -> Result
     let start = StreamPosition::Offset(machine.offset());
     source = Source::open(&hub, start, StreamFilter::default()).await?;
     while machine.offset() < end {
-        let record = next(&mut source).await?;
+        let record = next(&hub, &mut source).await?;
         machine.apply(record, &mut |_| {}).map_err(failure)?;
     }
+    check_history(&hub)?;
     spawn_blocking(move || machine.snapshot()).await.map_err(failure)
 }
 
-async fn next(source: &mut Source) -> Result<Record, ErrorBody> {
+async fn next(hub: &Hub, source: &mut Source) -> Result<Record, ErrorBody> {
     coop::consume_budget().await;
     loop {
         match source.next() {
             Some(record) => return Ok(record),
             None => source.wait().await?,
         }
+        check_history(hub)?;
+    }
+}
+
+/// The records before and after an unclean election belong to different histories.
+fn check_history(hub: &Hub) -> Result<(), ErrorBody> {
+    match hub.is_outdated() {
+        true => Err(failure("the topic log had an unclean election during the backup; try again")),
+        false => Ok(()),
     }
 }
 
