@@ -159,6 +159,11 @@ impl Backlog {
 }
 
 impl Entry {
+    /// No other member may get a message whose delivery at QoS 2 may have begun (MQTT-4.8.2-5).
+    pub fn may_move(&self, sent_below: u64) -> bool {
+        self.terms.qos < 2 || self.seq >= sent_below
+    }
+
     /// Its memory without the message.
     pub fn bytes(&self) -> u64 {
         let group = self.group.as_ref().map_or(0, |filter| 32 + filter.as_str().len());

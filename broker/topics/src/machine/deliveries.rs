@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::subscriptions::REASSIGN_DELAY_MS;
 use super::{Count, Effect, Machine};
 use crate::filter_tree::Target;
 use crate::inbox::shrink_if_empty;
@@ -170,19 +171,25 @@ impl Machine {
         }
     }
 
-    /// Passes a disconnected session's unsent shared messages to the members that are connected.
-    /// Those that do not fit wait for the next check of its backlog.
-    pub(super) fn reassign_unsent(&mut self, id: SessionId) {
-        let (mut groups, now_ms) = (self.attended_groups(id), self.state.now_ms);
+    /// Passes a disconnected session's shared messages to the members that are connected: unsent
+    /// ones now, and those sent at QoS 1 if it stays away. Those that do not fit wait for the next
+    /// check of its backlog.
+    pub(super) fn reassign(&mut self, id: SessionId) {
+        let entries = self.state.sessions[&id].backlog.entries.iter();
+        let mut groups = self.attended_groups(entries.filter_map(|it| it.group.as_deref()));
+        let now_ms = self.state.now_ms;
         let session = self.state.session(id);
         // A session that ends now passes on all of them, in their order.
         if groups.is_empty() || session.expiry_s == 0 {
             return;
         }
         let sent_below = session.backlog.sent_below;
+        let stays_away = now_ms >= session.disconnected_ms.saturating_add(REASSIGN_DELAY_MS);
         for entry in std::mem::take(&mut session.backlog.entries) {
-            let group = entry.group.as_deref();
-            if let Some(filter) = group.filter(|it| entry.seq >= sent_below && groups.contains(it))
+            let may_move =
+                if stays_away { entry.may_move(sent_below) } else { entry.seq >= sent_below };
+            if let Some(filter) =
+                entry.group.as_deref().filter(|it| may_move && groups.contains(it))
             {
                 if let Some(member) = self.choose_member(filter).filter(|it| self.can_adopt(it.0)) {
                     let published = self.release_entry(id, &entry);
@@ -193,6 +200,24 @@ impl Machine {
                 self.update(id, |session| session.backlog.expect_expiry(Some(now_ms), now_ms));
             }
             self.state.session(id).backlog.entries.push_back(entry);
+        }
+    }
+
+    /// Schedules the check that passes on the shared messages of a session that stays away.
+    pub(super) fn await_return(&mut self, id: SessionId) {
+        let (session, now_ms) = (&self.state.sessions[&id], self.state.now_ms);
+        let backlog = &session.backlog;
+        let movable = backlog.entries.iter().filter(|it| it.may_move(backlog.sent_below));
+        let mut groups = movable.filter_map(|entry| entry.group.as_deref());
+        let due_ms = session.disconnected_ms.saturating_add(REASSIGN_DELAY_MS);
+        // A member that connects schedules no check for a session that has left the group.
+        let has_left = |it| self.state.groups.contains_key(it) && session.position(it).is_err();
+        let at_ms = match now_ms < due_ms {
+            true => groups.next().map(|_| due_ms),
+            false => groups.any(has_left).then_some(now_ms + REASSIGN_DELAY_MS),
+        };
+        if at_ms.is_some() {
+            self.update(id, |session| session.backlog.expect_expiry(at_ms, now_ms));
         }
     }
 
@@ -212,12 +237,11 @@ impl Machine {
         }
     }
 
-    /// Releases a removed entry. Another member gets a shared message, unless its delivery at QoS 2
-    /// may have begun (MQTT-4.8.2-5).
+    /// Releases a removed entry. Another member gets a shared message that may move.
     fn pass_on(&mut self, id: SessionId, entry: &Entry, sent_below: u64) {
         let published = self.release_entry(id, entry);
         if let Some(filter) = &entry.group
-            && (entry.terms.qos < 2 || entry.seq >= sent_below)
+            && entry.may_move(sent_below)
         {
             self.deliver_to_group(filter, &published);
         }

@@ -224,7 +224,7 @@ impl Machine {
                     session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
                 });
                 self.disconnect(id, sent_below);
-                self.reassign_unsent(id);
+                self.reassign(id);
             }
         }
         Answer::Done

@@ -38,7 +38,8 @@ impl Machine {
             }),
             None => self.add_session(id, Box::new(new)),
         }
-        for filter in self.attended_groups(id) {
+        let filters = self.state.sessions[&id].subscriptions.iter().map(|it| &it.filter);
+        for filter in self.attended_groups(filters) {
             self.schedule_reassignment(id, &filter);
         }
         self.open(id, resumed.is_some())
@@ -108,6 +109,7 @@ impl Machine {
             let backlog = &mut session.backlog;
             backlog.sent_below = backlog.sent_below.max(sent_below.min(backlog.next_seq));
         });
+        self.await_return(id);
     }
 
     /// Does what is due for a disconnected session.
@@ -121,7 +123,8 @@ impl Machine {
         }
         if is_check_due {
             self.expire_backlog(id);
-            self.reassign_unsent(id);
+            self.reassign(id);
+            self.await_return(id);
         }
         if is_will_due {
             self.publish_will(id);

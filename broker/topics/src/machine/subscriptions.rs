@@ -1,6 +1,6 @@
 //! Subscribing and unsubscribing, and the choice among the members of a shared subscription.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -18,9 +18,9 @@ const BACKLOG_STEP: usize = 64;
 /// The most connected members whose backlogs one choice compares.
 const CANDIDATES_MAX: usize = 16;
 
-/// How long the other members keep their messages after the first has connected. Members that
-/// restart together thus get their own messages, in order.
-const REASSIGN_DELAY_MS: u64 = 10_000;
+/// How long an absent member keeps the messages that were sent to it, so that it can resume them.
+/// It keeps the others for at most this long after a first member has connected.
+pub(super) const REASSIGN_DELAY_MS: u64 = 10_000;
 
 /// A shared subscription.
 #[derive(Default, Serialize, Deserialize)]
@@ -139,12 +139,15 @@ impl Machine {
         }
     }
 
-    /// The session's shared subscriptions that have a connected member.
-    pub(super) fn attended_groups(&self, id: SessionId) -> BTreeSet<Filter> {
+    /// Those of `filters` that are shared subscriptions with a connected member.
+    pub(super) fn attended_groups<'a>(
+        &self,
+        filters: impl Iterator<Item = &'a Filter>,
+    ) -> BTreeSet<Filter> {
         let is_connected = |member: &SessionId| self.state.sessions[member].connection.is_some();
-        let filters = self.state.sessions[&id].subscriptions.iter().map(|it| &it.filter);
-        let groups = filters.filter_map(|filter| self.state.groups.get_key_value(filter));
-        let attended = groups.filter(|(_, group)| group.members.iter().any(is_connected));
+        let groups: BTreeMap<_, _> =
+            filters.filter_map(|it| self.state.groups.get_key_value(it)).collect();
+        let attended = groups.into_iter().filter(|(_, it)| it.members.iter().any(is_connected));
         attended.map(|(filter, _)| filter.clone()).collect()
     }
 
