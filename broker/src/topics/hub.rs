@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
+use super::barriers::Propagation;
 use super::commands::Commands;
 use super::declare::Feed;
 use super::mailboxes::Mailboxes;
@@ -40,6 +41,7 @@ pub(super) struct Hub {
     pub commands: Commands,
     pub mailboxes: Mailboxes,
     pub feed: Feed,
+    pub propagation: tokio::sync::Mutex<Propagation>,
     pub snapshots: Mutex<Snapshots>,
     /// Whether the log grows faster than this hub delivers.
     pub behind: watch::Sender<bool>,
@@ -68,6 +70,7 @@ impl Hub {
             queue,
             node,
             feed: Feed::new(),
+            propagation: tokio::sync::Mutex::default(),
             snapshots: Mutex::default(),
             behind: watch::Sender::new(false),
             importing: tokio::sync::Mutex::default(),

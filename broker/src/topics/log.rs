@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 
 use super::hub::Hub;
 use super::steward::PART_BYTES;
-use super::{Session, no_space, takeover, unavailable};
+use super::{Session, barriers, no_space, unavailable};
 
 /// Handle to the hub of one virtual host. Once that hub has failed, every request fails.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ impl TopicLog {
         request: Connect,
         wake: Arc<Notify>,
     ) -> Result<(Session, Resumed), ErrorBody> {
-        takeover::wait_for_previous_broker(&self.hub, &request.client_id).await?;
+        barriers::wait_for_previous_broker(&self.hub, &request.client_id).await?;
         let (mut session, commit) = Session::open(&self.hub, request, wake)?;
         let Answer::Connected(resumed) = commit.answer().await? else { return Err(unavailable()) };
         session.with_will = true;
@@ -102,6 +102,7 @@ impl TopicLog {
         }
         if hub.machine().totals().subscriptions > 0 {
             hub.feed.ensure(&hub.service, &hub.host).await?;
+            barriers::propagate(hub).await?;
         }
         Ok(added)
     }

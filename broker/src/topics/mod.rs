@@ -8,6 +8,7 @@
 //!
 //! The shared publisher and the relay follow the stream's leader, so a hub never sees a failover.
 
+mod barriers;
 mod commands;
 mod declare;
 mod delayed_wills;
@@ -20,7 +21,6 @@ mod reader;
 mod session;
 mod source;
 mod steward;
-mod takeover;
 mod wills;
 
 use std::collections::BTreeMap;

@@ -1,6 +1,8 @@
 //! A connection's hold on its session.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::message::{HEADERS_ALLOWANCE_BYTES, MESSAGE_BYTES_MAX};
@@ -9,16 +11,20 @@ use bellwether_topics::{
     Step, Subscription,
 };
 use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use super::hub::Hub;
 use super::mailboxes::Mailbox;
-use super::{Commit, lock, unavailable};
+use super::{Commit, barriers, lock, unavailable};
 
 /// The most filters in one command, so that no packet makes a command too large for the log.
 const FILTERS_PER_COMMAND: usize = 128;
 
 /// The largest message that fits into a batch of commands.
 const CONTENT_BYTES_MAX: usize = MESSAGE_BYTES_MAX + HEADERS_ALLOWANCE_BYTES / 4;
+
+/// How long a connection's messages wait while other brokers read its new subscription.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// Dropping it counts as a lost connection, which publishes the will.
 pub(crate) struct Session {
@@ -28,6 +34,8 @@ pub(crate) struct Session {
     /// Unset until the connect is answered, because a refused client leaves no will.
     pub(super) with_will: bool,
     expiry_s: Option<u32>,
+    /// Keeps a new subscription's messages behind its answer.
+    is_paused: AtomicBool,
 }
 
 impl Session {
@@ -44,10 +52,8 @@ impl Session {
         let commit = hub.commands.ask(&Command::Connect(Box::new(request)));
         let id = ConnectionId(commit.number()?);
         table.insert(id, Arc::clone(&mailbox));
-        Ok((
-            Session { hub: Arc::clone(hub), id, mailbox, with_will: false, expiry_s: None },
-            commit,
-        ))
+        let (hub, is_paused) = (Arc::clone(hub), AtomicBool::new(false));
+        Ok((Session { hub, id, mailbox, with_will: false, expiry_s: None, is_paused }, commit))
     }
 
     /// Returns which subscriptions were within the limits. They then hold on every broker.
@@ -56,7 +62,12 @@ impl Session {
         wanted: Vec<(Subscription, RetainHandling)>,
     ) -> Result<Vec<bool>, ErrorBody> {
         self.hub.feed.ensure(&self.hub.service, &self.hub.host).await?;
-        self.ask_each(wanted, Step::Subscribe).await
+        let stored = self.ask_each(wanted, Step::Subscribe).await?;
+        self.is_paused.store(true, Ordering::Relaxed);
+        let propagated = self.propagate().await;
+        self.is_paused.store(false, Ordering::Relaxed);
+        self.mailbox.wake.notify_one();
+        propagated.map(|()| stored)
     }
 
     /// Returns which subscriptions existed.
@@ -67,6 +78,9 @@ impl Session {
     /// The next packet to send, while fewer than `receive_max` deliveries are in flight. Call it
     /// after a wake, after an acknowledgement, and whenever there is space again for its result.
     pub fn next(&self, receive_max: u16) -> Option<Outgoing> {
+        if self.is_paused.load(Ordering::Relaxed) {
+            return None;
+        }
         let next = self.update(|inbox| inbox.next(receive_max, || self.hub.now_ms()));
         if let Some(Outgoing::Publish(_)) = next {
             self.hub.service.metrics.topic_delivered.increment();
@@ -115,6 +129,20 @@ impl Session {
     /// Ends the connection. `expiry_s` replaces a persistent session's expiry.
     pub fn disconnect(mut self, with_will: bool, expiry_s: Option<u32>) {
         (self.with_will, self.expiry_s) = (with_will, expiry_s);
+    }
+
+    /// Waits for the other brokers, but never lets a slow one fill this session to its limits.
+    async fn propagate(&self) -> Result<(), ErrorBody> {
+        // Other connections share the round, so it must go on when this one stops waiting.
+        let hub = Arc::clone(&self.hub);
+        let mut round = tokio::spawn(async move { barriers::propagate(&hub).await });
+        loop {
+            match timeout(PAUSE_MAX, &mut round).await {
+                Ok(result) => return result.map_err(|_| unavailable())?,
+                Err(_) if lock(&self.mailbox.inbox).waiting() > 0 => return Ok(()),
+                Err(_) => {}
+            }
+        }
     }
 
     fn ask(&self, step: Step) -> Commit {

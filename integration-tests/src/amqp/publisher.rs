@@ -24,9 +24,18 @@ pub struct Route(Bytes);
 impl Route {
     #[must_use]
     pub fn new(exchange: &str, routing_key: &str) -> Route {
+        Route::encode(exchange, routing_key, false)
+    }
+
+    #[must_use]
+    pub fn mandatory(exchange: &str, routing_key: &str) -> Route {
+        Route::encode(exchange, routing_key, true)
+    }
+
+    fn encode(exchange: &str, routing_key: &str, mandatory: bool) -> Route {
         let (exchange, routing_key) = (exchange.to_owned(), routing_key.to_owned());
         let mut frame = BytesMut::new();
-        Method::BasicPublish { exchange, routing_key, mandatory: false, immediate: false }
+        Method::BasicPublish { exchange, routing_key, mandatory, immediate: false }
             .encode(CHANNEL, &mut frame);
         Route(frame.freeze())
     }

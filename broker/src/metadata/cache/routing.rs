@@ -111,9 +111,12 @@ impl Catalog {
             if let Err(RouteError::DelayQueueUnknown { .. }) = targets {
                 return DeadLetterRoute::Unroutable;
             }
+            // This broker may lack the newest subscription, so a drop is left to the topic log.
+            let key =
+                keys.first().filter(|_| matches!(without_target, DeadLetterRoute::Unroutable));
             let is_wanted = |it: &Targets| {
                 !it.queues.is_empty()
-                    && !keys.first().is_some_and(|key| self.reaches_nobody(&it.queues, key))
+                    && !key.is_some_and(|key| self.reaches_nobody(&it.queues, key))
             };
             let Some(targets) = targets.ok().filter(is_wanted) else {
                 return without_target.clone();

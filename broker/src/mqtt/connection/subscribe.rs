@@ -1,4 +1,4 @@
-//! SUBSCRIBE and UNSUBSCRIBE. Each is answered once the topic log has committed it.
+//! SUBSCRIBE and UNSUBSCRIBE. Each is answered only after the topic log has committed it.
 
 use std::sync::Arc;
 

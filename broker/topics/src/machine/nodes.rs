@@ -63,10 +63,17 @@ impl Machine {
         Some((node, BrokerId(self.state.nodes.get(&node)?.broker)))
     }
 
-    /// Whether a node has answered this node's ping with the command number `ping`.
+    /// The other nodes and their brokers.
+    #[must_use]
+    pub fn other_nodes(&self) -> Vec<(NodeId, BrokerId)> {
+        let others = self.state.nodes.iter().filter(|(id, _)| **id != self.node);
+        others.map(|(id, node)| (*id, BrokerId(node.broker))).collect()
+    }
+
+    /// Whether a node has answered this node's ping with the command number `ping`, or is gone.
     #[must_use]
     pub fn has_answered(&self, id: NodeId, ping: u64) -> bool {
-        self.state.nodes.get(&id).is_some_and(|node| node.pong >= Some(ping))
+        self.state.nodes.get(&id).is_none_or(|node| node.pong >= Some(ping))
     }
 
     pub(super) fn note_pong(&mut self, from: NodeId, to: NodeId, ping: u64) {

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use bellwether_amqp::BasicProperties;
 use bellwether_client::{ExchangeKind, Message, PublishError};
+use bellwether_integration_tests::amqp::{self, Route};
+use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::mqtt::{Connect, Publish};
 use bellwether_protocol::topic_log::{EXCHANGE, QUEUE};
@@ -18,7 +21,7 @@ async fn mandatory_message_needs_a_subscriber_and_a_deleted_log_starts_empty() -
     let device = Connect::persistent("device");
     let mut reader = open(&mut cluster, 1, &device).await?;
     reader.subscribe("wanted/+", 1).await?;
-    // A broker that answers a connect has read the subscription.
+    // Until a broker has loaded the new log, it assumes that every message has a subscriber.
     for broker in [2, 3] {
         client(&mut cluster, broker).await?;
     }
@@ -44,6 +47,36 @@ async fn mandatory_message_needs_a_subscriber_and_a_deleted_log_starts_empty() -
     reader.subscribe("wanted/+", 1).await?;
     client(&mut cluster, 2).await?.publish(Publish::new("wanted/2", "c", 1)).await?;
     assert_eq!(reader.receive().await?.payload, "c");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn subscription_waits_for_a_distant_broker_but_not_for_a_frozen_one() -> Result<()> {
+    let mut setup = Setup { servers: 1, network: true, ..Setup::default() }.with_mqtt_and_stomp();
+    setup.options.arguments.extend(["--leader-settle", "10m"].map(str::to_owned));
+    let mut cluster = Cluster::start_with(setup).await?;
+    for broker in 1..=3 {
+        client(&mut cluster, broker).await?;
+    }
+    cluster.whole(&[QUEUE]).await?;
+    let leader = cluster.leader_of(QUEUE).await?;
+    let distant = leader % 3 + 1;
+    let mut reader = subscriber(&mut cluster, leader, "first").await?;
+    let mut writer = amqp::Connection::open(&cluster.broker(distant).amqp_endpoint()).await?;
+    writer.select_confirms().await?;
+
+    cluster.network()?.delay(distant, Duration::from_millis(40));
+    for topic in ["a", "b", "c"] {
+        reader.subscribe(topic, 1).await?;
+        let route = Route::mandatory(EXCHANGE, topic);
+        writer.publish_confirmed(&route, &BasicProperties::default(), b"").await?;
+        assert_eq!(reader.receive().await?.topic, topic);
+    }
+
+    cluster.broker(distant).pause()?;
+    reader.subscribe("last", 1).await?;
+    client(&mut cluster, leader).await?.publish(Publish::new("last", "", 1)).await?;
+    assert_eq!(reader.receive().await?.topic, "last");
     Ok(())
 }
 
