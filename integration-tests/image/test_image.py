@@ -152,6 +152,7 @@ class Checks(ImageTest):
             self.assert_exit(broker.execute(*check), 0)
         self.assert_exit(broker.execute("rabbitmqctl", "-n", "rabbit@other", "status"), 64, "-n")
         broker.process.send_signal(signal.SIGSTOP)
+        os.waitid(os.P_PID, broker.process.pid, os.WSTOPPED)
         self.assert_exit(broker.execute("rabbitmqctl", "status", "-t", "1"), 69, "timed out")
         broker.kill()
         for check in CHECKS:

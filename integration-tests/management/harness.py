@@ -51,6 +51,16 @@ def stop(process: subprocess.Popen[str]) -> None:
         process.kill()
 
 
+def is_stopped(pid: int) -> bool:
+    """Whether every thread of the process has stopped."""
+    threads = Path(f"/proc/{pid}/task").iterdir()
+    try:
+        return all("State:\tT" in (thread / "status").read_text() for thread in threads)
+    except (FileNotFoundError, ProcessLookupError):
+        # A thread has just exited.
+        return False
+
+
 @dataclass(frozen=True)
 class Response:
     status: int
@@ -212,3 +222,10 @@ class ClusterTest(unittest.TestCase):
         self.assertEqual(response.status, status, response.body)
         is_json = response.headers.get_content_type() == "application/json"
         return response.json if response.body and is_json else None
+
+    def freeze(self, broker: Broker) -> None:
+        """Stops a broker until the end of the test."""
+        os.kill(broker.pid, signal.SIGSTOP)
+        self.addCleanup(os.kill, broker.pid, signal.SIGCONT)
+        # The other threads still answer requests until the one that got the signal is scheduled.
+        eventually("the broker has stopped", lambda: is_stopped(broker.pid))

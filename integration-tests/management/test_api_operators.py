@@ -1,8 +1,5 @@
 """What monitoring and provisioning tools expect of the HTTP API."""
 
-import os
-import signal
-
 from harness import eventually
 from queue_setup import QueueTest
 
@@ -65,6 +62,5 @@ class Aliveness(QueueTest):
         path = "/api/aliveness-test/%2F"
         eventually("it passes", lambda: self.http.get(path).status == 200)
         for broker in self.cluster.brokers[1:]:
-            os.kill(broker.pid, signal.SIGSTOP)
-            self.addCleanup(os.kill, broker.pid, signal.SIGCONT)
+            self.freeze(broker)
         eventually("it fails", lambda: self.http.get(path).status == 503)

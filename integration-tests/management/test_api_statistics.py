@@ -1,7 +1,5 @@
 """Counts, paging, clients and health checks over HTTP, including the fields that KEDA reads."""
 
-import os
-import signal
 from urllib.parse import urlsplit
 
 from amqpstorm import AMQPConnectionError, UriConnection
@@ -154,8 +152,7 @@ class SilentBroker(ClusterTest):
         self.assertEqual([queue["name"] for queue in critical["queues"]], ["single"])
         http = self.cluster.broker(leader.id % 3 + 1).http
 
-        os.kill(leader.pid, signal.SIGSTOP)
-        self.addCleanup(os.kill, leader.pid, signal.SIGCONT)
+        self.freeze(leader)
         self.expect(503, http.get(path))
         self.assertNotIn("messages", self.expect(200, http.get(f"{path}?allow_unknown=true")))
         eventually("the list knows", lambda: "messages" not in http.get(QUEUES).json[0])

@@ -213,8 +213,7 @@ class SilentBroker(CommandTest):
             self.fill(f"single-{number}", 1, "--replicas", "1")
         queue = next(row for row in self.rows("queue", "list") if row["leader"] != 1)
         silent = self.cluster.broker(queue["leader"])
-        os.kill(silent.pid, signal.SIGSTOP)
-        self.addCleanup(os.kill, silent.pid, signal.SIGCONT)
+        self.freeze(silent)
 
         def unknown():
             done = self.attempt("queue", "list", "--json", "--filter", queue["queue"])

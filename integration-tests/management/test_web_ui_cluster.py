@@ -59,9 +59,7 @@ class WebUiCluster(BrowserTest, QueueTest):
         leader = self.declare_and_watch_from_another_broker("solo", quorum_initial_group_size=1)
         self.visit("queues", "/", "solo")
         self.browser.see(".tile", "Ready\n0")
-        pid = self.cluster.broker(leader).pid
-        os.kill(pid, signal.SIGSTOP)
-        self.addCleanup(os.kill, pid, signal.SIGCONT)
+        self.freeze(self.cluster.broker(leader))
         self.browser.see(".notice", "has no leader: the only in-sync replica is down")
         self.browser.see(".tile", "Ready\n–")
         self.browser.click("Overview", ".menu a")

@@ -8,15 +8,18 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::eventually::eventually;
 
 /// How much of a log is shown when something fails, in bytes.
 const TAIL_BYTES: u64 = 12_000;
+
+/// A thread stops only after its current disk operation.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The marker written to the log of a child that exited unexpectedly.
 pub const UNEXPECTED_EXIT: &str = "ended though nobody had asked it to";
@@ -83,7 +86,8 @@ impl Process {
 
     /// SIGSTOP: freezes the process until [`Process::resume`].
     pub fn pause(&mut self) -> Result<()> {
-        self.signal(Signal::STOP)
+        self.signal(Signal::STOP)?;
+        wait_until_stopped(self.id())
     }
 
     /// SIGCONT.
@@ -129,6 +133,26 @@ impl Drop for Process {
         self.child.kill().ok();
         self.child.wait().ok();
     }
+}
+
+/// Blocks until SIGSTOP has taken effect. `kill` returns earlier: the other threads run on until
+/// the one that got the signal is scheduled.
+pub fn wait_until_stopped(pid: u32) -> Result<()> {
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    while let Err(error) = check_stopped(pid) {
+        ensure!(Instant::now() < deadline, "process {pid} did not stop: {error}");
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    Ok(())
+}
+
+fn check_stopped(pid: u32) -> Result<()> {
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        let stat = std::fs::read_to_string(thread?.path().join("stat"))?;
+        let state = stat.rsplit(") ").next().and_then(|rest| rest.chars().next());
+        ensure!(matches!(state, Some('T' | 't' | 'Z')), "{stat}");
+    }
+    Ok(())
 }
 
 /// The end of a log.
@@ -199,6 +223,18 @@ mod tests {
         process.pause().unwrap();
         process.resume().unwrap();
         assert_eq!(process.ended().unwrap(), None);
+    }
+
+    #[test]
+    fn pause_returns_only_after_the_child_has_stopped() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut process = sleeper(&dir.path().join("log"));
+        for _ in 0..100 {
+            process.pause().unwrap();
+            check_stopped(process.id()).unwrap();
+            process.resume().unwrap();
+            check_stopped(process.id()).unwrap_err();
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use bellwether_client::{HeaderValue, Headers, Message};
 use bellwether_integration_tests::binary::bellwether;
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::process::wait_until_stopped;
 use bellwether_protocol::client::RESTORE_HOLDER;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -107,7 +108,7 @@ async fn suspended_restore(scenario: &mut Scenario, queue: &str, arguments: &[&s
         Ok(())
     });
     begun.await.unwrap();
-    suspend(&restore).await;
+    suspend(&restore);
     for follower in &followers {
         scenario.cluster.broker(*follower).disk_is_well().unwrap();
     }
@@ -134,7 +135,7 @@ async fn suspended_backup(scenario: &Scenario, arguments: &[&str], file: &Path) 
             tokio::task::yield_now().await;
         }
         if backup.try_wait()?.is_none() {
-            suspend(&backup).await;
+            suspend(&backup);
             if part.exists() && !file.exists() {
                 return Ok(backup);
             }
@@ -147,19 +148,9 @@ async fn suspended_backup(scenario: &Scenario, arguments: &[&str], file: &Path) 
     caught.await.unwrap()
 }
 
-/// Sends SIGSTOP and waits until every thread has stopped, because signal delivery is asynchronous.
-async fn suspend(child: &Child) {
+fn suspend(child: &Child) {
     signal(child, Signal::STOP);
-    let tasks = format!("/proc/{}/task", child.id().unwrap());
-    let stopped = eventually("every thread of the command to stop", TIMEOUT, async || {
-        for task in std::fs::read_dir(&tasks)? {
-            let stat = std::fs::read_to_string(task?.path().join("stat"))?;
-            let state = stat.rsplit(") ").next().and_then(|rest| rest.chars().next());
-            anyhow::ensure!(matches!(state, Some('T' | 'Z')), "{stat}");
-        }
-        Ok(())
-    });
-    stopped.await.unwrap();
+    wait_until_stopped(child.id().unwrap()).unwrap();
 }
 
 impl Scenario {
