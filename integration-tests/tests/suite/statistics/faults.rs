@@ -1,15 +1,17 @@
-//! Statistics while a broker is dead, frozen or restarted.
+//! Statistics while a broker is slow, dead, frozen or restarted.
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bellwether_client::stats::{
     ClientQuery, HISTORY_STEP_MS, Overview, Page, QueueState, QueueStats,
 };
 use bellwether_client::{BrokerId, Client, QueueOptions};
-use bellwether_integration_tests::cluster::Cluster;
+use bellwether_integration_tests::cluster::{Cluster, Setup};
+use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::{http, users};
 
-use super::{activity, all_queues, connect, fill, ready, start, until};
+use super::{TIMEOUT, activity, all_queues, connect, fill, ready, start, until};
 
 /// Declares a queue with one replica and two messages. Returns its broker and a client of another.
 async fn lone_queue(cluster: &mut Cluster) -> Result<(u32, Client)> {
@@ -21,6 +23,34 @@ async fn lone_queue(cluster: &mut Cluster) -> Result<(u32, Client)> {
     }
     let leader = cluster.leader_of("lone").await?;
     Ok((leader, connect(cluster, leader % 3 + 1).await?))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_queue_has_counts_although_its_first_sync_is_slow() -> Result<()> {
+    let mut setup = Setup::shared(1);
+    setup.options.slow_disk = true;
+    setup.options.http = true;
+    let mut cluster = Cluster::start_with(setup).await?;
+    let (zookeeper, address) = (cluster.zookeeper(), cluster.broker(1).http_address());
+    let add = ["add", "ops", "--tag=administrator", "--zookeeper", &zookeeper];
+    users::user(&add, Some("secret")).await?;
+    users::user(&["permit", "ops", "--read=.*", "--zookeeper", &zookeeper], None).await?;
+    let show = async |queue: &str| {
+        let path = format!("/api/queues/%2F/{queue}?columns=messages");
+        let (status, body) = http::get_as(&address, &path, "ops", "secret").await?;
+        ensure!(status == 200, "{status} {body}");
+        Ok(body)
+    };
+    let client = connect(&mut cluster, 1).await?;
+    fill(&client, "first", 1).await?;
+    eventually("the login", TIMEOUT, async || show("first").await).await?;
+
+    for broker in 1..=3 {
+        cluster.broker(broker).disk_takes(Duration::from_millis(200))?;
+    }
+    client.declare("new").await?;
+    assert_eq!(show("new").await?, r#"{"messages":0}"#);
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

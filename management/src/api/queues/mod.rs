@@ -3,10 +3,11 @@
 mod json;
 
 use axum::http::StatusCode;
-use bellwether_client::stats::{Page, QueueQuery, QueueSort, QueueStats};
+use bellwether_client::stats::{Page, QueueQuery, QueueSort, QueueState, QueueStats};
 use bellwether_client::{BrokerId, Client, DeclareError, QueryError, VirtualHost};
 use bellwether_definitions::Queue;
 use serde_json::json;
+use tokio::time::{Duration, Instant, sleep};
 
 use self::json::{Presenter, declaration, example};
 use super::figures::History;
@@ -16,6 +17,11 @@ use super::{Answer, RESERVED_PREFIX, Route, Status, clients, put_status, reserve
 use crate::{ApiError, Caller};
 
 const ONE: &str = "/api/queues/{vhost}/{name}";
+
+/// A new leader has counts only after its first sync. The request waits here, because a wait in the
+/// broker would delay the user's other lookups.
+const COUNTS_TIMEOUT: Duration = Duration::from_secs(2);
+const COUNTS_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 pub(super) fn routes() -> Vec<Route> {
     let lists = [
@@ -94,10 +100,20 @@ fn sort_of(field: &str) -> Option<QueueSort> {
 
 async fn show(caller: Caller, path: Segments, parameters: Parameters, listing: Listing) -> Answer {
     let client = scope::client(&caller, &path).await?;
-    let detail = client.queue_detail(path.get("name")).await?;
+    let deadline = Instant::now() + COUNTS_TIMEOUT;
+    let (detail, presenter) = loop {
+        let detail = client.queue_detail(path.get("name")).await?;
+        let queue = &detail.stats;
+        let presenter = Presenter::new(&caller, &parameters, std::slice::from_ref(queue)).await?;
+        match presenter.check_known(queue) {
+            Ok(()) => break (detail, presenter),
+            Err(_) if queue.state == QueueState::Unknown && Instant::now() < deadline => {
+                sleep(COUNTS_RETRY_DELAY).await;
+            }
+            Err(unknown) => return Err(unknown),
+        }
+    };
     let queue = &detail.stats;
-    let presenter = Presenter::new(&caller, &parameters, std::slice::from_ref(queue)).await?;
-    presenter.check_known(queue)?;
     let mut shown = presenter.queue(queue, Some(History::new(&detail.history, &parameters)?));
     if presenter.has_stats {
         shown["followers"] = detail.followers.iter().map(json::follower).collect();
