@@ -1,13 +1,16 @@
 """An application cannot tell a restored queue or stream from the original."""
 
 import os
+import re
+import subprocess
+import tempfile
 import time
 import unittest
 from contextlib import closing
-from unittest.mock import patch
+from pathlib import Path
 
 from backup_setup import BackupTest
-from harness import Cluster, binary, eventually
+from harness import Cluster, binary, eventually, stop
 
 HOUR_MS = 3_600_000
 
@@ -225,24 +228,38 @@ class WholeCluster(BackupTest):
 
 
 class Memory(unittest.TestCase):
-    def peak_mib(self, cluster, *words):
-        """Runs a command, and returns its peak resident memory."""
-        command = [binary(), *words, "--connect", cluster.broker(1).address]
-        log = cluster.path / f"{words[0]}.log"
-        with log.open("w") as output:
+    def setUp(self):
+        self.path = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        self.log = self.path / "log"
+        password = self.path / "password"
+        password.touch(0o600)
+        password.write_text("secret")
+        command = [binary(), "serve", "--standalone", f"--data={self.path}/data"]
+        command += [f"--{port}listen=127.0.0.1:0" for port in ("", "amqp-", "http-")]
+        command += ["--default-user=admin", f"--default-password-file={password}"]
+        command += ["--prepare-bytes=0", "--memory-limit=128MiB", "--exit-with-stdin"]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
+        broker = subprocess.Popen(command, text=True, **pipes)
+        self.addCleanup(stop, broker)
+        address = re.search(r"clients ([\d.:]+)", broker.stdout.readline())[1]
+        self.flags = ["--connect", address, "--user=admin", f"--password-file={password}"]
+
+    def cli(self, *words):
+        """Runs a command, and returns its peak resident memory in MiB."""
+        command = [binary(), *words, *self.flags]
+        with self.log.open("w") as output:
             redirects = [(os.POSIX_SPAWN_DUP2, output.fileno(), fd) for fd in (1, 2)]
             pid = os.posix_spawn(binary(), command, os.environ, file_actions=redirects)
         _, status, usage = os.wait4(pid, 0)
-        self.assertEqual(status, 0, log.read_text())
+        self.assertEqual(status, 0, self.log.read_text())
         return usage.ru_maxrss // 1024
 
-    @patch.dict(os.environ, BELLWETHER_MEMORY_LIMIT="128MiB")
     def test_a_backlog_need_not_fit_into_the_broker_or_the_commands(self):
-        with closing(Cluster(1)) as cluster:
-            backup = str(cluster.path / "backup")
-            cluster.cli("queue", "declare", "large")
-            cluster.cli("publish", "--queue=large", "--count=10000", "--size=16KiB")
-            self.assertLess(self.peak_mib(cluster, "backup", "--all", backup), 128)
-            cluster.cli("queue", "delete", "large")
-            self.assertLess(self.peak_mib(cluster, "restore", "--all", backup), 128)
-            self.assertIn('"ready":10000', cluster.cli("queue", "describe", "large", "--json"))
+        backup = str(self.path / "backup")
+        self.cli("queue", "declare", "large")
+        self.cli("publish", "--queue=large", "--count=10000", "--size=16KiB")
+        self.assertLess(self.cli("backup", "--all", backup), 128)
+        self.cli("queue", "delete", "large")
+        self.assertLess(self.cli("restore", "--all", backup), 128)
+        self.cli("queue", "describe", "large", "--json")
+        self.assertIn('"ready":10000', self.log.read_text())
