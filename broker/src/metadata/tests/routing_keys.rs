@@ -1,6 +1,9 @@
 //! Routing by several keys, and routing of dead letters that no queue matches.
 
+use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::headers::Headers;
+use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
+use bellwether_protocol::topic_log;
 
 use super::*;
 use crate::shard::dead_letter_port::{DeadLetterRoute, SourceQueue};
@@ -71,4 +74,28 @@ async fn dead_letter_is_dropped_only_while_the_cache_is_complete_and_current() {
     world.catalog.set_complete(true);
     world.isolate();
     assert_eq!(route_dead_letter(&world, "missing", true), DeadLetterRoute::Unroutable);
+}
+
+/// Another broker may have answered a subscription that this one has yet to read.
+#[tokio::test]
+async fn dead_letter_without_a_known_subscriber_goes_to_the_topic_log_unless_it_can_wait() {
+    struct Nobody;
+    impl TopicSubscribers for Nobody {
+        fn may_exist(&self, _: QueueId, _: &RoutingKey) -> bool {
+            false
+        }
+    }
+    let (world, nobody) = (TestBroker::new().await, Arc::new(Nobody));
+    world.catalog.set_topic_subscribers(Arc::<Nobody>::downgrade(&nobody));
+    let arguments = [(QUEUE_TYPE_ARGUMENT.to_owned(), STREAM_TYPE.into())].into_iter().collect();
+    let stream = Some(AmqpDeclaration { arguments, durable: true, ..AmqpDeclaration::default() });
+    let (declarations, host, name) = (&world.declarations, host(), topic_log::queue_name());
+    let (log, _) =
+        declarations.create_queue(&host, &name, options(1), stream, false).await.unwrap();
+    let (to, kind) = (topic_log::EXCHANGE, ExchangeKind::Topic.into());
+    declarations.create_exchange(&host, &exchange(to), kind, Default::default()).await.unwrap();
+    declarations.bind(&host, &bound(to, topic_log::QUEUE, "#")).await.unwrap();
+
+    assert_eq!(route_dead_letter(&world, to, true), DeadLetterRoute::To(vec![log.queue]));
+    assert_eq!(route_dead_letter(&world, to, false), DeadLetterRoute::Unroutable);
 }
