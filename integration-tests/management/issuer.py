@@ -55,7 +55,7 @@ class Issuer(ThreadingHTTPServer):
     def settings(self) -> str:
         """The section for a broker's config file."""
         return (
-            f'[oauth]\nissuer = "{self.url}"\nresource-server-id = "broker"\n'
+            f'[oauth]\nissuer = "{self.url}"\nresource-server-id = "broker"\ntimeout = "30s"\n'
             f'preferred-username-claims = ["preferred_username"]\nui-client-id = "{CLIENT_ID}"\n'
         )
 

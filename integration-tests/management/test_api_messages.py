@@ -2,6 +2,8 @@
 
 import base64
 import json
+import os
+import signal
 import socket
 
 from amqpstorm import UriConnection
@@ -83,11 +85,18 @@ class Messages(ClusterTest):
             self.expect(200, self.publish(str(number)))
         body = json.dumps({"count": 50, "ackmode": "ack_requeue_false"})
         headers = {"Authorization": "Basic " + base64.b64encode(b"guest:guest").decode()}
+        leader = self.cluster.broker(int(self.http.get(self.path).json["node"].split("@")[1]))
+        self.http = self.cluster.broker(leader.id % 3 + 1).http
+        self.assertEqual(len(self.payloads("ack_requeue_true")), 50)
         connection = self.http.connect()
         self.addCleanup(connection.close)
+        # The get begins while another request is answered, and cannot end without the leader.
+        self.freeze(leader)
         connection.request("POST", f"{self.path}/get", body, headers)
+        self.expect(200, self.http.get("/api/whoami"))
         connection.sock.shutdown(socket.SHUT_WR)
         self.assertEqual(connection.sock.recv(1), b"")
+        os.kill(leader.pid, signal.SIGCONT)
         taken = set()
 
         def take():

@@ -150,6 +150,8 @@ class Refusals(DefinitionsTest):
     def test_a_quota_is_checked_before_the_first_change(self):
         self.cluster.cli("cluster", "config", "set", "exchanges-max", "100")
         document = {"exchanges": [{"name": f"e{n}"} for n in range(101)]}
+        check = "/api/definitions?dry_run=true"
+        eventually("it applies", lambda: b"exchanges-max" in self.http.post(check, document).body)
         self.assertIn("exchanges-max allows 100", self.restore(document, code=1))
         self.expect(404, self.http.get("/api/exchanges/%2F/e0"))
 

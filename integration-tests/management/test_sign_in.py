@@ -73,7 +73,7 @@ class SignIn(unittest.TestCase):
         # The first login fetches the keys and creates the topic log, which can take seconds.
         lasting = self.issuer.token(padding="x" * 12_000)
         self.mqtt("lasting", ("any", lasting))
-        token = self.issuer.token(exp=int(time.time()) + 5, padding="x" * 12_000)
+        token = self.issuer.token(exp=int(time.time()) + 13, padding="x" * 12_000)
         stale, renewed = self.amqp(token), self.amqp(token)
         renewed.update_secret(lasting, "renewal")
         mqtt = self.mqtt("expiring", ("any", token))
@@ -194,7 +194,7 @@ class SignIn(unittest.TestCase):
         browser.click("Deny", "#deny")
         browser.see("[role=alert]", "refused the sign-in")
 
-        self.issuer.lifetime, usual = 4, self.issuer.lifetime
+        self.issuer.lifetime, usual = 13, self.issuer.lifetime
         self.addCleanup(setattr, self.issuer, "lifetime", usual)
         browser.open(f"{self.http.url}/#/queues")
         browser.click("Use single sign-on")

@@ -50,8 +50,10 @@ class WebUiCluster(BrowserTest, QueueTest):
         self.browser.see("h2", "Elections")
         killed = self.cluster.kill(leader)
         self.addCleanup(self.cluster.wait_for_restart, killed)
-        self.browser.see(".event.critical", f"Broker {leader}")
-        self.browser.click("won by broker", ".event.critical summary")
+        # The page also lists the elections of earlier tests.
+        event = ".event.critical:has(td a[href*=onerror])"
+        self.browser.see(event, f"Broker {leader}")
+        self.browser.click("won by broker", f"{event} summary")
         self.browser.see(".event td a", MARKUP)
         self.assertFalse(self.browser.has("main img"))
 

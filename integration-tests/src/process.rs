@@ -141,6 +141,7 @@ pub fn wait_until_stopped(pid: u32) -> Result<()> {
     let deadline = Instant::now() + STOP_TIMEOUT;
     while let Err(error) = check_stopped(pid) {
         ensure!(Instant::now() < deadline, "process {pid} did not stop: {error}");
+        #[expect(clippy::disallowed_methods, reason = "polls for a condition")]
         std::thread::sleep(Duration::from_millis(1));
     }
     Ok(())

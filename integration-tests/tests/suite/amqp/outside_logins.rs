@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
@@ -24,6 +24,7 @@ async fn start(settings: &str) -> Result<(Cluster, NamedTempFile)> {
     let (mut setup, file) = (setup(), NamedTempFile::new()?);
     std::fs::write(&file, settings)?;
     setup.options.http = true;
+    setup.options.session_timeout = Duration::from_secs(6);
     setup.options.arguments.push(format!("--config={}", file.path().display()));
     Ok((Cluster::start_with(setup).await?, file))
 }
@@ -45,15 +46,16 @@ async fn purge(cluster: &mut Cluster, broker: u32, authorization: &str) -> Resul
     Ok(response)
 }
 
+/// The client renews at half of the lifetime, which leaves it 6 s.
 fn short_token(issuer: &Issuer) -> String {
-    let expiry = UNIX_EPOCH.elapsed().unwrap().as_secs() + 5;
+    let expiry = UNIX_EPOCH.elapsed().unwrap().as_secs() + 13;
     issuer.token(json!({ "exp": expiry, "padding": "x".repeat(12_000) }))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_login_survives_renewals_a_failover_and_an_outage_of_the_issuer() -> Result<()> {
     let issuer = Arc::new(Issuer::start().await);
-    let (mut cluster, _file) = start(&issuer.settings()).await?;
+    let (mut cluster, _file) = start(&(issuer.settings() + "timeout = '30s'\n")).await?;
     let (leader, follower) = declare(&mut cluster, "orders").await?;
     let token = issuer.token(json!({ "scope": "broker.read:*/* broker.tag:management" }));
     for broker in 1..=3 {
@@ -84,11 +86,11 @@ async fn token_login_survives_renewals_a_failover_and_an_outage_of_the_issuer() 
     assert!(cluster.broker(leader).metric("bellwether_logins_expired_total").await? < 1.0);
 
     issuer.set_down(true);
-    cluster.kill_leader_of("orders").await?;
+    let killed = cluster.kill_leader_of("orders").await?;
     round_trip("after the failover").await?.ack().await?;
 
     issues.store(false, Ordering::Relaxed);
-    let mut stored = connect(&mut cluster, follower).await?;
+    let mut stored = connect(&mut cluster, killed % 3 + 1).await?;
     let expired = eventually("the consumer is closed", TIMEOUT, async || {
         ensure!(stored.queue_status("orders").await?.consumers == 0, "it is still attached");
         Ok(())

@@ -14,10 +14,14 @@ use anyhow::Result;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::mqtt::{Connect, Connection, Publish, Refused};
 
-async fn start() -> Result<Cluster> {
+fn setup() -> Setup {
     let mut setup = Setup::shared(1).with_mqtt_and_stomp();
     setup.options.arguments.extend(["--leader-settle", "10m"].map(str::to_owned));
-    Cluster::start_with(setup).await
+    setup
+}
+
+async fn start() -> Result<Cluster> {
+    Cluster::start_with(setup()).await
 }
 
 async fn open(cluster: &mut Cluster, broker: u32, connect: &Connect) -> Result<Connection> {

@@ -53,6 +53,8 @@ async fn mandatory_message_needs_a_subscriber_and_a_deleted_log_starts_empty() -
 #[tokio::test(flavor = "multi_thread")]
 async fn subscription_waits_for_a_distant_broker_but_not_for_a_frozen_one() -> Result<()> {
     let mut setup = Setup { servers: 1, network: true, ..Setup::default() }.with_mqtt_and_stomp();
+    // The frozen broker stays registered, so only the subscription's own limit ends its wait.
+    setup.options.session_timeout = Duration::from_secs(20);
     setup.options.arguments.extend(["--leader-settle", "10m"].map(str::to_owned));
     let mut cluster = Cluster::start_with(setup).await?;
     for broker in 1..=3 {

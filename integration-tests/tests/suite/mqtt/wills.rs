@@ -11,7 +11,7 @@ use bellwether_integration_tests::mqtt::{Connect, Connection, Publish};
 use bellwether_protocol::topic_log::{EXCHANGE, QUEUE};
 use futures::future::try_join_all;
 
-use super::{client, open, start, subscriber, with_will};
+use super::{client, open, setup, start, subscriber, with_will};
 
 /// More than a broker has appends in flight, so that some disconnects wait in its hub.
 const DEVICES: usize = 12;
@@ -46,7 +46,10 @@ async fn megabytes_of_wills_for_a_queue_that_is_down_hold_up_no_other_queue() ->
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_moves_to_another_broker_during_an_outage_leaves_no_will() -> Result<()> {
-    let mut cluster = start().await?;
+    let mut setup = setup();
+    // A broker that lost its registration during the restarts would rightly cause its wills.
+    setup.options.session_timeout = Duration::from_secs(6);
+    let mut cluster = Cluster::start_with(setup).await?;
     client(&mut cluster, 1).await?;
     cluster.whole(&[QUEUE]).await?;
     let brokers = [cluster.leader_of(QUEUE).await?, cluster.add_broker().await?];
