@@ -15,8 +15,8 @@ if ! command -v cargo >/dev/null; then
     exit 1
 fi
 
-# Release 0.1.2.
-previous_release=4d416e03
+# Release 0.1.3.
+previous_release=dd4c45d5
 
 durations=()
 step() {
