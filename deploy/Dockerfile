@@ -1,6 +1,6 @@
 # The broker image: docker build -f deploy/Dockerfile -t bellwether .
 # It runs `bellwether serve`. Pass settings as BELLWETHER_* variables, or as flags after `serve`.
-# Without any cluster setting the broker is standalone, in place of RabbitMQ: see docs/docker.md.
+# Without any cluster setting the broker is standalone, in place of RabbitMQ: see docs/start/docker.md.
 
 FROM rust:1.90-bookworm AS build
 WORKDIR /build

@@ -82,8 +82,8 @@ expected() {
 -rw-r--r-- 0/0 ./usr/share/zsh/vendor-completions/_bellwether
 END
     local file
-    for file in "$root"/docs/*.md; do
-        echo "-rw-r--r-- 0/0 ./usr/share/doc/bellwether/${file##*/}"
+    for file in "$root"/docs/*.md "$root"/docs/*/*.md; do
+        echo "-rw-r--r-- 0/0 ./usr/share/doc/bellwether/${file#"$root"/}"
     done
     for file in "$generated"/man/*.1.gz; do
         echo "-rw-r--r-- 0/0 ./usr/share/man/man1/${file##*/}"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs what the tests need beside Rust, and says so: a C compiler and make, ZooKeeper with a Java to run it, Python 3
-# (for the client that proves docs/protocol.md), and promtool, Prometheus' own judge of metrics and alert rules. Does nothing
+# (for the client that proves docs/reference/protocol.md), and promtool, Prometheus' own judge of metrics and alert rules. Does nothing
 # where it is all there.
 set -euo pipefail
 

@@ -1,4 +1,4 @@
-# Builds the binaries, the Debian packages and the image for a tag. See docs/releases.md.
+# Builds the binaries, the Debian packages and the image for a tag. See docs/internals/releases.md.
 name: Release
 
 on:

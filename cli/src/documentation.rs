@@ -7,24 +7,24 @@ use clap::{Command, CommandFactory as _};
 
 use crate::args::{self, CommandLine};
 
-const MESSAGING: &str = include_str!("../../docs/messaging.md");
+const MESSAGING: &str = include_str!("../../docs/use/messaging.md");
 
 /// The pages that contain example commands.
 const PAGES: [(&str, &str); 14] = [
-    ("docs/logins.md", include_str!("../../docs/logins.md")),
-    ("docs/cli.md", include_str!("../../docs/cli.md")),
-    ("docs/migrating.md", include_str!("../../docs/migrating.md")),
-    ("docs/amqp.md", include_str!("../../docs/amqp.md")),
+    ("docs/operate/logins.md", include_str!("../../docs/operate/logins.md")),
+    ("docs/operate/cli.md", include_str!("../../docs/operate/cli.md")),
+    ("docs/start/migrating.md", include_str!("../../docs/start/migrating.md")),
+    ("docs/use/amqp.md", include_str!("../../docs/use/amqp.md")),
     ("README.md", include_str!("../../README.md")),
-    ("docs/local-cluster.md", include_str!("../../docs/local-cluster.md")),
-    ("docs/messaging.md", MESSAGING),
-    ("docs/backups.md", include_str!("../../docs/backups.md")),
-    ("docs/deployment.md", include_str!("../../docs/deployment.md")),
-    ("docs/monitoring.md", include_str!("../../docs/monitoring.md")),
+    ("docs/start/local-cluster.md", include_str!("../../docs/start/local-cluster.md")),
+    ("docs/use/messaging.md", MESSAGING),
+    ("docs/operate/backups.md", include_str!("../../docs/operate/backups.md")),
+    ("docs/operate/deployment.md", include_str!("../../docs/operate/deployment.md")),
+    ("docs/operate/monitoring.md", include_str!("../../docs/operate/monitoring.md")),
     ("docs/runbooks.md", include_str!("../../docs/runbooks.md")),
-    ("docs/upgrades.md", include_str!("../../docs/upgrades.md")),
-    ("docs/performance.md", include_str!("../../docs/performance.md")),
-    ("docs/security.md", include_str!("../../docs/security.md")),
+    ("docs/operate/upgrades.md", include_str!("../../docs/operate/upgrades.md")),
+    ("docs/operate/performance.md", include_str!("../../docs/operate/performance.md")),
+    ("docs/operate/security.md", include_str!("../../docs/operate/security.md")),
 ];
 
 /// Line prefixes that invoke this binary.
@@ -80,6 +80,6 @@ fn every_flag_in_the_messaging_page_exists() {
     for named in MESSAGING.split("`--").skip(1) {
         let name =
             named.split(|letter: char| !is_flag_character(letter)).next().unwrap_or_default();
-        assert!(flags.contains(name), "docs/messaging.md names --{name}, which no command has");
+        assert!(flags.contains(name), "docs/use/messaging.md names --{name}, which no command has");
     }
 }

@@ -1,5 +1,5 @@
 # Three brokers that use an existing ZooKeeper ensemble. Set the image, the ZooKeeper addresses in
-# the ConfigMap and the storage size. See docs/deployment.md.
+# the ConfigMap and the storage size. See docs/operate/deployment.md.
 # Deploy with: kubectl apply -f deploy/kubernetes/bellwether.yaml
 apiVersion: v1
 kind: Namespace

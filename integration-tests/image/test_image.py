@@ -1,4 +1,4 @@
-"""The image in place of RabbitMQ's, as docs/docker.md describes it."""
+"""The image in place of RabbitMQ's, as docs/start/docker.md describes it."""
 
 import base64
 import hashlib

@@ -79,7 +79,7 @@ class BrowserClients(BrowserTest):
         self.assertEqual(eventually("all arrives", lambda: self.browser.run(arrived)), expected)
 
     def test_the_example_in_the_manual_works(self):
-        manual = (Path(__file__).parents[2] / "docs/stomp.md").read_text()
+        manual = (Path(__file__).parents[2] / "docs/use/stomp.md").read_text()
         example = re.search(r"```js\n(.*?)```", manual, re.DOTALL)[1]
         example = re.sub(r'"ws://[^"]+"', "urls[0]", example)
         self.play("console.log = (line) => seen.push(line);" + example, ["resize 17"])

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/migrating.md as written. A second cluster stands in for RabbitMQ."""
+"""Runs the commands of docs/start/migrating.md as written. A second cluster stands in for RabbitMQ."""
 
 import base64
 import hashlib
@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import pika
 from harness import TIMEOUT_SECONDS, Cluster, ClusterTest, binary, eventually, stop
 
-GUIDE = Path(__file__).parents[2] / "docs/migrating.md"
+GUIDE = Path(__file__).parents[2] / "docs/start/migrating.md"
 PASSWORD = "crocus"
 HASH = base64.b64encode(b"salt" + hashlib.sha256(b"salt" + PASSWORD.encode()).digest()).decode()
 DEFINITIONS = {

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from harness import TIMEOUT_SECONDS, ClusterTest, binary, eventually, stop
 from mqtt_client import MqttClient
 
-MANUAL = Path(__file__).parents[2] / "docs" / "mqtt.md"
+MANUAL = Path(__file__).parents[2] / "docs/use/mqtt.md"
 PASSWORD = "a long password"
 
 

@@ -1,6 +1,6 @@
 """A small Bellwether client in plain Python 3, standard library only.
 
-It shares no code with the Rust client: it was written from docs/protocol.md, and shows that the document is
+It shares no code with the Rust client: it was written from docs/reference/protocol.md, and shows that the document is
 enough. One connection, one thread, no reconnecting; what a program of its own would build on top of it.
 """
 

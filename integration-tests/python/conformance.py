@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks a broker against docs/protocol.md, with a client that was written from that page alone.
+"""Checks a broker against docs/reference/protocol.md, with a client that was written from that page alone.
 
     python3 conformance.py HOST:PORT [USER PASSWORD]
 

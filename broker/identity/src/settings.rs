@@ -1,4 +1,5 @@
-//! The `[oauth]` and `[ldap]` sections of the configuration file. docs/logins.md describes each key.
+//! The `[oauth]` and `[ldap]` sections of the configuration file. docs/operate/logins.md describes
+//! each key.
 
 use std::collections::BTreeMap;
 use std::fmt;

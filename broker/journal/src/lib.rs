@@ -1,8 +1,8 @@
 //! The journal: one append-only write-ahead log of segment files, shared by all queues of a broker.
 //!
 //! One thread makes all waiting entries durable with one write and one fdatasync (group commit).
-//! Each shard appends to and reads the logs of its own queues through [`Logs`]. See docs/storage.md
-//! for the on-disk format.
+//! Each shard appends to and reads the logs of its own queues through [`Logs`]. See
+//! docs/internals/storage.md for the on-disk format.
 
 mod bit_flip;
 mod config;

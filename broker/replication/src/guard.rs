@@ -1,5 +1,6 @@
-//! Guards of the replication state machine: each point where a rule of docs/replication.md refuses,
-//! waits, fences, truncates or declines. The simulator counts them and fails if one never fires.
+//! Guards of the replication state machine: each point where a rule of
+//! docs/internals/replication.md refuses, waits, fences, truncates or declines. The simulator
+//! counts them and fails if one never fires.
 
 bellwether_log::guards! {
     // Metadata from the coordinator.

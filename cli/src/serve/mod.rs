@@ -62,10 +62,10 @@ pub struct ServeArgs {
     /// them as a start would, then exit. Cluster-wide settings are not included
     #[arg(long)]
     pub print_config: bool,
-    /// Print the settings reference (docs/configuration.md), then exit
+    /// Print the settings reference (docs/reference/configuration.md), then exit
     #[arg(long, hide = true)]
     pub print_config_docs: bool,
-    /// Print the metrics reference (docs/metrics.md), then exit
+    /// Print the metrics reference (docs/reference/metrics.md), then exit
     #[arg(long, hide = true)]
     pub print_metrics: bool,
     #[command(flatten)]

@@ -1,5 +1,5 @@
-//! Parses enough of the journal format (docs/storage.md) to tell synced data from what a crash may
-//! have torn.
+//! Parses enough of the journal format (docs/internals/storage.md) to tell synced data from what a
+//! crash may have torn.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};

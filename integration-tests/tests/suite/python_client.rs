@@ -1,5 +1,5 @@
-//! Protocol conformance: an independent Python client, written only from docs/protocol.md, checks
-//! every broker of a real cluster against that page.
+//! Protocol conformance: an independent Python client, written only from
+//! docs/reference/protocol.md, checks every broker of a real cluster against that page.
 
 use std::path::Path;
 use std::time::Duration;
@@ -32,7 +32,7 @@ async fn every_broker_passes_the_python_conformance_checks() -> Result<()> {
         let stderr = String::from_utf8_lossy(&done.stderr);
         ensure!(
             done.status.success(),
-            "{address} does not conform to docs/protocol.md:\n{stdout}{stderr}"
+            "{address} does not conform to docs/reference/protocol.md:\n{stdout}{stderr}"
         );
     }
     Ok(())

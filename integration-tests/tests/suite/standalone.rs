@@ -18,7 +18,7 @@ use bellwether_integration_tests::{binary, http};
 use serde_json::json;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-const PAGE: &str = include_str!("../../../docs/standalone.md");
+const PAGE: &str = include_str!("../../../docs/start/standalone.md");
 const FIRST_START: &str = "--standalone --default-user admin --default-password secret";
 const READY: &str = "Server startup complete";
 

@@ -1,4 +1,5 @@
-//! The client protocol: frames, requests and responses. See docs/protocol.md for the byte layout.
+//! The client protocol: frames, requests and responses. See docs/reference/protocol.md for the byte
+//! layout.
 
 mod account_requests;
 mod accounts;

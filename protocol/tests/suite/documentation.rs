@@ -1,11 +1,11 @@
-//! docs/protocol.md matches the code: its examples are golden frames, its numbers are those on
-//! the wire, and the table of errors is complete.
+//! docs/reference/protocol.md matches the code: its examples are golden frames, its numbers are
+//! those on the wire, and the table of errors is complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_protocol::error::ErrorCode;
 
-const DOCUMENT: &str = include_str!("../../../docs/protocol.md");
+const DOCUMENT: &str = include_str!("../../../docs/reference/protocol.md");
 const GOLDEN: &str = include_str!("../golden.txt");
 
 fn vectors(text: &str) -> BTreeMap<&str, &str> {

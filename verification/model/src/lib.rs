@@ -1,9 +1,9 @@
 //! A model of the replication protocol, small enough for a checker to visit every reachable state.
 //!
-//! [`protocol`] is the protocol itself; read it beside docs/replication.md. [`world`] defines the
-//! state, and [`guarantees`] what must hold in every state. [`liveness`] checks that a leader
-//! emerges when faults end, and [`partitions`] when links stay broken. [`searches`] lists the
-//! bounds. [`mutants`] removes guards one at a time to show that each property can fail.
+//! [`protocol`] is the protocol itself; read it beside docs/internals/replication.md. [`world`]
+//! defines the state, and [`guarantees`] what must hold in every state. [`liveness`] checks that a
+//! leader emerges when faults end, and [`partitions`] when links stay broken. [`searches`] lists
+//! the bounds. [`mutants`] removes guards one at a time to show that each property can fail.
 //! [`checked`] passes all of this to the checker.
 //!
 //! # What the abstraction may hide

@@ -1,6 +1,6 @@
-//! The protocol of docs/replication.md as a state machine: [`Protocol::enabled`] lists the possible
-//! steps, and [`Protocol::apply`] executes one. The sections follow that page: confirming,
-//! following, ISR changes, elections, leading, delivering, deleting and faults.
+//! The protocol of docs/internals/replication.md as a state machine: [`Protocol::enabled`] lists
+//! the possible steps, and [`Protocol::apply`] executes one. The sections follow that page:
+//! confirming, following, ISR changes, elections, leading, delivering, deleting and faults.
 //!
 //! The only nondeterminism is *when* a step happens, if ever. A frozen broker or an unavailable
 //! coordinator takes no steps for a while. A lost message is a step that never happens, and there

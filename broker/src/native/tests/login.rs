@@ -512,8 +512,8 @@ async fn only_one_of_two_administrators_can_be_removed_without_force() {
     assert_eq!(world.done(delete("root", true)).await, Response::Done);
 }
 
-/// docs/security.md allows these listings without a tag, so they must not depend on requests that
-/// need one.
+/// docs/operate/security.md allows these listings without a tag, so they must not depend on
+/// requests that need one.
 #[tokio::test]
 async fn user_without_a_tag_can_list_and_describe_queues() {
     let mut world = World::logged_in().await;

@@ -1,6 +1,6 @@
 //! Broker metrics: lock-free counters, gauges and histograms, which the HTTP endpoint renders.
-//! Names and units are stable. `bellwether serve --print-metrics` generates docs/metrics.md from
-//! the help strings.
+//! Names and units are stable. `bellwether serve --print-metrics` generates
+//! docs/reference/metrics.md from the help strings.
 
 pub mod links;
 pub mod memory;

@@ -1,4 +1,4 @@
-//! The list of all metric families, and the generator of docs/metrics.md.
+//! The list of all metric families, and the generator of docs/reference/metrics.md.
 
 use std::fmt::Write as _;
 
@@ -133,19 +133,19 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
         ),
         (
             "Links",
-            "Reported by the broker that runs a [shovel or federation link](links.md). `link` names the shovel or\n\
+            "Reported by the broker that runs a [shovel or federation link](../operate/links.md). `link` names the shovel or\n\
              the upstream. Counters start at zero when the link restarts or moves.",
             column_families(links::LINK_METRICS),
         ),
         (
             "MQTT sessions",
-            "Each broker reports the [sessions and retained messages](sessions.md) of the whole cluster, so take\n\
+            "Each broker reports the [sessions and retained messages](../operate/sessions.md) of the whole cluster, so take\n\
              the maximum over the brokers, not the sum.",
             column_families(topics::TOPIC_METRICS),
         ),
         (
             "Memory",
-            "Memory use by pool. [Memory](monitoring.md#memory) describes each pool and what happens when it is\n\
+            "Memory use by pool. [Memory](../operate/monitoring.md#memory) describes each pool and what happens when it is\n\
              full.",
             memory::POOL_METRICS.iter().map(|(family, _)| *family).chain([memory::LIMIT]).collect(),
         ),
@@ -153,7 +153,7 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
     ]
 }
 
-/// Generates the text of docs/metrics.md.
+/// Generates the text of docs/reference/metrics.md.
 #[must_use]
 pub fn reference() -> String {
     let mut text = String::from(
@@ -163,7 +163,7 @@ pub fn reference() -> String {
          A broker serves these metrics at `/metrics` on its `admin-listen` address, in the Prometheus text\n\
          format. Names and units are stable, and the changelog lists any change. Units are seconds and bytes.\n\
          Metrics that end in `_total` are counters and reset when the process restarts.\n\
-         [Runbooks](runbooks.md) explains how to respond to abnormal values.\n",
+         [Runbooks](../runbooks.md) explains how to respond to abnormal values.\n",
     );
     for (title, introduction, families) in sections() {
         write!(text, "\n## {title}\n\n{introduction}\n\n| metric | type | labels | meaning |\n|---|---|---|---|\n")
@@ -196,10 +196,10 @@ mod tests {
 
     #[test]
     fn documented_metrics_reference_matches_the_code() {
-        let written = include_str!("../../../../docs/metrics.md");
+        let written = include_str!("../../../../docs/reference/metrics.md");
         assert!(
             written == reference(),
-            "docs/metrics.md is outdated; regenerate it: bellwether serve --print-metrics > docs/metrics.md"
+            "docs/reference/metrics.md is outdated; regenerate it: bellwether serve --print-metrics > docs/reference/metrics.md"
         );
     }
 }

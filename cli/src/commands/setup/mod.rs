@@ -65,7 +65,7 @@ pub fn run(args: &SetupArgs) -> Result<(), Failure> {
     print_line(
         "operator/ has the settings and the password for administering the cluster.\n\
          authority/ has the keys of the CAs. Keep it offline.\n\
-         For the next steps, see \"Setting up a cluster\" in deployment.md.",
+         For the next steps, see \"Setting up a cluster\" in docs/operate/deployment.md.",
     )
 }
 

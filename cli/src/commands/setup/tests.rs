@@ -50,7 +50,7 @@ fn changed(before: &BTreeMap<String, String>, dir: &Path) -> Vec<String> {
 
 #[test]
 fn the_first_configuration_in_the_guide_is_the_generated_one() {
-    let guide = include_str!("../../../../docs/deployment.md");
+    let guide = include_str!("../../../../docs/operate/deployment.md");
     let shown = guide.split("```").find_map(|block| block.strip_prefix("toml\n")).unwrap();
     let brokers = hosts("mq1.example,mq2.example,mq3.example");
     let machines = Machines::new(&brokers, &[]).unwrap();

@@ -1,5 +1,6 @@
-//! Generates docs/configuration.md from the settings' clap definitions. The first paragraph of a
-//! setting's doc comment says what it is, and the following ones say when to change it.
+//! Generates docs/reference/configuration.md from the settings' clap definitions. The first
+//! paragraph of a setting's doc comment says what it is, and the following ones say when to change
+//! it.
 
 use std::fmt::Write as _;
 
@@ -18,7 +19,7 @@ edit the settings' doc comments. -->
 
 Every setting has three forms: the config file key `session-timeout-ms` is also the flag
 `--session-timeout-ms` and the environment variable `BELLWETHER_SESSION_TIMEOUT_MS`.
-The sections `[oauth]` and `[ldap]` exist only in the file; [logins.md](logins.md) lists their keys.
+The sections `[oauth]` and `[ldap]` exist only in the file; [logins.md](../operate/logins.md) lists their keys.
 
 The order of precedence, highest first, is: flags, environment, config file, cluster-wide settings,
 defaults. `bellwether serve --config FILE --print-config` shows the values from flags, environment
@@ -42,7 +43,7 @@ value from 0. These limits follow another setting:
 | `handshakes-per-address-max` | At most `handshakes-max` |
 
 To change a setting at runtime, edit the config file and send SIGHUP, or run
-`bellwether cluster config set` (see [deployment.md](deployment.md)). The *Takes effect* column says
+`bellwether cluster config set` (see [deployment.md](../operate/deployment.md)). The *Takes effect* column says
 when the change applies:
 
 - *immediately*: on the running broker.
@@ -147,14 +148,14 @@ mod tests {
 
     #[test]
     fn the_configuration_page_matches_the_settings() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
         let written = std::fs::read_to_string(path).unwrap();
         for (line, (is, should)) in written.lines().zip(page().lines()).enumerate() {
             assert_eq!(
                 is,
                 should,
                 "line {}: regenerate the page: `bellwether serve --print-config-docs > \
-                 docs/configuration.md`",
+                 docs/reference/configuration.md`",
                 line + 1
             );
         }

@@ -21,9 +21,9 @@ mod scheduled_example;
 #[path = "../../../../client/examples/stream.rs"]
 mod stream_example;
 
-pub(super) const TUTORIALS: &str = include_str!("../../../../docs/tutorials.md");
+pub(super) const TUTORIALS: &str = include_str!("../../../../docs/start/tutorials.md");
 const README: &str = include_str!("../../../../README.md");
-const AMQP: &str = include_str!("../../../../docs/amqp.md");
+const AMQP: &str = include_str!("../../../../docs/use/amqp.md");
 
 /// The contents of a page's code blocks in one language.
 pub(super) fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {

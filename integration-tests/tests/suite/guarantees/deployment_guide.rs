@@ -1,4 +1,5 @@
-//! Follows "Setting up a cluster" in `docs/deployment.md`, then loses and rebuilds the ensemble.
+//! Follows "Setting up a cluster" in `docs/operate/deployment.md`, then loses and rebuilds the
+//! ensemble.
 //!
 //! Each machine is a loopback address and a directory that stands for `/`. The test moves the
 //! generated files to those directories and to free ports, and starts the units in place of systemd.
@@ -15,7 +16,7 @@ use bellwether_integration_tests::ports::Port;
 use bellwether_integration_tests::process::Process;
 use serde_json::{Value, json};
 
-const GUIDE: &str = include_str!("../../../../docs/deployment.md");
+const GUIDE: &str = include_str!("../../../../docs/operate/deployment.md");
 const BROKER_UNIT: &str = include_str!("../../../../deploy/systemd/bellwether.service");
 const PORTS: [u16; 7] = [7400, 7410, 5671, 15671, 2281, 2888, 3888];
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -12,7 +12,7 @@ use tokio::process::Command;
 use super::login::connect;
 use super::scenario::TIMEOUT;
 
-const MANUAL: &str = include_str!("../../../../docs/backups.md");
+const MANUAL: &str = include_str!("../../../../docs/operate/backups.md");
 const ENSEMBLE: &str = "zk1:2181,zk2:2181,zk3:2181/bellwether";
 const AUTH: &str = "bellwether:a-long-random-password";
 const AS_ADMIN: &str = "export BELLWETHER_USER=admin BELLWETHER_PASSWORD_FILE=admin.password";
