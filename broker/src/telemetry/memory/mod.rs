@@ -335,7 +335,7 @@ mod tests {
     /// Logs and metrics name the full pool, and the operator looks up the remedy in the manual.
     #[test]
     fn every_pool_has_a_row_in_the_manual() {
-        let handbook = include_str!("../../../../docs/operate/monitoring.md").lines();
+        let handbook = include_str!("../../../../docs/internals/memory.md").lines();
         let rows = handbook.skip_while(|line| !line.starts_with("| pool | holds |")).skip(2);
         let shown = rows.map_while(|row| row.strip_prefix("| `")?.split('`').next());
         assert!(

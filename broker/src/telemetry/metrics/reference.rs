@@ -145,7 +145,7 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
         ),
         (
             "Memory",
-            "Memory use by pool. [Memory](../operate/monitoring.md#memory) describes each pool and what happens when it is\n\
+            "Memory use by pool. [Memory](../internals/memory.md#pools) describes each pool and what happens when it is\n\
              full.",
             memory::POOL_METRICS.iter().map(|(family, _)| *family).chain([memory::LIMIT]).collect(),
         ),
